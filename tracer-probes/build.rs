@@ -1,8 +1,9 @@
 //! Compiles `tracer-ebpf` and copies the object into OUT_DIR, from which `src/loader.rs` includes it.
 //!
 //! This script calls cargo and does not use aya-build. aya-build works only if `tracer-ebpf` belongs to this workspace.
-//! That is impossible, because a stable cargo cannot build a different standard library for each target of a workspace.
-//! aya-build also turns every line of progress into a warning.
+//! But `tracer-ebpf` needs a workspace of its own, because a stable cargo cannot build a different standard library for
+//! each target of a workspace. Another drawback of aya-build is that it turns every line of cargo's progress output
+//! into a warning.
 
 #![expect(clippy::disallowed_methods, reason = "a build script's only input is its environment")]
 
@@ -40,8 +41,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let flags = [
         "-Cdebuginfo=2".to_owned(),
         "-Clink-arg=--btf".to_owned(),
-        // Version 3 of the BPF instruction set has compare-and-swap, which the socket array in tracer-ebpf needs
-        // (`live_sockets.rs`).
+        // Version 3 of the BPF instruction set has compare-and-swap, which `tracer-ebpf/src/live_sockets.rs` needs for
+        // its array of sockets.
         "-Ctarget-cpu=v3".to_owned(),
         format!("--cfg=bpf_target_arch=\"{}\"", env::var("CARGO_CFG_TARGET_ARCH")?),
     ];
@@ -58,7 +59,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         // There is no prebuilt `core` for this target. A stable compiler builds it from source only with this variable.
         .env("RUSTC_BOOTSTRAP", "1")
         .env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"))
-        // These variables are meant for the build of this workspace, and must not affect that of `tracer-ebpf`.
+        // These variables are meant for the build of this workspace, and must not affect the build of `tracer-ebpf`.
         .env_remove("RUSTC")
         .env_remove("CARGO_ENCODED_RUSTDOCFLAGS")
         .env_remove("RUSTC_WORKSPACE_WRAPPER")

@@ -32,7 +32,8 @@ fuzz_target!(|bytes: &[u8]| {
         };
         let mut out = Vec::new();
         {
-            // `observe` never waits for a file. It only yields from time to time, so polling it in a loop is enough.
+            // When `observe` reads a file, it never waits for a wake-up. It only yields from time to time, so polling
+            // it in a loop is enough.
             let mut reading = pin!(observe(options, &mut out, std::future::pending()));
             while let Poll::Pending = reading.as_mut().poll(&mut Context::from_waker(Waker::noop())) {}
         }

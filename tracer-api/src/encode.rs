@@ -39,7 +39,8 @@ impl Origin {
         format!("{}-{:x}-{}", self.node, self.started.as_millisecond(), id.0)
     }
 
-    /// Parses the id of a record. Returns `None` if another node or an earlier run of this daemon created the id.
+    /// Parses the id of a record. Returns `None` if the id comes from another node, or from an earlier run of this
+    /// daemon.
     pub fn parse_record_id(&self, id: &str) -> Option<FlowId> {
         let started = format!("{:x}-", self.started.as_millisecond());
         let serial = id.strip_prefix(&*self.node)?.strip_prefix('-')?.strip_prefix(&started)?;

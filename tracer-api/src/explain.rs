@@ -17,7 +17,7 @@ use tracer_text::{commands, lines, read_json, read_question};
 /// One question of a batch, such as
 /// `{"id":1,"from":"shop/web-0","to":"10.244.1.7:9300","send":"http","host":"10.244.1.7"}`.
 ///
-/// Missing fields, null and empty text mean the same.
+/// A field that is null or an empty string counts as missing.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct BatchQuestion {
     pub id: Value,
@@ -29,11 +29,11 @@ pub struct BatchQuestion {
     pub alpn: Vec<String>,
     pub path: Option<String>,
     pub method: Option<String>,
-    /// Names and values. A name may occur several times.
+    /// The names and values of the HTTP headers. A name may occur several times.
     pub headers: Vec<(String, String)>,
     pub uid: Option<u32>,
-    /// Unknown fields. They are not an error, because a list of calls may have more fields than `explain` needs. The
-    /// answer names them.
+    /// The names of unknown fields in the line. They are not an error, because a line may have more fields than
+    /// `explain` needs. The answer lists these names.
     pub ignored: Vec<String>,
 }
 
@@ -68,11 +68,12 @@ pub struct ExplainAnswer {
     /// The symptom of an observed flow, as in its record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub symptom: Option<Symptom>,
-    /// The connection that leaves the source's pod. Null if the call ends at the source, or if there are candidates,
-    /// which have their own hops.
+    /// The connection that leaves the source's pod. Null if the call ends at the source. Also null if there are
+    /// `candidates`, because each candidate has its own hop.
     #[serde(default)]
     pub hop: Option<Hop>,
-    /// The possible outcomes. Only for the class `undetermined`, and for rejections without a known reason.
+    /// The possible outcomes. Empty unless the class is `undetermined`, or the call is rejected and several reasons are
+    /// possible.
     pub candidates: Vec<CandidatePath>,
     /// The steps of the call. If there are candidates, the steps that all of them have in common.
     pub steps: Vec<Step>,
@@ -82,14 +83,14 @@ pub struct ExplainAnswer {
     pub caveats: Vec<String>,
     pub explanation: String,
     pub remedy: String,
-    /// YAML that does what `remedy` describes: new objects in full, and the changed fields of existing ones. The shell
-    /// commands in `commands` make these changes. Null if no change of objects repairs the call.
+    /// YAML that does what `remedy` describes: new objects in full, and the changed fields of existing ones. Null if
+    /// the call cannot be repaired by changing objects.
     #[serde(default, deserialize_with = "lines")]
     pub patch: Option<String>,
     /// The verdict that the call gets with the patch, as simulated on the facts.
     #[serde(default)]
     pub patched: Option<PatchedVerdict>,
-    /// Shell commands that apply `patch`. They change no other fields.
+    /// Shell commands that apply `patch`. They change only the fields that `patch` contains.
     #[serde(default, deserialize_with = "commands")]
     pub commands: Vec<String>,
     /// One sentence for each thing that the patch makes less secure.
@@ -128,8 +129,8 @@ pub struct CallSource {
 pub struct CallDestination {
     #[serde(flatten)]
     pub server: Server,
-    /// The mode that the destination's proxy enforces on the port: `STRICT`, `PERMISSIVE`, `DISABLE`. Null if there is
-    /// no proxy, or if the destination is a Service whose endpoints have different modes.
+    /// The mutual TLS mode that the destination's proxy enforces on the port: `STRICT`, `PERMISSIVE`, `DISABLE`. Null
+    /// if there is no proxy, or if the destination is a Service whose endpoints have different modes.
     pub mtls: Option<Code>,
 }
 
@@ -139,7 +140,7 @@ pub struct Hop {
     /// The proxy chooses one of these addresses. Empty if the address is not known, as for a DNS name.
     pub to: Vec<HopAddress>,
     /// The Envoy cluster that the source's proxy chose, such as `outbound|9300||es.search.svc.cluster.local`. Null if
-    /// there is none, and for PassthroughCluster.
+    /// no proxy chose a cluster, or if the cluster is `PassthroughCluster`.
     pub cluster: Option<String>,
     /// The server name that the source's proxy sends in Istio's mutual TLS.
     pub sni: Option<Name>,
@@ -176,7 +177,7 @@ pub struct Step {
     pub because: String,
 }
 
-/// The error that replaces an answer, for one line of a batch.
+/// An error for one line of a batch. It is printed instead of the answer to this line.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct BatchError {
     pub id: Value,
@@ -356,7 +357,7 @@ impl ExplainAnswer {
 
 impl From<&explain::Caller> for CallSource {
     fn from(explain::Caller { ip, identity }: &explain::Caller) -> Self {
-        // Convert the caller to a `Server` first, because a `Server` has all fields of a `CallSource`.
+        // Reuse the conversion to `Server`, although this is a client: a `Server` has all fields of a `CallSource`.
         let no_address = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
         let party = Party { ip: ip.unwrap_or(no_address), port: 0, identity: identity.clone(), service: None };
         let server = Server::from(&party);

@@ -1,4 +1,4 @@
-//! Fixes as a user applies them: objects as YAML, and shell commands.
+//! Fixes in the form that a user can apply: objects as YAML, and shell commands.
 //!
 //! New objects are created in full. Existing ones are patched, so that they keep all fields that the fix does not
 //! change.
@@ -36,7 +36,7 @@ pub struct Fix {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Fixes {
     objects: Vec<FixObject>,
-    /// One for each call, in the order of the request.
+    /// One entry for each call, in the order of the request.
     pub repairs: Vec<CallFix>,
 }
 
@@ -53,7 +53,7 @@ struct FixObject {
 /// The part of the fixes that repairs one call.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct CallFix {
-    /// Null if no change of objects repairs the call.
+    /// The verdict that the call gets with the fixes. Null if the call cannot be repaired by changing objects.
     pub patched: Option<PatchedVerdict>,
     /// The objects that repair the call, as indexes into `Fixes::objects`.
     by: Vec<usize>,
@@ -71,30 +71,31 @@ pub struct Calls {
 #[serde(rename_all = "kebab-case")]
 pub enum CallLookup {
     Call(FailedCall),
-    /// The call or the reason of its failure is undetermined, so no fix can be tried.
+    /// The flow fits several possible calls, or the reason for its failure is undetermined. So no fix can be tried.
     Open,
-    /// The daemon cannot find the flow, for this reason.
+    /// The daemon cannot find the flow. The text says why.
     Unknown(String),
 }
 
-/// The fix for flows with the same cause. If there is none, the fields of `fix` are empty.
+/// The fix for flows with the same cause. If no fix was found, the fields of `fix` are empty.
 #[derive(Clone, PartialEq, Debug, Default, Serialize)]
 pub struct FixReport {
     #[serde(flatten)]
     pub fix: Fix,
     pub caveats: Vec<String>,
-    /// Why it is not known whether there is a fix.
+    /// Set if mesh-tracer could not find out whether a fix exists. The text says why.
     pub unknown: Option<String>,
 }
 
-/// A call that failed, with its reason. Any daemon can make a fix for it, even one that has not seen the flow.
+/// A call that failed, with its reason. With these fields, any daemon can compute a fix, even a daemon that has not
+/// seen the flow.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct FailedCall {
     from: ClientRef,
     to: SocketAddr,
     uid: Option<u32>,
     sends: ClientPayload,
-    /// Whether the client's address is that of a node that only forwarded the connection.
+    /// Whether the client's address belongs to a node that forwarded the connection, and not to the real client.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     forwarded_by_node: bool,
     reason: Code,
@@ -137,7 +138,7 @@ impl Fix {
         Self::from_objects(objects.iter(), (&repair.then).into())
     }
 
-    /// Returns the objects of these changes with their commands, without a verdict.
+    /// Returns a fix with the YAML and the commands for these changes. Its field `patched` is `None`.
     pub fn for_changes(changes: &[ObjectChange]) -> Self {
         let objects: Vec<FixObject> = changes.iter().filter_map(FixObject::new).collect();
         Self::join_objects(objects.iter())
@@ -179,7 +180,8 @@ impl Fixes {
         Self { repairs: repairs.collect(), objects }
     }
 
-    /// Returns the fix for the calls with these indexes. Its `patched` is the verdict of the first repaired call.
+    /// Returns the fix for the calls with these indexes. Its field `patched` is the new verdict of the first call that
+    /// is repaired.
     pub fn for_calls(&self, calls: &[usize]) -> Fix {
         let repairs = || calls.iter().filter_map(|call| self.repairs.get(*call));
         let Some(patched) = repairs().find_map(|repair| repair.patched.clone()) else { return Fix::default() };
@@ -217,7 +219,7 @@ impl Calls {
 }
 
 impl FixObject {
-    /// Returns `None` for kinds that no fix changes.
+    /// Returns `None` for a kind of object that fixes never create or change.
     fn new(ObjectChange { before, after, weakens }: &ObjectChange) -> Option<Self> {
         let lowers_protection: Vec<String> = weakens.iter().map(|weakening| format!("{weakening}.")).collect();
         let mut document = String::new();
@@ -268,7 +270,8 @@ fn kubectl_patch(fact: &Fact, patch_type: &str, patch: Value) -> String {
     format!("kubectl patch {kind} {name} --namespace {namespace} --type {patch_type} --patch {}", shell_word(&patch))
 }
 
-/// Returns whether Kubernetes supports strategic merge patches for this kind. They can change single items of a list.
+/// Returns whether Kubernetes supports strategic merge patches for this kind. Such a patch can change single items of a
+/// list.
 fn has_strategic_merge(fact: &Fact) -> bool {
     matches!(fact.kind(), Kind::Service | Kind::Pod)
 }
@@ -298,7 +301,7 @@ impl From<&Verdict> for PatchedVerdict {
 }
 
 impl FailedCall {
-    /// Returns `None` if the call or the reason of its failure is undetermined.
+    /// Returns `None` if the flow fits several possible calls, or if the reason for its failure is undetermined.
     pub fn from_flow(flow: &FlowRecord) -> Option<Self> {
         let [Call { from, to, sends, uid, request: _, circumstances }] = &flow.simulation.calls[..] else {
             return None;
@@ -424,8 +427,8 @@ mod tests {
         })
     }
 
-    /// Runs a command with a stand-in for `kubectl`. Returns the arguments of `kubectl`, or for `kubectl create` its
-    /// standard input.
+    /// Runs a command with a stand-in for `kubectl`. Returns the arguments that `kubectl` received. For
+    /// `kubectl create`, returns its standard input instead.
     fn run(command: &str) -> String {
         let script =
             format!("kubectl() {{ if [ $1 = create ]; then cat; else printf '%s\\n' \"$@\"; fi; }}\n{command}\n");

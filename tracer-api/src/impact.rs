@@ -1,4 +1,4 @@
-//! Answers of `impact`. The commands `impact` and `page` create them, not a daemon.
+//! Answers of `impact`. The commands `impact` and `page` compute these answers themselves, not in a daemon.
 
 use crate::record::json_line;
 use crate::{Code, Fix, JsonLine, Limitation};
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use tracer_engine::impact::{CallPrediction, Effect};
 use tracer_engine::net::Name;
 
-/// The impact of a change on one call of `--calls`.
+/// The impact of a change on one call in the file of `impact --calls`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct CallImpact {
     pub id: Value,
@@ -17,7 +17,7 @@ pub struct CallImpact {
     pub after: ImpactVerdict,
     /// `breaks`, `mends`, `encrypts`, `decrypts`, `reroutes`, `none` or `unknown`
     pub effect: Code,
-    /// Fields of the call's input line that do not change the answer.
+    /// The names of the fields in the call's input line that were not used.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ignored: Vec<String>,
 }
@@ -46,7 +46,7 @@ pub struct ImpactAnswer {
     pub effects: BTreeMap<Code, u64>,
     /// Sorted by effect, `breaks` first, and then by the number of flows.
     pub groups: Vec<ImpactGroup>,
-    /// Covers all connections, also those without an effect.
+    /// The connections between each pair of namespaces, including connections that the change does not affect.
     pub namespaces: Vec<NamespaceImpact>,
     /// Null if nothing breaks, or if no fix was found.
     pub fixes: Option<ImpactFixes>,
@@ -63,8 +63,8 @@ pub struct ImpactFixes {
     pub fix: Fix,
 }
 
-/// The connections from namespace `from` to namespace `to` that have this effect and class. `external`, `node` and
-/// `unknown` stand for clients and servers without a namespace.
+/// The connections between two namespaces that have the same effect and class. For a client or server without a
+/// namespace, the field `from` or `to` has the value `external`, `node` or `unknown`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct NamespaceImpact {
     pub effect: Code,
@@ -116,7 +116,7 @@ pub struct ImpactGroup {
     pub connections: u64,
     pub flows: u64,
     pub last: Timestamp,
-    /// Why the effect is not known.
+    /// If `effect` is `unknown`, the reason why the effect cannot be predicted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
     /// What happens after the change, and what to do about it.
@@ -159,7 +159,7 @@ pub struct StrictScope {
     pub blockers: Vec<ImpactGroup>,
     /// The number of distinct connections for which the effect of STRICT cannot be predicted.
     pub undecided: u64,
-    /// The policies that can be applied now, as manifests. They must be applied from first to last.
+    /// The policies that can be applied now, as manifests. They must be applied in the given order.
     pub patch: Option<String>,
     pub commands: Vec<String>,
 }

@@ -1,8 +1,8 @@
 //! The lines of an inventory, which lists the connections of the last 30 days. `run --inventory` writes these lines to
 //! a file, and the daemon sends them as the answer to `Request::Connections`.
 //!
-//! The first line is the header. Each further line has connections of one client. The last line has the total number of
-//! connections, so that a reader notices if a part is missing.
+//! The first line is the header. Each line in the middle has connections of one client. The last line has the total
+//! number of connections, so that a reader notices if a part is missing.
 
 use crate::record::{Client, json_line};
 use crate::{Code, JsonLine, PublicCode, Record, Server, VERSION};
@@ -76,8 +76,7 @@ pub struct SeenConnection {
     pub security: Code,
 }
 
-/// The workload, Service, node or address of a client or server. For a peer outside the cluster, all fields are empty,
-/// or only `ip` is set.
+/// The workload, Service, node or address of a client or server. A peer outside the cluster has at most the field `ip`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ConnectionPeer {
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -101,12 +100,12 @@ pub struct ConnectionPeer {
 pub struct SentPayload {
     /// `http`, `http2`, `tls`, `tcp`, `none` or `unknown`
     pub send: Code,
-    /// If the Host is the address of the destination, an inventory has the text `destination ip` instead.
+    /// The HTTP Host. In an inventory, the destination's IP address is replaced by the text `destination ip`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host: Option<Name>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sni: Option<Name>,
-    /// The protocols, separated by commas.
+    /// The ALPN protocols, separated by commas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub alpn: Option<Name>,
     /// The Host or SNI was not seen.
@@ -114,9 +113,10 @@ pub struct SentPayload {
     pub name_unseen: bool,
 }
 
-/// The user ID for calls from gateways. Records do not contain the real one, and the simulation checks only whether
-/// there is one. With a user ID, the first bytes count as those that the gateway's proxy sent. Without one, the
-/// simulation would assume that the proxy still has to secure them.
+/// A stand-in for the user ID of a gateway's proxy, because records do not contain the real ID. For a call from a
+/// gateway, the simulation checks only whether the call has any user ID. If it has one, the simulation treats the first
+/// bytes as already secured by the proxy, which is true for a record. Without a user ID, it would treat them as a
+/// request that the proxy still has to secure.
 const GATEWAY_UID: u32 = 1337;
 
 impl InventoryLine {
@@ -193,15 +193,16 @@ impl From<SentPayload> for SentBytes {
 }
 
 impl SentPayload {
-    /// Returns the payload with the original Host, even if it is the address of the destination.
+    /// Returns the payload for a record. Unlike an inventory, a record keeps a Host that is the destination's IP
+    /// address.
     pub(crate) fn new(sends: &ClientBytes) -> Self {
         (&SentBytes::new(sends, None)).into()
     }
 }
 
 impl Record {
-    /// Returns the connection that this record describes, or `None` if the record has no first bytes. They are
-    /// missing if `reporter` is `destination`, or if an older version wrote the record.
+    /// Returns the connection that this record describes, or `None` if the record has no first bytes. The first bytes
+    /// are missing if `reporter` is `destination`, or if an older version of mesh-tracer wrote the record.
     pub fn to_connection(&self) -> Option<DistinctConnection> {
         let sent = SentBytes::from(self.first_bytes.clone()?);
         let Client { ip, namespace, pod_unknown, workload, workload_kind, mesh, .. } = &self.client;

@@ -1,7 +1,8 @@
 //! The public JSON: records, the protocol of the daemon's socket, and the answers of `explain`, `why` and `impact`.
 //!
-//! From mesh-tracer 1.0 on, no field of the format `v1` is renamed or removed. The types are separate from the
-//! engine's. So a change in the engine breaks the build of this crate, and not a user's dashboard.
+//! From mesh-tracer 1.0 on, no field of the format `v1` is renamed or removed. The types of this crate are separate
+//! from the engine's types. So a change in the engine cannot silently change the JSON and break a user's dashboard. It
+//! breaks the build of this crate instead.
 
 mod record;
 mod encode;
@@ -39,6 +40,6 @@ use std::borrow::Cow;
 
 pub const VERSION: &str = "v1";
 
-/// A code of `docs/reasons.md` such as `refused`, or another field value from a fixed list, such as `source` in
-/// `reporter`. A newer daemon may send codes that this version does not know.
+/// A code of `docs/reasons.md` such as `refused`, or another value from a fixed list, such as the value `source` of the
+/// field `reporter`. A newer daemon may send codes that this version does not know.
 pub type Code = Cow<'static, str>;

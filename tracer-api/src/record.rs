@@ -35,7 +35,8 @@ pub struct Record {
     #[serde(with = "crate::record::time")]
     pub time: Timestamp,
     pub node: Name,
-    /// Unique in the cluster, also after a restart of the daemon. A revision has the id of the record that it revises.
+    /// The id of the flow. It is unique in the cluster, even across restarts of the daemon. If a later record revises
+    /// the flow's verdict, both records have the same id.
     pub id: String,
     pub reporter: Code,
     pub client: Client,
@@ -50,7 +51,8 @@ pub struct Record {
     pub basis: Code,
     pub candidates: Vec<Candidate>,
     /// The component that accepted or refused the flow, or that could not be reached: `source`, `source-proxy`,
-    /// `network`, `destination-proxy`, `application`. Null if it is not known, and in records of older versions.
+    /// `network`, `destination-proxy`, `application`. Null if the component is unknown, or if an older version of
+    /// mesh-tracer wrote the record.
     #[serde(default)]
     pub ended_at: Option<Code>,
     #[serde(default)]
@@ -75,7 +77,7 @@ pub struct Record {
     pub bytes_received: u64,
     #[serde(default)]
     pub syn_retransmits: u32,
-    /// Present if the record stands for several flows. All other fields describe one of them.
+    /// Present if the record stands for several flows. The record's other fields describe just one of these flows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repeated: Option<RepeatedFlows>,
     pub legs: Vec<Leg>,
@@ -134,11 +136,11 @@ pub struct Candidate {
     pub cause: Option<Code>,
 }
 
-/// The flows that one record stands for. A record stands for several flows if a pod opens very many similar ones, or if
-/// the record is an exported summary.
+/// The flows that one record stands for. Flows are combined into one record if a pod opens very many similar
+/// connections, and in the summaries that are exported to an OpenTelemetry collector.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RepeatedFlows {
-    /// Includes the flow that the record describes.
+    /// The number of flows, including the one that the record's other fields describe.
     pub count: u64,
     /// Time of the first flow. The record's `time` is the time of the last one.
     #[serde(with = "crate::record::time")]
@@ -189,11 +191,11 @@ pub struct DroppedPackets {
     pub count: u64,
 }
 
-/// The number of events and records that are missing in a stream since the previous notice.
+/// The content of a notice of loss: how many events and records are missing from a stream since the previous notice.
 ///
-/// On the socket, a notice with zeros marks the end of the backlog, and a second one marks the end of the stream. If
-/// the client requested only the backlog, a single notice marks both. A journal has a notice only where something was
-/// lost.
+/// On the daemon's socket, a notice in which both counts are 0 is a marker. The first marker ends the backlog, and the
+/// second marker ends the stream. If the reader requested only the backlog, a single marker ends both. A journal has no
+/// markers: it has a notice only where something was lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Loss {
     /// Kernel events that never reached the daemon. Flows may be missing, or have less certain verdicts.
@@ -203,7 +205,7 @@ pub struct Loss {
 }
 
 /// A text that identifies notices of loss without parsing: every notice contains it, and no record does. Records have
-/// no field `lost`, and the quotes in their strings are escaped.
+/// no field `lost`. A string value cannot contain the text either, because JSON escapes the quotes inside strings.
 pub const LOSS_TEXT: &str = r#","lost":{"#;
 
 #[derive(Serialize, Deserialize)]
@@ -215,7 +217,8 @@ struct LossNotice {
     lost: Loss,
 }
 
-/// A line of which only the version is read, because other versions may have other fields.
+/// The `version` field of a line. It can be read even from a line of another format version, whose remaining fields may
+/// differ.
 #[derive(Deserialize)]
 struct VersionOnly {
     version: Code,
@@ -263,13 +266,13 @@ pub fn read_line(line: &str) -> Result<Line, InvalidLine> {
     }
 }
 
-/// The start of every line that mesh-tracer writes, up to its time.
+/// The text before the value of `time`, in every line that mesh-tracer writes.
 const HEAD: &[u8] = br#"{"version":"v1","time":""#;
 /// Length of `2026-11-23T10:00:00.123456789Z`.
 const TIME_LENGTH: usize = 30;
 
 /// Splits a line into its time and the text after it, without parsing either. This makes it faster to search for a few
-/// lines among many. The times sort as text, because all have the same length.
+/// lines among many. The times can be compared as text, because they all have the same length.
 ///
 /// Returns `None` if another program wrote or reformatted the line. The caller must then parse the line.
 pub fn split_time(line: &[u8]) -> Option<(&[u8], &[u8])> {

@@ -16,8 +16,8 @@ pub enum Request {
     Explain(String),
     /// `{"calls":["n1-18b3a7c2d10-7"]}`: one [`crate::Calls`] for flows of the backlog.
     Calls(Vec<String>),
-    /// `{"fix":[...]}`: one [`crate::Fixes`] for these calls. This daemon or another one returned them in a
-    /// [`crate::Calls`].
+    /// `{"fix":[...]}`: one [`crate::Fixes`] for the calls in the request. The client gets these calls beforehand with
+    /// `Request::Calls`, from this daemon or from other daemons.
     Fix(Vec<FailedCall>),
     /// `"connections"`: the inventory, as lines of [`crate::InventoryLine`].
     Connections,
@@ -28,7 +28,7 @@ pub enum Request {
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct ObserveRequest {
     pub backlog: Backlog,
-    /// Whether new records follow the backlog.
+    /// Whether the daemon keeps sending new records after it has sent the backlog.
     pub follow: bool,
     /// Groups of texts. The daemon sends only records that contain at least one text of every group.
     #[serde(default, skip_serializing_if = "SearchTexts::is_empty")]
@@ -38,7 +38,8 @@ pub struct ObserveRequest {
     pub status: bool,
 }
 
-/// Groups of texts. Each record that a command needs contains at least one text of every group.
+/// A text filter for records. A line passes if it contains at least one text of every group. For example,
+/// `[["a", "b"], ["c"]]` means (`a` or `b`) and `c`.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct SearchTexts(pub Vec<Vec<String>>);
@@ -73,16 +74,17 @@ pub struct Status {
     #[serde(with = "crate::record::time")]
     pub time: Timestamp,
     pub ready: bool,
-    /// The parts that are not ready yet, such as the facts.
+    /// The parts of the daemon that are not ready yet, such as the facts.
     pub waiting_for: Vec<String>,
     pub hooks: Vec<Hook>,
     pub events: Vec<EventCount>,
     /// Sockets that the probes do not track, because the socket maps were full.
     pub untracked_sockets: u64,
-    /// Socket events that were reported late, because the kernel had skipped the usual probe. They are not lost.
+    /// Socket events that a later probe reported, because the kernel had skipped the probe that normally reports them.
+    /// These events do not count as lost.
     #[serde(default)]
     pub late_events: u64,
-    /// Dropped packets that are counted, but were too many to report one by one.
+    /// Dropped packets that the probes counted but did not report as events, because of the rate limit.
     #[serde(default)]
     pub limited_drop_events: u64,
     pub facts: Vec<FactsStatus>,
@@ -111,7 +113,7 @@ pub struct Hook {
     /// Whether the user has turned the probe off.
     #[serde(default)]
     pub disabled: bool,
-    /// Why no probe is attached, and what is not reported without it.
+    /// Why the probe is not attached, and which information is missing as a result.
     pub off_because: Option<String>,
     /// How often the kernel could not run the probe.
     pub missed: u64,
@@ -151,7 +153,8 @@ pub struct FactsStatus {
     /// The number of objects with values that this version cannot read.
     #[serde(default)]
     pub partly_read: u64,
-    /// Some of these objects, with the unread values. An answer that depends on such an object names it.
+    /// Examples of the objects that `partly_read` counts, each with the values that could not be read. If an answer of
+    /// a command depends on a partly read object, the answer names the object.
     #[serde(default)]
     pub unread: Vec<String>,
 }
@@ -179,7 +182,7 @@ pub struct DaemonVersion {
     pub version: String,
 }
 
-/// Counts of records since the daemon's start, and of readers.
+/// Counts of the records since the daemon's start, and counts of the readers on its socket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct RecordCounts {
     pub made: u64,
@@ -213,7 +216,7 @@ pub struct ExportStatus {
     pub collector: String,
     pub sent: u64,
     pub lost: u64,
-    /// Records that wait in memory.
+    /// Records that wait in memory to be sent.
     pub waiting: u64,
     /// Why the last records were not delivered. Null if they were delivered.
     pub why: Option<String>,
@@ -237,7 +240,7 @@ impl SearchTexts {
         self.0.iter().map(Vec::len).sum()
     }
 
-    /// Returns whether the line is a record that the command may need, or a notice of loss.
+    /// Returns whether the line passes the filter. A notice of loss always passes.
     pub fn may_match(&self, line: &str) -> bool {
         self.0.iter().all(|group| group.iter().any(|text| line.contains(&**text))) || line.contains(LOSS_TEXT)
     }

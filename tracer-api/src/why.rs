@@ -1,4 +1,5 @@
-//! The answer of `why`. Only the command creates it; no daemon sends it.
+//! The answer of `mesh-tracer why`. The command builds this answer from records; it is not part of the socket's
+//! protocol.
 
 use crate::record::json_line;
 use crate::{Candidate, Code, Fix, JsonLine};
@@ -20,8 +21,8 @@ pub struct WhyAnswer {
     pub nodes: Vec<Name>,
     /// The number of all flows of the subject between `since` and `until`, including those without a problem.
     pub flows: u64,
-    /// The number of flows that have a problem but are not in `troubles`: by default, those of health checks, scrapes
-    /// and the control plane. Zero if the user asks for these flows.
+    /// The number of flows that have a problem but are left out of `troubles`, because they belong to health checks,
+    /// metric scrapes or the control plane. Zero with `--all`, which includes such flows.
     pub hidden: u64,
     /// The problems, sorted: rejected flows before others, then application traffic before other traffic, then by
     /// descending `count`.
@@ -36,18 +37,19 @@ pub struct Problem {
     pub class: Code,
     pub reason: Option<Code>,
     pub cause: Option<Code>,
-    /// The possible verdicts, if the class is `undetermined`, or `rejected` for an unknown reason. Otherwise empty.
+    /// The verdicts that are still possible. Empty unless the class is `undetermined`, or the flows were rejected for
+    /// an unknown reason.
     pub candidates: Vec<Candidate>,
     /// As in a record.
     pub ended_at: Option<Code>,
-    /// The code of a symptom. If it is present, the flows got through, and `explanation` and `remedy` describe the
-    /// symptom.
+    /// The code of a symptom, such as `answer-not-http`. If there is a symptom, the flows got through, and
+    /// `explanation` and `remedy` describe the symptom.
     pub symptom: Option<Code>,
     /// Whether the flows are connection attempts without an answer so far.
     pub connecting: bool,
     /// As in a record.
     pub traffic: Code,
-    /// Such as `shop/web:80`, `svc/shop/web:80` or `10.1.2.3:80`.
+    /// The destination, such as `shop/web:80`, `svc/shop/web:80` or `10.1.2.3:80`.
     pub to: String,
     pub count: u64,
     #[serde(with = "crate::record::time")]
@@ -83,7 +85,8 @@ pub struct Example {
 /// One reason why the answer may be incomplete.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Limitation {
-    /// Such as `events-lost`, or `window` if the records do not cover the whole time.
+    /// The kind of limitation, such as `events-lost`. The code `window` means that the records cover only a part of the
+    /// time range.
     pub code: Code,
     pub says: String,
 }

@@ -24,7 +24,8 @@ const NO_ACCEPT_QUEUE: Option<&str> = Some("SYNs that a full accept queue drops"
 const NO_DROPS: Option<&str> = Some("dropped packets");
 const NO_NETNS: Option<&str> = Some("the pod in which a packet without a socket was dropped");
 
-/// Calls the macro `$callback` with the whole list. Each entry is `GLOBAL: structure, path, without;`.
+/// Calls the macro `$callback` with the whole list. Each entry has the form `GLOBAL: structure, path, without;`, whose
+/// four parts are the fields of [`KernelField`].
 #[macro_export]
 macro_rules! with_kernel_fields {
     ($callback:ident) => {

@@ -2,16 +2,15 @@
 //!
 //! Every event is an [`EventHeader`] and a body whose type follows from [`EventHeader::kind`]. The structures hold only
 //! integers in native byte order, with explicit padding, so that they have the same layout in both crates. The
-//! assertions at the end of this file compare their sizes with the expected ones. If you change a structure, adapt both
-//! crates.
+//! assertions at the end of this file check the size of each structure. If you change a structure, adapt both crates.
 #![no_std]
 
 mod kernel_fields;
 
 pub use kernel_fields::{KERNEL_FIELDS, KernelField};
 
-/// The beginning of every event. It describes the whole socket, so that an event can be understood without earlier
-/// ones.
+/// The beginning of every event. It repeats the socket's addresses and owner, so that each event can be understood
+/// without earlier events.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct EventHeader {
@@ -82,7 +81,8 @@ pub struct AcceptBody {
     pub padding: u32,
 }
 
-/// Body of [`kind::FIRST_BYTES`]. `length` bytes of payload follow it. The rest of the ring record is unused.
+/// Body of [`kind::FIRST_BYTES`]. The payload follows this body, and its size in bytes is `length`. The event's entry
+/// in the ring buffer may have unused space after the payload.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct FirstBytesBody {
@@ -107,8 +107,8 @@ pub struct CloseBody {
 /// Body of [`kind::DROP`]: the kernel discarded a TCP segment.
 ///
 /// `EventHeader::socket` has the addresses of the segment: `local` is its source, and `remote` its destination.
-/// REDIRECT and DNAT may already have changed them. The cookie is 0 if the segment's socket is unknown. This is common
-/// for incoming segments, because most of their drops happen before the kernel looks up the socket
+/// REDIRECT and DNAT may already have changed them. The cookie is 0 if the segment's socket is unknown. An unknown
+/// socket is common for incoming segments, because they are usually dropped before the kernel looks up the socket
 /// (`docs/kernel.md#trap-6`).
 #[repr(C)]
 #[derive(Clone, Copy)]
@@ -121,8 +121,10 @@ pub struct DropBody {
     pub flags: u32,
 }
 
-/// Body of [`kind::OPEN`]: a socket that is older than the probes, or one for which the socket maps had no room. For an
-/// older socket, this event does not go through the ring: the daemon reads it from the file of the iterator
+/// Body of [`kind::OPEN`]. This event reports a socket that was opened before the probes started, or a socket that the
+/// probes cannot track because their maps are full.
+///
+/// In the first case, the event bypasses the ring buffer: the daemon reads it from the output of the eBPF iterator
 /// `open_sockets`.
 #[repr(C)]
 #[derive(Clone, Copy)]
@@ -145,7 +147,7 @@ pub struct DropKey {
     pub destination: [u8; 16],
 }
 
-/// An event as it lies in the ring.
+/// The layout of an event in the ring buffer.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct Event<B> {
@@ -171,8 +173,8 @@ pub mod connect_flags {
     pub const HANDSHAKE: u32 = 1;
     /// The connect failed: the socket went from SYN_SENT to CLOSE.
     pub const FAILED: u32 = 2;
-    /// A RST answered the SYN, or the answer is unknown. If a refused connect lacks this flag, an ICMP error answered
-    /// the SYN.
+    /// A RST answered the SYN. A connect can also be refused by an ICMP error, and then this flag is not set. If the
+    /// probes did not see the start of the connect, they cannot distinguish the two cases, and assume a RST.
     pub const RESET_RECEIVED: u32 = 4;
 }
 
@@ -180,8 +182,8 @@ pub mod connect_flags {
 pub mod direction {
     pub const SENT: u32 = 0;
     pub const RECEIVED: u32 = 1;
-    /// Bit that is added to `SENT` or `RECEIVED` for a later segment of an HTTP/2 connection. Such a segment may
-    /// contain the HEADERS frame.
+    /// Bit that is added to `SENT` or `RECEIVED` for a segment that follows the first payload of an HTTP/2 connection.
+    /// Such a segment may contain the HEADERS frame.
     pub const CONTINUED: u32 = 2;
 }
 
@@ -217,8 +219,8 @@ pub mod drop_reason {
 
     /// Length of the array that counts drops by reason.
     pub const SLOTS: u32 = 256;
-    /// The slot that counts all kernel reasons with this number or a higher one. Only subsystems of the kernel, such as
-    /// Open vSwitch, use such numbers.
+    /// The shared slot for all kernel reasons whose number is `OTHER` or higher. Only subsystems of the kernel, such as
+    /// Open vSwitch, use such high numbers.
     pub const OTHER: u32 = SLOTS - 2;
 
     /// Returns the slot that counts this reason.
@@ -232,7 +234,8 @@ pub mod drop_reason {
     }
 }
 
-/// Slots of the per-CPU counters. `EMITTED` counts every attempt, so emitted = decoded + malformed + lost.
+/// Slots of the per-CPU counters. `EMITTED` counts every attempt to emit an event, even a failed one, so emitted =
+/// decoded + malformed + lost.
 pub mod counter {
     use crate::kind;
 
@@ -249,18 +252,20 @@ pub mod counter {
     pub const COUNT: u32 = RATE_LIMITED + 1;
 }
 
-/// Bit that is set in cookies from the probes, and never in cookies from the kernel, which do not grow that large.
-/// Sockets that are older than the probes may need a cookie from the probes.
+/// Bit that marks a cookie that the probes assigned. They assign one if a socket was opened before they started and has
+/// no cookie from the kernel. The kernel's own cookies never grow large enough to have this bit.
 pub const ASSIGNED_COOKIE: u64 = 1 << 62;
 
-/// Offset of a structure field that this kernel does not have.
+/// Placeholder for the offset of a structure field that the running kernel does not have.
 pub const ABSENT: u32 = u32::MAX;
 
-/// If the global `LIVE_MASK` has this value, the probes keep tracked sockets in a hash map instead of an array. This is
-/// for kernels without atomic compare-and-swap in eBPF. The verifier then removes the code that uses the array.
+/// A value for the global `LIVE_MASK` in `tracer-ebpf`. It makes the probes keep tracked sockets in a hash map instead
+/// of an array. The array needs atomic compare-and-swap, which some kernels do not support in eBPF. With this value,
+/// the code for the array is unreachable, and the verifier removes it.
 pub const NO_SOCKET_ARRAY: u32 = u32::MAX;
 
-/// The largest payload of one event. A longer one is cut off, such as a large ClientHello (`docs/kernel.md#trap-15`).
+/// The largest payload of one event. A longer payload, such as a large ClientHello, is truncated
+/// (`docs/kernel.md#trap-15`).
 pub const MAX_FIRST_BYTES: usize = 2048;
 
 const _: () = {

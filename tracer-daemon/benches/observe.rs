@@ -1,5 +1,5 @@
-//! Measures how many flows per second `observe` can show. The flows go through a real socket. When `observe` ends, it
-//! prints how many flows it missed.
+//! Measures how many flows per second `observe` can show. The flows go through a real socket. The result is the summary
+//! that `observe` prints at its end, which includes the number of missed flows.
 
 mod flow;
 

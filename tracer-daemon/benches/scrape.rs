@@ -14,8 +14,8 @@ use tracer_daemon::sink::http::{HttpListener, HttpState};
 use tracer_daemon::sink::metrics::{self, Exposition, MetricsOptions};
 use tracer_engine::record::Record;
 
-/// The maximum number of series, and also the number of flows. Each flow creates at least one series, so the flows
-/// reach the maximum.
+/// The limit on the number of series. The bench records the same number of flows. Each flow creates at least one
+/// series, so the limit is reached.
 const SERIES: usize = 10_000;
 const ROUNDS: usize = 101;
 

@@ -1,5 +1,5 @@
-//! The time that `why` needs for a journal with 1,000,000 flows of one day. One flow in a hundred belongs to the
-//! workload that `why` is asked about.
+//! Measures how long `mesh-tracer why` needs for a journal of one day with 1,000,000 flows. One flow in a hundred
+//! belongs to the workload that `why` is asked about.
 
 use std::fs::{self, File};
 use std::io::{BufWriter, Write};
@@ -55,11 +55,13 @@ fn run_why(path: &Path, since: Duration) -> Duration {
     time
 }
 
-/// Writes the records of a real mesh many times, each with its own time and id. Returns the size of the journal.
+/// Writes a journal that repeats the records of a real mesh many times. Each copy gets its own time and id. Returns the
+/// size of the journal.
 fn write_journal(path: &Path) -> u64 {
     let tape = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/tapes/basic/expected.jsonl");
     let records = fs::read_to_string(tape).expect("the records of a tape");
-    // The bench asks `why` about the workload `db`. In `others`, `db` is renamed, so that these records do not match.
+    // The bench asks `why` about the workload `db`. The records in `others` must not match this question, so `db` is
+    // renamed to `xy` in them.
     let others: Vec<String> =
         records.lines().map(|line| line.replace("\"db\"", "\"xy\"").replace("/db\"", "/xy\"")).collect();
     let of_subject: Vec<&str> = records.lines().filter(|line| line.contains("\"workload\":\"db\"")).collect();

@@ -1,9 +1,10 @@
 //! The daemon: it starts all parts, and connects them with bounded channels.
 //!
 //! The probes and the cluster send their data to the engine's thread, and the engine sends records to the sinks. On
-//! shutdown, the parts stop in this order, so that nothing is lost. The engine, the watches of the API server, the
-//! journal, the tape, the inventory's file and the compression of the export have threads of their own. All other parts
-//! are tasks.
+//! shutdown, the probes and the cluster stop first, then the engine, then the sinks, so that nothing is lost.
+//!
+//! These parts have threads of their own: the engine, the watches of the API server, the journal, the tape, the writer
+//! of the inventory file, and the compression of exported records. All other parts are tokio tasks.
 
 mod cluster;
 mod engine;
@@ -50,8 +51,8 @@ use tracing::{error, info, warn};
 /// probes count them.
 const MESSAGES: usize = 16;
 
-/// After this time, readers can connect to the socket even if the daemon is not ready. Then `mesh-tracer status` can
-/// show what is missing.
+/// Readers normally cannot connect to the socket until the daemon is ready. After this time they can connect anyway, so
+/// that `mesh-tracer status` can show what the daemon is waiting for.
 const READY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A running daemon. To end it, set its `StopSignal` and call `finish`.
@@ -80,8 +81,8 @@ enum FactsTask {
     Cluster(Thread<()>),
 }
 
-/// The source of the facts, before the `FactsTask` starts. Files are already read, so that the user learns of invalid
-/// files before any probe is attached.
+/// The source of the facts, before the `FactsTask` starts. If the facts come from files, the files have already been
+/// read at this point. An invalid file is therefore reported before any probe is attached.
 enum OpenedFacts {
     Files(FileFactsForwarder, Vec<ClusterChange>),
     Cluster(ApiTarget, ClusterWatch),
@@ -101,8 +102,8 @@ impl Daemon {
     /// Starts the daemon. It binds its addresses and opens all files before it attaches the probes. A wrong setting is
     /// therefore reported before anything is traced.
     ///
-    /// It does not wait for the API server, because the ring buffer of the probes could fill up meanwhile. If the API
-    /// server refuses the daemon, `wait_for_error` returns the error.
+    /// This function does not wait for the API server, because the ring buffer of the probes could fill up meanwhile.
+    /// If the API server refuses the daemon, `wait_for_error` returns the error.
     pub async fn start(config: DaemonConfig, stop: &StopSignal) -> Result<Self, CommandError> {
         let DaemonConfig {
             node,
@@ -199,7 +200,8 @@ impl Daemon {
         let mut scope = ScopeUpdater::new(&scope, origin.node.clone());
         scope.attach(probes.take_scope());
         status.set_hooks(probes.hooks(), probes.missing_fields());
-        // `mesh-tracer status` can ask for the counts before the `ProbeForwarder` reads them for the first time.
+        // Set the event counts now, because `mesh-tracer status` may ask for them before the `ProbeForwarder` has read
+        // them for the first time.
         status.set_events(&probes.read_counts().map_err(CommandError::unavailable)?);
         let mut open_sockets = Vec::new();
         probes.read_open_sockets(&mut open_sockets).map_err(CommandError::unavailable)?;
@@ -249,8 +251,9 @@ impl Daemon {
                 (FactsTask::Cluster(thread), Some(connected))
             }
         };
-        // The engine gets the open sockets before any of their events. If the facts come from files, the engine already
-        // knows the pods of these sockets.
+        // Send the open sockets before the `ProbeForwarder` starts, so that the engine knows each socket before it gets
+        // the socket's events. Facts from files were sent above, so the engine can already find the pods of these
+        // sockets.
         to_engine.send(EngineMessage::Events(open_sockets)).await.map_err(|_| engine_ended())?;
 
         let report = {
@@ -311,8 +314,8 @@ impl Daemon {
         }
     }
 
-    /// Waits until all parts have ended. Must be called after the `StopSignal` is set. Each part ends after the parts
-    /// that send to it, so that it can process all their messages.
+    /// Waits until all parts have ended. Must be called after the `StopSignal` is set. A part ends only after all its
+    /// senders have ended, so that none of their messages is lost.
     pub async fn finish(self) {
         let Self {
             publishing,
@@ -375,8 +378,9 @@ fn open_inventory(path: Option<PathBuf>, origin: &Origin) -> io::Result<(SharedI
     Ok((inventory, Some(writer)))
 }
 
-/// Returns a function that sends questions to the engine. Its reference to the channel is weak, so that a reader cannot
-/// keep the engine alive while the daemon stops.
+/// Returns a function that sends questions to the engine. The engine runs until all senders of its channel are dropped.
+/// The function holds only a weak sender, so that a connected reader cannot keep the engine running during the
+/// shutdown.
 fn engine_asker(engine: &mpsc::Sender<EngineMessage>) -> Arc<dyn Fn(EngineQuestion) -> PendingAnswer + Send + Sync> {
     let engine = engine.downgrade();
     Arc::new(move |question| {
@@ -389,8 +393,9 @@ fn engine_asker(engine: &mpsc::Sender<EngineMessage>) -> Arc<dyn Fn(EngineQuesti
     })
 }
 
-/// Moves the socket to its path once the daemon is ready, or after `READY_TIMEOUT`. A script can wait until the path
-/// exists, and then make the calls that the daemon should trace.
+/// Moves the socket file from its temporary path to its public path once the daemon is ready, or after `READY_TIMEOUT`.
+/// A script can therefore wait for the public path to appear before it opens the connections that the daemon should
+/// trace.
 async fn publish_when_ready(socket: Weak<SocketFile>, ready: Readiness) {
     let publish = || {
         if let Some(Err(error)) = socket.upgrade().map(|socket| socket.publish()) {

@@ -56,7 +56,7 @@ pub struct GlobalArgs {
     /// Disable colours if set to any value (no-color.org)
     #[arg(long, hide = true, env = "NO_COLOR", value_name = "ANYTHING", global = true)]
     no_color: Option<OsString>,
-    /// Whether the user called the program as `kubectl mesh-tracer`. It then uses the same cluster as kubectl.
+    /// Whether the user ran the program as `kubectl mesh-tracer`. If so, the program uses the same cluster as kubectl.
     #[arg(skip)]
     pub as_plugin: bool,
 }
@@ -120,8 +120,8 @@ pub enum Command {
 /// The reason why the command line or the file of `--config` is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum UsageError {
-    /// An error of clap, or the text of `--help` or `--version`. clap chooses stdout or stderr for it, and the exit
-    /// status.
+    /// An error of clap, or the text of `--help` or `--version`. In each case, clap decides on the exit status and on
+    /// whether the text goes to stdout or stderr.
     #[error(transparent)]
     Clap(#[from] clap::Error),
     #[error(transparent)]
@@ -180,7 +180,8 @@ fn command_for(program: Option<&OsString>) -> clap::Command {
     if program.is_some_and(is_plugin) { command.bin_name("kubectl mesh-tracer") } else { command }
 }
 
-/// Returns whether kubectl runs the program as a plugin. The file is then called `kubectl-mesh_tracer`.
+/// Returns whether kubectl runs the program as a plugin. As a plugin, the executable has the name
+/// `kubectl-mesh_tracer`.
 fn is_plugin(program: &OsString) -> bool {
     let name = Path::new(program).file_name();
     name.is_some_and(|name| name.to_string_lossy().starts_with("kubectl-"))

@@ -21,7 +21,7 @@ pub(crate) const SOCKET_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const NODE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of daemons that are asked at the same time.
 const MAX_PARALLEL_REQUESTS: usize = 64;
-/// The time between two checks whether a node has a new daemon.
+/// The interval at which `wait_for_daemon` checks whether a node has a running daemon again.
 const REPLACEMENT_INTERVAL: Duration = Duration::from_secs(2);
 /// The largest number of calls that one fix repairs.
 const MAX_FIXED_CALLS: usize = 128;
@@ -31,8 +31,8 @@ type BoxedWriter = Box<dyn AsyncWrite + Send + Unpin>;
 
 /// The lines of a daemon's answer.
 ///
-/// The writer stays open although the client sends nothing more, because the daemon treats a closed direction as a
-/// disconnect.
+/// The client sends nothing after its request, but keeps the writer open. If the writer were closed, the daemon would
+/// assume that the client has disconnected.
 pub(crate) struct AnswerLines {
     lines: Lines<BufReader<BoxedReader>>,
     _writer: BoxedWriter,
@@ -45,12 +45,12 @@ pub(crate) enum DaemonClient {
     AllNodes(Box<AllNodesClient>),
 }
 
-/// A connection to the API server, which reaches the daemon of each node.
+/// A client that reaches the daemon of each node through the API server.
 pub(crate) struct AllNodesClient {
     fleet: Fleet,
     /// The daemons that existed when the client connected.
     members: Vec<FleetMember>,
-    /// Limits the number of parallel requests, because the API server carries the data of all of them.
+    /// Limits the number of parallel requests, because all their data passes through the API server.
     slots: Semaphore,
 }
 
@@ -127,11 +127,11 @@ impl DaemonClient {
         }
     }
 
-    /// Returns a fix for each group of flow ids. If there are too many flows, the last ones of the groups are left out.
-    /// So each group must begin with its most important flow.
+    /// Returns a fix for each group of flow ids. At most `MAX_FIXED_CALLS` flows are considered in total, and flows at
+    /// the end of a group are left out first. Each group must therefore begin with its most important flow.
     ///
-    /// Each daemon returns the calls of the flows that it reported. One daemon then makes the fixes for all these calls
-    /// together, so that no fix undoes another.
+    /// This takes two steps. First, the daemon that reported a flow returns the flow's call. Then a single daemon
+    /// computes the fixes for all calls together, so that no fix undoes another.
     pub(crate) async fn fix_flows(&self, groups: &[Vec<String>]) -> Vec<FixReport> {
         let ids = select_flows(groups);
         let lookups = self.look_up_calls(&ids).await;
@@ -143,7 +143,7 @@ impl DaemonClient {
                     indexes.insert(*id, calls.len());
                     calls.push(call);
                 }
-                // The call or the reason of its failure is undetermined, so no fix can be tried.
+                // It is undetermined which call the client made or why the call failed, so no fix can be tried.
                 CallLookup::Open => {}
                 CallLookup::Unknown(why) => drop(unknown.insert(id, why)),
             }
@@ -207,8 +207,8 @@ impl DaemonClient {
         }
     }
 
-    /// Returns objects that repair these calls together. Every daemon can read the facts of the whole cluster, so the
-    /// answer of one daemon is enough.
+    /// Returns Kubernetes and Istio objects that repair all these calls. Every daemon can read the facts of the whole
+    /// cluster, so the answer of one daemon is enough.
     async fn fix_calls(&self, calls: Vec<FailedCall>) -> Result<Fixes, String> {
         let request = Request::Fix(calls);
         let line = match self {
@@ -280,7 +280,8 @@ impl AllNodesClient {
         let (mut lines, mut process) =
             self.send_request(member, request).await.map_err(|why| missing_node(member, &why))?;
         let next = tokio::time::timeout(NODE_TIMEOUT, lines.next()).await;
-        // If the daemon refuses the request, return its error without the words "node ... is missing".
+        // The first `?` handles a timeout, which is reported as a missing node. The second `?` returns other errors
+        // unchanged, such as a refusal by the daemon.
         match next.map_err(|_| missing_node(member, &describe_timeout()))?? {
             Some(line) => Ok(line),
             None => match process.read_errors().await {
@@ -293,8 +294,9 @@ impl AllNodesClient {
     }
 }
 
-/// Returns the daemon that reported a flow. The id of a flow begins with the name of its node and a `-`. If there are
-/// nodes `node` and `node-1`, the ids of `node-1` fit both names, so the longest name that fits is the right one.
+/// Returns the daemon that reported a flow. The id of a flow begins with the name of its node and a `-`. Several names
+/// may match: an id that begins with `worker-1-` matches both the nodes `worker` and `worker-1`. The longest matching
+/// name is used.
 fn member_of_flow<'m>(members: &'m [FleetMember], id: &str) -> Result<&'m FleetMember, CommandError> {
     let is_owner = |member: &&FleetMember| id.strip_prefix(&*member.node).is_some_and(|rest| rest.starts_with('-'));
     let member = members.iter().filter(is_owner).max_by_key(|member| member.node.len());
@@ -305,7 +307,8 @@ fn member_of_flow<'m>(members: &'m [FleetMember], id: &str) -> Result<&'m FleetM
     })
 }
 
-/// Returns the flows that one fix is made for: the first flow of every group, then the second, and so on.
+/// Selects up to `MAX_FIXED_CALLS` flows to fix: the first flow of every group, then the second flow of every group,
+/// and so on.
 fn select_flows(groups: &[Vec<String>]) -> Vec<&str> {
     let longest = groups.iter().map(Vec::len).max().unwrap_or_default();
     let ids = (0..longest).flat_map(|index| groups.iter().filter_map(move |group| group.get(index)));
@@ -329,7 +332,8 @@ fn owned_strings(ids: &[&str]) -> Vec<String> {
     ids.iter().map(|id| (*id).to_owned()).collect()
 }
 
-/// Returns one result for each of the `count` flows, even if the answer is shorter or an error.
+/// Parses the answer to `Request::Calls`. `count` is the number of requested flows. The result always has this length,
+/// even if the answer has fewer entries or is an error.
 fn parse_calls(answer: Result<String, CommandError>, count: usize) -> Vec<CallLookup> {
     let line = answer.map_err(|error| error.to_string());
     match line.and_then(|line| Calls::from_line(&line).map_err(|error| describe_invalid_answer(&error))) {
@@ -353,7 +357,8 @@ pub(crate) fn describe_timeout() -> String {
     format!("no answer from its daemon within {NODE_TIMEOUT:?}")
 }
 
-/// Returns the error for a question that only a daemon can answer. A recording has no daemon to ask.
+/// Returns the error for a question that only a daemon can answer. It is used if the source is a recording, such as a
+/// journal or a tape.
 pub(crate) fn no_daemon() -> CommandError {
     CommandError::input(anyhow!(
         "cannot explain a flow from a recording; use `mesh-tracer explain` with --facts or --kube"

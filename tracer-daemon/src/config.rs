@@ -1,5 +1,5 @@
-//! The settings of the daemon, checked before anything is opened. `cli` reads them from the command line and the config
-//! file.
+//! The settings of the daemon. The module `cli` reads them from the command line and the config file. This module
+//! validates them before the daemon opens any file or socket.
 
 mod otlp;
 
@@ -35,7 +35,7 @@ pub struct DaemonConfig {
     pub socket: PathBuf,
     /// Whether to write Kubernetes Events. They go to the API server that the facts come from.
     pub events: bool,
-    /// The export by OpenTelemetry, if there is a collector.
+    /// The settings of the OpenTelemetry export. `None` if no collector is configured.
     pub otlp: Option<OtlpConfig>,
 }
 
@@ -144,8 +144,9 @@ impl TryFrom<RunArgs> for DaemonConfig {
                     WatchedPods::OnDemand => PodScope::OnDemand(node.clone()),
                     WatchedPods::Node => PodScope::Node(node.clone()),
                 };
-                // With facts on demand, most data comes from lists, so it should be compressed. The API server
-                // compresses ordinary lists, but not streaming lists.
+                // With facts on demand, most data from the API server arrives in list responses, so compressing them
+                // pays off. The API server compresses ordinary lists but not streaming lists, so this mode turns
+                // streaming off.
                 let streaming = !matches!(pods, PodScope::OnDemand(_));
                 let watch = ClusterWatch { istio: istio.clone(), pods, timing: ApiTiming::default(), streaming };
                 FactsConfig::Cluster { target, watch: Box::new(watch) }
@@ -194,13 +195,14 @@ impl FactsSource {
     }
 }
 
-/// Returns whether `socket` is the default path and does not exist. Then there is probably no daemon on this machine.
+/// Returns whether `socket` is the default path and does not exist. In that case, probably no daemon runs on this
+/// machine.
 pub fn has_no_daemon(socket: &Path) -> bool {
     socket == Path::new(DEFAULT_SOCKET) && !socket.exists()
 }
 
-/// Returns the API server through which a command reaches the daemons. A missing `--kube` has the same meaning as
-/// `--kube` without a name.
+/// Returns the API server through which a command reaches the daemons. If `--kube` is not given, behaves as if it were
+/// given without a context name.
 pub fn api_server(mut kube: KubeArgs) -> ApiTarget {
     kube.kube.get_or_insert_default();
     kube_target(kube, true).unwrap_or(ApiTarget::InCluster)
@@ -214,8 +216,8 @@ pub fn own_cluster(kube: &KubeArgs) -> Option<ApiTarget> {
 /// Returns the API server that the options select. Returns `None` if they select none.
 ///
 /// - `--kube=CONTEXT` selects this context of the kubeconfig.
-/// - `--kube` without a name selects the current context of the kubeconfig. In a pod without KUBECONFIG, it selects the
-///   API server of the pod's cluster.
+/// - `--kube` without a context name selects the current context of the kubeconfig. But if the program runs in a pod
+///   and KUBECONFIG is not set, it selects the API server of the pod's cluster.
 /// - With neither `--kube` nor `--facts`, a program in a pod also uses the API server of the pod's cluster.
 fn kube_target(kube: KubeArgs, has_no_files: bool) -> Option<ApiTarget> {
     let KubeArgs { kube, kubernetes_service_host, kubeconfig } = kube;

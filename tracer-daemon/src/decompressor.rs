@@ -7,8 +7,8 @@ use zstd::Decoder;
 /// The first byte of a zstd frame (RFC 8878, 3.1.1). A line with a JSON object starts with another byte.
 const FRAME: u8 = 0x28;
 
-/// A reader of plain or compressed lines. If the compressed data is truncated, the reader returns everything that can
-/// be decompressed, and no error.
+/// A reader of plain or compressed lines. Truncated compressed data is not an error: the reader returns everything that
+/// can be decompressed, and then reports the end of the file.
 pub(crate) enum Decompressor<R: BufRead> {
     Plain(R),
     Zstd(BufReader<Decoder<'static, R>>),

@@ -2,11 +2,12 @@
 
 use std::io;
 
-/// The answer of a command that could do its work.
+/// The result of a command that ran without a `CommandError`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CommandAnswer {
     Yes,
-    /// The answer is "no", or it is incomplete, for example because one node did not reply.
+    /// The answer is negative (for example, `status` found a problem) or incomplete (for example, a node did not
+    /// reply).
     No,
 }
 

@@ -1,4 +1,5 @@
-//! An HTTP client for collectors and stores. The client of the API server is in `tracer-kube`.
+//! An HTTP client for OpenTelemetry collectors and for the databases of `--store`. The client for the Kubernetes API
+//! server is in `tracer-kube`.
 
 use anyhow::{Context, anyhow};
 use http_body_util::Full;
@@ -19,7 +20,7 @@ use tracer_text::message;
 /// The files for connections with TLS.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct TlsFiles {
-    /// The certificates of the authorities to trust. `None` stands for the authorities that this machine trusts.
+    /// A file with the CA certificates to trust. With `None`, the client uses the trust store of this machine.
     pub authority: Option<PathBuf>,
     pub identity: Option<ClientIdentity>,
 }
@@ -59,7 +60,7 @@ impl HttpClient {
         Ok(Self { client: Client::builder(TokioExecutor::new()).pool_max_idle_per_host(1).build(connector) })
     }
 
-    /// Sends a request, and returns the head of the response. The caller has to set a time limit.
+    /// Sends a request, and returns the head of the response. This function has no timeout, so wrap it in one.
     pub(crate) async fn send(&self, request: Request<Full<Bytes>>) -> Result<Response<Incoming>, String> {
         let response = self.client.request(request).await;
         response.map_err(|error| message(&format!("{:#}", anyhow::Error::new(error))).into_owned())

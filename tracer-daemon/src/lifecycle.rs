@@ -1,7 +1,8 @@
 //! Start and stop of the daemon: readiness, and a shutdown that begins with the inputs and ends with the sinks.
 //!
-//! Only the parts that read events or facts, or accept connections, wait for the `StopSignal`. All other parts end when
-//! their input channel closes, so everything that the daemon has received is still processed.
+//! Only the inputs of the daemon wait for the `StopSignal`: the parts that read events, read facts or accept
+//! connections. All other parts end when their input channel closes, so everything that the daemon has received is
+//! still processed.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -33,8 +34,8 @@ pub struct Readiness {
     reached: Arc<Notify>,
 }
 
-/// A condition that is not met yet. The condition counts as met when this value is dropped, so an early return cannot
-/// block readiness for ever.
+/// A guard for a condition that is not met yet. Dropping the guard marks the condition as met. A function that holds
+/// the guard and returns early therefore cannot block readiness for ever.
 #[derive(Debug)]
 #[must_use = "if it is dropped immediately, it blocks nothing"]
 pub struct ReadinessBlock {
@@ -94,7 +95,8 @@ impl Readiness {
     pub async fn wait(&self) {
         loop {
             let mut reached = pin!(self.reached.notified());
-            // Register before the check. Otherwise, a notification right after the check would be missed.
+            // Register for notifications before checking `is_ready`, so that a notification right after the check is
+            // not missed.
             reached.as_mut().enable();
             if self.is_ready() {
                 return;

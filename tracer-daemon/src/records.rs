@@ -28,13 +28,13 @@ use tracer_kube::watch::ApiTarget;
 /// A place to read records from.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RecordSource {
-    /// The daemon of this node, by the path of its socket.
+    /// The daemon of this node, identified by the path of its socket.
     Socket(PathBuf),
-    /// A file of `run --journal`, or `-` for stdin, which can be read only once.
+    /// A file that `run --journal` wrote, or `-` for stdin. Stdin can be read only once.
     Journal(PathBuf),
     Tape(PathBuf),
     Store(RecordStore),
-    /// The daemons of all nodes, by the API server and the namespace of the DaemonSet.
+    /// The daemons of all nodes, reached through an API server. The string is the namespace of their DaemonSet.
     AllNodes(ApiTarget, String),
 }
 
@@ -55,7 +55,7 @@ pub(crate) enum StreamItem {
     /// The status of a daemon, if the request asks for it. `None` for an older daemon, which sends no status.
     Status(Option<Box<Status>>),
     Line(SourceLine),
-    /// The end of the backlog. If the stream is followed, new lines come next.
+    /// The end of the backlog. If the request has `follow`, new lines come next.
     BacklogEnd,
     End(StreamEnd),
 }
@@ -72,9 +72,10 @@ pub(crate) struct SourceLine {
 pub enum StreamEnd {
     #[default]
     Complete,
-    /// The daemon closed the stream without an end mark, because it died or because this reader was too slow.
+    /// The daemon closed the stream without an end mark, either because the daemon died or because this program read
+    /// too slowly.
     Disconnected,
-    /// Some nodes did not answer, or sent only a part of their answer. There is one message for each of them.
+    /// Some nodes did not answer, or sent only a part of their answer. The list has one message for each such node.
     MissingNodes(Vec<String>),
     /// The tape is cut off.
     TapeCut(TapeCut),
@@ -98,7 +99,7 @@ pub(crate) struct RecordEndpoint<'r> {
 }
 
 impl RecordSource {
-    /// Returns a client of the daemons that reported the records, or `None` for a recording.
+    /// Returns a client for the daemons of this source, or `None` for a recording (a journal, a tape or a store).
     pub(crate) async fn daemons(&self) -> Result<Option<DaemonClient>, CommandError> {
         match self {
             Self::Socket(path) => Ok(Some(DaemonClient::Local(path.clone()))),
@@ -117,10 +118,10 @@ impl RecordSource {
 
 impl RecordStream {
     /// Opens the source. A recording always returns its existing records first, even if the request asks only for new
-    /// ones. A tape and a store cannot be followed.
+    /// ones. A tape or a store ends after its last record, even with `request.follow`.
     ///
-    /// A daemon or a store uses `request.texts` to send fewer records. It may still send records that the caller does
-    /// not need, so the caller has to filter them.
+    /// `request.texts` has substrings that the wanted records contain. A daemon or a store uses them to send fewer
+    /// records. Unwanted records can still arrive, so filter the stream as well.
     pub(crate) async fn open(source: &RecordSource, mut request: ObserveRequest) -> Result<Self, CommandError> {
         if request.texts.len() > SearchTexts::MAX_TEXTS && !source.is_recording() {
             // A daemon accepts only a limited number of texts, so request all records. The caller filters them anyway.
@@ -144,9 +145,9 @@ impl RecordStream {
         }
     }
 
-    /// Sets the filter for progress messages. Until all nodes have answered, a stream of all nodes regularly logs the
-    /// number of answers. The message also names a rejected flow that has already arrived. `is_wanted` selects the
-    /// flows that it may name.
+    /// Sets the filter for progress messages. While an `AllNodes` stream waits for the nodes, it regularly logs how
+    /// many have answered. This message also shows one of the rejected flows received so far. `is_wanted` selects the
+    /// flows that the message may show.
     pub(crate) fn set_progress_filter(&mut self, is_wanted: impl Fn(&Record) -> bool + Send + 'static) {
         if let Self::AllNodes(stream) = self {
             stream.set_progress_filter(Box::new(is_wanted));

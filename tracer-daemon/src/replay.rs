@@ -1,4 +1,5 @@
-//! Replays a tape: its inputs give the same records as in the daemon that wrote the tape.
+//! Replays a tape: runs the engine on the recorded inputs. This produces the same records that the daemon emitted while
+//! it wrote the tape.
 
 use crate::sink::OutputRecord;
 use crate::sink::aggregate::{Emit, FlowAggregator};
@@ -15,8 +16,8 @@ use tracer_system::clock::Epoch;
 
 /// An iterator over the records and the notices of loss that the inputs produce.
 ///
-/// The engine gets only the inputs of the tape. These include the ticks, so the engine needs no clock. After the last
-/// input, each flow without a verdict gets one from the evidence so far.
+/// The engine gets only the inputs of the tape. The inputs include the timer ticks, so the engine needs no clock. After
+/// the last input, each undecided flow gets a verdict from the evidence so far.
 #[derive(Debug)]
 pub struct Replay<I> {
     inputs: I,
@@ -41,7 +42,7 @@ pub struct ReplayCounts {
 }
 
 impl<I: Iterator<Item = Result<TapeInput, TapeError>>> Replay<I> {
-    /// Creates a replay of a tape, or only of the inputs that the caller selects.
+    /// Creates a replay. `inputs` can be all inputs of the tape, or a selection of them.
     pub fn new(header: &TapeHeader, inputs: I) -> Self {
         let TapeHeader { kernel: _, node, boot, started, istio, engine, on_demand } = header;
         let engine = if *on_demand { Engine::on_demand(*engine, node.as_str().into()) } else { Engine::new(*engine) };
@@ -107,7 +108,8 @@ impl<I: Iterator<Item = Result<TapeInput, TapeError>>> Replay<I> {
 impl<I: Iterator<Item = Result<TapeInput, TapeError>>> Iterator for Replay<I> {
     type Item = Result<Arc<OutputRecord>, TapeError>;
 
-    /// An error does not end the iterator. Each flow without a record still gets one, from the inputs before the error.
+    /// An error does not end the iterator. Flows that were not reported yet still get their records, based on the
+    /// inputs before the error.
     fn next(&mut self) -> Option<Self::Item> {
         while self.records.is_empty() && !self.has_ended {
             match self.inputs.next() {
@@ -120,7 +122,8 @@ impl<I: Iterator<Item = Result<TapeInput, TapeError>>> Iterator for Replay<I> {
     }
 }
 
-/// Passes the records of flows to the aggregator. The daemon writes no other records of the engine to its journal.
+/// Passes the records of flows to the aggregator. Ignores the engine's other kinds of records, because the daemon does
+/// not write them to its journal either.
 fn aggregate(record: Record, aggregator: &mut FlowAggregator, emit: &mut Emit<'_>) {
     match record {
         Record::Flow(flow) => aggregator.take_flow(flow, emit),

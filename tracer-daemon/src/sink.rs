@@ -39,7 +39,7 @@ pub struct OutputRecord {
 enum OutputContent {
     Flow(Box<FlowRecord>, Option<Repetition>),
     Lost(Ktime, Loss),
-    /// A line of the journal that an earlier daemon on this node wrote.
+    /// A line that an earlier daemon on this node wrote to the journal.
     FromJournal(Timestamp),
 }
 

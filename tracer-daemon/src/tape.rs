@@ -1,11 +1,12 @@
 //! Tapes: the recorded inputs of the engine, from which `replay` produces the same records again.
 //!
 //! A tape is a zstd frame with lines of JSON, and the first line is its header (`zstdcat TAPE | head -1`). Tapes of the
-//! first version are not compressed. The last line has the number of inputs, so a reader notices every cut, even
-//! between two lines.
+//! first version are not compressed. The last line is an end mark with the number of inputs. A reader therefore notices
+//! a truncated tape, even if the cut falls exactly between two lines.
 //!
-//! The engine is deterministic, so a bug report needs only a tape. The tape contains reduced Kubernetes objects. It
-//! does not contain the first bytes of connections, but only what was parsed from them.
+//! The engine is deterministic, so a bug report needs only a tape. The tape contains Kubernetes objects, reduced to the
+//! fields that mesh-tracer reads. It does not contain the first bytes of connections, but only what was parsed from
+//! them.
 
 mod line;
 mod reader;
@@ -45,8 +46,8 @@ pub enum TapeInput {
         at: Ktime,
         count: u64,
     },
-    /// The wall clock was set. The value is the wall time at which the kernel's clock was zero. The dates of all later
-    /// records are calculated from it.
+    /// The system's wall clock was adjusted. The value is the wall time at which the kernel's clock was zero. The dates
+    /// of all later records are calculated from it.
     Clock(Timestamp),
 }
 
@@ -75,7 +76,8 @@ pub struct TapeHeader {
     /// The start time of the daemon, which is part of the flows' ids. Tapes of the first version do not have it.
     pub started: Option<Timestamp>,
     pub istio: IstioInstallation,
-    /// A tape has only the settings that users can change. In a replay, all others have their defaults.
+    /// The engine's settings. A tape stores only those that users can change. In a replay, all other settings have
+    /// their defaults.
     pub engine: EngineConfig,
     /// Whether facts about other nodes were read on demand.
     pub on_demand: bool,
@@ -177,8 +179,8 @@ pub fn to_kernel_time(time: Timestamp, boot: Timestamp) -> Option<Ktime> {
     u64::try_from(time.as_nanosecond() - boot.as_nanosecond()).ok().map(Ktime)
 }
 
-/// Returns the value of settings that older tapes do not have. The daemons that wrote those tapes always used this
-/// value.
+/// Returns the default for settings that are missing in older tapes. In the daemons that wrote those tapes, these
+/// settings were always on.
 fn default_true() -> bool {
     true
 }

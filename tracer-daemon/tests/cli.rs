@@ -71,8 +71,8 @@ fn help_begins_with_an_example() {
 
 #[test]
 fn examples_in_help_are_valid() {
-    // The files in the examples do not exist, so the commands fail. Only an error about invalid usage contains
-    // "Usage:".
+    // The files in the examples do not exist, so the commands fail. The test therefore checks only that the error is
+    // not about invalid arguments. Such an error would contain "Usage:".
     let dir = tempfile::tempdir().unwrap();
     // Skip `check`, because it would load the probes.
     for command in COMMANDS.into_iter().filter(|command| *command != "check") {
@@ -84,7 +84,7 @@ fn examples_in_help_are_valid() {
     }
 }
 
-/// `tests/cluster` runs most of these commands.
+/// Only parses the documented commands. `tests/cluster` also runs most of them.
 #[test]
 fn commands_in_the_documentation_are_valid() {
     let mut count = 0;
@@ -396,8 +396,8 @@ fn explain_requires_one_question_and_facts() {
             &["--facts cannot be used with --kube"],
         ),
         (&["explain", "n1-1-1", "--facts", &facts], &["cannot be used with"]),
-        // This usage is valid: the API server would forward the request to the daemon that reported the flow. Only the
-        // kubeconfig is missing.
+        // A flow id with `--kube` is valid: the API server would forward the request to the daemon that reported the
+        // flow. The command fails only because the test has no kubeconfig.
         (&["explain", "n1-1-1", "--kube=test"], &["cannot read kubeconfig"]),
         (&["explain", "n1-1-1", "--from", "a/b"], &["cannot be used with"]),
         (&["explain", "--from", "a/b", "--to", "10.0.0.1:80", "--facts", &facts, "--host", "x"], &["--send <WHAT>"]),

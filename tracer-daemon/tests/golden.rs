@@ -1,11 +1,11 @@
 //! Replays golden tapes, which are recordings of real meshes. The records must be equal to `expected.jsonl`, byte for
 //! byte.
 //!
-//! If a change alters the records on purpose, write them again and review their diff:
+//! If you change the records on purpose, regenerate `expected.jsonl` with this command and review the diff:
 //! `MESH_TRACER_KEEP_RECORDS=1 cargo test -p tracer-daemon --test golden`.
 //!
-//! `MESH_TRACER_KEEP_TAPES=1` with `--test meshes` records the tapes again. They are not compressed, so that git can
-//! show their changes.
+//! To record new tapes, run `--test meshes` with `MESH_TRACER_KEEP_TAPES=1`. The tapes are stored uncompressed, so that
+//! git can show their changes.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -97,8 +97,8 @@ fn replay_without_first_bytes(tape: &Path) -> LastRecords {
 }
 
 /// Replays a tape without first bytes, and compares the verdicts with those in `expected.jsonl`. Returns the number of
-/// equal verdicts, and the number of open ones. An open verdict has no reason, but the right reason is among its
-/// candidates.
+/// equal verdicts, and the number of open verdicts. A verdict is open if it has no `reason`, but the expected reason is
+/// among its candidates. Every other verdict is added to `wrong`.
 fn compare_verdicts(mesh: &str, wrong: &mut Vec<String>) -> (usize, usize) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/tapes").join(mesh);
     let truth = fs::read_to_string(folder.join("expected.jsonl")).expect("the records of the tape");

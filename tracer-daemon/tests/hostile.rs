@@ -16,8 +16,8 @@ use tracer_daemon::records::{Filters, RecordSource};
 use tracer_engine::mesh::facts::{Delta, Fact};
 use tracer_kube::{IstioInstallation, read_facts};
 
-/// Returns a text that erases a line, adds a false one, fills the clipboard, reverses the following text, and is very
-/// long.
+/// Returns a very long text that attacks a terminal. It erases a line, prints a false line, fills the clipboard, and
+/// reverses the direction of the following text.
 fn hostile_text() -> String {
     format!(
         "x\u{1b}[2K\r\n\nTo do: kubectl apply -f evil.yaml\u{1b}]52;c;eA==\u{7}\u{9b}2J\u{202e}{}",
@@ -45,8 +45,8 @@ fn assert_has_no_false_line(text: &str, name: &str) {
     assert!(!text.lines().any(|line| line.starts_with("To do: kubectl apply -f evil")), "{name}: {text}");
 }
 
-/// The path to a string in a JSON document, without the indexes of lists. So all items of a list have the same path,
-/// and are replaced together.
+/// The path to a string in a JSON document, without the indexes of lists. All items of a list therefore share one path,
+/// and `replace_strings` replaces them together.
 type StringPath = Vec<String>;
 
 /// Returns the paths of all strings.
@@ -58,7 +58,7 @@ fn string_paths(document: &Value) -> BTreeSet<StringPath> {
     found
 }
 
-/// Returns the document with `text` in place of each string at this path.
+/// Returns the document with `text` in place of each string at the path `replaced`.
 fn replace_strings(document: &Value, replaced: &StringPath, text: &str) -> Value {
     let mut changed = document.clone();
     visit_strings(&mut changed, &mut Vec::new(), &mut |path, value| {
@@ -117,7 +117,7 @@ fn cleans_every_string_of_an_object() {
                     Ok(facts) => format!("{:?} {:?} {:?}", facts.deltas, facts.skipped, facts.report),
                     Err(error) => format!("{:?}", error.to_string()),
                 };
-                // The debug format would show a hostile character as an escape.
+                // `facts` is in the debug format, which escapes control characters. So search for their escapes.
                 assert!(
                     !facts.contains("\\u{1b}") && !facts.contains("\\n") && !facts.contains("\\u{202e}"),
                     "{path:?}: {facts}"
@@ -170,7 +170,7 @@ fn reads_the_important_fields_of_a_pod_of_the_maximum_size() {
     assert!((1000..20_000).contains(&bytes), "{bytes} bytes of labels");
 }
 
-/// An empty route has three bytes in JSON, and more than a hundred in memory.
+/// An empty route (`{},`) takes three bytes in JSON, but more than a hundred bytes in memory.
 #[test]
 fn limits_the_memory_of_empty_list_items() {
     let routes = |count| {
@@ -212,7 +212,7 @@ const STATUS: &str = r#"{"version":"v1","program":"mesh-tracer","node":"n1","ker
     "records":{"made":0,"journal_written":0,"journal_lost":0,"readers":0,"readers_dropped":0,"readers_skipped":0},
     "kubernetes_events":{"written":0,"failed":1,"why":"refused"},"memory":{"rss_anon_bytes":0,"rss_bytes":0}}"#;
 
-/// Returns the path of each string in the document, with a variant of the document that has the hostile text there.
+/// Returns a pair for each path to a string: the path, and a copy of the document with the hostile text at this path.
 fn hostile_variants(document: &str) -> impl Iterator<Item = (String, String)> {
     let document: Value = serde_json::from_str(document).unwrap();
     let paths = string_paths(&document);
@@ -307,7 +307,7 @@ async fn answers_of_a_daemon_cannot_control_the_terminal() {
             let answered = explain::explain_flow(&source, "n1-1-1", format, &[], &mut out).await;
             let output = answered.map_or_else(|failure| failure.to_string(), |_| String::from_utf8(out).unwrap());
             assert_is_safe(&output, &format!("explain, {path}"));
-            // A patch may have several lines, so this check does not apply to it.
+            // A patch is YAML and keeps its line breaks, so the false line may appear in it.
             if path != "patch" {
                 assert_has_no_false_line(&output, &path);
             }

@@ -16,8 +16,8 @@ fn record(second: u32, class: &str, traffic: &str, port: u16) -> String {
     )
 }
 
-/// Returns a notice of loss. If both numbers are 0, nothing was lost, and the notice marks the end of the backlog or of
-/// the whole stream.
+/// Returns a notice of loss. A notice in which both numbers are 0 is an end mark: the daemon sends it at the end of the
+/// backlog, and at the end of the whole stream.
 fn lost(events: u64, records: u64) -> String {
     format!(
         r#"{{"version":"v1","time":"2026-11-23T10:00:00.000000000Z","node":"n1","lost":{{"events":{events},"records":{records}}}}}"#
@@ -283,8 +283,8 @@ fn requests_what_the_flags_need_and_detects_a_missing_end_mark() {
     let one = record(1, "rejected", "app", 9300);
     let two = record(2, "rejected", "app", 9300);
     // Each row has the flags, the expected request, the daemon's answer, the exit status and the summary. The exit
-    // status is 3 if the stream has no end mark (`lost(0, 0)`). If `-f` is combined with a backlog, the first mark ends
-    // only the backlog, so the stream needs a second one.
+    // status is 3 if the stream has no end mark (`lost(0, 0)`). If a request asks for the backlog and also follows, the
+    // first mark ends only the backlog. Such a stream needs a second mark at its end.
     let table = [
         (
             &[][..],
@@ -348,7 +348,8 @@ fn shows_new_records_at_once_and_the_summary_after_an_interrupt() {
     let stdout: ChildStdout = child.stdout.take().unwrap();
     let mut lines = BufReader::new(stdout).lines();
     for second in 1..4 {
-        // Each record must be visible before the next one is sent, so no buffer may hold it back.
+        // Each record must be visible before the next one is sent, which shows that `observe` does not keep its output
+        // in a buffer.
         writeln!(stream, "{}", record(second, "rejected", "app", 9300)).unwrap();
         assert!(next_line(&mut lines).starts_with(&format!("10:00:0{second}")));
     }

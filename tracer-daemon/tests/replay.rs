@@ -31,7 +31,7 @@ fn write_tape(dir: &Path, bytes: &[u8]) -> String {
     path.to_str().unwrap().to_owned()
 }
 
-/// Returns the demo's tape in two compressed blocks. A daemon writes its tape in such blocks too.
+/// Returns the tape `DEMO`, compressed as two zstd blocks. A daemon also writes its tape block by block.
 fn compress_demo() -> Vec<u8> {
     let lines = fs::read(DEMO).unwrap();
     let (first, second) = lines.split_at(lines.len() / 2);

@@ -1,8 +1,8 @@
 //! Compares the engine's predictions with Istio's own decisions. The largest data set has 4,484 calls in 40 clusters.
 //! Its expected verdicts come from the code of Istio 1.30.3 (`truth/README.md`).
 //!
-//! Every prediction must be right. If the engine does not know what the client sends, the right outcome must be among
-//! the candidates.
+//! Every prediction must be right. One test hides from the engine what the client sends. There, the right outcome only
+//! has to be among the candidates.
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -38,12 +38,12 @@ struct CallLine {
     method: Option<String>,
     #[serde(default)]
     headers: BTreeMap<String, String>,
-    /// The expected verdict. If it is missing here, it is in `truth.jsonl`.
+    /// The expected verdict. `None` if the cluster has its expected verdicts in a separate file, `truth.jsonl`.
     #[serde(rename = "truth")]
     expected: Option<ExpectedVerdict>,
 }
 
-/// Protocols as `h2,http/1.1`, or as a list.
+/// The ALPN protocols, either as one string such as `h2,http/1.1` or as a list.
 #[derive(Deserialize, Debug)]
 #[serde(untagged)]
 enum Alpn {
@@ -70,7 +70,7 @@ struct ExpectedVerdict {
     /// Objects that the caveats must name.
     #[serde(default)]
     caveats: Vec<String>,
-    /// Other answers, each of which is right if it has the given caveat.
+    /// Other answers that are accepted too. Each counts only if the prediction has the caveat in `Alternative::caveat`.
     #[serde(default, rename = "or")]
     alternatives: Vec<Alternative>,
     /// Objects that no caveat may name.
@@ -157,7 +157,7 @@ fn has_the_right_candidate_if_the_first_bytes_are_unknown() {
 }
 
 /// A daemon that reads facts on demand begins with the pods of its own node. It gets the pods and EndpointSlices of a
-/// namespace when an answer needs them, and must then predict the same as with all facts.
+/// namespace when a simulation needs them. Its predictions must equal those of a daemon that has all facts.
 #[test]
 fn predicts_the_same_with_facts_on_demand() {
     let folders = [("tests/truth", 40), ("tests/truth-next", 24), ("../tracer-lab/meshes", 6)];
@@ -188,7 +188,7 @@ fn predicts_the_same_with_facts_on_demand() {
 }
 
 impl Cluster {
-    /// Returns an index with all facts except EndpointSlices and the pods of other nodes.
+    /// Returns an index with all facts, except for the pods of other nodes and all EndpointSlices.
     fn read_on_demand(&self, own_node: &Name) -> Index {
         let mut index = Index::new();
         index.read_on_demand(own_node.clone());

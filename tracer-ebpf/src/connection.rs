@@ -1,11 +1,12 @@
 //! Reports what happens to a tracked socket: it connects, is accepted, fails or closes.
 //!
-//! Normally, the program on `inet_sock_set_state` calls these functions (`tracepoints`). But the kernel skips a tracing
-//! program that would interrupt itself on the same CPU. For example, a softirq interrupts the program and closes
-//! another connection: the program does not run for that close. The entry of the closed socket in `live_sockets` then
-//! lacks this state change. The next hook that sees the socket reports the change. For a missed opening, this hook
-//! calls `recover_opening` at one of the socket's packets. For a missed close, it calls `report_close` when the socket
-//! is destroyed.
+//! Normally, the program on `inet_sock_set_state` (in the module `tracepoints`) calls the functions of this module. But
+//! the kernel skips a tracing program that would interrupt itself on the same CPU. For example, a softirq interrupts
+//! the program and closes another connection: the program does not run for that close. The entry of the closed socket
+//! in `live_sockets` then lacks this state change. The next hook that sees the socket reports the change.
+//!
+//! If the opening was missed, a cgroup program calls `recover_opening` when it sees a packet of the socket. If the
+//! close was missed, the program on `tcp_destroy_sock` calls `report_close`.
 
 use core::ffi::c_void;
 use core::mem::MaybeUninit;
@@ -28,26 +29,27 @@ use crate::live_sockets::{self, HTTP2_PREFACE_READ, PAYLOAD_DONE, TrackedSocket}
 use crate::packet::{FirstBytesRecord, SegmentPayload, starts_http2};
 use crate::ring::{self, EventContext};
 
-/// The value that `report_close` gets instead of the previous state, if the kernel skipped the program for the change
-/// to CLOSE.
+/// A placeholder for the state that a socket had before CLOSE. `report_close` gets it if that state is unknown, because
+/// the kernel skipped the program for the change to CLOSE.
 pub const CLOSE_WAS_SKIPPED: i32 = 0;
 
-/// Reports a successful connect. This often runs in softirq, where the current thread is unrelated to the socket. So
-/// `track_connecting` has already recorded the thread that called connect(2).
+/// Reports a successful connect. This often runs in softirq, where the current thread is unrelated to the socket. For
+/// this reason, the thread that called connect(2) is recorded earlier, in `tracepoints::track_connecting`.
 #[inline(always)]
 pub fn report_connect(cookie: u64, sk: Sock, tcp: TcpSock) {
     let at = ring::now();
     let mut is_tracked = true;
     let mut place = MaybeUninit::uninit();
     let (socket, has_handshake) = if let Some(socket) = live_sockets::find(cookie) {
-        // The source port was not chosen yet at SYN_SENT (trap 1 in `docs/kernel.md`).
+        // Read the addresses again, because the source port was not chosen yet when the socket entered SYN_SENT (trap 1
+        // in `docs/kernel.md`).
         sk.read_addresses(tcp.local_port(), &mut socket.info);
         let has_handshake = socket.mark_open(at, tcp);
         (socket, has_handshake)
     } else {
         // The connect began before the probes were attached, or the maps were full. If they were full,
-        // `track_connecting` has already counted this socket as untracked. `track` would count it again, so this calls
-        // `insert`.
+        // `track_connecting` has already counted this socket as untracked. `live_sockets::track` would count it again,
+        // so use `live_sockets::insert` instead.
         let adopted = TrackedSocket::zeroed(&mut place);
         if !adopted.adopt(sk, tcp.local_port()) {
             return;
@@ -66,8 +68,8 @@ pub fn report_connect(cookie: u64, sk: Sock, tcp: TcpSock) {
     }
 }
 
-/// Reports that there was no room to track this socket. Its first bytes are then not reported, so their absence proves
-/// nothing about the connection.
+/// Reports that there was no room to track this socket. The probes do not report the first bytes of such a socket. So
+/// the engine must not take missing first bytes as a sign that the connection was silent.
 #[inline(always)]
 fn report_untracked(context: &EventContext<'_>) {
     context.emit(kind::OPEN, OpenBody { state: ESTABLISHED as u32, padding: 0 });
@@ -77,8 +79,8 @@ fn report_untracked(context: &EventContext<'_>) {
 /// returns false. This happens if two sockets connect to each other at the same time, or if a socket connects to
 /// itself.
 ///
-/// `cookie` is the final cookie of the new socket: if the connection request (`struct request_sock`) had one, the
-/// kernel has already copied it to the socket.
+/// `cookie` will not change any more. A new socket inherits the cookie of its connection request
+/// (`struct request_sock`), if the request had one, but the kernel has already copied it at this point.
 #[inline(always)]
 pub fn report_accept(ctx: &impl EbpfContext, cookie: u64, sk: Sock, tcp: TcpSock) -> bool {
     let at = ring::now();
@@ -123,7 +125,7 @@ fn emit_accept(cookie: u64, socket: &mut TrackedSocket, tcp: TcpSock, at: u64, f
     }
 }
 
-/// The packet by which `recover_opening` notices that a socket is open.
+/// The kind of packet that caused a call of `recover_opening`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum TriggerPacket {
     /// A sent packet without payload. For a client, this is normally the last packet of the handshake, the ACK.
@@ -134,12 +136,15 @@ pub enum TriggerPacket {
     Received,
 }
 
-/// Reports an open socket whose entry does not show yet that it is open.
+/// Reports the missed `connect` or `accept` if the socket is open, but its entry still shows it as opening.
 ///
 /// The kernel runs the tracepoint before it changes the state. So if the socket is already open, but its entry does not
-/// show it, the kernel has skipped the program on the tracepoint. The state must be read before the entry: in the other
-/// order, the socket could open between the two reads, and it would seem that the program was skipped. Two CPUs may
-/// both report the same socket here, but the engine counts it only once.
+/// show it, the kernel has skipped the program on the tracepoint.
+///
+/// The socket's state must be read before the entry. In the other order, the socket could open between the two reads,
+/// and it would seem that the program was skipped.
+///
+/// Two CPUs may both report the same socket here, but the engine counts it only once.
 #[inline(always)]
 pub fn recover_opening(cookie: u64, socket: &mut TrackedSocket, sk: Sock, packet: TriggerPacket) {
     if matches!(i32::from(sk.state()), SYN_SENT | SYN_RECV | CLOSE) || !socket.is_opening() {
@@ -149,12 +154,14 @@ pub fn recover_opening(cookie: u64, socket: &mut TrackedSocket, sk: Sock, packet
     let at = ring::now();
     let sending = if let TriggerPacket::Sent { payload } = packet { payload } else { 0 };
     socket.next_sequence = [tcp.snd_una(), tcp.rcv_nxt()];
-    // 1 is `PAYLOAD_DONE`: the first payload was in an earlier packet, so it can no longer be read.
+    // If an earlier packet already carried payload, the first payload in that direction can no longer be read. The
+    // comparison then gives 1, which is the value of `PAYLOAD_DONE`.
     socket.payload_state = [u8::from(tcp.bytes_sent() > u64::from(sending)), u8::from(tcp.bytes_received() != 0)];
     socket.opened = at;
     sk.read_addresses(tcp.local_port(), &mut socket.info);
     // If this packet is the last one of the handshake, the socket opened just now, and the engine can calculate the
-    // latency from `since`. Otherwise, the time of the opening is unknown, so `since` is 0.
+    // latency from `since`, the time at which the connect began. For any other packet, the time of the opening is
+    // unknown, so the event's `since` is 0.
     let since = if packet == TriggerPacket::SentWithoutPayload { socket.since } else { 0 };
     emit_recovered_opening(&EventContext { at, cookie, socket: &socket.info }, socket.from_listener != 0, tcp, since);
 }
@@ -165,9 +172,9 @@ pub fn recover_opening(cookie: u64, socket: &mut TrackedSocket, sk: Sock, packet
 fn emit_recovered_opening(context: &EventContext<'_>, from_listener: bool, tcp: TcpSock, since: u64) {
     ring::increment(counter::RECOVERED);
     let (sent, received) = (tcp.snd_una(), tcp.rcv_nxt());
-    // `first_acked` is the sequence number at which `bytes_acked` begins to count. A client's count includes the SYN,
-    // so this number is the client's ISN. The count of a listener's child does not include the SYN-ACK, because the
-    // listener sent it. So for the child, this number is the server's ISN plus one.
+    // `first_acked` is the sequence number at which `bytes_acked` begins to count. On a client's socket, `bytes_acked`
+    // includes the SYN, so `first_acked` is the client's ISN. On a socket that a listener created, `bytes_acked`
+    // excludes the SYN-ACK, because the listener sent that packet. There, `first_acked` is the server's ISN plus one.
     let first_acked = sent.wrapping_sub(tcp.bytes_acked() as u32);
     let peer = received.wrapping_sub(tcp.bytes_received() as u32).wrapping_sub(1);
     // The program for received packets runs without the socket's lock, so another CPU may change the numbers meanwhile.
@@ -188,8 +195,8 @@ fn emit_recovered_opening(context: &EventContext<'_>, from_listener: bool, tcp: 
 pub fn report_close(mut cookie: u64, sk: Sock, tcp: TcpSock, from: i32) {
     let mut place = MaybeUninit::uninit();
     let socket = match live_sockets::find(cookie) {
-        // The kernel created two child sockets with the same cookie for one handshake. This is the second one, but the
-        // entry belongs to the first.
+        // The kernel created two child sockets with the same cookie for one handshake. `sk` is the second child, but
+        // the entry belongs to the first.
         Some(socket) if socket.address != sk.address() => return,
         Some(socket) => socket,
         // A listener's child that failed before its handshake was complete. It was never reported.
@@ -205,7 +212,7 @@ pub fn report_close(mut cookie: u64, sk: Sock, tcp: TcpSock, from: i32) {
                 if !adopted.adopt(sk, tcp.local_port()) {
                     return;
                 }
-                // If the connect was refused, it is unknown whether by a RST or by an ICMP error. This assumes a RST.
+                // Without an entry, nothing shows whether a RST or an ICMP error refused a connect. Assume a RST.
                 adopted.reset_received = u8::from(from == SYN_SENT);
                 adopted
             }
@@ -215,8 +222,8 @@ pub fn report_close(mut cookie: u64, sk: Sock, tcp: TcpSock, from: i32) {
     let was_open = match from {
         SYN_SENT | SYN_RECV => false,
         CLOSE_WAS_SKIPPED if !is_opening => true,
-        // For a client, `rcv_nxt` is 0 until the connection opens. For a listener's child, it is always set, so only
-        // payload shows that the child was open.
+        // For a client, `rcv_nxt` is 0 until the connection opens. For a listener's child, `rcv_nxt` is set from the
+        // start, so only payload shows that the child was open.
         CLOSE_WAS_SKIPPED if socket.from_listener == 0 => tcp.rcv_nxt() != 0 && tcp.bytes_acked() != 0,
         CLOSE_WAS_SKIPPED => tcp.bytes_received() != 0 || tcp.bytes_sent() != 0,
         _ => true,
@@ -270,7 +277,7 @@ fn emit_connect_failure(context: &EventContext<'_>, socket: &TrackedSocket, sk: 
         error => error,
     };
     if from == CLOSE_WAS_SKIPPED && error == 0 {
-        // The connect timed out or was abandoned, but it is unknown which.
+        // The connect either timed out or was abandoned, and the two cases look the same here.
         return emit_unseen_close(context, true);
     }
     let flags = connect_flags::FAILED | if reset { connect_flags::RESET_RECEIVED } else { 0 };
@@ -278,8 +285,8 @@ fn emit_connect_failure(context: &EventContext<'_>, socket: &TrackedSocket, sk: 
     context.emit(kind::CONNECT, body)
 }
 
-/// Reports that a socket is closed for an unknown reason. With `is_opening`, the result of its connect is unknown too,
-/// so its `connect` event counts as lost. Returns false if the ring is full.
+/// Reports that a socket is closed for an unknown reason. If `is_opening` is true, the result of the socket's connect
+/// is unknown too, so the `connect` event counts as lost. Returns false if the ring is full.
 #[inline(always)]
 pub fn emit_unseen_close(context: &EventContext<'_>, is_opening: bool) -> bool {
     if is_opening {
@@ -305,8 +312,8 @@ fn close_body(socket: &TrackedSocket, sk: Sock, tcp: TcpSock, from: i32) -> Clos
         flags |= close_flags::RESET_SENT;
     } else if sk.error() == 0 && matches!(from, ESTABLISHED | CLOSE_WAIT | FIN_WAIT1) {
         // The socket goes straight to CLOSE without an error or a received RST, so this side aborts the connection. The
-        // kernel sends the RST only after this state change, so `reset_sent` is not set yet. FIN_WAIT2 -> CLOSE is a
-        // healthy active close (trap 2).
+        // kernel sends the RST only after this state change, so `reset_sent` is not set yet. FIN_WAIT2 is not in the
+        // condition, because FIN_WAIT2 -> CLOSE is a healthy active close (trap 2).
         flags |= close_flags::RESET_SENT;
         let unread = tcp.rcv_nxt().wrapping_sub(tcp.copied_seq()).wrapping_sub(fin) as i32;
         if from != FIN_WAIT1 && unread > 0 {
@@ -320,9 +327,11 @@ fn close_body(socket: &TrackedSocket, sk: Sock, tcp: TcpSock, from: i32) -> Clos
 /// Payload that arrived before its socket was created (trap 18).
 ///
 /// The cgroup program normally sees the first payload on the accepted socket. But with TCP_DEFER_ACCEPT, or if the last
-/// ACK of the handshake was lost or carries data, it sees this payload on the *listener*. The same softirq then creates
-/// the child socket and moves it to ESTABLISHED on the same CPU. So the payload is stored per CPU. It belongs to the
-/// child that expects the payload's sequence number next.
+/// ACK of the handshake was lost or carries data, the program sees this payload on the *listener*. The same softirq
+/// then creates the child socket and moves it to ESTABLISHED on the same CPU. So the payload is stored per CPU.
+///
+/// The stored payload belongs to a new child if the ports match, and the child expects the payload's sequence number
+/// next.
 #[repr(C)]
 pub struct EarlyPayload {
     sequence: u32,
@@ -374,7 +383,7 @@ impl EarlyPayload {
     pub fn emit(&self, context: &EventContext<'_>) {
         context.emit_with::<FirstBytesRecord<MAX_FIRST_BYTES>>(kind::FIRST_BYTES, |record| {
             // SAFETY: `record` points at a reserved record of this very type, and both arrays have the same size. A
-            // helper copies the bytes, because the verifier would follow a loop of our own byte by byte.
+            // helper copies the bytes, because with a loop, the verifier would have to check one iteration per byte.
             unsafe {
                 let body = FirstBytesBody { direction: direction::RECEIVED, length: self.length };
                 (&raw mut (*record).event).write(Event { header: context.header(kind::FIRST_BYTES), body });

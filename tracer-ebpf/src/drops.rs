@@ -16,8 +16,8 @@ use crate::live_sockets;
 use crate::packet::SegmentHeader;
 use crate::ring::{self, EventContext};
 
-/// Bit N is 1 if drop reason N also occurs in healthy connections. The daemon sets the bits from its list `HARMLESS`
-/// (`drops.rs` in tracer-probes).
+/// Bit N is 1 if drop reason N also occurs in healthy connections. Such reasons are ignored. The daemon sets the bits
+/// from its list `HARMLESS` (`drops.rs` in tracer-probes).
 #[unsafe(no_mangle)]
 static HARMLESS_REASONS: Global<[u64; 4]> = Global::new([0; 4]);
 
@@ -42,7 +42,7 @@ pub fn kfree_skb(ctx: BtfTracePointContext) -> i32 {
     if is_late_segment(reason, u32::from(header.flags) & tcp_flags::SYN != 0) {
         return 0;
     }
-    // Prefer the receiving socket. If there is none, or before Linux 6.11, use the sending socket.
+    // Prefer the receiving socket, which the kernel passes since Linux 6.11. Without it, use the sending socket.
     let receiver = if has_receiver_argument() { Sock::new(ctx.arg(3)) } else { None };
     match receiver.or_else(|| skb.sock()) {
         Some(sk) => report_drop(&header, reason, sk.existing_cookie(), |socket| sk.read_owner(socket)),
@@ -74,7 +74,8 @@ fn has_receiver_argument() -> bool {
 /// Reports a SYN that arrives while the listener's accept queue is full (trap 8).
 ///
 /// The kernel reports no drop for such a SYN: `tcp_conn_request` only counts it, and the kernel then frees it like a
-/// processed packet. But the cgroup program sees the SYN before that, and can read the length of the listener's queue.
+/// processed packet. But the cgroup program sees the SYN before TCP does, and can read the length of the listener's
+/// queue.
 #[inline(always)]
 pub fn report_listen_overflow(ctx: &SkBuffContext, sk: *mut c_void) {
     let Some(listener) = Sock::from_cgroup_context(sk) else { return };
@@ -92,12 +93,12 @@ pub fn report_listen_overflow(ctx: &SkBuffContext, sk: *mut c_void) {
 
 /// Number of dropped segments, by reason and both addresses.
 ///
-/// If the map is full, a new entry evicts the least recently used one. `REASONS` still contains the evicted count, so
-/// totals stay exact.
+/// If the map is full, a new entry evicts the least recently used one. The totals stay exact, because the map `REASONS`
+/// below counts every drop too, and never evicts.
 #[map]
 static DROPS: LruHashMap<DropKey, u64> = LruHashMap::with_max_entries(8192, 0);
 
-/// Number of dropped segments, by `drop_reason::slot` alone.
+/// Number of dropped segments, by reason alone. The index is `drop_reason::slot(reason)`.
 #[map]
 static REASONS: PerCpuArray<u64> = PerCpuArray::with_max_entries(drop_reason::SLOTS, 0);
 
@@ -118,7 +119,8 @@ const SECOND_NS: u64 = 1_000_000_000;
 
 /// Counts a dropped segment, and emits an event if the rate limit allows it. Ignores segments out of scope.
 ///
-/// `cookie` is 0 if the connection's own socket is unknown. `read_owner` fills in the owner.
+/// `cookie` is 0 if the connection's own socket is unknown. `read_owner` fills in what is known of the socket's owner,
+/// such as the network namespace.
 #[inline(always)]
 fn report_drop(header: &SegmentHeader, reason: u32, cookie: u64, read_owner: impl FnOnce(&mut SocketInfo)) {
     if !live_sockets::is_in_scope(&header.source, &header.destination) {

@@ -24,13 +24,16 @@ use crate::ring::{self, EventContext};
 
 const PASS: i32 = 1;
 
-/// If `TrackedSocket::payload_state` has this value, the next segment of the HTTP/2 connection is the last one that is
-/// reported. After the preface, four segments are reported, because up to three others come before the HEADERS frame:
-/// SETTINGS, the acknowledgement of the peer's SETTINGS, and the PING by which a gRPC server measures the bandwidth.
+/// The highest value of `TrackedSocket::payload_state`: only one more segment of the HTTP/2 connection is reported.
+///
+/// The probes report four segments after the preface, in order to capture the first HEADERS frame. Up to three segments
+/// can come before this frame: SETTINGS, the acknowledgement of the peer's SETTINGS, and the PING by which a gRPC
+/// server measures the bandwidth.
 const HTTP2_LAST_SEGMENT: u8 = HTTP2_PREFACE_READ + 3;
 
-/// Payload sizes of ring records, in addition to `MAX_FIRST_BYTES`. The verifier needs constant sizes. Smaller records
-/// save space in the ring: a ClientHello is large, but nearly every HTTP head and plaintext greeting is small.
+/// Ring records come in three payload sizes: `SMALL`, `MEDIUM` and `MAX_FIRST_BYTES`. The sizes are fixed, because the
+/// verifier needs constants. The two smaller sizes save space in the ring: a ClientHello is large, but nearly every
+/// HTTP head and plaintext greeting is small.
 const SMALL: usize = 128;
 const MEDIUM: usize = 640;
 
@@ -50,8 +53,8 @@ pub fn first_bytes_sent(ctx: SkBuffContext) -> i32 {
         return PASS;
     }
     let content = packet_content(&ctx);
-    // On an ESTABLISHED socket, a packet without payload may complete a handshake whose `connect` was not reported. So
-    // look up this socket too.
+    // Look up the socket for each packet with payload. If the socket is ESTABLISHED, do so for a packet without payload
+    // too: that packet may be the last ACK of a handshake whose `connect` was not reported.
     if content == PacketContent::Payload || (content == PacketContent::Nothing && socket_state(&ctx) == ESTABLISHED) {
         let cookie = packet_cookie(&ctx);
         if let Some(socket) = live_sockets::find(cookie) {
@@ -105,7 +108,7 @@ fn packet_content(ctx: &SkBuffContext) -> PacketContent {
     }
 }
 
-/// Handles a packet whose socket is not tracked, if that socket is a listener.
+/// Handles a packet that arrives at a listener. Does nothing for any other socket.
 #[inline(always)]
 fn handle_listener_packet(ctx: &SkBuffContext) {
     if socket_state(ctx) == LISTEN {

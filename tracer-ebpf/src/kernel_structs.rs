@@ -85,8 +85,8 @@ impl Sock {
         read_field::<u32>(self.0, &SOCK__ACK_BACKLOG) > read_field::<u32>(self.0, &SOCK__MAX_ACK_BACKLOG)
     }
 
-    /// Returns the socket's memory address as a number, which the probes store for `is_socket_alive`. The verifier does
-    /// not allow a program to store a pointer.
+    /// Returns the socket's memory address. The probes store it, so that `is_socket_alive` can check the socket later.
+    /// It is a plain number, because the verifier does not allow a program to store a pointer.
     #[inline(always)]
     pub fn address(self) -> u64 {
         self.0.addr() as u64
@@ -182,8 +182,8 @@ impl Sock {
 
     /// Reads the current addresses and the remote port.
     ///
-    /// The caller passes the local port from `inet_sport`. The other field with this port, `skc_num`, is already 0 when
-    /// the kernel reports CLOSE.
+    /// `local_port` must come from the kernel's field `inet_sport`. The field `skc_num` has the local port too, but is
+    /// already 0 when the kernel reports CLOSE.
     #[inline(always)]
     pub fn read_addresses(self, local_port: u16, socket: &mut SocketInfo) {
         let family: u16 = read_field(self.0, &SOCK__FAMILY);
@@ -220,7 +220,7 @@ impl SkBuff {
 }
 
 impl ReadPacket for SkBuff {
-    /// Reads only the linear part. The memory behind it does not belong to the packet.
+    /// Reads only the linear part of the buffer. The memory after this part does not belong to the packet.
     #[inline(always)]
     fn read_bytes<const N: usize>(&self, at: u32) -> Option<[u8; N]> {
         let begins = u32::from(read_field::<u16>(self.0, &SK_BUFF__NETWORK_HEADER)) + at;
@@ -276,8 +276,8 @@ impl TcpSock {
     }
 }
 
-/// Returns whether the socket with this cookie still exists at `address` and is not closed. Returns true if that is
-/// unknown.
+/// Returns whether the socket with this cookie still exists at `address` and is not closed. Also returns true if the
+/// memory cannot be read.
 ///
 /// The kernel allocates sockets from a slab of their own, and gives every new socket a new cookie. So if the memory
 /// still contains this cookie, it still contains this socket. The kernel frees a socket only in CLOSE, and the memory
@@ -290,8 +290,8 @@ pub fn is_socket_alive(address: u64, cookie: u64) -> bool {
     }
 }
 
-/// Same as `is_socket_alive`, for a socket whose kernel cookie is unknown. It compares the ports, which a socket keeps
-/// until it is closed.
+/// Same as `is_socket_alive`, for a socket whose kernel cookie is unknown. It identifies the socket by its ports, which
+/// stay the same until the socket is closed.
 #[inline(always)]
 pub fn is_socket_alive_by_ports(address: u64, socket: &SocketInfo) -> bool {
     let local = read_at_address::<u16>(address, &TCP_SOCK__SPORT).map(u16::from_be);
@@ -304,8 +304,8 @@ pub fn is_socket_alive_by_ports(address: u64, socket: &SocketInfo) -> bool {
     }
 }
 
-/// Reads a field of a structure at an address that is only a number for the verifier. Returns `None` if this kernel has
-/// no such field or the address is invalid.
+/// Reads a field of the structure at `address`. This needs a helper, because the verifier sees a plain number instead
+/// of a typed pointer. Returns `None` if this kernel has no such field or the address is invalid.
 #[inline(always)]
 fn read_at_address<T: Default>(address: u64, offset: &Global<u32>) -> Option<T> {
     let offset = offset.load();

@@ -1,9 +1,9 @@
 //! The sockets that the probes track: one entry per socket, from its connect or accept to its close.
 //!
-//! The kernel assigns cookies in ascending order, in blocks of 4096 per CPU. The low bits of a cookie are therefore a
-//! good index: sockets that live at the same time rarely have the same low bits. So the entries are in an array, which
-//! needs neither a helper call nor a lock. If the slot of a new socket is already occupied, the socket goes to an
-//! overflow map.
+//! A cookie is the kernel's unique ID of a socket. The kernel assigns cookies in ascending order, in blocks of 4096 per
+//! CPU. The low bits of a cookie are therefore a good index: sockets that live at the same time rarely have the same
+//! low bits. So the entries are in an array, which needs neither a helper call nor a lock. If the slot of a new socket
+//! is already occupied, the socket goes to an overflow map.
 //!
 //! A third map holds sockets that are older than the probes and had no cookie when they were found.
 
@@ -28,7 +28,8 @@ use crate::ring::{self, SharedWord};
 #[map]
 static LIVE: Array<TrackedSocket> = Array::with_max_entries(65_536, 0);
 
-/// Length of `LIVE` minus one, or `NO_SOCKET_ARRAY` on kernels whose JIT has no compare-and-swap.
+/// Length of `LIVE` minus one, or `NO_SOCKET_ARRAY` on kernels whose JIT has no compare-and-swap. On those kernels,
+/// `LIVE` is unused.
 #[unsafe(no_mangle)]
 static LIVE_MASK: Global<u32> = Global::new(NO_SOCKET_ARRAY);
 
@@ -46,12 +47,12 @@ static MAX_OVERFLOW: Global<u32> = Global::new(0);
 
 /// Number of entries in `OVERFLOW` per network namespace.
 ///
-/// A namespace gets another entry only while it has fewer entries than the map has free places. So one namespace can
-/// fill only half of the map, and there is always room for another namespace.
+/// A namespace gets another entry only while its number of entries is below the number of free places in `OVERFLOW`. So
+/// one namespace can fill only half of `OVERFLOW`, and there is always room for another namespace.
 #[map]
 static OVERFLOW_BY_NS: LruHashMap<u32, u64> = LruHashMap::with_max_entries(4096, 0);
 
-/// Number of entries in `OVERFLOW`. It is usually 0, and then lookups skip `OVERFLOW`.
+/// Number of entries in `OVERFLOW`. While it is 0, which is the usual case, lookups skip `OVERFLOW`.
 static OVERFLOW_COUNT: SharedWord = SharedWord::new(0);
 
 /// State of a tracked socket.
@@ -69,10 +70,11 @@ pub struct TrackedSocket {
     /// Time at which the socket became ESTABLISHED. If the probes missed this moment, the time at which a later hook
     /// noticed the open socket. 0 if the socket is not open yet, or was already open when the probes adopted it.
     pub opened: u64,
-    /// Sequence number of the next payload byte to report, for `SENT` and `RECEIVED` (`tracer_common::direction`).
+    /// Sequence number of the next payload byte to report, for each direction. The index is `SENT` or `RECEIVED`
+    /// (`tracer_common::direction`).
     pub next_sequence: [u32; 2],
-    /// Progress in reading the first payload, also for `SENT` and `RECEIVED`: 0, `PAYLOAD_DONE`, or at least
-    /// `HTTP2_PREFACE_READ`.
+    /// Progress in reading the first payload, for each direction. 0 if nothing was read yet. The constants
+    /// `PAYLOAD_DONE` and `HTTP2_PREFACE_READ` below describe the other values.
     pub payload_state: [u8; 2],
     pub reset_received: u8,
     pub reset_sent: u8,
@@ -118,8 +120,8 @@ impl TrackedSocket {
         unsafe { place.assume_init_mut() }
     }
 
-    /// Copies the entry word by word, for the same reason as `zeroed`. The cookie is written last: from then on,
-    /// lookups find the entry.
+    /// Copies the entry word by word. The volatile writes stop LLVM from calling the slower `memcpy`. The cookie is
+    /// written last, because lookups find the entry as soon as it has its cookie.
     ///
     /// # Safety
     /// `place` must be valid for writes.
@@ -134,7 +136,8 @@ impl TrackedSocket {
         }
     }
 
-    /// Reads addresses and owner of a socket. Returns false if it is out of scope; the owner is then not read.
+    /// Reads addresses and owner of a socket. If the socket is out of scope, reads only the addresses and returns
+    /// false.
     ///
     /// This is for sockets without an entry. Such a socket is new, or older than the probes (trap 19 in
     /// `docs/kernel.md`), or the maps had no room for it.
@@ -149,8 +152,8 @@ impl TrackedSocket {
         in_scope
     }
 
-    /// Returns whether the probes track the socket from its beginning, but have not reported it as open yet. The read
-    /// is volatile, because another CPU may report the socket at the same time.
+    /// Returns whether the probes have tracked the socket since its handshake began, but have not reported it as open
+    /// yet. The read is volatile, because another CPU may report the socket at the same time.
     #[inline(always)]
     pub fn is_opening(&self) -> bool {
         // SAFETY: a reference is valid.
@@ -239,7 +242,8 @@ pub fn insert(cookie: u64, socket: &mut TrackedSocket) -> Result<(), SocketMapFu
     let netns = socket.info.netns;
     // SAFETY: an aligned word of a map.
     let own = OVERFLOW_BY_NS.get_ptr(netns).map_or(0, |own| unsafe { own.read_volatile() });
-    // The count can fall below 0, because `OVERFLOW_BY_NS` evicts namespaces when it is full.
+    // The count can fall below 0. When `OVERFLOW_BY_NS` is full, it evicts a namespace, whose count later starts again
+    // from 0. Sockets that were inserted before the eviction still subtract one when they close.
     let own = own.cast_signed().max(0).cast_unsigned();
     if own >= u64::from(MAX_OVERFLOW.load()).saturating_sub(OVERFLOW_COUNT.read()) {
         return Err(SocketMapFull);
@@ -288,9 +292,9 @@ fn add_to_overflow_counts(by: u64, netns: u32) {
 /// sock`.
 ///
 /// The kernel assigns a cookie when a program first requests it by a helper. On some kernels, the iterator that finds
-/// these sockets must not pass them to a helper (trap 22). So the probes assign cookies of their own. They do not use
-/// the address as the cookie, because it would reveal where the kernel's memory lies. The probes report only the close
-/// of such a socket, and whether it was reset.
+/// these sockets must not pass them to a helper (trap 22). So the probes assign cookies of their own. The address
+/// cannot serve as the cookie, because events would then reveal kernel addresses. The probes report only the close of
+/// such a socket, and whether it was reset.
 ///
 /// The daemon sets the size to `ProbeConfig::max_sockets`. The map allocates memory only for existing entries.
 #[map]
@@ -308,8 +312,8 @@ pub fn assign_cookie() -> u64 {
     ASSIGNED_COOKIE | ASSIGNED_COOKIES.add(1)
 }
 
-/// Inserts a socket into `OLDER_SOCKETS`. If there is no room, the socket's close is later reported with another
-/// cookie, which the kernel assigns.
+/// Inserts a socket into `OLDER_SOCKETS`. If there is no room, the socket's close is still reported, but with a cookie
+/// from the kernel instead of `cookie`.
 #[inline(always)]
 pub fn insert_older(cookie: u64, socket: &mut TrackedSocket) {
     socket.cookie = cookie;
@@ -345,8 +349,8 @@ pub fn map_pointers() -> [*mut c_void; 3] {
     ]
 }
 
-/// The addresses to trace: pod CIDRs and addresses of local pods, IPv4 ones as `::ffff:a.b.c.d`. The daemon keeps the
-/// map up to date. While it contains the empty prefix, everything is traced.
+/// The addresses to trace: pod CIDRs and addresses of local pods. IPv4 addresses are stored as `::ffff:a.b.c.d`. The
+/// daemon keeps the map up to date. While the map contains the prefix `::/0`, everything is traced.
 #[map]
 static SCOPE: LpmTrie<[u8; 16], u8> = LpmTrie::with_max_entries(65_536, 0);
 

@@ -1,13 +1,13 @@
 //! The eBPF programs of mesh-tracer. They read a socket, fill in an event and submit it. User space decides what the
 //! event means.
 //!
-//! Some state changes of a socket are not needed, such as ESTABLISHED to CLOSE_WAIT. They are ignored after a few
-//! comparisons. Every other change needs a lookup in the array of tracked sockets, and usually causes at most one
+//! The programs ignore some state changes of a socket, such as ESTABLISHED to CLOSE_WAIT. Such a change costs only a
+//! few comparisons. Every other change needs a lookup in the array of tracked sockets, and usually causes at most one
 //! event. A socket usually has these events: `connect` or `accept`, `first bytes` for each direction, and `close`.
 //!
 //! - `tracepoints`: the programs on TCP's tracepoints. They notice that a socket connects, opens, is reset or closes.
-//! - `connection`: the events that these programs report. If the kernel skips a program because it is already running
-//!   on this CPU, the next hook that sees the socket reports the missing event.
+//! - `connection`: the events that the programs in `tracepoints` report. The kernel skips a program that is already
+//!   running on the same CPU. In that case, the next hook that sees the socket reports the missing event.
 //! - `first_bytes`: the programs on the root cgroup, which read the first payload of a connection.
 //! - `drops`: packets that the kernel discards.
 //! - `socket_scan`: sockets that were open before the probes started, and sockets whose close the kernel did not
@@ -15,7 +15,7 @@
 //! - `live_sockets`: the maps of the sockets that the probes track.
 //! - `kernel_structs`, `packet`, `ring`: access to kernel structures, packets and the event ring.
 //!
-//! The traps that comments name by number are in `docs/kernel.md#traps`.
+//! Comments such as "trap 19" refer to the numbered list of kernel pitfalls in `docs/kernel.md#traps`.
 #![no_std]
 #![no_main]
 #![expect(internal_features, reason = "core_intrinsics: atomics (ring::atomic_add, live_sockets::insert)")]
@@ -33,8 +33,8 @@ mod tracepoints;
 
 use aya_ebpf::Global;
 
-/// With the value 1, every program returns at once, and the verifier removes the rest of its code. Benchmarks use this
-/// to measure what an empty program costs.
+/// If this is 1, every program returns at once, and the verifier removes the rest of the program's code. Benchmarks use
+/// this to measure what an empty program costs.
 #[unsafe(no_mangle)]
 static IDLE: Global<u32> = Global::new(0);
 

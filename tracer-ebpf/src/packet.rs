@@ -1,7 +1,7 @@
 //! Parses packet headers and copies payload into event records.
 //!
 //! This module copies payload with `bpf_skb_load_bytes`, and never reads it directly. The payload of a sent packet lies
-//! in separate pages, and not behind the packet's headers. A direct read behind the headers would return unrelated
+//! in separate pages, and not right after the packet's headers. A direct read past the headers would return unrelated
 //! kernel memory.
 
 use core::ffi::c_void;
@@ -107,8 +107,8 @@ impl SegmentPayload {
         // The verifier accepts the helper call only if a check proves that the length is from 1 to N. LLVM would remove
         // this check, because it knows the range already. So a volatile read hides the value from LLVM.
         //
-        // Before Linux 6.8, the verifier learns nothing from a comparison with 0. So the check uses length - 1: for a
-        // length of 0, this is a huge number, and the check fails.
+        // Before Linux 6.8, the verifier learns nothing from a comparison with 0. So the code checks only that
+        // `length - 1` is below N. This excludes 0 too, because `0 - 1` wraps around to a huge number.
         let last = length.wrapping_sub(1);
         // SAFETY: a value on the stack.
         let last = unsafe { core::ptr::read_volatile(&raw const last) };
@@ -129,8 +129,8 @@ pub fn starts_http2(payload: &[u8]) -> bool {
     matches!(payload, [b'P', b'R', b'I', b' ', ..] | [0, 0, _, 4, 0, 0, 0, 0, 0, ..])
 }
 
-/// Returns the TCP flags of a segment that has no payload. Returns `None` if it may have payload or is not plain TCP
-/// over IP.
+/// Returns the TCP flags of a segment that has no payload. Returns `None` if the segment may have payload, or if the
+/// packet is anything but TCP over IP without IP options or extension headers.
 ///
 /// This reads only the packet's linear part, without a helper call. The headers of almost all packets are there.
 #[inline(always)]

@@ -23,8 +23,8 @@ static LAST_WAKEUP: SharedWord = SharedWord::new(0);
 
 /// Minimum time between two wakeups. A wakeup costs more than an event, so not every event wakes the daemon.
 ///
-/// The daemon still misses no event: after it has emptied the ring, it waits for `SETTLE` (`ring.rs` in tracer-probes)
-/// and checks the ring again. `SETTLE` is longer than this interval.
+/// The daemon still misses no event. After it has emptied the ring, it waits a little longer than `WAKEUP_INTERVAL_NS`,
+/// and checks the ring again (`SETTLE` in `ring.rs` of tracer-probes).
 const WAKEUP_INTERVAL_NS: u64 = 10_000_000;
 
 /// The time and socket of an event: everything except its body.
@@ -88,8 +88,9 @@ pub fn count_lost(kind: u32) {
 
 /// Adds one to a slot of `tracer_common::counter`.
 ///
-/// The addition is atomic although the counters are per CPU, because a softirq may interrupt a program that runs for a
-/// process. With plain additions, emitted = decoded + malformed + lost would not hold exactly.
+/// The counters are per CPU, but the addition must still be atomic: a softirq may interrupt a program that runs in
+/// process context, and change the same counter. With plain additions, the equation
+/// `emitted = decoded + malformed + lost` would not hold exactly.
 #[inline(always)]
 pub fn increment(slot: u32) {
     if let Some(value) = COUNTERS.get_ptr_mut(slot) {

@@ -34,11 +34,12 @@ pub struct TaskFileContext {
 /// Iterates over the open files of all processes and reports their TCP sockets (trap 19 in `docs/kernel.md`).
 ///
 /// The events go to a file that the daemon reads, because the ring would not hold 100,000 of them. Some kernels do not
-/// let a program pass the socket of a file to a helper (trap 22), so no helper gets this socket as its argument.
+/// let a program pass the socket of a file to a helper (trap 22), so this program never does that.
 #[unsafe(no_mangle)]
 #[unsafe(link_section = "iter/task_file")]
 pub extern "C" fn open_sockets(ctx: *const TaskFileContext) -> i32 {
-    // SAFETY: the verifier knows the context's type, and that `file` may be NULL. In the last call, it is NULL.
+    // SAFETY: the verifier knows the context's type, and that `file` may be NULL. The kernel passes a NULL `file` in
+    // its last call of the program.
     let (meta, file) = unsafe { (read_volatile(&raw const (*ctx).meta), read_volatile(&raw const (*ctx).file)) };
     if file.is_null() {
         return 0;
@@ -56,7 +57,8 @@ pub extern "C" fn open_sockets(ctx: *const TaskFileContext) -> i32 {
 #[inline(always)]
 fn report_open_socket(meta: *const IteratorMeta, sk: Sock) {
     let state = i32::from(sk.state());
-    // A half-open socket will soon cause an event of its own, and a closed socket has no connection.
+    // A socket that is still in its handshake will soon cause an event of its own, and a closed socket has no
+    // connection.
     if matches!(state, CLOSE | SYN_SENT | SYN_RECV) {
         return;
     }
@@ -78,7 +80,8 @@ fn report_open_socket(meta: *const IteratorMeta, sk: Sock) {
     } else if !in_scope {
         return;
     }
-    // A helper could make the kernel assign a cookie, but no helper may get this socket. So the probes assign one.
+    // A helper could make the kernel assign a cookie, but this socket must not be passed to a helper (trap 22). So if
+    // it has no cookie yet, the probes assign their own.
     let cookie = if existing_cookie == 0 { live_sockets::assign_cookie() } else { existing_cookie };
     let context = EventContext { at: ring::now(), cookie, socket: &socket.info };
     if !write_to_iterator(meta, &context, OpenBody { state: state as u32, padding: 0 }) || state == LISTEN {
@@ -110,15 +113,15 @@ fn write_to_iterator(meta: *const IteratorMeta, context: &EventContext<'_>, body
 /// Arguments and result of one run of `gone_sockets`.
 #[repr(C)]
 struct ScanSlice {
-    /// The run checks the cookies whose masked bits equal `number`.
+    /// The run checks only the sockets with `cookie & mask == number`. These sockets are one slice.
     mask: u64,
     number: u64,
     /// Number of sockets that were reported as gone.
     gone: u64,
 }
 
-/// Scans one slice of the tracked sockets for those whose close the kernel did not report (trap 20). The arguments are
-/// `number` and `mask` of `ScanSlice`. Returns how many sockets were gone.
+/// Scans one slice of the tracked sockets, and reports those that are gone although the kernel reported no close (trap
+/// 20). The program's two arguments are `ScanSlice::number` and `ScanSlice::mask`. Returns how many sockets were gone.
 ///
 /// This program is not attached to a hook. The daemon runs it by `BPF_PROG_RUN` (since Linux 5.10), one slice at a
 /// time, so that it does not occupy a CPU for long. An iterator over map elements would do the same, but hardened
@@ -141,7 +144,7 @@ pub fn gone_sockets(ctx: RawTracePointContext) -> i32 {
 /// Reports a tracked socket as gone if two scans in a row did not find it in memory. For a live socket, this costs only
 /// two or three reads of the kernel's memory.
 ///
-/// Always returns 0, which continues with the next element.
+/// Always returns 0, so that `bpf_for_each_map_elem` continues with the next element.
 extern "C" fn check_socket(
     _map: *const c_void,
     _key: *const c_void,
@@ -173,8 +176,8 @@ extern "C" fn check_socket(
     if is_alive {
         socket.missing = 0;
     } else if socket.missing == 0 {
-        // The socket may be alive: its state is CLOSE at the beginning of a connect, or its entry is not complete yet.
-        // So the close is reported only if the next scan does not find the socket either.
+        // A live socket can look gone for a moment: at the beginning of a connect, when its state is still CLOSE, or
+        // while its entry is incomplete. So the close is reported only if the socket looks gone in the next scan too.
         socket.missing = 1;
     } else if socket.from_listener != 0 && socket.opened == 0 {
         // This child of a listener never opened, so it was never reported. The kernel discarded it, because the

@@ -48,8 +48,8 @@ fn relevant_change(ctx: &BtfTracePointContext) -> Option<StateChange> {
 }
 
 impl StateChange {
-    /// Calls the handler. Each handler is called in one place only, because it is inlined, and the verifier checks
-    /// every copy.
+    /// Calls the function that handles this change. Each of these functions is called in one place only: they are
+    /// inlined, so a second call would give the verifier a second copy to check.
     #[inline(always)]
     fn handle(self, ctx: &BtfTracePointContext) {
         let Some(sk) = Sock::new(ctx.arg(0)) else { return };
@@ -89,9 +89,10 @@ fn track_connecting(ctx: &BtfTracePointContext, cookie: u64, sk: Sock, tcp: TcpS
     live_sockets::track(ctx, cookie, socket);
 }
 
-/// Runs when a socket's congestion state is set. A listener creates a child socket for each connection. The child's
-/// congestion state is first set right after the creation (`tcp_ca_openreq_child`). The child is then in SYN_RECV, and
-/// both addresses are known.
+/// Starts to track the child socket that a listener creates for a new connection.
+///
+/// This program runs whenever the kernel sets a socket's congestion state. The kernel first does so right after it has
+/// created the child (`tcp_ca_openreq_child`). The child is then in SYN_RECV, and both addresses are known.
 ///
 /// The child is tracked from here on, and reported when it opens. Tracking must begin before the child opens, because
 /// the kernel may skip `inet_sock_set_state` for that change. An untracked child would then look like a socket that is
@@ -167,8 +168,9 @@ fn mark_reset(ctx: &BtfTracePointContext, mark: impl Fn(&mut TrackedSocket)) {
     if let Some(socket) = live_sockets::find(cookie).or_else(|| live_sockets::find_older(sk.address())) {
         return mark(socket);
     }
-    // Do not adopt a socket in one of these states. In LISTEN, it only resets a stray segment and stays open. In CLOSE,
-    // its close was already reported. In SYN_SENT, a socket without an entry is normally out of scope.
+    // Do not adopt a socket in one of these states. A socket in LISTEN only answers a stray segment with a RST, and
+    // stays open. A socket in CLOSE was already reported as closed. In SYN_SENT, a socket without an entry is normally
+    // out of scope.
     if state == LISTEN || state == CLOSE || state == SYN_SENT {
         return;
     }
@@ -208,9 +210,9 @@ pub fn tcp_retransmit_skb(ctx: BtfTracePointContext) -> i32 {
 
 /// Records the ICMP error that answers a SYN (trap 23).
 ///
-/// If connect(2) holds the socket's lock, the kernel stores the error only in `sk_err_soft` and in the error queue.
-/// When the application later fetches the error by SO_ERROR and closes the socket, no trace of the error is left. So
-/// this program reads the errno from the queue at once.
+/// If the error arrives while connect(2) holds the socket's lock, the kernel stores the error only in `sk_err_soft` and
+/// in the error queue. When the application later fetches the error by SO_ERROR and closes the socket, no trace of the
+/// error is left. So this program reads the errno from the queue at once.
 #[btf_tracepoint(function = "inet_sk_error_report")]
 pub fn inet_sk_error_report(ctx: BtfTracePointContext) -> i32 {
     if is_idle() {

@@ -31,7 +31,7 @@ struct CountingAllocator;
 
 static ALLOCATED_BYTES: AtomicUsize = AtomicUsize::new(0);
 
-/// Returns the memory that an allocation takes, at least two units.
+/// Returns the memory that an allocation takes with glibc's allocator. The minimum is twice `ALIGNMENT`.
 fn allocation_size(layout: Layout) -> usize {
     (layout.size() + HEADER_SIZE).next_multiple_of(ALIGNMENT).max(2 * ALIGNMENT)
 }

@@ -25,13 +25,13 @@ use tracer_engine::socket::{SocketChange, SocketEvent};
 use tracer_engine::{Engine, EngineConfig, Input};
 use wire::{Connection, Sender, payloads};
 
-/// The number of client pods. There are as many server pods.
+/// The number of pairs of a client pod and a server pod.
 const PAIRS: usize = 200;
 /// The number of events that are generated before the engine handles them. The time to generate them is not measured.
 const EVENTS_PER_CHUNK: usize = 200_000;
 const CHUNKS: usize = 10;
 const FLOWS: usize = 1_000_000;
-/// The number of flows whose deadlines coincide.
+/// The number of flows without payload that `longest_expiry` opens. They all reach their deadline at the same time.
 const SILENT_FLOWS: usize = 400_000;
 
 /// The size of the header that glibc's allocator adds to each allocation.
@@ -59,8 +59,8 @@ unsafe impl GlobalAlloc for MeasuringAllocator {
         unsafe { System.alloc(layout) }
     }
 
-    /// Lets the system's allocator grow the memory, without a copy if possible. The default method always copies, even
-    /// a large table that the allocator can grow by remapping its pages.
+    /// Lets the system's allocator grow the memory, without a copy if possible. The default `realloc` of `GlobalAlloc`
+    /// always copies. It would even copy a large table that the system's allocator can grow by remapping pages.
     unsafe fn realloc(&self, at: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         if ENABLED.load(Relaxed) {
             let grown = Layout::from_size_align(size, layout.align()).map_or(0, allocated_size);
@@ -123,8 +123,9 @@ fn engine(lab: &Lab) -> Engine {
     engine
 }
 
-/// Plays both sides of one call, with the first payload of each connection. Three kinds of calls take turns: opaque TCP
-/// with mutual TLS, an HTTP request to a headless Service, and a call to a port that no Service declares.
+/// Generates the kernel events of one call, at the source and at the destination, with the first payload of each
+/// connection. Three kinds of calls take turns: opaque TCP with mutual TLS, an HTTP request to a headless Service, and
+/// a call to a port that no Service declares.
 fn play_call(lab: &mut Lab, number: usize) {
     let i = number % PAIRS;
     let (from, server, host) = (format!("a/c{i}-0"), format!("b/s{i}-0"), format!("s{i}.b.svc.cluster.local"));
@@ -152,8 +153,8 @@ fn play_call(lab: &mut Lab, number: usize) {
     }
 }
 
-/// Returns the events per second of the engine, and of a bare hash map of sockets for comparison. Any tracer needs at
-/// least such a map.
+/// Returns two rates in events per second: for the engine, and for a baseline that only updates a hash map of sockets.
+/// Any tracer needs at least such a map.
 fn throughput() -> (f64, f64) {
     let mut lab = lab_with_pairs();
     let mut engine = engine(&lab);
@@ -249,7 +250,7 @@ fn classification_stages() -> [f64; 3] {
     stages
 }
 
-/// Plays an opaque TCP connection that the destination has not answered yet.
+/// Generates the events of an opaque TCP connection that the destination has not answered yet.
 fn play_unanswered(lab: &mut Lab, number: usize) {
     let i = number % PAIRS;
     let (from, server, host) = (format!("a/c{i}-0"), format!("b/s{i}-0"), format!("s{i}.b.svc.cluster.local"));
@@ -260,7 +261,7 @@ fn play_unanswered(lab: &mut Lab, number: usize) {
     lab.wire.send(&mut up, Sender::Client, &payloads::mesh_tls(&host, 9400));
 }
 
-/// Plays an opaque TCP connection with data in both directions. The connection stays open.
+/// Generates the events of an opaque TCP connection with data in both directions. The connection stays open.
 fn play_open(lab: &mut Lab, number: usize) -> [Connection; 3] {
     let i = number % PAIRS;
     let (from, server, host) = (format!("a/c{i}-0"), format!("b/s{i}-0"), format!("s{i}.b.svc.cluster.local"));
@@ -283,8 +284,8 @@ struct OpenFlowCosts {
     closing: f64,
 }
 
-/// Opens and then closes a million flows. With `source_alone`, the engine gets only the events of the client pods, as
-/// if the server pods were on other nodes.
+/// Opens and then closes a million flows. If `source_alone` is true, the engine gets only the events of the client
+/// pods, as if the server pods were on other nodes.
 fn open_flows(source_alone: bool) -> OpenFlowCosts {
     let mut lab = lab_with_pairs();
     let mut engine = engine(&lab);

@@ -33,10 +33,10 @@ use std::time::Duration;
 
 #[derive(Clone, Copy, Debug)]
 pub struct ClassifierConfig {
-    /// The usual time limit for a verdict, counted from the moment at which the flow's last leg was established. A
-    /// possible stall or a missing upstream leg extends the limit.
+    /// The usual time limit for a verdict, counted from the moment at which the flow's last leg was established. A flow
+    /// waits longer if it may be stalled, or if an expected upstream leg is still missing.
     pub verdict_deadline: Duration,
-    /// The silence after which an established connection counts as stalled.
+    /// How long an established connection must be without any payload until it counts as stalled.
     pub stall_deadline: Duration,
     /// Whether the probes read first payloads.
     pub first_bytes: bool,
@@ -55,20 +55,20 @@ pub struct Classifier {
 pub enum Decision {
     /// Classify the flow again at its next event, or at the given time if no event comes before it.
     Wait(Option<Ktime>),
-    /// Discard the flow. It is a proxy's own connection, only a part of another flow, or a connect whose last event was
-    /// lost.
+    /// Discard the flow for one of three reasons: it is a proxy's own connection, it is only a part of another flow, or
+    /// it is a connect whose last event was lost.
     NotAFlow,
     Report(Box<Classification>),
     /// Keep the reported verdict.
     Unchanged,
 }
 
-/// The age at which every connection attempt has ended, because no kernel tries for so long. If an older attempt looks
+/// An upper bound for the duration of a connection attempt: the kernel gives up earlier. If an older attempt looks
 /// unfinished, its last event was lost.
 const MAX_CONNECT_TIME: Duration = Duration::from_mins(5);
 
-/// How long a flow waits for an expected upstream leg, even after the verdict deadline. A proxy tries to connect for
-/// ten seconds.
+/// How long a flow waits for an expected upstream leg, even after the verdict deadline. This is a little more than the
+/// ten seconds for which a proxy tries to connect.
 const MAX_UPSTREAM_WAIT: Duration = Duration::from_secs(12);
 
 impl Classifier {
@@ -76,7 +76,7 @@ impl Classifier {
         Self { config, cache: OutcomeCache::default() }
     }
 
-    /// Clears the cache if the facts changed. `at` is the time of the change.
+    /// Clears the cache of simulated outcomes if the facts changed. `at` is the time of the change.
     pub fn refresh(&mut self, index: &Index, at: Ktime) {
         self.cache.refresh(index, at);
     }
@@ -111,8 +111,8 @@ impl Classifier {
         let deadline = established_at + self.config.verdict_deadline;
         let analysis = self.analyze_as(index, flow, reporter, now, has_ended || now >= deadline);
         let remaining = analysis.remaining();
-        // If the request got through, its answer may still show a symptom. The flow waits for the answer until the
-        // deadline.
+        // Even if an HTTP request was not rejected, its answer may still show a symptom. So the flow waits for the
+        // answer, at most until the deadline.
         let is_final =
             |reason: Reason| reason.class() == Class::Rejected || now >= deadline || !awaits_http_answer(flow);
         let is_settled = analysis.is_decided() && common_reason(&remaining).is_some_and(is_final);
@@ -146,7 +146,7 @@ impl Classifier {
     ) -> Option<Box<Classification>> {
         let analysis = self.analyze_as(index, flow, reporter(index, flow)?, now, false);
         let remaining = analysis.remaining();
-        // The connection may still get through.
+        // Even if all candidates are rejections, the class is `undetermined`, because the SYN may still be answered.
         let verdict = Verdict { class: Class::Undetermined, ..undetermined(&remaining, &analysis.hints) };
         Some(Box::new(Classification { verdict, ended_at: None, ..analysis.classification(&remaining) }))
     }
@@ -200,8 +200,8 @@ impl Classifier {
         }
         let destination = flow.root.client.as_ref().map(|client| client.socket.remote.ip);
         let mut hints = DeviationHints::new(index, &evidence, destination, as_of);
-        // Use the byte counts if the first payloads were not read. This is always so for connections that are older
-        // than the probes.
+        // Use the byte counts if the first payloads were not read. The probes never read the first payloads of
+        // connections that are older than the probes.
         if !first_bytes || flow.is_adopted() {
             hints.add_byte_counts(flow.root.bytes_from_client(), flow.root.bytes_from_server());
         }
@@ -221,7 +221,8 @@ pub struct FlowAnalysis<'a, 'v> {
     calls: Calls,
     /// The outcomes of each call.
     outcomes: SmallVec<[Arc<[Outcome]>; 2]>,
-    /// Whether the server sent nothing, and the owner of an endpoint's address is unknown.
+    /// Whether the facts show no owner for the client's or the server's address. Always false if the server sent
+    /// payload.
     has_unknown_endpoint: bool,
 }
 
@@ -246,8 +247,8 @@ impl FlowAnalysis<'_, '_> {
     fn verdict_on(&self, remaining: &Candidates<'_>) -> Verdict {
         let basis = if self.is_decided() { Basis::Observed } else { Basis::Predicted };
         // If the flow was seen only at its destination, the address that the client called is unknown. The simulated
-        // calls are then guesses, and the real call may not be among them. So it is no contradiction if no candidate
-        // remains.
+        // calls are then guesses, and the real call may not be among them. So an empty list of candidates is a
+        // contradiction only if the source was seen.
         let is_contradiction = remaining.is_empty()
             && self.reporter == Reporter::Source
             && !self.outcomes.iter().all(|outcomes| outcomes.is_empty());
@@ -267,12 +268,12 @@ impl FlowAnalysis<'_, '_> {
     }
 }
 
-/// Returns the verdict on a call that was not observed.
+/// Predicts the verdict for a call from the facts alone, without evidence.
 pub fn predict(index: &Index, call: &Call, as_of: Ktime) -> Verdict {
     predict_from(index, call, as_of, &walk(index, call, as_of))
 }
 
-/// Returns the verdict on a call that was not observed, given its simulated outcomes.
+/// Same as `predict`, for a call whose outcomes are already simulated.
 pub fn predict_from(index: &Index, call: &Call, as_of: Ktime, outcomes: &[Outcome]) -> Verdict {
     let candidates: Candidates<'_> =
         outcomes.iter().map(|outcome| CandidateOutcome { outcome, deviation: Deviation::None }).collect();
@@ -297,7 +298,8 @@ fn reporter(index: &Index, flow: &FlowView<'_>) -> Option<Reporter> {
             _ => None,
         },
         (None, Some(server)) => match server.role {
-            // A tunnel is no flow. The flows inside it appear as ztunnel's connections to the application.
+            // An HBONE tunnel is not a flow itself. The flows inside it appear as ztunnel's connections to the
+            // application.
             SocketRole::Inbound if server.socket.local.port == HBONE_PORT => None,
             SocketRole::Inbound if !server.adopted => Some(Reporter::Destination),
             SocketRole::Accepted if server.adopted && is_behind_ztunnel(index, server) => None,
@@ -315,14 +317,15 @@ fn is_from_this_node(client: IpAddr) -> bool {
     is_inbound_passthrough(client) || is_nodes_own_client(client)
 }
 
-/// Returns whether ztunnel opened this accepted connection. If so, it is only the last part of a flow.
+/// Returns whether the client of this accepted connection is ztunnel. Such a connection is only the last part of a
+/// flow.
 fn is_behind_ztunnel(index: &Index, accepted: &LegSocket) -> bool {
     let pod = index.pod_at(accepted.socket.local.ip, accepted.started_at);
     pod.is_some_and(|pod| matches!(*pod.enrolment, Enrolment::Ambient(AmbientCapture { inbound: true, .. })))
 }
 
-/// Returns whether this candidate requires an upstream leg that is missing so far. On a TCP chain, the proxy opens one
-/// upstream connection for each accepted one.
+/// Returns whether this candidate requires an upstream leg that is missing so far. Only a TCP filter chain requires
+/// such a leg: there, the proxy opens an upstream connection for each connection that it accepts.
 fn lacks_upstream(flow: &FlowView<'_>, candidate: &CandidateOutcome<'_>) -> bool {
     let path = &candidate.outcome.path;
     let can_connect = !path.source_sniffs || flow.root.has_client_payload();
@@ -338,8 +341,8 @@ fn is_silent(flow: &FlowView<'_>) -> bool {
     !flow.root.has_client_payload() && !flow.root.has_server_payload()
 }
 
-/// Returns the reason if all candidates have the same one. They then also have the same class, because each reason
-/// belongs to one class.
+/// Returns the reason that all candidates share, if there is one. Candidates with the same reason also have the same
+/// class, because each reason belongs to one class.
 fn common_reason(candidates: &Candidates<'_>) -> Option<Reason> {
     let reason = candidates.first()?.reason();
     candidates.iter().all(|candidate| candidate.reason() == reason).then_some(reason)
@@ -358,7 +361,8 @@ fn name_verdict(candidates: &Candidates<'_>, hints: &DeviationHints, basis: Basi
     }
 }
 
-/// Turns `unmeshed` into `undetermined` if an endpoint is unknown, because that endpoint may be a pod of the mesh.
+/// Changes the class `unmeshed` to `undetermined` if the owner of the client's or the server's address is unknown. That
+/// owner may be a pod of the mesh.
 fn require_known_endpoints(verdict: Verdict, has_unknown_endpoint: bool) -> Verdict {
     let Verdict { class: Class::Unmeshed, reason: Some(reason), .. } = verdict else { return verdict };
     if !has_unknown_endpoint {
@@ -400,8 +404,8 @@ fn undetermined(remaining: &Candidates<'_>, hints: &DeviationHints) -> Verdict {
     }
 }
 
-/// Returns the causes of all candidates without duplicates, the most specific first. The list of a single candidate
-/// already has this order.
+/// Returns the causes of all candidates without duplicates, the most specific first. The causes of each candidate are
+/// already in this order, so they are sorted only after a merge.
 fn merged_causes(candidates: &Candidates<'_>, hints: &DeviationHints) -> Causes {
     let mut causes_of_each = candidates.iter().map(|candidate| hints.causes(candidate));
     let mut merged = causes_of_each.next().unwrap_or_default();

@@ -1,5 +1,5 @@
 //! What the kernel showed of one flow (`docs/classification.md#evidence`), and the texts that describe it in the
-//! record. `classify::rule_out` decides what each piece of evidence excludes.
+//! record. `classify::rule_out` decides which candidates each piece of evidence excludes.
 
 mod collect;
 
@@ -39,7 +39,8 @@ pub enum Evidence<'a> {
     HopAnswer {
         tls: bool,
     },
-    /// An HTTP response as the first answer to the client, unless the client sent something other than HTTP.
+    /// The first answer to the client is an HTTP response. If the client was seen to send something other than HTTP,
+    /// the evidence is `Answer` instead.
     Response {
         from: Responder,
         head: HttpResponse,
@@ -66,14 +67,14 @@ pub enum Evidence<'a> {
     /// The destination's application accepted the connection itself, without a proxy.
     InboundUncaptured,
     /// The destination's proxy connected to the application. `payload` describes the first payload that the proxy sent
-    /// there. It is `None` if none was seen so far.
+    /// to the application, and is `None` until a payload is seen.
     LocalLeg {
         payload: Option<LocalPayload>,
     },
     /// The application refused the last connection attempt of the destination's proxy.
     LocalRefused,
-    /// The destination's proxy did not connect to the application. It reset the client's connection, or closed it with
-    /// unread bytes.
+    /// The destination's proxy did not connect to the application. The proxy reset the client's connection, or closed
+    /// that connection with unread bytes.
     RefusedByProxy {
         by_ztunnel: bool,
     },
@@ -112,10 +113,10 @@ pub enum Evidence<'a> {
     Silent,
     /// The client closed the connection before the stall deadline, without any payload.
     NoPayload,
-    /// The application's socket looks like one of a proxy.
+    /// The application's socket has the mark or the user ID of a proxy.
     Lookalike(ProxyLookalike),
-    /// The application itself sent a ClientHello like that of a mesh proxy. `continued` shows whether the server sent
-    /// data after the handshake. It is `None` if that is unclear.
+    /// The application itself sent a ClientHello with ALPN `istio*`, as a mesh proxy does. `continued` shows whether
+    /// the server sent data after the handshake, and is `None` if the evidence is unclear.
     AppMeshTls {
         continued: Option<bool>,
     },
@@ -152,7 +153,7 @@ pub enum Responder {
 /// The first payload from the destination's proxy to the application.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LocalPayload {
-    /// A ClientHello like that of a mesh proxy: the destination's proxy forwarded the mutual TLS without decrypting it.
+    /// A ClientHello with ALPN `istio*`: the destination's proxy forwarded the mutual TLS without decrypting it.
     MeshTls,
     Other,
     /// The proxy certainly sent nothing: it closed both connections, although the client had sent data.
@@ -200,8 +201,8 @@ impl Evidence<'_> {
         }
     }
 
-    /// Returns this evidence as the record shows it. `root` is the kind of the flow's first leg. If nothing before the
-    /// destination's proxy was seen, this is `Inbound` or `Local`. In all other flows, it is `App`.
+    /// Returns this evidence as the record shows it. `root` is the kind of the flow's first leg. This kind is normally
+    /// `App`. It is `Inbound` or `Local` if no socket before the destination's proxy was seen.
     pub fn to_line(&self, root: LegKind) -> EvidenceLine {
         use EvidenceKind as K;
         use LegKind as L;

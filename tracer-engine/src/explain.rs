@@ -70,8 +70,8 @@ pub enum ExplainError {
     UnknownPod(ObjectKey),
 }
 
-/// The largest number of conditions that are listed for one outcome. A port may have thousands of Hosts, and each can
-/// be a condition.
+/// The largest number of conditions that are listed for one outcome. A port may have routes for thousands of Hosts, and
+/// each Host can be a condition.
 const MAX_CONDITIONS: usize = 8;
 
 /// Explains what Istio would do with this call, from the facts alone.
@@ -158,8 +158,8 @@ fn add_new(caveats: &mut Vec<Caveat>, more: impl IntoIterator<Item = Caveat>) {
     }
 }
 
-/// Returns the steps that all outcomes of all calls share, and the outcomes. Outcomes with the same reason and causes
-/// are merged. If the verdict is certain, the returned steps are all steps of the first outcome.
+/// Returns two lists: the steps that all outcomes of all calls share, and the possible outcomes. Outcomes with the same
+/// reason and causes are merged. If the verdict is certain, the returned steps are all steps of the first outcome.
 fn merge_outcomes(
     index: &Index,
     verdict: &Verdict,
@@ -179,7 +179,7 @@ fn merge_outcomes(
         match merged.iter_mut().find(|known| known.reason == outcome.reason && known.causes == outcome.causes) {
             Some(known) => {
                 match when {
-                    // This is the only outcome of one of the calls, so it needs no condition.
+                    // One of the calls always has this outcome, so the merged outcome needs no condition.
                     None => known.when.clear(),
                     Some(when) if known.when.is_empty() || known.when.contains(&when) => {}
                     Some(when) if known.when.len() < MAX_CONDITIONS => known.when.push(when),
@@ -244,8 +244,8 @@ impl NextHop {
 }
 
 /// Describes the condition under which a call has this outcome. If the client's first bytes are unknown, the condition
-/// names the bytes that lead to this outcome, such as `the client sends TLS`. If they are known, the condition names
-/// what the proxy does.
+/// names the bytes that lead to this outcome, such as `the client sends TLS`. If the first bytes are known, the
+/// condition names what the proxy does.
 fn describe_condition(index: &Index, call: &Call, outcome: &Outcome, as_of: Ktime) -> String {
     if has_unknown_bytes(&call.sends) {
         return describe_first_bytes(&outcome.sends);

@@ -45,7 +45,7 @@ pub struct ObjectChange {
     /// The current object. `None` if the change creates the object.
     pub before: Option<Fact>,
     pub after: Fact,
-    /// The protection that the change gives up.
+    /// The ways in which the change weakens security.
     pub weakens: Vec<Weakening>,
 }
 
@@ -58,7 +58,7 @@ pub struct Repair {
     pub by: Vec<usize>,
 }
 
-/// Protection that a change gives up.
+/// A way in which a change weakens security.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Weakening {
     /// A port accepts plaintext as well. If `mode` is `Disable`, it accepts only plaintext.
@@ -107,8 +107,8 @@ pub(crate) fn find_fix_in(trial: Trial<'_>, calls: &[RejectedCall<'_>]) -> Fix {
 pub(crate) fn accept_plaintext(trial: &mut Trial<'_>, call: &Call, as_of: Ktime) -> Vec<Fact> {
     let outcomes = walk(trial, call, as_of);
     let mut tried = Vec::new();
-    // If the first bytes are unknown, the call can be rejected for several reasons. A policy may help against only one
-    // of them.
+    // If the first bytes are unknown, the call can be rejected for several reasons. A policy may remove only one of
+    // these reasons, so each reason is tried.
     for outcome in outcomes.iter().filter(|outcome| outcome.reason.class() == Class::Rejected) {
         if tried.contains(&outcome.reason) {
             continue;

@@ -37,7 +37,8 @@ use std::time::Duration;
 pub trait RoutePredictor {
     /// Returns how to recognize the proxy of the pod with this address, or `None` if there is no proxy.
     fn proxy_settings(&mut self, ip: IpAddr, at: Ktime) -> Option<ProxySettings>;
-    /// Returns whether ztunnel can have opened this socket, which has ztunnel's mark.
+    /// Returns whether ztunnel can have opened this socket. Called only for sockets with ztunnel's mark, which an
+    /// application can set too.
     fn may_be_ztunnel(&mut self, socket: &Socket, at: Ktime) -> bool;
     /// Returns whether these cgroups are known to belong to different pods.
     fn are_of_different_pods(&mut self, one: CgroupId, other: CgroupId) -> bool;
@@ -89,25 +90,29 @@ pub struct FlowTable {
 
 #[derive(Clone, Copy, Debug)]
 pub struct FlowLimits {
-    /// The delay from an event to the classification of its flow. Events of other CPUs and of the connection's other
-    /// socket arrive meanwhile.
+    /// The delay from an event to the classification of its flow. The delay leaves time for events from other CPUs and
+    /// from the connection's other socket to arrive.
     pub settle: Duration,
     /// The longest time from the start of a flow to its first classification.
     pub verdict_deadline: Duration,
     /// The largest number of open flows with a record. Beyond it, flows are evicted.
     pub max_open: usize,
-    /// The largest number of legs without a verdict. Beyond it, new sockets count as lost events.
+    /// The largest number of legs without a verdict. At this limit, the table ignores the events of new sockets and
+    /// counts them as lost.
     pub max_undecided: usize,
-    /// The time from which the table knows the accepted connections of every proxy. Before that, every client socket
-    /// with a proxy's user ID or mark counts as the proxy's. Later, a socket with ztunnel's mark counts as an
-    /// application's if the proxy has accepted no connection yet, because the proxy then has nothing to forward.
+    /// The end of a short period after the tracer's start. During this period, a proxy may still open connections for
+    /// clients that it accepted before the start, unseen by the table. Every client socket with a proxy's user ID or
+    /// mark therefore counts as the proxy's.
+    ///
+    /// After the period, the table assumes that a proxy has nothing to forward until it has accepted a connection. If a
+    /// socket with ztunnel's mark appears before such an accept, the socket counts as an application's.
     pub proxies_known_from: Ktime,
 }
 
 /// How long a flow waits for requested facts. A healthy API server needs a fraction of a second.
 pub(crate) const MAX_WAIT_FOR_FACTS: Duration = Duration::from_secs(5);
-/// How often a flow that waits for facts is classified again. It is also classified as soon as the requested facts
-/// arrive. If they do not arrive, the engine requests them again.
+/// How often a flow that waits for facts is classified again. Each time, the engine can repeat its request for facts
+/// that are still missing. When the facts arrive, the flow is classified at once.
 const FACTS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The leg or flow that a socket belongs to.
@@ -261,7 +266,8 @@ impl FlowTable {
         self.leg(root).map(|leg| FlowView::new(self, leg))
     }
 
-    /// Returns whether the flow has reached its first or third SYN retransmission since the last call.
+    /// Returns whether the flow has reached its first or third SYN retransmission since this method last checked the
+    /// flow.
     pub fn take_retransmission(&mut self, root: LegKey) -> bool {
         let Some(count) = self.view(root).map(|flow| flow.retransmits()) else { return false };
         let Some(leg) = self.leg_mut(root) else { return false };
@@ -271,7 +277,7 @@ impl FlowTable {
         is_new
     }
 
-    /// Returns the number of sockets, legs, reported open flows, and legs with only one socket.
+    /// Returns four counts: sockets, legs, open flows with a record, and legs with only one socket.
     pub fn sizes(&self) -> [usize; 4] {
         [self.sockets.len(), self.legs.len(), self.reported.len(), self.half_legs.len()]
     }
@@ -355,8 +361,8 @@ impl FlowTable {
         if event.change == SocketChange::Found {
             return None;
         }
-        // If the table already had the connection's other socket, `join_sockets` has moved this socket to the other
-        // one's leg.
+        // If the table already had the connection's other socket, `join_sockets` has moved the new socket to the
+        // existing leg.
         let Some(SocketState::Leg(key, side)) = self.sockets.get(&socket.cookie).copied() else { return None };
         let change = self.update_socket(key, side, event, predictor);
         // `update_socket` may also have moved the socket to another leg.
@@ -379,8 +385,8 @@ impl FlowTable {
         self.older_listeners.contains_key(&socket.remote.port).then_some(Side::Client)
     }
 
-    /// Returns the time until a new leg is classified. The time is short for a connection that a proxy opened, because
-    /// the parent of such a connection is found at once or never.
+    /// Returns the time until a new leg is classified. The time is short for a connection that a proxy opened. Its
+    /// parent, the accepted leg that caused it, is searched only at its first event, so waiting longer would not help.
     fn first_delay(&self, key: LegKey, side: Side) -> Duration {
         match self.leg(key).and_then(|leg| leg.role(side)) {
             Some(SocketRole::Proxy | SocketRole::Local) => self.limits.settle,
@@ -444,8 +450,8 @@ impl FlowTable {
                 socket.established_at = Some(event.at);
                 self.add_tunnelled_attempt(key, event.at, AttemptEnd::Accepted);
                 self.join_sockets(key, side, *handshake, predictor);
-                // If the answer to the SYN came late, the flow is no longer scheduled, so it is scheduled again.
-                // `join_sockets` may have moved the socket to another leg.
+                // Schedule the flow again: if the answer to the SYN came late, the flow's first deadline has already
+                // passed. Look up the key again, because `join_sockets` may have moved the socket to another leg.
                 if let Some(SocketState::Leg(key, _)) = self.sockets.get(&event.socket.cookie).copied() {
                     self.schedule(key, event.at + self.limits.verdict_deadline);
                 }
@@ -479,8 +485,8 @@ impl FlowTable {
                     Some(_) => {}
                 }
                 self.verify_parent(key, predictor);
-                // If the flow was reported as stalled, the proxy has waited for these bytes. It opens its own
-                // connection only now.
+                // A provisional verdict means that the flow was reported as stalled: the proxy was waiting for these
+                // bytes. Only now does the proxy open its own connection for the flow.
                 if self.leg(key).is_some_and(|leg| leg.provisional.is_some()) {
                     self.expect_onward_leg(key);
                 }
@@ -502,7 +508,8 @@ impl FlowTable {
     }
 }
 
-/// Returns whether `more` completes the HTTP/2 payload `first`, whose HEADERS may arrive in a later segment.
+/// Returns whether the later payload `more` adds what the HTTP/2 payload `first` lacks. In HTTP/2, the HEADERS frame
+/// with the authority or status may arrive after the first segment.
 fn completes(first: &Payload, more: &Payload) -> bool {
     matches!(
         (first, more),

@@ -98,7 +98,8 @@ impl<'i> ChangedFacts<'i> {
         find_fix_in(self.trial.nested(), calls)
     }
 
-    /// Returns whether the connection still goes to the address of a Service that no longer exists.
+    /// Returns whether the call goes to the address of a Service that the change has removed, and no proxy routes the
+    /// call elsewhere.
     fn leads_nowhere(&self, call: &Call, outcomes: &[Outcome]) -> bool {
         let goes_on = |outcome: &Outcome| {
             outcome
@@ -142,8 +143,8 @@ impl CallPrediction {
             basis: Basis::Predicted,
             candidates: [Reason::TimedOut, Reason::Unreachable].map(candidate).into(),
         };
-        // The hash of the outcomes is inverted (`!`). `Effect::between` therefore finds a difference, even if a normal
-        // prediction has the same outcomes.
+        // The simulated outcomes can be the same as before the change, when the address still existed.
+        // `Effect::between` would then find equal hashes and report no effect. Inverting the hash (`!`) prevents this.
         Self { verdict, namespaces: SmallVec::new(), destinations: 0, outcomes: !hash_outcomes(outcomes) }
     }
 }
@@ -186,8 +187,8 @@ impl Effect {
         }
     }
 
-    /// Compares the predictions of a call whose last connection worked. If the facts are not enough for a verdict
-    /// before the change, but the call is rejected after it, the result is `Breaks` and not `Unknown`.
+    /// Like [`Self::between`], but for a call whose last observed connection worked. If the call is rejected after the
+    /// change, the result is `Breaks`, even if the facts are not enough for a verdict before the change.
     pub fn on_working_call(before: &CallPrediction, after: &CallPrediction) -> Self {
         match Self::between(before, after) {
             Effect::Unknown if after.verdict.class == Class::Rejected => Effect::Breaks,

@@ -1,14 +1,15 @@
 //! The core of mesh-tracer: an [`Engine`] takes kernel events and cluster facts, and emits records.
 //!
 //! Rules for this crate:
-//! - It has no clock, no I/O and no lock. Time and lost events are inputs, so the same inputs give the same records.
-//! - Contradictory or missing inputs cause no errors. The records show them, for example as the reason
+//! - It has no clock, no I/O and no lock. Even the current time and the loss of events arrive as inputs, so the same
+//!   inputs give the same records.
+//! - Contradictory or missing inputs cause no errors. The records show such problems, for example as the reason
 //!   `facts-contradict-evidence` or as a number of lost events. If a value is unknown, the record shows why, for
 //!   example `Attribution::Unknown(PodNotSeenYet)`.
 //! - It does not use serde, Kubernetes types or a wire format, so its types can change while the public JSON stays the
 //!   same.
 //! - [`flow`] does not know the facts, and [`mesh`] and [`walk`] do not know the flows. [`classify`] combines flows and
-//!   facts. The simulation in [`walk`] needs no flow, so `explain` uses it too.
+//!   facts. [`walk`] simulates a call without a flow, so `explain` can use the same simulation.
 
 pub mod net;
 pub mod socket;
@@ -46,8 +47,8 @@ pub struct Engine {
     flows: FlowTable,
     classifier: Classifier,
     missing_facts: MissingFacts,
-    /// The latest time of all inputs other than facts. The time of a fact does not count, because older kernel events
-    /// may still arrive after it.
+    /// The engine's current time: the latest timestamp among its inputs. Timestamps of facts do not count, because a
+    /// fact can arrive before kernel events that are older than the fact.
     now: Ktime,
     /// When outdated owners of addresses were last removed from `index`.
     expired: Ktime,
@@ -60,8 +61,8 @@ pub enum Input {
     Socket(SocketEvent),
     /// The kernel dropped a segment.
     Dropped(DroppedSegment),
-    /// The number of segments that the kernel dropped for one reason. It is exact, even if there were too many drops to
-    /// report each as `Dropped`.
+    /// The number of segments that the kernel dropped for one reason. The number is exact, even if there were too many
+    /// drops to report each as `Input::Dropped`.
     DropCount(DropCount),
     /// The pod that a cgroup of this node belongs to.
     CgroupOwner(CgroupOwner),
@@ -69,8 +70,8 @@ pub enum Input {
     Facts { at: Ktime, delta: Delta },
     /// The current time. `Engine::next_tick` returns the time at which the engine needs the next tick.
     Tick(Ktime),
-    /// `count` more kernel events were lost. Each flow that is open at `at` may have lost one of them, so for these
-    /// flows, the absence of an event proves nothing.
+    /// Kernel events were lost. `count` is the number of new losses. Each flow that is open at `at` may have lost an
+    /// event, so the absence of an event proves nothing about these flows.
     Lost { at: Ktime, count: u64 },
 }
 
@@ -79,7 +80,7 @@ pub struct EngineConfig {
     /// The usual time limit for a verdict, counted from the moment at which the flow's last leg became ESTABLISHED. The
     /// engine waits longer while it expects another leg, bytes or facts.
     pub verdict_deadline: Duration,
-    /// The silence after which an established connection counts as stalled.
+    /// How long an established connection must be without any payload until it counts as stalled.
     pub stall_deadline: Duration,
     /// The delay from an event to the classification of its flow. Events of other CPUs and of the connection's other
     /// socket arrive meanwhile.
@@ -89,21 +90,22 @@ pub struct EngineConfig {
     /// Whether mesh-tracer reads the pods of other nodes. If not, the engine does not wait for facts about them.
     pub pods_of_all_nodes: bool,
     /// When the tracer started, if known. For a short time after the start, proxies still open connections for clients
-    /// that they accepted earlier. The engine does not know these clients, so in this time, every socket with a proxy's
-    /// user ID or mark counts as a proxy's socket.
+    /// that they accepted earlier. The engine has not seen these accepts. During this period, it therefore assumes that
+    /// a proxy opened every socket that has a proxy's user ID or mark.
     pub started: Option<Ktime>,
-    /// The largest number of open flows with a record. Beyond it, flows are evicted.
+    /// The largest number of flows that already have a record and are still open. Beyond this limit, flows are evicted.
     pub max_open_flows: usize,
-    /// The largest number of connections without a verdict. Beyond it, new sockets count as lost events.
+    /// The largest number of connections without a verdict. Beyond this limit, new sockets count as lost events.
     pub max_undecided: usize,
 }
 
-/// The largest number of flows that one call of [`Engine::handle`] classifies. Further flows wait for the next call, so
-/// that each call is short.
+/// The largest number of flows that [`Engine::handle`] classifies for one input. Further flows wait for the next input,
+/// so that `handle` returns quickly.
 const MAX_FLOWS_PER_CALL: usize = 512;
 
-/// How long the index remembers the previous pods of an address, so that `explain` can simulate earlier flows again.
-/// For new flows, a deleted pod counts as the owner of its address for only five minutes.
+/// How long the index remembers the previous pods of an address, so that `explain` can simulate earlier flows again. A
+/// shorter limit applies to new flows: they are attributed to a deleted pod for only five minutes after its deletion
+/// (`TOMBSTONE_LIFETIME`).
 const OWNER_LIFETIME: Duration = Duration::from_hours(1);
 
 /// The largest number of objects with unreadable values that one record names.
@@ -168,8 +170,8 @@ impl Engine {
         }
     }
 
-    /// Returns an engine that knows the pods of `own_node`, and requests others when a verdict needs them
-    /// ([`Record::Request`]).
+    /// Returns an engine that knows the pods of `own_node`, and requests the pods of other nodes when a verdict needs
+    /// them ([`Record::Request`]).
     pub fn on_demand(config: EngineConfig, own_node: Name) -> Self {
         let mut engine = Self::new(config);
         engine.index.read_on_demand(own_node);
@@ -180,7 +182,7 @@ impl Engine {
     pub fn handle(&mut self, input: Input, emit: &mut impl FnMut(Record)) {
         match input {
             Input::Socket(event) => {
-                // Flows that were due before this event are classified without it.
+                // First classify the flows that were due before this event, so that the event cannot affect them.
                 self.advance(event.at, emit);
                 self.apply_socket_event(&event, emit);
             }
@@ -198,7 +200,8 @@ impl Engine {
                 self.advance(owner.at, emit);
                 self.index.set_cgroup_owner(&owner);
             }
-            // Facts do not advance the time: older kernel events may still arrive, because they take another path.
+            // Facts do not advance the time. Kernel events reach the engine by another path than facts, so events from
+            // before `at` may still arrive.
             Input::Facts { at, delta } => self.apply_facts(at, &delta, emit),
             Input::Tick(now) => self.advance(now, emit),
             Input::Lost { at, count } => {
@@ -208,8 +211,9 @@ impl Engine {
         }
     }
 
-    /// Classifies all flows that have no record yet. Call this when no more inputs will come. The end of an open flow
-    /// is unknown, so missing evidence proves nothing, and an unanswered SYN does not count as a failure.
+    /// Classifies all flows that have no record yet. Call this when no more inputs will come. For a flow that is still
+    /// open, the next events are unknown, so missing evidence proves nothing. For example, an unanswered SYN does not
+    /// count as a failure.
     pub fn drain(&mut self, emit: &mut impl FnMut(Record)) {
         let now = self.now;
         while let Some((key, _)) = self.flows.pop_due(Ktime(u64::MAX)) {
@@ -230,7 +234,7 @@ impl Engine {
         &self.index
     }
 
-    /// Returns the facts, and the latest time of all inputs other than facts.
+    /// Returns the facts and the engine's current time.
     pub fn into_facts(self) -> (Index, Ktime) {
         (self.index, self.now)
     }
@@ -241,8 +245,8 @@ impl Engine {
     }
 
     fn apply_socket_event(&mut self, event: &SocketEvent, emit: &mut impl FnMut(Record)) {
-        // The verdict on a connection is usually due seconds after it opens. If the missing facts are requested now,
-        // they usually arrive in time.
+        // The verdict on a connection is usually due seconds after it opens. Request any missing facts as soon as the
+        // connection opens, so that they can arrive before the verdict is due.
         let Socket { local, remote, .. } = &event.socket;
         let is_missing = match event.change {
             _ if remote.ip.is_loopback() => false,
@@ -277,8 +281,8 @@ impl Engine {
         self.classifier.refresh(&self.index, at);
         let kind = delta_kind(delta);
         emit(Record::Facts(self.facts_record(kind, at)));
-        // The change may have added a pod with an Istio revision whose mesh configuration is missing. The record of the
-        // mesh configurations lists such revisions, so it is emitted again.
+        // The change may have added a pod with an Istio revision whose mesh configuration is missing. The `FactsRecord`
+        // for `Kind::MeshConfig` lists such revisions. If their number changed, emit that record again.
         if kind != Kind::MeshConfig && self.index.count_missing_revisions() != missing_revisions {
             emit(Record::Facts(self.facts_record(Kind::MeshConfig, at)));
         }
@@ -298,8 +302,8 @@ impl Engine {
     fn advance(&mut self, to: Ktime, emit: &mut impl FnMut(Record)) {
         self.now = self.now.max(to);
         for _ in 0..MAX_FLOWS_PER_CALL {
-            // Each flow is classified as of the time when it was due, so records do not depend on how often the caller
-            // ticks.
+            // Each flow is classified as of the time when it was due, so records do not depend on how often the engine
+            // gets an `Input::Tick`.
             let Some((key, at)) = self.flows.pop_due(self.now) else { break };
             self.classify(key, at, emit);
         }
@@ -318,8 +322,8 @@ impl Engine {
         let Some(mut flow) = self.flows.view(key) else { return };
         let misses = self.index.count_misses();
         let mut decision = self.classifier.classify(&self.index, &flow, now);
-        // A changed configuration may not have reached the proxy yet. If the previous configuration fits the evidence,
-        // the proxy still used that one.
+        // A changed configuration may not have reached the proxy yet. If the evidence contradicts the current
+        // configuration but fits the previous one, assume that the proxy still used the previous configuration.
         if let Decision::Report(classification) = &mut decision
             && classification.is_contradiction()
             && let Some(previous) = self.config_history.before(&mut self.index, flow.root.started_at())
@@ -386,7 +390,8 @@ impl Engine {
         missing
     }
 
-    /// Reports a connection attempt without an answer, at the first and the third retransmission of its SYN.
+    /// Reports a connection attempt that has no answer yet. Only the first and the third retransmission of its SYN
+    /// cause a report.
     fn report_connecting(&mut self, key: LegKey, at: Ktime, emit: &mut impl FnMut(Record)) {
         if !self.flows.take_retransmission(key) {
             return;

@@ -1,6 +1,7 @@
-//! The state of the cluster and the rules by which Istio turns it into the configuration of one proxy.
+//! The state of the cluster, and the rules by which Istio turns this state into the configuration of one proxy.
 //!
-//! S1 to S6, D1 and D2 are steps in `docs/classification.md`. `crate::walk` simulates a call with the rules below.
+//! `crate::walk` simulates a call with the rules below. In the table, S1 to S6 (at the source) and D1 and D2 (at the
+//! destination) are steps in `docs/classification.md`.
 //!
 //! | module | rule |
 //! |---|---|
@@ -22,7 +23,8 @@
 //! | `waypoint` | the waypoint in front of a pod or Service in ambient mode |
 //! | `xds` | listeners, routes and clusters that istiod pushes to a proxy (S2 to S6, D2) |
 //!
-//! Many comments name the function or file of Istio's source code that has the same rule, such as `buildDestination`.
+//! Many comments end with a name in parentheses, such as `buildDestination`. This is the function or file in Istio's
+//! source code that implements the described rule.
 
 pub mod attribution;
 pub(crate) mod authorization;

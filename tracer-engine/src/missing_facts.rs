@@ -1,4 +1,5 @@
-//! The facts that verdicts lack: when each was requested, and which flows wait for it.
+//! Facts that a verdict needs but the engine does not have yet (`--pods on-demand`). This module tracks when each fact
+//! was requested, and which flows wait for it.
 
 use crate::flow::{LegKey, MAX_WAIT_FOR_FACTS};
 use crate::mesh::facts::OnDemandChange;
@@ -11,8 +12,8 @@ use std::time::Duration;
 /// The shortest time between two requests for the same fact. One request may not be enough, because the API server
 /// learns the address of a new pod late.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(2);
-/// If more requests than this are remembered, the old ones are forgotten. If more than half of this number are still
-/// left after that, they are forgotten too.
+/// The limit for the number of stored requests. Above it, the requests older than `MAX_WAIT_FOR_FACTS` are evicted. If
+/// the table is still more than half full after that, it is cleared.
 const MAX_REQUESTS: usize = 4096;
 
 /// The facts that were requested, with the flows that wait for them.
@@ -25,12 +26,13 @@ pub(crate) struct MissingFacts {
 struct RequestedFact {
     /// When the fact was last requested. One request is enough for all flows that need the fact.
     requested_at: Ktime,
-    /// The root legs of the flows, with the time at which each flow began to wait.
+    /// The waiting flows, each with the time at which it began to wait. A flow is identified by its root leg, which is
+    /// the leg without a parent.
     waiting: VecDeque<(Ktime, LegKey)>,
 }
 
 impl MissingFacts {
-    /// Adds missing facts. Returns those that must be requested now, because there was no recent request.
+    /// Adds missing facts. Returns the facts to request now: all that were not requested within `REQUEST_INTERVAL`.
     pub(crate) fn add(&mut self, missing: &BTreeSet<FactRequest>, now: Ktime) -> Vec<FactRequest> {
         if self.requested.len() > MAX_REQUESTS {
             self.requested.retain(|_, fact| now.since(fact.requested_at) < MAX_WAIT_FOR_FACTS);
@@ -66,7 +68,7 @@ impl MissingFacts {
         }
     }
 
-    /// Returns the flows that have waited for the facts of this change. They no longer count as waiting.
+    /// Removes and returns the flows that wait for a fact that `change` delivers.
     ///
     /// A change that makes all pods of a namespace known also answers requests for the addresses of these pods.
     /// `has_pod` returns whether an address has a pod now.

@@ -26,8 +26,8 @@ pub enum Record {
     Drops(DropsRecord),
     /// The state of one kind of facts after a change.
     Facts(FactsRecord),
-    /// A request for missing facts that a verdict needs. `pod` is the address of the pod whose connection gets this
-    /// verdict. The engine emits requests only if it reads facts on demand.
+    /// A request for missing facts that a verdict needs. `pod` is the address of the pod whose connection needs the
+    /// facts. The engine emits requests only if it reads facts on demand.
     Request { request: FactRequest, pod: IpAddr },
 }
 
@@ -48,7 +48,8 @@ pub struct FlowRecord {
     pub ended_at: Option<Component>,
     /// A problem of a flow whose route worked.
     pub symptom: Option<Symptom>,
-    /// The handshake of the leg between the pods. If that one is unknown, the handshake of the application's leg.
+    /// The handshake of the leg between the pods. If that handshake is unknown, the handshake of the application's leg
+    /// is used instead.
     pub handshake: Option<Handshake>,
     pub seen_from: SeenFrom,
     pub traffic: Traffic,
@@ -78,8 +79,9 @@ pub struct FlowRecord {
 pub struct Simulation {
     /// The time for which the facts were looked up.
     pub as_of: Ktime,
-    /// One call if the source was seen. If only the destination's sockets were seen, the address that the client called
-    /// is unknown, so there is at least one call for each possible address. Empty if no socket was seen.
+    /// The simulated calls. There is exactly one if the source's sockets were seen. If only the destination's sockets
+    /// were seen, the address that the client connected to is unknown. In that case, there is at least one call for
+    /// each possible address. Empty if no socket was seen.
     pub calls: SmallVec<[Call; 1]>,
     pub remaining: SmallVec<[CandidateReason; 2]>,
 }
@@ -99,8 +101,8 @@ pub struct FlowEnd {
 }
 
 impl FlowEnd {
-    /// Returns the end of a connection attempt from another node. This node dropped the SYN, so the attempt never had a
-    /// socket here, and its byte counts are 0.
+    /// Returns the end record for a connection attempt whose SYN came from another node and was dropped on this node.
+    /// The attempt never had a socket here, so its byte counts are 0.
     pub(crate) fn immediate(record: &FlowRecord) -> Self {
         Self {
             at: record.at,
@@ -129,8 +131,8 @@ impl Party {
 pub struct DropsRecord {
     pub at: Ktime,
     pub reason: Name,
-    /// Source and destination of the packets. `None` if they are unknown, or if the probes had no room for a counter of
-    /// this pair.
+    /// Source and destination of the packets. `None` if they are unknown, or if the probes had no room to count this
+    /// pair of addresses separately.
     pub between: Option<(Attribution, Attribution)>,
     pub count: u64,
 }
@@ -143,12 +145,13 @@ pub struct FactsRecord {
     pub synced: bool,
     /// The number of objects with values that cannot be read.
     pub unread: usize,
-    /// The first of these objects, as examples.
+    /// The first few objects with such values, as examples.
     pub unread_first: Vec<UnreadObject>,
     pub at: Ktime,
 }
 
-/// The ID of a flow, unique on this node until the daemon restarts. The public ID adds the node and the start time.
+/// The ID of a flow, unique on this node until the daemon restarts. The ID in the public JSON also contains the node
+/// and the daemon's start time.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub struct FlowId(pub u64);
 
@@ -212,9 +215,9 @@ pub enum FlowOutcome {
     Closed,
 }
 
-/// A leg, as one of its two sockets sees it. The sockets of a captured connection can see different server addresses,
-/// so such a connection has two `LegRecord`s: `app` with the addresses of the application's socket, and `capture` with
-/// the addresses of the proxy's socket.
+/// A leg, as one of its two sockets sees it. If a proxy captures a connection, the two sockets can see different server
+/// addresses. Such a connection therefore has two `LegRecord`s: `app` has the addresses of the application's socket,
+/// and `capture` has the addresses of the proxy's socket.
 #[derive(Clone, PartialEq, Debug)]
 pub struct LegRecord {
     pub kind: LegKind,
@@ -276,7 +279,7 @@ pub enum EvidenceKind {
 /// The number of packets of a flow that the kernel dropped for one reason.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DropSummary {
-    /// As the running kernel spells it.
+    /// The name of the drop reason in the running kernel, such as `NETFILTER_DROP`.
     pub reason: Name,
     pub count: u64,
 }

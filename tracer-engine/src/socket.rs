@@ -43,8 +43,8 @@ pub struct Socket {
     pub owner: SocketOwner,
 }
 
-/// The process and namespace that a socket belongs to. The probes read them when a thread calls connect(2). An accepted
-/// socket has the values of the listening socket.
+/// The process and network namespace that a socket belongs to. The probes read these values when a thread calls
+/// connect(2). An accepted socket inherits them from the listening socket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SocketOwner {
     pub netns: NetNs,
@@ -57,8 +57,8 @@ pub struct SocketOwner {
     pub cgroup: CgroupId,
 }
 
-/// The two initial sequence numbers of a connection. Both sockets have the same pair, even on two nodes or behind
-/// REDIRECT, DNAT or SNAT, so the pair identifies the connection (`docs/kernel.md#trap-13`).
+/// The two initial sequence numbers of a connection. Both sockets of the connection see the same pair, even on two
+/// nodes or behind REDIRECT, DNAT or SNAT. So the pair identifies the connection (`docs/kernel.md#trap-13`).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub struct Handshake {
     pub client_isn: u32,
@@ -85,10 +85,11 @@ pub enum SocketChange {
     Closed(Close),
     /// The socket was open before the tracer started, or the probes have no room to track it.
     Found,
-    /// A listening socket that the tracer found at its start. The port of this socket shows which side of an older
-    /// connection is the server.
+    /// A listening socket that the tracer found at its start. For a connection that was open before the tracer started,
+    /// the listening port shows which side is the server.
     Listening,
-    /// The socket no longer exists and its close was not reported (trap 20). When and how it ended is unknown.
+    /// The socket no longer exists and its close was not reported (trap 20 in `docs/kernel.md`). When and how it ended
+    /// is unknown.
     Gone,
 }
 
@@ -107,8 +108,8 @@ pub struct DroppedSegment {
     pub segment: Segment,
 }
 
-/// The part of a connection that a segment belongs to. NAT leaves sequence numbers unchanged, so they identify the
-/// connection.
+/// The role of a segment in its connection. `client_isn` is the client's initial sequence number. It identifies the
+/// connection, because NAT leaves sequence numbers unchanged.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Segment {
     Syn {
@@ -127,14 +128,14 @@ pub enum Segment {
 pub struct DropCount {
     pub at: Ktime,
     pub reason: Name,
-    /// Source and destination; `None` if they are unknown or if there were too many pairs.
+    /// Source and destination; `None` if they are unknown or if the probes had no room to count this pair separately.
     pub between: Option<(IpAddr, IpAddr)>,
     pub count: u64,
 }
 
 /// The pod that a cgroup belongs to. The kubelet names a pod's cgroup after the pod's UID. Usually, this event precedes
-/// all events of the cgroup's sockets. It can be late, because the daemon searches for new cgroups only a few times per
-/// second.
+/// all events of the cgroup's sockets. But it can also follow them, because the daemon searches for new cgroups only a
+/// few times per second.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CgroupOwner {
     pub at: Ktime,
@@ -199,8 +200,8 @@ pub struct Close {
     /// entered CLOSE_WAIT before it sent a FIN. `None` after a reset, or if the socket was adopted while it was
     /// closing.
     pub first_fin: Option<FinSender>,
-    /// Whether the socket went directly from ESTABLISHED or CLOSE_WAIT to CLOSE with unread bytes. The kernel then
-    /// sends a RST (`tcp_close`: data was not read).
+    /// Whether the socket went directly from ESTABLISHED or CLOSE_WAIT to CLOSE with unread bytes. In this case, the
+    /// kernel sends a RST (`tcp_close`).
     pub unread: bool,
 }
 
@@ -214,9 +215,9 @@ pub enum FinSender {
 /// The direction of the RST that ended the connection.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Reset {
-    /// This socket received it.
+    /// This socket received the RST.
     Received,
-    /// This socket's kernel sent it.
+    /// This socket's kernel sent the RST.
     Sent,
 }
 
@@ -228,15 +229,16 @@ pub enum Payload {
     Http1 { host: Option<Name> },
     /// The start of a client's HTTP/2 stream. `authority` is `None` until the first HEADERS are seen.
     Http2 { authority: Option<Name> },
-    /// A TLS ClientHello. Its fields are missing if the record was cut off before them.
+    /// A TLS ClientHello. The SNI and ALPN are missing if the bytes that the probes read end before these extensions.
     ClientHello(ClientHello),
     /// The TLS record that answers a ClientHello: a ServerHello (content type 22) or an alert (21). `length` is the
     /// number of payload bytes that were read.
     TlsAnswer { alert: bool, length: u16 },
     /// The head of an HTTP response of any version. For gRPC clients, Envoy converts the HTTP status of its own errors
-    /// to a gRPC status. `tracer-probes` converts it back.
+    /// to a gRPC status. `tracer-probes` converts this gRPC status back to the HTTP status.
     HttpResponse(HttpResponse),
-    /// HTTP/2 frames from the server before the head of a response, such as SETTINGS. Only old tapes have a `status`.
+    /// HTTP/2 frames from the server before the head of a response, such as SETTINGS. `status` is set only in events
+    /// from old tapes.
     Http2Response { status: Option<u16> },
     /// Anything else.
     Other,
@@ -250,26 +252,27 @@ pub struct ClientHello {
     pub sni: Option<Name>,
     pub alpn: SmallVec<[Name; MAX_PROTOCOLS]>,
     /// Whether the bytes contained all extensions. If so, an empty `sni` or `alpn` means that the client did not send
-    /// it.
+    /// that extension.
     pub complete: bool,
 }
 
-/// The head of an HTTP response, as far as it shows which component sent it (`docs/classification.md#evidence`).
+/// The parts of an HTTP response that show whether a proxy or the application wrote it
+/// (`docs/classification.md#evidence`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HttpResponse {
     pub status: u16,
-    /// Whether the header `x-envoy-upstream-service-time` is present: the source's proxy does not set it on its own
-    /// responses. `None` if the head was cut off.
+    /// Whether the header `x-envoy-upstream-service-time` is present. The source's proxy adds it to responses that it
+    /// forwards, but not to responses that it creates itself. `None` if the head was cut off.
     pub upstream_service_time: Option<bool>,
     /// Whether the header `server` is `envoy` or `istio-envoy`.
     pub envoy: bool,
     /// Whether the header `content-length` is 0. `None` if it was not seen.
     pub empty_body: Option<bool>,
-    /// The kind of the body, `None` if it was not in the bytes seen.
+    /// The kind of the body. `None` if the bytes that the probes read end before the body.
     pub body: Option<ResponseBody>,
 }
 
-/// The beginning of a response's body. Only the body distinguishes a 503 of the application from one of the
+/// The beginning of a response's body. Only the body shows whether a 503 comes from the application or from the
 /// destination's proxy.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum ResponseBody {
@@ -288,8 +291,8 @@ pub enum ResponseBody {
 }
 
 impl ClientHello {
-    /// Returns whether this begins the mutual TLS of Istio's proxies, whose ALPN is `istio`, `istio-peer-exchange`,
-    /// `istio-http/1.1` or `istio-h2`.
+    /// Returns whether this ClientHello starts mutual TLS between Istio's proxies. They offer the ALPN protocols
+    /// `istio`, `istio-peer-exchange`, `istio-http/1.1` or `istio-h2`.
     pub fn is_mesh(&self) -> bool {
         self.alpn.iter().any(|p| p.starts_with("istio"))
     }

@@ -5,7 +5,7 @@
 //! - a variant of [`Reason`] and its class, below
 //! - a text in `verdict/reasons.rs`
 //! - a description in `examples/reasons`, which generates `docs/reasons.md`
-//! - a call with this reason in `tests/walk/reasons.rs` or `tests/flow`
+//! - a test case that ends with this reason, in `tests/walk/reasons.rs` or `tests/flow`
 
 mod reasons;
 mod texts;
@@ -108,8 +108,8 @@ codes! {
 }
 
 codes! {
-    /// Why a call failed, why no route of the mesh applied, or why the call had no mutual TLS. The more specific causes
-    /// come first.
+    /// The detail behind a [`Reason`]: why a call failed, why no route of the mesh applied, or why the call had no
+    /// mutual TLS. The more specific causes come first.
     Cause {
         ProxyUid = "proxy-uid",
         SourcePortExcluded = "source-port-excluded",

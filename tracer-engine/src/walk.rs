@@ -17,8 +17,9 @@
 //! | D2 | Do the policies of the destination allow it? | `access::check` | `mesh::authorization`, `mesh::request_authentication` |
 //! | D3 | Does the application accept it? | assumed; the evidence decides | `crate::classify` |
 //!
-//! S2 to S6 describe sources with a sidecar. For other sources, `ambient` simulates pods in ambient mode, and `gateway`
-//! simulates gateways. `hop` turns the end of a path into an outcome, with its `causes` and `caveats`.
+//! S2 to S6 describe sources with a sidecar. The modules `ambient` and `gateway` simulate sources that are in ambient
+//! mode or are gateways. The module `hop` turns the end of a path into an outcome. It uses the modules `causes` and
+//! `caveats` for the details.
 
 pub mod outcome;
 
@@ -39,7 +40,7 @@ use crate::net::Ktime;
 use context::{CallContext, NoSteps, RecordedSteps, Trace};
 use outcome::{Call, Outcomes};
 
-/// Returns every outcome that the facts allow for this call, without steps.
+/// Returns every outcome that the facts allow for this call. The field `steps` of each outcome stays empty.
 pub fn walk(index: &Index, call: &Call, as_of: Ktime) -> Outcomes {
     simulate::<NoSteps>(index, call, as_of)
 }

@@ -1,6 +1,6 @@
 //! Writes Kubernetes Events about rejected calls.
 //!
-//! mesh-tracer writes no other objects to an API server, and Events only with `--events`.
+//! Events are the only objects that mesh-tracer writes to an API server. It writes them only with `--events`.
 
 use super::watch::{ApiError, ApiErrorKind, ApiTarget, ConnectError, RbacRule, create_client};
 use jiff::Timestamp;
@@ -14,8 +14,8 @@ use sha2::{Digest, Sha256};
 use std::fmt::Write;
 use std::time::Duration;
 
-/// The longest wait for the API server. A failed write is not repeated: if the rejections continue, the next warning
-/// has the new count.
+/// The longest wait for the API server. A failed write is not repeated: if the rejections continue, the next write
+/// brings the Event's count up to date.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The API server's limit for `reportingInstance` (`validateEvent` in pkg/apis/core/validation/events.go).
 const MAX_INSTANCE_BYTES: usize = 128;
@@ -33,8 +33,8 @@ pub struct EventWriter {
     client: Option<Client>,
     /// The name of the node, which becomes the reporting instance.
     node: String,
-    /// The start of the daemon. The names of the Events depend on this time: a restarted daemon counts from zero, so it
-    /// needs new Events.
+    /// The time at which the daemon started. A restarted daemon counts rejections from zero, so it must create new
+    /// Events instead of updating the old ones. For this reason, the names of the Events depend on this time.
     started: Timestamp,
 }
 
@@ -44,7 +44,7 @@ pub struct WarningEvent {
     pub kind: RegardingKind,
     pub namespace: String,
     pub name: String,
-    /// The key of a series. Warnings with the same key are one Event with a rising count.
+    /// The key of a series. All warnings with the same key update one Event, whose count rises.
     pub series: String,
     pub reason: String,
     pub note: String,
@@ -182,7 +182,8 @@ where
 fn event_error(error: kube::Error) -> EventError {
     let ApiError { kind, why } = ApiError::from(error);
     match kind {
-        // A namespace that is being deleted accepts no new object. No permission would change that.
+        // A namespace that is being deleted accepts no new object. The server answers 403, but the cause is not a
+        // missing permission.
         ApiErrorKind::Forbidden if why.contains("being terminated") => EventError::Gone(why),
         ApiErrorKind::Forbidden => EventError::Forbidden { why, rule: RbacRule::for_events().to_string() },
         _ => EventError::Refused(why),

@@ -1,10 +1,10 @@
 //! Facts from YAML or JSON files, such as the output of `kubectl get -o yaml`. The files are read again when they
 //! change.
 //!
-//! To find changes, the time, size and inode of each file are compared twice a second. Unlike a watch with inotify,
-//! this comparison also finds a replaced file. For example, Kubernetes replaces a symlink to update a mounted
-//! ConfigMap, and many editors save by renaming a new file. The comparison also works on every file system, and needs
-//! none of the node's few inotify instances.
+//! To find changes, the time, size and inode of each file are compared twice a second. This comparison notices when a
+//! file is replaced, which an inotify watch on the file would miss. For example, Kubernetes replaces a symlink to
+//! update a mounted ConfigMap, and many editors save by renaming a new file. In addition, the comparison works on every
+//! file system, and needs none of the node's few inotify instances.
 
 mod document;
 mod location;
@@ -26,10 +26,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 use tracer_engine::mesh::facts::Delta;
 
-/// The time between two checks for changes. A change is reported when the files have been stable for this time.
+/// The time between two checks for changes. A change is reported only after the files have stayed the same for one such
+/// interval.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The reason why files were not read. The previous facts remain valid.
+/// The reason why the files cannot be read. After such an error, the facts that were read earlier stay in use.
 #[derive(Debug, thiserror::Error)]
 pub enum FactsError {
     #[error("cannot read facts from {place}: {error}; try --facts with a file, a directory, or - for stdin")]
@@ -121,12 +122,14 @@ impl FactFiles {
         })
     }
 
-    /// Reads the files. Returns all objects the first time, and only the differences later.
+    /// Reads the files. The first call returns all objects. Later calls return only the objects that were added,
+    /// changed or deleted.
     ///
     /// After an error, the previous facts remain valid, and [`changed`](Self::changed) waits for another change of the
     /// files.
     pub fn load(&mut self) -> Result<Vec<ClusterEvent>, FactsError> {
-        // The stamps are taken before the files are read, so that `changed` also finds a change during the reading.
+        // The stamps are taken before the files are read, so that `Self::changed` notices a file that is modified while
+        // we read it.
         self.stamps = self.locations.stamps();
         let (objects, report) = read_objects(&mut self.locations, &self.istio)?;
         let mut events = self.replace_objects(objects);
@@ -143,8 +146,8 @@ impl FactFiles {
         &self.report
     }
 
-    /// Waits until the files differ from those that were last read, and are stable again. Never returns if no file can
-    /// change, as with standard input.
+    /// Waits until the files have changed since the last `load`, and have then stayed the same for `CHECK_INTERVAL`.
+    /// Never returns if no file can change, as with standard input.
     pub async fn changed(&mut self) {
         if !self.locations.can_change() {
             return std::future::pending().await;
@@ -226,7 +229,8 @@ fn add_remarks(objects: &BTreeMap<ObjectRef, Object>, report: &mut FactsReport) 
                 if ips.is_empty() {
                     report.remarks.push(FactsRemark::NoIp(reference.clone()));
                 }
-                // Pods in the host's network have the address of their node.
+                // Pods in the host's network all have the address of their node, so a shared address is normal for
+                // them.
                 if !pod.spec.host_network {
                     pods_by_ip.extend(ips.into_iter().map(|ip| (ip, reference)));
                 }

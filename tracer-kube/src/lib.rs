@@ -1,8 +1,9 @@
 //! Reads the cluster's objects and turns them into the engine's facts. The objects come from YAML files or from the API
 //! server.
 //!
-//! Objects are reduced while they are decoded. Most annotations are dropped, and so are the environment variables and
-//! arguments of applications. So these values do not stay in memory, and `run --tape` does not record them.
+//! The decoder keeps only the fields that the engine needs. For example, it drops most annotations, and the environment
+//! variables and arguments of applications. Dropped values do not stay in memory, and `run --tape` does not record
+//! them.
 
 pub mod event;
 pub mod fleet;
@@ -23,8 +24,8 @@ pub use object::{ClusterEvent, Object, ObjectKind, ObjectRef};
 pub struct IstioInstallation {
     /// Namespace of istiod and of its ConfigMaps.
     pub namespace: String,
-    /// Revisions whose ConfigMap is read. If the list is empty, all revisions are read from files, but only `default`
-    /// from the API server.
+    /// Revisions whose ConfigMap is read. An empty list means all revisions if the objects come from files. It means
+    /// only `default` if they come from the API server.
     pub revisions: Vec<String>,
 }
 
@@ -35,7 +36,8 @@ impl Default for IstioInstallation {
 }
 
 impl IstioInstallation {
-    /// Returns the revision whose mesh configuration may be in a ConfigMap of this name: `istio-1-30` → `1-30`.
+    /// Returns the revision that the name of a ConfigMap stands for: `istio-1-30` → `1-30`. The name alone does not
+    /// prove that the ConfigMap contains a mesh configuration.
     pub(crate) fn config_map_revision<'n>(&self, namespace: &str, config_map: &'n str) -> Option<&'n str> {
         self.revision_in(namespace, config_map, "istio")
     }
@@ -45,8 +47,8 @@ impl IstioInstallation {
         self.revision_in(namespace, deployment, "istiod")
     }
 
-    /// Returns the revision in a name: `istio-1-30` → `1-30`, and `istio` → `default`. Returns `None` for other names
-    /// and namespaces, and for revisions that are not read.
+    /// Returns the revision in a name: `istio-1-30` → `1-30`, and `istio` → `default`. Returns `None` for a name of
+    /// another form, for a namespace other than Istio's, and for a revision that `revisions` excludes.
     fn revision_in<'n>(&self, namespace: &str, name: &'n str, prefix: &str) -> Option<&'n str> {
         if namespace != self.namespace {
             return None;

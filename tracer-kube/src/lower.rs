@@ -1,8 +1,8 @@
 //! Turns Kubernetes and Istio objects into the engine's facts (`docs/classification.md#facts`).
 //!
-//! If a value is unreadable, for example because only a newer Istio knows it, the fact has all other fields of the
-//! object. The value is listed as unread, and answers that depend on it are uncertain. `lower` rejects only objects
-//! without a name or namespace.
+//! A value can be unreadable, for example because only a newer Istio knows it. The object still becomes a fact, with
+//! all its other values. The unreadable value is listed as unread, and answers that depend on this value are uncertain.
+//! `lower` rejects only objects without a name or namespace.
 
 mod extensions;
 mod gateway_api;
@@ -38,30 +38,31 @@ pub struct ClusterChange {
     pub delta: Delta,
 }
 
-/// The objects that a watch listed again after a gap. If the index has an object that is not in `keys`, the object was
-/// deleted during the gap.
+/// The objects that a watch listed again after an interruption. If the engine's `Index` has an object that the list
+/// should contain but `keys` lacks, the object was deleted during the interruption.
 #[derive(Debug)]
 pub struct Relist {
     pub kind: ObjectKind,
     /// The node whose pods were listed.
     pub node: Option<String>,
-    /// The namespace whose objects were listed. Without node and namespace, all objects of the kind were listed.
+    /// The namespace whose objects were listed. If both `node` and `namespace` are `None`, all objects of the kind were
+    /// listed.
     pub namespace: Option<String>,
     pub keys: KeySet,
 }
 
 /// The names of many objects, as hashes.
 ///
-/// For 100,000 pods, the hashes take one megabyte, while the names would take ten. If a deleted object has the hash of
-/// an existing one, its deletion is missed. The probability of this is 1 in 10^14.
+/// For 100,000 pods, the hashes take one megabyte, while the names would take ten. If the name of a deleted object has
+/// the same hash as a name in the set, the deletion is missed. The probability of such a collision is 1 in 10^14.
 #[derive(Default, Debug)]
 pub struct KeySet {
     hasher: RandomState,
     hashes: HashSet<u64>,
 }
 
-/// Returns the change of the facts that an event causes. Returns `None` if the facts stay the same, as for a ConfigMap
-/// that is not Istio's.
+/// Returns how an event changes the facts. Returns `None` if the facts stay the same, as for a ConfigMap that is not
+/// Istio's.
 pub fn lower(event: &ClusterEvent, istio: &IstioInstallation) -> Result<Option<Delta>, LowerError> {
     let on_demand = |change| Ok(Some(Delta::OnDemand(change)));
     match event {
@@ -117,7 +118,8 @@ fn lower_object(object: &Object, installation: &IstioInstallation) -> Result<Opt
         Some(fact) => {
             Delta::UpsertPartly(Box::new(fact), UnreadObject { object: reference.to_string().into(), values: unread })
         }
-        // The previous version of the object may have been a fact, which must now be removed.
+        // This version of the object gives no fact, for example because it applies only to a gateway. An earlier
+        // version may have given a fact, which must now be removed.
         None => Delta::Remove(reference.kind.fact_kind(), key),
     }))
 }
@@ -173,11 +175,11 @@ impl ClusterChange {
         deletions.collect()
     }
 
-    /// Returns whether this change must be applied. Returns `false` if the index already contains the change, or a
-    /// newer pod with the same name.
+    /// Returns whether this change must be applied. Returns `false` if the index already contains the change, or if the
+    /// index has a newer pod with the same name.
     ///
-    /// Two watches can report the same pod, and one of them may lag behind. The late watch may then report a pod that
-    /// was already replaced by a new pod with the same name.
+    /// Two watches can report the same pod: the watch of its node and the watch of its namespace. If one watch lags
+    /// behind, it may report a pod that was already replaced by a new pod with the same name.
     pub fn is_new_to(&self, index: &Index) -> bool {
         let is_replaced = match (&self.event, &self.delta) {
             (ClusterEvent::Deleted { created, .. }, Delta::Remove(Kind::Pod, key)) => {

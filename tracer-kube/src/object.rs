@@ -1,7 +1,7 @@
 //! The Kubernetes and Istio objects that are read, reduced to the fields that the engine needs.
 //!
 //! `declare_kinds!` has one row for each kind. A new kind also needs its struct in one of the modules below, a row in
-//! `tracer_engine::mesh::facts`, and a line in `lower`.
+//! the `declare_kinds!` of `tracer_engine::mesh::facts`, and a match arm in `lower.rs`.
 
 mod gateway_api;
 mod istio;
@@ -23,8 +23,8 @@ use std::net::IpAddr;
 use tracer_engine::mesh::facts::Kind;
 use tracer_text::{InputGuard, InputLimits};
 
-/// The maximum number of characters in a string of an object. The longest strings are the injector's status of a pod
-/// and the inline keys of a RequestAuthentication.
+/// The maximum number of characters in a string of an object. The longest strings that we need are a pod's annotation
+/// `sidecar.istio.io/status` and the inline keys (`jwks`) of a RequestAuthentication.
 const MAX_TEXT: usize = 4096;
 
 /// A change of the cluster, as files or an API server report it.
@@ -48,7 +48,7 @@ pub enum ClusterEvent {
     NamespaceKnown(String),
     /// The pods and EndpointSlices of this namespace are no longer watched.
     NamespaceForgotten(String),
-    /// The search for this address is complete. If pods have the address, all of them have been reported.
+    /// The search for pods with this address is complete. Every pod that was found has been reported.
     AddressResolved(IpAddr),
 }
 
@@ -70,15 +70,15 @@ struct KindSchema {
     /// Name of the collection in API paths and roles.
     plural: &'static str,
     namespaced: bool,
-    /// Fields without which an object would have another meaning. For example, a policy without its selector applies to
-    /// the whole namespace. So if one of these fields is unreadable, the object is rejected. An entry also stands for
-    /// all fields that begin with it: `spec.targetRef` includes `spec.targetRefs`.
+    /// Fields that cannot be skipped without changing the meaning of the object. For example, a policy without its
+    /// selector applies to the whole namespace. So if one of these fields is unreadable, the object is rejected. An
+    /// entry also stands for all fields that begin with it: `spec.targetRef` includes `spec.targetRefs`.
     required: &'static [&'static str],
     /// Memory limit of each field such as `metadata.labels` or `spec.ports`, in KiB.
     ///
-    /// Each object can be in the memory of every node's daemon. Without a limit, a user could fill this memory with
-    /// objects as large as the API server accepts. Objects that controllers write, or that Istio's validation accepts,
-    /// are several times smaller than the limit.
+    /// The daemon on every node may keep a copy of each object. Without a limit, a user could fill the daemons' memory
+    /// by creating very large objects. Normal objects, which controllers write or Istio's validation accepts, stay
+    /// several times below the limit.
     field_kib: usize,
 }
 
@@ -154,8 +154,8 @@ const SECURITY: &str = "security.istio.io";
 const GATEWAY_API: &str = "gateway.networking.k8s.io";
 
 // Watches start in the order of these rows, and the objects of files are reported in the same order. Kinds with few
-// objects come first, and pods come last. A user with permission to create pods, namespaces or nodes can create many of
-// them, so these kinds have the lowest `field_kib`.
+// objects come first, and pods come last. Pods, namespaces and nodes have the lowest `field_kib`, because a user with
+// permission to create such objects can create very many.
 declare_kinds! {
     Namespace -> Namespace { group: CORE, plural: "namespaces", namespaced: false, required: &[], field_kib: 16 }
     Node -> Node { group: CORE, plural: "nodes", namespaced: false, required: &[], field_kib: 16 }
@@ -208,7 +208,7 @@ declare_kinds! {
         group: SECURITY, plural: "authorizationpolicies", namespaced: true,
         required: &["spec.selector", "spec.targetRef"], field_kib: 64,
     }
-    // The configuration in the patches is not stored, so a low limit is enough.
+    // The Envoy configuration inside an EnvoyFilter's patches is not stored, so a low `field_kib` is enough.
     EnvoyFilter -> EnvoyFilter {
         group: NETWORKING, plural: "envoyfilters", namespaced: true,
         required: &["spec.workloadSelector", "spec.targetRef"], field_kib: 64,
@@ -223,7 +223,7 @@ declare_kinds! {
 impl ObjectKind {
     /// Returns the kind with this `apiVersion` and `kind`, or `None` if its objects are not read.
     ///
-    /// The group must be the same: a `Service` of `serving.knative.dev` is not a Kubernetes Service.
+    /// The API group must match too: a `Service` of `serving.knative.dev` is not a Kubernetes Service.
     pub(crate) fn from_api(api_version: &str, kind: &str) -> Option<Self> {
         let group = api_version.rsplit_once('/').map_or("", |(group, _)| group);
         Self::ALL.into_iter().find(|known| known.name() == kind && known.group() == group)
@@ -252,11 +252,11 @@ impl ObjectKind {
     /// Parts that exceed the limits of the kind are skipped, and listed in `metadata.unread`.
     pub(crate) fn decode<'de, D: Deserializer<'de>>(self, from: D) -> Result<Object, D::Error> {
         // A cluster has many pods, so their decoder must be fast. It is compiled separately for each format, such as
-        // JSON and protobuf, and therefore needs half the time of the decoder below.
+        // JSON and protobuf. This makes it twice as fast as the type-erased decoder below.
         if self == Self::Pod {
             return self.decode_with(PhantomData::<Pod>, from);
         }
-        // The decoders of the other kinds are compiled only once, which saves minutes of every build.
+        // The decoders of the other kinds are compiled only once for all formats, which saves minutes in every build.
         let mut any_format = <dyn erased_serde::Deserializer<'_>>::erase(from);
         self.decode_any_format(&mut any_format).map_err(|error| D::Error::custom(summarize_error(&error.to_string())))
     }
@@ -305,7 +305,7 @@ pub(crate) const TOO_LARGE: &str = "is too large; the rest is ignored";
 /// Returns the text of an error without the invalid value, which may be private. If the text names several positions
 /// (`at line …`), only the first is kept.
 fn summarize_error(text: &str) -> String {
-    // The value may contain anything, even the text of a position. So it is removed first.
+    // The invalid value may itself contain ` at line `. So we remove the value before we search for the position.
     let text = text.rsplit_once(", expected ").map_or(text.to_owned(), |(_, expected)| format!("expected {expected}"));
     let (text, position) = text.split_at(text.find(POSITION).unwrap_or(text.len()));
     let first = position.get(POSITION.len()..).and_then(|rest| rest.split(POSITION).next());

@@ -3,11 +3,15 @@
 //! Each kind has a watch of its own, so a kind that is forbidden or missing does not affect the others. Known facts
 //! stay in use until the API server reports a change, so they may be stale during an outage.
 //!
-//! The loop around lists and watches is our own, and not that of kube-runtime. kube-runtime hides bookmarks, but if no
-//! object changes, only bookmarks show that a watch still works. kube-runtime also needs the full metadata of each
-//! object. With 100,000 pods, our loop uses 6 MB of memory after the list, and kube-runtime uses 11 MB. While the
-//! server answers with errors or closes each response at once, our loop sends 4 requests in 20 seconds, and
-//! kube-runtime sends 19. But our loop needs more processor time: kube-runtime needs 28 % less.
+//! We use our own list-and-watch loop instead of kube-runtime's watcher, for three reasons:
+//!
+//! - kube-runtime hides bookmarks. While no object changes, bookmarks are the only sign that a watch still works.
+//! - kube-runtime needs the full metadata of each object. After a list of 100,000 pods, it uses 11 MB of memory, and
+//!   our loop uses 6 MB.
+//! - If the server answers with errors or closes each response at once, kube-runtime sends 19 requests in 20 seconds.
+//!   Our loop sends 4.
+//!
+//! The drawback is processor time: kube-runtime needs 28 % less than our loop.
 
 mod collection;
 mod connection;
@@ -50,8 +54,8 @@ pub struct ClusterWatch {
     pub istio: IstioInstallation,
     pub pods: PodScope,
     pub timing: ApiTiming,
-    /// Whether to request streaming lists if the server supports them. Without streaming, a list is a single response
-    /// or has pages.
+    /// Whether to request streaming lists if the server supports them. Without streaming, a list arrives either in one
+    /// response or in pages.
     pub streaming: bool,
 }
 
@@ -70,7 +74,7 @@ pub enum WatchUpdate {
     State(WatchedCollection, WatchState),
 }
 
-/// The objects that one watch covers: all of a kind, or a single one.
+/// The objects that one watch covers: all objects of a kind, or a single object.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct WatchedCollection {
     pub kind: ObjectKind,
@@ -85,7 +89,7 @@ pub enum WatchState {
     Watching,
     /// The server has no such kind, because its CRD is not installed.
     NotServed,
-    /// The account lacks a permission. `rule` is the missing rule of a role.
+    /// The account lacks a permission. The field `rule` has the RBAC rule that would grant the permission.
     Forbidden {
         rule: String,
         why: String,
@@ -96,7 +100,8 @@ pub enum WatchState {
     },
 }
 
-/// The data that the API server has sent for one kind, including bookmarks.
+/// The amount of data that the API server has sent for one kind, and the time of the last data. Bookmarks count as
+/// data.
 #[derive(Default, Debug)]
 pub struct WatchActivity {
     bytes: AtomicU64,
@@ -107,7 +112,7 @@ pub struct WatchActivity {
 /// The activity of each kind. The watches update it, and the daemon's status shows it.
 pub type ActivityByKind = BTreeMap<ObjectKind, Arc<WatchActivity>>;
 
-/// Returns the activity of each kind before any data has arrived.
+/// Returns an empty `WatchActivity` for each kind.
 pub fn new_activity() -> ActivityByKind {
     ObjectKind::ALL.into_iter().map(|kind| (kind, Arc::default())).collect()
 }
@@ -116,7 +121,7 @@ impl ClusterWatch {
     /// Watches all kinds until the receiver of `updates` is dropped.
     ///
     /// For each kind, the updates begin with all objects. Then `ClusterEvent::Synced` marks the end of the initial
-    /// list, and changes follow. Only [`PodScope::OnDemand`] uses `demands`.
+    /// list, and changes follow. The channel `demands` is read only if `self.pods` is [`PodScope::OnDemand`].
     pub async fn run(
         &self,
         connection: &Arc<ApiConnection>,

@@ -1,9 +1,11 @@
 //! The applications inside the pods: a client that makes calls, and a server that answers them.
 //!
 //! Each application is a separate process of the `tracer-lab` program, because every pod has its own cgroup, and a
-//! cgroup contains whole processes. The mesh and its applications exchange JSON lines over stdin and stdout.
+//! cgroup contains whole processes. The process that started the mesh controls the applications with JSON lines over
+//! their stdin and stdout.
 //!
-//! Every request carries a token, so that the server can report which requests it received.
+//! Every request carries a token: a number that identifies the call. With these tokens, the server reports which
+//! requests it received.
 
 pub mod client;
 pub mod server;
@@ -13,8 +15,8 @@ use crate::pod::PodName;
 /// The header with the token of an HTTP request.
 const TOKEN_HEADER: &str = "x-lab-call";
 
-/// The prefix of a token that is sent without HTTP. Neither HTTP nor TLS starts like this: HTTP starts with a letter,
-/// and TLS with the byte 0x16.
+/// The prefix of a token that is sent without HTTP. Its first byte is zero, so a proxy cannot mistake it for HTTP
+/// (which starts with a letter) or for TLS (which starts with 0x16).
 const TOKEN_PREFIX: &[u8] = b"\0lab";
 
 /// Returns the payload of a request that uses neither HTTP nor TLS.
@@ -32,7 +34,8 @@ fn find_token(first_bytes: &[u8]) -> Option<u64> {
     value.parse().ok()
 }
 
-/// Returns the banner that a server sends before the client sends anything. It contains the pod's name.
+/// Returns the banner that a server sends before the client sends anything. The banner contains the name of the
+/// server's pod.
 fn banner(pod: &PodName) -> String {
     format!("220 {pod} ESMTP tracer-lab\r\n")
 }

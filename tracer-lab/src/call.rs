@@ -1,4 +1,5 @@
-//! The calls of a mesh: what an application requests, the verdict that is correct, and what the application saw.
+//! The calls of a mesh. Each call has a request, the verdict that mesh-tracer should reach, and the result that the
+//! client saw.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -39,7 +40,7 @@ pub struct CallRequest {
     pub uid: u32,
     #[serde(default = "default_timeout_ms")]
     pub timeout_ms: u64,
-    /// The default is `timeout_ms`.
+    /// The time limit for the connect. The default is the value of `timeout_ms`.
     #[serde(default)]
     pub connect_timeout_ms: Option<u64>,
     /// The time that the connection stays open after the answer.
@@ -53,7 +54,8 @@ pub struct CallRequest {
 pub enum ClientProtocol {
     Http,
     Http2,
-    /// TLS of the application itself. It carries HTTP/1.1 if the call has a host, and other bytes if not.
+    /// TLS that the application itself starts. If `CallRequest::host` is set, the client sends HTTP/1.1 inside the TLS.
+    /// Without a host, it sends the same bytes as for `Tcp`.
     Tls,
     /// Bytes that are neither HTTP nor TLS.
     Tcp,
@@ -67,7 +69,8 @@ pub enum ClientProtocol {
 pub struct ExpectedVerdict {
     pub class: String,
     pub reason: String,
-    /// The causes that are correct, the most specific first. Empty if none was recorded.
+    /// The acceptable causes: a verdict may name any of them. The most specific cause is first. The list is empty if no
+    /// cause was recorded.
     pub causes: Vec<String>,
     /// `None` if it was not recorded.
     pub security: Option<String>,
@@ -121,8 +124,8 @@ pub struct CallResult {
     pub status: Option<u16>,
     pub bytes_sent: u64,
     pub bytes_received: u64,
-    /// The pods whose application received the request. The applications themselves report this, because an answer can
-    /// also come from a proxy.
+    /// The pods whose application received the request, as these applications report it. An answer alone does not prove
+    /// that an application received the request, because a proxy can answer too.
     pub receivers: Vec<PodName>,
 }
 

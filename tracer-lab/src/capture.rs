@@ -15,7 +15,7 @@ pub(crate) enum Selection<T> {
     Only(Vec<T>),
 }
 
-/// What `istio-init` captures according to its arguments. The lab supports only the mode REDIRECT.
+/// The traffic that `istio-init` captures, as its arguments define it. The lab supports only the mode REDIRECT.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct CaptureSettings {
     pub(crate) outbound_port: u16,
@@ -125,8 +125,9 @@ fn outbound_rules(capture: &CaptureSettings) -> Vec<String> {
     // The proxy connects to the application from 127.0.0.6. These connections are not captured.
     rules.push("-o lo -s 127.0.0.6/32 -j RETURN".to_owned());
     for owner in [format!("--uid-owner {}", capture.proxy_uid), format!("--gid-owner {}", capture.proxy_gid)] {
-        // Connections to the pod's own address go through the inbound listener if the proxy opens them. If the
-        // application opens them, they are not redirected.
+        // If the proxy connects to the pod's own address, the first rule redirects the connection to the proxy's
+        // inbound listener. If the application connects to that address, the second rule skips the capture. The third
+        // rule skips the capture for all other connections of the proxy.
         rules.push(format!("-o lo ! -d 127.0.0.1/32 -p tcp ! --dport 15008 -m owner {owner} -j ISTIO_IN_REDIRECT"));
         rules.push(format!("-o lo -m owner ! {owner} -j RETURN"));
         rules.push(format!("-m owner {owner} -j RETURN"));
@@ -141,8 +142,8 @@ fn outbound_rules(capture: &CaptureSettings) -> Vec<String> {
     rules
 }
 
-/// The source address of connections from a node to its own ambient pods, such as the kubelet's probes. istio-cni sets
-/// this address, so that these connections bypass ztunnel.
+/// The source address of connections from a node to its own ambient pods, such as the kubelet's probes. istio-cni gives
+/// them this address, so that the rules inside the pod can recognize them and let them bypass ztunnel.
 const PROBE_ADDRESS: &str = "169.254.7.127";
 /// The mark of connections that ztunnel opens. ztunnel connects to the application from the client's address, so the
 /// answers are addressed to the client. With this mark, the kernel delivers them to ztunnel instead.
@@ -157,8 +158,9 @@ pub(crate) fn ambient_routes() -> [String; 2] {
     ]
 }
 
-/// Returns the rule that istio-cni sets on the node for an ambient pod (`AppendHostRules`). `--socket-exists` matches
-/// the connections of the node's own processes: only these have a socket in the node's network namespace.
+/// Returns the rule that istio-cni sets on the node for an ambient pod (`AppendHostRules`). The rule changes the source
+/// address of the node's own connections to [`PROBE_ADDRESS`]. `--socket-exists` selects these connections, because
+/// forwarded connections have no socket in the node's network namespace.
 pub(crate) fn ambient_node_rule(pod: Ipv4Addr) -> String {
     format!("-A POSTROUTING -d {pod}/32 -p tcp -m owner --socket-exists -j SNAT --to-source {PROBE_ADDRESS}")
 }

@@ -1,4 +1,4 @@
-//! The clock `CLOCK_MONOTONIC`. The events of mesh-tracer's probes have times of the same clock.
+//! The clock `CLOCK_MONOTONIC`. mesh-tracer's probes use this clock too, for the timestamps of their events.
 //!
 //! To sleep, threads use the functions of this module. Async code uses Tokio's timers.
 
@@ -24,12 +24,12 @@ pub(crate) fn sleep(duration: Duration) {
     sleep_until(now() + duration.as_nanos() as u64);
 }
 
-/// Sleeps until `moment` of this clock. To start calls at a fixed rate, use this function and not `sleep`, whose delays
-/// would add up.
+/// Sleeps until `moment` of this clock. Use this function to start calls at a fixed rate. Every sleep ends slightly
+/// late, and with `sleep` these errors would add up.
 pub(crate) fn sleep_until(moment: u64) {
     let (seconds, rest) = (moment / 1_000_000_000, moment % 1_000_000_000);
     let moment = Timespec { tv_sec: seconds.cast_signed(), tv_nsec: rest.cast_signed() };
-    // A signal may end the sleep early. This does no harm: some callers poll in a loop, and the others only start a
-    // call a little early.
+    // A signal may end the sleep early. This does no harm: the next poll or the next connection just starts a little
+    // early.
     let _interrupted = rustix::thread::clock_nanosleep_absolute(ClockId::Monotonic, &moment);
 }

@@ -35,8 +35,8 @@ pub struct ClusterOptions {
     pub images: Vec<PathBuf>,
 }
 
-/// A running cluster. Dropping it removes everything that it created. A panic or a signal that ends the process does
-/// the same.
+/// A running cluster. Dropping it removes everything that it created. This cleanup also runs after a panic, SIGHUP,
+/// SIGINT or SIGTERM.
 pub struct Cluster {
     kubectl: PathBuf,
     nodes: Vec<NodeHandle>,
@@ -128,7 +128,7 @@ impl Cluster {
     }
 }
 
-/// Counts the matching items of a list. Returns 0 if the API server does not answer.
+/// Requests the list at `path`, and counts its matching items. Returns 0 if the API server does not answer.
 async fn count_items(api: &ApiClient, path: &str, matches: impl Fn(&Value) -> bool) -> usize {
     let Ok(response) = api.get(path).await else { return 0 };
     let Ok(list) = response.object() else { return 0 };
@@ -176,7 +176,8 @@ fn create_network(run: &Run, nodes: u8) -> Result<Vec<Netns>> {
     let machine_link = run.link_name(0);
     switch.run_inside(|| {
         let mut batch = vec!["link add switch type bridge".to_owned(), "link set switch up".to_owned()];
-        // The machine's own namespace has no name, so a process id identifies it.
+        // The other end of this veth pair goes into the machine's own network namespace. That namespace has no name, so
+        // we pass the id of this process, which runs in it.
         batch.push(format!("link add port0 type veth peer name {machine_link} netns {}", std::process::id()));
         for (netns, number) in namespaces.iter().zip(1..=nodes) {
             batch.push(format!("link add port{number} type veth peer name eth0 netns {}", netns.name()));
@@ -211,8 +212,8 @@ fn run_ip_commands(batch: &[String]) -> Result<()> {
     run_with_input(Command::new("ip").args(["-batch", "-"]), batch)
 }
 
-/// Flags of `unshare` for the namespaces of a node, except its network namespace, which exists already. Killing
-/// `unshare` kills every process of the node.
+/// The flags with which `unshare` creates the namespaces of a node. `--net` is missing, because `create_network` has
+/// already created the network namespace. Killing `unshare` kills every process of the node.
 const NAMESPACES: [&str; 8] =
     ["--mount", "--uts", "--ipc", "--cgroup", "--pid", "--mount-proc", "--fork", "--kill-child=SIGKILL"];
 
@@ -257,9 +258,9 @@ impl NodeHandle {
 
 /// Returns the path of a runc that works on this machine.
 ///
-/// If the machine's cgroup2 has no controllers, runc refuses to set limits. The function then returns a script that
-/// runs `tracer-lab cluster-runc`. This command removes the limits from the container's configuration, and then runs
-/// the real runc.
+/// If the machine's cgroup2 has no controllers, runc refuses to set limits. On such a machine, this function returns a
+/// script that runs `tracer-lab cluster-runc`. That subcommand removes the limits from the container's configuration,
+/// and then runs the real runc.
 fn runc_program(folder: &Path, tracer_lab: &Path, programs: &NodePrograms) -> Result<PathBuf> {
     let real = programs.runtime("runc");
     let controllers = isolation::cgroup2_mount()?.join("cgroup.controllers");
@@ -269,7 +270,7 @@ fn runc_program(folder: &Path, tracer_lab: &Path, programs: &NodePrograms) -> Re
         return Ok(real);
     }
     let script = folder.join("runc");
-    // containerd accepts only a path, without arguments.
+    // A script is needed, because containerd's configuration takes only the path of runc, without arguments.
     let text = format!("#!/bin/sh\nexec '{}' cluster-runc '{}' -- \"$@\"\n", tracer_lab.display(), real.display());
     fs::write(&script, text).with_context(|| format!("cannot write {}", script.display()))?;
     fs::set_permissions(&script, fs::Permissions::from_mode(0o755))

@@ -30,15 +30,16 @@ pub(crate) struct MeshDefinition {
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct AmbientSettings {
-    /// The pods whose ztunnel accepts only clients with a mesh certificate, except on these ports.
+    /// The pods whose ztunnel requires a mesh certificate from clients. Each pod maps to the ports that are exempt from
+    /// this requirement.
     pub(crate) strict: BTreeMap<PodName, BTreeSet<u16>>,
-    /// The clients that an AuthorizationPolicy denies, by pod and port.
+    /// The clients that an AuthorizationPolicy denies, by destination pod and port.
     pub(crate) denied: BTreeMap<PodName, BTreeMap<u16, BTreeSet<PodName>>>,
     /// The addresses about which the ztunnels have outdated information.
     pub(crate) outdated: BTreeMap<Ipv4Addr, OutdatedState>,
 }
 
-/// The outdated information of a ztunnel about an address.
+/// A ztunnel's wrong assumption about an address.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum OutdatedState {

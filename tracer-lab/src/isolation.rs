@@ -67,7 +67,8 @@ pub(crate) fn enter_netns(path: &Path) -> Result<()> {
         .with_context(|| format!("cannot enter network namespace {path_text}"))
 }
 
-/// Removes the namespace's name. The namespace itself ends with its last process, which the caller has killed.
+/// Removes the namespace's name. The kernel frees the namespace itself only when no process is left in it, so kill its
+/// processes first.
 pub(crate) fn remove_netns(name: &str) -> Result<()> {
     let path = PathBuf::from(NETNS_FOLDER).join(name);
     let path_text = path.display();
@@ -134,14 +135,14 @@ pub(crate) fn remove_cgroup(folder: &Path, timeout: Duration) -> Result<()> {
     remove_folders(folder).with_context(|| format!("cannot remove cgroup {path}"))
 }
 
-/// Waits until the cgroup has no process. `poll` reports a change of `cgroup.events` as an exceptional condition
-/// (`POLLPRI`).
+/// Waits until the cgroup has no process. The file `cgroup.events` shows this state, and `poll` reports each change of
+/// that file as `POLLPRI`.
 fn wait_until_empty(folder: &Path, timeout: Duration) -> Result<()> {
     let path = folder.join("cgroup.events");
     let file = fs::File::open(&path).with_context(|| format!("cannot open {}", path.display()))?;
     let timeout = Timespec { tv_sec: timeout.as_secs().cast_signed(), tv_nsec: i64::from(timeout.subsec_nanos()) };
     loop {
-        // This opens the file a second time. `file` itself serves only to wait for the next change.
+        // Read the state through a new descriptor. The descriptor `file` is used only to wait for the next change.
         let events = fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
         if events.lines().any(|line| line == "populated 0") {
             return Ok(());
@@ -150,7 +151,7 @@ fn wait_until_empty(folder: &Path, timeout: Duration) -> Result<()> {
         if poll(&mut poll_fds, Some(&timeout)).context("cannot wait for the cgroup to empty")? == 0 {
             bail!("processes of cgroup {} do not end; see its cgroup.procs", folder.display());
         }
-        // `poll` reports only changes since the last read of `file`. So read it here, and ignore the text.
+        // Until `file` is read, `poll` keeps reporting the same change. So read `file` here, and ignore the text.
         io::Read::read(&mut &file, &mut [0; 256]).with_context(|| format!("cannot read {}", path.display()))?;
         io::Seek::rewind(&mut &file).with_context(|| format!("cannot rewind {}", path.display()))?;
     }

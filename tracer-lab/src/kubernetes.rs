@@ -107,8 +107,8 @@ impl ApiServer {
         Ok(())
     }
 
-    /// Waits until the API refuses a revoked token. The API still accepts the token for up to ten seconds, because it
-    /// caches successful authentications.
+    /// Waits until the API refuses a revoked token. After the revocation, the API still accepts the token for up to ten
+    /// seconds, because it caches successful authentications.
     pub async fn wait_until_refused(&self, token: &str) -> Result<()> {
         let api = self.api_with(token);
         wait_until("the token is void", async || Ok(api.get("/api").await?.status == 401)).await
@@ -116,16 +116,16 @@ impl ApiServer {
 
     /// Waits until kube-apiserver has received all changes of pods, Services and EndpointSlices from etcd.
     ///
-    /// After many changes it lags behind. Until it has caught up, a request for a list of the current state fails with
-    /// `504 Too large resource version`.
+    /// After many changes, the cache of kube-apiserver lags behind etcd. Until the cache has caught up, a request to
+    /// list the current objects fails with `504 Too large resource version`.
     pub async fn catch_up(&self) -> Result<()> {
         let admin = self.admin();
         for path in ["/api/v1/pods", "/api/v1/services", "/apis/discovery.k8s.io/v1/endpointslices"] {
             let newest = admin.get(&format!("{path}?limit=1")).await?.object()?;
             let version = newest["metadata"]["resourceVersion"].as_str();
             let version = version.with_context(|| format!("{path}: a list without a resourceVersion"))?;
-            // This request has no `limit`, so kube-apiserver answers from its own cache, and only when the cache is up
-            // to date. A request with a `limit` would be answered from etcd.
+            // The next request succeeds only when the cache has reached `version`. The request must have no `limit`:
+            // with a `limit`, kube-apiserver would answer from etcd instead of its cache.
             let empty_list = format!(
                 "{path}?labelSelector=nothing=at-all&resourceVersion={version}&resourceVersionMatch=NotOlderThan"
             );
@@ -193,7 +193,8 @@ impl ApiServer {
         command.arg(format!("--service-account-key-file={}", path_of("service-account.pub")));
         command.arg(format!("--service-account-signing-key-file={}", path_of("service-account.key")));
         command.args(["--service-cluster-ip-range=10.96.0.0/16", "--endpoint-reconciler-type=none"]);
-        // Without this plugin, pods can be created before their ServiceAccount.
+        // The admission plugin `ServiceAccount` is off, so that tests can create a pod whose ServiceAccount does not
+        // exist.
         command.args(["--disable-admission-plugins=ServiceAccount", "--enable-priority-and-fairness=false"]);
         command.arg(format!("--audit-policy-file={}", path_of("audit.yaml")));
         command.arg(format!("--audit-log-path={}", path_of("audit.log"))).args(&self.options.flags);
@@ -265,7 +266,7 @@ fn pem(label: &str, der: &[u8]) -> String {
     format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", STANDARD.encode(der))
 }
 
-/// Returns a free port. kube-apiserver does not accept port 0.
+/// Returns a free port. kube-apiserver cannot choose one itself, because it does not accept port 0.
 fn free_port() -> Result<u16> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("no free port on 127.0.0.1")?;
     Ok(listener.local_addr().context("cannot read the address of a socket")?.port())

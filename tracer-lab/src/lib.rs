@@ -1,8 +1,8 @@
 //! A service mesh on one machine. Each pod is a network namespace with a cgroup. Each sidecar is a real Envoy with the
 //! configuration that Istio generated. The same iptables rules as in Istio redirect traffic to the sidecars.
 //!
-//! The demo and the tests trace this mesh with mesh-tracer. This crate does not depend on mesh-tracer, so it cannot
-//! repeat mesh-tracer's mistakes.
+//! The demo and the tests trace this mesh with mesh-tracer. This crate uses no code of mesh-tracer, so a bug in
+//! mesh-tracer cannot also distort the results that the tests expect.
 
 mod clock;
 mod isolation;

@@ -31,15 +31,15 @@ impl LogStore {
     /// Starts both programs at free ports of `ip`, with `config` as the collector's configuration. `folder` holds the
     /// data.
     ///
-    /// In the configuration, the collector's new address replaces `0.0.0.0:4318`, and that of VictoriaLogs replaces
-    /// `victoria-logs:9428`.
+    /// This function replaces two addresses in `config`: `0.0.0.0:4318` becomes the collector's actual address, and
+    /// `victoria-logs:9428` becomes the actual address of VictoriaLogs.
     pub fn start(config: &str, folder: &Path, ip: IpAddr) -> Result<Self> {
         let (collector, store) = (find_free_address(ip)?, find_free_address(ip)?);
         let config = config.replace("0.0.0.0:4318", &collector.to_string());
         let config = config.replace("victoria-logs:9428", &store.to_string());
         fs::write(folder.join("collector.yaml"), config).context("cannot write the collector's configuration")?;
         let listen = format!("-httpListenAddr={store}");
-        // The records of tests are older than any usual retention.
+        // The tests' records have old timestamps. With a usual retention period, VictoriaLogs would drop them.
         let args = ["-storageDataPath=data", "-retentionPeriod=100y", &listen];
         let victoria_logs = LoggingProcess::start("victoria-logs", &args, folder, "started server at")?;
         let args = ["--config", "collector.yaml"];
@@ -49,8 +49,8 @@ impl LogStore {
 }
 
 impl LogStore {
-    /// Waits until `is_complete` accepts the messages that match a query, and returns them. Messages arrive in batches,
-    /// and the store finds a new message only after a second.
+    /// Repeats a query until `is_complete` accepts the matching messages, and returns these messages. A single query
+    /// may miss some: messages arrive in batches, and become searchable only after a second.
     pub async fn wait_for(&self, query: &str, is_complete: impl Fn(&[String]) -> bool) -> Result<Vec<String>> {
         wait_until("the store has the messages", async || Ok(is_complete(&self.query(query)?))).await?;
         self.query(query)
@@ -73,7 +73,7 @@ impl LogStore {
 }
 
 impl LoggingProcess {
-    /// Starts a program and waits until its log has the text `ready`.
+    /// Starts a program and waits until a line of its stderr contains the text in the parameter `ready`.
     fn start(program: &str, args: &[&str], folder: &Path, ready: &str) -> Result<Self> {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(INSTALLED).join(program);
         ensure!(path.is_file(), "cannot find {}; `cargo xtask test --full` installs it", path.display());
@@ -88,7 +88,7 @@ impl LoggingProcess {
             line.contains(ready)
         });
         ensure!(is_ready, "{program} has ended:\n{log}");
-        // The later lines must be read too, or the program would block.
+        // Keep reading stderr, because the program would block if the pipe were full.
         std::thread::spawn(move || lines.for_each(drop));
         Ok(process)
     }

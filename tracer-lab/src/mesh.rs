@@ -26,9 +26,10 @@ use crate::{clock, network, programs, ztunnel};
 pub struct MeshOptions {
     /// The Envoy to run. The default is the one that `cargo xtask setup` installed.
     pub envoy: Option<PathBuf>,
-    /// The worker threads of each Envoy.
+    /// The number of worker threads of each Envoy.
     pub concurrency: u32,
-    /// The `tracer-lab` program, which runs inside the pods. The default is the one beside the running program.
+    /// The `tracer-lab` program, which runs inside the pods. By default, it is searched in the folder of the current
+    /// executable and in the folder above.
     pub program: Option<PathBuf>,
 }
 
@@ -38,8 +39,8 @@ impl Default for MeshOptions {
     }
 }
 
-/// A running mesh. Dropping it removes everything that it created. This also happens after a panic, SIGHUP, SIGINT or
-/// SIGTERM.
+/// A running mesh. Dropping it removes everything that it created. This cleanup also runs after a panic, SIGHUP, SIGINT
+/// or SIGTERM.
 pub struct Mesh {
     calls: Vec<Call>,
     folder: PathBuf,
@@ -59,7 +60,8 @@ impl Mesh {
         bring_up(name, options).with_context(|| format!("cannot bring up mesh {name}"))
     }
 
-    /// Returns the name of the run. The names of the mesh's network namespaces, cgroup and folder begin with it.
+    /// Returns the name of this run of the mesh, such as `mt1f3a-0`. It is the prefix of the names of the mesh's
+    /// network namespaces, cgroup and folder.
     pub fn run(&self) -> &str {
         self.run.name()
     }
@@ -88,11 +90,12 @@ impl Mesh {
         results.into_iter().next().context("a call without a result")
     }
 
-    /// Starts a call every `interval`, even if earlier calls are still in progress. With zero, all calls start at once.
+    /// Starts a call every `interval`, even if earlier calls are still in progress. If `interval` is zero, all calls
+    /// start at once.
     ///
     /// Returns the results in the order of the calls.
     pub fn call_all(&self, calls: &[Call], interval: Duration) -> Result<Vec<CallResult>> {
-        // Start the clients before the first call. Otherwise their start would delay the later calls.
+        // Start all client processes now. Starting one between two calls would delay the second call.
         calls.iter().try_for_each(|call| self.client_for(call).map(drop))?;
         let start = clock::now();
         let mut pending = Vec::with_capacity(calls.len());
@@ -121,7 +124,7 @@ impl Mesh {
         Ok(results)
     }
 
-    /// Returns the client for the pod and uid of the call. Starts it if it does not run yet.
+    /// Returns the client process for the source pod and uid of `call`. Starts the process on first use.
     fn client_for(&self, call: &Call) -> Result<Arc<ClientHandle>> {
         let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
         let key = (call.from.clone(), call.request.uid);

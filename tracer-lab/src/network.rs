@@ -1,7 +1,8 @@
 //! The network of a mesh: a network namespace that routes between the pods and does the work of kube-proxy.
 //!
-//! No bridge connects the pods. Over a bridge, a pod's answer would bypass the rules that translated the Service's
-//! address. It would then come from the pod's own address, which the client did not call.
+//! This namespace stands for the node. It routes every packet, and no bridge connects the pods. The reason is the DNAT
+//! of Services: over a bridge, a server's answer would bypass the node's rules that undo the DNAT. The client would
+//! then get an answer from the pod's address, although it connected to the Service's address.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -20,11 +21,12 @@ use crate::run::Run;
 /// The gateway of every pod. The node's end of each veth pair has this address.
 const GATEWAY: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
 
-/// The netfilter mark of packets to drop, and the number of the routing table that drops them.
+/// The netfilter mark of the packets that `PodlessRoute::Late` drops. The routing table that drops them has the same
+/// number.
 const LOST_MARK: u32 = 101;
 
-/// Creates the network namespaces of the node and of the pods. Returns the namespaces of the pods, in the order of the
-/// pods.
+/// Creates the network namespaces of the node and of the pods. Returns one namespace for each pod, in the order of
+/// `definition.cluster.pods`. A pod with `hostNetwork` gets the node's namespace.
 pub(crate) fn create_network(run: &Run, definition: &MeshDefinition) -> Result<Vec<Netns>> {
     let all_pods = &definition.cluster.pods;
     let node_ip = all_pods.iter().find(|pod| pod.host_network).map(|pod| pod.ip);
@@ -36,9 +38,10 @@ pub(crate) fn create_network(run: &Run, definition: &MeshDefinition) -> Result<V
     let links: Vec<_> = (0..pods.len()).map(|at| run.link_name(at)).collect();
 
     node.run_inside(|| {
-        // Each call to an unreachable address needs its ICMP error, and such calls follow each other closely. But Linux
-        // has two rate limits for these errors. The value 0 in `icmp_ratelimit` turns off the first limit. The second
-        // limit stays, and it also counts ICMP redirects, so turn off the redirects.
+        // Every call to an unreachable address must get an ICMP error, even if such calls follow each other closely.
+        // But Linux has two rate limits for these errors. The value 0 in `icmp_ratelimit` turns off the first limit.
+        // The second limit stays on, and ICMP redirects count towards it. So turn off redirects, to leave the whole
+        // budget to the errors.
         for limit in ["conf/all/send_redirects", "conf/default/send_redirects", "icmp_ratelimit"] {
             let path = format!("/proc/sys/net/ipv4/{limit}");
             fs::write(&path, "0").with_context(|| format!("cannot write {path}"))?;
@@ -86,8 +89,8 @@ fn podless_route_commands(ip: Ipv4Addr, route: PodlessRoute, links: &[String]) -
         PodlessRoute::Blackhole => vec![format!("route add blackhole {ip}/32")],
         PodlessRoute::Unreachable => vec![format!("route add unreachable {ip}/32")],
         PodlessRoute::Refused => vec![format!("route add local {ip}/32 dev lo")],
-        // Netfilter drops the packets in the chain FORWARD. Only packets with a route reach this chain, so add a route.
-        // It may lead to any link, here the first one, because no packet gets past the chain.
+        // `netfilter_rules` drops the packets in the chain FORWARD. Only packets with a route reach this chain, so add
+        // a route. The route's link does not matter, because the packets are dropped before they reach it.
         PodlessRoute::Filtered => links.iter().take(1).map(|link| format!("route add {ip}/32 dev {link}")).collect(),
         // `netfilter_rules` marks every second packet, beginning with the first SYN. Marked packets are dropped, and
         // the others get an ICMP error.

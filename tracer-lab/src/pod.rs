@@ -135,8 +135,8 @@ impl Pod {
         command
     }
 
-    /// Builds a command as `Self::command` does, for a process that the mesh needs, such as a sidecar. The kernel kills
-    /// that process when the current process ends.
+    /// Builds a command like `Self::command`, except that the kernel kills the program when the current process ends.
+    /// Use it for programs that belong to the mesh, such as a sidecar.
     pub(crate) fn child_command(&self, uid: u32, program: &Path) -> Command {
         let mut command = self.pod_exec(uid);
         command.arg("--parent").arg(std::process::id().to_string()).arg("--").arg(program);
@@ -157,7 +157,8 @@ pub(crate) const POD_FILE: &str = "pod.json";
 impl Pod {
     /// Finds a pod of a running mesh, which another process may have started.
     ///
-    /// Without `run`, exactly one running mesh must have such a pod.
+    /// `run` selects the mesh by the name of its run. If `run` is `None`, exactly one running mesh must have a pod with
+    /// this name.
     pub fn find(name: &PodName, run: Option<&str>) -> Result<Pod> {
         let mut matches = Vec::new();
         for candidate in cleanup::list_folder(Path::new(RUNS_FOLDER))? {
@@ -203,12 +204,12 @@ impl PodExecArgs {
         let procs_file = self.cgroup.join("cgroup.procs");
         fs::write(&procs_file, "0").with_context(|| format!("cannot join {}", procs_file.display()))?;
         isolation::enter_netns(&self.netns)?;
-        // Open the program while this process is still root, because the program may be in a folder that only root may
-        // enter, such as /root.
+        // The program may be in a folder that only root may enter, such as /root. So open it while this process is
+        // still root. If the new uid cannot execute the program by its path, the code below uses this descriptor.
         let opened = File::open(program);
         switch_user(self.uid).with_context(|| format!("cannot become uid {}", self.uid))?;
         if let Some(parent) = self.parent {
-            // This must follow the change of uid, which clears the signal.
+            // Set the parent-death signal after `switch_user`, because a change of uid clears this setting.
             set_parent_process_death_signal(Some(Signal::KILL))
                 .context("cannot request a signal for the end of the parent process")?;
             if getppid().map(Pid::as_raw_pid) != Some(parent.cast_signed()) {

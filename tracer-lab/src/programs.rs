@@ -53,7 +53,8 @@ pub(crate) fn check_requirements() -> Result<()> {
     Ok(())
 }
 
-/// Returns the path of the Envoy to run: `given`, or by default the Envoy that `cargo xtask setup` installed.
+/// Returns the path of the Envoy to run. If the parameter `given` is `None`, this is the Envoy that `cargo xtask setup`
+/// installed.
 pub(crate) fn locate_envoy(given: Option<&Path>) -> Result<PathBuf> {
     let path = given.map_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join(ENVOY), Path::to_path_buf);
     path.canonicalize().with_context(|| {
@@ -165,8 +166,8 @@ impl NodePrograms {
     }
 }
 
-/// Returns an absolute path without symbolic links. Such a path is also valid inside a node, which shares most folders
-/// with the machine.
+/// Resolves a path relative to this crate's folder into an absolute path without symbolic links. Such a path is also
+/// valid inside a node, which shares most folders with the machine.
 fn canonical_checkout_path(path: &str) -> PathBuf {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
     path.canonicalize().unwrap_or(path)

@@ -27,7 +27,7 @@ pub struct Prometheus {
 }
 
 impl Prometheus {
-    /// Starts a Prometheus that scrapes `target` every second as `job`.
+    /// Starts a Prometheus that scrapes `target` every second. `job` is the name of the scrape job.
     ///
     /// `rules` is a rule file. `folder` holds the configuration and the data.
     pub fn start(job: &str, target: SocketAddr, rules: Option<&Path>, folder: &Path) -> Result<Self> {

@@ -1,7 +1,7 @@
 //! Simulates a kernel that refuses calls of bpf(2), so that tests can check how mesh-tracer reacts.
 //!
-//! A seccomp filter stops each call and notifies this process, which lets the call continue or makes it fail with an
-//! error number. To the tested code, this looks like a refusal by the kernel.
+//! A seccomp filter pauses each call and notifies this process. This process either lets the call continue, or makes it
+//! fail with an error number. To the tested code, such a failure looks like a refusal by the kernel.
 
 use std::fs::File;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
@@ -30,7 +30,7 @@ const LINK_CREATE: u64 = 28;
 const PROG_NAME: u64 = 48;
 
 impl BpfRefusal {
-    /// Runs `job` on a new thread. The refusal applies to this thread and to every process that it starts.
+    /// Runs `job` on a new thread. The refusal applies to the new thread and to every process that it starts.
     pub fn during<T: Send>(self, job: impl FnOnce() -> T + Send) -> T {
         thread::scope(|threads| {
             let job = threads.spawn(move || {
@@ -85,8 +85,8 @@ impl BpfRefusal {
     }
 }
 
-/// Installs the filter for this thread and everything that it starts. Each call of bpf(2) then waits for an answer on
-/// the returned descriptor.
+/// Installs the seccomp filter for the calling thread, and for all threads and processes that this thread starts. Each
+/// call of bpf(2) then waits for an answer on the returned descriptor.
 fn install_filter() -> io::Result<OwnedFd> {
     let load_syscall = libc::BPF_LD | libc::BPF_W | libc::BPF_ABS;
     let if_equal = libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K;

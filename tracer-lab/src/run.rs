@@ -1,4 +1,5 @@
-//! A run of the lab is one started mesh or cluster. This module manages its name, its files, its processes and its end.
+//! A run of the lab is one started mesh or cluster. This module manages a run's name, files and processes, and ends the
+//! run.
 //!
 //! Everything that a run creates has a name that begins with the run's name. So a cleanup can find all of it.
 
@@ -25,8 +26,8 @@ use crate::pod::PodName;
 /// The folder with the files of all runs: sockets, certificates, configurations and logs.
 pub(crate) const RUNS_FOLDER: &str = "/run/tracer-lab";
 
-/// The lock file in a run's folder. The process that created the run is its owner, and holds the lock. The kernel
-/// releases the lock when the owner ends, for whatever reason.
+/// The lock file in a run's folder. The run's owner, which is the process that created the run, holds the lock. The
+/// kernel releases the lock when the owner ends, for whatever reason.
 const LOCK: &str = "lock";
 
 pub(crate) struct Run {
@@ -88,19 +89,20 @@ impl Run {
         self.netns_name(&pod.dotted())
     }
 
-    /// Returns the name of the node's end of a pod's veth pair. It contains the pod's number and not the pod's name,
-    /// because a link's name has at most 15 characters.
+    /// Returns the name of the node's end of a pod's veth pair. A link's name has at most 15 characters, so the result
+    /// contains the pod's number instead of the pod's name.
     pub(crate) fn link_name(&self, pod: usize) -> String {
         format!("{}v{pod}", self.name)
     }
 
-    /// Returns the cgroup of a pod. The path follows the kubelet's layout, so that a tracer can identify the pod by it.
+    /// Returns the cgroup of a pod. The path follows the kubelet's layout, so that a tracer can read the pod's UID from
+    /// the path.
     pub(crate) fn pod_cgroup(&self, uid: &str) -> PathBuf {
         self.cgroup.join("kubepods").join(format!("pod{uid}"))
     }
 
-    /// Runs `create`. Everything that `create` adds to the run is removed when the run ends. Fails if the run has
-    /// already ended.
+    /// Runs `create`, which creates a resource of the run, such as a network namespace. The run cannot end meanwhile,
+    /// so its cleanup cannot miss the new resource. Fails if the run has already ended.
     pub(crate) fn create_resource<T>(&self, create: impl FnOnce() -> Result<T>) -> Result<T> {
         let _state = self.lock_state()?;
         create()
@@ -123,8 +125,8 @@ impl Run {
             return Ok(());
         }
         state.ended = true;
-        // Kill the processes one by one first. `remove_run` kills only the processes in the cgroup, and a new process
-        // may not have entered it yet.
+        // Kill the processes one by one first. `remove_run` kills only the processes in the cgroup, and a process that
+        // has just started may still be outside of the cgroup.
         for process in &state.processes {
             let mut child = process.lock().unwrap_or_else(PoisonError::into_inner);
             // Both calls fail only if the child was reaped before.
@@ -166,9 +168,10 @@ fn lock_runs() -> Result<File> {
     Ok(folder)
 }
 
-/// The runs of this process. The signal thread ends them when a signal arrives.
+/// The runs of this process. The signal thread (`end_runs_on_signals`) ends them on SIGHUP, SIGINT or SIGTERM.
 static RUNS: Mutex<Vec<Weak<Run>>> = Mutex::new(Vec::new());
-/// Whether a signal has arrived. The signal thread then ends all runs, and after them this process.
+/// Whether one of these signals has arrived. If so, the signal thread is ending all runs, and will end this process
+/// afterwards.
 static ENDING: AtomicBool = AtomicBool::new(false);
 
 /// A guard that ends its run when the guard is dropped. If a signal ends the process, the run is ended first.
@@ -210,8 +213,8 @@ impl Deref for RunGuard {
 impl Drop for RunGuard {
     fn drop(&mut self) {
         self.0.end_or_warn();
-        // After a signal, only the signal thread may end the process. If the current thread continued, it would report
-        // the killed proxies as a failure.
+        // After a signal, block until the signal thread ends the process. That thread kills the proxies. If the current
+        // thread continued, it would report their death as a failure.
         while ENDING.load(Ordering::SeqCst) {
             thread::park();
         }
@@ -224,7 +227,8 @@ type SpawnRequest = (Command, SyncSender<io::Result<Child>>);
 /// Starts a child process from a thread that lives as long as the calling process.
 ///
 /// The kernel sends a parent-death signal when the *thread* that started the child ends, even if its process lives on.
-/// Tests start a mesh on one thread and use it on another.
+/// A test may start a mesh on a short-lived thread and use it on another. If the short-lived thread started the
+/// children itself, they would be killed when it ends.
 pub(crate) fn spawn_child(command: Command) -> io::Result<Child> {
     static SPAWNER: OnceLock<SyncSender<SpawnRequest>> = OnceLock::new();
     let spawner = SPAWNER.get_or_init(|| {

@@ -21,7 +21,7 @@ use crate::pod::{Pod, PodName};
 use crate::run::{ChildProcess, Run};
 use crate::tls::CertificateAuthority;
 
-/// The placeholder for the folder of the pod's certificates in the recorded configuration.
+/// The placeholder that `envoy.json` uses for the folder with the pod's certificates.
 const CERTIFICATES_PLACEHOLDER: &str = "@CERTS@";
 
 /// The runtime settings in Istio's own bootstrap configuration. The recorded listeners may depend on them.
@@ -31,7 +31,8 @@ const RUNTIME_SETTINGS: &str = r#"{
     "envoy.reloadable_features.http_reject_path_with_fragment": false
 }"#;
 
-/// The listeners and clusters that Istio generated. `pods` has the keys of the listeners and clusters of each proxy.
+/// The listeners and clusters that Istio generated. Proxies share many of them, so each is stored once, under a key.
+/// The field `pods` lists the keys that each pod's proxy uses.
 #[derive(Deserialize)]
 pub(crate) struct ProxyConfigs {
     listeners: BTreeMap<String, Value>,
@@ -60,7 +61,8 @@ impl ProxyConfigs {
             "node": {"id": pod.to_string(), "cluster": pod.namespace()},
             "admin": {"address": {"pipe": {"path": admin}}},
             "layered_runtime": {"layers": [{"name": "global", "static_layer": runtime}]},
-            // A cluster of the recorded configuration connects to an internal listener, which needs this extension.
+            // One of the recorded Envoy clusters connects to an internal listener. Internal listeners need this
+            // extension.
             "bootstrap_extensions": [{
                 "name": "envoy.bootstrap.internal_listener",
                 "typed_config": {
@@ -81,7 +83,7 @@ fn select_resources<'a>(table: &'a BTreeMap<String, Value>, keys: &[String]) -> 
     keys.iter().map(|key| table.get(key).with_context(|| format!("no resource {key} in envoy.json"))).collect()
 }
 
-/// The uid and gid of every proxy. Istio's iptables rules recognize a proxy by them, and do not redirect its
+/// The uid and gid of every proxy. Istio's iptables rules recognize a proxy by this ID, and do not redirect the proxy's
 /// connections to other pods.
 const PROXY_UID: u32 = 1337;
 
@@ -170,7 +172,8 @@ fn is_ready(admin: &Path) -> std::io::Result<bool> {
     Ok(answer.starts_with("HTTP/1.1 200 "))
 }
 
-/// Returns a unique base id. Envoy multiplies the id by ten, and the product must fit into 32 bits.
+/// Returns a unique value for Envoy's `--base-id`. Only the last six digits of the process id are used, because Envoy
+/// multiplies the value by ten, and the product must fit into 32 bits.
 fn base_id(number: u32) -> u32 {
     const PROXIES_PER_RUN: u32 = 64;
     std::process::id() % 1_000_000 * PROXIES_PER_RUN + number

@@ -20,7 +20,7 @@ use rustls::{
 };
 
 /// The certificate authority of one run of the lab. In a mesh, it signs the certificates of the workloads, as istiod
-/// would. In a cluster, it signs those of the API server.
+/// would. In a cluster, it signs the certificates of the API server.
 pub(crate) struct CertificateAuthority {
     certificate: String,
     issuer: Issuer<'static, KeyPair>,
@@ -156,10 +156,10 @@ impl ServerCertVerifier for AcceptAnyCertificate {
     }
 }
 
-/// HBONE tunnels are HTTP/2 connections inside TLS.
+/// The ALPN protocol of HBONE tunnels, which are HTTP/2 connections inside TLS.
 const ALPN: &[u8] = b"h2";
 
-/// The certificate and key of a workload, and the mesh's authority.
+/// A workload's certificate and key, together with the root certificate of the mesh.
 struct WorkloadIdentity {
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
@@ -205,9 +205,9 @@ impl WorkloadIdentity {
     }
 }
 
-/// A verifier that accepts every certificate of the mesh's authority.
+/// A verifier that accepts every certificate that the mesh's authority has signed.
 ///
-/// It does not compare names: a SPIFFE identity is no host name, and the lab's authority signs for one mesh only.
+/// It does not compare names: a SPIFFE identity is not a host name, and the lab's authority signs for one mesh only.
 #[derive(Debug)]
 struct MeshCertificateVerifier {
     provider: Arc<CryptoProvider>,

@@ -13,20 +13,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::clock;
 
-/// The number of destination addresses, which take turns. After a close, the client's port cannot connect to the same
-/// destination for a minute (TIME_WAIT). So with a single address, no port would be left after 28,000 connections.
+/// The number of destination addresses that a connect storm uses in turn. After a close, the client cannot reuse its
+/// local port for the same destination for a minute (TIME_WAIT). Linux has about 28,000 ephemeral ports, so with a
+/// single destination the client would run out of ports after that many connections.
 const DESTINATIONS: u32 = 64;
 
-/// The time between two sleeps of the connecting thread, if the rate is limited. The thread does not sleep before every
-/// connection, because each sleep is a system call, and many of them would distort the result.
+/// The interval at which the client sleeps to keep to a given rate. Between two sleeps, it opens a batch of
+/// connections. A sleep before every connection would add so many system calls that they would distort the result.
 const PACING_INTERVAL_MS: u32 = 1;
 
 /// The maximum number of connections that wait for `accept`. The client pauses while this number is reached.
 const MAX_UNACCEPTED: usize = 1024;
 /// The length of the accept queue. It is greater than `MAX_UNACCEPTED`, so that the queue is never full.
 ///
-/// If the queue were full, the kernel would drop the last ACK of a handshake. The server might then never accept a
-/// client that has closed already.
+/// If the queue were full, the kernel would drop the last ACK of a handshake. The client closes right after its
+/// connect, so the server might never get to accept that connection.
 const ACCEPT_QUEUE: i32 = 4096;
 
 /// The cost of a connect storm. One process is both the client and the server.
@@ -48,7 +49,8 @@ impl StormResult {
 /// Opens and closes `connections` connections, `rate` of them per second. Without `rate`, they follow each other as
 /// fast as possible.
 ///
-/// One thread connects to `first` and the addresses after it, and another accepts.
+/// One thread connects, and another thread accepts. The destinations are consecutive addresses, and `first` is the
+/// lowest of them.
 pub fn run_connect_storm(connections: u32, rate: Option<u32>, first: Ipv4Addr) -> Result<StormResult> {
     ensure!(connections > 0, "the number of connections must be at least 1");
     raise_open_files()?;
@@ -62,7 +64,7 @@ pub fn run_connect_storm(connections: u32, rate: Option<u32>, first: Ipv4Addr) -
     let server = thread::spawn(move || -> std::io::Result<()> {
         for _ in 0..connections {
             drop(listener.accept()?);
-            // The sender is gone if a connect failed. The connecting thread returns that error.
+            // `recv` fails only after a connect has failed. The connecting thread returns the error of that connect.
             let _ = accepted.recv();
         }
         Ok(())
@@ -73,7 +75,8 @@ pub fn run_connect_storm(connections: u32, rate: Option<u32>, first: Ipv4Addr) -
         }
         let destination =
             SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::from(u32::from(first) + number % DESTINATIONS), port));
-        // If the accepting thread failed, the connect or `join` returns an error.
+        // `send` blocks while `MAX_UNACCEPTED` connections wait. It fails only if the accepting thread has failed. In
+        // that case, the `connect` or the `join` below returns an error.
         let _ = unaccepted.send(());
         TcpStream::connect(destination)
             .with_context(|| format!("connection {} of {connections} to {destination} failed", number + 1))?;

@@ -2,13 +2,13 @@
 //!
 //! The stand-in imitates everything that the kernel sees of the real ztunnel:
 //! - the ports and the socket mark
-//! - connections to the application from the client's address
+//! - connections to the application that have the client's IP as their source address
 //! - pooled HBONE tunnels (HTTP/2 CONNECT over mutual TLS)
-//! - connections that are closed before the first read
+//! - the refusal of plaintext: ztunnel accepts the connection, and closes it without reading
 //! - DNS over TCP
 //!
-//! It differs in its certificates and metrics, and in the source of its workload data. It also has one process for each
-//! pod, and not one for each node.
+//! The stand-in differs from the real ztunnel in its certificates and metrics, and in the source of its workload data.
+//! Also, the lab runs one stand-in for each pod, whereas the real ztunnel runs once on each node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -51,10 +51,10 @@ pub(crate) const INBOUND_PORT: u16 = 15006;
 pub(crate) const HBONE_PORT: u16 = 15008;
 /// The port of the DNS server, on the loopback address only.
 pub(crate) const DNS_PORT: u16 = 15053;
-/// The mark of every socket of ztunnel (`DEFAULT_PACKET_MARK` in its `src/config.rs`).
+/// The mark that ztunnel sets on all its sockets (`DEFAULT_PACKET_MARK` in ztunnel's `src/config.rs`).
 pub(crate) const SOCKET_MARK: u32 = 0x539;
 
-/// The maximum number of connections in one tunnel (`pool_max_streams_per_conn`).
+/// The maximum number of connections in one tunnel (ztunnel's setting `pool_max_streams_per_conn`).
 const MAX_STREAMS: usize = 100;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -72,7 +72,7 @@ pub(crate) struct ZtunnelWorkloads {
 pub(crate) struct PodPolicy {
     /// Whether ztunnel refuses clients without a mesh certificate.
     strict: bool,
-    /// The exceptions from `strict`: on these ports, ztunnel accepts clients without a certificate.
+    /// The exceptions to the field `strict`: on these ports, ztunnel accepts clients without a certificate.
     permissive_ports: BTreeSet<u16>,
     /// The clients that an AuthorizationPolicy denies, by port.
     denied: BTreeMap<u16, BTreeSet<Ipv4Addr>>,
@@ -219,12 +219,12 @@ async fn copy_both_ways(
     tokio::io::copy_bidirectional(&mut one, &mut other).await.map(drop)
 }
 
-/// Connects to another pod from this pod's own address.
+/// Connects to another pod, with this pod's own IP as the source address.
 async fn connect_to_pod(to: SocketAddrV4) -> io::Result<TcpStream> {
     timeout(CONNECT_TIMEOUT, open_marked_socket()?.connect(to.into())).await?
 }
 
-/// Connects to this pod's application from the client's address.
+/// Connects to this pod's application, with the client's IP as the source address.
 async fn connect_to_app(client: Ipv4Addr, to: SocketAddrV4) -> io::Result<TcpStream> {
     let socket = open_marked_socket()?;
     socket2::SockRef::from(&socket).set_ip_transparent_v4(true)?;
@@ -335,8 +335,9 @@ struct OutboundProxy {
     tunnels: Mutex<BTreeMap<Ipv4Addr, Arc<TunnelPool>>>,
 }
 
-/// The tunnels to one pod. Each connection holds a reference to its tunnel, so the reference count shows whether a
-/// tunnel has room. While one tunnel opens, new connections wait.
+/// The tunnels to one pod. Each forwarded connection holds an `Arc` of its tunnel, so the reference count shows whether
+/// the tunnel has room for another connection. The mutex is held while a tunnel opens, so new connections to this pod
+/// wait for that tunnel.
 type TunnelPool = Mutex<Vec<Arc<HboneTunnel>>>;
 
 impl OutboundProxy {

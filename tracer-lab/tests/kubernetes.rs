@@ -29,16 +29,16 @@ fn pod(name: &str, created: &str) -> Value {
     })
 }
 
-/// Returns the API server that most tests share. Only the test that kills and restarts a server uses one of its own.
+/// Returns the API server that most tests share. Only the test that kills and restarts a server starts its own server.
 /// The shared server ends with this process.
 async fn shared_server() -> &'static ApiServer {
     static SERVER: OnceCell<ApiServer> = OnceCell::const_new();
     SERVER.get_or_init(async || ApiServer::start(ApiServerOptions::default()).await.expect("a real API server")).await
 }
 
-/// The lock for the objects in the shared server. One test deletes the objects of all tests, so each test holds the
-/// lock as long as it needs the objects that it created. A test that creates only ServiceAccounts and roles does not
-/// need the lock, because these are never deleted.
+/// The lock for the objects in the shared server. One test calls `Etcd::clear`, which also deletes the objects of other
+/// tests. So each test holds the lock as long as it needs its objects. `Etcd::clear` keeps ServiceAccounts and roles,
+/// so a test that creates only these kinds needs no lock.
 static OBJECTS: Mutex<()> = Mutex::const_new(());
 
 #[tokio::test]

@@ -1,10 +1,10 @@
-//! A minimal reader of BTF, the kernel's own type information. It finds field offsets and the names of enumerators. For
-//! aya, it writes a smaller BTF that contains only the types of the hooks.
+//! A minimal reader of BTF, the kernel's own type information. It finds field offsets and the names of enumerators. It
+//! also writes a reduced BTF for aya, with only the types that aya needs to load a probe for its hook.
 //!
-//! It parses the kernel's bytes in one pass. Besides these bytes, it keeps only about five bytes per type. We do not
-//! use aya's reader, because it gives no access to the members of structures. It also allocates every type, which
-//! briefly takes 21 to 85 MB. We do not use btf-rs, because it is LGPL and builds a map of all names. The format is
-//! described at <https://docs.kernel.org/bpf/btf.html>.
+//! The reader parses the BTF in one pass. It keeps the raw bytes, plus an index of about five bytes per type. We do not
+//! use aya's reader, because it gives no access to the members of structures. aya's reader also allocates memory for
+//! every type, which briefly takes 21 to 85 MB. We do not use btf-rs, because it is LGPL and builds a map of all names.
+//! The format is described at <https://docs.kernel.org/bpf/btf.html>.
 
 use std::ops::Range;
 
@@ -14,9 +14,9 @@ use thiserror::Error;
 pub(super) struct KernelTypes {
     bytes: Vec<u8>,
     strings: Range<usize>,
-    /// Start of each type in `bytes`. The first one has id 1.
+    /// The offset of each type in `bytes`. Type ids begin at 1, so `starts[0]` belongs to the type with id 1.
     starts: Vec<u32>,
-    /// The starts of types whose kind is in `NAMED_KINDS`, about a seventh of all.
+    /// The offsets of the types that can be looked up by name (`NAMED_KINDS`). These are about a seventh of all types.
     named_starts: Vec<u32>,
 }
 
@@ -37,12 +37,12 @@ pub(super) struct Structure(TypeRecord);
 /// A parsed `struct btf_type`.
 #[derive(Clone, Copy)]
 struct TypeRecord {
-    /// Offset of the name in the strings.
+    /// Offset of the name in the string section.
     name: u32,
     kind: u32,
     flag: bool,
     members: usize,
-    /// The type's size or the id of the type that it refers to, depending on the kind.
+    /// Depending on `kind`, either the size of this type, or the id of another type, such as a pointer's target.
     size_or_type: u32,
     /// Start in `bytes` of the data that follows this record, such as the members.
     body: usize,
@@ -68,17 +68,18 @@ const DATASEC: u32 = 15;
 const DECL_TAG: u32 = 17;
 const TYPE_TAG: u32 = 18;
 const ENUM64: u32 = 19;
-/// The kinds that `find` supports.
+/// The kinds that `KernelTypes::find` can look up by name.
 const NAMED_KINDS: [u32; 3] = [STRUCT, ENUM, TYPEDEF];
 /// Size of `struct btf_type`, and by coincidence of `struct btf_member`.
 const TYPE_SIZE: usize = 12;
-/// A forward declaration without a name. It replaces each type that `reduce_to` leaves out, so that the others keep
-/// their ids.
+/// A forward declaration without a name. It replaces each type that `reduce_to` leaves out, so that the remaining types
+/// keep their ids. (A type's id is its position in the BTF.)
 const PLACEHOLDER: [u8; TYPE_SIZE] = {
     let [a, b, c, d] = (FWD << 24).to_ne_bytes();
     [0, 0, 0, 0, a, b, c, d, 0, 0, 0, 0]
 };
-/// The maximum depth of nested types, more than any kernel has. It ends the search in types that refer to themselves.
+/// The maximum depth of nested types, more than any kernel has. This limit prevents an endless search if a type refers
+/// to itself.
 const MAX_DEPTH: usize = 32;
 
 impl KernelTypes {
@@ -147,7 +148,8 @@ impl KernelTypes {
 
     /// Returns a copy of this BTF that contains only the named typedefs and functions, under their original ids.
     ///
-    /// All other types become placeholders of twelve bytes, because aya only looks up the ids of the hooks' types.
+    /// Every other type becomes a `PLACEHOLDER`. That is enough for aya, which only looks up the id of the typedef or
+    /// function that describes a hook.
     pub(super) fn reduce_to(&self, typedefs: &[String], functions: &[String]) -> Vec<u8> {
         let mut strings = vec![0_u8];
         let mut types = Vec::with_capacity(self.starts.len() * TYPE_SIZE);
@@ -193,7 +195,8 @@ impl KernelTypes {
             let at = parent.body + index * TYPE_SIZE;
             let (member, ty) = (u32_at(&self.bytes, at).ok()?, u32_at(&self.bytes, at + 4).ok()?);
             let raw = u32_at(&self.bytes, at + 8).ok()?;
-            // With the flag, the upper byte of `raw` is the width of a bit field. The probes read no bit fields.
+            // If the parent's `kind_flag` is set, the upper byte of `raw` is the width of a bit field, or 0 for an
+            // ordinary member. Bit fields are skipped, because the probes read none.
             let (bits, width) = if parent.flag { (raw & 0x00ff_ffff, raw >> 24) } else { (raw, 0) };
             if self.is_string(member, name) && width == 0 {
                 return Some((bits, ty));
@@ -221,7 +224,7 @@ impl KernelTypes {
         None
     }
 
-    /// Returns whether the string at `offset` equals `text`. This function is called a million times at start, so it
+    /// Returns whether the string at `offset` equals `text`. This function is called a million times at startup, so it
     /// compares the bytes without a copy.
     fn is_string(&self, offset: u32, text: &str) -> bool {
         let from = self.strings.start.saturating_add(offset as usize).min(self.strings.end);

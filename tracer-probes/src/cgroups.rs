@@ -1,8 +1,8 @@
 //! Finds the mount point of cgroup2, and the pod of each cgroup.
 //!
 //! The kubelet names a pod's cgroup after the pod's UID, and the kernel identifies a cgroup by the inode of its
-//! directory. So the cgroup of a socket shows which pod the socket belongs to, even if several pods share the node's
-//! network namespace and its address (trap 16 in `docs/kernel.md`).
+//! directory. So the directory's path shows the pod of a cgroup, and of every socket in that cgroup. This works even if
+//! several pods share the node's network namespace and its address (trap 16 in `docs/kernel.md`).
 
 use std::collections::{HashMap, HashSet};
 use std::fs::{self, File};
@@ -28,14 +28,14 @@ pub(super) struct CgroupOwners {
 /// Minimum time between two scans for unknown cgroups. Until the next scan, a socket of an unknown cgroup is attributed
 /// to a pod by the socket's address.
 const SCAN_INTERVAL: Duration = Duration::from_millis(200);
-/// After a slow scan, the minimum time until the next one is longer: this multiple of the scan's duration. So scans
-/// take at most a twentieth of a core, even with many directories and frequent changes.
+/// The pause after a scan lasts at least this many times as long as the scan itself. So scans take at most a twentieth
+/// of a core, even with many directories and frequent changes.
 const SCAN_PAUSE_FACTOR: u32 = 20;
 /// Maximum depth of directories: kubepods.slice/kubepods-burstable.slice/...-pod<uid>.slice/<container>, plus the
 /// directories above these if the node itself runs in a container.
 const MAX_DEPTH: usize = 12;
-/// Limit of `known`. Ids of removed cgroups are never reused, so their entries accumulate. Beyond the limit, all
-/// entries are discarded and read again.
+/// Maximum number of entries in `CgroupOwners::known`. Ids of removed cgroups are never reused, so their entries
+/// accumulate. Beyond the limit, all entries are discarded and read again.
 const MAX_KNOWN: usize = 65_536;
 
 impl CgroupOwners {
@@ -113,9 +113,9 @@ fn scan_folder(folder: &Path, pod: Option<&Name>, depth: usize, found: &mut Vec<
 /// Returns the pod UID in the name of a cgroup.
 ///
 /// With the kubelet's cgroup driver `cgroupfs`, the name is `pod<uid>`. With the driver `systemd`, it is
-/// `kubepods-besteffort-pod<uid>.slice`, and the UID has `_` instead of `-`. If the kubelet has a `cgroupRoot`, the
-/// name begins with it, as in `kubelet-kubepods-besteffort-pod<uid>.slice` on nodes of kind. The UID of a static pod is
-/// a hash without dashes.
+/// `kubepods-besteffort-pod<uid>.slice`, and the UID has `_` instead of `-`. If the kubelet has a `cgroupRoot`, that
+/// root is a prefix of the name, as in `kubelet-kubepods-besteffort-pod<uid>.slice` in a kind cluster. The UID of a
+/// static pod is a hash without dashes.
 fn parse_pod_uid(name: &str) -> Option<Name> {
     let name = name.strip_suffix(".slice").unwrap_or(name);
     let uid = match name.rfind("-pod") {

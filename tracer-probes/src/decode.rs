@@ -35,12 +35,12 @@ pub enum DecodeError {
     Direction(u32),
 }
 
-/// A decoder of records, with the properties of the running kernel that it needs.
+/// A decoder of records. Its fields describe the running kernel.
 #[derive(Clone, Debug, Default)]
 pub struct Decoder {
     pub reasons: DropReasons,
-    /// Whether the probes see received resets. If they do, ECONNREFUSED without a received RST means that an ICMP error
-    /// refused the connect.
+    /// Whether the probes see received resets. If true, and a connect fails with ECONNREFUSED although no RST was seen,
+    /// an ICMP error must have refused the connect.
     pub sees_resets: bool,
 }
 
@@ -190,8 +190,8 @@ fn decode_socket(header: &WireBytes<'_>) -> Socket {
     }
 }
 
-/// Converts an errno. If the errno is 0, the local port distinguishes two cases: the socket never got a port, or the
-/// application abandoned the connect (traps 17 and 3 in `docs/kernel.md`).
+/// Converts an errno. The errno 0 has two meanings. If the local port is 0 too, the kernel found no free port (trap 17
+/// in `docs/kernel.md`). If the socket has a port, the application abandoned the connect (trap 3).
 fn connect_error(errno: u32, local_port: u16) -> ConnectError {
     match errno {
         0 if local_port == 0 => ConnectError::NoLocalPort,
@@ -262,7 +262,7 @@ impl WireBytes<'_> {
         u64::from_ne_bytes(self.array(at))
     }
 
-    /// Reads a time. On the wire, 0 means that it is unknown.
+    /// Reads a time. Returns `None` for 0, which the probes write if the time is unknown.
     fn time(&self, at: usize) -> Option<Ktime> {
         Some(self.u64(at)).filter(|time| *time != 0).map(Ktime)
     }

@@ -24,7 +24,8 @@ unsafe impl Pod for DropMapKey {}
 
 /// The probes' maps of dropped segments.
 pub(super) struct DropMaps {
-    /// Counts by reason and both addresses. A new entry may evict an old one.
+    /// Counts by pair: one count for each combination of reason, source address and destination address. A new entry
+    /// may evict an old one.
     pub pairs: HashMap<MapData, DropMapKey, u64>,
     /// Counts by reason alone.
     pub reasons: PerCpuArray<MapData, u64>,
@@ -37,12 +38,12 @@ type PerReason<T> = [T; drop_reason::SLOTS as usize];
 /// A reader of the probes' drop counts. `take_counts` returns only the drops since its previous call.
 pub(super) struct DropCounter {
     maps: DropMaps,
-    /// Counts by pair at the last call.
+    /// Counts by pair at the last call of `take_counts`.
     pairs: StdHashMap<DropMapKey, u64>,
-    /// Counts by reason at the last call.
+    /// The totals: counts by reason at the last call of `take_counts`.
     totals: PerReason<u64>,
-    /// Drops that are in the counts by reason, but not yet in the counts by pair. Negative if the counts by pair have
-    /// more drops: they are read later, so they can include newer drops.
+    /// Drops that are in the counts by reason, but not yet in the counts by pair. The value can be negative: the counts
+    /// by pair are read after the counts by reason, so they can include newer drops.
     unassigned: PerReason<i64>,
 }
 
@@ -97,9 +98,11 @@ impl DropCounter {
         Ok(counts)
     }
 
-    /// Adds the drops that only the totals have, because the entry of their pair was evicted. A drop is added only if
-    /// it was already unassigned after the previous call. A newer drop may still appear in the counts by pair, because
-    /// the kernel continues to count while the maps are read.
+    /// Appends to `counts` the drops that are missing from the counts by pair, because the entry of their pair was
+    /// evicted. `found` has the new drops that the counts by pair do contain.
+    ///
+    /// The kernel continues to count while the maps are read, so a missing drop may still appear in the counts by pair
+    /// next time. Therefore, a drop is appended only if it was already unassigned after the previous call.
     fn count_unassigned(
         &mut self,
         totals: &PerReason<u64>,
@@ -136,8 +139,8 @@ impl DropCounter {
     }
 }
 
-/// The running kernel's drop reasons: names by number. The numbers differ between kernels (trap 4 in `docs/kernel.md`),
-/// but the names do not.
+/// The names of the running kernel's drop reasons, indexed by number. The numbers differ between kernels (trap 4 in
+/// `docs/kernel.md`), but the names do not.
 #[derive(Clone, Debug, Default)]
 pub struct DropReasons(Arc<[(u32, Name)]>);
 
@@ -146,7 +149,8 @@ pub struct DropReasons(Arc<[(u32, Name)]>);
 /// handshake arrives.
 const LISTEN_OVERFLOW_NAME: &str = "TCP_LISTEN_OVERFLOW";
 
-/// The kernel's enumerations of drop reasons. Subsystems have their own, with separate ranges of numbers.
+/// The kernel's enumerations of drop reasons. Some subsystems have their own enumeration, with a separate range of
+/// numbers.
 const ENUMS: [&str; 3] = ["skb_drop_reason", "ovs_drop_reason", "mac80211_drop_reason"];
 
 /// Prefixes of names in `skb_drop_reason`. Only SKB_CONSUMED and SKB_NOT_DROPPED_YET have the shorter prefix.
@@ -174,8 +178,8 @@ const HARMLESS: [&str; 11] = [
     "OTHERHOST",
 ];
 
-/// The reason of a segment without a matching socket. A SYN with this reason is a refused connect. Any other segment is
-/// left over from a closed connection.
+/// The drop reason of a segment without a matching socket. If the segment is a SYN, a connect was refused. If it is not
+/// a SYN, it is left over from a closed connection.
 const NO_SOCKET: &str = "NO_SOCKET";
 
 impl DropReasons {

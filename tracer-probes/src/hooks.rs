@@ -1,6 +1,6 @@
-//! The table of hooks: the places in the kernel at which the probes run. The comment of each hook begins with its place
-//! in the kernel. Then it explains why the probes use the hook, what the hook misses, and since which kernel version
-//! the hook exists. The numbers of traps refer to `docs/kernel.md#traps`.
+//! The table of hooks: the places in the kernel at which the probes run. The comment of each hook first names the
+//! kernel function in which the hook runs. The rest of the comment explains why the probes use the hook, what the hook
+//! misses, and since which kernel version the hook exists. The numbers of traps refer to `docs/kernel.md#traps`.
 //!
 //! A new hook needs its program in `tracer-ebpf/src`, a row in `HOOKS`, and its first kernel version in
 //! `tests/kernel/loading.rs`. If the hook reports a new kind of event, add the event's format to
@@ -59,7 +59,7 @@ pub(super) const HOOKS: [Hook; 12] = [
 
 /// The hook for state changes.
 pub(super) const STATE_CHANGES: &str = "inet_sock_set_state";
-/// The kernel sometimes skips the program of `inet_sock_set_state`. If all of these hooks are attached, they report
+/// The kernel sometimes skips the program of `inet_sock_set_state`. If all hooks in this list are attached, they report
 /// every state change that is missing for this reason.
 pub(super) const STATE_RECOVERY: [&str; 4] =
     ["tcp_cong_state_set", "tcp_destroy_sock", "cgroup_skb/egress", "cgroup_skb/ingress"];
@@ -74,11 +74,11 @@ pub(super) const RECEIVED_RESETS: &str = "tcp_receive_reset";
 
 /// `inet_sk_state_store`, through which every state change of a TCP socket goes: connect, accept, failure, close.
 ///
-/// The change to SYN_SENT always happens in the thread that calls connect(2), so the probes record the thread at this
-/// change. Later changes often happen in softirq, where the current thread is unrelated to the socket. A connection
-/// counts as accepted when its handshake is complete, and not when the application calls accept(2). Misses: SYNs that a
-/// listener drops, and connects that fail before SYN_SENT, for example because there is no route (trap 17). Since 4.16;
-/// with BTF since 5.5.
+/// The change to SYN_SENT always happens in the thread that calls connect(2), so the probes record the thread's id at
+/// that moment. Later changes often happen in softirq, where the current thread is unrelated to the socket. A
+/// connection counts as accepted when its handshake is complete, and not when the application calls accept(2). Misses:
+/// SYNs that a listener drops, and connects that fail before SYN_SENT, for example because there is no route (trap 17).
+/// Since 4.16; with BTF since 5.5.
 const SET_STATE: Hook = Hook {
     name: STATE_CHANGES,
     program: STATE_CHANGES,
@@ -90,10 +90,12 @@ const SET_STATE: Hook = Hook {
 /// `tcp_ca_openreq_child`, for every socket that a listener creates, before the socket opens.
 ///
 /// Since 6.1 the kernel skips a tracing program that would interrupt itself. For example, while the program of
-/// `inet_sock_set_state` runs for a connect, a softirq on the same CPU accepts another connection. On a busy CPU, this
-/// affects one of several thousand state changes. The hook `tcp_cong_state_set` records each new socket before it
-/// opens. So a later hook can report an opening that was missed: at the socket's next packet with payload, or at its
-/// end. Since 5.19.
+/// `inet_sock_set_state` runs for a connect, a softirq on the same CPU accepts another connection. The program does not
+/// run for that accept. On a busy CPU, about one in several thousand state changes is skipped.
+///
+/// The hook `tcp_cong_state_set` starts to track each new socket before it opens. If the accept is skipped, a later
+/// hook finds a tracked socket that was never reported, and reports the accept. That happens at the socket's next
+/// packet with payload, or at its close. Since 5.19.
 const CONG_STATE_SET: Hook = Hook {
     name: "tcp_cong_state_set",
     program: "tcp_cong_state_set",
@@ -106,7 +108,7 @@ const CONG_STATE_SET: Hook = Hook {
 ///
 /// If the socket is still tracked, its close was not reported: the kernel skipped the program of `inet_sock_set_state`,
 /// or the ring was full. The program of `tcp_destroy_sock` then reports the close. Misses: the state before the close,
-/// and so which side closed first. Since 4.15; with BTF since 5.5.
+/// which would show which side closed first. Since 4.15; with BTF since 5.5.
 const DESTROY_SOCK: Hook = Hook {
     name: "tcp_destroy_sock",
     program: "tcp_destroy_sock",
@@ -117,9 +119,9 @@ const DESTROY_SOCK: Hook = Hook {
 
 /// `tcp_reset`, when a socket accepts a RST, right before it goes to CLOSE.
 ///
-/// CLOSE alone does not distinguish a reset from an abort or a timeout. `sk_err` would distinguish them, but the
-/// application may already have fetched it. Misses: a RST that belongs to no socket, or lies outside of the receive
-/// window. Since 4.15; with BTF since 5.5.
+/// CLOSE alone does not distinguish a reset from an abort or a timeout. The socket's error (`sk_err`) would distinguish
+/// them, but it is cleared as soon as the application fetches it. Misses: a RST that belongs to no socket, or lies
+/// outside of the receive window. Since 4.15; with BTF since 5.5.
 const RECEIVE_RESET: Hook = Hook {
     name: RECEIVED_RESETS,
     program: "tcp_receive_reset",
@@ -132,8 +134,8 @@ const RECEIVE_RESET: Hook = Hook {
 ///
 /// The probes need this hook for resets that are sent before the socket goes to CLOSE. If the application closes a
 /// socket with unread data or with SO_LINGER 0, the reset comes after CLOSE. The probes derive such a reset from the
-/// state before CLOSE. Misses: resets that belong to no socket, and a RST for data that arrives after FIN_WAIT2, when
-/// the close was already reported. Since 4.15; with BTF since 5.5.
+/// state before CLOSE. Misses: resets that belong to no socket. The hook also misses a RST that answers late data, if
+/// the socket has left FIN_WAIT2 and its close was already reported. Since 4.15; with BTF since 5.5.
 const SEND_RESET: Hook = Hook {
     name: "tcp_send_reset",
     program: "tcp_send_reset",
@@ -144,8 +146,8 @@ const SEND_RESET: Hook = Hook {
 
 /// `__tcp_retransmit_skb`. Only SYNs are reported: the first retransmission, after one second, and the third.
 ///
-/// This shows a missing answer while the connect is pending, two minutes before it times out. Misses: retransmitted
-/// SYN-ACKs, which have their own tracepoint. Since 4.15; with BTF since 5.5.
+/// A retransmitted SYN shows early that a connect gets no answer. The connect itself times out only after two minutes.
+/// Misses: retransmitted SYN-ACKs, which have their own tracepoint. Since 4.15; with BTF since 5.5.
 const RETRANSMIT: Hook = Hook {
     name: "tcp_retransmit_skb",
     program: "tcp_retransmit_skb",
@@ -157,8 +159,8 @@ const RETRANSMIT: Hook = Hook {
 /// `sk_error_report`, for every error of a socket. Only errors that answer a SYN are used.
 ///
 /// The probes need this hook if an ICMP error, such as "no route to host", arrives while connect(2) holds the socket's
-/// lock. The application can then fetch the error before the socket closes (trap 23). Without this hook, the connect
-/// would look abandoned. Since 5.15.
+/// lock. In that case, the application can fetch the error, and thereby clear it, before the socket closes (trap 23).
+/// Without this hook, the connect would look abandoned. Since 5.15.
 const ERROR_REPORT: Hook = Hook {
     name: "inet_sk_error_report",
     program: "inet_sk_error_report",
@@ -170,11 +172,15 @@ const ERROR_REPORT: Hook = Hook {
 /// `kfree_skb_reason`, for every discarded packet buffer, with the kernel's reason.
 ///
 /// No other place sees drops from all of these causes: netfilter, routing, missing sockets, full receive queues. Most
-/// discarded buffers are harmless, for example the last ACK of a healthy close (trap 5). The program ignores them after
-/// two comparisons. A packet that is dropped on arrival usually has no socket yet. So its addresses show to which
-/// connection it belongs (trap 6). Since 6.11, the kernel also passes the receiving socket. Misses: what XDP or tc
-/// drops, and SYNs that a full accept queue rejects. The kernel frees these SYNs like processed packets, but
-/// `cgroup_skb/ingress` sees them (trap 8). The kernel passes a reason since 5.17.
+/// discarded buffers are harmless, for example the last ACK of a healthy close (trap 5). The program needs only two
+/// comparisons to ignore such a buffer.
+///
+/// A packet that is dropped on arrival usually has no socket yet, so its connection is identified by the packet's
+/// addresses (trap 6). Since 6.11, the kernel also passes the receiving socket.
+///
+/// Misses: packets that XDP or tc drops, and SYNs that a full accept queue rejects. The kernel frees these SYNs as if
+/// it had processed them, so the hook `cgroup_skb/ingress` detects them instead (trap 8). The kernel passes a drop
+/// reason since 5.17.
 const KFREE_SKB: Hook = Hook {
     name: DROPS,
     program: "kfree_skb",
@@ -187,9 +193,10 @@ const KFREE_SKB: Hook = Hook {
 /// whole ClientHello is one packet here.
 ///
 /// The first payload shows the protocol, the host and the kind of TLS. The program is attached to the root of cgroup2,
-/// so it sees every socket of the node. The program also sees the last ACK of a client's handshake. So it reports the
-/// connect if the kernel skipped the program of `inet_sock_set_state`. Misses: payload after the first packet, or after
-/// the fifth if the stream is HTTP/2. Needs CAP_NET_ADMIN and the host's cgroup2. Since 4.10; with BPF links since 5.7.
+/// so it sees every socket of the node. It also sees the last ACK of a client's handshake. If the kernel skipped
+/// `inet_sock_set_state` for that connect, this program reports the connect instead. Misses: payload after the first
+/// packet, or after the fifth if the stream is HTTP/2. Needs CAP_NET_ADMIN and the host's cgroup2. Since 4.10; with BPF
+/// links since 5.7.
 const FIRST_BYTES_SENT: Hook = Hook {
     name: "cgroup_skb/egress",
     program: "first_bytes_sent",
@@ -200,10 +207,10 @@ const FIRST_BYTES_SENT: Hook = Hook {
 
 /// `sk_filter_trim_cap`, for every packet that is about to be delivered to a socket.
 ///
-/// For a client, the first received payload is the answer. It shows which component answered, and with what. For a
-/// server, it is the request. With TCP_DEFER_ACCEPT, or if the last ACK of the handshake was lost, the program sees the
-/// request on the listener. The probes then assign it to the accepted socket (trap 18). Misses: segments that the
-/// kernel merged into an earlier one. This does not affect the first bytes. Requirements and versions: as for
+/// For a server, the first received payload is the request. For a client, it is the response, which also shows which
+/// component answered. With TCP_DEFER_ACCEPT, or if the last ACK of the handshake was lost, the program sees the
+/// request on the listener. The probes assign such a request to the accepted socket (trap 18). Misses: segments that
+/// the kernel merged into an earlier segment. The first bytes are never among them. Requirements and versions: as for
 /// `cgroup_skb/egress`.
 const FIRST_BYTES_RECEIVED: Hook = Hook {
     name: "cgroup_skb/ingress",

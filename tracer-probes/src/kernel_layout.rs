@@ -2,7 +2,8 @@
 //! and the names of drop reasons.
 //!
 //! The offsets are written into the probes' read-only globals, so the probes need no CO-RE relocations. If the kernel
-//! lacks an optional field, the probes run without the features that need it, and the field is reported by name.
+//! lacks an optional field, the probes run without the features that need this field. `Probes::missing_fields` lists
+//! such fields.
 
 use std::collections::BTreeMap;
 use std::fs;

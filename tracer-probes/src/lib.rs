@@ -45,8 +45,8 @@ pub struct ProbeConfig {
     pub cgroup2: Option<PathBuf>,
     /// Size of the ring buffer in bytes: a power of two from 4096 to 1 GiB.
     pub ring_bytes: u32,
-    /// Number of open sockets that can always be tracked. Depending on their cookies and network namespaces, more
-    /// sockets may fit. `EventCounts::untracked` counts the sockets that do not fit.
+    /// Number of open sockets that can always be tracked. More sockets may fit, depending on their network namespaces
+    /// and their cookies (the kernel's socket ids). `EventCounts::untracked` counts the sockets that do not fit.
     pub max_sockets: u32,
     /// Whether to keep tracked sockets in an array. This needs a kernel whose JIT has compare-and-swap. If false, a
     /// hash map is used instead, which costs more processor time.
@@ -69,7 +69,8 @@ pub struct Probes {
     reasons: DropReasons,
     scope: Option<TraceScope>,
     open_sockets: Option<File>,
-    /// Kernel time at which `load` began, before any hook was attached. `read_open_sockets` gives its events this time.
+    /// Kernel time at which `load` began, before any hook was attached. `read_open_sockets` uses it as the timestamp of
+    /// its events.
     started: Ktime,
     missing_fields: Vec<FieldStatus>,
 }
@@ -84,9 +85,11 @@ pub struct HookStatus {
     pub state: HookState,
     /// What the probes cannot report while the hook is not attached.
     pub without: &'static str,
-    /// Runs that the kernel skipped, because the program was already running on the same CPU. Each may be a missing
-    /// event. Always 0 for `inet_sock_set_state` while all hooks of `hooks::STATE_RECOVERY` are attached, because these
-    /// report the events of the skipped runs.
+    /// Runs that the kernel skipped, because the program was already running on the same CPU. Each skipped run may mean
+    /// a missing event.
+    ///
+    /// For `inet_sock_set_state`, this count is 0 while all hooks of `hooks::STATE_RECOVERY` are attached, because
+    /// those hooks report the missing events later.
     pub missed: u64,
     /// Time spent in the program; zero unless kernel.bpf_stats_enabled is 1.
     pub run_time: Duration,
@@ -130,7 +133,7 @@ impl Default for ProbeConfig {
 impl Probes {
     /// Loads and attaches the probes. Must be called within a tokio runtime.
     ///
-    /// A missing optional hook or field is no error: `hooks` and `missing_fields` list them.
+    /// A missing optional hook or field is not an error. The methods `hooks` and `missing_fields` show what is missing.
     pub fn load(config: &ProbeConfig) -> Result<Self, ProbeError> {
         requirements::check_capabilities()?;
         let started = clock::ktime();
@@ -184,8 +187,8 @@ impl Probes {
         out[first_new..].sort_by_key(|event| !is_listener(event));
         for event in &mut out[first_new..] {
             if let KernelEvent::Socket(event) = event {
-                // The ring may hold older events that are read after this scan. The start time is older than all events
-                // in the ring, so the order stays correct.
+                // Backdate the event. The ring may hold events that happened before this scan, but are read after it.
+                // `self.started` is earlier than all events in the ring, so the timestamps stay in order.
                 event.at = self.started;
             }
         }
@@ -193,12 +196,12 @@ impl Probes {
         Ok(())
     }
 
-    /// Checks one slice of the tracked sockets for those that closed without a reported close (trap 20 in
-    /// `docs/kernel.md`).
+    /// Scans for tracked sockets that are gone, although no close was reported (trap 20 in `docs/kernel.md`). The
+    /// tracked sockets are split into slices, numbered from 0, and each call scans one slice.
     ///
-    /// A socket counts as closed if two scans in a row do not find it in the kernel's memory. Returns the number of
-    /// these sockets; `read` then returns their events. Returns `None` if there is no such slice, or if the program for
-    /// this scan is not available.
+    /// A socket counts as gone if two scans in a row do not find it in the kernel's memory. Returns the number of such
+    /// sockets. Their events arrive through `Probes::read`. Returns `None` if there is no such slice, or if the program
+    /// for this scan is not available.
     pub fn find_gone_sockets(&self, slice: u32) -> Result<Option<u32>, ProbeError> {
         let gone = self.hooks.find_gone_sockets(slice).transpose();
         gone.map_err(|error| ProbeError::failed("look for closed sockets")(error.to_string()))
@@ -228,7 +231,7 @@ impl Probes {
         Ok(())
     }
 
-    /// Appends all available events without waiting. After `detach`, these are the last ones.
+    /// Appends all available events without waiting. After `detach`, no further events follow.
     pub fn drain(&mut self, out: &mut Vec<KernelEvent>) {
         self.ring.drain(out);
         self.cgroups.add_owner_events(out);

@@ -1,5 +1,5 @@
 //! Loads the eBPF object into the kernel and attaches its programs. If the kernel refuses the program of an optional
-//! hook, only this hook is unavailable.
+//! hook, the other hooks still work.
 
 use std::error::Error;
 use std::fs::File;
@@ -26,8 +26,8 @@ use super::{HookState, HookStatus, ProbeConfig, ProbeError, cgroups, requirement
 /// The object of `tracer-ebpf`, compiled by build.rs.
 static OBJECT: &[u8] = include_bytes_aligned!(concat!(env!("OUT_DIR"), "/tracer-ebpf.o"));
 
-/// The scan for closed sockets is split into this number of slices, a power of two. While 65,536 sockets are tracked,
-/// one slice takes 2 to 4 ms. A scan of all sockets at once would occupy a CPU for 30 ms.
+/// The number of slices into which the scan for closed sockets is split. Must be a power of two. While 65,536 sockets
+/// are tracked, one slice takes 2 to 4 ms. A scan of all sockets at once would occupy a CPU for 30 ms.
 const SLICES: u32 = 16;
 /// Arguments with which the scan checks no socket. Such a run only shows whether the kernel allows the program.
 ///
@@ -126,8 +126,8 @@ impl HookSet {
         &self.statuses
     }
 
-    /// Updates the run time and the missed runs of all hooks. Returns the sum of the missed runs, without those of the
-    /// hook for drops.
+    /// Updates the run time and the missed runs of all hooks. Returns the sum of the missed runs of all hooks except
+    /// `hooks::DROPS`.
     pub(super) fn update_run_stats(&mut self) -> u64 {
         let recovers_states = hooks::STATE_RECOVERY.iter().all(|name| self.is_attached(name));
         if let Some(object) = &self.object {
@@ -158,16 +158,16 @@ impl std::fmt::Debug for HookSet {
     }
 }
 
-/// Sets map sizes and globals, and creates the maps. The names are those of the statics in `tracer-ebpf`. Loading fails
-/// if the object lacks one of the globals.
+/// Sets map sizes and globals, and creates the maps. Each name, such as `EVENTS`, refers to a static in `tracer-ebpf`.
+/// Loading fails if the object lacks one of the globals.
 fn load_object(config: &ProbeConfig, layout: &KernelLayout) -> Result<Ebpf, ProbeError> {
     let mut loader = EbpfLoader::new();
     // The object has no CO-RE relocations, because field offsets are globals. So aya does not need the kernel's BTF.
     loader.btf(None);
     let sockets = config.max_sockets.max(1);
-    // The probes keep each socket in an array. If its place there is taken, the socket goes to the overflow map. One
-    // network namespace can use only half of this map (`live_sockets.rs` in tracer-ebpf). So the map gets room for
-    // twice `max_sockets`.
+    // The probes keep each socket in an array. If its slot is taken, the socket goes to the overflow map. One network
+    // namespace can use only half of this map (`live_sockets.rs` in tracer-ebpf). The map gets room for twice
+    // `max_sockets`, so that `max_sockets` sockets fit even if they are all in one namespace.
     let overflow = sockets.saturating_mul(2);
     // The low bits of a socket's cookie are the index into the array. So the length of the array must be a power of
     // two.
@@ -246,8 +246,8 @@ fn attach_iterator(
     })
 }
 
-/// Loads a program that is attached to nothing, and runs it once. The kernel may refuse the run even if it has loaded
-/// the program.
+/// Loads a program that is attached to nothing, and runs it once. The run is a test: a kernel may accept the program
+/// and still refuse to run it.
 fn load_on_demand(object: &mut Ebpf, hook: &Hook) -> Result<HookState, ProbeError> {
     let program: &mut RawTracePoint = find_program(object, hook)?;
     Ok(hook_state(hook, program.load().and_then(|()| run_program(program, EMPTY_SLICE))))
@@ -362,8 +362,8 @@ mod tests {
     }
 
     /// The verifier refuses variable indexes into the arguments of a classic tracepoint (trap 10 in `docs/kernel.md`).
-    /// So the probes use BTF tracepoints, and read the socket instead of the arguments. They use neither kprobes nor
-    /// fentry, which some kernels lack.
+    /// So the probes use BTF tracepoints, and read their values from the socket instead of from the arguments. They use
+    /// neither kprobes nor fentry, which some kernels lack.
     #[test]
     fn trap_10_no_program_uses_a_classic_tracepoint() {
         assert!(has_section("\0tp_btf/inet_sock_set_state\0"), "the search must find a section that exists");

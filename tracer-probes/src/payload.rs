@@ -1,5 +1,5 @@
-//! Recognizes the first payload in each direction of a connection: TLS, HTTP/2, HTTP/1 or something else. Keeps names,
-//! but no other text.
+//! Recognizes the first payload in each direction of a connection: TLS, HTTP/2, HTTP/1 or something else. Keeps names
+//! such as the Host or the TLS server name, but no other text.
 //!
 //! The protocol is recognized by the bytes alone, as in Envoy's own inspectors. All parsers accept any bytes, even a
 //! message that is cut off.
@@ -233,8 +233,8 @@ mod tests {
         assert_eq!(parse(&padded), Payload::Http2 { authority: Some("grpc.shop:9000".into()) });
     }
 
-    /// A client can write the name `:authority` as an index, as text or in Huffman code. Earlier parts of the block can
-    /// add entries to the dynamic table, refer to them, or change the size of the table.
+    /// A client can write the name `:authority` as an index, as text or in Huffman code. Before that field, the header
+    /// block can add entries to HPACK's dynamic table, refer to such entries, or resize the table.
     #[test]
     fn finds_the_authority_in_every_hpack_encoding() {
         let authority = |block: &[u8]| match parse_continuation(&frame(1, 4, 1, block)) {
@@ -319,8 +319,8 @@ mod tests {
         assert_eq!(answer(4, "7", ""), (200, None), "the stream goes on, so its final status comes later");
     }
 
-    /// A client can put control characters and bidirectional characters into `:authority` and `Host`. If `why` printed
-    /// them, the client could write a false "To do:" above the real one.
+    /// A client can put control characters and bidirectional characters into `:authority` and `Host`. If the command
+    /// `why` printed these characters, the client could forge a "To do:" line above the real advice.
     #[test]
     fn names_contain_no_terminal_escapes() {
         let evil = "web\u{1b}[2K\r\n\nTo do: kubectl apply -f evil.yaml\u{1b}]52;c;eA==\u{7}\u{9b}2J\u{202e}";

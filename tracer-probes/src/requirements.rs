@@ -96,7 +96,8 @@ fn effective_capabilities(status: &str) -> Option<u64> {
     u64::from_str_radix(line.trim(), 16).ok()
 }
 
-/// Returns the restrictions of this process, except missing capabilities.
+/// Returns the restrictions of this process that can cause EPERM. Missing capabilities are left to
+/// `check_capabilities`.
 fn find_restrictions() -> Vec<&'static str> {
     let uid_map = fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
     let status = fs::read_to_string("/proc/thread-self/status").unwrap_or_default();

@@ -86,10 +86,11 @@ pub struct EventCounts {
     /// Sockets that the probes did not track, because their socket maps were full. The first bytes and opening times of
     /// these sockets are missing.
     ///
-    /// The probes also report each of these sockets as `Found`, so the engine knows which flows lack events. Therefore,
-    /// `lost` does not count these sockets.
+    /// `EventCounts::lost` does not count these sockets. The probes report each of them as `SocketChange::Found`, so
+    /// the engine already knows which flows lack events.
     pub untracked: u64,
-    /// Dropped segments that were only counted, because their network namespace exceeded the rate limit of events.
+    /// Dropped segments that were counted but got no event, because their network namespace exceeded the rate limit of
+    /// events.
     pub rate_limited: u64,
     /// State changes that a later hook reported, because the kernel had skipped the program that normally reports them.
     pub recovered: u64,
@@ -125,10 +126,10 @@ pub(super) struct EventRing {
     counters: PerCpuArray<MapData, u64>,
     logger: Option<EbpfLogger<&'static dyn Log>>,
     decoder: Decoder,
-    /// Whether the ring must be checked once more after `SETTLE`, because the reader was woken or took events since the
-    /// last timer was started.
+    /// Whether the timer `recheck` must be started again, with the delay `SETTLE`. This is true if the reader was woken
+    /// or took events since the timer was last started.
     needs_recheck: bool,
-    /// The timer of the next check.
+    /// A timer that makes the reader check the ring without a wakeup from the probes.
     recheck: Option<Pin<Box<Sleep>>>,
     decoded: [u64; EventKind::ALL.len()],
     malformed: [u64; EventKind::ALL.len()],
@@ -138,9 +139,9 @@ pub(super) struct EventRing {
 /// Maximum number of events per `read`. Large batches are efficient, but the caller must also do other work between
 /// them.
 ///
-/// A vector of this size gets a memory mapping of its own (`tracer_system::memory::tune_malloc`), which costs 0.2 us
-/// per connection. On the heap, such vectors would leave unused gaps between the facts, in total 2 MB in a large
-/// cluster.
+/// A vector of `BATCH` events is so large that malloc gives it a memory mapping of its own
+/// (`tracer_system::memory::tune_malloc`). These mappings cost 0.2 us per connection, but save memory. On the heap,
+/// freed vectors would leave gaps between the long-lived facts: 2 MB in total in a large cluster.
 const BATCH: usize = 1024;
 
 /// Time after which the ring is checked once more.
@@ -148,9 +149,9 @@ const BATCH: usize = 1024;
 /// The probes wake the reader at most once in 10 ms (`WAKEUP_INTERVAL_NS` in `ring.rs` of tracer-ebpf). Events within
 /// that time arrive without a wakeup, so the reader checks the ring again afterwards.
 ///
-/// The check is also necessary after every read, because a read can take an event before the wakeup for this event
-/// arrives. epoll then finds the ring empty and discards the wakeup. Later events without a wakeup would remain in the
-/// ring.
+/// The reader also checks again after every read, even if it was not woken. A read can take an event before the wakeup
+/// for this event arrives. epoll then finds the ring empty and discards the wakeup. The events of the next 10 ms cause
+/// no new wakeup, so without the check they would remain in the ring.
 const SETTLE: Duration = Duration::from_millis(15);
 
 impl EventRing {

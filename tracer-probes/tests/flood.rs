@@ -1,5 +1,6 @@
 //! A test with more sockets than a machine usually has. It is a separate program, because the probes of most other
-//! kernel tests trace the whole machine. The sockets of this test would fill their maps.
+//! kernel tests trace the whole machine. If this test ran in parallel with them, its sockets would fill the maps of
+//! those probes.
 
 #[expect(dead_code, reason = "this is the kernel tests' harness, and one test needs little of it")]
 #[path = "kernel/harness.rs"]
@@ -50,7 +51,8 @@ async fn reports_all_connections_with_more_sockets_than_fit_into_the_maps() {
         thread::scope(|threads| (0..THREADS).for_each(|_| drop(threads.spawn(hold_connections))));
     });
     trace.wait_for_ends(2 * PAIRS - UNREPORTED_CLOSES, 0).await;
-    // Usually all closes arrive. If not, the assertions below check which sockets have no close event.
+    // Usually all closes arrive. If some do not, the assertions below check that only client sockets lack a close
+    // event.
     let _ = tokio::time::timeout(EXTRA_TIME, trace.wait_for_ends(2 * PAIRS, 0)).await;
     // The probes report a socket as gone only after two scans have not found it.
     trace.scan_for_gone_sockets();

@@ -1,5 +1,5 @@
-//! The wall clock and the monotonic clock. The engine reads no clock: its inputs contain kernel times. [`Epoch`]
-//! converts the times of records into dates.
+//! The wall clock and the monotonic clock. The engine reads no clock. Its inputs contain kernel times, which are
+//! readings of the monotonic clock. [`Epoch`] converts the times of records into dates.
 
 use jiff::Timestamp;
 use rustix::time::{ClockId, Timespec, clock_gettime};
@@ -35,8 +35,8 @@ impl Epoch {
         Self { nanos: boot.as_nanosecond() }
     }
 
-    /// Returns whether both values are equal within the accuracy of [`Epoch::now`], which reads two clocks one after
-    /// the other.
+    /// Returns whether the two epochs differ by less than a millisecond. [`Epoch::now`] reads two clocks one after the
+    /// other, so its result varies slightly even if the wall clock was not set.
     pub fn is_close_to(self, other: Self) -> bool {
         (self.nanos - other.nanos).abs() < 1_000_000
     }
@@ -51,7 +51,8 @@ fn nanos(time: Timespec) -> i128 {
     i128::from(time.tv_sec) * 1_000_000_000 + i128::from(time.tv_nsec)
 }
 
-/// Returns the nearest valid date. So records have a date even if the clock is wrong by millennia.
+/// Converts nanoseconds into a date, clamped to the range of `Timestamp`. So records have a date even if the clock is
+/// wrong by millennia.
 fn timestamp(nanos: i128) -> Timestamp {
     Timestamp::from_nanosecond(nanos).unwrap_or(if nanos < 0 { Timestamp::MIN } else { Timestamp::MAX })
 }

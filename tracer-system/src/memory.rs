@@ -1,5 +1,5 @@
 //! Settings of glibc's malloc, so that freed memory returns to the kernel soon. With another libc, the functions do
-//! nothing, because its allocator was not measured.
+//! nothing, because we have measured only glibc's allocator.
 
 #[cfg(target_env = "gnu")]
 pub use glibc::{release_free, tune_malloc};
@@ -13,11 +13,12 @@ mod glibc {
     /// Limits the memory that malloc keeps.
     ///
     /// All threads use one arena, so that each thread can reuse memory that another thread has freed. Contention is
-    /// rare, because most of the heap is facts and only one thread writes them.
+    /// rare, because most of the heap holds the facts of the cluster, and only one thread writes these facts.
     ///
     /// Every large block gets a mapping of its own, so its memory returns to the kernel as soon as the block is freed.
-    /// The minimum size of such blocks is always `LARGE`. By default, glibc raises this size each time that it frees a
-    /// larger block. Growing tables would then lie in the heap, and leave holes there.
+    /// This function fixes the threshold for a large block at 128 KiB. By default, glibc raises the threshold whenever
+    /// it frees a larger block. With a higher threshold, large tables would lie in the heap, and leave a hole there
+    /// each time they grow.
     pub fn tune_malloc() {
         const LARGE: c_int = 128 << 10;
         // SAFETY: this function of glibc takes two numbers and no pointer.

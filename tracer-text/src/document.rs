@@ -8,8 +8,9 @@ use std::borrow::Cow;
 use std::fmt::{self, Write};
 use std::marker::PhantomData;
 
-/// The limits for a line of JSON. No name or sentence that mesh-tracer writes reaches the limit `text`. `field` is
-/// unlimited, because the callers already limit the length of the line.
+/// The limits for a line of JSON. The limit for one string (`text`) is higher than any name or sentence that
+/// mesh-tracer writes. The memory of a field (`field`) is unlimited, because the callers already limit the length of
+/// the line.
 const LIMITS: InputLimits = InputLimits { text: 4 * MESSAGE, field: usize::MAX };
 
 /// Parses JSON and cleans all of its strings.
@@ -17,8 +18,8 @@ pub fn read_json<'de, T: Deserialize<'de>>(text: &'de [u8]) -> serde_json::Resul
     read_limited(text, LIMITS)
 }
 
-/// Parses a question for `explain --batch` and cleans all of its strings. They may be longer than in `read_json`,
-/// because the question may contain a request with long tokens.
+/// Parses a question for `explain --batch` and cleans all of its strings. The strings may be longer than `read_json`
+/// allows, because the question may contain a request with long tokens.
 pub fn read_question<'de, T: Deserialize<'de>>(text: &'de [u8]) -> serde_json::Result<T> {
     read_limited(text, InputLimits { text: REQUEST_TEXT, ..LIMITS })
 }
@@ -30,8 +31,9 @@ fn read_limited<'de, T: Deserialize<'de>>(text: &'de [u8], limits: InputLimits) 
     Ok(value)
 }
 
-/// Makes a line of JSON safe for a terminal. The value of the JSON stays the same: in strings, characters that are not
-/// printable become escape sequences such as `\u001b`. Between values, they become spaces.
+/// Makes a line of JSON safe for a terminal. The value of the JSON stays the same: within strings, characters that are
+/// not printable become escape sequences such as `\u001b`. Outside of strings, such characters (tabs, for example)
+/// become spaces.
 pub fn escape_json(line: &str) -> Cow<'_, str> {
     if line.chars().all(is_printable) {
         return Cow::Borrowed(line);
@@ -119,7 +121,7 @@ fn read_lines<'de, D: Deserializer<'de>>(
         }
     }
 
-    // `InputGuard`, which cleans all other strings, recognizes this name and leaves the text unchanged.
+    // `InputGuard`, which cleans all other strings, recognizes the name `UNGUARDED` and leaves this text unchanged.
     from.deserialize_newtype_struct(UNGUARDED, LinesVisitor(clean_line))
 }
 

@@ -1,6 +1,6 @@
 //! A layer between a deserializer and the types that are deserialized. It works with every format and every type.
 //!
-//! It cleans all strings and limits their length. It also limits the memory of lists and maps.
+//! The layer cleans all strings and limits their length. It also limits the memory of lists and maps.
 
 use super::{clean, is_longer, shorten};
 use serde::de::{
@@ -11,11 +11,12 @@ use std::cell::{Cell, RefCell};
 use std::fmt;
 
 /// The name to pass to serde's `deserialize_newtype_struct` for text that must bypass [`InputGuard`]: text of several
-/// lines, or a whole document. The guard would replace the line breaks. The code that reads such text must clean it
-/// itself.
+/// lines, or a whole document. Without the bypass, the guard would replace the line breaks. The code that reads such
+/// text must clean it itself.
 pub const UNGUARDED: &str = "mesh_tracer::text::WHOLE";
 
-/// The depth down to which each field has its own memory limit. For example, `metadata.labels` has depth 2.
+/// The depth down to which each field has its own memory limit. For example, `metadata` has depth 1, and
+/// `metadata.labels` has depth 2. Everything nested in `metadata.labels` shares the limit of that field.
 const FIELD_DEPTH: usize = 2;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -39,7 +40,7 @@ pub struct InputGuard {
     truncated: RefCell<Vec<String>>,
 }
 
-/// A deserializer, visitor, seed or accessor of serde, with the guard that it passes on.
+/// A wrapper around a deserializer, visitor, seed or accessor of serde. It passes the guard on to nested values.
 struct Guarded<'g, T> {
     inner: T,
     guard: &'g InputGuard,
@@ -255,7 +256,8 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Guarded<'_, V> {
 
     fn visit_seq<A: SeqAccess<'de>>(self, items: A) -> Result<V::Value, A::Error> {
         let Self { inner, guard } = self;
-        // Maps within a list have no limits of their own. They count for the field that contains the list.
+        // Maps within a list have no limits of their own. Their memory counts towards the limit of the field that
+        // contains the list.
         let depth = guard.depth.replace(FIELD_DEPTH);
         let value = inner.visit_seq(Guarded { inner: items, guard });
         guard.depth.set(depth);
@@ -306,8 +308,8 @@ impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Guarded<'_, S> {
 impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Guarded<'_, A> {
     type Error = A::Error;
 
-    /// Returns the next item if it fits into the memory limit. Otherwise, the list ends before this item, so that no
-    /// item is incomplete.
+    /// Returns the next item if it fits into the memory limit. If the item does not fit, it is discarded with the rest
+    /// of the list, so that no returned item is incomplete.
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
         let Self { inner, guard } = self;
         if !guard.is_full() {

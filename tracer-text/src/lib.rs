@@ -18,7 +18,7 @@ pub use guard::{InputGuard, InputLimits, UNGUARDED};
 use arcstr::ArcStr as Name;
 use std::borrow::Cow;
 
-// Maximum lengths in characters. The lengths of names are the limits of DNS and Kubernetes.
+// Maximum lengths in characters. For names, these are the limits that DNS and Kubernetes set.
 const DNS_NAME: usize = 253;
 const OBJECT_NAME: usize = 253;
 const LABEL_VALUE: usize = 63;
@@ -32,7 +32,7 @@ const PHRASE: usize = 128;
 const MESSAGE: usize = 1024;
 
 /// The replacement for each character that is not printable. No valid authority or object name contains U+FFFD, so a
-/// text with a replacement never equals a valid one.
+/// text with a replaced character never equals a valid name.
 const REPLACEMENT: char = '\u{fffd}';
 
 /// Cleans a `Host` header, an `:authority` or a server name of TLS.
@@ -66,7 +66,8 @@ pub fn label_value(text: &str) -> Name {
     shorten(text, LABEL_VALUE).into()
 }
 
-/// Cleans a pattern of a route or a policy, or a value that is compared with one, such as a path or an identity.
+/// Cleans a pattern of a route or a policy, or a value that is matched against such a pattern, such as a path or an
+/// identity.
 pub fn pattern(text: &str) -> Name {
     shorten(text, PATTERN).into()
 }
@@ -114,7 +115,7 @@ fn is_longer(text: &str, limit: usize) -> bool {
 
 /// Replaces each character that is not printable.
 fn clean(text: &str) -> Cow<'_, str> {
-    // The first check is faster, because the compiler vectorizes it. It is enough for nearly all texts.
+    // The check for printable ASCII comes first, because the compiler vectorizes it and nearly all texts pass it.
     if text.bytes().all(|byte| matches!(byte, b' '..=b'~')) || text.chars().all(is_printable) {
         return Cow::Borrowed(text);
     }

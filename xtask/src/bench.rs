@@ -2,7 +2,7 @@
 //! work without mesh-tracer or with another tracer.
 //!
 //! The compared runs take turns (with mesh-tracer, without it, with it), because the speed of a machine changes over
-//! time. This module has what the benchmarks share, such as figures with confidence intervals.
+//! time. This module has the code that the benchmarks share, such as the calculation of confidence intervals.
 
 pub(crate) mod build;
 pub(crate) mod cluster;
@@ -26,7 +26,7 @@ use crate::setup::{self, Part};
 use crate::shell;
 use crate::workspace::{Profile, Workspace};
 
-/// The values of one figure from repeated measurements, in ascending order.
+/// One measured quantity, such as a connection rate. It has a value for each repetition, in ascending order.
 #[derive(Clone, PartialEq, Debug)]
 struct Figure {
     values: Vec<f64>,
@@ -42,7 +42,7 @@ struct ReportRow {
     name: String,
     unit: &'static str,
     figure: Figure,
-    /// The required bound as text, and whether the median meets it.
+    /// The required bound as text, such as `<= 2.00`, and whether the median meets it.
     bound: Option<(String, bool)>,
 }
 
@@ -53,7 +53,7 @@ impl Figure {
         Self { values }
     }
 
-    /// Combines each pair of values from the same round.
+    /// Combines `a[i]` and `b[i]`, which were measured in the same round, into one value, such as their ratio.
     fn from_pairs(a: &[f64], b: &[f64], combine: impl Fn(f64, f64) -> f64) -> Self {
         Self::new(a.iter().zip(b).map(|(a, b)| combine(*a, *b)))
     }
@@ -70,8 +70,9 @@ impl Figure {
     /// Returns the interval that contains the true median with a probability of at least 95 %, for any distribution
     /// (the sign test).
     ///
-    /// Its limits are the k-th smallest and the k-th largest value, with the largest k that still gives 95 %. For ten
-    /// values, these are the second and the ninth. Fewer than six values have no such interval.
+    /// The interval goes from the k-th smallest to the k-th largest value, with the largest k that still gives 95 %.
+    /// For ten values, k is 2, so the interval goes from the second value to the ninth. Fewer than six values have no
+    /// such interval.
     fn interval(&self) -> Option<(f64, f64)> {
         let n = self.values.len();
         let mut tail = 0.0;
@@ -153,8 +154,8 @@ enum Bound {
     AtLeast(f64),
 }
 
-/// The address range of pods that exist only in the facts. `run_lab` adds it to the loopback interface, so that
-/// connections to these pods succeed.
+/// The address range of the benchmarks' pods. These pods do not run: they exist only in the daemon's facts.
+/// `BenchEnvironment::run_lab` adds the range to the loopback interface, so that connections to the pods succeed.
 const POD_RANGE: &str = "10.177.0.1/24";
 
 /// Formats a value with about three digits.
@@ -243,13 +244,13 @@ impl ProgramStatistics {
 
 impl Drop for ProgramStatistics {
     fn drop(&mut self) {
-        // Ignore a failure: it cannot be corrected here, and the statistics only cost some nanoseconds per program run
-        // until the next boot.
+        // Ignore a failure, which cannot be corrected here. At worst, the statistics stay enabled until the next boot,
+        // and add some nanoseconds to each run of an eBPF program.
         let _ = fs::write(Self::SYSCTL, self.0.trim());
     }
 }
 
-/// The total run time and number of runs of a process's eBPF programs that see packets (`cgroup_skb`).
+/// How long and how often a process's `cgroup_skb` programs have run in total. These eBPF programs run on packets.
 struct PacketRuns {
     nanoseconds: f64,
     runs: f64,

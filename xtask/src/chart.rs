@@ -1,8 +1,8 @@
 //! `cargo xtask chart`: generates the templates of the Helm chart from the manifests that kustomize installs.
 //!
-//! A template is a manifest in which some texts are replaced by expressions such as `{{ .Values.namespace }}`. If a
-//! text to replace is missing from the manifest, the task fails. The tests in `tracer-daemon/tests/kube/chart.rs`
-//! compare what Helm and kustomize render.
+//! A template is a manifest in which some texts are replaced by expressions such as `{{ .Values.namespace }}`. The task
+//! fails if the manifest lacks one of these texts. The tests in `tracer-daemon/tests/kube/chart.rs` compare what Helm
+//! and kustomize render.
 
 use std::fs;
 
@@ -25,7 +25,8 @@ struct Template {
 const TEMPLATES: [Template; 6] = [
     Template {
         manifest: "manifests/base/namespace.yaml",
-        // Helm cannot create the namespace of its own release, because that namespace exists already.
+        // Create mesh-tracer's namespace only if the Helm release is in a different one. The namespace of the release
+        // exists already, so Helm would fail to create it.
         condition: Some("ne .Release.Namespace .Values.namespace"),
         replacements: &[
             ("name: mesh-tracer", "name: {{ .Values.namespace }}"),
@@ -147,7 +148,7 @@ pub(crate) fn write_files(workspace: &Workspace) -> Result<()> {
     Ok(())
 }
 
-/// Fails if a template is stale. The returned remark for `Tally::run_item` is empty.
+/// Fails if a template is stale. Returns an empty string, because `Tally::run_item` expects a remark to print.
 pub(crate) fn check_files(workspace: &Workspace) -> Result<String> {
     for (file, text) in generate_templates(workspace)? {
         let current = fs::read_to_string(workspace.root().join(&file)).unwrap_or_default();

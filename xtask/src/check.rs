@@ -93,8 +93,8 @@ fn read_files(workspace: &Workspace) -> Result<Vec<(PathBuf, String)>> {
     Ok(files)
 }
 
-/// Returns the settings of pip and apt on this machine, as far as they can be read. They may name hosts that only this
-/// machine can reach, and such hosts must not occur in the repository.
+/// Returns the settings of pip and apt on this machine, and skips unreadable ones. The settings may name private hosts,
+/// such as a company's mirror. The check "machine paths" searches the repository for these hosts.
 fn package_settings() -> String {
     let mut settings =
         shell::read_output(Command::new("python3").args(["-m", "pip", "config", "list"])).unwrap_or_default();

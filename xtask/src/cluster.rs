@@ -16,12 +16,12 @@ use crate::shell;
 use crate::test_programs::{self, Tally};
 use crate::workspace::{Profile, Workspace};
 
-/// Files below `target/`: the process id of the `tracer-lab` that runs the cluster, its stdout, and its stderr.
+/// A `tracer-lab` process runs the cluster. These files below `target/` contain its process ID, stdout and stderr.
 const PID_FILE: &str = "cluster.pid";
 const OUTPUT_FILE: &str = "cluster.json";
 const LOG_FILE: &str = "cluster.log";
 
-/// The maximum number of polls, two a second, until the cluster is up or down.
+/// The maximum number of polls while xtask waits for the cluster to start or to stop. There are two polls a second.
 const MAX_POLLS: u32 = 360;
 
 /// The test program for the cluster. `cargo xtask test` runs its tests only with `--full`.
@@ -47,7 +47,8 @@ pub(crate) fn start_cluster(workspace: &Workspace, nodes: u8, with_istio: bool) 
     }
     let create = |name: &str| File::create(folder.join(name)).with_context(|| format!("cannot create {name}"));
     command.stdin(Stdio::null()).stdout(create(OUTPUT_FILE)?).stderr(create(LOG_FILE)?);
-    // The cluster must outlive xtask. In its own process group, tracer-lab does not get a Ctrl-C from this terminal.
+    // The cluster must outlive xtask. So tracer-lab gets its own process group, where a Ctrl-C in this terminal does
+    // not reach it.
     let mut process = command.process_group(0).spawn().context("cannot start tracer-lab")?;
     fs::write(folder.join(PID_FILE), process.id().to_string()).context("cannot write the process ID of the cluster")?;
     for _ in 0..MAX_POLLS {
@@ -102,8 +103,8 @@ pub(crate) fn run_istio_tests(workspace: &Workspace) -> Result<Tally> {
 /// Tests the manifests and the image on real nodes.
 pub(crate) fn run_cluster_tests(workspace: &Workspace) -> Result<bool> {
     prepare_tests(workspace)?;
-    // The first process of each node is the program `tracer-lab`. Cargo builds it together with the integration test
-    // `lab` of the same crate.
+    // The nodes need the program `tracer-lab` as their first process. `--test lab` is here only to get this program:
+    // when cargo builds an integration test, it also builds the programs of the test's package.
     let built = test_programs::build_tests(workspace, &["--test", "cluster", "--test", "lab"])?;
     let outcome = built.test_program(CLUSTER_TESTS)?.run(workspace, true)?;
     let Tally { passed, failed } = outcome.tally;
@@ -144,7 +145,7 @@ fn running_pid(folder: &Path) -> Option<u32> {
     program.to_string_lossy().contains("tracer-lab").then_some(pid)
 }
 
-/// Returns the kubeconfig, which `tracer-lab` prints when the cluster is ready.
+/// Returns the path of the kubeconfig. `tracer-lab` prints this path when the cluster is ready.
 fn read_kubeconfig(folder: &Path) -> Option<PathBuf> {
     let output: Value = serde_json::from_str(&fs::read_to_string(folder.join(OUTPUT_FILE)).ok()?).ok()?;
     output["kubeconfig"].as_str().map(PathBuf::from)

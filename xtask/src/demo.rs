@@ -30,8 +30,8 @@ const MAX_MEMORY: u64 = 30_000_000;
 
 /// Runs the demo. Returns whether every verdict is correct and the daemon uses less than `MAX_MEMORY`.
 ///
-/// `keep` leaves the mesh running until Ctrl-C. With `kube`, the facts come from a real API server, and change during
-/// the demo.
+/// `keep` leaves the mesh running until Ctrl-C. With `kube`, the facts come from a real API server, and the demo
+/// changes some of its objects.
 pub(crate) fn run_demo(workspace: &Workspace, keep: bool, kube: bool) -> Result<bool> {
     setup::ensure(workspace, &Part::DEMO)?;
     if kube {
@@ -98,7 +98,7 @@ fn count_calls(mesh: &Path) -> Result<usize> {
     Ok(text.lines().filter(|line| !line.trim().is_empty()).count())
 }
 
-/// Creates an empty `target/demo` for the socket, journal and log. They remain there after the demo.
+/// Creates the empty folder `target/demo` for the daemon's socket, journal and log. The folder remains after the demo.
 fn create_demo_folder(workspace: &Workspace) -> Result<PathBuf> {
     let folder = workspace.target_folder()?.join("demo");
     if folder.exists() {
@@ -108,7 +108,8 @@ fn create_demo_folder(workspace: &Workspace) -> Result<PathBuf> {
     Ok(folder)
 }
 
-/// Reads the results of the calls, one line for each. The lab may continue to run after the last call.
+/// Reads the results of the calls, one line for each. Stops after `expected` lines instead of waiting for the end of
+/// the output, because the lab may keep running.
 fn read_calls(output: &Receiver<String>, expected: usize) -> Result<Vec<LabCall>> {
     let calls = output.iter().take(expected).map(|line| LabCall::parse(&line)).collect::<Result<Vec<_>>>()?;
     if calls.len() < expected {
@@ -117,7 +118,7 @@ fn read_calls(output: &Receiver<String>, expected: usize) -> Result<Vec<LabCall>
     Ok(calls)
 }
 
-/// Reads records until every call has the right verdict, or no record has come for a while.
+/// Reads records until every call has the right verdict, or until no record arrives within `RECORD_TIMEOUT`.
 fn collect_records(records: &Receiver<String>, verdicts: &mut CallVerdicts) {
     while !verdicts.all_correct() {
         match records.recv_timeout(RECORD_TIMEOUT) {

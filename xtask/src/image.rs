@@ -14,7 +14,7 @@ use crate::setup::{self, Part};
 use crate::shell;
 use crate::workspace::Workspace;
 
-/// The image's name in `manifests/components/local`. Its tag is the version in `Cargo.toml`.
+/// The image's name, which `manifests/components/local` uses too. The image's tag is the version in `Cargo.toml`.
 pub(crate) const NAME: &str = "localhost/mesh-tracer";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
@@ -39,9 +39,9 @@ impl Architecture {
 
     /// Returns Rust's name for the target.
     ///
-    /// The program uses glibc, because the figures in `docs/performance.md` were measured with glibc's allocator. The
-    /// program resolves DNS names, for example the name of a collector. With glibc 2.34 or later, a static program
-    /// needs no other files for this.
+    /// The targets use glibc instead of musl, because the figures in `docs/performance.md` were measured with glibc's
+    /// allocator. The static program can still resolve DNS names, such as the name of a collector: since version 2.34,
+    /// glibc needs no shared libraries for DNS lookups.
     fn rust_target(self) -> &'static str {
         match self {
             Self::Amd64 => "x86_64-unknown-linux-gnu",
@@ -100,13 +100,14 @@ pub(crate) fn build_image(workspace: &Workspace, architecture: Architecture) -> 
 pub(crate) enum Linking {
     /// For the image, which has no other files.
     Static,
-    /// For kubectl's plugin, which runs on the user's machine and must resolve the name of the API server there. The
-    /// machine's `nsswitch.conf` may name modules for this, and a static program cannot load them reliably.
+    /// For kubectl's plugin, which runs on the user's machine and must resolve the name of the API server there. That
+    /// machine's `nsswitch.conf` may require shared libraries for name lookups, and a static program cannot load them
+    /// reliably.
     Dynamic,
 }
 
-/// Builds the program, without symbols and without paths of this machine. It contains a list of its crates, which
-/// scanners of images read.
+/// Builds the program, without symbols and without paths of this machine. `cargo auditable` embeds a list of the
+/// program's crates, for vulnerability scanners.
 pub(crate) fn build_program(workspace: &Workspace, architecture: Architecture, linking: Linking) -> Result<PathBuf> {
     setup::ensure(workspace, &architecture.required_parts())?;
     let target = architecture.rust_target();
@@ -122,8 +123,8 @@ pub(crate) fn build_program(workspace: &Workspace, architecture: Architecture, l
     if architecture == Architecture::Arm64 && architecture != Architecture::HERE {
         cargo.env(variable("LINKER"), "aarch64-linux-gnu-gcc");
     }
-    // `cargo rustc` uses this flag only for the program itself, and not for its dependencies. So the static and the
-    // dynamic program share the compiled dependencies.
+    // `cargo rustc` uses `linking_flag` only for the program itself, and not for its dependencies. So the static and
+    // the dynamic program share the compiled dependencies.
     let linking_flag = match linking {
         Linking::Static => "target-feature=+crt-static",
         Linking::Dynamic => "target-feature=-crt-static",
@@ -157,7 +158,7 @@ pub(crate) struct ImageConfig {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum LayerFormat {
-    /// For images that are pulled.
+    /// For images that nodes pull from a registry.
     Compressed,
     /// For clusters on this machine, where compressing takes longer than copying.
     Plain,
@@ -167,7 +168,7 @@ pub(crate) enum LayerFormat {
 pub(crate) const REPRODUCIBLE: [&str; 6] =
     ["--sort=name", "--mtime=@0", "--owner=0", "--group=0", "--numeric-owner", "--format=gnu"];
 
-/// A file of the archive.
+/// A file in the folder `blobs` of an image archive.
 struct Blob {
     digest: String,
     size: u64,
@@ -219,7 +220,8 @@ pub(crate) fn pack_image(root: &Path, config: &ImageConfig, archive: &Path) -> R
     Ok(format!("sha256:{}", manifest.digest))
 }
 
-/// Unpacks the archives of several architectures into a folder in the format of OCI, with one index for all of them.
+/// Combines the image archives of several architectures into one multi-platform image. The result is a folder in the
+/// OCI layout, with one index for all architectures.
 pub(crate) fn combine_images(archives: &[PathBuf], folder: &Path) -> Result<()> {
     fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
     let index_file = folder.join("index.json");
@@ -247,7 +249,7 @@ fn add_json_blob(work: &Path, value: &Value) -> Result<Blob> {
     add_blob(work, &file)
 }
 
-/// Moves a file to the blobs, where its name is its digest.
+/// Moves a file into the folder `blobs`, and names the file after its digest.
 fn add_blob(work: &Path, file: &Path) -> Result<Blob> {
     let digest = sha256_of(file)?;
     let size = fs::metadata(file).with_context(|| format!("cannot read {}", file.display()))?.len();

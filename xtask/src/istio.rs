@@ -1,8 +1,8 @@
 //! A real Istio on the cluster of `cargo xtask cluster up`: istiod, injected sidecars, and the calls of
 //! `tracer-lab/istio/calls.txt`.
 //!
-//! Up to three sources describe each call, and they must agree: the result of the client, the access log of its proxy,
-//! and the record of mesh-tracer.
+//! The test compares three descriptions of each call, which must agree: the client's result, mesh-tracer's record, and
+//! the access log of the client's proxy, if it has one.
 
 mod fixes;
 mod strict;
@@ -117,14 +117,14 @@ fn run_step(what: &str, run: impl FnOnce() -> Result<()>) -> Result<()> {
     Ok(())
 }
 
-/// A line of `calls.txt`. Alternatives are separated by `|`.
+/// A line of `calls.txt`. An expected value may list alternatives: `503|timeout` accepts either result.
 struct ExpectedCall {
     id: String,
     from: String,
     to: String,
     sends: String,
     client_gets: String,
-    /// Class, reason and cause, as far as the line names them.
+    /// The class, reason and cause, separated by spaces. Parts that the line omits at the end are not compared.
     expected_verdict: String,
 }
 
@@ -135,15 +135,15 @@ struct ClientAnswer {
     local: String,
 }
 
-/// The pods, the Services and one node, by the names that `calls.txt` uses for them. Each value is the name in
-/// Kubernetes and the IP address.
+/// The addresses of the pods, the Services and one node. A key is a name as `calls.txt` writes it, such as
+/// `search/es-0`. Its value is the object's name in Kubernetes and its IP address.
 type Addresses = HashMap<String, (String, String)>;
 
 /// mesh-tracer's records by the client's address and port.
 type Records = HashMap<String, Value>;
 
-/// The value of `ExpectedCall::sends` for a connection that no client of the test makes: a gateway opens it to forward
-/// another call.
+/// The value of `ExpectedCall::sends` that marks a connection from a gateway. The test does not open such a connection
+/// itself: the gateway opens it when it forwards another call of `calls.txt`.
 const FORWARDED: &str = "forwarded";
 
 /// The maximum number of polls until mesh-tracer has a record of every call. The pause between two polls is half a
@@ -222,8 +222,8 @@ impl ExpectedCall {
         Some(Self { id, from, to, sends: next()?, client_gets: next()?, expected_verdict: next()? })
     }
 
-    /// Looks for a connection of a gateway with the expected verdict. If there is none, returns a description of the
-    /// mismatch.
+    /// Checks a `FORWARDED` line: some record from the gateway to the destination must have the expected verdict.
+    /// Returns `None` if such a record exists, and otherwise a description of the mismatch.
     fn find_forwarded(&self, records: &Records) -> Option<String> {
         let (to, port) = self.to.rsplit_once(':')?;
         let is_app = |end: &Value, app: &str| {
@@ -250,8 +250,8 @@ impl ExpectedCall {
         expected.into_iter().all(|(accepted, verdict)| accepted.split('|').any(|one| one == verdict))
     }
 
-    /// Compares the client's result and the verdict with the line of `calls.txt`, and the verdict with the access log.
-    /// Returns every difference.
+    /// Compares the client's result and mesh-tracer's verdict with the values that `calls.txt` expects. Also checks
+    /// that the verdict fits the access log. Returns every difference.
     fn mismatches(&self, answer: &ClientAnswer, record: Option<&Value>, log: Option<&str>) -> Vec<String> {
         let mut mismatches = Vec::new();
         if !self.client_gets.split('|').any(|accepted| accepted == answer.got) {

@@ -307,7 +307,8 @@ fn build_mesh_tracer(workspace: &Workspace) -> Result<()> {
     workspace.build_programs(Profile::Release, &["mesh-tracer"]).map(drop)
 }
 
-/// Removes everything that is left of killed runs of the lab. Runs that are alive are not affected.
+/// Removes what the lab left behind when it was killed, such as network namespaces. A lab that is still running is not
+/// affected.
 fn clean_lab(workspace: &Workspace) -> Result<()> {
     let programs = workspace.build_programs(Profile::Dev, &["tracer-lab"])?;
     shell::run(Command::new(programs.join("tracer-lab")).arg("clean"))

@@ -15,10 +15,12 @@ use crate::workspace::Workspace;
 
 const LOG_FILE: &str = "mesh-tracer.log";
 const SOCKET_FILE: &str = "flows.sock";
-/// The maximum number of polls, ten a second, until the daemon is ready. With 100,000 pods, this takes some time.
+/// The maximum number of polls, ten a second, until the daemon is ready. The limit is high, because a daemon needs some
+/// time to read 100,000 pods.
 const MAX_POLLS: u32 = 600;
 
-/// A child process. Dropping this value sends SIGTERM to the process. If xtask ends first, the kernel sends the signal.
+/// A child process. Dropping this value sends SIGTERM to the process. If xtask dies before the drop, the kernel sends
+/// SIGTERM instead (see `command_with_death_signal`).
 pub(crate) struct ChildProcess {
     pub(crate) child: Child,
 }
@@ -57,8 +59,8 @@ impl Daemon {
             FactsSource::Kube(kubeconfig) => command.args(["run", "--kube"]).env("KUBECONFIG", kubeconfig),
         };
         command.args(["--node-name", "node-1", "--journal", "flows.jsonl"]);
-        // The path of a socket has at most 108 characters, and the path of a checkout may be longer. So this path is
-        // relative.
+        // `SOCKET_FILE` is a relative path. The path of a Unix socket is limited to 108 bytes, and an absolute path
+        // into the checkout could be longer.
         command.args(["--socket", SOCKET_FILE, "--listen", &listen.to_string()]).args(extra_args).current_dir(folder);
         command.stderr(File::create(&log).with_context(|| format!("cannot create {}", log.display()))?);
         let process = ChildProcess::start(command)?;
@@ -71,7 +73,7 @@ impl Daemon {
     pub(crate) fn status(&self) -> Result<Value> {
         let mut status = Command::new(self.programs.join("mesh-tracer"));
         status.args(["status", "--socket", SOCKET_FILE, "--output", "json"]).current_dir(&self.folder);
-        // Ignore the exit status: it only shows whether something is wrong, which the output contains too.
+        // Ignore the exit status. It only shows whether the daemon has a problem, and the JSON output shows that too.
         let output = status.output().context("cannot start mesh-tracer status")?;
         serde_json::from_slice(&output.stdout).context("mesh-tracer status is not JSON")
     }
@@ -163,7 +165,7 @@ fn http_get(listen: SocketAddr, path: &str) -> std::io::Result<String> {
     Ok(response)
 }
 
-/// The ServiceAccount to which the shipped manifests bind the roles.
+/// mesh-tracer's ServiceAccount, as `namespace/name`. `manifests/base/rbac.yaml` binds its roles to this account.
 const SERVICE_ACCOUNT: &str = "mesh-tracer/mesh-tracer";
 
 /// A running `tracer-lab api-server`, which executes commands from its stdin.
@@ -173,12 +175,13 @@ pub(crate) struct ApiServerProcess {
     stdout: Lines<BufReader<ChildStdout>>,
     /// The kubeconfig of mesh-tracer's ServiceAccount.
     pub(crate) kubeconfig: PathBuf,
-    /// The processes of etcd and the API server.
+    /// The process IDs of etcd and the API server.
     pub(crate) pids: Vec<u32>,
 }
 
 impl ApiServerProcess {
-    /// Starts an API server with the shipped roles. `extra_args` define what else the cluster contains.
+    /// Starts an API server with the roles of `manifests/base/rbac.yaml`. `extra_args` define what else the cluster
+    /// contains.
     pub(crate) fn start(workspace: &Workspace, programs: &Path, extra_args: &[&str]) -> Result<Self> {
         let mut command = command_with_death_signal(&programs.join("tracer-lab"));
         command.args(["api-server", "--account", SERVICE_ACCOUNT]);

@@ -9,7 +9,8 @@ use crate::chart;
 use crate::shell;
 use crate::workspace::Workspace;
 
-/// The generated files, and the arguments with which the example program `reasons` of `tracer-engine` prints each file.
+/// The generated files. The program `reasons`, an example of the crate `tracer-engine`, prints their text. Each entry
+/// has the path of a file and the program's arguments for that file.
 const GENERATED_FILES: [(&str, &[&str]); 2] =
     [("docs/reasons.md", &[]), ("manifests/components/prometheus-operator/rules.yaml", &["rules"])];
 
@@ -35,8 +36,8 @@ pub(crate) fn check_files(workspace: &Workspace) -> Result<String> {
     Ok(String::new())
 }
 
-/// Runs the example program `reasons`, which prints the text. xtask has no access to the tables, because it does not
-/// depend on the engine.
+/// Runs the program `reasons` and returns its output. xtask cannot read the engine's tables itself, because
+/// `tracer-engine` is not one of its dependencies.
 fn generate_text(workspace: &Workspace, args: &[&str]) -> Result<String> {
     // Select the whole workspace, as every build does. Otherwise cargo would compile the dependencies again with other
     // features.

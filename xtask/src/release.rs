@@ -31,7 +31,7 @@ pub(crate) struct ReleaseTarget {
 }
 
 impl ReleaseTarget {
-    /// Returns the registry. The default has the owner in lower case, because names of images require it.
+    /// Returns the registry. The default is `ghcr.io/OWNER` in lower case, because image names must be lower case.
     fn registry(&self) -> String {
         let owner = || self.repository.split('/').next().unwrap_or_default();
         self.registry.clone().unwrap_or_else(|| format!("ghcr.io/{}", owner().to_lowercase()))
@@ -117,8 +117,8 @@ pub(crate) fn build_release(
     Ok(())
 }
 
-/// The runbook's address in the dashboard of this repository. A release replaces it with the address for its own
-/// version.
+/// The link to the runbook, as `manifests/dashboard/mesh-tracer.json` contains it. In the released dashboard, this link
+/// is replaced by one to the runbook of the released version.
 const RUNBOOK_PLACEHOLDER: &str = "https://github.com/OWNER/mesh-tracer/blob/main/docs/reasons.md";
 
 /// Packs `mesh-tracer` and its licence into the archive that krew installs as a plugin of kubectl.
@@ -148,7 +148,7 @@ fn pack_chart(workspace: &Workspace, target: &ReleaseTarget, files: &ReleaseFile
     shell::run(tool(workspace, "helm").arg("package").arg(&chart).arg("--destination").arg(files.downloads()))
 }
 
-/// Returns the description of the plugin for `kubectl krew install --manifest-url`.
+/// Returns the plugin's manifest, which `kubectl krew install --manifest-url` reads.
 fn krew_manifest(target: &ReleaseTarget, files: &ReleaseFiles, architectures: &[Architecture]) -> Result<String> {
     let page = format!("https://github.com/{}", target.repository);
     let mut text = format!(
@@ -190,7 +190,7 @@ fn write_checksums(files: &ReleaseFiles) -> Result<()> {
     write(&files.checksums(), &sums)
 }
 
-/// Uploads the image and the chart, and signs them and the checksums.
+/// Uploads and signs the image and the chart. Also signs the file with the checksums of the downloads.
 ///
 /// Without `key`, cosign signs with the identity of the GitHub workflow that runs xtask, and adds the signatures to a
 /// public log.
@@ -226,7 +226,7 @@ pub(crate) fn publish_release(workspace: &Workspace, target: &ReleaseTarget, key
     shell::run(cosign("sign-blob").arg("--bundle").arg(bundle).arg(files.checksums()))
 }
 
-/// Returns a reference with the digest instead of the tag, because a tag may change.
+/// Turns `name:tag` into `name@digest`. Signatures use the digest, because a tag may later point to another image.
 fn with_digest(workspace: &Workspace, reference: &str) -> Result<String> {
     let digest = shell::read_output(tool(workspace, "crane").arg("digest").arg(reference))?;
     let (name, _tag) = reference.rsplit_once(':').with_context(|| format!("{reference} has no tag"))?;
@@ -304,7 +304,7 @@ fn check_downloads(workspace: &Workspace, target: &ReleaseTarget, files: &Releas
 
     let contents: Value = serde_json::from_str(&read(&files.contents(Architecture::HERE))?)?;
     let packages = contents["packages"].as_array().map_or(&[][..], Vec::as_slice);
-    // The program always contains these crates: the first loads the probes, and the second is the client for the API
+    // Check two crates that the program always contains: `aya` loads the probes, and `kube-client` connects to the API
     // server.
     for name in ["aya", "kube-client"] {
         ensure!(packages.iter().any(|package| package["name"] == name), "the list of contents has no {name}");
@@ -321,7 +321,7 @@ const VERSIONED: [(&str, &str); 5] = [
     ("CHANGELOG.md", "\n## "),
 ];
 
-/// Fails if a file has another version than the crates.
+/// Fails if the version in a file of `VERSIONED` differs from the version in `Cargo.toml`.
 pub(crate) fn check_versions(workspace: &Workspace) -> Result<String> {
     for (file, before) in VERSIONED {
         let text = read(&workspace.root().join(file))?;
@@ -334,7 +334,7 @@ pub(crate) fn check_versions(workspace: &Workspace) -> Result<String> {
     Ok(String::new())
 }
 
-/// Fails if the tag is that of another version.
+/// Fails if a git tag is given and does not match the version in `Cargo.toml`.
 pub(crate) fn check_tag(tag: Option<&str>) -> Result<()> {
     match tag {
         Some(tag) if tag != format!("v{VERSION}") => bail!("the tag is {tag}, but must be v{VERSION}"),

@@ -1,7 +1,8 @@
 //! `cargo xtask setup`: installs what the other tasks need, if it is missing on this machine.
 //!
-//! A part counts as installed if its files are where the tasks expect them. Each part is built in a separate folder and
-//! then moved into place, so an interrupted setup can simply run again.
+//! The setup consists of parts, such as Envoy or Helm. A part counts as installed if its files are where the tasks
+//! expect them. Each part is built in a separate folder and then moved into place, so an interrupted setup can simply
+//! run again.
 
 pub(crate) mod istio;
 pub(crate) mod kernel;
@@ -29,7 +30,7 @@ pub(crate) use kernel::KernelSeries;
 pub(crate) enum Part {
     /// System programs for network namespaces and capture rules.
     MeshPrograms,
-    /// The source of the standard library, because there is no prebuilt library for the eBPF target.
+    /// The source of Rust's standard library. The eBPF target has no prebuilt `core`, so cargo must compile it.
     RustSrc,
     BpfLinker,
     Envoy,
@@ -44,11 +45,11 @@ pub(crate) enum Part {
     /// A compiler for arm64.
     Cross,
     IstioCrds,
-    /// The programs and images of Istio for a real cluster. They are not in `ALL`, because they are built from one
-    /// commit of Istio, which may become unavailable.
+    /// The programs and images of Istio for a real cluster. They are built from a pinned commit of Istio. This commit
+    /// may become unavailable, so `cargo xtask setup` omits this part (see `Part::ALL`).
     Istio,
-    /// An OpenTelemetry Collector and a VictoriaLogs for those tests of the export that run only with `--full`. They
-    /// are not in `ALL`, because they are compiled with Go.
+    /// An OpenTelemetry Collector and VictoriaLogs, for the export tests of `cargo xtask test --full`. This part is not
+    /// in `ALL`, because it needs a Go compiler.
     Store,
     Helm,
     /// A linter for the GitHub workflows.
@@ -59,7 +60,7 @@ pub(crate) enum Part {
     CargoAuditable,
     /// Prometheus and promtool, which test the metrics and alerts.
     Prometheus,
-    /// A browser for those tests of `mesh-tracer page` that run only with `--full`.
+    /// A browser, with which `cargo xtask test --full` tests the command `mesh-tracer page`.
     Chromium,
     /// Other tracers, for comparisons in benchmarks.
     BenchPrograms,
@@ -111,8 +112,8 @@ impl Part {
     pub(crate) const CLUSTER: [Part; 6] =
         [Part::MeshPrograms, Part::RustSrc, Part::BpfLinker, Part::KubernetesNode, Part::NodePrograms, Part::Helm];
     pub(crate) const RELEASE: [Part; 2] = [Part::Helm, Part::ReleasePrograms];
-    /// The parts for virtual machines. The guests get copies of this machine's system programs, so `MeshPrograms` is
-    /// one of the parts. Kernels are installed separately.
+    /// The parts for virtual machines. `MeshPrograms` is included, because the guests get copies of this machine's
+    /// programs, such as `ip` and `iptables`. Kernels are installed separately.
     pub(crate) const VM: [Part; 4] = [Part::MeshPrograms, Part::RustSrc, Part::BpfLinker, Part::Qemu];
 
     /// Describes what is missing. Returns `None` if the part is installed.
@@ -177,7 +178,7 @@ pub(crate) fn ensure(workspace: &Workspace, parts: &[Part]) -> Result<()> {
         eprintln!("setup: {description}");
         let elapsed = shell::start_stopwatch();
         part.install(workspace).context("setup failed")?;
-        // Without this check, a part that is never complete would be installed again each time.
+        // Check that the part now counts as installed. If it does not, every later task would install it again.
         if let Some(description) = part.missing(workspace) {
             anyhow::bail!("setup of {part:?} reported no error, but this is still missing: {description}");
         }
@@ -220,7 +221,7 @@ fn remove_leftover(folder: &Path) -> Result<()> {
     }
 }
 
-/// Moves a tool to its place by renaming it, so that a new tool is always complete.
+/// Moves a tool to its place by renaming it, so that an interrupted setup never leaves a partly copied tool there.
 fn move_into_place(from: &Path, to: &Path) -> Result<()> {
     let folder = to.parent().context("the tool's path has no folder")?;
     fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;

@@ -34,14 +34,15 @@ pub(crate) fn succeeds(command: &mut Command) -> bool {
     quiet.status().is_ok_and(|status| status.success())
 }
 
-/// Returns the folders of PATH, and those of administration programs, which may be missing from PATH after `su`.
+/// Returns the folders of PATH, followed by `/usr/sbin` and `/sbin`. After `su`, PATH may lack these two folders.
 pub(crate) fn search_path() -> Vec<PathBuf> {
     #[expect(clippy::disallowed_methods, reason = "only this file of xtask reads the environment")]
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path).chain(["/usr/sbin", "/sbin"].map(PathBuf::from)).collect()
 }
 
-/// Returns the folder with etcd, kube-apiserver and kubectl if `KUBEBUILDER_ASSETS` names one, as for envtest.
+/// Returns the folder that `KUBEBUILDER_ASSETS` names, if the variable is set. As for Kubebuilder's envtest, this
+/// folder contains etcd, kube-apiserver and kubectl.
 pub(crate) fn kubebuilder_assets() -> Option<PathBuf> {
     #[expect(clippy::disallowed_methods, reason = "only this file of xtask reads the environment")]
     let assets = std::env::var_os("KUBEBUILDER_ASSETS");
@@ -55,10 +56,10 @@ pub(crate) fn cargo_home() -> Option<PathBuf> {
     variable("CARGO_HOME").or_else(|| Some(variable("HOME")?.join(".cargo")))
 }
 
-/// Returns the variables that `cargo run` sets for the package xtask.
+/// Returns the names of the environment variables that `cargo run` sets for the package xtask.
 ///
-/// They must not reach a cargo that xtask starts. Otherwise, build scripts that depend on them would run again whenever
-/// a user starts cargo directly.
+/// A cargo that xtask starts must not inherit these variables. Cargo runs a build script again if a variable that the
+/// script watches has changed. That would happen at every switch between `cargo xtask` and plain `cargo`.
 pub(crate) fn xtask_variables() -> Vec<OsString> {
     #[expect(clippy::disallowed_methods, reason = "only this file of xtask reads the environment")]
     let names = std::env::vars_os().map(|(name, _)| name);

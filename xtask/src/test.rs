@@ -55,7 +55,7 @@ pub(crate) fn run_all_tests(workspace: &Workspace, full: bool) -> Tally {
     tally
 }
 
-/// Warns if the disk may become full. The error of a linker or a test would not name that cause.
+/// Warns if the disk may become full. A full disk makes the linker or a test fail with an error that hides the cause.
 fn warn_about_disk_space(workspace: &Workspace, full: bool) {
     let needed = DISK_SPACE_GB[usize::from(full)];
     match shell::free_disk_space_gb(workspace.root()) {
@@ -166,8 +166,8 @@ fn report_failure(what: &str, error: &anyhow::Error) -> Tally {
     Tally { passed: 0, failed: 1 }
 }
 
-/// Runs each fuzz target for `seconds`, or only the selected one. Failing inputs are kept in `fuzz/artifacts`, and the
-/// corpus in `fuzz/corpus`.
+/// Runs each fuzz target for `seconds`. If `selected` names a target, runs only that target. Failing inputs are kept in
+/// `fuzz/artifacts`, and the corpus in `fuzz/corpus`.
 pub(crate) fn fuzz_decoders(workspace: &Workspace, seconds: u32, selected: Option<&str>) -> Result<Tally> {
     setup::ensure(workspace, &Part::FUZZ)?;
     let mut targets = list_fuzz_targets(workspace)?;
@@ -202,8 +202,8 @@ fn run_fuzz_target(workspace: &Workspace, target: &str, seconds: u32) -> Result<
     Ok(String::new())
 }
 
-/// Builds a `cargo fuzz` command. Callers turn the sanitizer off: the decoders have no unsafe code, so panics, memory
-/// limits and timeouts show all of their errors.
+/// Builds a `cargo fuzz` command. The callers pass `--sanitizer none`, because the decoders have no unsafe code.
+/// Without a sanitizer, the fuzzer still detects panics, excessive memory use and timeouts.
 fn cargo_fuzz(workspace: &Workspace, args: &[&str]) -> Command {
     let mut cargo = workspace.cargo(&[&format!("+{FUZZ_TOOLCHAIN}"), "fuzz"]);
     cargo.args(args);

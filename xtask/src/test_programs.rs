@@ -21,7 +21,8 @@ pub(crate) struct Tally {
 }
 
 impl Tally {
-    /// Runs and counts one item, and prints its result and duration. The text of an `Ok` is a remark on the item.
+    /// Runs one test or check, counts it, and prints its result and duration. On success, `work` returns a remark that
+    /// is printed after the duration. The remark may be empty.
     pub(crate) fn run_item(&mut self, name: &str, work: impl FnOnce() -> Result<String>) {
         let elapsed = shell::start_stopwatch();
         match work() {
@@ -72,8 +73,8 @@ pub(crate) struct BuiltTests {
     pub(crate) programs: BTreeMap<String, PathBuf>,
 }
 
-/// Builds the test programs. `targets` contains cargo's arguments for single test targets. If it is empty, cargo builds
-/// all test programs.
+/// Builds the test programs. `targets` selects some of them with cargo's arguments, such as `--test kernel`. If
+/// `targets` is empty, cargo builds all test programs.
 pub(crate) fn build_tests(workspace: &Workspace, targets: &[&str]) -> Result<BuiltTests> {
     let mut cargo = workspace.cargo(&["test", "--locked", "--workspace", "--no-run"]);
     cargo.args(targets).arg("--message-format=json-render-diagnostics").stderr(Stdio::inherit());
@@ -136,8 +137,8 @@ impl TestProgram {
     }
 }
 
-/// Finds the programs in cargo's messages. Sorts the test programs by crate (`build_order`): first xtask, then the
-/// crates that others depend on.
+/// Finds the programs in cargo's messages. Sorts the test programs by crate: first xtask, then the basic crates that
+/// `build_order` lists, then all other crates.
 fn parse_cargo_messages(messages: &str) -> Result<BuiltTests> {
     let mut test_programs = Vec::new();
     let mut programs = BTreeMap::new();

@@ -29,7 +29,8 @@ struct GuestKernel {
     args: Vec<String>,
 }
 
-/// The test that runs on Linux 5.10, which mesh-tracer must refuse.
+/// The arguments that select the only test for Linux 5.10. This test checks that mesh-tracer refuses such an old
+/// kernel.
 const REFUSAL_TEST: [&str; 2] = ["--exact", "loading::a_kernel_below_5_12_is_refused_with_the_verifiers_reason"];
 
 /// Returns a kernel of each series, and installs the missing ones.
@@ -95,8 +96,8 @@ const KERNEL_TESTS: &str = "tracer-probes tests/kernel";
 /// Runs the tests or `mesh-tracer check` on the requested kernels. Returns whether everything succeeded.
 pub(crate) fn run_in_guests(workspace: &Workspace, request: &VmRequest) -> Result<bool> {
     setup::ensure(workspace, &Part::VM)?;
-    // For a test target, cargo also builds the programs of the same package. So `lab` provides `guest-init`, and `cli`
-    // provides `mesh-tracer`.
+    // When cargo builds an integration test, it also builds the programs of the test's package. The test `lab` is built
+    // only to get the program `guest-init`, and the test `cli` only to get `mesh-tracer`.
     let test_target = if request.check { "cli" } else { "kernel" };
     let built = test_programs::build_tests(workspace, &["--test", test_target, "--test", "lab"])?;
     let mut kernels = fetch_kernels(workspace, &request.kernels)?;
@@ -158,7 +159,7 @@ impl<'a> GuestJob<'a> {
         Ok(Self { name, program, userland, is_test, folder })
     }
 
-    /// Runs the program on each kernel, in several guests at the same time, but at most one for each processor. Returns
+    /// Runs the program on each kernel. The guests run in parallel, with at most one guest for each processor. Returns
     /// the results in the order of `kernels`.
     fn run_on_kernels(&self, kernels: &[GuestKernel]) -> Vec<KernelRun> {
         let parallel = thread::available_parallelism().map_or(1, usize::from).min(kernels.len());

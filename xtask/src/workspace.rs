@@ -17,7 +17,7 @@ pub(crate) struct Workspace {
 /// How programs are compiled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Profile {
-    /// Compiles fast, and shares its results with the tests.
+    /// Compiles fast. The tests use this profile too, so they reuse the compiled crates.
     Dev,
     /// For `cargo xtask build` and for benchmarks.
     Release,
@@ -33,8 +33,8 @@ impl Workspace {
         &self.root
     }
 
-    /// Returns the folder of the tools that `setup` downloads or builds. Git ignores it, and you can delete it at any
-    /// time.
+    /// Returns the folder of the tools that `setup` downloads or builds. Git ignores this folder, and you can delete it
+    /// at any time.
     pub(crate) fn tools(&self) -> PathBuf {
         self.root.join(".setup")
     }
@@ -48,8 +48,8 @@ impl Workspace {
 
     /// Builds programs of the workspace and returns their folder.
     ///
-    /// Cargo compiles a dependency again for each set of features. So every build selects the whole workspace, which
-    /// always gives the same features.
+    /// The features of a dependency depend on the selected packages, and cargo compiles the dependency again for each
+    /// set of features. To avoid this, every build selects the whole workspace.
     pub(crate) fn build_programs(&self, profile: Profile, programs: &[&str]) -> Result<PathBuf> {
         let (flags, folder): (&[&str], _) = match profile {
             Profile::Dev => (&[], "debug"),

@@ -1,5 +1,5 @@
-//! Kubernetes objects as JSON: new ones in full, and the changes of existing ones. The facts lack some fields of an
-//! object, so a change contains only the fields that differ.
+//! Kubernetes objects as JSON: new ones in full, and the changes of existing ones. The facts do not have all fields of
+//! an object, so replacing the whole object would lose fields. A change therefore contains only the fields that differ.
 
 use serde_json::{Map, Value, json};
 use tracer_engine::mesh::facts::{
@@ -16,9 +16,9 @@ pub(super) struct ObjectPatch {
     pub(super) fields: Value,
     /// The fields of a merge patch. Null if there are none.
     pub(super) merge: Value,
-    /// The operations of a JSON patch. It can change single items of a list, while a merge patch of an Istio object
-    /// replaces the whole list. The `test` operations make the JSON patch fail if an item has moved to another index
-    /// since mesh-tracer read the object.
+    /// The operations of a JSON patch. A JSON patch can change single items of a list. A merge patch of an Istio object
+    /// would replace the whole list. The `test` operations make the JSON patch fail if an item has moved to another
+    /// index since mesh-tracer read the object.
     pub(super) operations: Vec<Value>,
 }
 
@@ -40,8 +40,8 @@ fn merge_patch(fields: Value) -> ObjectPatch {
     ObjectPatch { merge: fields.clone(), fields, operations: Vec::new() }
 }
 
-/// Compares two Services. A merge patch of a Service finds a port by its number. If a TCP and a UDP port have the same
-/// number, a JSON patch changes the port by its index instead.
+/// Compares two Services. A strategic merge patch identifies a port by its number, which is ambiguous if a TCP and a
+/// UDP port have the same number. In that case, the result has a JSON patch, which identifies the port by its index.
 fn diff_services(before: &Service, after: &Service) -> ObjectPatch {
     let mut metadata = json!({});
     if let (Some(to), true) = (&after.export_to, after.export_to != before.export_to) {
@@ -78,7 +78,7 @@ fn diff_services(before: &Service, after: &Service) -> ObjectPatch {
     ObjectPatch { fields, merge, operations }
 }
 
-/// Returns the changed fields of a port. Null removes a field.
+/// Returns the changed fields of a port. A field that must be removed has the value null.
 fn changed_port_fields(before: &ServicePort, after: &ServicePort) -> Map<String, Value> {
     let mut fields = Map::new();
     if after.name != before.name {
@@ -132,7 +132,8 @@ fn diff_destination_rules(before: &DestinationRule, after: &DestinationRule) -> 
     patch
 }
 
-/// Returns the changed TLS fields. If the fix drops `subjectAltNames`, the field is null, which removes it.
+/// Returns the changed TLS fields. If the fix drops `subjectAltNames`, this field has the value null, so that the patch
+/// removes the field.
 fn changed_tls_fields(before: Option<&ClientTls>, after: &ClientTls) -> Value {
     let mut tls = json!({"mode": tls_mode(after.mode)});
     if before.is_some_and(|before| before.subject_alt_names != after.subject_alt_names) {
@@ -170,7 +171,7 @@ fn test_operation(path: &str, value: &Value) -> Value {
     json!({"op": "test", "path": path, "value": value})
 }
 
-/// Returns the operation that sets a field. Null removes it.
+/// Returns the operation that sets a field. If `value` is null, the operation removes the field.
 fn set_operation(path: &str, value: &Value) -> Value {
     if value.is_null() {
         json!({"op": "remove", "path": path})

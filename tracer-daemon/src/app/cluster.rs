@@ -26,18 +26,18 @@ use tracer_kube::{ClusterChange, ClusterEvent, FactFiles, FactsError, IstioInsta
 use tracer_system::clock::Epoch;
 use tracing::{debug, info, warn};
 
-/// The maximum number of watch updates in the queue, and in one message to the engine. An update has an object of a few
-/// kB, so this also limits the memory.
+/// The maximum number of watch updates in the queue, and in one message to the engine. Each update contains an object
+/// of a few kB, so this number also limits the memory use.
 const BATCH: usize = 256;
-/// The interval at which the metrics of received data are updated.
+/// The update interval of the metrics that show when and how much the API server has sent.
 const RECEIVED_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of requests for facts in the queue.
 const WAITING_DEMANDS: usize = 1024;
-/// The shortest time between two reports that a namespace is in use. If the reports stop, the watch drops the
-/// namespace.
+/// With facts on demand, a namespace is watched only as long as the engine's thread keeps reporting that flows use it.
+/// This is the shortest time between two such reports for one namespace.
 const USE_INTERVAL: Duration = Duration::from_mins(1);
-/// The number of Events that may wait for the API server. `EventCorrelator` never returns that many in a burst, so the
-/// queue is full only if the API server is slow.
+/// The number of Kubernetes Events that may wait to be written. `EventCorrelator` limits their rate and never returns
+/// that many in a burst, so the queue is full only if the API server is slow.
 const WAITING_EVENTS: usize = 64;
 
 /// Reads facts from files, at the start and whenever the files change.
@@ -48,14 +48,14 @@ pub(super) struct FileFactsForwarder {
 
 /// Sends the facts of an API server to the engine.
 ///
-/// It has a thread of its own. Reading a cluster for the first time takes seconds of processor time, and the ring
-/// buffer of the probes must be read meanwhile.
+/// The forwarder has a thread of its own, because reading a cluster for the first time takes seconds of processor time.
+/// On a shared thread, this work would delay the reading of the probes' ring buffer.
 pub(super) struct ClusterForwarder {
     istio: IstioInstallation,
     engine: Sender<EngineMessage>,
     status: Arc<DaemonStatus>,
-    /// The kinds that readiness still waits for. A kind is removed when it is synced, or when the API server forbids
-    /// the daemon to read it.
+    /// The kinds of objects that the daemon still waits for before it is ready. A kind is removed when it is synced, or
+    /// when the API server forbids the daemon to read it.
     unsettled: BTreeSet<ObjectKind>,
     block: Option<ReadinessBlock>,
     /// `None` without `--events`.
@@ -79,7 +79,7 @@ pub(super) struct FactDemands {
     used: HashMap<Name, Ktime>,
 }
 
-/// The future result of the first attempt to connect to the API server.
+/// A receiver for the result of the first attempt to connect to the API server.
 #[derive(Debug)]
 pub(super) struct ConnectResult(oneshot::Receiver<Result<(), ConnectError>>);
 
@@ -131,7 +131,8 @@ impl FileFactsForwarder {
         Ok(Self { files: FactFiles::open(paths, istio.clone())?, istio })
     }
 
-    /// Returns the changes since the last call. Objects whose name or namespace is missing are skipped.
+    /// Reads the files, and returns what has changed since they were last read. Objects whose name or namespace is
+    /// missing are skipped.
     pub(super) fn load(&mut self) -> Result<Vec<ClusterChange>, FactsError> {
         let mut changes = Vec::new();
         for event in self.files.load()? {
@@ -216,8 +217,8 @@ impl ClusterForwarder {
         let (sender, mut updates) = channel(BATCH);
         let activity = new_activity();
         self.status.set_activity(activity.clone());
-        // The task ends with this thread's runtime, so it does not write Kubernetes Events that the engine sends during
-        // the shutdown.
+        // The `EventTask` ends with this thread's runtime, which stops before the engine does. Kubernetes Events that
+        // the engine sends during the shutdown are therefore never written.
         if let Some(events) = self.events.take() {
             tokio::spawn(events.run());
         }
@@ -264,7 +265,7 @@ impl ClusterForwarder {
                     }
                 }
                 WatchUpdate::State(watched, state) => {
-                    // Readiness does not wait for kinds that the API server forbids the daemon to read.
+                    // A forbidden kind cannot sync, so the daemon becomes ready without it.
                     if matches!(state, WatchState::Forbidden { .. }) {
                         self.unsettled.remove(&watched.kind);
                     }
@@ -379,7 +380,7 @@ mod tests {
     #[test]
     fn reports_the_namespaces_of_pods_and_services() {
         let flows = recorded_flows(|_| true);
-        // In this mesh, all calls to Services go from the namespace `shop` to the namespace `data`.
+        // In the recorded flows, all calls to Services go from the namespace `shop` to the namespace `data`.
         let to_service = flows.iter().find(|flow| matches!(flow.server.identity, Attribution::Service(_)));
         let (mut demands, mut queue) = FactDemands::new();
         demands.report_use(to_service.expect("a call to a Service"));

@@ -42,14 +42,17 @@ use tracer_system::memory;
 #[derive(Debug)]
 pub(super) enum EngineMessage {
     Events(Vec<KernelEvent>),
-    /// All events until this time were sent. This is the answer to `EngineThread::catch_up`.
+    /// The `ProbeForwarder` has sent all kernel events up to this time. It sends this message when the engine's thread
+    /// requests it through `EngineThread::catch_up`.
     CaughtUp(Ktime),
     Facts {
         changes: Vec<ClusterChange>,
-        /// Blocks readiness until the engine has these facts.
+        /// Set for the message that completes the initial facts. The daemon is not ready until the engine has applied
+        /// `changes` and dropped this value.
         block: Option<ReadinessBlock>,
     },
-    /// The names of all objects that a watch listed again. Other objects of this watch no longer exist.
+    /// The names of all objects that a watch found in a relist. If the watch reported an object earlier and its name is
+    /// missing here, the object was deleted.
     Relist(Relist),
     /// The number of kernel events that were lost since the last message of this kind.
     Lost(u64),
@@ -64,16 +67,17 @@ pub(super) struct EngineThread {
     sinks: RecordSinks,
     /// The latest time of any input.
     latest: Ktime,
-    /// Notified when a deadline has passed, such as the one for a flow's verdict. The probe forwarder then sends all
-    /// events that the kernel has so far, and `CaughtUp`. Only then does the engine apply the deadline, because some of
-    /// these events may be older than the deadline.
+    /// Asks the `ProbeForwarder` to send all events that are still in the ring buffer, followed by `CaughtUp`.
+    ///
+    /// This thread asks when a deadline has passed, such as the deadline for a flow's verdict. It acts on the deadline
+    /// only after `CaughtUp`, because events from before the deadline may still be in the ring buffer.
     catch_up: Arc<Notify>,
     /// Whether the engine waits for `CaughtUp`.
     is_catching_up: bool,
     postponed: Vec<PostponedQuestion>,
 }
 
-/// A question that waits for requested facts.
+/// A question from the daemon's socket that needs facts on demand, and waits until they have been read.
 #[derive(Debug)]
 struct PostponedQuestion {
     question: EngineQuestion,
@@ -85,13 +89,14 @@ struct PostponedQuestion {
 /// How long a question waits for requested facts. The answer must arrive within the client's `SOCKET_TIMEOUT`.
 const MAX_WAIT_FOR_FACTS: Duration = Duration::from_secs(3);
 
-/// The time in which an event usually reaches this thread. The engine applies a deadline this much later, so that all
-/// events from before the deadline have arrived.
+/// The time in which an event usually reaches this thread. After a deadline has passed, the thread waits this long
+/// before it acts, so that the events from before the deadline can arrive.
 const EVENT_DELAY: Duration = Duration::from_millis(20);
-/// The number of calls for which one `EngineQuestion::Fix` can get fixes. The engine ignores further calls, because
-/// kernel events have to wait while it looks for fixes.
+/// The maximum number of calls in one `EngineQuestion::Fix`. The engine ignores further calls, because kernel events
+/// have to wait while it looks for fixes.
 const FIXABLE_CALLS: usize = 128;
-/// The longest time that the thread sleeps. `/livez` fails if the engine is inactive for ten seconds.
+/// The longest time that the thread sleeps. It must wake up regularly, because `/livez` fails if the engine is inactive
+/// for ten seconds.
 const IDLE: Duration = Duration::from_secs(1);
 
 impl EngineThread {
@@ -142,8 +147,8 @@ impl EngineThread {
                     self.record(|| TapeInput::Kernel(event.clone()));
                     self.handle(event.into());
                 }
-                // Apply deadlines only up to the time of the last event. Events from before a later deadline may still
-                // be in the queue.
+                // Advance the engine's time only to the last event, not to the current time. Newer events may still be
+                // in the queue, and a deadline must not expire before the engine has seen the events that precede it.
                 self.tick_if_due(last);
             }
             EngineMessage::CaughtUp(at) => {
@@ -153,7 +158,7 @@ impl EngineThread {
             EngineMessage::Facts { changes, block } => {
                 self.apply_changes(changes);
                 if block.is_some() {
-                    // Reading a whole cluster leaves much free memory in the heap.
+                    // The initial facts are complete. Reading them has left much unused memory in the heap.
                     memory::release_free();
                 }
                 self.answer_postponed();
@@ -164,8 +169,8 @@ impl EngineThread {
                 memory::release_free();
             }
             EngineMessage::Lost(count) => {
-                // Use the time of the latest input. With the current time, the engine would first apply all deadlines
-                // that have passed, and make verdicts before it knows of the loss.
+                // Give the loss the time of the latest input, not the current time. The current time could make
+                // deadlines expire first, and the engine would make those verdicts without knowing of the loss.
                 let at = self.latest;
                 self.sinks.report_loss(at, count);
                 self.record(|| TapeInput::Lost { at, count });
@@ -198,8 +203,9 @@ impl EngineThread {
 
     /// Answers a question. If facts are missing, requests them and postpones the question.
     fn answer(&mut self, postponed: PostponedQuestion) {
-        // Discard the requests of earlier simulations, which do not concern this question. The engine repeats them if
-        // necessary.
+        // Whenever a simulation needs a missing fact, the index stores a request for it. Discard the requests of
+        // earlier simulations, so that only the requests of this question are collected below. The engine repeats a
+        // discarded request if it still needs the fact.
         self.engine.index().take_requests();
         let answer = match &postponed.question {
             EngineQuestion::Explain(record) => self.explain(record),
@@ -273,7 +279,8 @@ impl EngineThread {
         self.flush(now);
     }
 
-    /// Emits a record for each flow that has none yet, with a verdict from the evidence so far. Then ends the tape.
+    /// Emits a record for each flow that was not reported yet, with a verdict based on the evidence so far. Then ends
+    /// the tape.
     fn finish(mut self) {
         self.sync_wall_clock();
         self.tick(clock::ktime());
@@ -339,7 +346,8 @@ pub(super) struct RecordSinks {
     to_cluster: ToCluster,
     status: Arc<DaemonStatus>,
     inventory: SharedInventory,
-    /// Clients that are new in the inventory, with one of their pods.
+    /// Clients for which the inventory has no pod yet, each with the name of one of its pods. `remember_clients` adds
+    /// these pods to the inventory.
     new_clients: Vec<(Peer, ObjectKey)>,
     aggregator: FlowAggregator,
     batch: Vec<Arc<OutputRecord>>,
@@ -406,14 +414,16 @@ impl RecordSinks {
         }
     }
 
-    /// Requests facts. `pod` is the address of the pod whose connection needs them, or 0.0.0.0 for a question.
+    /// Requests facts. `pod` is the address of the pod whose connection needs them. It is 0.0.0.0 if the facts are
+    /// needed to answer an `EngineQuestion`.
     fn request_facts(&self, request: FactRequest, pod: IpAddr) {
         if let Some(demands) = &self.to_cluster.demands {
             demands.request(request, pod);
         }
     }
 
-    /// Adds the pods of new clients to the inventory, because a pod may be deleted before `impact` needs it.
+    /// Copies one pod of each new client into the inventory. `impact` needs a pod to simulate the client's calls, and
+    /// by the time it runs, the cluster may have no pod of this client any more.
     fn remember_clients(&mut self, index: &Index) {
         for (client, pod) in self.new_clients.drain(..) {
             if let Some(pod) = index.pod(&pod) {
@@ -426,7 +436,8 @@ impl RecordSinks {
         self.aggregator.next_tick()
     }
 
-    /// Emits aggregated records that are due. Ticks are on the tape, so that a replay emits the same lines.
+    /// Emits aggregated records that are due. `now` is the time of a tick that the tape records too, so a replay emits
+    /// the same lines as the daemon.
     fn tick(&mut self, now: Ktime) {
         self.aggregate(|aggregator, emit| aggregator.tick(now, emit));
     }

@@ -27,7 +27,7 @@ pub(super) struct ProbeForwarder {
     status: Arc<DaemonStatus>,
     /// The engine's request for all events that are still in the ring buffer.
     catch_up: Arc<Notify>,
-    /// The number of lost events that were reported to the engine.
+    /// The total number of lost events, as last reported to the engine.
     lost: u64,
     /// Whether events arrived since the event counts were last read.
     is_busy: bool,
@@ -41,16 +41,18 @@ const COUNTS_INTERVAL: Duration = Duration::from_millis(200);
 /// the most expensive work.
 const IDLE_COUNTS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The interval at which the drop counters are read. The counters are in the kernel, so no drop is missed between two
-/// reads.
+/// The interval at which the drop counters are read. The probes keep counting in the kernel between two reads, so no
+/// dropped packet is missed.
 const DROPS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The interval at which the daemon checks whether the open sockets still exist. The check takes less than half a
-/// microsecond for each socket. If two checks in a row do not find a socket, its flow ends, even without a close event.
+/// The interval between two sweeps. A sweep checks whether the sockets that the probes track still exist. It takes less
+/// than half a microsecond for each socket. If two sweeps in a row do not find a socket, its flow ends, even without a
+/// close event.
 const SWEEP_INTERVAL: Duration = Duration::from_mins(5);
 
-/// The time from a loss of events to the next check of open sockets. Some of the lost events may be close events. The
-/// probes usually mark the sockets of lost close events, and one check is then enough to end their flows.
+/// After a loss of events, the next sweep starts this soon, because some of the lost events may be close events. If the
+/// ring buffer has no room for a close event, the probes usually mark its socket as missing. For a marked socket, one
+/// sweep is enough to end the flow.
 const SWEEP_AFTER_LOSS: Duration = Duration::from_secs(1);
 
 impl ProbeForwarder {
@@ -115,7 +117,7 @@ impl ProbeForwarder {
     }
 
     /// Looks for sockets that closed without a close event. It checks the tracked sockets in slices, and reads the ring
-    /// buffer after each slice. An error ends the search. The next search then finds the sockets that this one missed.
+    /// buffer after each slice. An error ends the sweep early, and leaves the remaining sockets to the next sweep.
     async fn find_gone_sockets(&mut self) {
         let mut gone = 0;
         for slice in 0.. {
@@ -134,7 +136,7 @@ impl ProbeForwarder {
         }
     }
 
-    /// Sends all events until now, and then `CaughtUp`.
+    /// Sends the events that are still in the ring buffer, followed by `CaughtUp`.
     async fn forward_until_now(&mut self) {
         let now = clock::ktime();
         self.forward_after_pending([]).await;
@@ -143,8 +145,8 @@ impl ProbeForwarder {
         }
     }
 
-    /// Sends the events that are still in the ring buffer, and then `events`, which are newer. The engine relies on
-    /// this order.
+    /// Sends the events that are still in the ring buffer, followed by the newer ones in the argument `events`. The
+    /// engine relies on getting older events first.
     async fn forward_after_pending(&mut self, events: impl IntoIterator<Item = KernelEvent>) {
         let mut all = Vec::new();
         self.probes.drain(&mut all);
@@ -153,7 +155,7 @@ impl ProbeForwarder {
     }
 
     async fn forward(&self, events: Vec<KernelEvent>) {
-        // The engine ends after this task, so an error means that the engine's thread panicked.
+        // The engine normally runs until this task has ended, so an error means that the engine's thread panicked.
         if !events.is_empty() && self.engine.send(EngineMessage::Events(events)).await.is_err() {
             warn!("the engine has stopped");
         }
@@ -190,7 +192,8 @@ fn new_interval(period: Duration) -> Interval {
 pub(super) struct ScopeUpdater {
     /// The addresses that the probes trace. `None` before `attach`.
     probes: Option<TraceScope>,
-    /// This node. `None` if the user has set the scope, because pods then do not change it.
+    /// The name of this node, whose pods are traced. `None` if the user has fixed the traced addresses with
+    /// `--pod-cidr` or `--scope all`.
     node: Option<Name>,
     /// The podCIDRs of this node.
     ranges: Vec<IpNet>,
@@ -201,13 +204,13 @@ pub(super) struct ScopeUpdater {
 #[derive(Debug, Default)]
 struct UncoveredPods {
     known: Vec<(ObjectKey, Vec<IpNet>)>,
-    /// Addresses of deleted pods, with the time of the deletion. They are still traced for a while, so that a record
-    /// explains why a call to them fails.
+    /// Addresses of deleted pods, with the time of the deletion. The probes trace these addresses for a while longer,
+    /// so that a failed call to a deleted pod still gets a record.
     gone: VecDeque<(Ktime, Vec<IpNet>)>,
 }
 
-/// How long the addresses of deleted pods are traced. For the same time, the engine still attributes such an address to
-/// the deleted pod.
+/// How long the addresses of deleted pods are traced. The engine attributes such an address to the deleted pod for
+/// equally long.
 const TRACE_DELETED: Duration = Duration::from_mins(5);
 
 impl ScopeUpdater {
@@ -256,7 +259,7 @@ impl ScopeUpdater {
         }
     }
 
-    /// Stops tracing the addresses of pods that were deleted long ago.
+    /// Stops tracing the addresses of pods that were deleted at least `TRACE_DELETED` ago.
     pub(super) fn expire(&mut self, now: Ktime) {
         while self.pods.gone.front().is_some_and(|(at, _)| now.since(*at) >= TRACE_DELETED) {
             let Some((_, ips)) = self.pods.gone.pop_front() else { return };

@@ -72,7 +72,7 @@ struct KnownFacts {
     changed: Timestamp,
     /// The number of objects with values that this version cannot read.
     unread: usize,
-    /// The first of these objects, as examples.
+    /// A few examples of the objects that `unread` counts.
     unread_first: Vec<String>,
 }
 
@@ -121,7 +121,8 @@ impl DaemonStatus {
         clock::ktime().since(Ktime(self.engine_active.load(Relaxed))) < ENGINE_TIMEOUT
     }
 
-    /// Sets the hooks as they are after the start, and logs what is missing.
+    /// Stores the initial state of the hooks. Logs the hooks that could not be attached, and the structure fields that
+    /// this kernel lacks.
     pub(super) fn set_hooks(&self, hooks: &[HookStatus], missing: &[FieldStatus]) {
         let hooks: Vec<Hook> = hooks.iter().map(|status| self.describe_hook(status)).collect();
         info!("{} of {} hooks attached", hooks.iter().filter(|hook| hook.attached).count(), hooks.len());
@@ -132,7 +133,8 @@ impl DaemonStatus {
     }
 
     fn describe_hook(&self, HookStatus { name, required, state, without, missed, run_time: _ }: &HookStatus) -> Hook {
-        // A disabled probe has no value in the metric, because the value 0 would trigger an alert.
+        // Leave a probe out of the metric if the user has disabled it. Its value would be 0, which would trigger an
+        // alert.
         if *state != HookState::Off {
             self.metrics.set_probe(name, *state == HookState::Attached, without);
         }
@@ -222,7 +224,7 @@ impl DaemonStatus {
         self.metrics.set_unreadable(kind, count);
     }
 
-    /// Counts a Kubernetes Event. The error is the reason why it was not written.
+    /// Counts a Kubernetes Event. If it could not be written, `written` is an `Err` with the reason.
     pub(super) fn count_kubernetes_event(&self, written: Result<(), String>) {
         self.with_state(|state| {
             let events = state.kubernetes_events.get_or_insert_default();
@@ -301,7 +303,7 @@ impl DaemonStatus {
             kinds.extend(state.watched.keys().map(|watched| watched.kind.fact_kind()));
             let status_of = |kind| {
                 let known = state.facts.get(&kind);
-                // Report the least healthy watch of each kind.
+                // A kind may have several watches. If one of them has a problem, report that watch.
                 let states = state.watched.iter().filter(|(watched, _)| watched.kind.fact_kind() == kind);
                 let worst = states.max_by_key(|(_, state)| state.problem().is_some());
                 FactsStatus {
@@ -330,8 +332,8 @@ impl DaemonStatus {
         )
     }
 
-    /// Returns the counts, without the time of the oldest record. Only `report` looks for this time, because the search
-    /// reads the whole backlog.
+    /// Returns the counts, with `oldest` set to `None`. Finding the oldest record takes a scan of the whole backlog, so
+    /// only `report` does it.
     fn record_counts(&self) -> RecordCounts {
         let journal = |count: fn(&JournalCounts) -> &AtomicU64| {
             self.journal.as_deref().map_or(0, |counts| count(counts).load(Relaxed))

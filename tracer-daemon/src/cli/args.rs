@@ -17,10 +17,11 @@ use std::str::FromStr;
 use std::time::Duration;
 use tracer_engine::verdict::Class;
 
-/// The smallest size of the journal and of the export's queue. A smaller journal would be rotated after few records.
+/// The smallest value of `--journal-size` and `--otlp-queue`. A smaller journal would be rotated after few records.
 const MIN_SIZE: u64 = 64 << 10;
 
-// The arguments of `run`. Each of them except `--config` and hidden ones is also a key of the configuration file.
+// The arguments of `run`. Each can also be set as a key in the configuration file, except `--config` and the hidden
+// arguments.
 #[derive(Debug, Args)]
 pub struct RunArgs {
     /// Read the cluster's objects from YAML or JSON, as `kubectl get -o yaml` prints it: a file, a directory, or - for
@@ -436,7 +437,7 @@ pub enum TimeArg {
 }
 
 impl ClientProtocol {
-    /// Returns the value of `send` in a question.
+    /// Returns the text that stands for this protocol in `CallQuestion::send`.
     pub fn code(self) -> &'static str {
         match self {
             Self::Http => "http",

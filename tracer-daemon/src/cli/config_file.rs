@@ -3,8 +3,8 @@
 //! The keys are converted to flags, and the parser of the command line checks them. A flag on the command line and an
 //! environment variable have priority over a key.
 //!
-//! Error messages name the place and what is expected there. They never contain text of the file. Otherwise, every user
-//! with access to `kubectl exec` could read a secret of the pod with `--config SECRET_FILE`.
+//! Error messages give the line and column, and what is expected there. They never quote the file. If they did, every
+//! user with access to `kubectl exec` could read a secret of the pod with `--config SECRET_FILE`.
 
 use super::{Cli, run_matches};
 use clap::error::{ContextKind, ContextValue};
@@ -70,7 +70,8 @@ fn known_flags() -> BTreeMap<String, Arg> {
         .collect()
 }
 
-/// Converts a key to one flag for each of its values.
+/// Converts a key to command-line flags, one for each value. For example, `facts = ["a", "b"]` becomes
+/// `--facts=a --facts=b`.
 fn to_flags(flag: &Arg, key: &str, value: &Spanned<DeValue<'_>>) -> Result<Vec<OsString>, String> {
     if let DeValue::Boolean(is_on) = value.get_ref() {
         let is_switch = flag.get_possible_values().iter().any(|value| value.get_name() == "on");
@@ -96,7 +97,8 @@ fn to_flags(flag: &Arg, key: &str, value: &Spanned<DeValue<'_>>) -> Result<Vec<O
     values.into_iter().map(|value| Ok(format!("--{key}={}", to_text(value)?).into())).collect()
 }
 
-/// Parses the flags of one key alone, so that an error can name the place of its value.
+/// Checks the flags that were made from one key. Each key is parsed separately, so that an error can point to the key's
+/// value in the file.
 fn check_flags(flags: &[OsString]) -> Result<(), String> {
     let args = ["mesh-tracer", "run"].into_iter().map(OsString::from).chain(flags.iter().cloned());
     Cli::command().try_get_matches_from(args).map(drop).map_err(|error| describe_expected(&error))

@@ -10,8 +10,8 @@ use std::any::Any;
 use std::net::IpAddr;
 use tracer_engine::verdict::{Cause, Class, Reason};
 
-/// The filters as clap parses and documents them. clap keeps the values of each flag in a list of its own, so
-/// `read_filters` restores the order of the command line.
+/// The filters as clap parses and documents them. This struct has a separate list for each flag, which loses the order
+/// among different flags. `read_filters` restores this order.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Filters (combined with \"or\" if repeated, with \"and\" if different)")]
 pub(super) struct FilterArgs {

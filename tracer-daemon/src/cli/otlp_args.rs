@@ -27,7 +27,7 @@ pub struct OtlpArgs {
     pub variables: OtelVariables,
 }
 
-/// An environment variable that is set. Error messages contain its name.
+/// The value of an environment variable, with the variable's name for error messages.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct OtelVariable {
     pub name: String,
@@ -51,7 +51,7 @@ pub struct OtelVariables {
 }
 
 impl OtelVariables {
-    /// Reads the variables with `find`, which returns the value of a variable. A variable for logs, such as
+    /// Reads the variables. The function `find` looks up one variable by its name. A variable for logs, such as
     /// `OTEL_EXPORTER_OTLP_LOGS_HEADERS`, has priority over the general one, `OTEL_EXPORTER_OTLP_HEADERS`.
     pub fn read(find: impl Fn(&str) -> Option<String>) -> Self {
         let find = |name: &str| find(name).filter(|value| !value.is_empty());

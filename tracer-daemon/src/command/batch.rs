@@ -8,8 +8,8 @@ use tracer_api::{BatchError, BatchQuestion, InvalidQuestion};
 /// The maximum length of a question in bytes.
 const MAX_QUESTION: u64 = 1 << 20;
 
-/// An iterator over the questions of a batch. An invalid line is an item too, so that the answers keep the order of the
-/// lines.
+/// An iterator over the questions of a batch. An invalid line yields an error item, so that its error is printed at the
+/// right position among the answers.
 pub(super) struct QuestionReader<R> {
     lines: BufReader<R>,
     line: Vec<u8>,
@@ -23,8 +23,8 @@ impl<R: Read> QuestionReader<R> {
         Self { lines: BufReader::new(questions), line: Vec::new(), number: 0, invalid: 0, first_invalid: None }
     }
 
-    /// Returns whether no further question has arrived yet. If so, the caller must flush the answers, because the
-    /// sender may wait for them before it sends more questions.
+    /// Returns `true` if the read buffer holds no further question. In that case, flush the answers before reading on:
+    /// the program that sends the questions may be waiting for the answers before it sends more.
     pub(super) fn is_drained(&self) -> bool {
         self.lines.buffer().trim_ascii().is_empty()
     }

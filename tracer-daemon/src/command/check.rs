@@ -12,8 +12,8 @@ use tracer_probes::{FieldStatus, HookState, ProbeConfig, ProbeError, Probes};
 use tracer_system::process;
 
 const BTF: &str = "/sys/kernel/btf/vmlinux";
-/// The probes call `bpf_get_socket_cookie`. eBPF tracing programs can do this since Linux 5.12, and the next long-term
-/// kernel is 5.15.
+/// The oldest supported kernel. The probes call `bpf_get_socket_cookie`, which eBPF tracing programs can use since
+/// Linux 5.12. The first long-term kernel after 5.12 is 5.15.
 const MIN_KERNEL: (u32, u32) = (5, 15);
 /// The capabilities that tracing needs, each with its name, number and purpose.
 const CAPABILITIES: [(&str, u32, &str); 3] = [
@@ -32,7 +32,7 @@ pub struct CheckOptions {
     pub facts: Vec<PathBuf>,
 }
 
-/// An item that `check` examines. Without it, tracing fails or shows less.
+/// An item that `check` examines. If a requirement is not met, tracing fails or shows less.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Requirement {
     name: String,
@@ -44,15 +44,15 @@ struct Requirement {
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum RequirementState {
     Met,
-    /// Tracing works without it, but shows less.
+    /// The requirement is not met. Tracing works, but shows less.
     Degraded {
         fix: String,
     },
-    /// Tracing cannot start.
+    /// The requirement is not met, and tracing cannot start.
     Unmet {
         fix: String,
     },
-    /// Not checked, because another requirement is not met or because the user did not ask for it.
+    /// The check was skipped: either it depends on an unmet requirement, or the user did not ask for it.
     Skipped,
 }
 
@@ -80,7 +80,7 @@ fn show(requirements: &[Requirement], out: &mut (impl Write + ?Sized)) -> io::Re
     Ok(())
 }
 
-/// Checks all requirements, each after the requirements that it depends on.
+/// Checks all requirements. In the result, each requirement comes after those that it depends on.
 fn check_all(options: &CheckOptions) -> Vec<Requirement> {
     let CheckOptions { cgroup2, node, facts } = options;
     let mut all =
@@ -117,7 +117,7 @@ fn check_btf(path: &Path) -> Requirement {
 
 fn check_cgroup2(path: Option<&Path>) -> Requirement {
     if let Some(path) = path {
-        // `check_hooks` shows whether this path is a cgroup2 mount.
+        // Accept the user's path here. If it is not a cgroup2 mount, `check_hooks` reports the error.
         return requirement("cgroup2", RequirementState::Met, path.display());
     }
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
@@ -150,8 +150,8 @@ fn check_capabilities(status: &str) -> Vec<Requirement> {
                 return requirement(name, RequirementState::Met, format_args!("to {purpose}"));
             }
             // The kernel accepts CAP_SYS_ADMIN instead of CAP_BPF and CAP_PERFMON, and since Linux 6.9 also instead of
-            // CAP_NET_ADMIN. On older kernels, CAP_NET_ADMIN may be missing although it is shown as met here.
-            // `check_hooks` then finds the problem.
+            // CAP_NET_ADMIN. On an older kernel, this branch wrongly shows a missing CAP_NET_ADMIN as met, but
+            // `check_hooks` still finds the problem.
             if has(SYS_ADMIN) {
                 return requirement(
                     name,
@@ -196,7 +196,8 @@ fn check_hooks(cgroup2: Option<PathBuf>) -> Vec<Requirement> {
     hooks.chain(fields).collect()
 }
 
-/// Splits the message of the error: the part after the last semicolon is the fix.
+/// Converts the error into an unmet requirement. The part of the error's message after the last semicolon becomes the
+/// fix.
 fn describe_load_error(error: &ProbeError) -> Requirement {
     let message = error.to_string();
     let (details, fix) = message.rsplit_once("; ").unwrap_or((&message, "see the lines above"));

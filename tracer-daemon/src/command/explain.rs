@@ -1,7 +1,7 @@
 //! `mesh-tracer explain`: shows the steps and the verdict of a call, and how to repair it.
 //!
-//! The verdict of a possible call comes from the facts alone. An observed flow is explained by the daemon that reported
-//! it.
+//! The user can describe a possible call, or name an observed flow. For a possible call, the command computes the
+//! verdict from the facts alone. For an observed flow, it asks the daemon that reported the flow.
 
 mod answer_text;
 mod tokens;
@@ -38,8 +38,8 @@ pub struct CallQuestion {
     pub from: String,
     /// `ip:port`, or `[ip6]:port` for IPv6.
     pub to: String,
-    /// The first bytes of the client: `http`, `http2`, `tls`, `tcp` or `none`. Without a value, the answer covers
-    /// all of them.
+    /// The first bytes of the client: `http`, `http2`, `tls`, `tcp` or `none`. If this field is not set, the answer
+    /// covers all five cases.
     pub send: Option<String>,
     pub host: Option<String>,
     pub sni: Option<String>,
@@ -49,7 +49,7 @@ pub struct CallQuestion {
     /// The method of the request, `GET` by default.
     pub method: Option<String>,
     pub headers: Vec<(String, String)>,
-    /// The user id that the client runs with. `None` stands for any user except the proxy's.
+    /// The user id that the client runs with. `None` stands for any user id except the one that the proxy runs with.
     pub uid: Option<u32>,
     pub unknown_fields: Vec<String>,
 }
@@ -184,11 +184,11 @@ impl CallQuestion {
         })
     }
 
-    /// Returns the names of the fields that do not change the answer.
+    /// Returns the names of the fields that the user has set, but that have no effect on the answer.
     pub(super) fn ignored_fields(&self) -> Vec<String> {
         let is_http = matches!(self.send.as_deref(), Some("http" | "http2"));
-        // Without `send`, the answer also covers HTTP requests, with any Host. So it depends on the path, the method
-        // and the headers, but not on `host`.
+        // If `send` is not set, the answer covers every protocol, including HTTP. The path, the method and the headers
+        // are used for the HTTP case. `host` is ignored, because the answer covers every possible Host.
         let may_be_http = is_http || self.send.is_none();
         let is_tls = self.send.as_deref() == Some("tls");
         let mut ignored = self.unknown_fields.clone();

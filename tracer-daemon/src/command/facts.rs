@@ -16,7 +16,7 @@ use tracing::warn;
 /// The command gives up on an API server after this time without progress.
 const API_SERVER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The time of all facts and calls, because a snapshot has no history.
+/// The timestamp for all facts and simulated calls. One constant is enough, because a snapshot has no history.
 pub(super) const NOW: Ktime = Ktime(0);
 
 /// The facts of a cluster at one point in time.
@@ -25,7 +25,7 @@ pub struct ClusterSnapshot {
     pub index: Index,
     /// Objects that could not be read. Every answer names them, except the answers of `impact --calls`.
     pub left_out: Vec<String>,
-    /// The advice if a question names a pod that is not among the facts.
+    /// The advice that the user gets after asking about a pod that is not among the facts.
     pub missing_pod_hint: &'static str,
 }
 
@@ -78,7 +78,8 @@ async fn read_cluster(target: ApiTarget, istio: IstioInstallation) -> Result<Clu
     Ok(ClusterSnapshot::new(deltas, left_out, "choose a pod that exists (kubectl get pods -A)"))
 }
 
-/// Logs all values that this version cannot read, because an answer names only those that it depends on.
+/// Logs all values that this version of mesh-tracer cannot read. Only the log lists them all: an answer names an unread
+/// value only if the answer depends on it.
 fn warn_about_unread_values(deltas: &[Delta]) {
     for unread in deltas.iter().filter_map(Delta::unread) {
         warn!("facts: {unread}; the rest of the object is used");

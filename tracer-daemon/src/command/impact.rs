@@ -34,8 +34,8 @@ use tracer_kube::watch::ApiTarget;
 use tracer_kube::{FactsLocation, IstioInstallation, Manifests};
 use tracing::warn;
 
-/// The largest number of groups for which fixes are searched. More would take too long, because each fix is tried
-/// together with all earlier fixes.
+/// The largest number of groups of broken connections for which `impact` looks for a fix. More would take too long,
+/// because each fix is tried together with all earlier fixes.
 const MAX_FIXED_GROUPS: usize = 64;
 
 #[derive(Clone, Debug)]
@@ -50,10 +50,11 @@ pub struct ImpactOptions {
 #[derive(Clone, Debug)]
 pub struct ImpactSource {
     pub connections: ConnectionSource,
-    /// If `None`, the facts come from the tape, or from where the daemons read theirs.
+    /// If `None`, the facts come from the same place as the connections: from the tape, or from the cluster or files
+    /// that the daemons read.
     pub facts: Option<FactsSource>,
-    /// The cluster in which this program runs, if it runs in a pod. `impact` can read the facts from this cluster if
-    /// this node's daemon does not read them from files.
+    /// The cluster in which this program runs, if it runs in a pod. By default, `impact` reads the facts from this
+    /// cluster if the connections come from this node's daemon and that daemon uses an API server.
     pub own_cluster: Option<ApiTarget>,
     pub istio: IstioInstallation,
 }
@@ -62,7 +63,7 @@ pub struct ImpactSource {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ConnectionSource {
     Records(RecordSource),
-    /// Files of `run --inventory`. Those of several nodes are merged.
+    /// Files that `run --inventory` wrote. The files of several nodes are merged.
     Inventories(Vec<PathBuf>),
 }
 
@@ -233,8 +234,8 @@ fn to_public(ChangedObject { kind, key, action }: &ChangedObject) -> ObjectImpac
     ObjectImpact { object: format!("{} {key}", kind.name()), action: action.code().into() }
 }
 
-/// Finds fixes for the groups of connections that break, and adds each fix to its group. `examples` has the index of
-/// one connection for each group.
+/// Finds fixes for the groups of connections that break, and adds each fix to its group. For each group, `examples` has
+/// the index in `connections` of one connection that represents the group.
 fn find_fixes(
     changed: &mut ChangedFacts<'_>,
     groups: &mut [ImpactGroup],
@@ -335,8 +336,8 @@ async fn read_input(source: &ImpactSource) -> Result<ImpactInput, CommandError> 
             (index, NOW, left_out)
         }
     };
-    // If the pod of a client has ended, such as the pod of a CronJob, it is missing from the facts. The inventory still
-    // has it.
+    // A client may have no pod in the facts any more, for example a CronJob between two runs. The inventory has kept a
+    // copy of one of its pods, so add this copy to the facts.
     restore_ended_pods(&mut index, seen.inventory.lock().client_pods(), as_of);
     Ok(ImpactInput { index, as_of, left_out, seen })
 }
@@ -358,8 +359,8 @@ async fn find_facts(source: &ConnectionSource, own_cluster: Option<&ApiTarget>) 
             if let (true, Some(cluster)) = (files.is_empty(), own_cluster) {
                 return Ok(FactsSource::Cluster(cluster.clone()));
             }
-            // The status has absolute paths, so the path for `--facts -` ends with `/-`. The daemon's standard input
-            // cannot be read again.
+            // If the daemon was started with `--facts -`, it read the facts from its stdin, which this command cannot
+            // read. The status makes all paths absolute, so `-` appears there as a path that ends with `/-`.
             if files.is_empty() || files.iter().any(|file| file.ends_with("/-")) {
                 return Err(missing("cannot read the facts of this node's daemon"));
             }

@@ -32,8 +32,8 @@ pub struct ObserveOptions {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ObserveSummary {
     pub shown: u64,
-    /// The number of flows that are shown only as a part of a count. For example, a record that stands for 5 similar
-    /// flows describes one of them, and adds 4 here.
+    /// The number of flows that the shown records count but do not describe. For example, a record that stands for 5
+    /// similar flows describes only one of them. It adds 1 to `shown` and 4 to `folded`.
     pub folded: u64,
     /// The number of flows that were left out, because they are kubelet probes, metric scrapes or control plane
     /// traffic.
@@ -45,7 +45,8 @@ pub struct ObserveSummary {
     pub end: StreamEnd,
 }
 
-/// Writes records to `out` until the source ends or `interrupted` is ready. The caller prints the summary.
+/// Writes records to `out` until the source ends or the future `interrupted` completes. Returns the summary without
+/// printing it.
 pub async fn observe(
     options: ObserveOptions,
     out: &mut (impl Write + ?Sized),
@@ -55,7 +56,8 @@ pub async fn observe(
     let mut interrupted = std::pin::pin!(interrupted);
     let mut summary = ObserveSummary::default();
     let mut pending = VecDeque::new();
-    // `--last` holds records back until the end of the backlog. New records are shown at once.
+    // With `--last N`, the newest N records wait in `pending` until the backlog ends. Records that arrive after the
+    // backlog are shown at once.
     let mut limit = options.last;
     loop {
         let item = tokio::select! {
@@ -106,7 +108,8 @@ impl ObserveOptions {
         }
     }
 
-    /// Returns the record of a line if it has to be shown. Adds losses, invalid lines and hidden flows to the summary.
+    /// Returns the record in `line` if the options select it. Adds losses, invalid lines and hidden flows to the
+    /// summary.
     fn select(&self, line: Result<Line, InvalidLine>, summary: &mut ObserveSummary) -> Option<Box<Record>> {
         let record = match line {
             Ok(Line::Record(record)) => record,

@@ -1,7 +1,7 @@
 //! `mesh-tracer page`: serves a page that shows flows in a browser.
 //!
-//! It listens on loopback only. Other users of the machine can connect to loopback too, so the URL of the page contains
-//! a secret.
+//! The server listens on loopback only. Other users of the machine can connect to loopback too, so the URL of the page
+//! contains a secret.
 
 mod guard;
 
@@ -66,7 +66,7 @@ const SECURITY_HEADERS: [(&str, &str); 5] = [
     ("cross-origin-opener-policy", "same-origin"),
 ];
 
-/// The capacity of the channel between the source and a browser.
+/// The capacity of the channel that carries records to one browser. Each item is a chunk of several lines.
 const MAX_WAITING_CHUNKS: usize = 8;
 /// The number of bytes after which a chunk is sent, even if more lines are available.
 const CHUNK_SIZE: usize = 64 << 10;
@@ -76,7 +76,7 @@ const MAX_MANIFESTS: usize = 16 << 20;
 #[derive(Debug)]
 pub struct PageOptions {
     pub source: RecordSource,
-    /// The connections and facts with which manifests are evaluated.
+    /// The source of the connections and facts that the view `impact` needs to evaluate manifests.
     pub impact: ImpactSource,
     /// Port 0 means any free port.
     pub listen: SocketAddr,
@@ -85,22 +85,22 @@ pub struct PageOptions {
 #[derive(Debug)]
 struct PageServer {
     source: RecordSource,
-    /// `None` for recordings.
+    /// `None` if `source` is a recording, which has no running daemon.
     daemons: Option<DaemonClient>,
-    /// The lock lets only one request at a time evaluate a change, because this needs much memory for a large cluster.
+    /// Evaluating a change needs a lot of memory in a large cluster. The lock allows only one evaluation at a time.
     impact: Arc<Mutex<ImpactSource>>,
     guard: PageGuard,
 }
 
 type PageBody = Either<Full<Bytes>, RecordBody>;
 
-/// A response body with the lines of the source.
+/// A response body that streams the lines of a `RecordSource`.
 #[derive(Debug)]
 struct RecordBody {
     chunks: Receiver<Bytes>,
 }
 
-/// Writes the address of the page to `out` and serves it until `interrupted` is ready.
+/// Writes the URL of the page to `out`, and serves the page until the future `interrupted` completes.
 pub async fn page(
     options: PageOptions,
     out: &mut (impl Write + ?Sized),
@@ -132,7 +132,8 @@ pub async fn page(
 /// Serves one connection until the browser closes it.
 async fn serve_connection(stream: TcpStream, slot: ConnectionSlot, server: Arc<PageServer>) {
     let service = service_fn(|request| {
-        // The listener may evict connections to make room, but it never evicts a connection that has sent the secret.
+        // The listener may close connections to make room for new ones. `exempt` protects a connection once it has sent
+        // the secret.
         if server.guard.admit(&request).is_ok() {
             slot.exempt();
         }
@@ -181,7 +182,8 @@ impl PageServer {
         full_response(StatusCode::OK, JSON_LINES, lines.collect::<String>())
     }
 
-    /// Returns one line for each group of flows: its fix. The fixes of all groups can be applied together.
+    /// Returns one line for each group of flow ids, with the fix for that group. The fixes of all groups can be applied
+    /// together.
     async fn fixes(&self, groups: &[Vec<String>]) -> Response<PageBody> {
         let Some(daemons) = &self.daemons else { return error_response(&client::no_daemon()) };
         let reports = daemons.fix_flows(groups).await;
@@ -195,7 +197,8 @@ impl PageServer {
             return full_response(StatusCode::PAYLOAD_TOO_LARGE, PLAIN_TEXT, "the manifests are too large\n");
         };
         let manifests = manifests.to_bytes();
-        // The evaluation keeps the lock even if the browser closes the connection.
+        // The evaluation continues even if the browser closes the connection. The guard of the lock moves into the
+        // blocking task, so that the lock is held until the evaluation ends.
         let (source, runtime) = (Arc::clone(&self.impact).lock_owned().await, Handle::current());
         // The evaluation takes seconds for a large cluster. It must not block this thread, which also serves the flows.
         let answer = tokio::task::spawn_blocking(move || {
@@ -217,7 +220,8 @@ impl PageServer {
     }
 }
 
-/// Parses groups of flow ids, such as `n1-1-1+n1-1-7,n1-1-3`.
+/// Parses groups of flow ids, such as `n1-1-1+n1-1-7,n1-1-3`. Commas separate the groups, and `+` separates the ids in
+/// a group.
 fn parse_groups(path: &str) -> Option<Vec<Vec<String>>> {
     let parse_group = |group: &str| group.split('+').map(|id| is_flow_id(id).then(|| id.to_owned())).collect();
     path.split(',').map(parse_group).collect()
@@ -255,8 +259,8 @@ fn response(status: StatusCode, media_type: &'static str, body: PageBody) -> Res
 
 /// Returns a body with the backlog and all new lines.
 ///
-/// If the browser stops reading, the channel to it fills up, and this program stops reading from the daemon. The daemon
-/// then skips records, reports their number, and finally closes the connection.
+/// If the browser stops reading, the channel to the browser fills up, and `mesh-tracer page` stops reading from the
+/// daemon. The daemon treats it like any slow reader: it skips records, reports their number, and finally disconnects.
 async fn stream_records(source: &RecordSource) -> Result<RecordBody, CommandError> {
     let request = ObserveRequest { backlog: Backlog::All, follow: true, ..ObserveRequest::default() };
     let stream = RecordStream::open(source, request).await?;
@@ -275,14 +279,15 @@ async fn stream_records(source: &RecordSource) -> Result<RecordBody, CommandErro
             let _ = sender.send(Bytes::copy_from_slice(Refusal { error }.to_line().as_bytes())).await;
         }
         if is_recorded {
-            // If the response ended, the page would request the whole recording again.
+            // Keep the response open. The page reconnects whenever the response ends, and would load the whole
+            // recording again.
             sender.closed().await;
         }
     });
     Ok(RecordBody { chunks })
 }
 
-/// Sends all lines of the stream. Returns how it ended, or `None` if the browser closed the connection.
+/// Sends all lines of the stream. Returns how the stream ended, or `None` if the browser closed the connection.
 async fn send_chunks(mut stream: RecordStream, sender: &Sender<Bytes>) -> Option<Result<StreamEnd, CommandError>> {
     loop {
         let mut item = tokio::select! {

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::thread;
 use tracer_api::Request;
 
-/// Runs until the answer ends or the client closes `input`.
+/// Relays one request. Runs until the daemon's answer ends, or until the command that started `relay` closes `input`.
 pub fn relay(
     socket: &Path,
     mut input: impl BufRead + Send + 'static,
@@ -26,8 +26,9 @@ pub fn relay(
         Ok((daemon.try_clone()?, daemon))
     };
     let (connection, mut daemon) = connect().map_err(|error| socket_error(socket, &error))?;
-    // A client closes `input` when it needs no more lines. The new thread then closes the connection to the daemon,
-    // which ends the copy below. If the answer ends first, the thread ends with the process.
+    // The remote command closes `input` when it needs no more lines. The thread below waits for the end of `input` and
+    // closes the connection to the daemon, which makes `io::copy` return. If the answer ends first, the thread keeps
+    // waiting until the process exits.
     thread::spawn(move || {
         while input.fill_buf().is_ok_and(|rest| !rest.is_empty()) {
             let length = input.fill_buf().map_or(0, <[u8]>::len);

@@ -1,6 +1,7 @@
 //! `mesh-tracer replay`: prints the records that a daemon wrote while it recorded a tape.
 //!
-//! A tape has only the inputs of the engine. The replay makes the same records from them again.
+//! A tape has only the inputs of the engine. The replay runs the engine on these inputs, which produces the same
+//! records again.
 
 use crate::exit::{CommandAnswer, CommandError};
 use crate::replay::{Replay, ReplayCounts};
@@ -9,7 +10,7 @@ use anyhow::{Error, anyhow};
 use std::fmt;
 use std::io::{BufRead, Write};
 
-/// The contents of a tape in numbers.
+/// The summary of a replay: the origin of the tape, the counts of inputs and records, and whether the tape ends early.
 #[derive(Debug)]
 pub struct ReplaySummary {
     header: TapeHeader,
@@ -20,8 +21,8 @@ pub struct ReplaySummary {
 
 /// Writes all records to `out`.
 ///
-/// Returns `No` if the tape ends early, for example because the daemon was killed. If the tape is damaged, writes the
-/// records from the inputs before the damage, and then returns an error.
+/// Returns `CommandAnswer::No` if the tape ends early, for example because the daemon was killed. If the tape is
+/// damaged, writes the records from the inputs before the damage, and then returns an error.
 pub fn replay(
     tape: impl BufRead,
     out: &mut (impl Write + ?Sized),

@@ -9,7 +9,8 @@ use bytesize::ByteSize;
 use std::io::{self, Write};
 use tracer_api::{EventCount, ExportStatus, FactsStatus, Hook, KubernetesEventCounts, Status};
 
-/// Shows the status of each daemon. Returns `No` if something does not work, or if a node is missing.
+/// Shows the status of each daemon. Returns `CommandAnswer::No` if a daemon has a problem, or if the status of a node
+/// cannot be read.
 pub async fn status(
     source: &RecordSource,
     format: AnswerFormat,

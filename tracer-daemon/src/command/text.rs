@@ -1,6 +1,7 @@
 //! Colours and phrases that the text output of all commands has in common.
 //!
-//! Colours only repeat what the text shows. They are also distinct for people who cannot distinguish red and green.
+//! No information is shown by colour alone. The colours are chosen so that people with red-green colour blindness can
+//! distinguish them.
 
 use anstyle::{AnsiColor, Style};
 use std::fmt::{self, Write};
@@ -22,8 +23,8 @@ pub(super) fn paint(text: &str, style: Style) -> String {
     format!("{style}{text}{style:#}")
 }
 
-/// Returns where a rejected or undetermined flow ended, such as `, ends in the network`. Returns an empty text for
-/// other flows, and if the place is unknown.
+/// Returns where a rejected or undetermined flow ended, such as `, ends in the network`. Returns an empty string if the
+/// flow has another class or the place is unknown.
 pub(super) fn describe_end(class: &str, ended_at: Option<&Code>) -> String {
     let place = ended_at.filter(|_| matches!(class, "rejected" | "undetermined"));
     match place.map(|place| &**place) {
@@ -69,7 +70,8 @@ pub(super) fn join_endpoints(client: &str, server: &str, width: usize) -> String
     format!("{}{ARROW}{}", elide_middle(client, left), elide_middle(server, width - left))
 }
 
-/// Shortens a name in its middle. The beginning has the namespace, and the end distinguishes the pods of a workload.
+/// Shortens a name by cutting out its middle. Both ends matter: the beginning has the namespace, and the end
+/// distinguishes the pods of a workload.
 fn elide_middle(name: &str, width: usize) -> String {
     let chars: Vec<char> = name.chars().collect();
     if chars.len() <= width {
@@ -87,8 +89,8 @@ pub(super) fn elide_end(text: &str, width: usize) -> String {
     text.chars().take(width.saturating_sub(1)).chain(['…']).collect()
 }
 
-/// Writes how the fix lowers protection, the verdict after the fix, and the fix's shell commands. The commands are not
-/// indented, because the end mark of a here-document must be at the start of its line.
+/// Writes a fix in three parts: warnings if it lowers protection, the verdict after the fix, and its shell commands.
+/// The commands are not indented, because the closing delimiter of a here-document must be at the start of its line.
 pub(super) fn write_fix(
     patched: Option<&PatchedVerdict>,
     lowers_protection: &[String],
@@ -113,8 +115,8 @@ pub(super) fn format_age(seconds: u64) -> String {
     }
 }
 
-/// Writes text in lines of at most `columns` characters. The first line begins with `margin`. Spaces indent the other
-/// lines to the same column.
+/// Writes text in lines of at most `columns` characters. The first line begins with `margin`. The other lines are
+/// indented by the width of `margin`.
 pub(super) fn write_wrapped(
     text: &str,
     margin: &str,

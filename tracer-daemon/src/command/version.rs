@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use tracer_api::{DaemonVersion, IstioVersion, Status, Versions};
 
-/// Prints the versions, and an error for each daemon that does not answer. Returns `No` if there is such an error.
+/// Prints the versions, and an error for each daemon that does not answer. Returns `CommandAnswer::No` if there is such
+/// an error.
 pub async fn version(
     source: &RecordSource,
     format: AnswerFormat,
@@ -27,7 +28,7 @@ pub async fn version(
     .and_then(|()| out.flush())
     .map_err(CommandError::output)?;
     for error in &errors {
-        // If stderr is closed, the exit status shows that the answer is incomplete.
+        // Ignore a failed write. Even if stderr is closed, the exit status shows that the answer is incomplete.
         let _ = writeln!(io::stderr(), "mesh-tracer: {error}");
     }
     Ok(if errors.is_empty() { CommandAnswer::Yes } else { CommandAnswer::No })

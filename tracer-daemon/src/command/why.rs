@@ -1,7 +1,7 @@
 //! `mesh-tracer why`: shows what went wrong with the flows of a pod, a workload or a Service.
 //!
-//! The answer groups the failed flows by cause, and has a remedy for each cause. It also lists the reasons why it may
-//! be incomplete.
+//! The answer groups the failed flows by cause, and has a remedy for each cause. If the answer may be incomplete, it
+//! also lists the reasons.
 
 mod answer_text;
 mod flows;
@@ -22,7 +22,8 @@ use std::str::FromStr;
 use tracer_api::{Backlog, FixReport, ObserveRequest, Problem, Record, SearchTexts, VERSION, WhyAnswer};
 use tracer_text::shell_word;
 
-/// The subject in the answer if the user named none. No object can have this name, because it contains a space.
+/// The name that the answer shows if the user named no pod, workload or Service. No object can have this name, because
+/// it contains a space.
 const ALL_PODS: &str = "all pods";
 
 #[derive(Debug)]
@@ -36,22 +37,22 @@ pub struct WhyOptions {
     pub format: AnswerFormat,
     /// The maximum width of text output.
     pub columns: usize,
-    /// The classes for which the command returns `No`.
+    /// The verdict classes, such as `rejected`, that make the command return `CommandAnswer::No`.
     pub fail_on: Vec<String>,
 }
 
 /// The pod, the workload or the Service that the user asks about. The default is every pod.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Subject {
-    /// `None` if the user gave none. The name must then exist in only one namespace.
+    /// `None` if the user gave no namespace. In that case, `why` fails if it finds the name in several namespaces.
     namespace: Option<String>,
     /// Empty if the user asks about every pod.
     name: String,
-    /// The workloads behind the Service with this name, each as namespace and workload name.
+    /// If `name` is a Service: the workloads behind it, each as namespace and workload name.
     backing_workloads: BTreeSet<(String, String)>,
 }
 
-/// Writes the answer to `out`. Returns `No` if a flow has a class in `fail_on`.
+/// Writes the answer to `out`. Returns `CommandAnswer::No` if a flow has a class in `fail_on`.
 pub async fn why(options: WhyOptions, out: &mut (impl Write + ?Sized)) -> Result<CommandAnswer, CommandError> {
     let answer = find_answer(&options).await?;
     match options.format {
@@ -71,8 +72,9 @@ async fn find_answer(options: &WhyOptions) -> Result<WhyAnswer, CommandError> {
     let mut subject = subject.clone();
     let mut result = read_records(source, &subject, range).await?;
     if subject.add_backing_workloads(result.flows.backing_workloads()) {
-        // The first search misses calls to the addresses of the Service's pods, because their records do not name the
-        // Service. Search again, now also for the workloads behind the Service.
+        // The subject is a Service, and the first search has found workloads behind it. That search missed calls that
+        // went directly to a pod IP, because the record of such a call does not name the Service. Search again, now
+        // also for these workloads.
         result = read_records(source, &subject, range).await?;
     }
     let name = subject.full_name(result.flows.namespaces())?;
@@ -102,7 +104,8 @@ async fn read_records(
     }
     let request = ObserveRequest { backlog: Backlog::All, follow: false, texts: subject.search_texts(), status: true };
     let mut stream = RecordStream::open(source, request).await?;
-    // While `-A` waits for nodes, progress messages name rejected flows. Name only those of the subject.
+    // With `--all-nodes`, progress messages show rejected flows while some nodes have not answered yet. Limit these
+    // messages to the flows of the subject.
     let wanted = subject.clone();
     stream.set_progress_filter(move |record| {
         record.traffic == "app"
@@ -130,7 +133,8 @@ async fn read_records(
     Ok(result)
 }
 
-/// Adds the fixes from the daemons, which know the facts. `daemons` is `None` for recordings.
+/// Adds a fix to each problem. The daemons compute the fixes, because that requires the facts of the cluster. `daemons`
+/// is `None` for recordings.
 async fn add_fixes(daemons: Option<&DaemonClient>, problems: &mut [Problem]) {
     // A flow with a symptom, such as an answer that is not HTTP, has reached the application. Its route needs no fix.
     let mut fixable: Vec<_> = problems.iter_mut().filter(|problem| problem.symptom.is_none()).collect();
@@ -160,9 +164,9 @@ impl Subject {
     /// Returns the namespaces in which the record shows the subject. The result is empty if neither the client nor the
     /// server of the record is the subject.
     ///
-    /// The item `""` means that the record is about the subject, but does not show its namespace. This is so if the
-    /// subject is every pod, or if it is a Service and the record names only a workload behind it. That workload may be
-    /// in another namespace than the Service.
+    /// The item `""` means that the record is about the subject, but does not show the subject's namespace. This
+    /// happens in two cases. Either the subject is every pod, or the subject is a Service and the record names only a
+    /// workload behind it. The namespace of that workload may differ from the namespace of the Service.
     fn namespaces_in<'r>(&self, record: &'r Record) -> impl Iterator<Item = &'r str> {
         let all_pods = self.is_all_pods().then_some("");
         let service = record.server.service.as_deref().and_then(|service| service.split_once('/'));
@@ -179,9 +183,9 @@ impl Subject {
         endpoints.chain(service).chain(all_pods).collect::<BTreeSet<_>>().into_iter()
     }
 
-    /// Returns the server's workload if the client called it through the Service with the subject's name. Returns
-    /// `None` if the workload has the same namespace and name as the Service, because a search for this name already
-    /// finds the workload.
+    /// Returns the server's workload if the subject is a Service and the client called this Service. Returns `None` if
+    /// the workload has the same namespace and name as the Service, because the search for the subject already finds
+    /// such a workload.
     fn backing_workload(&self, record: &Record) -> Option<(String, String)> {
         let (namespace, name) = record.server.service.as_deref()?.split_once('/')?;
         let (own_namespace, workload) = (record.server.namespace.as_deref()?, record.server.workload.as_deref()?);
@@ -201,12 +205,14 @@ impl Subject {
         self.name.is_empty()
     }
 
-    /// Returns search texts. The JSON of each record of the subject contains at least one of them.
+    /// Returns substrings that select lines before they are parsed. Every record of the subject contains at least one
+    /// of these substrings in its JSON.
     fn search_texts(&self) -> SearchTexts {
         if self.is_all_pods() {
             return SearchTexts(vec![vec![r#""reporter":"#.to_owned()]]);
         }
-        // In the JSON, each name is at the end of a string, such as `"pod":"web-0"` or `"service":"shop/web"`.
+        // In the JSON, each name is at the end of a string, such as `"pod":"web-0"` or `"service":"shop/web"`, so the
+        // closing quote is part of the substring.
         let names = self.backing_workloads.iter().map(|(_, workload)| workload).chain([&self.name]);
         SearchTexts(vec![names.map(|name| format!("{name}\"")).collect()])
     }

@@ -1,5 +1,5 @@
-//! The settings of the export by OpenTelemetry: flags, and the environment variables that all OpenTelemetry programs
-//! read (<https://opentelemetry.io/docs/specs/otel/protocol/exporter/>).
+//! The settings of the OpenTelemetry export. They come from flags, and from the environment variables that all
+//! OpenTelemetry programs read (<https://opentelemetry.io/docs/specs/otel/protocol/exporter/>).
 
 use crate::cli::{OtelVariable, OtelVariables, OtlpArgs};
 use crate::http_client::{ClientIdentity, TlsFiles};
@@ -20,12 +20,12 @@ pub struct OtlpConfig {
     pub collector: Collector,
     /// Attributes of every record, as key and value.
     pub resource: Vec<(String, String)>,
-    /// The classes whose flows are exported one by one.
+    /// The verdict classes, such as `rejected`, whose flows are exported one by one.
     pub full: Vec<Class>,
-    /// The time that one summary covers. A summary is one record for all flows of a distinct connection, except those
-    /// that are exported one by one.
+    /// The time that one summary covers. A summary is one record for all flows of a distinct connection in this time.
+    /// Flows that are exported one by one are not in a summary.
     pub summary_interval: Duration,
-    /// The number of compressed bytes that may wait for the collector.
+    /// The size limit of the queue for the collector, in bytes after compression.
     pub queue_size: usize,
 }
 
@@ -119,8 +119,9 @@ impl OtlpConfig {
     }
 }
 
-/// Returns the URL for logs. The flag has priority over the variables. Appends `LOGS_PATH`, but not to
-/// `OTEL_EXPORTER_OTLP_LOGS_ENDPOINT`, which is already the complete URL.
+/// Returns the URL for logs. `--otlp-endpoint` has priority over the environment variables.
+/// `OTEL_EXPORTER_OTLP_LOGS_ENDPOINT` is already the complete URL. The other two settings are base URLs, to which
+/// `LOGS_PATH` is appended.
 fn find_endpoint(flag: Option<String>, variables: &OtelVariables) -> Result<Option<Uri>, OtlpConfigError> {
     let OtelVariables { endpoint, logs_endpoint, .. } = variables;
     let below = |base: &str| format!("{}/{LOGS_PATH}", base.trim_end_matches('/'));

@@ -22,21 +22,21 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of lines after which a stream yields to other tasks, such as the one that waits for signals. Reading a
 /// file does not yield by itself.
 const LINES_PER_TURN: u32 = 256;
-/// The length at which a line is split. All lines of a journal are shorter. The parts of a split line do not count as
-/// records.
+/// The maximum length of a line, in bytes. The daemon never writes such a long line. A longer line is split, and its
+/// parts count as invalid lines.
 const MAX_LINE: usize = 16 << 20;
-/// The number of lines that the thread `stdin` may read ahead.
+/// The number of lines that the thread of `StdinStream` may read ahead.
 const CHANNEL_LINES: usize = 256;
 
-/// The lines of a journal: first those of its predecessor (`FILE.1`), then its own. With `follow`, the stream continues
-/// in the new file after a rotation.
+/// The lines of a journal. The stream first reads the predecessor (`FILE.1`, the file that was rotated out), and then
+/// `FILE` itself. With `follow`, the stream continues in the new file after a rotation.
 #[derive(Debug)]
 pub(crate) struct JournalStream {
     path: PathBuf,
     file: JournalFile,
     /// The predecessor, until it is read to its end.
     previous: Option<JournalFile>,
-    /// The file that was read before `file`.
+    /// The id of the file that was read before `file`. It keeps the stream from reading that file again as `FILE.1`.
     read_before: Option<FileId>,
     follow: bool,
     is_backlog_read: bool,
@@ -51,8 +51,8 @@ struct JournalFile {
     id: FileId,
 }
 
-/// The inode and the creation time of a file. The inode alone is not enough, because a new file can get that of a
-/// deleted one.
+/// The inode and the creation time of a file. The inode alone is not enough, because a new file can reuse the inode of
+/// a deleted file.
 type FileId = (u64, Option<SystemTime>);
 
 /// The lines of stdin, as they arrive.
@@ -86,7 +86,8 @@ impl JournalStream {
                 "cannot read the journal {path}: {error}; try a file that `run --journal FILE` wrote"
             ))
         })?;
-        // If the journal was rotated between the two calls of `open`, both return the same file.
+        // If the journal was rotated since the `open` above, `FILE.1` is the file that is already open. Comparing the
+        // ids avoids reading it twice.
         let previous = JournalFile::open(&predecessor(path)).ok().filter(|previous| previous.id != file.id);
         Ok(Self {
             path: path.to_owned(),
@@ -144,8 +145,9 @@ impl JournalStream {
         StreamItem::Line(SourceLine::new(line))
     }
 
-    /// Opens the new file if the journal was rotated or truncated, and returns whether it was. The old file may have
-    /// received more lines before the rotation, so `next` first reads it to its end.
+    /// Opens the new file if the journal was rotated or truncated. Returns whether a file was opened. The old file
+    /// moves to `self.previous`, because it may have received more lines just before the rotation. The method `next`
+    /// reads these lines first.
     fn reopen_if_rotated(&mut self) -> Result<bool, CommandError> {
         if !self.follow {
             return Ok(false);
@@ -155,7 +157,8 @@ impl JournalStream {
         if metadata.ino() == self.file.id.0 && metadata.len() >= position {
             return Ok(false);
         }
-        // If the journal was rotated twice since the last check, its predecessor is also new, and is read first.
+        // If the journal was rotated twice since the last check, `FILE.1` is a file that this stream has not read yet.
+        // Continue with that file instead of `FILE`.
         let is_new = |file: &JournalFile| ![Some(self.file.id), self.read_before].contains(&Some(file.id));
         let skipped = JournalFile::open(&predecessor(&self.path)).ok().filter(is_new);
         let next = match skipped {
@@ -173,7 +176,8 @@ impl JournalStream {
 }
 
 impl StdinStream {
-    /// Starts a thread that reads stdin, because a read cannot be cancelled.
+    /// Starts a thread that reads stdin. A read from stdin blocks and cannot be cancelled, so it must not run in an
+    /// async task.
     pub(super) fn open() -> Result<Self, CommandError> {
         let (sender, lines) = channel(CHANNEL_LINES);
         let read = move || {
@@ -209,8 +213,8 @@ impl StdinStream {
 }
 
 impl StdinCopy {
-    /// Copies stdin to a temporary file. Also returns the path of the file, which is deleted when the `StdinCopy` is
-    /// dropped.
+    /// Copies stdin to a temporary file. Returns the `StdinCopy` and the path of the file. Dropping the `StdinCopy`
+    /// deletes the file.
     ///
     /// A command that searches backwards, or reads its source several times, needs a file.
     pub fn create() -> io::Result<(Self, PathBuf)> {
@@ -252,7 +256,8 @@ impl TapeStream {
         Ok(Self { path: path.to_owned(), replay, damage: None, line_count: 0 })
     }
 
-    /// Returns the next item. This is cancel safe, because the only await comes before the replay continues.
+    /// Returns the next item. This is cancel safe, because the only `await` comes before a record is taken from the
+    /// replay.
     pub(super) async fn next(&mut self) -> StreamItem {
         self.line_count += 1;
         if self.line_count.is_multiple_of(LINES_PER_TURN) {

@@ -62,11 +62,12 @@ impl Filters {
         })
     }
 
-    /// Returns groups of texts, by which a daemon or a store can search its records without parsing them. The JSON of
-    /// each record that passes the filters contains at least one text of every group.
+    /// Returns groups of texts (substrings) that let a daemon or a store preselect records without parsing them. The
+    /// JSON of each record that passes the filters contains at least one text of every group.
     ///
-    /// With `of_both_reports`, filters on the verdict or the reporter add no texts. Only one of a connection's two
-    /// reports may pass such a filter, but the caller needs both to choose the better one.
+    /// The client's node and the server's node each report a connection. Set `of_both_reports` if the two reports will
+    /// be merged, which keeps the better one. The merge needs both reports, but a filter on the verdict or the reporter
+    /// might match only one of them. With `of_both_reports`, such filters therefore add no texts.
     pub(crate) fn search_texts(&self, of_both_reports: bool) -> SearchTexts {
         let is_used =
             |filter: &&Filter| !(filter.negated || of_both_reports && filter.condition.can_differ_between_reports());
@@ -79,8 +80,9 @@ impl Filters {
             }
             kinds.push(kind);
             let same_kind = positive().filter(|condition| discriminant(*condition) == kind);
-            // If one of the conditions has no text, add no group. A group would exclude records that meet only this
-            // condition.
+            // Add a group only if every condition of this kind has a text. For example, in
+            // `--ip 10.0.0.1 --ip 10.1.0.0/16` the range has no text. A group with only `10.0.0.1` would wrongly
+            // exclude the records in the range.
             groups.extend(same_kind.map(FilterCondition::search_text).collect::<Option<Vec<_>>>());
         }
         SearchTexts(groups)
@@ -93,7 +95,7 @@ impl FilterCondition {
         matches!(self, Self::Class(_) | Self::Reason(_) | Self::Cause(_) | Self::Reporter(_))
     }
 
-    /// Returns a text that is in the JSON of each record that meets the condition, if there is one.
+    /// Returns a text that occurs in the JSON of every matching record. Returns `None` for a port or an address range.
     fn search_text(&self) -> Option<String> {
         let text = match self {
             Self::Namespace(name)

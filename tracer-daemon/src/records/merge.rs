@@ -11,7 +11,8 @@ use tracer_engine::record::FlowOutcome;
 
 /// The number of lines that may wait for the reports of other nodes. If there are more, the earliest are returned.
 const MAX_WAITING: usize = 100_000;
-/// The number of returned connections to remember. A second report of such a connection is dropped.
+/// The number of connections to remember after the merger has returned their report. If the other node's report of such
+/// a connection arrives later, it is dropped.
 const MAX_RETURNED: usize = 65_536;
 
 /// The time of a record in nanoseconds, and its number in the order of arrival.
@@ -20,7 +21,8 @@ type SortKey = (i128, u64);
 #[derive(Debug, Default)]
 pub(super) struct ReportMerger {
     waiting: BTreeMap<SortKey, SourceLine>,
-    /// The keys of waiting records, by the field `handshake`. Both reports of a connection have the same handshake.
+    /// The keys of waiting records, by their `Record::handshake`. This field identifies a connection: it has the same
+    /// value in both reports.
     waiting_by_handshake: HashMap<String, SortKey>,
     /// Handshakes of the returned records.
     returned: HashSet<String>,
@@ -81,8 +83,9 @@ impl ReportMerger {
         lines
     }
 
-    /// Ends the current round, which began at the last call of this function. Returns the lines that arrived in earlier
-    /// rounds: each has waited at least one whole round for the report of the connection's other node.
+    /// Ends the current round. A live stream calls this function on a timer, and a round is the time between two calls.
+    /// Returns the lines that arrived before the current round began. Each of them has waited at least one whole round
+    /// for the other node's report.
     pub(super) fn end_round(&mut self) -> Vec<SourceLine> {
         let due: Vec<SortKey> =
             self.waiting.keys().filter(|(_, arrival)| *arrival <= self.round_start).copied().collect();
@@ -117,11 +120,13 @@ fn sort_time(line: &SourceLine) -> i128 {
     line.record().map_or(i128::MIN, |record| record.time.as_nanosecond())
 }
 
-/// Returns the handshake that both reports of a connection have, or `None` for a line that is always kept:
+/// Returns the handshake that both reports of a connection have, or `None` for a line that must never be dropped as a
+/// duplicate:
 ///
 /// - a revision, because it corrects a record that may have been returned already,
-/// - a record for many flows, because its handshake is only that of the last flow,
-/// - the first record of a connect without an answer, because the same node reports the connect again at its end.
+/// - a record for many flows, because its handshake identifies only the last of these flows,
+/// - a `still-connecting` record (an unanswered SYN), because the same node later reports the result with the same
+///   handshake.
 fn shared_handshake(line: &SourceLine) -> Option<&str> {
     let is_final = |record: &&Record| {
         record.revises.is_none() && record.repeated.is_none() && record.outcome != FlowOutcome::StillConnecting.code()
@@ -130,8 +135,8 @@ fn shared_handshake(line: &SourceLine) -> Option<&str> {
 }
 
 /// Returns whether `line` is the better of two reports of one connection. A report with a verdict is better than an
-/// `undetermined` one. If both or neither have a verdict, the source's report is better, because only the source knows
-/// the address that the client connected to.
+/// `undetermined` one. In a tie, the source's report is better, because only the source knows the address that the
+/// client connected to.
 fn is_more_informative(line: &SourceLine, other: Option<&SourceLine>) -> bool {
     let rank = |record: &Record| (record.class != "undetermined", record.reporter == "source");
     line.record().map(rank) > other.and_then(SourceLine::record).map(rank)
@@ -183,8 +188,8 @@ mod tests {
         assert_eq!(ids(std::iter::from_fn(|| merger.pop_first())), ["caller", "many"]);
     }
 
-    /// A connect that fails late has two records with the same handshake: one while its SYN is unanswered, and one at
-    /// its end. The merger returns both.
+    /// A connect that times out has two records with the same handshake: one while its SYN is unanswered, and one when
+    /// it fails. The merger returns both.
     #[test]
     fn keeps_the_end_of_a_connect_without_an_answer() {
         let mut merger = ReportMerger::default();

@@ -1,7 +1,7 @@
 //! Reads records from a VictoriaLogs database, in which an OpenTelemetry collector has stored them.
 //!
-//! The time range and the texts that a command searches for are part of the query, so the store sends only few records.
-//! Log messages that are neither records nor notices of loss are skipped and counted.
+//! The query contains the time range and the command's search texts, so the store sends only the matching records. The
+//! store may also return log messages of other programs. These are skipped and counted as invalid lines.
 
 use super::merge::ReportMerger;
 use super::{SourceLine, StreamEnd, StreamItem};
@@ -23,11 +23,11 @@ use std::time::Duration;
 use tracer_api::SearchTexts;
 use tracer_text::{message, read_json};
 
-/// Longer than the 30 s after which VictoriaLogs itself ends a query.
+/// The time to wait for the store. It is longer than the query timeout of VictoriaLogs itself, which is 30 s.
 const TIMEOUT: Duration = Duration::from_secs(40);
 /// The longest time between the two reports of a connection, one from each node.
 const REPORT_DELAY: SignedDuration = SignedDuration::from_secs(10);
-/// Longer than any line that VictoriaLogs stores.
+/// The maximum length of a line, in bytes. VictoriaLogs stores only shorter lines.
 const MAX_LINE: usize = 4 << 20;
 const LONGEST_ERROR: usize = 64 << 10;
 
@@ -57,7 +57,7 @@ pub(crate) struct StoreStream {
     is_backlog_returned: bool,
 }
 
-/// A line of the answer.
+/// A line of the response from VictoriaLogs.
 #[derive(Deserialize)]
 struct LogMessage {
     #[serde(rename = "_msg", default, deserialize_with = "tracer_text::embedded_document")]
@@ -68,7 +68,8 @@ impl RecordStore {
     /// Returns a query in LogsQL.
     fn query(&self, SearchTexts(groups): &SearchTexts) -> String {
         let Self { since, until, .. } = self;
-        // The texts are names and codes, which JSON quotes in the same way as LogsQL.
+        // Quote each text as a JSON string. The texts are only names and codes, and for these, JSON and LogsQL use the
+        // same quoting.
         let phrase = |text: &String| format!("_msg:{}", serde_json::Value::from(text.as_str()));
         let any = |texts: &Vec<String>| format!("({})", texts.iter().map(phrase).collect::<Vec<_>>().join(" or "));
         let is_record = vec![r#""reporter":"#.to_owned()];
@@ -113,7 +114,7 @@ impl StoreStream {
         })
     }
 
-    /// Returns the next item. Cancel safe: data is taken only after the await.
+    /// Returns the next item. This is cancel safe: data is consumed only after the `await` has completed.
     pub(super) async fn next(&mut self) -> Result<StreamItem, CommandError> {
         loop {
             if let Some(line) = self.ready.pop_front() {
@@ -172,7 +173,7 @@ impl StoreStream {
         };
         let line = SourceLine::new(text);
         // The lines are sorted by time, and the second report of a connection is at most `REPORT_DELAY` later than the
-        // first. So records from before the time `complete` need not wait any longer.
+        // first. Records older than `complete` can therefore get no second report any more, and can leave the merger.
         let complete = line.record().and_then(|record| record.time.checked_sub(REPORT_DELAY).ok());
         if line.record().is_some() {
             self.merger.add(line);

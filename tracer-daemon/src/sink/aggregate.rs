@@ -1,9 +1,10 @@
 //! Limits the records of a pod that opens very many connections: similar flows become one record with a count. A port
 //! scan therefore takes only a bounded share of the journal and of the backlog.
 //!
-//! A full record describes one flow. Each pod gets `AT_ONCE` full records, and one more each second. Further flows of
-//! the pod are grouped by their workloads, port and reason. The first flow of a group is reported at once. The others
-//! are counted, and the count is reported at growing intervals.
+//! A full record describes one flow. Each pod has an allowance of full records, which works like a token bucket: it
+//! holds up to `AT_ONCE` records, and gains one each second. When the allowance is used up, the pod's further flows are
+//! grouped by their workloads, port and reason. The first flow of a group is reported immediately. The later flows are
+//! counted, and the count is reported at growing intervals.
 //!
 //! All times come from records and ticks, so that the replay of a tape emits the same lines.
 
@@ -17,17 +18,18 @@ use tracer_engine::net::Ktime;
 use tracer_engine::record::{Attribution, FlowRecord, Party, Traffic};
 use tracer_engine::verdict::{Class, Reason};
 
-/// The full records that a pod can get at once, and the time after which it gets one more.
+/// The largest allowance of a pod, in full records. The allowance gains one record per `ONE_MORE`.
 const AT_ONCE: u32 = 2048;
 const ONE_MORE: Duration = Duration::from_secs(1);
-/// The number of groups, for all pods together.
+/// The maximum number of groups, for all pods together.
 const GROUPS: usize = 512;
-/// The first and the longest interval between two records of a group. The interval doubles with each record.
+/// The pause between two records of a group starts at `FIRST_PAUSE`. It doubles with each record, up to
+/// `LONGEST_PAUSE`.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_mins(10);
-/// The shortest interval between two walks over all groups.
+/// The shortest interval between two scans of all groups in `FlowAggregator::tick`.
 const STEP: Duration = Duration::from_millis(100);
-/// A group ends if it has no flow for this long after its pause.
+/// A group is removed if its pause is over and no flow has arrived for this much additional time.
 const IDLE: Duration = Duration::from_mins(10);
 
 /// The flows that a record stands for.
@@ -54,12 +56,12 @@ pub type Emit<'e> = dyn FnMut(Box<FlowRecord>, Option<Repetition>) + 'e;
 /// Emits each flow as a record of its own, or as a part of a group.
 #[derive(Debug)]
 pub struct FlowAggregator {
-    /// The time at which each pod can again get `AT_ONCE` full records at once.
+    /// For each pod, the time at which its allowance is back at `AT_ONCE`.
     refilled: HashMap<RecordOwner, Ktime>,
     groups: FairStore<RecordOwner, FlowGroup>,
     tickets: HashMap<u64, Ticket>,
     hasher: RandomState,
-    /// The next time at which a group has a record to emit, or ends.
+    /// The next time at which a group must emit a record or be removed.
     due: Option<Ktime>,
 }
 
@@ -73,8 +75,8 @@ struct FlowGroup {
     pause: Duration,
 }
 
-/// The first part of a group's key. For a pod with too many groups, such as a pod that scans ports, it is the whole
-/// key.
+/// The first part of a group's key. If a pod has too many groups, for example because it scans ports, its new groups
+/// use only this part.
 #[derive(Hash)]
 struct CoarseKey<'r> {
     owner: &'r RecordOwner,
@@ -82,8 +84,8 @@ struct CoarseKey<'r> {
     reason: Option<Reason>,
     revises: Option<(Class, Option<Reason>)>,
     is_interim: bool,
-    /// Whether the client repeated its SYN. The export may send such flows one by one and all others in summaries
-    /// (`RecordExporter::is_full`), so a group must not contain both kinds.
+    /// Whether the client repeated its SYN. The OpenTelemetry export may send flows with a repeated SYN one by one, and
+    /// other flows in summaries (`RecordExporter::is_full`). A group must therefore not mix the two kinds.
     repeated_syn: bool,
 }
 
@@ -123,8 +125,8 @@ impl FlowAggregator {
         self.take(record, false, emit);
     }
 
-    /// Takes the interim report of a connect without an answer. If the report would have to wait in a group, it is
-    /// dropped, because the flow is reported again with its verdict.
+    /// Takes the interim report of a connect whose SYN is still unanswered. The report is either emitted immediately or
+    /// dropped; it never waits in a group. Dropping it is safe, because the flow is reported again with its verdict.
     pub fn take_interim(&mut self, record: Box<FlowRecord>, emit: &mut Emit<'_>) {
         self.take(record, true, emit);
     }
@@ -176,10 +178,10 @@ impl FlowAggregator {
         self.due = Some(self.due.map_or(due, |earliest| earliest.min(due)));
     }
 
-    /// Charges a full record to a pod. Returns `false` if its allowance is used up.
+    /// Takes one full record from the allowance of a pod. Returns `false` if the allowance is used up.
     fn charge(&mut self, owner: &RecordOwner, at: Ktime) -> bool {
         let Some(refilled) = self.refilled.get_mut(owner) else {
-            // Before the table grows, remove the pods that can again get `AT_ONCE` full records.
+            // Before the table grows, remove the pods whose allowance is back at `AT_ONCE`. They need no entry.
             if self.refilled.len() == self.refilled.capacity() {
                 self.refilled.retain(|_, refilled| *refilled > at);
             }
@@ -255,7 +257,8 @@ impl FlowGroup {
         }
     }
 
-    /// Returns when the group has a record to emit, or ends.
+    /// Returns the time at which the group must emit its waiting record. Without such a record, returns the time at
+    /// which the group is removed.
     fn due(&self) -> Ktime {
         if self.held.is_some() { self.next } else { self.next + IDLE }
     }

@@ -10,19 +10,19 @@ use tracer_engine::mesh::facts::ObjectKey;
 use tracer_engine::net::Name;
 use tracer_engine::record::{Attribution, FlowRecord, Reporter};
 
-/// In a full store, `has_room` grants an owner its nth value only if another owner has more than `MANY * n` values.
-/// With a smaller factor, two busy owners would evict each other's values all the time.
+/// The factor for `FairStore::has_room`. In a full store, an owner may grow to `n` values only if another owner has
+/// more than `MANY * n` values. With a smaller factor, two busy owners would evict each other's values all the time.
 const MANY: usize = 8;
 
-/// Values by owner, each with its place in the order of arrival.
+/// Values of type `T`, kept in the order of arrival. Each has an owner of type `O`.
 #[derive(Debug)]
 pub(super) struct FairStore<O, T> {
     capacity: usize,
     next: u64,
     values: BTreeMap<Ticket, (O, T)>,
     owners: HashMap<O, BTreeSet<Ticket>>,
-    /// The number of values of each owner, and the ticket of its oldest value. The last entry has the value to evict
-    /// next.
+    /// One entry for each owner: the number of its values, and the ticket of its oldest value. The set is sorted, so
+    /// the ticket in its last entry is the next to be evicted.
     sizes: BTreeSet<(usize, Reverse<Ticket>)>,
 }
 
@@ -58,7 +58,7 @@ impl<O: Clone + Eq + Hash, T> FairStore<O, T> {
         self.values.get_mut(&ticket).map(|(_, value)| value)
     }
 
-    /// Makes a value the newest of all. Its old ticket becomes invalid.
+    /// Makes a value the newest in the store, and returns its new ticket. The old ticket becomes invalid.
     pub(super) fn renew(&mut self, ticket: Ticket) -> Option<Ticket> {
         let (owner, value) = self.take(ticket)?;
         Some(self.push(owner, value).0)
@@ -113,7 +113,7 @@ impl<O: Clone + Eq + Hash, T> FairStore<O, T> {
 ///
 /// A pod cannot forge this identity. For the local endpoint of a flow, the socket's cgroup proves the identity. For the
 /// remote endpoint, a completed handshake proves it. Other values of a record, such as ports and payloads, do not
-/// identify an owner, because a hostile pod can choose many of them.
+/// identify an owner, because a hostile pod could vary them to appear as many owners.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) enum RecordOwner {
     Pod(ObjectKey),
@@ -123,8 +123,8 @@ pub(super) enum RecordOwner {
 }
 
 impl RecordOwner {
-    /// Returns the client if its identity is proven. If the destination's node reported the flow, returns the server
-    /// instead of an unproven client.
+    /// Returns the owner of a record, which is the client if its identity is proven. If the client is unproven and the
+    /// destination's node reported the flow, the owner is the server.
     pub(super) fn of(record: &FlowRecord) -> Self {
         let FlowRecord { reporter, client, server, handshake, .. } = record;
         match reporter {

@@ -1,6 +1,7 @@
 //! The HTTP port (`--listen`): GET of `/metrics`, `/livez` and `/readyz`, and nothing else.
 //!
-//! The port may be open to the whole cluster. Flows are therefore available only through the unix socket.
+//! The port may be open to the whole cluster. It therefore serves no flows; they are available only through the unix
+//! socket.
 
 mod scrape;
 
@@ -33,13 +34,13 @@ use tracing::{debug, warn};
 const ACCEPT_QUEUE: i32 = 4096;
 /// The time in which a client must send the head of its request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
-/// A client that reads nothing of its response for this long is disconnected.
+/// A client is disconnected if it stops reading its response for this long.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest time that a connection stays open, idle or not. Prometheus reconnects automatically.
 const CONNECTION_TIMEOUT: Duration = Duration::from_mins(2);
 const HEAD_BYTES: usize = 16 << 10;
 
-/// The state that the three paths report.
+/// The state that `/metrics`, `/readyz` and `/livez` report.
 #[derive(Clone)]
 pub struct HttpState {
     pub metrics: Arc<Exposition>,
@@ -88,8 +89,8 @@ impl HttpListener {
         }
     }
 
-    /// Calls `serve` for every connection. A connection ends if it is evicted to make room for a new one. All
-    /// connections end when this future is dropped.
+    /// Calls `serve` for every connection. The number of connections is limited, so an old connection may be closed to
+    /// make room for a new one (see `ConnectionSlots`). All connections end when this future is dropped.
     pub async fn accept_each<F>(&self, serve: impl Fn(TcpStream, ConnectionSlot) -> F) -> Infallible
     where
         F: Future<Output = ()> + Send + 'static,
@@ -216,9 +217,9 @@ type EvictionHandle = Sender<Infallible>;
 /// The open connections of a listener. Their number is limited, because any pod may connect. At the limit, the listener
 /// closes an old connection for each new one.
 ///
-/// The listener first selects the client address with the most connections. Among these connections, it closes the one
-/// that was idle longest. A pod that opens many connections therefore loses only its own, and the probes of the kubelet
-/// can always connect.
+/// To choose the connection to close, the listener first finds the client address with the most connections. Among the
+/// connections from this address, it closes the one that was idle longest. A pod that opens many connections therefore
+/// loses only its own connections, and the probes of the kubelet can always connect.
 #[derive(Debug)]
 struct ConnectionSlots(Mutex<FairStore<IpAddr, EvictionHandle>>);
 
@@ -251,7 +252,7 @@ impl ConnectionSlots {
 }
 
 impl ConnectionSlot {
-    /// Marks the connection as used, because idle ones are evicted first.
+    /// Marks the connection as recently used. Connections that were idle longer are evicted before it.
     pub fn renew(&self) {
         let mut state = lock(&self.state);
         if let SlotState::Evictable(ticket) = &mut *state

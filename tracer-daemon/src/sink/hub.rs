@@ -1,7 +1,7 @@
 //! The backlog, and the distribution of new records to the readers of the socket.
 //!
-//! Both use a limited amount of memory. The backlog keeps `BACKLOG` records. A reader that is more than `LAG` records
-//! behind misses the oldest of them.
+//! Both use a limited amount of memory. The backlog keeps `BACKLOG` records. If a reader falls more than `LAG` records
+//! behind, it misses its oldest unread records.
 
 use super::OutputRecord;
 use super::fair::{FairStore, RecordOwner};
@@ -90,7 +90,8 @@ impl RecordHub {
             .ok_or_else(|| refused(format!("flow {id} is no longer in the daemon's memory; see `mesh-tracer observe`")))
     }
 
-    /// Returns the time since which the backlog is complete, or `None` if no record was evicted.
+    /// Returns the time of the newest evicted record: the backlog has every record after this time. Returns `None` if
+    /// no record was evicted.
     pub fn complete_since(&self) -> Option<Timestamp> {
         self.lock().evicted
     }
@@ -107,8 +108,8 @@ impl RecordHub {
         (state.backlog.iter().cloned().collect(), state.sender.as_ref().map(Sender::subscribe))
     }
 
-    /// Counts the records that a reader missed, and returns a notice with their number. A notice of zero records marks
-    /// the end of the backlog or of the stream.
+    /// Returns a notice that a reader has missed this many records, and adds the number to `self.skipped`. A notice of
+    /// zero records has another meaning: it marks the end of the backlog or of the stream.
     pub(super) fn loss_notice(&self, records: u64) -> JsonLine {
         self.skipped.fetch_add(records, Ordering::Relaxed);
         Loss { events: 0, records }.to_line(clock::wall(), &self.origin.node)

@@ -1,8 +1,9 @@
 //! The inventory: the distinct connections of the last 30 days, which `mesh-tracer impact` evaluates.
 //!
-//! All connections with the same client workload, destination, port and first bytes are one distinct connection. It
-//! has one entry, however often the client connects. Frequent connections therefore cannot evict rare ones, such as
-//! those of a weekly job. If the inventory is full, the clients with the most entries lose some of their entries.
+//! All connections with the same client workload, destination, port and first bytes are one distinct connection. A
+//! distinct connection has one entry, no matter how often the client connects. Frequent connections therefore cannot
+//! evict rare ones, such as those of a weekly job. If the inventory is full, the clients with the most entries lose
+//! some of their entries.
 
 pub mod file;
 mod recent;
@@ -24,8 +25,8 @@ use tracer_engine::walk::outcome::Call;
 
 /// The number of distinct connections that a daemon keeps. They take up to 10 MB.
 pub const MAX_CONNECTIONS: usize = 50_000;
-/// The memory limit for first bytes: on average, this number of bytes for each connection. Connections with equal first
-/// bytes share one copy.
+/// The memory budget for first bytes, in bytes per connection. Only the total is limited, to this number times the
+/// capacity of the inventory. Connections with equal first bytes share one copy.
 const SENT_BYTES_SIZE: usize = 64;
 /// A connection leaves the inventory if it had no flow for this long.
 const LIFETIME: SignedDuration = SignedDuration::from_hours(30 * 24);
@@ -51,21 +52,22 @@ pub struct Inventory {
 #[derive(Clone, Debug)]
 pub struct SharedInventory(Arc<Mutex<CountedInventory>>);
 
-/// An inventory, and the flows that it does not have yet.
+/// An inventory, and counters for recent flows that were not added to it yet.
 #[derive(Debug)]
 struct CountedInventory {
     inventory: Inventory,
     recent: RecentConnections,
 }
 
-/// The locked inventory, which includes the flows that `RecentConnections` had counted.
+/// A lock guard for the inventory. Taking the lock adds the pending counts from `RecentConnections`, so the inventory
+/// is up to date.
 #[derive(Debug)]
 pub struct LockedInventory<'i>(MutexGuard<'i, CountedInventory>);
 
 /// The statistics of a distinct connection.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct ConnectionStats {
-    /// The destination of the last connection, as an IPv6 address.
+    /// The destination IP of the last flow. An IPv4 address is stored as an IPv4-mapped IPv6 address.
     address: [u8; 16],
     pub count: u32,
     first: u32,
@@ -73,7 +75,7 @@ pub struct ConnectionStats {
     pub verdict: LastVerdict,
 }
 
-/// The verdict on the last connection.
+/// The verdict on the last flow of a distinct connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LastVerdict {
     pub class: Class,
@@ -82,7 +84,8 @@ pub struct LastVerdict {
     pub security: Security,
 }
 
-/// A [`DistinctConnection`] without its client, and the side that reported it.
+/// The key of a connection among the connections of one client. It has the `reporter`, and all fields of
+/// [`DistinctConnection`] except the client.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct ConnectionKey {
     server: Shared<Peer>,
@@ -92,7 +95,7 @@ struct ConnectionKey {
     reporter: Reporter,
 }
 
-/// A value that connections share. Equal values have the same address in memory.
+/// An interned value that connections share. Equal values use the same `Arc`, so comparing the pointers is enough.
 #[derive(Debug)]
 struct Shared<T>(Arc<T>);
 
@@ -104,7 +107,7 @@ struct InventoryClient {
 }
 
 impl Inventory {
-    /// Creates an empty inventory. It knows nothing from before `since`.
+    /// Creates an empty inventory. `since` is the beginning of the period that it covers.
     pub fn new(capacity: usize, since: Timestamp) -> Self {
         Self {
             clients: HashMap::new(),
@@ -119,7 +122,8 @@ impl Inventory {
         }
     }
 
-    /// Takes over the start time and the number of evictions of an earlier inventory, but not its connections.
+    /// Continues an earlier inventory, which covered the period from `since` to `until`. Takes over its start time and
+    /// its number of evictions. Its connections must be added separately.
     pub fn resume(&mut self, since: Timestamp, evicted: u64, until: Timestamp) {
         self.since = self.since.min(since);
         self.count_evicted(evicted, until);
@@ -142,7 +146,8 @@ impl Inventory {
         self.len == 0
     }
 
-    /// Adds the connection of a flow. Returns the client's pod if the caller should add it with `set_client_pod`.
+    /// Adds the connection of a flow. If the inventory still needs an example pod for this client, returns the key of
+    /// the client's pod. Look up that pod and pass it to `set_client_pod`.
     pub fn add_flow(&mut self, flow: &FlowRecord, at: Timestamp) -> Option<ObjectKey> {
         let call = relevant_call(flow)?;
         self.add_call(flow, connection_of(flow, call), ConnectionStats::of(flow, call, at))
@@ -161,7 +166,8 @@ impl Inventory {
         }
     }
 
-    /// Adds the connection of a record. Returns `false` if this is impossible, because the record has no first bytes.
+    /// Adds the connection of a record. Returns `false` if the record is relevant to the inventory but cannot be added,
+    /// because it has no first bytes.
     pub fn add_record(&mut self, record: &Record) -> bool {
         let reason = record.reason.as_deref().and_then(Reason::from_code);
         let is_connecting = record.outcome == FlowOutcome::StillConnecting.code();
@@ -187,8 +193,8 @@ impl Inventory {
         true
     }
 
-    /// Adds a distinct connection, for example from another inventory. Returns whether the caller should add the
-    /// client's pod with `set_client_pod`.
+    /// Adds a distinct connection, for example from another inventory. Returns whether the inventory still needs an
+    /// example pod for this client (see `set_client_pod`).
     pub fn add(&mut self, connection: DistinctConnection, reporter: Reporter, stats: ConnectionStats) -> bool {
         let DistinctConnection { client, server, port, sends, uid } = connection;
         let (server, sends) = (Shared::new(server, &mut self.servers), Shared::new(sends, &mut self.sends));
@@ -205,7 +211,8 @@ impl Inventory {
             inventory.len >= inventory.capacity
                 || inventory.sends_size > inventory.capacity.saturating_mul(SENT_BYTES_SIZE)
         };
-        // If only `key` and `self.sends` refer to the first bytes, they are new, and their memory is not counted yet.
+        // A count of 2 means that only `key` and `self.sends` refer to these first bytes. No other connection uses
+        // them, so `sends_size` does not include them yet.
         if Arc::strong_count(&key.sends.0) == 2 {
             self.sends_size += memory_size(&key.sends.0);
         }
@@ -247,7 +254,7 @@ impl Inventory {
         }
     }
 
-    /// Returns all connections with the side that reported them.
+    /// Returns each connection together with its reporter and its statistics.
     pub fn iter(&self) -> impl Iterator<Item = (DistinctConnection, Reporter, &ConnectionStats)> {
         self.clients.iter().flat_map(|(client, InventoryClient { connections, .. })| {
             connections.iter().map(|(key, stats)| (key.to_connection(client), key.reporter, stats))
@@ -259,15 +266,18 @@ impl Inventory {
         self.clients.values().filter_map(|client| client.pod.as_ref())
     }
 
-    /// Evicts one or more connections, and returns their number. All clients get the same limit, and only the clients
-    /// above this limit lose connections.
+    /// Evicts one or more connections, and returns their number. Computes one limit for the number of connections per
+    /// client. Only the clients above this limit lose connections.
     ///
-    /// A full inventory evicts several connections at once, because finding them takes a walk over all clients.
+    /// Choosing the connections takes a scan of all clients, so this function evicts a batch of about 1/64 of the
+    /// inventory.
     fn evict_some(&mut self) -> u64 {
         let before = self.len;
-        // All clients that are only known by an address count as one client. Otherwise, many new addresses could evict
-        // the connections of workloads. If there are fewer than two connections per client on average, all clients,
-        // including workloads, count as one client. Otherwise, the limit for each client would be 0.
+        // The clients in `sharing` count as one client, with one limit for all of them together. Clients that are known
+        // only by an address always share, so that a flood of new addresses cannot evict the connections of workloads.
+        //
+        // If the average client has fewer than two connections, the workloads share too. With so many small clients, a
+        // separate limit for each could come out as 0, which would evict everything.
         let shares_limit = self.clients.len() > before / 2;
         let (mut clients, mut sharing) = (Vec::new(), Vec::new());
         for (peer, client) in &mut self.clients {
@@ -288,7 +298,8 @@ impl Inventory {
         (before - self.len) as u64
     }
 
-    /// Removes clients, servers and first bytes without connections, and calculates the sizes again.
+    /// Removes the clients, servers and first bytes that no connection uses any more. Recomputes `len` and
+    /// `sends_size`.
     fn remove_unused(&mut self) {
         self.clients.retain(|_, client| !client.connections.is_empty());
         self.servers.retain(|server| Arc::strong_count(server) > 1);
@@ -312,9 +323,9 @@ fn find_limit(mut sizes: Vec<usize>, total: usize) -> usize {
     usize::MAX
 }
 
-/// Evicts the connections with the shortest time between their first and their last flow. If this time is the same for
-/// several connections, the newest of them is evicted first. The entries of a port scan therefore replace each other,
-/// and a weekly connection stays. The number of flows does not matter.
+/// Evicts `count` connections: those with the shortest time between their first and their last flow. In a tie, the
+/// newest connection is evicted first. Each entry of a port scan spans almost no time, so these entries replace each
+/// other, while a weekly connection stays. The number of flows does not matter.
 fn evict_newest(clients: &mut [&mut InventoryClient], count: usize) {
     if count == 0 {
         return;
@@ -332,7 +343,7 @@ fn evict_newest(clients: &mut [&mut InventoryClient], count: usize) {
     }
 }
 
-/// Returns the call of a flow, or `None` if the inventory does not keep such flows.
+/// Returns the `Call` that the engine simulated for a flow, or `None` if the inventory does not keep such flows.
 fn relevant_call(flow: &FlowRecord) -> Option<&Call> {
     // An unconfirmed client has not completed a handshake, so its address may be forged.
     let is_relevant = is_decided_by_istio(flow.verdict.reason)
@@ -347,8 +358,8 @@ fn connection_of(FlowRecord { client, server, .. }: &FlowRecord, call: &Call) ->
     DistinctConnection::new(client, server, call.to, &call.sends, call.uid)
 }
 
-/// Returns whether a flow with this reason shows a decision of Istio. For example, a refused connection does not show
-/// one.
+/// Returns whether Istio decided the outcome of a flow with this reason. For example, this is false for a connection
+/// that was refused or timed out.
 fn is_decided_by_istio(reason: Option<Reason>) -> bool {
     !matches!(
         reason,
@@ -377,7 +388,8 @@ impl SharedInventory {
         LockedInventory(counted)
     }
 
-    /// Adds the connection of a flow, as [`Inventory::add_flow`] does, but faster if the connection is a recent one.
+    /// Adds the connection of a flow, as [`Inventory::add_flow`] does, but faster if the connection is already in
+    /// `RecentConnections`.
     pub fn add_flow(&self, flow: &FlowRecord, at: Timestamp) -> Option<ObjectKey> {
         let call = relevant_call(flow)?;
         let stats = ConnectionStats::of(flow, call, at);
@@ -404,7 +416,7 @@ impl SharedInventory {
 }
 
 impl CountedInventory {
-    /// Adds the flows of recent connections to the inventory.
+    /// Moves the pending counts from `self.recent` into the inventory.
     fn add_recent(&mut self) {
         for recent in self.recent.drain() {
             if let Some(flows) = recent.flows {
@@ -442,7 +454,7 @@ impl ConnectionStats {
         Self::new(call.to.ip, u32::from(flow.revises.is_none()), at, at, (&flow.verdict).into())
     }
 
-    /// Returns the destination of the last connection.
+    /// Returns the destination IP of the last flow.
     pub fn address(&self) -> IpAddr {
         Ipv6Addr::from(self.address).to_canonical()
     }

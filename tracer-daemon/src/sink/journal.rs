@@ -2,7 +2,7 @@
 //!
 //! A separate thread writes the journal, so a slow or full disk never delays the engine. Records that cannot be written
 //! are counted, and a notice with their number precedes the next record. If a failed write leaves an incomplete line in
-//! a file, this line is removed, or ended with a newline before the next record.
+//! a file, this line is removed. If it cannot be removed, a newline separates it from the next record.
 
 use super::OutputRecord;
 use jiff::{SignedDuration, Timestamp};
@@ -33,7 +33,7 @@ pub enum JournalTarget {
 pub struct Journal {
     writer: JournalWriter,
     target: JournalTarget,
-    /// The number of lost lines since the last successful write, or `None` while writing works.
+    /// The number of lines that were lost since writes began to fail. `None` while writing works.
     failing: Option<u64>,
     /// The losses that no notice in the journal has reported yet.
     unreported: Loss,
@@ -116,7 +116,8 @@ impl Journal {
         }
     }
 
-    /// Counts a line that could not be written. If the line is a notice of a loss, adds the numbers of this notice.
+    /// Adds a line that could not be written to `self.unreported`. A record counts as one lost record. If the line is
+    /// itself a notice of a loss, its numbers are added instead, so that the next notice includes them.
     fn add_unreported(&mut self, line: &JsonLine) {
         let notice = line.contains(LOSS_TEXT).then(|| tracer_api::read_line(line));
         let Loss { events, records } = match notice {
@@ -138,7 +139,8 @@ impl Journal {
         Ok(())
     }
 
-    /// Logs the start and the end of a failure, but not each line that is lost in between.
+    /// Logs one message when writes begin to fail, and one when they work again. The failed writes in between are only
+    /// counted.
     fn log_failure(&mut self, lost: u64, error: Option<io::Error>) {
         match (error, self.failing.take()) {
             (None, None) => {}
@@ -184,7 +186,8 @@ fn write_to_stdout(stdout: &mut io::Stdout, lines: &[JsonLine]) -> Result<(usize
     }
 }
 
-/// The maximum number of records in the queue. A busy node produces that many in a second, and they take a few MB.
+/// The maximum number of records in `JournalQueue`. A busy node produces that many in a second. A full queue takes a
+/// few MB.
 const WAITING: usize = 4096;
 /// The maximum number of records that are written at once.
 const BATCH: usize = 512;
@@ -244,7 +247,8 @@ fn write_batches(mut journal: Journal, receiver: &Receiver<Arc<OutputRecord>>) -
     Ok(())
 }
 
-/// The maximum age of the records that a new daemon reads back from the journal. `why` covers the same time by default.
+/// The maximum age of the records that a new daemon reads back from the journal. By default, `mesh-tracer why` also
+/// looks back this far.
 const RECENT: SignedDuration = SignedDuration::from_mins(15);
 /// The maximum number of bytes that a new daemon reads from the end of each file.
 const LATEST_BYTES: u64 = 4 << 20;
@@ -261,8 +265,8 @@ fn read_latest_records(path: &Path, now: Timestamp) -> Vec<(Timestamp, JsonLine)
             if let Ok(Line::Record(record)) = tracer_api::read_line(line)
                 && now.duration_since(record.time).abs() < RECENT
             {
-                // Do not keep the original line: only the parsed record is free of characters that could control a
-                // terminal.
+                // Serialize the record again instead of keeping the original line. That line may contain characters
+                // that control a terminal, and parsing has removed them from the record.
                 lines.push((record.time, record.to_line()));
             }
         }
@@ -298,7 +302,7 @@ struct RotatingFile {
     batch: Vec<u8>,
 }
 
-/// A write that failed after `written` complete lines.
+/// A failed write. `written` is the number of complete lines that were written before the error.
 #[derive(Debug)]
 struct PartialWrite {
     written: usize,
@@ -353,7 +357,7 @@ impl RotatingFile {
     }
 
     fn rotate(&mut self) -> io::Result<()> {
-        // The new file has the same mode, so that all readers of the old one can read it.
+        // The new file gets the mode of the old file, so that the same users can read it.
         let mode = self.file.metadata()?.permissions().mode() & 0o777;
         match fs::rename(&self.path, predecessor(&self.path)) {
             // Another program has removed the file.
@@ -427,7 +431,8 @@ fn write_partly(to: &mut impl Write, bytes: &[u8]) -> (usize, Option<io::Error>)
     (bytes_written, None)
 }
 
-/// Returns the number of lines that are complete in the first `written` bytes, and their total length.
+/// Returns how many lines were written completely, and their total length. `written` is the number of bytes that were
+/// written.
 fn count_complete_lines(lines: &[JsonLine], written: usize) -> (usize, usize) {
     let mut bytes = 0;
     let count = lines

@@ -1,5 +1,5 @@
-//! Kubernetes Events (`--events`) for rejections that keep happening, so that `kubectl describe` shows them on the pod
-//! or Service that is called.
+//! Kubernetes Events (`--events`) for rejections that keep happening. `kubectl describe` shows these Events on the
+//! destination of the rejected calls, which is a pod or a Service.
 //!
 //! This module decides which Events are written and how often. `tracer_kube::event` writes them.
 
@@ -14,20 +14,22 @@ use tracer_engine::record::{Attribution, FlowOutcome, FlowRecord, LegKind, Party
 use tracer_engine::verdict::{Class, VerdictText};
 use tracer_system::clock::Epoch;
 
-/// The number of rejections that cause the first Event. A smaller number may be an accident.
+/// How often a rejection must happen before its first Event is written. Fewer rejections may be a temporary problem.
 const MIN_REJECTIONS: u64 = 3;
 /// After this time without a rejection, the count starts again.
 const RESET_AFTER: Duration = Duration::from_mins(10);
 /// The shortest interval between two Events for the same rejection.
 const REPEAT_INTERVAL: Duration = Duration::from_mins(5);
-/// The rate limit for the Events of all pods together: `AT_ONCE` Events immediately, and then one more in each interval
-/// of `ONE_MORE`. If one pod has caused nearly all Events, another pod may exceed the limit by one or two.
+/// The rate limit for the Events of all pods together is a token bucket. `AT_ONCE` is its size, and `ONE_MORE` is the
+/// time in which it regains one token. If one pod has used nearly all tokens, another pod still gets one or two Events
+/// from an empty bucket.
 const AT_ONCE: usize = 25;
 const ONE_MORE: Duration = Duration::from_secs(10);
-/// The number of different rejections that are counted. Beyond this limit, a new rejection evicts the oldest one of the
-/// pod with the most rejections.
+/// The maximum number of counters. Each `RejectionKey` has its own counter. At this limit, the pod with the most
+/// counters loses its oldest counter to make room.
 const COUNTED: usize = 1024;
-/// The longest note that the API accepts (`NoteLengthLimit`, pkg/apis/core/validation/events.go).
+/// The length of the longest Event note that the Kubernetes API accepts (`NoteLengthLimit`,
+/// pkg/apis/core/validation/events.go).
 const NOTE_BYTES: usize = 1024;
 
 /// A counter of rejections, which decides when to write an Event. Its memory and the rate of its Events are bounded.
@@ -36,7 +38,7 @@ pub struct EventCorrelator {
     node: Name,
     rejections: FairStore<RecordOwner, (RejectionKey, RejectionCount)>,
     tickets: HashMap<RejectionKey, Ticket>,
-    /// The Events that count towards `AT_ONCE`, each with the owner of its rejected flow.
+    /// The used tokens of the rate limit: one entry for each recent Event, charged to the owner of the rejected flow.
     recent: FairStore<RecordOwner, ()>,
     refilled: Ktime,
 }
@@ -56,7 +58,7 @@ pub struct RejectionEvent {
     pub count: u64,
 }
 
-/// The object that was called, which the Event belongs to.
+/// The object that an Event belongs to: the destination of the rejected call.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum InvolvedObject {
     Pod(ObjectKey),
@@ -119,7 +121,8 @@ impl EventCorrelator {
         self.recent.push(owner, ());
         rejection.reported = Some(at);
         let RejectionCount { first, last, count, reported: _ } = *rejection;
-        // `series` contains `first`, so there is a new Event when the count starts again.
+        // The series key contains the time of the first rejection. When the count starts again, this time changes, so
+        // Kubernetes gets a new Event instead of an update.
         let series = format!("{key:?} {}", first.0);
         let RejectionKey { regarding, reason_and_cause: (reason, _), .. } = key;
         Some(RejectionEvent {
@@ -133,8 +136,8 @@ impl EventCorrelator {
         })
     }
 
-    /// Returns the key of a new rejection of an application's call, or `None` for any other record. Also returns `None`
-    /// if there is no object for the Event, or if another node reports the rejection.
+    /// Returns the key under which a record is counted. Only new rejections of an application's calls have a key.
+    /// Returns `None` if the destination has no pod or Service for the Event, or if another node reports the rejection.
     fn rejection_key(&self, record: &FlowRecord) -> Option<RejectionKey> {
         let FlowRecord { client, server, verdict, traffic, revises, .. } = record;
         let reason = verdict.reason.filter(|_| verdict.class == Class::Rejected && *traffic == Traffic::App)?;
@@ -160,8 +163,8 @@ impl EventCorrelator {
     /// Returns whether this daemon leaves the Event to the daemon on the destination's node. That daemon also sees the
     /// rejection if the connection reached the pod.
     ///
-    /// Returns `false` for every call to a Service address. This daemon then writes an Event about the Service, and the
-    /// daemon on the destination's node may write one about the pod.
+    /// Returns `false` for every call to a Service address. Such a call can therefore cause two Events: this daemon
+    /// writes an Event about the Service, and the daemon on the destination's node may write another about the pod.
     fn is_reported_by_other_node(&self, record: &FlowRecord) -> bool {
         let FlowRecord { reporter, server, legs, .. } = record;
         let has_destination_legs = legs.iter().any(|leg| matches!(leg.kind, LegKind::Inbound | LegKind::Local));
@@ -185,7 +188,7 @@ impl EventCorrelator {
         ticket
     }
 
-    /// Allows more Events as time passes.
+    /// Refills the token bucket of the rate limit for the time that has passed.
     fn refill(&mut self, now: Ktime) {
         let since = now.since(self.refilled).as_nanos();
         let more = since / ONE_MORE.as_nanos();

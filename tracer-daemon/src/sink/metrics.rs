@@ -1,8 +1,10 @@
 //! Prometheus metrics (`docs/metrics.md`). Only this module uses the crate `prometheus-client`.
 //!
-//! One registry has three handles. The engine's thread counts every record with `FlowMetrics` before the record enters
-//! a queue. So the counts include records that a full queue loses. `DaemonMetrics` has the state of probes, facts and
-//! sinks. `Exposition` writes the metrics for a scrape.
+//! All metrics are in one registry, which has three handles: `FlowMetrics`, `DaemonMetrics` and `Exposition`.
+//!
+//! The engine's thread counts every record with `FlowMetrics` before the record enters the queue of any sink. The
+//! counts therefore include records that are later lost because a queue is full. `DaemonMetrics` has the state of
+//! probes, facts and sinks. `Exposition` writes the metrics for a scrape.
 
 mod daemon;
 mod flows;
@@ -50,11 +52,12 @@ pub fn register(options: &MetricsOptions) -> (FlowMetrics, DaemonMetrics, Arc<Ex
     (flows, daemon, Arc::new(Exposition::new(registry, scraped)))
 }
 
-/// The registry as text.
+/// The handle that writes the registry as text for a scrape.
 #[derive(Debug)]
 pub struct Exposition {
     registry: Registry,
-    /// Time of the last scrape. It shows `FlowMetrics` which series no scrape has read yet.
+    /// Time of the last scrape. `FlowMetrics` uses it to recognize series that were created later, and that no scrape
+    /// has read yet.
     scraped: Arc<AtomicU64>,
 }
 
@@ -76,7 +79,7 @@ impl Exposition {
         Ok(text)
     }
 
-    /// Writes the text in small parts, because the whole text has megabytes.
+    /// Writes the text to `out` in small parts, because the whole text can be several megabytes long.
     pub fn write(&self, format: ExpositionFormat, mut out: &mut dyn Write) -> fmt::Result {
         self.scraped.store(clock::ktime().0, Ordering::Relaxed);
         match format {
@@ -103,7 +106,8 @@ struct ClassicWriter<'o> {
     out: &'o mut dyn Write,
     /// The text of an incomplete line.
     line: String,
-    /// The name and the help of a family. They are written as soon as its type is known.
+    /// The name and the text of the last `# HELP` line. This line is held back until the `# TYPE` line arrives, because
+    /// the type decides whether the name gets `_total`.
     help: Option<(String, String)>,
 }
 

@@ -32,14 +32,14 @@ use tracer_engine::verdict::Class;
 use tracer_system::clock::Epoch;
 use tracing::warn;
 
-/// The number of records that may wait for the thread "export". This is enough for the summaries of an interval, which
-/// arrive all at once.
+/// The number of records that may wait for the thread "export". All summaries of an interval enter the queue at once,
+/// and this number is large enough for them.
 const WAITING: usize = 4096;
 /// The number of records in a batch.
 const BATCH: usize = 256;
-/// The longest time that a record waits for others of its batch.
+/// The longest time that a record waits for its batch to fill up.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
-/// The time for the delivery of the last batches after the engine has ended.
+/// The time limit for delivering the last batches after the engine has ended.
 const LAST_DELIVERY: Duration = Duration::from_millis(1500);
 
 /// The part of the export on the engine's thread. It never waits.
@@ -113,14 +113,14 @@ pub fn start(config: OtlpConfig, origin: &Arc<Origin>) -> anyhow::Result<(Record
 }
 
 impl RecordExporter {
-    /// Counts a flow in a summary, unless `push` exports it as a record of its own.
+    /// Counts a flow in a summary. Ignores flows that are exported one by one, because `push` handles those.
     pub fn count_flow(&mut self, flow: &FlowRecord) {
         if !self.is_full(flow) {
             self.summaries.add(flow);
         }
     }
 
-    /// Exports a record, unless its flows are counted in a summary.
+    /// Exports a record. Ignores the records of flows that belong in a summary, because `count_flow` handles those.
     pub fn push(&mut self, record: &Arc<OutputRecord>) {
         if record.flow().is_none_or(|flow| self.is_full(flow)) {
             self.send(ExportMessage::Record(Arc::clone(record)));
@@ -148,9 +148,11 @@ impl RecordExporter {
 
     /// Returns whether a flow is exported as a record of its own.
     ///
-    /// If the first record of a flow was exported, the later records of this flow are exported too. A flow has a later
-    /// record in two cases: its verdict was revised, or its client had to repeat the SYN. In the second case, the first
-    /// record reported a connect without an answer, and its class was `undetermined`.
+    /// This is the case if its class is in `self.full`, or if the class of its previous record was. The second rule
+    /// ensures that the collector also gets the correction of a record that it already has.
+    ///
+    /// A flow has a previous record in two cases: its verdict was revised, or its client had to repeat the SYN. After a
+    /// repeated SYN, the previous record reported an unanswered connect with the class `undetermined`.
     fn is_full(&self, flow: &FlowRecord) -> bool {
         let was_connecting = (flow.syn_retransmits > 0).then_some(Class::Undetermined);
         let revised = flow.revises.map(|(class, _)| class).or(was_connecting);

@@ -1,7 +1,7 @@
 //! The daemon's unix socket. A reader sends one request as a line of JSON, and gets lines of JSON.
 //!
-//! Each reader has its own pace. A slow reader misses records, and gets the number of missed records. A reader that
-//! stops reading is disconnected.
+//! Each reader receives records at its own pace. A slow reader misses records, and gets a notice with their number. A
+//! reader that stops reading is disconnected.
 
 use super::inventory::SharedInventory;
 use super::inventory::file::InventoryLines;
@@ -34,7 +34,7 @@ use tracing::{debug, info, warn};
 const READERS: usize = 1024;
 /// The time in which a reader must send its request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// A reader that does not take a chunk within this time is disconnected.
+/// The time limit for one write. If a reader does not take the data within this time, it is disconnected.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The approximate number of bytes that are written at once.
 const CHUNK: usize = 64 << 10;
@@ -52,16 +52,17 @@ pub struct SocketState {
 /// A question of a reader that only the engine can answer.
 #[derive(Debug)]
 pub enum EngineQuestion {
-    /// Istio's decisions about a flow.
+    /// Asks for Istio's decisions about a flow.
     Explain(Arc<OutputRecord>),
-    /// Changes that repair all of these calls together.
+    /// Asks for changes that repair all of these calls together.
     Fix(Vec<FailedCall>),
 }
 
 /// The answer of the engine, or `None` if the engine has ended.
 pub type PendingAnswer = Pin<Box<dyn Future<Output = Option<JsonLine>> + Send>>;
 
-/// The listening socket. It has a private name until `SocketFile::publish` moves it to its path.
+/// The listening socket. At first it has a private path, `PATH.PID`. `SocketFile::publish` renames it to `PATH`, where
+/// readers look for it.
 #[derive(Debug)]
 pub struct DaemonSocket {
     listener: UnixListener,
@@ -116,7 +117,7 @@ pub async fn serve(socket: DaemonSocket, state: SocketState, stop: StopSignal) {
     while readers.join_next().await.is_some() {}
 }
 
-/// Removes the readers that have ended, and returns the number of the others.
+/// Removes the readers that have ended, and returns how many remain.
 fn count_active(readers: &mut JoinSet<()>) -> usize {
     while readers.try_join_next().is_some() {}
     readers.len()
@@ -192,8 +193,9 @@ async fn answer(
         }
         Request::Observe(ObserveRequest { backlog, follow: is_following, texts, status }) => {
             let (records, receiver) = state.hub.subscribe();
-            // The status must be newer than the copy of the backlog. An older status would not report the records that
-            // were evicted just before the copy.
+            // `subscribe` has copied the backlog, and the status must be read after that. If it were read first,
+            // records could be evicted between the two steps. The copy would lack them, and the status would not report
+            // their eviction.
             if status {
                 send(write, (state.status)().to_line().as_bytes()).await?;
             }
@@ -295,7 +297,7 @@ async fn send(write: &mut OwnedWriteHalf, bytes: &[u8]) -> io::Result<()> {
 }
 
 impl DaemonSocket {
-    /// Binds the socket to its private name. Must be called within a tokio runtime.
+    /// Binds the socket to its private path. Must be called within a tokio runtime.
     pub fn bind(path: &Path) -> Result<Self, BindError> {
         check_path(path)?;
         let mut name = path.as_os_str().to_owned();
@@ -327,7 +329,7 @@ impl SocketFile {
         &self.path
     }
 
-    /// Moves the socket to its path, where readers find it.
+    /// Moves the socket from its private path to its public path, where readers find it.
     pub fn publish(&self) -> Result<(), BindError> {
         check_path(&self.path)?;
         fs::rename(&self.private_path, &self.path).map_err(|error| BindError::Io { path: self.path.clone(), error })
@@ -365,7 +367,7 @@ fn check_path(path: &Path) -> Result<(), BindError> {
     }
 }
 
-/// Binds the socket and sets its mode before it gets its public name, so other users can never connect.
+/// Binds the socket and sets its mode before it gets its public path, so other users can never connect.
 fn bind_private(path: &Path) -> io::Result<(UnixListener, u64)> {
     let listener = UnixListener::bind(path)?;
     chmod(path, Mode::RUSR | Mode::WUSR)?;

@@ -10,7 +10,7 @@ use std::io::{self, BufRead, Read};
 /// have no newline at all.
 const LONGEST: u64 = 64 << 20;
 
-/// An iterator over the inputs of a tape. After the last input, `cut` shows whether the tape is complete.
+/// An iterator over the inputs of a tape. After the last input, the method `cut` shows whether the tape is complete.
 #[derive(Debug)]
 pub struct TapeReader<R: BufRead> {
     from: Decompressor<R>,
@@ -78,7 +78,8 @@ impl<R: BufRead> TapeReader<R> {
         if self.state != ReadState::Reading {
             return Ok(None);
         }
-        // Only a valid input sets `Reading` again, so the iterator ends after any error.
+        // Set `Ended` in advance, so that the iterator ends after any error below. A valid input sets the state back to
+        // `Reading`.
         self.state = ReadState::Ended;
         let line = self.lines + 1;
         if !read_line(&mut self.from, line, &mut self.buffer)? {
@@ -130,8 +131,8 @@ fn read_line(from: &mut impl BufRead, line: u64, buffer: &mut Vec<u8>) -> Result
     Ok(false)
 }
 
-/// Converts an I/O error. An error with an OS code means that the file is `Unreadable`. Any other error means that its
-/// data is `Damaged`.
+/// Converts an I/O error. An error with an OS code means that the file is `Unreadable`. Any other error comes from the
+/// decompressor, and means that the data is `Damaged`.
 fn read_error(line: u64, error: io::Error) -> TapeError {
     match error.raw_os_error() {
         Some(_) => TapeError::Unreadable { line, error },

@@ -23,13 +23,14 @@ const LEVEL: i32 = 1;
 
 /// The number of batches that may wait for the disk.
 const BATCHES: usize = 64;
-/// If `BATCHES` batches already wait, the next batch may grow to this number of inputs. Then the tape ends.
+/// The limit for the inputs that the recorder holds back while the queue of batches is full. At this limit, the
+/// recording stops.
 const WAITING: usize = 65_536;
 /// The minimum interval between flushes. A daemon that is killed loses about this much of its tape.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A writer that compresses the lines of a tape in blocks of up to 128 KiB. A reader gets everything up to the last
-/// complete block, so a program that may be killed has to call `flush` from time to time.
+/// A writer that compresses the lines of a tape in blocks of up to 128 KiB. Only complete blocks can be read back, and
+/// `flush` completes the current block. A program that may be killed therefore has to call `flush` from time to time.
 pub struct TapeWriter<W: Write> {
     to: Encoder<'static, W>,
     inputs: u64,
@@ -38,14 +39,15 @@ pub struct TapeWriter<W: Write> {
 
 /// The recorder of the engine's inputs (`--tape`).
 ///
-/// A thread writes them, so the engine never waits for the disk. If the disk is too slow, the tape ends with a warning,
-/// because a tape with a gap would be useless.
+/// A separate thread writes the inputs, so the engine never waits for the disk. If the disk is too slow, the recorder
+/// logs a warning and stops for good. It does not skip inputs, because a tape with a gap would be useless.
 #[derive(Debug)]
 pub struct TapeRecorder {
     batch: Vec<TapeInput>,
     /// `None` once the tape has ended.
     sender: Option<SyncSender<Vec<TapeInput>>>,
-    /// Whether the tape has all inputs. If not, for example after a panic of the engine, the tape gets no end mark.
+    /// Whether the tape has all inputs. Only a complete tape gets the last line that marks its end. A tape is
+    /// incomplete after a panic of the engine, for example.
     is_complete: Arc<AtomicBool>,
     path: PathBuf,
 }
@@ -61,7 +63,7 @@ impl<W: Write> TapeWriter<W> {
     /// Starts a tape, and flushes its header.
     pub fn new(to: W, header: &TapeHeader) -> io::Result<Self> {
         let mut encoder = Encoder::new(to, LEVEL)?;
-        // A reader must not mistake altered data for recorded data.
+        // With a checksum, a reader notices damaged data.
         encoder.include_checksum(true)?;
         let mut tape = Self { to: encoder, inputs: 0, line: Vec::new() };
         tape.write_line(&header.to_line())?;
@@ -103,7 +105,7 @@ impl TapeRecorder {
         let file = private_file::open(path, private_file::MODE, options.create(true).write(true).truncate(true))
             .map_err(failed)?;
         if file.metadata().is_ok_and(|meta| meta.is_file()) {
-            // Other users may have had access to an existing file.
+            // If the file already existed, its old mode may give other users access.
             file.set_permissions(Permissions::from_mode(private_file::MODE)).map_err(failed)?;
         }
         let writer = TapeWriter::new(BufWriter::new(file), header).map_err(failed)?;
@@ -152,8 +154,8 @@ impl TapeRecorder {
 }
 
 impl Drop for TapeRecorder {
-    /// Sends the remaining inputs to the thread if `finish` was not called. In this case, the engine has panicked, and
-    /// its last input shows why.
+    /// Sends the remaining inputs to the thread if `finish` was not called. This happens when the engine panics. The
+    /// tape needs these inputs, because the last of them shows what caused the panic.
     fn drop(&mut self) {
         if let Some(sender) = self.sender.take() {
             let _ = sender.send(mem::take(&mut self.batch));

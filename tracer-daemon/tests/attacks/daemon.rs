@@ -11,8 +11,8 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 use tracer_api::{Line, Record, Status};
 
-/// The size limit of the journal. The journal is rotated when it reaches half of this limit. The attacks do not fill
-/// that half, because the daemon combines similar flows of a pod into one record.
+/// The size limit of the journal. The journal is rotated when it reaches half of this limit. No attack should cause a
+/// rotation, because the daemon combines similar flows of a pod into one record.
 const JOURNAL: &str = "16MiB";
 /// The interval between two requests to `/livez`.
 const PROBE_INTERVAL: Duration = Duration::from_millis(20);
@@ -40,7 +40,7 @@ pub(crate) fn enter_network() {
     assert!(Command::new("sh").args(["-c", &up]).status().unwrap().success(), "{up}");
 }
 
-/// Connects to the daemon from an address.
+/// Connects to the daemon. `from` is the source address.
 pub(crate) fn connect(from: Ipv4Addr) -> TcpStream {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
     socket.bind(&SocketAddr::from((from, 0)).into()).unwrap();
@@ -67,7 +67,8 @@ impl Daemon {
         Self { child, folder }
     }
 
-    /// Requests `/livez` as a kubelet does, with a new connection each time. Returns the time that each answer took.
+    /// Requests `/livez` as a kubelet does, with a new connection each time. Repeats the request until the channel
+    /// `ended` is closed. Returns the time that each answer took.
     #[expect(clippy::disallowed_methods, reason = "the test measures how long an answer takes")]
     pub(crate) fn probe_until(ended: &Receiver<()>) -> Vec<Duration> {
         let mut durations = Vec::new();
@@ -98,7 +99,7 @@ impl Daemon {
         self.ask(&format!(r#"{{"explain":"{id}"}}"#))
     }
 
-    /// Waits until `is_complete` accepts the backlog. Returns the backlog and the time that this took.
+    /// Waits until `is_complete` accepts the backlog. Returns the backlog and the waiting time.
     #[expect(clippy::disallowed_methods, reason = "the test measures how late the records are")]
     pub(crate) fn wait_for_backlog(&self, is_complete: impl Fn(&[Record]) -> bool) -> (Vec<Record>, Duration) {
         let started = Instant::now();

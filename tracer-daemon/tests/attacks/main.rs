@@ -1,6 +1,6 @@
-//! Attacks by a hostile pod, in a mesh of the lab. During each attack, every flow of a good pod gets a record of its
-//! own with the right verdict, and can be explained. No event is lost. The daemon needs little memory, and answers the
-//! probes of the kubelet.
+//! Attacks by a hostile pod, in a mesh of the lab. During each attack, a harmless pod (the "good pod") makes calls too.
+//! Each test checks that every flow of the good pod gets a record of its own with the right verdict, and can be
+//! explained. The daemon must also lose no event, use little memory, and answer the probes of the kubelet.
 //!
 //! Needs root, Envoy and the program `tracer-lab`, as the tests of meshes do.
 
@@ -51,8 +51,8 @@ fn idle_connections() {
     });
 }
 
-/// Each suffix of the Host could match the wildcard of a virtual host, so the search for the virtual host could take
-/// long.
+/// The Host is `a.a.a.` and so on, with about a thousand DNS labels. Each of its suffixes could match a wildcard such
+/// as `*.a.a`, so the search for the virtual host could be slow.
 #[test]
 #[ignore = "full: 20 s"]
 fn a_host_of_a_thousand_labels() {
@@ -73,7 +73,7 @@ fn connections_to_the_metrics_port() {
         let idle: Vec<TcpStream> = (0..500).map(|_| connect(STRANGER)).collect();
         let unread = (0..500).map(|_| {
             let mut stream = connect(STRANGER);
-            // The daemon may have closed the connection to make room for the next one.
+            // The daemon may have closed the connection to make room for the next connection.
             let _ = stream.write_all(SCRAPE);
             stream
         });
@@ -91,7 +91,7 @@ fn connections_to_the_metrics_port() {
 /// machine.
 static ALONE: Mutex<()> = Mutex::new(());
 
-/// The call of the good pod: a scrape that is rejected.
+/// The id of the good pod's call in the lab's mesh. The call is a Prometheus scrape that is rejected.
 const GOOD_CALL: &str = "prometheus-plain";
 /// The pod that attacks, unless a test names another one. It has no proxy, so it connects to each destination directly.
 const HOSTILE_POD: &str = "data/legacy-0";
@@ -112,7 +112,8 @@ struct AttackedMesh {
 }
 
 impl AttackedMesh {
-    /// Runs an attack during the calls of the good pod, on a thread in the network of the daemon.
+    /// Runs an attack while the good pod makes its calls. The attack runs on a thread in the daemon's network
+    /// namespace.
     fn run(attack: impl FnOnce(&Self) + Send) {
         let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
         let ended = thread::scope(|threads| threads.spawn(|| Self::run_in_network(attack)).join());
@@ -140,8 +141,8 @@ impl AttackedMesh {
         self.mesh.pod(&find_call(&self.mesh, GOOD_CALL).from).unwrap()
     }
 
-    /// Lets the hostile pod send a request for each number. `change` turns a copy of the good call's request into the
-    /// request for this number.
+    /// Lets the hostile pod send a request for each number. Each request starts as a copy of the good pod's request.
+    /// The closure `change` gets this copy and the number, and modifies the copy.
     fn attack(&self, numbers: impl Iterator<Item = u16>, change: impl Fn(&mut CallRequest, u16)) {
         self.attack_from(HOSTILE_POD, numbers, change);
     }

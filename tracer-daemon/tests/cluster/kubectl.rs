@@ -79,7 +79,8 @@ impl<'c> Kubectl<'c> {
 
     /// Sends one request after another until the result is dropped.
     pub(crate) fn call_repeatedly(&self, from: &Pod, url: &str) -> KubectlProcess {
-        // When kubectl ends, the container closes stdin, but the processes in it continue.
+        // When kubectl ends, the shell in the container keeps running, and only its stdin is closed. So `cat` waits for
+        // the end of stdin, and `kill` then stops the loop.
         let script = format!("while wget -q -O - {url}; true; do :; done & cat; kill $!");
         self.spawn(&["exec", "--stdin", "--namespace", &from.namespace, &from.name, "--", "sh", "-c", &script])
     }
@@ -131,8 +132,8 @@ impl<'c> Kubectl<'c> {
         self.0.folder()
     }
 
-    /// Creates a kustomization that installs an overlay of the manifests with the local image. Returns the folder of
-    /// the kustomization.
+    /// Creates a kustomization that installs `manifests/overlays/{name}`, but uses the locally built image. Returns the
+    /// folder of the kustomization.
     pub(crate) fn create_overlay(&self, name: &str) -> PathBuf {
         let folder = self.0.folder().join(name);
         fs::create_dir_all(&folder).unwrap();
@@ -201,7 +202,7 @@ pub(crate) struct Installation<'k> {
     kubectl: &'k Kubectl<'k>,
 }
 
-/// The number of attempts to find a record in a journal. Each takes a quarter of a second.
+/// The maximum number of attempts to find a record in a journal. Each attempt takes about a quarter of a second.
 const MAX_READS: u32 = 80;
 
 impl<'k> Installation<'k> {
@@ -282,7 +283,7 @@ pub(crate) fn get(address: &str, path: &str) -> String {
     response
 }
 
-/// Sends a request. Returns the lines of a response that has no end.
+/// Sends a request. Returns an iterator over the lines of a streaming response.
 pub(crate) fn get_lines(address: &str, path: &str) -> Lines<BufReader<TcpStream>> {
     BufReader::new(send_request(address, path)).lines()
 }

@@ -41,7 +41,8 @@ async fn installs_traces_upgrades_and_uninstalls() {
     let probes = loaded_probes();
     assert!(probes.is_empty(), "another tracer runs on this machine: {probes:?}");
 
-    // The roles need the namespace of Istio. A dry run needs the namespace of mesh-tracer, but does not create it.
+    // The dry runs below need two namespaces to exist. The manifests have Roles in `istio-system`. They also define the
+    // namespace `mesh-tracer`, but a dry run does not create it.
     kubectl.run(&["create", "namespace", "istio-system"]);
     kubectl.run(&["apply", "-f", crate_path("../manifests/base/namespace.yaml").to_str().unwrap()]);
     for overlay in ["base", "overlays/ambient", "overlays/events", "overlays/local"] {
@@ -121,7 +122,8 @@ fn documented_helm_commands_work(kubectl: &Kubectl<'_>) {
     assert_eq!(list_objects(), before);
 }
 
-/// The daemon of the node exports its flows, and `why --store` reads them when node, pod and daemon no longer exist.
+/// The daemon of node 2 exports its flows to a store. The test destroys that node with its pods and its daemon, and
+/// `why --store` must still find the flows.
 async fn explains_flows_of_a_destroyed_node(cluster: &Cluster, kubectl: &Kubectl<'_>) {
     let folder = tempfile::tempdir().unwrap();
     let page = fs::read_to_string(crate_path("../docs/export.md")).unwrap();
@@ -204,7 +206,7 @@ fn both_nodes_report_a_call_between_them(
     assert_eq!([&here["node"], &there["node"]], ["node1", "node2"]);
 }
 
-/// The node and these pods share an address, so only the cgroup distinguishes them.
+/// A pod with `hostNetwork` has the address of its node, so only the cgroup distinguishes the pod from the node.
 fn distinguishes_host_network_pods_from_the_node(kubectl: &Kubectl<'_>, installation: &Installation<'_>, to: &Pod) {
     let agent = kubectl.pod("demo", "agent", 1);
     kubectl.call(&agent, &format!("http://{}:8080/", to.ip));
@@ -253,7 +255,7 @@ fn observe_follows_all_nodes(kubectl: &Kubectl<'_>, first: &Pod, second: &Pod) {
     drop(calls);
 }
 
-/// The flows of the other node are still shown.
+/// The daemon of node 2 is paused. The commands name this node as missing, and still show the flows of node 1.
 fn names_a_node_that_does_not_answer(kubectl: &Kubectl<'_>, first: &Pod) {
     let daemon = daemon_pid("node2");
     kill_process(daemon, Signal::STOP).unwrap();
@@ -270,7 +272,7 @@ fn names_a_node_that_does_not_answer(kubectl: &Kubectl<'_>, first: &Pod) {
     assert_eq!(missing.count(), 1, "expected one limitation for node2: {unknown:?}");
 }
 
-/// `why` uses the daemons of all nodes, and `explain` the daemon that reported the flow.
+/// `why` asks the daemons of all nodes. `explain` asks only the daemon that reported the flow.
 fn why_and_explain_work_for_flows_of_all_nodes(
     kubectl: &Kubectl<'_>,
     installation: &Installation<'_>,
@@ -359,15 +361,15 @@ fn loses_no_events_in_an_upgrade(kubectl: &Kubectl<'_>, from: &Pod, to: &Pod) {
     }
 }
 
-/// The pods whose names replace those in the documentation.
+/// The real pods that replace the example pods in the documented commands.
 struct ReplacementPods<'a> {
     first: &'a Pod,
     second: &'a Pod,
 }
 
-/// The start of the script that runs the documented commands. Until the shell ends, empty file systems hide two folders
-/// of this machine. `/run/mesh-tracer` may contain the socket of another daemon. In `/usr/local/bin`, a documented
-/// command creates a link.
+/// The start of the script that runs the documented commands. It mounts empty file systems over two folders of this
+/// machine, until the shell ends. `/run/mesh-tracer` is hidden because it may contain the socket of another daemon.
+/// `/usr/local/bin` is hidden because a documented command creates a link there.
 const PRELUDE: &str = r#"
 mount --make-rprivate /
 mkdir -p /run/mesh-tracer
@@ -413,7 +415,8 @@ fn documented_commands_work(kubectl: &Kubectl<'_>, first: &Pod, second: &Pod) {
     fs::create_dir_all(&folder).unwrap();
     let facts = crate_path("../tracer-lab/meshes/demo/cluster.yaml");
     fs::copy(facts, folder.join("cluster.yaml")).unwrap();
-    // These pods are not in a mesh, so the change breaks nothing.
+    // The input for the documented `impact` command. The pods in `demo` are not in a mesh, so this change breaks
+    // nothing.
     let change = "apiVersion: security.istio.io/v1\nkind: PeerAuthentication\nmetadata: {name: default, namespace: demo}\n\
                   spec: {mtls: {mode: STRICT}}\n";
     fs::write(folder.join("change.yaml"), change).unwrap();
@@ -446,7 +449,7 @@ impl ReplacementPods<'_> {
                 "ID=$(mesh-tracer observe --rejected -o json --last 1 | sed 's/.*\"id\":\"\\([^\"]*\\)\".*/\\1/')\n";
             script += &line.replace("FLOW_ID", "$ID");
         } else if line.contains("observe -f") {
-            // `observe -f` shows only new flows, so the script opens some.
+            // `observe -f` shows only new flows, so the script makes calls until a flow appears.
             writeln!(script, "{line} >out & P=$!").unwrap();
             let call = self.rejected_call();
             writeln!(script, "for _ in $(seq 100); do\n{call}[ -s out ] && break\ndone").unwrap();

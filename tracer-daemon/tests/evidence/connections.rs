@@ -1,5 +1,5 @@
-//! Simulates the connections of one call. `tests/truth` contains the decisions of the proxies, and real Envoys have
-//! shown which kernel events follow from them.
+//! Simulates the connections of one call. `tests/truth` contains the decisions of the proxies. This module turns each
+//! decision into the kernel events that were observed with real Envoys.
 
 use crate::wire::{Connection, Process, Sender, Wire, payloads};
 use crate::{CallLine, Cluster, DestinationPath, Hop, SourcePath, TruthLine};
@@ -27,7 +27,8 @@ struct Simulation<'a> {
 
 /// The outcome of the connection to the destination.
 enum HopOutcome {
-    /// The application answers. With `http`, the response passes an HTTP filter chain of the destination's proxy.
+    /// The application answers. If `http` is true, the response passes through an HTTP filter chain of the
+    /// destination's proxy.
     Answered {
         http: bool,
     },
@@ -210,8 +211,9 @@ impl Simulation<'_> {
         match outcome {
             HopOutcome::Reset => self.wire.reset(up, Sender::Server),
             HopOutcome::AlertAfterHello => {
-                // `truth.jsonl` does not contain the kind of this filter chain. Assume a TCP filter chain. With it, the
-                // proxy connects to the application before the handshake fails.
+                // `truth.jsonl` does not contain the kind of this filter chain. Assume a TCP filter chain. With such a
+                // chain, the destination's proxy first connects to its application, and the TLS handshake fails
+                // afterwards.
                 let local = self.connect_local(hop);
                 self.wire.send(up, Sender::Server, &payloads::SERVER_HELLO);
                 if let Some(local) = local {
@@ -300,8 +302,9 @@ impl Simulation<'_> {
         self.wire.close(app, Sender::Client);
     }
 
-    /// Returns a response of the application. The arguments show whether it has passed an HTTP filter chain of the
-    /// source's or the destination's proxy.
+    /// Returns a response of the application. `at_source` is true if the response has passed through an HTTP filter
+    /// chain of the source's proxy. `at_destination` is true if it has passed through such a chain of the destination's
+    /// proxy.
     fn response(&self, at_source: bool, at_destination: bool) -> Payload {
         match self.call.send.as_str() {
             "http" if at_source || at_destination => payloads::app_response(200),

@@ -1,4 +1,5 @@
-//! Verdicts from kernel events, for the 4,458 calls of `tests/truth` that have an expected verdict.
+//! Tests the verdicts that the engine derives from kernel events, for the 4,458 calls of `tests/truth` that have an
+//! expected verdict.
 //!
 //! `truth.jsonl` contains the decisions of both proxies for each call. From these decisions, the tests simulate the
 //! connections that real Envoys open. With the events of both nodes, or of the source's node alone, the engine must
@@ -23,7 +24,7 @@ use tracer_engine::socket::SocketEvent;
 use tracer_engine::{Engine, EngineConfig, Input};
 use tracer_kube::{IstioInstallation, read_facts};
 
-/// The numbers of calls by result.
+/// Counts of the calls, by how their verdict compares with the expected verdict.
 #[derive(Default)]
 struct Score {
     right: usize,
@@ -54,7 +55,8 @@ fn with_events_of_the_destination_node() {
     assert!(score.wrong == 0 && score.right > 1000, "{score}");
 }
 
-/// Compares the verdicts of all calls. If `exact` is false, a verdict may be undetermined or missing.
+/// Compares the engine's verdict for each call with the expected verdict. The engine gets only the events that
+/// `is_seen` accepts. If `exact` is false, a verdict may be undetermined or missing.
 fn check_verdicts(exact: bool, is_seen: impl Fn(&SimulatedCall, &SocketEvent) -> bool) -> Score {
     let mut score = Score::default();
     for cluster in read_clusters() {
@@ -107,8 +109,8 @@ impl Score {
             || verdict.candidates.iter().any(|open| Some(open.reason.code()) == expected.reason.as_deref());
         let wanted = (expected.class.as_deref().unwrap_or_default(), expected.reason.as_deref().unwrap_or_default());
         // The expected class is `undetermined` if the outcome depends on the endpoint that the proxy chooses. The
-        // events show the chosen endpoint, so the engine finds a definite verdict. `truth.jsonl` has no verdict for a
-        // single endpoint, so this test accepts every verdict.
+        // events show the chosen endpoint, so the engine finds a definite verdict. `truth.jsonl` does not list a
+        // verdict for each endpoint. There is nothing to compare with, so the test accepts any verdict for such a call.
         let depends_on_endpoint = expected.class.as_deref() == Some("undetermined");
         if actual == wanted || depends_on_endpoint {
             let cause = verdict.cause().map_or("", |cause| cause.code());
@@ -246,8 +248,9 @@ impl Cluster {
         self.pods().find(|pod| pod.ips.contains(&ip))
     }
 
-    /// Returns whether a listener connects to the destination before the client sends anything. This is the case if a
-    /// call that sends nothing reaches an Envoy cluster.
+    /// Returns whether this listener of the source's proxy connects to the destination without waiting for the client's
+    /// first bytes. `truth.jsonl` shows this indirectly: through such a listener, even a call that sends nothing
+    /// reaches an Envoy cluster.
     fn connects_at_once(&self, listener: &str) -> bool {
         let silent = self.calls.iter().filter(|(call, _)| call.send == "none");
         let paths = silent.filter_map(|(_, expected)| expected.source.as_ref());

@@ -254,7 +254,8 @@ fn reports_facts_that_have_changed_since_the_flow() {
 
 // Invalid questions.
 
-/// Answers a batch with this invalid line between two valid ones. Returns the id and the error for the invalid line.
+/// Answers a batch in which the invalid `line` stands between two valid lines. Returns the id and the error for the
+/// invalid line.
 fn error_of(line: &str) -> (Value, String) {
     let (answers, result) = answer_batch(&mut demo(), &format!("{VALID}\n{line}\n{VALID}\n"));
     assert_eq!(answers.len(), 3, "{line}: {answers:?}");

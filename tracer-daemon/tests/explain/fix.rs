@@ -111,7 +111,7 @@ fn parse_call(question: &str) -> Call {
     CallQuestion::from(question).to_call(&Index::new()).expect("a call")
 }
 
-/// Returns the fixes of all calls. These fixes can be applied together.
+/// Finds the fixes for all calls in one search, so that the fixes can be applied together.
 fn fix_together(facts: &Path, calls: &[&(&str, Call, Value)]) -> Fixes {
     let facts = read_facts(&[facts.to_owned()], &IstioInstallation::default()).expect("facts");
     let mut index = Index::new();
@@ -128,8 +128,9 @@ fn fix_together(facts: &Path, calls: &[&(&str, Call, Value)]) -> Fixes {
 
 /// Applies the fixes of many calls together, because the command `why` proposes them together.
 ///
-/// Many clusters have calls with different protocols to the same port. No real application accepts all these protocols,
-/// and the fixes of such calls would contradict each other. So the calls of each protocol are tested separately.
+/// Many test clusters have calls with different protocols to the same port. No real application accepts all these
+/// protocols, and the fixes of such calls would contradict each other. So the calls of each protocol are tested
+/// separately.
 #[test]
 fn fixes_of_one_answer_fit_together_and_break_no_other_call() {
     let (mut repaired, mut unaffected, mut broken) = (0, 0, String::new());
@@ -138,8 +139,8 @@ fn fixes_of_one_answer_fit_together_and_break_no_other_call() {
         let questions = read(&folder.join("calls.jsonl"));
         let (answers, _) = answer_batch(&mut create_explainer(&path), &questions);
         let objects = ClusterObjects::parse(&read(&path));
-        // Leave out a call to a pod if the client's proxy sends the call to a Service of other pods. This happens if
-        // the Host is the name of that Service.
+        // Leave out calls that go to the IP of a pod, but whose Host names a Service that this pod is not an endpoint
+        // of. The client's proxy routes such a call to that Service.
         let is_reasonable = |answer: &Value| {
             let (service, to) = (&answer["to"]["service"], &answer["to"]);
             to["pod"].is_null() || service.is_null() || objects.has_endpoint(to_text(service), to_text(&to["ip"]))

@@ -124,8 +124,8 @@ fn answers_every_call_as_istio_does() {
     assert!(wrong.is_empty(), "{wrong}");
 }
 
-/// A question without `send` does not specify what the client sends. So the answer must contain the outcomes of all
-/// calls in `calls.jsonl` with this client and this destination, whatever they send.
+/// A question without `send` does not specify what the client sends. Its answer must therefore cover every call in
+/// `calls.jsonl` that has the same client and destination: the outcome of each such call must be in the answer.
 #[test]
 fn answers_every_possibility_if_send_is_missing() {
     let (mut checked, mut missing) = (0, String::new());

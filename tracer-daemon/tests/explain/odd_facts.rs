@@ -97,7 +97,7 @@ fn is_strict(answer: &Value) -> bool {
     }
 }
 
-/// Returns the unread values on which the answer depends.
+/// Returns the caveats about values that mesh-tracer cannot read and on which the answer depends.
 fn unread_values(answer: &Value) -> Vec<&str> {
     let caveats = answer["caveats"].as_array().expect("caveats").iter().filter_map(Value::as_str);
     caveats.filter_map(|caveat| caveat.strip_suffix("; this answer depends on it")).collect()

@@ -112,7 +112,7 @@ pub(crate) fn config(args: &[&str], variables: &[(&str, &str)]) -> OtlpConfig {
     OtlpConfig::new(OtlpArgs { variables: OtelVariables::read(find), ..run.otlp }).unwrap().unwrap()
 }
 
-/// An export with a simulated clock. In the daemon, the engine passes the time to the export.
+/// An export with a simulated clock. The test advances the time, which in the daemon comes from the engine.
 pub(crate) struct TestExport {
     exporter: RecordExporter,
     pub(crate) tasks: ExportTasks,
@@ -132,7 +132,8 @@ impl TestExport {
         Self { exporter, tasks, origin, epoch, now: Ktime(1) }
     }
 
-    /// Passes a flow to `count` and then to `push`. The daemon combines similar flows between these two steps.
+    /// Passes a flow to `count` and then to `push`, as the daemon does. Unlike the daemon, it does not combine similar
+    /// flows into one record between these two steps.
     pub(crate) fn add(&mut self, flow: FlowRecord) {
         self.count(&flow);
         self.push(&OutputRecord::from_flow(Box::new(flow), None, &self.origin, self.epoch));

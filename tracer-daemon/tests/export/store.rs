@@ -103,8 +103,8 @@ fn a_store_gives_the_same_prediction_as_a_journal() {
     let lines = fs::read_to_string(&journal).unwrap();
     let (address, _queries) = fake_store(lines.lines().map(|line| json!({ "_msg": line }).to_string()).collect());
     let facts = tape_folder("basic").join("../../../../tracer-lab/meshes/basic/cluster.yaml");
-    // Compare only the row of the namespace `data`. The rest differs: with a journal, the answer also warns that
-    // connections of other nodes are missing.
+    // Compare only the row of the namespace `data`. The rest of the output differs: with a journal, `impact` also warns
+    // that connections of other nodes are missing.
     let find_row = |source: &[&str]| {
         let output = run(&[&["impact", "--strict", "--facts", facts.to_str().unwrap()], source].concat(), "");
         let row = stdout(&output).lines().find(|line| line.starts_with("data ")).map(str::to_owned);

@@ -1,11 +1,12 @@
-//! Invalid input: syntax errors, wrong types and unknown values. If possible, the rest is still read.
+//! Invalid input: syntax errors, wrong types and unknown values. If possible, the valid parts of the input are still
+//! read.
 
 use crate::{facts, facts_and_unread, read, skipped};
 use proptest::prelude::*;
 use std::slice;
 use tracer_kube::{FactsError, FactsRemark, IstioInstallation, ObjectKind, read_facts};
 
-/// Returns the document, the line and the reason of a syntax error.
+/// Returns the number of the YAML document with the syntax error, the line number, and the reason.
 fn syntax_error(text: &str) -> (usize, usize, String) {
     match read(text).expect_err("malformed facts") {
         FactsError::Malformed { place: _, document, line, column: _, why } => (document, line, why),
@@ -151,7 +152,8 @@ fn accepts_deep_objects_of_unknown_kinds() {
     assert!(!why.is_empty());
 }
 
-/// An object in which `valid` is replaced by `invalid`, and the expected name of the unreadable value.
+/// A test case that replaces the text `valid` in `object` with the text `invalid`. `unread` is the name by which the
+/// error message must refer to the unreadable value.
 struct Replacement {
     object: &'static str,
     valid: &'static str,
@@ -206,7 +208,8 @@ fn ignores_unknown_fields() {
     }
 }
 
-/// A value of the wrong type is left out, and the rest of the object becomes the same fact as the valid object.
+/// A value of the wrong type is left out. The other values are still read, so the invalid object and the valid object
+/// become equal facts.
 #[test]
 fn skips_only_the_values_of_the_wrong_type() {
     let cases = [

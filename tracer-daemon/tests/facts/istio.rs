@@ -1,4 +1,4 @@
-//! Tests that Istio's objects and its mesh configuration are lowered to the right facts.
+//! Tests that Istio's objects and its mesh configuration become the right facts.
 
 use crate::{fact_as, facts, read, unread};
 use std::time::Duration;
@@ -206,8 +206,8 @@ fn routes_in_manifests_get_the_defaults_of_the_api_server() {
     );
 }
 
-/// mesh-tracer replaces each line break in an object by U+FFFD. In a key set (`jwks`), this character then becomes a
-/// space, so that the key set is still valid JSON.
+/// When mesh-tracer decodes an object, it replaces each line break in a string with U+FFFD. A key set (`jwks`) is JSON
+/// inside a string, and U+FFFD would make this JSON invalid. So in a key set, each U+FFFD is replaced with a space.
 #[test]
 fn reads_keys_with_line_breaks() {
     let spec = r#"jwtRules: [{issuer: a, jwks: "{\"keys\":\n[]}\n"}]"#;

@@ -1,4 +1,4 @@
-//! Tests that Kubernetes' own objects, such as Services and pods, are lowered to the right facts.
+//! Tests that Kubernetes' own objects, such as Services and pods, become the right facts.
 
 use crate::{fact_as, facts, unread};
 use tracer_engine::mesh::facts::{
@@ -398,11 +398,11 @@ fn reads_the_status_of_a_pod() {
     assert_eq!(old.ips.len(), 1, "podIP is read if podIPs is missing");
 }
 
-/// mesh-tracer finds the sockets of a pod by the uid in the path of the pod's cgroup. For a static pod, this uid is not
-/// `metadata.uid`, but the value of the annotations `config.mirror` and `config.hash`.
+/// mesh-tracer finds the sockets of a pod by the uid in the path of the pod's cgroup. For a static pod, this uid
+/// differs from `metadata.uid`. Two annotations contain it: `config.mirror` and `config.hash`.
 ///
 /// A user could set `config.hash` to the uid of another pod, and so claim the sockets of that pod. `config.mirror` is
-/// safe, because the kubelet deletes a pod on which a user sets this annotation.
+/// safe, because if a user sets it on a pod, the kubelet deletes the pod.
 #[test]
 fn uses_the_uid_of_a_static_pod_only_from_the_mirror_annotation() {
     let uid = |annotations: &str| PodParts { annotations, metadata: "uid: own", ..PodParts::default() }.pod().uid;
@@ -421,7 +421,7 @@ fn reads_the_tls_mode_from_the_label() {
     assert!(!disabled.tls_mode_istio);
 }
 
-/// An application can have a whole script as its argument.
+/// An argument of an application's container can be very long, for example a whole shell script.
 #[test]
 fn long_arguments_do_not_hide_the_sidecar() {
     let script = "x".repeat(5000);

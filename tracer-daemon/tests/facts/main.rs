@@ -27,7 +27,7 @@ fn read(text: &str) -> Result<Facts, FactsError> {
     read_facts(&[file], &IstioInstallation::default())
 }
 
-/// Returns the facts of a text. Panics if a value is unreadable.
+/// Returns the facts of the objects in a YAML text. Panics if an object has an unreadable value.
 fn facts(text: &str) -> Vec<Fact> {
     let (facts, unread) = facts_and_unread(text);
     assert_eq!(unread, Vec::<String>::new(), "{text}");

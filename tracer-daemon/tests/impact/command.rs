@@ -31,7 +31,8 @@ fn run(args: &[&str], stdin: &str) -> Output {
     child.wait_with_output().expect("an output")
 }
 
-/// Evaluates manifests with the connections of the mesh `basic`.
+/// Evaluates the impact of manifests on the connections of the tape `basic`. Returns the exit status, the standard
+/// output and the error output.
 fn run_basic(args: &[&str], manifests: &str) -> (Option<i32>, String, String) {
     let tape = ["--tape", "tracer-daemon/tests/tapes/basic/input.jsonl"];
     let Output { status, stdout, stderr } = run(&[&tape[..], args].concat(), manifests);
@@ -93,7 +94,8 @@ fn names_broken_calls_and_exits_with_1() {
     assert!(text.contains("PeerAuthentication data/none does not exist"), "{text}");
 }
 
-/// Adds the object of a fix to the manifests of the change, and evaluates both together.
+/// The answer for a change that breaks calls contains a fix. The test adds the fix to the manifests of the change, and
+/// evaluates them again.
 #[test]
 fn repairs_a_change_with_a_fix() {
     let evaluate = |manifests: &str| -> Value {

@@ -17,7 +17,8 @@ use tracer_engine::verdict::{Class, Reason, Security};
 use tracer_engine::walk::outcome::{ClientBytes, MaybeKnown};
 use tracer_kube::{IstioInstallation, read_facts};
 
-/// The system's allocator. It counts the bytes of each thread, because other tests run at the same time.
+/// A wrapper around the system's allocator that counts the allocated bytes. Each thread has its own count, because
+/// other tests run at the same time.
 struct CountingAllocator;
 
 thread_local! {
@@ -85,7 +86,7 @@ fn keeps_rare_connections_when_it_is_full() {
     for day in [0, 7, 14] {
         add(&mut inventory, &web, 2, "db.data", begin() + DAY * day);
     }
-    // A port scan that tries each port again after a minute, and then a scan from 60,000 addresses.
+    // Two scans follow. The first tries each port twice, a minute apart. The second comes from 60,000 addresses.
     for port in 10..60_000 {
         let at = begin() + DAY * 14 + SignedDuration::from_secs(port.into());
         add(&mut inventory, &web, port, "db.data", at);

@@ -1,7 +1,8 @@
 //! Compares predictions with what real Envoys did. The tapes `basic`, `strict` and `registry-only` have the same calls.
 //!
-//! The mesh `strict` differs from `basic` by one object. The test evaluates this object as a change of `basic`. The
-//! predicted verdicts must match those on the tape `strict`. The test of `registry-only` works in the same way.
+//! The mesh `strict` differs from `basic` by one object. The test predicts the verdicts that the calls of `basic` would
+//! get if this object were applied. These predictions must match the verdicts on the tape `strict`. The mesh
+//! `registry-only` also differs by one object, and is tested like `strict`.
 
 use jiff::SignedDuration;
 use std::collections::HashMap;
@@ -43,8 +44,8 @@ fn predicts_what_happens_with_registry_only() {
     assert_eq!(compare("registry-only", REGISTRY_ONLY), 53);
 }
 
-/// Predicts the verdict on each connection of `basic` after the change, and compares it with the verdict on the same
-/// connection in `mesh`. Returns the number of comparisons.
+/// Predicts the verdict that each connection of `basic` gets after the change. Compares each prediction with the
+/// verdict that this connection really got on the tape `mesh`. Returns the number of comparisons.
 fn compare(mesh: &str, change: &str) -> usize {
     let (before, mut index, as_of) = replay("basic");
     let (reality, ..) = replay(mesh);
@@ -83,7 +84,8 @@ fn open_tape(mesh: &str) -> (TapeHeader, TapeReader<BufReader<File>>) {
     (reader.header().clone(), reader)
 }
 
-/// Returns the connections of a tape with their last verdicts, and the facts.
+/// Returns the connections of a tape with their last verdicts, the facts at the end of the tape, and the time of these
+/// facts.
 fn replay(mesh: &str) -> (HashMap<DistinctConnection, LastVerdict>, Index, Ktime) {
     let (header, reader) = open_tape(mesh);
     let mut replay = Replay::new(&header, reader);
@@ -98,8 +100,8 @@ fn replay(mesh: &str) -> (HashMap<DistinctConnection, LastVerdict>, Index, Ktime
     (verdicts, index, as_of)
 }
 
-/// A `SharedInventory` finds recent connections faster than a plain `Inventory`. Both must count the connections in the
-/// same way.
+/// For speed, a `SharedInventory` counts the flows of recent connections in a cache. A plain `Inventory` has no such
+/// cache. Both must arrive at the same counts.
 #[test]
 fn counts_recent_connections_like_all_others() {
     for mesh in ["basic", "demo"] {
@@ -112,11 +114,11 @@ fn counts_recent_connections_like_all_others() {
                 let Some(flow) = record.flow() else { continue };
                 let at = record.time() + SignedDuration::from_hours(round);
                 let pods = (plain.add_flow(flow, at), shared.add_flow(flow, at));
-                // `add_flow` returns the client's pod if the caller should add the pod to the inventory. For a recent
-                // connection, `SharedInventory` always returns `None`.
+                // `add_flow` returns the client's pod if the inventory needs this pod. The two results may differ in
+                // one case: for a cached connection, `SharedInventory` always returns `None`.
                 assert!(pods.0 == pods.1 || pods.1.is_none(), "{pods:?}");
             }
-            // `lock` adds the recent connections to the inventory.
+            // `lock` moves the counts from the cache to the inventory.
             if round == 2 {
                 drop(shared.lock());
             }

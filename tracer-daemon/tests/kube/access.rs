@@ -15,7 +15,7 @@ use tracer_lab::kubernetes::{
     ApiServer, ApiServerOptions, FaultProxy, ServiceAccount, parse_objects, render_kubeconfig,
 };
 
-/// Returns the error of a connection that must fail.
+/// Connects with a kubeconfig that must fail, and returns the error message.
 async fn connect_error(file: PathBuf, context: Option<&str>) -> String {
     let target = ApiTarget::Kubeconfig { file: Some(file), context: context.map(str::to_owned) };
     let connection = match ApiConnection::open(target, timing()).await {
@@ -95,7 +95,7 @@ async fn continues_when_a_token_file_is_rotated() {
     let mut watcher = TestWatcher::start(cluster_watch(), connect(write_file(server, &kubeconfig)).await);
     watcher.wait_until_synced().await;
 
-    // The deletion of an account invalidates its tokens, even if the account is created again.
+    // Deleting an account invalidates its tokens. They stay invalid after the account is created again.
     let account = account_object(&user);
     server.admin().delete(&account).await.unwrap();
     server.admin().apply(&account).await.unwrap();
@@ -196,8 +196,8 @@ async fn the_role_has_exactly_the_permissions_that_are_used() {
         let connection = connect(write_kubeconfig(&server, &account(), &server.url()).await).await;
         let mut watcher = TestWatcher::start(ClusterWatch { streaming, ..cluster_watch() }, connection);
         watcher.wait_until_synced().await;
-        // Without a streaming list, a kind is synced as soon as its list is complete. After that, a separate request
-        // opens the watch. Wait for this request too, because it needs the permission `watch`.
+        // Without streaming, a kind is synced as soon as its list is complete, and a separate request opens the watch
+        // afterwards. Wait for this request too, so that the audit log shows the use of the permission `watch`.
         let is_watched = |w: &TestWatcher| w.states.values().all(|state| *state == WatchState::Watching);
         watcher.wait_until("everything is watched", is_watched).await;
         assert_eq!(watcher.states.len(), ObjectKind::ALL.len(), "{:?}", watcher.states);

@@ -11,7 +11,7 @@ use tracer_lab::kubernetes::{ApiServer, ApiServerOptions, parse_objects};
 
 type Objects = BTreeMap<[String; 3], Value>;
 
-/// Runs a script in the folder of the manifests. Returns its output, or its errors if it fails.
+/// Runs a script in the folder of the manifests. Returns the standard output, or the error output if the script fails.
 fn run(server: &ApiServer, script: &str) -> Result<String, String> {
     let manifests = Path::new(env!("CARGO_MANIFEST_DIR")).join("../manifests");
     let output = server.shell(script).unwrap().current_dir(manifests).output().unwrap();
@@ -49,7 +49,8 @@ async fn helm_and_kustomize_render_the_same_objects() {
     }
 }
 
-/// The chart renders the daemon's roles from a template. They must be equal to the output of `mesh-tracer rbac`.
+/// The chart renders the daemon's roles from a template. The rendered roles must be equal to the output of
+/// `mesh-tracer rbac`.
 #[tokio::test]
 async fn the_chart_supports_another_namespace_and_revisions_of_istio() {
     let server = shared_server().await;

@@ -199,9 +199,9 @@ async fn uses_the_service_account_inside_a_pod() {
     fs::write(dir.path().join("token"), account().token(server).await.unwrap()).unwrap();
     fs::write(dir.path().join("namespace"), "mesh-tracer").unwrap();
     fs::copy(server.ca(), dir.path().join("ca.crt")).unwrap();
-    // The daemon runs in its own mount namespace. There, the files of the ServiceAccount are in the folder in which a
-    // kubelet mounts them: /var/run/secrets/kubernetes.io/serviceaccount. The script uses /run, because /var/run is a
-    // link to it.
+    // In a pod, the kubelet mounts the files of the ServiceAccount at /var/run/secrets/kubernetes.io/serviceaccount.
+    // The script puts them at this path too, in a mount namespace that only the daemon uses. It writes to /run, because
+    // /var/run is a link to /run.
     let script = r#"mount -t tmpfs tmpfs /run && mkdir -p /run/secrets/kubernetes.io && ln -s "$0" /run/secrets/kubernetes.io/serviceaccount && exec "$@""#;
     let mut command = Command::new("unshare");
     command.args(["--mount", "sh", "-c", script]).arg(dir.path()).args([env!("CARGO_BIN_EXE_mesh-tracer"), "run"]);

@@ -53,8 +53,8 @@ fn warning(namespace: &str, kind: RegardingKind, count: u64) -> WarningEvent {
     }
 }
 
-/// Returns the Events that mesh-tracer wrote about the object with this uid. The API server sometimes writes other
-/// Events about a new Service. They are left out.
+/// Returns the Events that mesh-tracer wrote about the object with this uid. Leaves out all other Events, because the
+/// API server sometimes writes its own Events about a new Service.
 async fn list_events(server: &ApiServer, namespace: &str, uid: &str) -> Vec<Value> {
     let path = format!("/api/v1/namespaces/{namespace}/events?fieldSelector=involvedObject.uid%3D{uid}");
     let list = server.admin().get(&path).await.unwrap().object().unwrap();
@@ -77,7 +77,7 @@ async fn repeated_warnings_are_one_event_of_the_pod() {
     assert_eq!(event["series"]["lastObservedTime"], "2026-11-26T04:10:00.500000Z", "{event}");
     assert!(event["message"].as_str().unwrap().ends_with("and what to do."), "{event}");
 
-    // A new pod with the same name has another uid, and so its own Event.
+    // A new pod with the same name has another uid, so it gets its own Event.
     server.admin().delete(&pod("warn", "web-0", "10.8.0.1")).await.unwrap();
     let again = server.admin().post("/api/v1/namespaces/warn/pods", &pod("warn", "web-0", "10.8.0.3")).await.unwrap();
     writer.write(&warning("warn", RegardingKind::Pod, 41)).await.unwrap();
@@ -85,7 +85,8 @@ async fn repeated_warnings_are_one_event_of_the_pod() {
     let events = list_events(server, "warn", uid).await;
     let [event] = &events[..] else { panic!("{events:?}") };
 
-    // The server deletes each Event after an hour. Here, the test deletes it. The next warning must create a new one.
+    // The API server deletes each Event after an hour. To simulate this, the test deletes the Event itself. The next
+    // warning must create a new Event.
     let name = event["metadata"]["name"].as_str().unwrap();
     let event = json!({ "apiVersion": "v1", "kind": "Event", "metadata": { "name": name, "namespace": "warn" } });
     server.admin().delete(&event).await.unwrap();

@@ -144,7 +144,7 @@ async fn files_and_the_api_server_have_the_same_facts_and_answers() {
         let objects = parse_objects(&fs::read_to_string(&file).unwrap()).unwrap();
         server.etcd().clear().await.unwrap();
         server.etcd().seed(objects.iter().cloned()).await.unwrap();
-        // Every second cluster is read with streaming lists, and the others page by page.
+        // Half of the clusters are read with streaming lists, and the other half page by page.
         let watch = ClusterWatch { streaming: compared % 2 == 0, ..cluster_watch() };
         let from_api = watch.read_once(&connection, READ_TIMEOUT).await.unwrap();
         assert!(from_api.unreadable.is_empty() && from_api.withheld.is_empty(), "{:?}", from_api.unreadable);
@@ -195,7 +195,7 @@ fn cluster_folders() -> Vec<PathBuf> {
     folders
 }
 
-/// Returns the changes by kind and name, without those of `SERVER_OBJECTS`.
+/// Returns the deltas by kind and name. Leaves out the objects in `SERVER_OBJECTS`.
 fn by_name(deltas: &[Delta]) -> BTreeMap<String, &Delta> {
     let named = deltas.iter().map(|delta| match delta {
         Delta::Upsert(fact) | Delta::UpsertPartly(fact, _) => (format!("{:?} {}", fact.kind(), name(delta)), delta),
@@ -206,7 +206,7 @@ fn by_name(deltas: &[Delta]) -> BTreeMap<String, &Delta> {
     named.filter(|(_, delta)| !SERVER_OBJECTS.contains(&&*name(delta))).collect()
 }
 
-/// Returns the name of the object that a change adds.
+/// Returns the name of the object that a delta adds.
 fn name(delta: &Delta) -> String {
     let mut index = Index::new();
     index.apply(Ktime(1), delta);

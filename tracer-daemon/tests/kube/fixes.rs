@@ -9,7 +9,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use tracer_lab::kubernetes::{ApiServer, ApiServerOptions, parse_objects};
 
-/// The tools that create objects, with their commands. For each tool, the API server records different managed fields.
+/// The tools with which users create objects, each with a command that imitates it. For each tool, the API server
+/// records different `managedFields`.
 ///
 /// Helm 3 creates objects as the field manager `helm`, and Helm 4 uses server-side apply.
 const MANAGERS: [(&str, &str); 5] = [
@@ -22,9 +23,9 @@ const MANAGERS: [(&str, &str); 5] = [
 
 /// A call that is rejected because of an existing object. Each scenario has its own namespaces.
 struct Scenario {
-    /// What the fix does or sets. The names of the scenario's namespaces begin with it.
+    /// A name for the change that the fix makes. It is also the prefix of the scenario's namespaces.
     name: &'static str,
-    /// The objects that a manager creates, as YAML without a namespace.
+    /// The existing objects, as YAML without a namespace. Each tool in `MANAGERS` creates its own copy of them.
     objects: &'static str,
     from: &'static str,
     port: u16,
@@ -47,8 +48,9 @@ spec: {clusterIP: None, publishNotReadyAddresses: true, selector: {app: db}, por
     },
     Scenario {
         name: "protocol-set",
-        // Both Services declare the pod's port, and the older one decides its protocol. The fix changes the protocol in
-        // `db-peers`. This repairs the call only if `db-peers` is the older one, so it is created first.
+        // Both Services declare port 9000 of the pod, and Istio takes the port's protocol from the older Service. The
+        // fix changes the protocol in `db-peers`, which repairs the call only if `db-peers` is the older Service. So
+        // `db-peers` is created first.
         objects: "
 apiVersion: v1
 kind: Service
@@ -164,8 +166,8 @@ spec: {outboundTrafficPolicy: {mode: REGISTRY_ONLY}, egress: [{hosts: [istio-sys
         send: "tcp",
     },
     Scenario {
-        // The pod `bare` has a sidecar, but not the label by which clients decide to use mutual TLS. The fix adds this
-        // label.
+        // The pod `bare` has a sidecar, but lacks the label `security.istio.io/tlsMode`. Without this label, the
+        // sidecars of clients send plaintext to the pod. The fix adds the label.
         name: "label-added",
         objects: "
 apiVersion: v1
@@ -187,9 +189,9 @@ const NEW_OBJECTS: [(&str, &str, &str, u16, &str); 4] = [
     ("new-entry", "client", "203.0.113.7", 443, "ServiceEntry"),
 ];
 
-/// The existing objects for the calls in `NEW_OBJECTS`. In `new-rule`, the client's proxy sends plaintext, because the
-/// policy of the namespace has the mode DISABLE. The server's proxy rejects plaintext, because the policy of the
-/// workload has the mode STRICT.
+/// The existing objects for the calls in `NEW_OBJECTS`. In the namespace `new-rule`, the client's proxy sends
+/// plaintext, because the namespace's PeerAuthentication has the mode DISABLE. The server's proxy rejects plaintext,
+/// because the workload's own PeerAuthentication has the mode STRICT.
 const EXISTING_OBJECTS: &str = "
 apiVersion: v1
 kind: Node
@@ -290,7 +292,8 @@ impl TestCluster {
                 metadata.remove(managed);
             }
             if let Some(ports) = object["spec"]["ports"].as_array() {
-                // The order of ports has no meaning, and a strategic merge adds new ones at the start.
+                // Turn the list of ports into a map. A strategic merge patch inserts a new port at the start of the
+                // list, so a comparison by index would show all other ports as changed.
                 let by_number =
                     ports.iter().map(|port| (format!("{}{}", port["protocol"], port["port"]), port.clone()));
                 object["spec"]["ports"] = by_number.collect();
@@ -355,8 +358,8 @@ fn key(object: &Value) -> String {
     format!("{} {}/{}", text(&metadata["namespace"]), text(&object["kind"]), text(&metadata["name"]))
 }
 
-/// Returns whether the patch contains the field at this JSON pointer. In a list, one item with the field is enough,
-/// whatever its index.
+/// Returns whether the patch contains the field at this JSON pointer. List indexes in the pointer are ignored: it is
+/// enough that any item of the list has the field.
 fn is_named(patch: &Value, pointer: &[&str]) -> bool {
     match (patch, pointer) {
         (Value::Null, _) => false,
@@ -368,7 +371,8 @@ fn is_named(patch: &Value, pointer: &[&str]) -> bool {
     }
 }
 
-/// Finds the fields that differ. For each one, `found` gets a JSON pointer and the new value.
+/// Finds the fields that differ between `before` and `after`. Adds the JSON pointer and the new value of each such
+/// field to `found`.
 fn differences(path: &str, before: &Value, after: &Value, found: &mut Vec<(String, Value)>) {
     let field = |name: &str| format!("{path}/{}", name.replace('~', "~0").replace('/', "~1"));
     match (before, after) {

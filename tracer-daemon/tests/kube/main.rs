@@ -37,7 +37,7 @@ use tracer_lab::kubernetes::{
 
 /// The namespace of the daemon.
 const NAMESPACE: &str = "mesh-tracer";
-/// The longest wait for a change. It is far longer than any change takes.
+/// The longest time that a test waits for a change. A change normally arrives much sooner.
 const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A watch of the cluster that applies all updates to an index, as the daemon does, and records the changes.
@@ -51,7 +51,7 @@ struct TestWatcher {
     /// The changes of the index. Tests may clear them.
     changes: Vec<Delta>,
     states: BTreeMap<String, WatchState>,
-    /// All states in the order of their updates.
+    /// Every state that a watch has reported, the oldest first.
     state_history: Vec<String>,
     malformed: Vec<String>,
     skipped: Vec<LowerError>,
@@ -88,7 +88,7 @@ impl TestWatcher {
         }
     }
 
-    /// Applies updates until the condition is true. Panics with `what` after the timeout.
+    /// Applies updates until the condition is true. After `TIMEOUT`, panics with a message that begins with `what`.
     async fn wait_until(&mut self, what: &str, condition: impl Fn(&Self) -> bool) {
         let waiting = tokio::time::timeout(TIMEOUT, async {
             while !condition(self) {

@@ -66,7 +66,7 @@ async fn the_api_server_accepts_every_manifest() {
     assert!(refused.contains("PodSecurity") && refused.contains("hostPath"), "{refused}");
 }
 
-/// No Kustomize component may revert the settings of another component, in either order.
+/// A Kustomize component must keep the settings of the other components, whether it is applied before or after them.
 #[tokio::test]
 async fn components_combine() {
     let server = start_server(ApiServerOptions::default()).await;

@@ -32,8 +32,9 @@ async fn reports_existing_objects_and_then_changes() {
     server.admin().apply(&peer_authentication("changes", "STRICT")).await.unwrap();
     let is_strict = |w: &TestWatcher| format!("{:?}", w.changes).contains("Strict");
     watcher.wait_until("a policy", is_strict).await;
-    // An annotation that the engine does not need causes no change, so the only new change is the namespace
-    // `changes-end`. Other tests use the same server, so only changes in the namespaces of this test are counted.
+    // The test adds an annotation that the engine ignores, and then the namespace `changes-end`. Only the namespace may
+    // cause a change of the index. Other tests use the same server, so only changes in the namespaces of this test are
+    // counted.
     let own_changes =
         |w: &TestWatcher| w.changes.iter().filter(|change| format!("{change:?}").contains("changes")).count();
     let before = own_changes(&watcher);
@@ -87,7 +88,7 @@ async fn reports_an_unreadable_object_and_keeps_its_previous_facts() {
     let mut watcher = start_watcher(server).await;
     assert_eq!(watcher.index.count_objects(Kind::DestinationRule), 1);
     watcher.changes.clear();
-    // The host is an object instead of a string.
+    // The field `host` is a map instead of a string.
     let mut wrong_type = good.clone();
     wrong_type["spec"]["host"] = json!({ "not": "a name" });
     server.etcd().put(&wrong_type).await.unwrap();
@@ -160,7 +161,7 @@ async fn removes_a_deleted_namespace_and_its_pods() {
     server.etcd().put(&pod("vanishing", "last", "10.5.2.1")).await.unwrap();
     let mut watcher = start_watcher(server).await;
     assert!(watcher.index.namespace("vanishing").is_some());
-    // Like the namespace controller, delete the content first.
+    // Delete the pod before its namespace, as the namespace controller does.
     server.admin().delete(&pod("vanishing", "last", "")).await.unwrap();
     server.admin().delete_namespace("vanishing").await.unwrap();
     let is_gone =
@@ -178,8 +179,8 @@ async fn accepts_creation_times_of_a_wrong_clock() {
         pod["status"]["startTime"] = json!(time);
         pod
     };
-    // The first pod was created in 2105, and the second in 1970. The other two share an address, which belongs to the
-    // younger pod.
+    // The pods `ahead` and `behind` have creation times far in the future and far in the past. The other two pods share
+    // an address, which must resolve to the pod that was created later.
     let pods = [
         pod_created_at("ahead", "10.5.3.1", "2105-08-01T00:00:00Z"),
         pod_created_at("behind", "10.5.3.2", "1970-01-01T00:00:00Z"),
@@ -229,10 +230,10 @@ async fn requests_smaller_pages_for_large_objects() {
     watcher.stop().await;
 }
 
-/// The address that two pods have one after the other.
+/// An address that first belongs to one pod, and later to another.
 const ADDRESS: &str = "10.9.0.1";
 
-/// Describes the owner of [`ADDRESS`] at a time.
+/// Describes the owner of [`ADDRESS`] at the time `at`.
 fn address_owner(watcher: &TestWatcher, at: Ktime) -> String {
     match watcher.index.resolve(ADDRESS.parse().unwrap(), at) {
         Attribution::Pod(pod) => format!("pod {}", pod.pod),
@@ -374,7 +375,8 @@ async fn updates_contain_no_private_values() {
     watcher.stop().await;
 }
 
-/// Creates a Secret, a ConfigMap of another program, and a pod. All three contain texts from the function `secret`.
+/// Creates a pod, a Secret, and a ConfigMap that does not belong to Istio. All three contain texts from the function
+/// `secret`.
 async fn create_secrets(server: &ApiServer) -> Vec<Value> {
     let mut secret_pod = pod("secretive", "web", "10.6.0.1");
     secret_pod["metadata"]["annotations"] =

@@ -40,8 +40,8 @@ async fn reports_only_real_changes_after_an_outage() {
     assert_eq!(watcher.index.count_objects(Kind::Pod), 50);
     assert_eq!(last_received(&watcher), before_outage);
 
-    // The cluster changes during the outage, and etcd deletes the old versions. So each watch gets a 410 and lists
-    // again.
+    // The cluster changes during the outage, and etcd compacts its history. The watches cannot resume from their old
+    // resource versions, so each gets the status 410 and relists.
     server.etcd().delete(&pods[7]).await.unwrap();
     server.etcd().put(&pod("outage", "web-50", "10.4.0.50")).await.unwrap();
     let mut moved = pods[8].clone();
@@ -74,7 +74,7 @@ async fn continues_after_a_short_outage() {
     watcher.wait_until("the pod that was created meanwhile", |w| w.pods().len() == 2).await;
     assert_eq!(watcher.relists, 0);
 
-    // Restart the API server. It may then demand a relist, so `relists` is not checked again.
+    // A restarted API server may demand a relist, so the rest of the test does not check `relists`.
     server.kill();
     watcher.wait_until("the outage is noticed", is_down).await;
     server.restart().await.unwrap();
@@ -123,7 +123,7 @@ async fn continues_after_server_errors_without_a_relist() {
         let before = proxy.requests().len();
         proxy.set_fault(Fault::None);
         check_watch(server, &mut watcher, &format!("after-{code}")).await;
-        // The watches continue from their last version, without a new list.
+        // The watches continue from their last resource version, without a new list.
         let after = proxy.requests().split_off(before);
         assert!(!after.iter().any(|path| path.contains("sendInitialEvents") && path.contains("/pods")), "{after:?}");
     }
@@ -197,16 +197,16 @@ async fn requests_a_missing_kind_once_although_discovery_lists_it() {
         let of_istio = proxy.requests().into_iter().filter(|path| path.contains("istio.io/v1/"));
         of_istio.map(|path| path.split('?').next().unwrap_or_default().to_owned()).collect::<Vec<_>>()
     };
-    // The kinds are discovered one after another, which takes a while. Without a delay after a 404, the first kind
-    // would be requested repeatedly in this time.
+    // Wait long enough for the watcher to discover the kinds, one after another. The request for each kind gets a 404.
+    // If the watcher retried without a delay, it would request the first kind repeatedly during this wait.
     let _nothing = tokio::time::timeout(Duration::from_secs(8), watcher.wait_until("never", |_| false)).await;
     let (all, distinct) = (lists(), BTreeSet::from_iter(lists()));
     assert!(distinct.len() > 5 && all.len() == distinct.len(), "{all:?}");
     watcher.stop().await;
 }
 
-/// If no object of a kind changes, only two signs show that its watch works: bookmarks, and the regular end of the
-/// watch.
+/// If no object of a kind changes, its watch gets no events about objects. Only two signs show that such a watch works
+/// again: a bookmark arrives, or the server ends the watch normally at its timeout.
 #[tokio::test]
 async fn kinds_without_changes_recover_from_an_error() {
     // No other test changes objects on this server.
@@ -247,14 +247,14 @@ async fn repeats_a_request_without_an_answer() {
 
 #[tokio::test]
 async fn waits_for_a_slow_server_while_data_arrives() {
-    // This test has its own server. In a streaming list, each object must arrive within the idle timeout. The proxy is
-    // so slow that a large object of another test could take longer.
+    // In a streaming list, each object must arrive within the idle timeout. Through the slow proxy, a large object of
+    // another test could exceed this timeout, so this test has its own server.
     let server = &start_server(ApiServerOptions::default()).await;
     let pods: Vec<_> = (0..200).map(|n| pod("slow", &format!("pod-{n}"), &format!("10.3.0.{n}"))).collect();
     server.etcd().seed(pods.iter().cloned()).await.unwrap();
     for streaming in [true, false] {
         let proxy = FaultProxy::start(server.admin()).await.unwrap();
-        // A list takes several times as long as the idle timeout.
+        // At this rate, the list of pods takes several times as long as the idle timeout.
         proxy.set_fault(Fault::Throttle { bytes: 40_000 });
         let timing = ApiTiming { idle_timeout: Duration::from_millis(700), ..timing() };
         let kubeconfig = write_kubeconfig(server, &account(), &proxy.url()).await;

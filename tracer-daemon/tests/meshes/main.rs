@@ -1,9 +1,9 @@
 //! Runs the meshes of `tracer-lab`, with a real kernel, real Envoys and a stand-in for ztunnel. Every call in the
 //! `calls.jsonl` of a mesh must get its expected verdict.
 //!
-//! `check_mesh` runs a mesh with a daemon that sees both endpoints of each call, and checks the daemon's journal. Then
-//! it replays the daemon's tape once for each pod, as if this pod were alone on its node. This shows the verdicts of a
-//! daemon that sees only the source, or only the destination.
+//! `check_mesh` runs a mesh with a daemon that sees both endpoints of each call, and checks the daemon's journal.
+//! Afterwards, it replays the daemon's tape once for each pod, as if this pod were alone on its node. These replays
+//! show the verdicts of a daemon that sees only the source, or only the destination.
 //!
 //! Needs root, Envoy and the program `tracer-lab` (`cargo build -p tracer-lab`), and fails without them. With
 //! `MESH_TRACER_KEEP_TAPES=1`, the new tapes replace the golden tapes in `tests/tapes`.
@@ -50,7 +50,8 @@ fn registry_only() {
 /// Uses the stand-in for ztunnel (`tracer_lab::ztunnel`).
 #[test]
 fn ambient() {
-    // These two calls fail inside a tunnel, and the source's node cannot see the cause.
+    // These two calls fail inside a ztunnel tunnel, where the source's node cannot see the cause. So a daemon that sees
+    // only the source may report them as undetermined.
     check_mesh_except("ambient", &["amb-off", "amb-vip-off"]);
 }
 
@@ -79,8 +80,8 @@ fn verdicts_without_first_bytes_are_right_or_undetermined() {
     assert_none_wrong([both, source], &run);
 }
 
-/// The daemon's facts are stale: the headless Service does not have port 6379 yet. According to these facts, the proxy
-/// sends plaintext. In reality, the proxy uses mutual TLS.
+/// The daemon's facts are stale: they lack port 6379 of the headless Service. These facts predict that the client's
+/// proxy sends plaintext. The real proxy knows the port, and uses mutual TLS.
 #[test]
 fn reports_stale_facts_that_contradict_the_kernel() {
     let before =
@@ -111,17 +112,17 @@ fn starts_during_ztunnel_traffic_without_false_records() {
 }
 
 /// Starts the daemon twenty times. Each record must belong to one call, with a verdict that is right or undetermined.
-/// No daemon may report a call twice. But if a call is open during a restart, the old daemon and the new one may each
-/// report it.
+/// One daemon may report a call only once. A call that is open during a restart may still have two records: one from
+/// the old daemon, and one from the new daemon.
 fn check_restarts(mesh: &str, calls: &[&str]) {
     let run = MeshRun::with_restarts(mesh, calls, 20);
     let mut score = Score::new(mesh, "twenty starts");
     let mut checked = BTreeMap::new();
     let mut invented = Vec::new();
-    // Skip connects that wait for an answer, because they have no verdict yet.
+    // Skip records of connections whose SYN is still unanswered, because they have no verdict yet.
     for record in run.app_records().filter(|record| record.outcome != "still-connecting") {
-        // Skip connections that the kernel did not redirect to the proxy. This happens if a client gets the source port
-        // of a proxy's earlier connection: the kernel mistakes the new connection for the earlier one.
+        // Skip connections that the kernel did not redirect to the proxy. This happens if a client gets a source port
+        // that a proxy has used before: the kernel mistakes the client's new connection for the proxy's old connection.
         let uncaptured = |seen: &Evidence| seen.says == "not captured by a proxy";
         if record.reason.as_deref() == Some("facts-contradict-evidence") && record.evidence.iter().any(uncaptured) {
             continue;
@@ -150,8 +151,9 @@ fn daemon_of(record: &Record) -> &str {
     record.id.rsplit_once('-').map_or(&*record.id, |(daemon, _)| daemon)
 }
 
-/// A real Prometheus scrapes the daemon, and answers a query like those of a dashboard. The answer must have the
-/// rejected call of the lab's pod `prometheus-0`, which is not the real Prometheus.
+/// A real Prometheus scrapes the daemon, and answers a query like those of a dashboard. The answer must show the
+/// rejected call from the pod `prometheus-0`. Despite its name, this pod is only a client in the mesh `demo`, and has
+/// nothing to do with the real Prometheus.
 #[test]
 fn a_real_prometheus_shows_a_rejected_call_with_its_cause() {
     let query = "sum by (source_workload, destination_workload, reason, cause) (meshtracer_flow_rejections_total)";
@@ -165,7 +167,8 @@ fn a_real_prometheus_shows_a_rejected_call_with_its_cause() {
     assert_eq!(one["value"][1], "1", "{one}");
 }
 
-/// Together, the commands in an answer of `why` must repair every call in this answer, and create no object twice.
+/// An answer of `why` lists rejected calls, and commands that repair them. If a user runs all these commands, every
+/// listed call must be repaired, and no object may be created twice.
 #[test]
 fn all_commands_of_why_together_repair_its_calls() {
     const CALLS: [&str; 3] = ["prometheus-plain", "prometheus-http-named", "es-transport"];
@@ -176,7 +179,7 @@ fn all_commands_of_why_together_repair_its_calls() {
             why.args(["why", "search/es", "-o", "json", "--socket", "flows.sock"]).current_dir(folder);
             serde_json::from_slice::<Value>(&why.output().expect("mesh-tracer runs").stdout).expect("an answer")
         };
-        // The verdicts come a moment after the calls, so repeat the question until the answer has all of them.
+        // The daemon reports each verdict a moment after the call, so repeat `why` until its answer has all calls.
         let is_complete =
             |why: &Value| why["troubles"].as_array().is_some_and(|troubles| troubles.len() == CALLS.len());
         (0..1000).map(|_| ask()).find(is_complete).expect("each call has its cause")
@@ -196,7 +199,7 @@ fn all_commands_of_why_together_repair_its_calls() {
         fs::write(&path, text).expect("a file");
         path
     };
-    // `run` fails if an object is created twice.
+    // `ClusterObjects::run` simulates the commands, and fails if they create an object twice.
     let facts = file("cluster.json", &ClusterObjects::parse(&read("cluster.yaml")).run(&commands).to_json());
     let calls = read("calls.jsonl");
     let asked = calls.lines().filter(|line| CALLS.iter().any(|id| line.contains(&format!("{id:?}"))));

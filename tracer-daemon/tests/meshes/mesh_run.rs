@@ -1,6 +1,6 @@
 //! Runs a mesh of `tracer-lab` with a daemon, and makes the calls in the `calls.jsonl` of the mesh. The daemon records
-//! its inputs on a tape. The tests also replay the tape as if only one pod ran on the node, because in a real cluster,
-//! the two pods of a call are often on different nodes.
+//! its inputs on a tape. In a real cluster, the two pods of a call are often on different nodes. To simulate this, the
+//! tests also replay the tape as if only one pod ran on the node.
 
 use crate::score::client_address;
 use std::fs::{self, File};
@@ -62,8 +62,8 @@ impl MeshRun {
         Self::trace_calls(name, &folder, &flags, &MeshOptions::default(), Duration::from_millis(60), <[Call]>::to_vec)
     }
 
-    /// Starts the calls that `choose` returns, one every `interval`. The tape and the journal stay in `folder` until
-    /// the next run.
+    /// Starts the mesh `name`, and makes the calls that `choose` returns, one every `interval`. The tape and the
+    /// journal stay in `folder` until the next run.
     pub(crate) fn with(
         name: &str,
         folder: &str,
@@ -107,8 +107,8 @@ impl MeshRun {
 
     /// Starts and stops the daemon repeatedly. During each start, the lab makes a call every 4 ms.
     pub(crate) fn with_restarts(name: &str, calls: &[&str], times: usize) -> Self {
-        /// Enough calls to last longer than the start of a daemon. A start takes about 0.3 s, and several times as long
-        /// with a debug build on a busy machine.
+        /// The number of calls for each start of the daemon. Together, these calls must last longer than the start. A
+        /// start takes about 0.3 s, and several times as long with a debug build on a busy machine.
         const CALLS_PER_START: usize = 400;
         let alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
         let mesh = Mesh::up(name, &MeshOptions::default()).unwrap_or_else(|error| panic!("{error:#}"));
@@ -126,7 +126,7 @@ impl MeshRun {
                 let calling = threads.spawn(|| calling(&round));
                 let start = || Daemon::start(&format!("start-{name}-{time}"), &mesh.facts(), &[]);
                 // In a pod without hostPID, the daemon cannot list the sockets that are open at its start. Half of the
-                // starts simulate such a pod.
+                // starts simulate such a pod: the kernel refuses to load the probe that lists these sockets.
                 let daemon = if time % 2 == 0 { start() } else { refuse_open_sockets().during(start) };
                 let called = calling.join().expect("every call was made");
                 let folder = daemon.stop();
@@ -144,8 +144,8 @@ impl MeshRun {
         self.journal.iter().filter(|record| record.traffic == "app")
     }
 
-    /// Makes one call while the daemon has outdated facts, which `edit` creates. Returns the record, and the line of
-    /// /metrics that begins with `metric`.
+    /// Makes one call while the daemon has stale facts. `edit` turns the YAML of the real facts into the stale facts.
+    /// Returns the call's record, and the line of /metrics that begins with `metric`.
     pub(crate) fn with_stale_facts(
         name: &str,
         call: &str,
@@ -170,8 +170,8 @@ impl MeshRun {
         (record.unwrap_or_else(|| panic!("no record of {:?}", tested.result)), counted)
     }
 
-    /// Makes some calls, and then runs `inspect` with the address of /metrics and the folder that contains the daemon's
-    /// socket.
+    /// Makes the calls, and then runs the closure `inspect` while the daemon is still running. The closure gets the
+    /// address that serves /metrics, and the folder that contains the daemon's socket.
     pub(crate) fn inspect<T>(name: &str, calls: &[&str], inspect: impl FnOnce(SocketAddr, &Path) -> T) -> T {
         let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
         let mesh = Mesh::up(name, &MeshOptions::default()).unwrap_or_else(|error| panic!("{error:#}"));
@@ -194,13 +194,13 @@ impl MeshRun {
         apps.filter(|record| !self.calls.iter().any(|tested| tested.has_record(record))).collect()
     }
 
-    /// Returns the `handshake` of the call's record. It identifies the connection between the pods, and both nodes
-    /// report the same value.
+    /// Returns the `handshake` of the call's record. This value identifies the connection between the pods, and is the
+    /// same in the records of both nodes.
     pub(crate) fn handshake_of(&self, tested: &TestedCall) -> Option<&str> {
         self.record_of(tested)?.handshake.as_deref()
     }
 
-    /// Replaces the golden tape of the mesh with this tape if `MESH_TRACER_KEEP_TAPES` is set.
+    /// Replaces the mesh's golden tape in `tests/tapes` with the tape of this run, if `MESH_TRACER_KEEP_TAPES` is set.
     #[expect(clippy::disallowed_methods, reason = "a switch of this test, not of the product")]
     pub(crate) fn keep_tape(&self, mesh: &str) {
         if std::env::var_os("MESH_TRACER_KEEP_TAPES").is_none() {
@@ -293,7 +293,7 @@ fn parse_journal(text: &str) -> Vec<Record> {
         text.lines().map(|line| tracer_api::read_line(line).unwrap_or_else(|garbage| panic!("{garbage}: {line}")));
     let records = lines.filter_map(|line| match line {
         Line::Record(record) => Some(*record),
-        // A loss by itself does not fail the test. Missing records and wrong verdicts do.
+        // Lost events or records fail the test only if a call's record is missing or has a wrong verdict.
         Line::Lost(loss) => {
             println!("something was lost: {loss:?}");
             None
@@ -302,8 +302,8 @@ fn parse_journal(text: &str) -> Vec<Record> {
     records.collect()
 }
 
-/// Replays the tape as if the pod were alone on its node: without the socket events of other network namespaces, and
-/// without the drops in other pods.
+/// Replays the tape as if `pod` were alone on its node. Leaves out the socket events of other network namespaces, and
+/// the packet drops in other pods.
 pub(crate) fn replay_pod(tape: &Path, pod: &PodNetns, pods: &[PodNetns]) -> Vec<Record> {
     replay_filtered(tape, |input| match input {
         TapeInput::Kernel(KernelEvent::Socket(event)) => event.socket.owner.netns == pod.netns,

@@ -26,7 +26,8 @@ impl Score {
     /// Checks the record of a call. Unless the call is in `hidden`, the verdict must match exactly.
     ///
     /// The calls in `hidden` fail inside a ztunnel tunnel that carries many connections. The source's node cannot see
-    /// why one of them failed. For these calls, it is enough that the expected verdict is among the candidates.
+    /// why a single connection in the tunnel failed. For these calls, it is enough that the expected verdict is among
+    /// the candidates.
     pub(crate) fn check(&mut self, tested: &TestedCall, record: Option<&Record>, hidden: &[&str]) {
         match record {
             Some(record) if hidden.contains(&tested.call.id.as_str()) => self.check_not_wrong(tested, record),
@@ -67,8 +68,8 @@ impl Score {
         }
     }
 
-    /// Counts the calls without a checked record. The destination's node has no record of a call that never arrived
-    /// there, or that a proxy sent over a pooled connection.
+    /// Counts the calls for which no record was checked. On the destination's node, a call has no record in two cases:
+    /// it never arrived there, or a proxy sent it over a pooled connection.
     pub(crate) fn count_unseen(&mut self, calls: &[TestedCall]) {
         self.unseen = calls.iter().filter(|tested| !self.checked.contains(&tested.call.id)).count();
     }

@@ -8,8 +8,8 @@ use std::fs;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 const FLOWS: usize = 10_000;
-/// The limit for a task of the page's main thread, in milliseconds. Until a task ends, the page cannot react to keys or
-/// draw a frame.
+/// The longest time that a task of the page's main thread may take, in milliseconds. Until a task ends, the page cannot
+/// react to keys or draw a frame.
 const MAX_TASK: f64 = 50.0;
 
 /// Returns the fake daemon's answer to every `explain` request.
@@ -153,7 +153,7 @@ fn finds_a_rejected_flow_and_its_fix_with_the_keyboard() {
     }
     assert_eq!(end_of_path(&mut tab), "destination-proxy");
     save_screenshot(&mut tab, "flow-light");
-    // The URL contains the filter and the selected flow, so another browser shows them too.
+    // The URL contains the filter and the selected flow, so another browser that opens this URL must show both.
     let hash = tab.eval("location.hash").as_str().unwrap().to_owned();
     let mut other = open_tab(&page, &hash);
     other.prefer("dark");
@@ -224,7 +224,8 @@ fn shows_the_impact_of_a_pasted_manifest() {
     assert_eq!(tab.errors(), [""; 0]);
 }
 
-/// Returns the component that the drawing marks as the end of the flow.
+/// Returns the component at which the flow ended, such as `destination-proxy`, as the page's drawing of the flow marks
+/// it.
 fn end_of_path(tab: &mut Tab) -> String {
     let places = "[...document.querySelectorAll('svg.legs .refusing')].map((box) => box.dataset.at).join()";
     tab.eval(places).as_str().unwrap().to_owned()
@@ -286,7 +287,7 @@ fn shows_losses_and_connects_again_after_the_stream_has_ended() {
     sender.send(format!("{lost}\ngarbage\n")).unwrap();
     tab.until("document.getElementById('state').textContent.startsWith('7 records were lost')");
     drop(sender);
-    // The backlog arrives again, but no flow may be shown twice.
+    // The page connects again and receives the backlog a second time. It must still show each flow only once.
     let sender = daemon.clients.recv().unwrap();
     sender.send(flow_lines(20, 25)).unwrap();
     tab.until("document.getElementById('count').textContent.startsWith('25 flows')");

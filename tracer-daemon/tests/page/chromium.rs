@@ -18,7 +18,7 @@ pub(crate) struct Tab {
     messages: BufReader<File>,
     session: String,
     request_count: u64,
-    /// Events that arrived before the answer to a request.
+    /// The DevTools events that arrived while `send` waited for the answer to a request.
     events: VecDeque<Value>,
     _dir: tempfile::TempDir,
 }

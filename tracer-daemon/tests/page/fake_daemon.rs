@@ -13,7 +13,8 @@ use std::thread;
 const NAMESPACES: [&str; 9] =
     ["shop", "data", "search", "monitoring", "payments", "identity", "edge", "batch", "legacy"];
 
-/// The mark at the end of the backlog and at the end of the stream: a notice that nothing was lost.
+/// The line with which a daemon marks the end of its backlog, and also the end of the stream. It has the form of a
+/// notice of loss in which both counts are 0.
 pub(crate) const END_MARK: &str =
     r#"{"version":"v1","time":"2026-11-24T04:57:00.000000000Z","node":"n1","lost":{"events":0,"records":0}}"#;
 const STATUS: &str = r#"{"version":"v1","program":"mesh-tracer","node":"n1","kernel":"6.18","pid":1,"started":"2026-11-24T04:00:00Z","time":"2026-11-24T05:00:00Z","ready":true,"waiting_for":[],"hooks":[],"events":[],"untracked_sockets":0,"facts":[],"records":{"made":0,"journal_written":0,"journal_lost":0,"readers":0,"readers_dropped":0,"readers_skipped":0},"memory":{"rss_anon_bytes":0,"rss_bytes":0}}"#;
@@ -27,8 +28,8 @@ pub(crate) const STRICT: &str = "apiVersion: security.istio.io/v1\nkind: PeerAut
 /// A socket that answers like a daemon.
 pub(crate) struct FakeDaemon {
     dir: tempfile::TempDir,
-    /// Receives a sender for each client that reads flows. With this sender, a test sends more lines to the client.
-    /// Dropping the sender ends the client's stream.
+    /// A channel that yields one `SyncSender` for each client that reads flows. A test uses this sender to send more
+    /// lines to the client. Dropping the sender ends the client's stream.
     pub(crate) clients: Receiver<SyncSender<String>>,
 }
 
@@ -153,14 +154,14 @@ fn demo_records() -> Vec<Value> {
     text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
-/// Returns a flow that the destination's proxy closed before it had read all data.
+/// Returns a flow in which the destination's proxy closed the connection without reading all data.
 pub(crate) fn flow_rejected_by_proxy() -> Value {
     let is_rejected = |record: &Value| record["evidence"].to_string().contains("closed-unread");
     demo_records().into_iter().find(is_rejected).unwrap()
 }
 
-/// Returns a line for each flow number. Each line is a record of the demo with a new time and id. Later lines also have
-/// other namespaces.
+/// Returns one line for each number in `from..to`. Each line is a record of the tape `demo` with a new time and id. The
+/// tape has few records, so they are used repeatedly, and most repetitions get other namespaces.
 pub(crate) fn flow_lines(from: usize, to: usize) -> String {
     let templates = demo_records();
     let mut text = String::new();

@@ -15,7 +15,7 @@ use std::process::Command;
 use std::sync::mpsc::{TrySendError, sync_channel};
 use std::time::Duration;
 
-/// Sends a request with this head. Returns the whole response.
+/// Sends a request. `head` is the request line and the headers. Returns the whole response.
 fn send_request(address: SocketAddr, head: &str) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
     write!(stream, "{head}\r\nconnection: close\r\n\r\n").unwrap();
@@ -24,8 +24,8 @@ fn send_request(address: SocketAddr, head: &str) -> String {
     response
 }
 
-/// Requests the impact of a manifest, with `data` as the default namespace. Returns the head and the body of the
-/// response.
+/// Asks the page to evaluate the impact of a manifest. Objects without a namespace go into the namespace `data`.
+/// Returns the head and the body of the response.
 fn evaluate(page: &PageProcess, manifest: &str) -> (String, Value) {
     let length = manifest.len();
     let mut stream = TcpStream::connect(page.address).unwrap();
@@ -185,14 +185,16 @@ fn stops_reading_from_the_daemon_if_the_browser_stops_reading() {
     write!(stream, "GET {}flows HTTP/1.1\r\nhost: localhost\r\n\r\n", page.secret()).unwrap();
     let sender = daemon.clients.recv().unwrap();
     let before = page.resident_kb();
-    // The browser does not read, so only the buffers between the daemon and the browser can take lines.
+    // The test acts as a browser that never reads. So the daemon can send lines only until the buffers on the way to
+    // the browser are full.
     let line = format!("{}\n", "x".repeat(1 << 20));
     let mut sent = 0;
     let is_blocked = loop {
         match sender.try_send(line.clone()) {
             Ok(()) => sent += 1,
             Err(TrySendError::Full(_)) => {
-                // The page's server may still be reading. If the queue stays full, the server has stopped reading.
+                // The fake daemon's queue is full, but the page's server may only be slow. If the queue is still full
+                // after a wait, the server has stopped reading.
                 let (_never, wait) = sync_channel::<()>(0);
                 let _ = wait.recv_timeout(Duration::from_millis(500));
                 if matches!(sender.try_send(line.clone()), Err(TrySendError::Full(_))) {
@@ -209,7 +211,7 @@ fn stops_reading_from_the_daemon_if_the_browser_stops_reading() {
     assert!(grown < 32 << 10, "{grown} kB");
 }
 
-/// Every process of the machine can open connections to the page, even without the secret.
+/// Every process of the machine can open connections to the page, even without knowing the secret in the page's URL.
 #[test]
 fn connections_without_the_secret_do_not_block_the_page() {
     let daemon = FakeDaemon::start("one\n".to_owned(), String::new());

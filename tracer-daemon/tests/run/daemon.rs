@@ -186,7 +186,7 @@ impl TestPods {
         self.in_network(|client, server| exchange_messages(client, server, 0).0)
     }
 
-    /// Opens this many connections one after the other. Returns the destination port of the last one.
+    /// Opens `count` connections, one after the other. Returns the destination port of the last one.
     pub(crate) fn calls(&self, count: usize) -> u16 {
         self.in_network(move |client, server| (0..count).fold(0, |_, _| exchange_messages(client, server, 0).0))
     }
@@ -202,8 +202,8 @@ impl TestPods {
         self.in_network(|client, server| connect(client, server, 0))
     }
 
-    /// Runs a function in a network namespace with the addresses of both pods. The namespace exists until the function
-    /// returns and its sockets are closed.
+    /// Runs `job` in a new network namespace that has the addresses of both pods. The namespace exists until `job` has
+    /// returned and all sockets that it opened are closed.
     fn in_network<T: Send + 'static>(&self, job: impl FnOnce(Ipv4Addr, Ipv4Addr) -> T + Send + 'static) -> T {
         let (client, server) = (self.ip(1), self.ip(2));
         std::thread::spawn(move || {

@@ -28,7 +28,8 @@ fn reports_a_connection_in_stream_metrics_and_journal() {
     assert!(daemon.get("/readyz").starts_with("HTTP/1.1 200"));
     let mut follower = daemon.observe(&["-f", "-o", "json"]);
     let mut lines = BufReader::new(follower.stdout.take().unwrap()).lines();
-    // A new reader may miss the first records, so the pods make calls until the reader gets a record.
+    // `observe` needs a moment to connect, and misses all records until then. So the pods make calls until `observe`
+    // prints a record.
     let (sender, seen) = std::sync::mpsc::sync_channel(1024);
     let reading =
         std::thread::spawn(move || while lines.next().is_some_and(|line| sender.send(line.unwrap()).is_ok()) {});
@@ -103,7 +104,8 @@ fn the_last_flows_are_exported_before_the_end() {
 #[test]
 fn a_tape_replays_to_the_journal_byte_for_byte() {
     let daemon = Daemon::start(&["--tape", "tape"]);
-    // Two of the connections may have the same client port, so the test finds their records by the server's address.
+    // Two of the connections may use the same port, so the test finds the records by the server's address and not by
+    // port.
     let callee = format!("\"server\":{{\"ip\":\"{}\"", daemon.pods.ip(2));
     daemon.pods.calls(50);
     daemon.pods.call();
@@ -121,8 +123,8 @@ fn a_tape_replays_to_the_journal_byte_for_byte() {
 fn a_killed_daemon_loses_at_most_a_second_of_its_tape() {
     let daemon = Daemon::start(&["--tape", "tape"]);
     let port = daemon.pods.call();
-    // When `observe` shows the record of the call, `TapeRecorder` already has the events of the call. At most one
-    // second later, these events are on the disk.
+    // Wait until `observe` shows the record of the call. By then, the daemon has queued the call's events for the tape.
+    // It writes them to the disk at most one second later.
     let mut follower = daemon.observe(&["-f", "--last", "1", "--port", &port.to_string()]);
     let mut line = String::new();
     BufReader::new(follower.stdout.take().unwrap()).read_line(&mut line).unwrap();
@@ -288,7 +290,8 @@ fn runs_without_a_refused_hook_and_names_what_is_missing() {
     assert_eq!(lines_with_port(&journal, port).len(), 1, "{journal}");
 }
 
-/// A careless parser of the kernel's BTF takes tens of megabytes that are never freed.
+/// A careless parser of the kernel's BTF would allocate tens of megabytes and never free them (trap 9 in
+/// `docs/kernel.md`).
 #[test]
 fn trap_09_uses_little_memory_at_the_start_and_later() {
     let daemon = Daemon::start(&[]);
@@ -302,7 +305,8 @@ fn trap_09_uses_little_memory_at_the_start_and_later() {
     assert!(megabytes("RssAnon:") < 10, "{status}");
 }
 
-/// The ring buffer holds the events of about 3,000 connections, and a paused daemon does not read it.
+/// The ring buffer holds the events of about 3,000 connections. The test opens 9,000 connections while the daemon is
+/// paused, so the ring buffer overflows.
 #[test]
 fn counts_and_reports_the_events_lost_during_a_pause() {
     let mut daemon = Daemon::start(&[]);
@@ -328,14 +332,14 @@ fn counts_and_reports_the_events_lost_during_a_pause() {
     assert_eq!(reported, lost, "the journal has the number of lost events");
 }
 
-/// Pausing the daemon simulates a machine without free processor time. The client sends its first bytes before the
-/// deadline of the verdict, but the daemon reads this event only after the deadline. The verdict must still use the
-/// event.
+/// The daemon waits for the first bytes of a flow only until a deadline (`--verdict-deadline`). The test pauses the
+/// daemon to simulate an overloaded machine. The client sends its first bytes before the deadline, but the daemon reads
+/// their event only after the deadline. The verdict must still use this event.
 #[test]
 fn a_deadline_does_not_overtake_earlier_events() {
     const DEADLINE: Duration = Duration::from_secs(2);
     let daemon = Daemon::start(&[]);
-    // Use several rounds, because a wrong order does not show in every round.
+    // Use several rounds, because a daemon with this bug could pass a single round by luck.
     for round in 0..4 {
         let (port, mut client, mut server) = daemon.pods.open_silent();
         wait_for_complete_counts(&daemon);

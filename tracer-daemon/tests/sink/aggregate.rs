@@ -100,9 +100,9 @@ fn aggregated_records_have_time_count_and_differences() {
         (last.at, repeated),
         (at(11), Some(Repetition { count: 10, since: at(2), various: DifferingFields::default() }))
     );
-    // After each second, one more flow of the pod gets a record of its own. Two seconds have passed, so the first two
-    // of the next three flows are emitted immediately. The third flow waits in its group until 3001 ms, because the
-    // group emitted a record at 1001 ms and then pauses for two seconds.
+    // The pod's allowance of ungrouped records grows by one each second. Three flows follow at 2000 ms, so two of them
+    // are emitted immediately. The third flow waits in its group until 3001 ms: the group emitted its last record at
+    // 1001 ms, and its next record is due two seconds later.
     aggregated.take((0..3).map(|_| flow(2000, "busy", 80)));
     aggregated.tick_until(3000);
     assert_eq!(aggregated.emitted.len(), 3);
@@ -131,8 +131,9 @@ fn flows_over_the_group_limit_share_one_group() {
     );
 }
 
-/// Interim reports of unanswered connects can be dropped, because each flow is reported again with its verdict. Even
-/// over the limit, the first interim report of a group is emitted.
+/// An interim report shows that a connect has no answer yet. If the pod has used up its allowance of records, only the
+/// first interim report of a group is emitted. The others can be dropped, because each flow is reported again with its
+/// verdict.
 #[test]
 fn drops_interim_reports_over_the_limit() {
     let mut aggregated = TestAggregator::default();
@@ -150,8 +151,9 @@ fn drops_interim_reports_over_the_limit() {
     assert_eq!(aggregated.count_flows("busy"), 1);
 }
 
-/// At the destination, only a handshake proves the address of the client. Without a handshake, the address may be
-/// forged, so the flow counts towards the limit of the server.
+/// On the destination's node, only a completed TCP handshake proves that the client's address is real. A flow with a
+/// handshake counts towards the client's allowance of records. Without a handshake, the address may be forged, so the
+/// flow counts towards the server's allowance.
 #[test]
 fn charges_a_flood_to_the_pod_with_a_proven_identity() {
     use tracer_engine::record::Reporter;

@@ -1,9 +1,9 @@
-//! The Grafana dashboard, which is generated from the table in this file. `prometheus.rs` runs each query, so that no
-//! panel stays empty.
+//! The Grafana dashboard, which is generated from the table in this file. A test in `prometheus.rs` runs each query, to
+//! check that every panel shows data.
 //!
-//! Users can click on a series of `meshtracer_flows_total` or `meshtracer_flow_rejections_total`. If it has a label of
-//! `FLOW_LABELS`, there is a link to its flows in VictoriaLogs. If it has the label `reason`, there is also a link to
-//! the explanation of this reason.
+//! Users can click on a series of `meshtracer_flows_total` or `meshtracer_flow_rejections_total`. If the series has one
+//! of the labels in `FLOW_LABELS`, Grafana offers a link to the matching flows in VictoriaLogs. If the series has the
+//! label `reason`, a second link leads to the explanation of this reason.
 
 use serde_json::{Value, json};
 use std::fs;
@@ -28,13 +28,16 @@ const fn panel(
     Panel { title, about, unit, legend, query }
 }
 
-/// The beginnings of expressions that count a flow twice: on the client's node and on the server's node.
+/// The prefixes of the PromQL expressions that would count a flow twice, because both the client's node and the
+/// server's node report it.
 const COUNTED_BY_BOTH_NODES: [&str; 2] = ["rate(meshtracer_flows_total{", "rate(meshtracer_flow_rejections_total{"];
 
 impl Panel {
-    /// Returns the query, changed so that it counts each flow only once: on the client's node, or on the server's node
-    /// if the client is not a known pod. If the client's node knows only the Service of the destination,
-    /// `destination_workload_namespace` is `unknown`. So the query also searches for the namespace in
+    /// Returns the query, changed so that it counts each flow only once. It uses the count of the client's node. If the
+    /// client is not a known pod, it uses the count of the server's node instead.
+    ///
+    /// The client's node may know the destination's Service, but not its pod. In this case,
+    /// `destination_workload_namespace` is `unknown`, so the query also matches the namespace against
     /// `destination_service_namespace`.
     pub(crate) fn expression(&self) -> String {
         const END: &str = "}[$__rate_interval])";
@@ -166,8 +169,8 @@ pub(crate) const ROWS: [(&str, &[Panel]); 4] = [
 const COLUMNS: u32 = 24;
 const HEIGHT: u32 = 8;
 
-/// The labels that select the flows behind a series, each with the attribute of exported flows that has the same value.
-/// If this value is `unknown` or `other`, the link to the flows finds nothing.
+/// Pairs of a metric's label and the attribute that has the same value in exported flows. The link from a series to its
+/// flows filters by these attributes. If a label has the value `unknown` or `other`, the link finds no flows.
 const FLOW_LABELS: [(&str, &str); 6] = [
     ("class", "mesh_tracer.class"),
     ("reason", "mesh_tracer.reason"),
@@ -196,7 +199,8 @@ fn series_links(panel: &Panel) -> Vec<Value> {
         let filters = labels.map(|(label, attribute)| format!(r#"{attribute}:="${{__field.labels.{label}}}""#));
         let mut filters: Vec<_> = filters.collect();
         if !filters.is_empty() {
-            // The panel counts only flows that meet the conditions below, so the link must have the same conditions.
+            // The panel's query has filters of its own. Repeat them in the link, so that the link shows only flows that
+            // the panel counts.
             filters.push(r#"mesh_tracer.destination.namespace:~"^(${namespace})$""#.to_owned());
             if panel.query.contains(r#"traffic="app""#) {
                 filters.push(r#"mesh_tracer.traffic:="app""#.to_owned());
@@ -233,7 +237,7 @@ fn explore_url(query: &str) -> String {
     format!("/explore?schemaVersion=1&panes={}", encode_url(&panes.to_string()))
 }
 
-/// Encodes a text for a URL, except for variables such as `${logs}`, which Grafana replaces.
+/// Percent-encodes a text for a URL. Leaves variables such as `${logs}` unchanged, so that Grafana can replace them.
 fn encode_url(text: &str) -> String {
     let encode = |text: &str| {
         text.bytes().fold(String::new(), |url, byte| match byte {

@@ -56,8 +56,8 @@ fn counts_the_records_lost_on_a_full_disk() {
     assert_eq!((journal.counts().written.load(Relaxed), journal.counts().lost.load(Relaxed)), (0, 3));
 }
 
-/// The journal shows which workloads call each other, so only its owner may read it. Another user with write access to
-/// the folder could replace the journal with a link to another file. The daemon must not write to that file.
+/// The journal shows which workloads call each other, so only its owner may read it. A user with write access to the
+/// folder could replace the journal with a symbolic link. The daemon must not write to the target of this link.
 #[test]
 fn is_private_and_follows_no_symbolic_link() {
     let dir = tempfile::tempdir().unwrap();
@@ -82,7 +82,8 @@ fn continues_with_complete_lines_after_a_full_disk() {
     let path = dir.path().join("flows.jsonl");
     let mut journal = open(&path, 100);
     journal.write(&[line(1)]).unwrap();
-    // Line 3 needs a rotation. A folder with the name of the rotated file makes the rotation fail, as a full disk does.
+    // The journal must rotate before it writes line 3. To simulate a full disk, make the rotation fail: create a folder
+    // with the name of the rotated file.
     fs::create_dir(predecessor(&path)).unwrap();
     journal.write(&(2..10).map(line).collect::<Vec<_>>()).unwrap();
     assert_eq!(journal.counts().lost.load(Relaxed), 7);
@@ -118,7 +119,7 @@ fn writes_everything_that_was_queued() {
 fn a_stuck_disk_loses_records_without_blocking_the_caller() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("fifo");
-    // A pipe that no process reads accepts 64 KiB and then nothing.
+    // If no process reads from a pipe, writes to it block after 64 KiB.
     let mode = rustix::fs::Mode::RUSR | rustix::fs::Mode::WUSR;
     rustix::fs::mknodat(rustix::fs::CWD, &path, rustix::fs::FileType::Fifo, mode, 0).unwrap();
     let reader = fs::OpenOptions::new().read(true).write(true).open(&path).unwrap();
@@ -131,7 +132,7 @@ fn a_stuck_disk_loses_records_without_blocking_the_caller() {
     let lost = counts.lost.load(Relaxed);
     assert!(lost > 0, "the queue is bounded");
 
-    // Now the pipe is read. The queued records arrive, and a notice of loss has the number of lost records.
+    // Now read the pipe. It must deliver the queued records, and a notice with the number of lost records.
     let mut lines = BufReader::new(reader).lines().map(|line| tracer_api::read_line(&line.unwrap()).unwrap());
     let (mut records, mut reported) = (0, 0);
     let mut read = |until: u64| {
@@ -159,8 +160,8 @@ fn reports_the_records_that_a_full_disk_has_lost() {
     let journal = open(&path, 6 * record().line().len() as u64);
     let counts = journal.counts();
     let (mut queue, thread) = journal.start(|| ()).unwrap();
-    // After three records, the journal needs a rotation. A folder with the name of the rotated file makes the rotation
-    // fail, as a full disk does.
+    // After three records, the journal must rotate. To simulate a full disk, make the rotation fail: create a folder
+    // with the name of the rotated file.
     fs::create_dir(predecessor(&path)).unwrap();
     for _ in 0..10 {
         queue.push(&record());
@@ -179,7 +180,7 @@ fn reports_the_records_that_a_full_disk_has_lost() {
 }
 
 /// After a restart, the daemon reads its backlog from the journal: the records of the last 15 minutes, the oldest
-/// first. It ignores an incomplete line.
+/// first. The daemon skips an incomplete line at the end of the file.
 #[test]
 fn returns_the_latest_records_to_the_next_daemon() {
     let dir = tempfile::tempdir().unwrap();

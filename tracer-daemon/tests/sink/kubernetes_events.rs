@@ -98,8 +98,9 @@ fn ignores_probes_other_classes_and_unchanged_revisions() {
     assert_eq!(events_with(|record| record.revises = Some((Class::Undetermined, None))).len(), 1, "a new rejection");
 }
 
-/// If the connection reached the destination's pod, the daemon on the destination's node reports the call. If not, the
-/// daemon on the client's node reports it.
+/// If the connection reached the destination's pod, the daemon on the destination's node writes the Event. If not, the
+/// daemon on the client's node writes it. Here, the facts place the destination's pod on `n1`, and the daemon under
+/// test runs on `n2`.
 #[test]
 fn only_one_of_two_daemons_reports_a_call() {
     assert!(events_on_node("n2", (0..3).map(rejected_at)).is_empty(), "the connection reached the pod on n1");
@@ -143,7 +144,8 @@ fn limits_the_number_of_events() {
     assert_eq!(events_of(slower).len(), 25 + 99, "25 Events are allowed at once, and one more every ten seconds");
 }
 
-/// The client tries each port often enough for an Event.
+/// The scanner tries each port three times, which is enough for an Event, and so uses up the rate limit. The rejections
+/// of `shop/web-0` must still get their Event.
 #[test]
 fn leaves_events_for_other_pods_during_a_port_scan() {
     let scan = (0..2000_u16).flat_map(|port| {

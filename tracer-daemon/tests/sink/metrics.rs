@@ -13,7 +13,8 @@ use tracer_engine::net::Ktime;
 use tracer_engine::record::{DropsRecord, FlowEnd, FlowId, FlowOutcome, FlowRecord, Record};
 use tracer_engine::verdict::{Cause, Class, Reason, Security};
 
-/// Name, type and labels of each metric. `F` stands for the labels in the constant `F`.
+/// Name, type and labels of each metric. The letter `F` is short for the labels that identify a flow's endpoints, which
+/// the constant `F` below lists.
 pub(crate) const CONTRACT: &str = "
 meshtracer_flows_total counter F class reason connection_security_policy traffic
 meshtracer_flow_rejections_total counter F reason cause
@@ -285,8 +286,9 @@ fn counts_workloads_beyond_the_limit_under_other() {
     assert!(sample(&text, "meshtracer_series_limited_total", &limited).is_some_and(|count| count > 0.0));
 }
 
-/// The scanner uses up all series. When `web` connects, its new series replace series of the scanner. The counts of the
-/// replaced series move to `other`.
+/// A scanner connects to so many workloads that it reaches the limit on series. When the workload `web` connects, its
+/// new series replace series of the scanner. The counts of the replaced series move to a series with the label value
+/// `other`.
 #[test]
 fn a_scan_of_all_workloads_leaves_series_for_other_pods() {
     let (mut flow_metrics, _, exposition) = register(MetricsOptions::MAX_SERIES);
@@ -406,7 +408,8 @@ fn keeps_a_hostile_label_value_within_its_line() {
     }
 }
 
-/// A client is unconfirmed if it completed no handshake. Its address may be forged, and belong to another workload.
+/// A client is unconfirmed if it completed no handshake. Such a client may have forged its address, so the workload
+/// that owns the address may be innocent.
 #[test]
 fn does_not_name_the_workload_of_an_unconfirmed_client() {
     let (mut flow_metrics, _, exposition) = register(100);

@@ -101,7 +101,8 @@ async fn a_real_prometheus_reads_every_family() {
             };
             assert!(!answered(&name).is_empty(), "{name}");
         }
-        // Every query of the dashboard must have a result. The test replaces the two variables, as Grafana would.
+        // Every query of the dashboard must have a result. The test replaces the dashboard's two variables, as Grafana
+        // would.
         for panel in dashboard::ROWS.iter().flat_map(|(_, panels)| *panels) {
             let query = panel.expression().replace("$__rate_interval", "1m").replace("$namespace", ".*");
             assert!(!answered(&query).is_empty(), "{query}");

@@ -1,4 +1,4 @@
-//! The unix socket from the view of its readers.
+//! Tests the daemon's Unix socket as its readers see it.
 
 use crate::sample::{epoch, origin, pod, rejected};
 use jiff::Timestamp;
@@ -96,7 +96,8 @@ fn status() -> Status {
     }
 }
 
-/// Reads a line. Returns the serial number of the flow, or the loss.
+/// Reads a line. Returns `Ok` with the flow's serial number for a record, `Err` for a notice of loss, and `None` when
+/// the socket is closed.
 async fn next(lines: &mut Lines<BufReader<UnixStream>>) -> Option<Result<u64, Loss>> {
     let line = lines.next_line().await.unwrap()?;
     Some(match tracer_api::read_line(&line).unwrap() {
@@ -149,7 +150,7 @@ async fn sends_new_records_after_the_backlog_until_the_daemon_ends() {
     assert_eq!(next(&mut lines).await, END);
     served.publish([2]);
     assert_eq!(next(&mut lines).await, Some(Ok(2)));
-    // Records between the stop signal and the end of the engine still arrive.
+    // The reader still gets the records that are published after the stop signal, until the engine has ended.
     served.shutdown.begin();
     served.publish([3]);
     served.hub.close();
@@ -164,7 +165,7 @@ async fn sends_new_records_after_the_backlog_until_the_daemon_ends() {
 async fn a_slow_reader_gets_the_number_of_missed_records() {
     let served = Served::start();
     let mut lines = served.ask(r#"{"observe":{"backlog":"none","follow":true}}"#).await;
-    // Publish records one by one until the reader gets one. Then the reader has subscribed.
+    // Publish records one by one until the reader gets one. This proves that the reader's subscription is active.
     let mut first = 0;
     let seen = loop {
         served.publish([first]);

@@ -161,8 +161,8 @@ fn any_change() -> impl Strategy<Value = SocketChange> {
 }
 
 fn any_payload() -> impl Strategy<Value = Payload> {
-    // Clean the names as the decoder in `tracer-probes` does, because the tape's reader would change names that are not
-    // clean.
+    // Clean the names as the decoder in `tracer-probes` does, because the tape's reader cleans them too. An uncleaned
+    // name would differ after the round trip.
     let name = || any::<String>().prop_map(|name| tracer_text::host(&name));
     let protocol = any::<String>().prop_map(|name| Name::from(tracer_text::phrase(&name)));
     let protocols = prop::collection::vec(protocol, 0..=MAX_PROTOCOLS);

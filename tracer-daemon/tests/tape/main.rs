@@ -1,4 +1,4 @@
-//! Tapes: inputs survive a round trip, and damage is reported.
+//! Tests that a tape returns the inputs that were written to it, and that the reader reports a damaged tape.
 
 mod events;
 
@@ -65,7 +65,8 @@ fn tape(inputs: &[TapeInput]) -> Vec<u8> {
     tape.finish().expect("a write to memory works")
 }
 
-/// Reads a tape until its end or the first error. Returns the inputs, the place where the tape is cut, and the error.
+/// Reads a tape until its end or the first error. Returns the inputs, the place where the tape was cut off if it is
+/// incomplete, and the error.
 fn play(tape: &[u8]) -> (Vec<TapeInput>, Option<TapeCut>, Option<TapeError>) {
     let mut reader = TapeReader::open(tape).expect("a tape");
     let (mut inputs, mut error) = (Vec::new(), None);
@@ -93,7 +94,8 @@ fn plays_back_what_was_recorded() {
     assert_eq!(*reader.header(), header());
 }
 
-/// A tape is most useful if the engine panicked, because the last input on the tape shows why.
+/// If the engine panics, the tape is never finished. It must still have all inputs, because the last one shows the
+/// cause of the panic.
 #[test]
 fn a_tape_without_an_orderly_end_has_all_inputs_but_counts_as_cut() {
     let folder = tempfile::tempdir().expect("a folder");

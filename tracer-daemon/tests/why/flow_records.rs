@@ -44,7 +44,7 @@ pub(crate) const REJECTED: Flow = Flow {
 /// A call that got through.
 pub(crate) const ROUTED: Flow = Flow { class: "mesh-routed", reason: Some("host-balanced"), cause: None, ..REJECTED };
 
-/// Returns the endpoint of a pod `namespace/workload-0`.
+/// Returns a record's `client` or `server` object for a pod whose name has the form `namespace/workload-0`.
 fn endpoint(name: &str) -> Value {
     let (namespace, pod) = name.split_once('/').unwrap();
     let workload = pod.rsplit_once('-').unwrap().0;
@@ -96,7 +96,7 @@ pub(crate) fn command(args: &[&str]) -> Command {
     command
 }
 
-/// Runs `why` on a journal. Without `--since`, the time range is from 9:00 to 10:15.
+/// Runs `why` on a journal. The time range ends at 10:15. It begins at 9:00, unless `args` contains `--since`.
 pub(crate) fn why(journal: &Path, args: &[&str]) -> Output {
     let path = journal.to_str().unwrap();
     let mut command = command(&["--journal", path, "--until", "2026-11-23T10:15:00Z"]);
@@ -119,7 +119,7 @@ pub(crate) fn answer(output: &Output) -> Value {
     serde_json::from_str(&stdout(output)).unwrap()
 }
 
-/// Returns the codes of the limitations.
+/// Returns the codes of the answer's limitations: the reasons why the answer may be incomplete.
 pub(crate) fn limitation_codes(answer: &Value) -> Vec<&str> {
     answer["unknown"].as_array().unwrap().iter().map(|limitation| limitation["code"].as_str().unwrap()).collect()
 }

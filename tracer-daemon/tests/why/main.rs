@@ -106,7 +106,7 @@ fn finds_pods_workloads_and_services_by_name() {
         ("shop/cart", "shop/cart", 2, 1),
         ("data/web-0", "data/web-0", 0, 0),
         // The record of the rejected call names no Service, because the call went to the pod's address. `why` still
-        // finds this record, because the other record shows that the Service `shop/front` has the workload `web`.
+        // finds this record, because the other record shows that the workload `web` is behind the Service `shop/front`.
         ("shop/front", "shop/front", 2, 1),
         ("svc/shop/front", "shop/front", 2, 1),
     ] {
@@ -254,8 +254,8 @@ fn reads_the_predecessor_of_a_journal_and_skips_an_unfinished_line() {
     assert_eq!(answer(&why(&path, &["shop/web-0", "-o", "json"]))["flows"], 3);
 }
 
-/// `why` reads a journal in blocks of one mebibyte. Lines cross the borders of blocks, and blocks before the time range
-/// are not read.
+/// `why` reads a journal in blocks of one mebibyte. It must handle lines that span two blocks, and it skips the blocks
+/// before the time range.
 #[test]
 fn reads_a_journal_of_many_blocks_from_its_end() {
     let lines: Vec<String> = (0..6000).map(|n| record(&Flow { second: n / 100, id: n, ..REJECTED })).collect();
@@ -286,7 +286,7 @@ fn replays_a_tape() {
     }
 }
 
-/// The name of the server is enough to find each flow.
+/// `why` finds each rejected flow if it gets only the name of the flow's server pod.
 #[test]
 fn finds_every_rejected_flow_of_the_demo() {
     let journal = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/tapes/demo/expected.jsonl");
@@ -358,7 +358,8 @@ fn status() -> Value {
            "readers_dropped": 0, "readers_skipped": 0}, "memory": {"rss_anon_bytes": 0, "rss_bytes": 0}})
 }
 
-/// Sends each of the answers to one client. The thread returns the requests of the clients.
+/// Simulates a daemon: the first connection gets the first of `answers`, the second connection the second, and so on.
+/// The thread returns the requests that it received.
 fn serve(path: &Path, answers: Vec<String>) -> std::thread::JoinHandle<Vec<String>> {
     let listener = UnixListener::bind(path).unwrap();
     std::thread::spawn(move || {
@@ -380,7 +381,7 @@ fn join_lines(lines: &[String]) -> String {
     })
 }
 
-/// Returns the call of a flow in the backlog, as the daemon sends it.
+/// Returns one entry of the daemon's answer to a `calls` request: the call behind a flow in its backlog.
 fn call() -> Value {
     json!({"call": {"from": {"pod": {"namespace": "shop", "name": "cart-0"}}, "to": "10.244.0.5:8080", "uid": null,
                     "sends": "other", "reason": "plaintext-to-strict", "cause": null}})
@@ -497,8 +498,8 @@ fn lists_the_limitations_of_a_daemon() {
     }
 }
 
-/// The answers of all daemons pass through the API server. So each daemon gets only one request for records, and sends
-/// only the records that `why` may need. A few daemons get further requests, to find the fix.
+/// The answers of all daemons pass through the API server. To keep its load low, each daemon gets only one request for
+/// records, and sends only the records that `why` may need. A few daemons get further requests, to find the fix.
 #[test]
 fn asks_each_of_a_thousand_nodes_once() {
     let dir = tempfile::tempdir().unwrap();

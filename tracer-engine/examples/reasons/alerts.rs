@@ -121,7 +121,7 @@ impl Alert {
         }
     }
 
-    /// Returns the path of the documentation in this repository.
+    /// Returns the path of the alert's documentation in this repository.
     fn runbook(self) -> &'static str {
         match self {
             Alert::Rejected | Alert::Unanswered | Alert::Plaintext => "docs/reasons.md#{{ $labels.reason }}",
@@ -145,8 +145,10 @@ pub(crate) fn prometheus_rules() -> String {
 }
 
 /// Rates for each pair of workloads. Both nodes of a connection report it, so the rules count only the reports of the
-/// client's node. If the client is not a known pod, they count the report of the server's node instead. The rules give
-/// fewer series than the original metrics, so they suit long retention and dashboards over many clusters.
+/// client's node. If the client is not a known pod, the rules count the report of the server's node instead.
+///
+/// The results have fewer series than the original metrics, which suits long retention and dashboards over many
+/// clusters.
 const RECORDING_RULES: [(&str, &str); 2] = [
     (
         "meshtracer:flows:rate5m",

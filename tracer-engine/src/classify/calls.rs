@@ -1,6 +1,7 @@
 //! The possible calls behind a flow, as input for the simulation. If the source's sockets were seen, there is exactly
-//! one possible call. If only the destination's sockets were seen, the client may have called the pod's own address or
-//! that of a Service. There is then at least one possible call for each address that leads to the pod.
+//! one possible call. If only the destination's sockets were seen, the address that the client called is unknown: it
+//! may be the pod's own address or a Service address. In that case, each address that leads to the pod gives at least
+//! one possible call.
 
 use super::late_facts;
 use crate::evidence::{Evidence, EvidenceList, arrival_port};
@@ -17,23 +18,26 @@ use std::net::IpAddr;
 
 pub(super) type Calls = SmallVec<[Call; 1]>;
 
-/// The user ID for calls from a gateway whose proxy has already secured the observed bytes. It keeps the simulation
-/// from securing them again. Any value will do, because the simulation checks only whether there is a user ID.
+/// A placeholder for `Call::uid` in calls from a gateway.
+///
+/// If a gateway's call has a user ID, the simulation takes the call's bytes as the output of the gateway's proxy, and
+/// does not add mutual TLS to them. Any value will do, because the simulation checks only whether there is a user ID.
 const GATEWAY_UID: u32 = 1337;
 
 /// The largest number of possible original destinations that are simulated for one flow.
 const MAX_DESTINATIONS: usize = 64;
-/// A port that no Service declares. It is used for a call to an unknown port if no Service leads to the pod.
+/// A port that no Service declares. It stands in for the real destination port if that port is unknown and no Service
+/// leads to the pod.
 const UNDECLARED_PORT: u16 = 1;
-/// The port on which a VirtualService applies even if its hosts belong to no Service (`httproute.go
-/// selectVirtualServices`).
+/// The port on which a VirtualService applies even if its hosts belong to no Service (`selectVirtualServices` in
+/// Istio's `httproute.go`).
 const HTTP_PORT: u16 = 80;
 
 /// What is known of a connection that arrived at a pod.
 #[derive(Clone, Copy, Debug)]
 struct ArrivedConnection<'a> {
     ip: IpAddr,
-    /// `None` if only the proxy's inbound port was seen.
+    /// The pod's port at which the connection arrived. `None` if only the inbound port of the pod's proxy was seen.
     port: Option<u16>,
     /// The Envoy cluster that the source's proxy chose, if the proxy's ClientHello names it.
     cluster: Option<ClusterSni<'a>>,
@@ -76,20 +80,21 @@ pub(super) fn from_destination(index: &Index, flow: &FlowView<'_>, evidence: &Ev
     let client_pod = index.pod_at(client_ip, as_of);
     let proxy_uid = client_pod.and_then(|pod| sidecar_uid(pod));
     // If the client's proxy began mesh TLS, only the bytes that the destination's proxy forwards show what the
-    // application sent. Otherwise, the first payload shows it.
+    // application sent. Without mesh TLS, the first payload that arrived at the pod is what the application sent.
     let sends = match proxy_uid {
         Some(_) if begins_mesh_tls(flow.root.first_from_client()) => forwarded_payload(flow),
         _ => first_payload(flow, evidence),
     };
     let cluster = chosen_cluster(flow.root.first_from_client());
     let arrived = ArrivedConnection { ip: pod_ip, port, cluster, at: as_of };
-    // If the Host is unknown, the simulation tries a limited number of Hosts. The Host of the chosen cluster may not be
-    // among them, so it gets a call of its own.
+    // If the request's Host header is unknown, the simulation tries a limited number of values. The host name of the
+    // chosen cluster may not be among them, so add a call with that name as its Host header.
     let cluster_host = cluster.filter(|_| sends == ClientBytes::Unknown).map(|cluster| cluster.host.into());
     let to_cluster_host =
         cluster_host.map(|host| ClientBytes::Http { http2: false, host: MaybeKnown::Known(Some(host)) });
-    // If a gateway's call came through a tunnel, the request was seen as it was before the gateway's proxy secured it.
-    // So the call gets no user ID (see `Call::uid`).
+    // A gateway's call normally gets `GATEWAY_UID`, because the observed bytes are already secured. A call that came
+    // through a tunnel gets no user ID: the observed bytes are the plain request from inside the tunnel (see
+    // `Call::uid`).
     let by_gateway = client_pod.is_some_and(|pod| is_gateway(pod)) && !flow.is_from_tunnel;
     let app_uid = by_gateway.then_some(GATEWAY_UID);
     // An ambient pod sees a node's address only if the node forwarded the connection, for example for a NodePort. For
@@ -120,8 +125,9 @@ fn find_arrival(flow: &FlowView<'_>) -> Option<(IpAddr, IpAddr, Option<u16>)> {
     }
 }
 
-/// Returns the call of an accepted connection whose client connected to `port` of the accepting pod. `sends` is what
-/// arrived there. The call gets the user ID of the client's proxy, so the simulated proxy leaves `sends` unchanged.
+/// Returns the call of an accepted connection whose client connected to `port` of the accepting pod. The argument
+/// `sends` is the first payload as it arrived at the pod. The call gets the user ID of the client's proxy, so that the
+/// simulation does not change this payload on the way.
 pub(super) fn to_accepting_pod(index: &Index, accepted: &Socket, at: Ktime, port: u16, sends: ClientBytes) -> Call {
     let from = source(index, accepted.remote.ip, at);
     let to = Endpoint::new(accepted.local.ip, port);
@@ -131,8 +137,8 @@ pub(super) fn to_accepting_pod(index: &Index, accepted: &Socket, at: Ktime, port
     Call { from, to, sends, uid, request: None, circumstances: Circumstances::default() }
 }
 
-/// Returns what the application sends first, as far as it was seen. On a silent flow, the application sends nothing,
-/// because it waits for the server.
+/// Returns what the application sends first, as far as it was seen. Returns `ClientBytes::Nothing` if the application
+/// waits for the server: the server sent first, or both sides stayed silent.
 pub(super) fn first_payload(flow: &FlowView<'_>, evidence: &EvidenceList<'_>) -> ClientBytes {
     if let Some(first) = flow.root.first_from_client() {
         return unprompted_payload(first, flow.root.first_from_server());
@@ -245,9 +251,10 @@ fn possible_destinations(index: &Index, arrived: ArrivedConnection<'_>) -> Small
     destinations
 }
 
-/// Adds destination addresses at which the routes of this VirtualService apply. For each Service among the
-/// VirtualService's hosts, adds the VIP. If the Service has no VIP, one of its endpoints is enough, because all of them
-/// have the same routes. On port 80, the routes apply at every address, so the pod's own address is enough.
+/// Adds addresses that a client can have called to get the routes of this VirtualService:
+/// - For each Service among the VirtualService's hosts, the VIP. For a Service without a VIP, one of its endpoints is
+///   enough, because the same routes apply at all endpoints.
+/// - Port 80 of the pod's own address `ip`. On port 80, the routes apply at every address, so one address is enough.
 fn add_rerouted(
     index: &Index,
     virtual_service: &VirtualService,

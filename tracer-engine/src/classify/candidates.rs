@@ -61,32 +61,33 @@ pub(super) struct DeviationHints {
     denied_by_message: bool,
     app_mtls: bool,
     no_payload: bool,
-    /// Whether there may be an answer that the probes did not read. On an HTTP path, a proxy may have written it.
+    /// Whether there may be an answer that the probes did not read. If a proxy on the path parses HTTP, this answer may
+    /// be an error from that proxy.
     unread_answer: bool,
-    /// Whether there may be client data that the probes did not read. This data may be a ClientHello like that of a
-    /// mesh proxy.
+    /// Whether there may be client data that the probes did not read. With this data, the application may have begun
+    /// TLS like a mesh proxy.
     unread_request: bool,
     invalid_request: bool,
-    /// Whether an answer came from beyond the source's proxy.
+    /// Whether an answer came from the destination's side, and was not written by the source's proxy.
     destination_answered: bool,
     app_tls: AppTls,
     connect_failures: SmallVec<[Reason; 4]>,
-    /// Whether a RST answered the application's own SYN. If the connection is captured, this means that the client's
-    /// sidecar was not listening.
+    /// Whether a RST answered the application's own SYN. If the pod's connections are redirected to its sidecar, such a
+    /// RST means that the sidecar was not listening.
     app_refused: bool,
     no_ready_endpoint: bool,
-    /// The cause of a failed connect. Only two errors have one: no free local port, and a refusal by ICMP instead of a
-    /// RST.
+    /// The cause of a failed connect. It is set for only two errors: the client had no free local port, or an ICMP
+    /// error refused the connect.
     connect_cause: Option<Cause>,
-    /// The kernel's reason for the missing answer: a drop reason or an errno.
+    /// The kernel's reason why the connect failed: a drop reason or an errno.
     kernel_reason: Option<Name>,
 }
 
 /// The kernel's drop reason for a SYN to a port without a listener. The kernel also answers with a RST, so the flow
 /// counts as refused, and not as dropped.
 pub(super) const NO_SOCKET: &str = "NO_SOCKET";
-/// The drop reason of a firewall rule or NetworkPolicy. A `reject` rule also sends an answer. The drop and the answer
-/// then count as one incident (trap 7 in `docs/kernel.md`).
+/// The drop reason of a firewall rule or NetworkPolicy. A `reject` rule both drops the packet and answers it. The drop
+/// and the answer count as one incident (trap 7 in `docs/kernel.md`).
 const NETFILTER_DROP: &str = "NETFILTER_DROP";
 
 impl DeviationHints {
@@ -129,7 +130,8 @@ impl DeviationHints {
                     hints.denied_by_message |= head.body == Some(ResponseBody::AccessDenied);
                     hints.invalid_request |= is_invalid_request_status(head.status);
                 }
-                // If the hop was not seen, anything can have happened to it. A tunnel hides how the connection ended.
+                // The cause is unknown in two cases: the proxy's upstream connection (the hop) was not seen, or a
+                // tunnel hides how the connection ended. So keep all causes possible.
                 Evidence::EndedUnanswered { .. } if is_captured && (!hop_seen || is_tunnelled) => {
                     hints.not_listening = true;
                     hints.denied = true;
@@ -161,8 +163,8 @@ impl DeviationHints {
         hints
     }
 
-    /// Adds hints from the byte counts of a connection whose first payloads the probes did not read. A count is `None`
-    /// until the connection closes.
+    /// Adds hints from the byte counts of a connection whose first payloads the probes did not read. `sent` counts the
+    /// client's bytes, and `received` the server's. Both are `None` until the connection closes.
     pub(super) fn add_byte_counts(&mut self, sent: Option<u64>, received: Option<u64>) {
         let is_unanswered = received == Some(0);
         self.not_listening |= is_unanswered;
@@ -184,8 +186,8 @@ impl DeviationHints {
         let mut deviations: SmallVec<[Deviation; 4]> = SmallVec::from_slice(&[Deviation::None]);
         let path = &outcome.path;
         let end = path.arrival.map(|arrival| arrival.end);
-        // If the pod is gone and nothing answers at its address, neither an application nor a policy can have refused
-        // the call.
+        // If the pod is gone and nothing answers at its address, the call never reached an application or a policy. So
+        // it needs no candidates in which one of them refuses it.
         let is_gone = outcome.reason == Reason::StalePodIp && !self.destination_answered;
         let is_delivered = path.hop.is_some() && !is_gone && matches!(end, None | Some(ArrivalEnd::Delivered));
         let has_http_proxy = path.http_chain || !path.captured && path.reaches_envoy();
@@ -223,8 +225,8 @@ impl DeviationHints {
         self.kernel_reason.clone().filter(|_| matches!(reason, Reason::Dropped | Reason::Unreachable))
     }
 
-    /// Returns the security of a candidate. The application's own TLS becomes `Unknown` if its ClientHello was not
-    /// answered, and `None` if the answer was not TLS.
+    /// Returns the security of a candidate. For a delivered call, the evidence can correct `Security::AppTls`: to
+    /// `Security::Unknown` if the ClientHello was not answered, and to `Security::None` if the answer was not TLS.
     pub(super) fn security(&self, candidate: &CandidateOutcome<'_>) -> Security {
         match (candidate.security(), self.app_tls) {
             (Security::AppTls, AppTls::Begun) if candidate.is_delivered() => Security::Unknown,
@@ -335,13 +337,13 @@ fn may_send_mesh_tls(outcome: &Outcome) -> bool {
     is_unchanged && path.reaches_envoy() && matches!(outcome.sends, ClientBytes::Tls { .. })
 }
 
-/// Returns whether Envoy's codec or connection manager rejects invalid requests with this status: 400, 413, 426 or 431.
+/// Returns whether this is one of the statuses with which Envoy's codec or connection manager rejects invalid requests.
 pub(super) fn is_invalid_request_status(status: u16) -> bool {
     matches!(status, 400 | 413 | 426 | 431)
 }
 
-/// Returns the reason for a failed connect to this outcome's destination. If a proxy receives the SYN there, and not
-/// the application, the reason `AppNotListening` becomes `Refused`.
+/// Returns the reason for a failed connect to this outcome's destination. If the destination redirects the SYN to a
+/// proxy, a refusal shows nothing about the application. In that case, the reason `AppNotListening` becomes `Refused`.
 fn connect_failure_at(outcome: &Outcome, reason: Reason) -> Reason {
     let by_proxy = outcome.path.reaches_proxy();
     if reason == Reason::AppNotListening && by_proxy { Reason::Refused } else { reason }
@@ -354,8 +356,8 @@ fn lacks_ready_endpoint(index: &Index, to: Endpoint, at: Ktime) -> bool {
     index.is_synced(Kind::EndpointSlice) && !is_ready
 }
 
-/// Returns whether the drop caused the error. If the destination is unreachable, only a drop by netfilter counts: any
-/// other drop has the same cause as the error, such as a missing route.
+/// Returns whether the drop caused the error. If the error is "unreachable", only a drop by netfilter counts. Any other
+/// drop is a side effect: for example, a missing route causes both the drop and the error.
 fn is_caused_by_drop(error: ConnectError, drop_reason: Option<&Name>) -> bool {
     match error {
         ConnectError::Unreachable(_) | ConnectError::Other(_) => {
@@ -430,7 +432,10 @@ pub(crate) fn predicted_end(verdict: &Verdict, outcomes: &[Outcome]) -> Option<C
 }
 
 /// Returns whether the verdict is `undetermined` only because the owner of an endpoint's address is unknown
-/// (`require_known_endpoints`). Except in interim reports, no other verdict without a reason has exactly one candidate.
+/// (`require_known_endpoints`).
+///
+/// Such a verdict has no reason and exactly one candidate. In any other verdict, a single candidate becomes the reason,
+/// unless the flow is still connecting (`Classifier::classify_connecting`).
 fn has_unknown_endpoint(verdict: &Verdict) -> bool {
     verdict.reason.is_none() && verdict.candidates.len() == 1
 }
@@ -456,8 +461,8 @@ fn component_of_candidate(candidate: &CandidateOutcome<'_>, evidence: &EvidenceL
     }
 }
 
-/// Returns where a connect failed: at the source if it had no free port, at the component that sent a RST, or else in
-/// the network.
+/// Returns where a connect failed. This is the source if the client had no free port, and the sender of the RST if a
+/// RST refused the connect. In all other cases, it is the network.
 fn component_of_failed_connect(
     reason: Reason,
     evidence: &EvidenceList<'_>,
@@ -470,7 +475,7 @@ fn component_of_failed_connect(
     });
     match (reason, failed) {
         (_, Some((ConnectError::NoLocalPort, _))) => Component::Source,
-        // The connect did not leave the pod: its own sidecar was not listening.
+        // The connect did not leave the client's pod, because the pod's sidecar was not listening.
         (Reason::Refused, Some((ConnectError::Refused, false))) if is_captured => Component::SourceProxy,
         (Reason::Refused, Some((ConnectError::Refused, _))) if at_proxy => Component::DestinationProxy,
         (Reason::AppNotListening, _) | (Reason::Refused, Some((ConnectError::Refused, _))) => Component::Application,

@@ -15,7 +15,8 @@ use smallvec::SmallVec;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// How many calls the cache holds before it is cleared. Clients that send ever new Hosts must not fill the memory.
+/// How many calls the cache holds before it is cleared. Without a limit, a client that sends a new Host in each request
+/// could fill the memory.
 const MAX_CACHED_CALLS: usize = 16_384;
 
 /// The simulated outcomes of earlier calls. Facts change rarely and calls repeat, so most calls are in this cache.
@@ -31,7 +32,7 @@ pub(super) struct OutcomeCache {
 pub struct FactsPredictor<'a> {
     pub(super) index: &'a Index,
     pub(super) cache: &'a mut OutcomeCache,
-    /// Whether the probes read first payloads. If they do, a missing payload was not sent yet.
+    /// Whether the probes read first payloads. If they do and no payload was seen, the client has not sent one yet.
     pub(super) first_bytes: bool,
 }
 
@@ -47,7 +48,8 @@ impl OutcomeCache {
 
     pub(super) fn outcomes(&mut self, index: &Index, call: &Call, as_of: Ktime) -> Arc<[Outcome]> {
         // Do not use the cache if the facts have changed since `as_of`. Also do not use it if the called pod is very
-        // new: the outcomes change as soon as the proxies know the pod.
+        // new: the simulation assumes for a short time that proxies may not know such a pod yet, so its outcomes will
+        // soon change.
         if as_of < self.changed_at || index.is_recently_assigned(call.to.ip, as_of) {
             return walk(index, call, as_of).into();
         }
@@ -77,8 +79,8 @@ impl RoutePredictor for FactsPredictor<'_> {
     }
 
     fn may_be_ztunnel(&mut self, socket: &Socket, at: Ktime) -> bool {
-        // ztunnel opens connections only from or to pods in ambient mode, so one of the two addresses belongs to such a
-        // pod.
+        // ztunnel opens connections only from or to pods in ambient mode. If the socket is ztunnel's, one of its two
+        // addresses must belong to such a pod.
         let is_ambient = |ip| match self.index.address_owner(ip, at) {
             AddressOwner::Pod(pod) | AddressOwner::Tombstone(pod) => matches!(*pod.enrolment, Enrolment::Ambient(_)),
             AddressOwner::Unknown(_) => true,
@@ -120,9 +122,10 @@ impl RoutePredictor for FactsPredictor<'_> {
     }
 
     fn forwards_to_app(&mut self, flow: &FlowView<'_>, payload: Option<&Payload>, port: u16) -> bool {
-        // If the probes do not read payloads, or if mesh TLS hides this payload, a simulation cannot help. So assume
-        // that the proxy connects. Also assume it if a client on this node has sent payload: the caller has already
-        // compared `port` with the port that the client called.
+        // In three cases, assume without a simulation that the proxy connects. In the first two, the payload is
+        // unknown: the probes do not read payloads, or mesh TLS hides this one. In the third, the client is on this
+        // node and has sent payload. For such a client, `FlowTable::may_be_parent` has already compared `port` with the
+        // port to which the client connected.
         let is_hidden = |payload: &Payload| matches!(payload, Payload::ClientHello(hello) if hello.is_mesh());
         if !self.first_bytes || payload.is_some_and(|payload| is_hidden(payload) || flow.root.client.is_some()) {
             return true;
@@ -137,7 +140,8 @@ impl RoutePredictor for FactsPredictor<'_> {
         let Some(call) = call else { return false };
         let outcomes = self.cache.outcomes(self.index, &call, flow.root.started_at());
         let mut as_sent = outcomes.iter().filter(is_as_sent).peekable();
-        // The proxy may forward payload that no simulated outcome expects.
+        // If the client sent a payload and no simulated outcome passes it on unchanged (`AsSent`), the simulation
+        // cannot decide. Assume that the proxy forwards the payload.
         let is_unexpected = payload.is_some() && as_sent.peek().is_none();
         let connects_to_app = |outcome: &Outcome| {
             let connecting_ends = [ArrivalEnd::Delivered, ArrivalEnd::HandshakeFails];

@@ -25,8 +25,8 @@ const HEALTH_PORT: u16 = 15021;
 const AGENT_PORT: u16 = 15020;
 /// The port of Envoy's metrics.
 const METRICS_PORT: u16 = 15090;
-/// istiod's ports. It serves configuration and certificates on 15010 in plaintext, and on 15012 by TLS. The API server
-/// calls istiod's webhooks on 15017.
+/// istiod's ports. istiod serves configuration and certificates on 15010 in plaintext, and on 15012 by TLS. The API
+/// server calls istiod's webhooks on 15017.
 const ISTIOD_PORTS: [u16; 3] = [15010, 15012, 15017];
 /// The address of a cloud's metadata service. When a proxy starts, its agent calls this address, mostly without
 /// success.
@@ -85,7 +85,8 @@ impl Classification {
         self
     }
 
-    /// Turns the verdict into a candidate, because facts that it depends on were missing.
+    /// Changes the verdict to `undetermined` with the reason `facts-missing`, because facts that the verdict depends on
+    /// were missing. The previous reason becomes one of the verdict's candidates.
     #[must_use]
     pub fn with_facts_missing(mut self: Box<Self>) -> Box<Self> {
         let Verdict { reason, ref causes, ref mut candidates, .. } = self.verdict;
@@ -109,7 +110,8 @@ impl Classification {
         self.verdict.reason == Some(Reason::ServerFirstStall)
     }
 
-    /// Returns the flow's record. `revises` has the class and reason of its previous record.
+    /// Returns the flow's record. If this record corrects an earlier record of the flow, `revises` has the class and
+    /// reason of the earlier one.
     pub fn into_record(
         self,
         index: &Index,
@@ -131,8 +133,9 @@ impl Classification {
         let client_socket = flow.root.client.as_ref();
         let client_owner = client_socket.map(|socket| index.socket_owner(&socket.socket, as_of));
         let client = party(client, client_owner.unwrap_or_else(|| index.address_owner(client.ip, as_of)), None);
-        // A proxy may choose a pod that the client did not call. So the accepting socket identifies the server only if
-        // it has the address that the client called.
+        // A proxy may forward the connection to another address than the client called, for example from a Service's
+        // address to a pod. The record's server is the called address. The accepting socket is therefore used to
+        // identify the server only if the socket has this address.
         let accepted =
             flow.hop().and_then(|hop| hop.server.as_ref()).filter(|socket| socket.socket.local.ip == server.ip);
         let server_owner = accepted.map(|socket| index.socket_owner(&socket.socket, as_of));
@@ -248,13 +251,14 @@ pub(crate) fn unmatched_syn_record(
     })
 }
 
-/// Returns whether this is the port to which inbound connections of the pod are redirected. If nothing listens there,
-/// the proxy is not running.
+/// Returns whether `port` is the sidecar's inbound port, to which the pod's inbound connections are redirected. If
+/// nothing listens on this port, the sidecar is not running.
 fn is_inbound_port(pod: &Pod, port: u16) -> bool {
     matches!(&*pod.enrolment, Enrolment::Sidecar(proxy) if proxy.capture.inbound_port == port)
 }
 
-/// Returns the flow's symptom. A flow has one only if it reached its application in all remaining candidates.
+/// Returns the flow's symptom. A flow can have a symptom only if all remaining candidates reach the destination's
+/// application.
 fn symptom(evidence: &EvidenceList<'_>, remaining: &Candidates<'_>) -> Option<Symptom> {
     let is_delivered = !remaining.is_empty() && remaining.iter().all(CandidateOutcome::is_delivered);
     (is_delivered && has_non_http_answer(evidence)).then_some(Symptom::AnswerNotHttp)
@@ -305,9 +309,9 @@ pub(crate) fn chosen_service<'a>(outcomes: impl Iterator<Item = &'a Outcome>) ->
     Some(ObjectKey { namespace: namespace.into(), name: name.into() })
 }
 
-/// Returns the pod's port for a request that the destination's proxy sent over an existing connection to the
-/// application. The probes then see no connect with the port, so the port can be inferred only if the pod's Services
-/// have a single target port.
+/// Infers the destination port of a flow that was seen only at the destination's proxy. Normally, the proxy's connect
+/// to the application shows this port. If the proxy reuses an open connection, there is no such connect. The port can
+/// then be inferred only if all Services of the pod have the same single target port.
 fn inferred_port(index: &Index, flow: &FlowView<'_>) -> Option<u16> {
     let server = flow.root.server.as_ref().filter(|server| server.role == SocketRole::Inbound)?;
     if flow.root.client.is_some() || arrival_port(flow).is_some() {
@@ -319,8 +323,8 @@ fn inferred_port(index: &Index, flow: &FlowView<'_>) -> Option<u16> {
     target_ports.all(|port| port == first).then_some(first)
 }
 
-/// Returns the client's address and the address that it called. If only the destination's sockets were seen, the second
-/// address is that of the pod at which the connection arrived.
+/// Returns the client's address and the address that it called. If only the destination's sockets were seen, the called
+/// address is unknown, and the address of the destination's pod is returned in its place.
 fn endpoints(flow: &FlowView<'_>, inferred_port: Option<u16>) -> (Endpoint, Endpoint) {
     let unspecified = Endpoint::new(Ipv4Addr::UNSPECIFIED.into(), 0);
     match (&flow.root.client, &flow.root.server) {
@@ -342,8 +346,8 @@ fn party(endpoint: Endpoint, owner: AddressOwner<'_>, service: Option<ObjectKey>
     Party { ip: endpoint.ip, port: endpoint.port, identity: owner.attribution(), service: service.or(vip_service) }
 }
 
-/// Returns the server. `service` is the Service that a proxy chose. If it is `None`, the server's Service is the one
-/// whose address or node port was called, if there is one.
+/// Returns the server. `service` is the Service that a proxy chose. If `service` is `None` and the client called the
+/// address or node port of a Service, the result names the called Service.
 pub(crate) fn called_party(
     index: &Index,
     endpoint: Endpoint,
@@ -356,9 +360,9 @@ pub(crate) fn called_party(
 
 fn flow_outcome(flow: &FlowView<'_>, verdict: &Verdict) -> FlowOutcome {
     if verdict.cause() == Some(Cause::NoReadyEndpoint) {
-        // kube-proxy rejects each SYN with an ICMP error. The application gets the error only after the second SYN,
-        // which the kernel sends one second later. Many clients give up before that, so their sockets do not show the
-        // refusal.
+        // If a Service has no ready endpoint, kube-proxy rejects each SYN with an ICMP error. The application gets the
+        // error only after the second SYN, which the kernel sends one second later. Many clients give up before that,
+        // so their sockets do not show the refusal.
         return FlowOutcome::Refused;
     }
     let failed_hop = flow.hop().filter(|hop| hop.connect_error().is_some() || hop.is_unanswered());
@@ -375,8 +379,8 @@ fn leg_outcome(leg: &Leg, by_proxy: bool) -> FlowOutcome {
     }
 }
 
-/// Returns the outcome of a failed connect. A proxy has a timeout of its own, so an attempt that it abandons has timed
-/// out.
+/// Returns the outcome of a failed connect. A proxy abandons a connect when its own timeout expires, so an abandoned
+/// connect of a proxy counts as timed out.
 pub(crate) fn connect_outcome(error: ConnectError, by_proxy: bool) -> FlowOutcome {
     match error {
         ConnectError::Refused | ConnectError::RefusedByIcmp => FlowOutcome::Refused,
@@ -438,8 +442,8 @@ fn traffic_of_flow(flow: &FlowView<'_>, client: &Party, server: &Party) -> Traff
     if (has_proxy_uid || is_gateway) && server.ip.to_canonical() == CLOUD_METADATA {
         return Traffic::ControlPlane;
     }
-    // If the client is the kubelet, its socket is on this node. Without a client socket, the connection only came
-    // through the node, for example by a NodePort.
+    // A connection from the node's address is not always a probe of the kubelet. The kubelet's socket would be on this
+    // node. If no client socket was seen, the node only forwarded the connection, for example from a NodePort.
     let came_through_node = flow.root.client.is_none();
     match traffic_between(client, server) {
         Traffic::Probe if came_through_node && server.port != HEALTH_PORT => Traffic::App,
@@ -464,7 +468,8 @@ fn traffic_between(client: &Party, server: &Party) -> Traffic {
     }
 }
 
-/// Returns whether this is istiod. The name of another revision has a suffix: `istiod-canary`.
+/// Returns whether this is istiod. Only the start of the name is compared, because a revision adds a suffix, as in
+/// `istiod-canary`.
 fn is_istiod(server: &Party) -> bool {
     let has_name = |name: &str| name.starts_with("istiod");
     let by_service = server.service.as_ref().is_some_and(|service| has_name(&service.name));

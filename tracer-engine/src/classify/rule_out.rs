@@ -56,7 +56,8 @@ pub(super) fn rules_out(evidence: &Evidence<'_>, candidate: &CandidateOutcome<'_
     }
 }
 
-/// Rules out candidates that need a new upstream connection. HTTP and HBONE may use one that was already open.
+/// Rules out candidates that need a new upstream connection, because the proxy opened none. Candidates with HTTP or
+/// HBONE stay possible: for them, the proxy may reuse a connection that was already open.
 fn by_missing_upstream(candidate: &CandidateOutcome<'_>) -> bool {
     let path = &candidate.outcome.path;
     let uses_tunnel = |hop: &Hop| hop.begins == HopBytes::Hbone || !hop.via.is_empty();
@@ -70,8 +71,8 @@ fn by_upstream_connect(to: Endpoint, candidate: &CandidateOutcome<'_>) -> bool {
 }
 
 /// Rules out candidates that cannot arrive at this pod and port. An `OriginalDst` hop leads to the address that the
-/// client called. If this is not the pod's address, the candidate stays possible: the address may belong to a Service
-/// for which kube-proxy chose this pod.
+/// client called. If the called address differs from the pod's address `ip`, the candidate stays possible: the called
+/// address may belong to a Service for which kube-proxy chose this pod.
 fn by_arrival(ip: IpAddr, port: Option<u16>, candidate: &CandidateOutcome<'_>) -> bool {
     let Some(hop) = &candidate.outcome.path.hop else { return true };
     let has_other_port = |to: &Endpoint| port.is_some_and(|port| to.port != port);
@@ -83,7 +84,7 @@ fn by_arrival(ip: IpAddr, port: Option<u16>, candidate: &CandidateOutcome<'_>) -
 }
 
 /// Rules out candidates that would secure the leg between the pods in another way than observed. For mutual TLS of the
-/// mesh, the SNI must match too, because it names the Service that the proxy chose.
+/// mesh, the SNI must match too, because the SNI names the Service that the proxy chose.
 fn by_hop_security(security: HopSecurity<'_>, candidate: &CandidateOutcome<'_>) -> bool {
     let Some(hop) = &candidate.outcome.path.hop else { return true };
     let sends = &candidate.outcome.sends;
@@ -102,8 +103,8 @@ fn by_hop_security(security: HopSecurity<'_>, candidate: &CandidateOutcome<'_>) 
     }
 }
 
-/// Returns whether nothing accepts the connection: there is no proxy, and the application does not listen. No payload
-/// can be sent then.
+/// Returns whether nothing accepts the connection: there is no proxy, and the application does not listen. If so, the
+/// client cannot send any payload.
 fn is_refused_without_proxy(candidate: &CandidateOutcome<'_>) -> bool {
     candidate.deviation == Deviation::AppNotListening && !candidate.outcome.path.reaches_proxy()
 }
@@ -123,7 +124,8 @@ fn by_response(from: Responder, head: HttpResponse, candidate: &CandidateOutcome
         return by_gateway_response(head, candidate);
     }
     let from = match from {
-        // Any server can send a proxy's header. If no Envoy accepts the connection, the response is the application's.
+        // An application can also send the header `server: envoy`. If this candidate has no Envoy at the destination,
+        // the application must have written the response.
         Responder::DestinationProxy if path.arrival.is_some() && !path.reaches_envoy() => Responder::Application,
         _ => from,
     };
@@ -132,14 +134,16 @@ fn by_response(from: Responder, head: HttpResponse, candidate: &CandidateOutcome
         return !(by_proxy && is_invalid_request_status(head.status));
     }
     match from {
-        // On a TCP chain, the source's proxy does not write HTTP. The response comes from the destination's proxy.
+        // On a TCP chain, the source's proxy does not write HTTP. A response with Envoy's headers must therefore come
+        // from the destination's proxy.
         Responder::SourceProxy if !path.http_chain && path.proxy_answers.is_none() => {
             by_response(Responder::DestinationProxy, head, candidate)
         }
         Responder::SourceProxy => match (path.proxy_answers, head.status) {
             (Some(status), _) => !candidate.is_as_simulated() || status != head.status,
-            // The destination accepted the request, and its answer was not HTTP. The source's proxy then explains that
-            // in the body. A 502 with an empty body comes from the outbound policy or from a route.
+            // The source's proxy answers 502 if the destination accepted the request, but did not answer with HTTP.
+            // Such a 502 has a body that describes the error. A 502 with an empty body has another origin: the outbound
+            // traffic policy or a route.
             (None, 502) => !candidate.is_delivered() || head.empty_body == Some(true),
             // The connection to the destination failed, or the destination closed it.
             (None, 503) => {
@@ -161,30 +165,32 @@ fn by_response(from: Responder, head: HttpResponse, candidate: &CandidateOutcome
     }
 }
 
-/// Rules out candidates by a response from a gateway. Any response shows that the gateway accepted the connection, as
-/// simulated. If the response is a denial, only candidates with a denial remain.
+/// Rules out candidates by a response from a gateway. If the response is `RBAC: access denied`, only candidates with a
+/// denial remain. Any other response shows that the gateway accepted the connection, so only candidates without a
+/// deviation remain.
 fn by_gateway_response(head: HttpResponse, candidate: &CandidateOutcome<'_>) -> bool {
     let is_denied = head.body == Some(ResponseBody::AccessDenied);
     if is_denied { candidate.deviation != Deviation::AuthorizationDenied } else { !candidate.is_as_simulated() }
 }
 
-/// Returns whether this 503 can mean that the application accepted the request, and closed the connection without an
-/// answer. A proxy beside the application would have answered instead.
+/// Returns whether this 503 of the source's proxy can mean that the application accepted the request, and closed the
+/// connection without an answer. This is possible only if the destination has no Envoy. An Envoy there would have sent
+/// an error response of its own.
 fn can_close_unanswered(head: HttpResponse, candidate: &CandidateOutcome<'_>) -> bool {
     candidate.is_delivered()
         && !candidate.outcome.path.reaches_envoy()
         && head.body != Some(ResponseBody::UpstreamConnectionFailure)
 }
 
-/// Rules out candidates by a response from the destination, which therefore accepted the request.
+/// Rules out candidates by a response from the destination. Such a response proves that the request got there.
 fn by_upstream_response(head: HttpResponse, candidate: &CandidateOutcome<'_>) -> bool {
     candidate.outcome.path.proxy_answers.is_some()
         || is_surely_unanswered(candidate)
         || by_response_body(head, candidate)
 }
 
-/// Rules out candidates by status and body, which distinguish responses of the application from those of the proxy
-/// beside it.
+/// Rules out candidates by the status and body of a response from the destination. These two values show whether the
+/// application or the proxy beside it wrote the response.
 fn by_response_body(head: HttpResponse, candidate: &CandidateOutcome<'_>) -> bool {
     // A 502 is not a connection error: the application answered, but not with HTTP.
     let is_connection_error = matches!(head.status, 503 | 504);
@@ -200,8 +206,8 @@ fn by_response_body(head: HttpResponse, candidate: &CandidateOutcome<'_>) -> boo
     }
 }
 
-/// Rules out candidates by a first answer that is not HTTP, or that is HTTP although the client sent something else.
-/// `http_status` is set only in the second case.
+/// Rules out candidates by the first answer to the client, in two cases: the answer is not HTTP, or it is an HTTP
+/// response to a client that did not send HTTP. `http_status` is set only in the second case.
 fn by_answer(tls: bool, http_status: Option<u16>, candidate: &CandidateOutcome<'_>) -> bool {
     let path = &candidate.outcome.path;
     if path.proxy_answers.is_some_and(|status| candidate.is_as_simulated() && Some(status) == http_status) {
@@ -230,8 +236,10 @@ fn by_answer(tls: bool, http_status: Option<u16>, candidate: &CandidateOutcome<'
     }
 }
 
-/// Rules out candidates in which the destination's proxy does not connect to the application. On TCP chains, the proxy
-/// connects to the application before the TLS handshake or a policy can reject the client, so only payload proves
+/// Rules out candidates in which the destination's proxy does not connect to the application.
+///
+/// A connection to the application does not prove delivery. On a TCP chain, the proxy connects to the application
+/// first, and may reject the client afterwards because of the TLS handshake or a policy. Only forwarded payload proves
 /// delivery.
 fn by_local_leg(payload: Option<LocalPayload>, candidate: &CandidateOutcome<'_>) -> bool {
     let never_connects = matches!(
@@ -264,8 +272,8 @@ fn by_tunnelled_end(end: TunnelledEnd, candidate: &CandidateOutcome<'_>) -> bool
     }
 }
 
-/// Keeps only candidates that the destination's proxy resets before it connects to the application. Envoy does this if
-/// no filter chain matches, and ztunnel if a policy denies the call.
+/// Keeps only candidates in which the destination's proxy resets the client's connection without connecting to the
+/// application. Envoy does this if no filter chain matches, and ztunnel if a policy denies the call.
 fn by_proxy_refusal(candidate: &CandidateOutcome<'_>) -> bool {
     !(candidate.ends_with(ArrivalEnd::NoFilterChain) || candidate.ends_with(ArrivalEnd::PolicyDenied))
 }
@@ -292,8 +300,9 @@ fn by_hop_reset(answered_tls: bool, candidate: &CandidateOutcome<'_>) -> bool {
     }
 }
 
-/// Rules out candidates if the application began TLS like a mesh proxy. The destination's proxy accepts that only with
-/// a mesh certificate.
+/// Rules out candidates by the result of a TLS handshake that the client's application began like a mesh proxy. The
+/// destination's proxy accepts such a handshake only from a client with a mesh certificate. `continued` shows whether
+/// the server sent data after the handshake.
 fn by_app_mesh_tls(continued: Option<bool>, candidate: &CandidateOutcome<'_>) -> bool {
     let at_proxy = candidate.outcome.path.reaches_envoy();
     match candidate.deviation {
@@ -307,7 +316,7 @@ fn by_app_mesh_tls(continued: Option<bool>, candidate: &CandidateOutcome<'_>) ->
     }
 }
 
-/// Returns whether the request cannot have received an answer from upstream.
+/// Returns whether this candidate excludes any answer from upstream.
 fn is_surely_unanswered(candidate: &CandidateOutcome<'_>) -> bool {
     match candidate.deviation {
         Deviation::NoPayload | Deviation::InvalidRequest | Deviation::ConnectFailed(_) | Deviation::NoCertificate => {
@@ -324,7 +333,7 @@ fn is_surely_unanswered(candidate: &CandidateOutcome<'_>) -> bool {
     }
 }
 
-/// Returns whether the request must have received an answer from upstream, or still waits for one.
+/// Returns whether, according to this candidate, upstream either answers the request or keeps it waiting.
 fn is_surely_answered(candidate: &CandidateOutcome<'_>) -> bool {
     candidate.is_delivered()
         || candidate.ends_with(ArrivalEnd::CodecError)

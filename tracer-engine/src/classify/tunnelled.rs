@@ -32,8 +32,8 @@ pub(super) fn find_end(
     match (has(TunnelledEnd::Accepted), has(TunnelledEnd::Refused)) {
         (true, false) => Some(TunnelledEnd::Accepted),
         (false, true) => Some(TunnelledEnd::Refused),
-        // ztunnel did not try to connect. This is a denial only if a policy can deny the call. Otherwise, ztunnel
-        // failed for another reason, such as missing configuration.
+        // ztunnel did not try to connect. This counts as a denial only if a policy can deny the call. Without such a
+        // policy, ztunnel failed for another reason, such as missing configuration.
         (false, false) if by_server && !ends.is_empty() && outcomes().any(may_be_denied) => {
             Some(TunnelledEnd::NotForwarded)
         }
@@ -46,8 +46,9 @@ fn may_be_denied(outcome: &Outcome) -> bool {
     has_policy || outcome.path.arrival.is_some_and(|arrival| arrival.end == ArrivalEnd::PolicyDenied)
 }
 
-/// Returns the endpoints that an outcome reaches through ztunnel's tunnels. Each endpoint without such a tunnel is
-/// `None`. If the outcome does not use HBONE, the only item is `None`.
+/// Returns one item for each endpoint that an outcome can reach through HBONE. The item is `None` if the endpoint is
+/// not a pod in ambient mode, because no ztunnel accepts the tunnel there. If the outcome has no HBONE hop to known
+/// endpoints, returns a single `None`.
 fn tunnelled_endpoints<'a>(
     index: &'a Index,
     outcome: &'a Outcome,

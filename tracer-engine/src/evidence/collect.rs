@@ -19,7 +19,8 @@ const MIN_SEGMENT_BYTES: u16 = 1200;
 pub struct CollectContext {
     pub now: Ktime,
     pub stall_deadline: Duration,
-    /// Whether the flow has ended or reached its deadline. Before that, a proxy may still repeat a failed connect.
+    /// Whether the flow has ended or reached its deadline. Until then, a proxy's failed connect may not be the last
+    /// attempt, because the proxy can retry.
     pub is_final: bool,
     /// Whether the probes read the first bytes of connections.
     pub first_bytes: bool,
@@ -173,8 +174,8 @@ pub fn arrival_port(flow: &FlowView<'_>) -> Option<u16> {
     }
 }
 
-/// Returns the pod's address. If the pod connects to itself, the local address is a loopback address, and the remote
-/// one is the pod's.
+/// Returns the pod's address. If the pod connects to itself, the socket's local address is a loopback address, and its
+/// remote address is the pod's address.
 fn pod_ip(server: &LegSocket) -> IpAddr {
     if server.socket.local.ip.is_loopback() { server.socket.remote.ip } else { server.socket.local.ip }
 }
@@ -305,11 +306,14 @@ fn was_closed_by_client(leg: &Leg, socket: &LegSocket) -> bool {
 
 /// Returns whether the server sent data after the TLS handshake. `None` if that is unclear.
 ///
-/// This matters if the application itself sent a ClientHello like that of a mesh proxy. The destination's proxy then
-/// demands a client certificate. If the proxy gets none, it sends only an alert after its part of the handshake, and
-/// then closes. An HTTP server may also close first, so the close alone proves nothing. The amount of data decides. If
-/// the server's part of the handshake does not fit into one segment, the second segment looks like further data, and
-/// the result is unclear.
+/// This matters if the application itself sent a ClientHello with ALPN `istio*`, as a mesh proxy does. The
+/// destination's proxy then demands a client certificate. If the client has no certificate, the proxy sends only an
+/// alert after its part of the handshake, and closes the connection.
+///
+/// The close alone proves nothing, because an HTTP server may also be the first to close. Instead, this function counts
+/// the bytes that the server sent after its first segment. More than `MAX_ALERT_BYTES` means that the server sent data.
+/// But if the first segment has `MIN_SEGMENT_BYTES` or more, the further bytes may be only the rest of the handshake,
+/// and the result is `None`.
 fn has_continued_after_tls(leg: &Leg) -> Option<bool> {
     let socket = leg.client.as_ref().or(leg.server.as_ref())?;
     let close = socket.closed?.close;

@@ -69,8 +69,8 @@ pub(super) fn set_client_tls_mode(context: &FixContext<'_>, mode: ClientTlsMode)
     [&service.key.namespace, &scope.proxy.key.namespace].into_iter().filter_map(new_rule).collect()
 }
 
-/// Returns `port`, and the ports whose TLS mode changes together with it. Ports without settings of their own share one
-/// mode.
+/// Returns `port`, and the ports whose TLS mode changes together with it. All ports without an entry in the rule's
+/// `portLevelSettings` share the rule's general mode.
 fn affected_ports<'a>(
     rule: &DestinationRule,
     service: &'a RegistryService,
@@ -82,8 +82,8 @@ fn affected_ports<'a>(
     service.ports.iter().filter(|port| !port.is_datagram() && !has_port_settings(rule, port)).collect()
 }
 
-/// Returns two versions of the rule with the new TLS mode: one with its `subjectAltNames`, and one without them. These
-/// names may belong to the certificates of the old mode.
+/// Returns two versions of the rule with the new TLS mode: one with its `subjectAltNames`, and one without them. The
+/// second version is needed if these names match only the certificates that the server uses in the old mode.
 fn rules_with_mode(rule: &DestinationRule, port: &RegistryPort, mode: ClientTlsMode) -> [DestinationRule; 2] {
     let change = |keep_names: bool| {
         let mut rule = rule.clone();
@@ -111,9 +111,9 @@ fn rules_with_mode(rule: &DestinationRule, port: &RegistryPort, mode: ClientTlsM
 /// Returns whether the rule comes from an earlier proposal. Such a rule has settings only for individual ports, so
 /// another proposal can add settings for one more port.
 ///
-/// A proposal adds no port settings to a rule of the user. If a port has settings of its own, Istio applies none of the
-/// rule's general settings to it, such as `connectionPool`. The proposal cannot repeat these settings for the port,
-/// because the facts contain only some of them.
+/// A proposal never adds port settings to a rule that the user wrote. If a port has settings of its own, Istio ignores
+/// the rule's general settings for that port, such as `connectionPool`. To keep the general settings, the proposal
+/// would have to copy them to the port, but the facts contain only some of them.
 fn is_proposed(rule: &DestinationRule) -> bool {
     rule.created == PROPOSAL_TIME
 }
@@ -157,8 +157,8 @@ fn enforced_mode(context: &FixContext<'_>, pod: &Pod, endpoint: &ServiceEndpoint
 }
 
 /// Sets the mTLS mode of one port, in the workload's PeerAuthentication or in a new one that changes no other port.
-/// Returns nothing if the client or the destination is a gateway. As a destination, a gateway accepts clients outside
-/// the mesh on purpose. As a client, it already uses mutual TLS inside the mesh.
+/// Returns nothing if the client or the destination is a gateway. As a destination, a gateway is meant to accept
+/// clients from outside the mesh. As a client, a gateway already uses mutual TLS inside the mesh.
 pub(super) fn set_port_mtls_mode(context: &FixContext<'_>, mode: MtlsMode) -> Vec<Proposal> {
     let Some((pod, port)) = context.destination.filter(|(pod, _)| !pod.host_network && !context.has_gateway()) else {
         return Vec::new();
@@ -213,12 +213,12 @@ fn is_weaker(old: MtlsMode, new: MtlsMode) -> bool {
 /// The pod label that makes clients use mutual TLS with the pod, if its value is `istio`.
 const TLS_MODE: &str = "security.istio.io/tlsMode";
 
-/// The largest number of pods to which one proposal adds the label. If more pods lack it, the label belongs in their
-/// pod template.
+/// The largest number of pods to which one proposal adds the label `TLS_MODE`. If more pods lack the label, there is no
+/// proposal, because the user should add the label to the pod template instead.
 const MAX_LABELLED_PODS: usize = 4;
 
-/// Adds the label with the value `istio` to each pod behind the called port, unless the pod has it already. Returns
-/// nothing if a pod without the label has no sidecar.
+/// Sets the label `TLS_MODE` to `istio` on each pod behind the called port that lacks this value. Returns nothing if a
+/// pod without the label has no sidecar.
 pub(super) fn add_tls_mode_label(context: &FixContext<'_>) -> Vec<Proposal> {
     let Some(cluster) = context.outcome.path.hop.as_ref().and_then(|hop| hop.cluster.as_ref()) else {
         return Vec::new();
@@ -243,7 +243,8 @@ pub(super) fn add_tls_mode_label(context: &FixContext<'_>) -> Vec<Proposal> {
     vec![pods.into_iter().map(|pod| pod_with_label(pod, true).into()).collect()]
 }
 
-/// Sets the label of a destination without a sidecar to `disabled`, so that clients send plaintext to the pod.
+/// Sets the label `TLS_MODE` to `disabled` on a destination pod that has no sidecar, so that clients send plaintext to
+/// the pod.
 pub(super) fn disable_tls_mode_label(context: &FixContext<'_>) -> Vec<Proposal> {
     let Some((pod, _)) = context.destination else { return Vec::new() };
     if matches!(*pod.enrolment, Enrolment::Sidecar(_)) || context.has_gateway() {

@@ -57,8 +57,8 @@ impl AcceptedObject {
 struct RepairedCall {
     /// The position of the call in the list of rejected calls.
     position: usize,
-    /// The indexes of the objects that were accepted for this call. `None`: objects that were accepted for other calls
-    /// already repair this call.
+    /// The objects that were accepted for this call, as indexes into `FixPlan::objects`. `None` if objects that were
+    /// accepted for other calls already repair this call.
     objects: Option<Vec<usize>>,
     /// The verdict after the repair.
     verdict: Verdict,
@@ -74,8 +74,9 @@ struct Requirement {
     goal: FixGoal,
 }
 
-/// Returns the simulated outcomes of the call if a change of objects can repair it. Returns `None` if the simulation
-/// and the verdict have different reasons, because the simulation could then not check a repair.
+/// Returns the simulated outcomes of the call. Returns `None` if the call's reason has no fix. Also returns `None` if
+/// the simulation finds another reason than the verdict, because a simulation must reproduce the failure to check a
+/// repair.
 pub(super) fn explain_failure(index: &Index, rejected: &RejectedCall<'_>) -> Option<Outcomes> {
     if rejected.goal() == FixGoal::Nothing {
         return None;
@@ -90,8 +91,8 @@ impl<'i> FixPlan<'i> {
         Self { trial, objects: Vec::new(), repaired: Vec::new(), requirements: HashMap::default(), repairs_several }
     }
 
-    /// Adds objects that repair this call, unless the accepted objects already repair it. `before` has the call's
-    /// outcomes without any changes.
+    /// Adds objects that repair this call, unless the accepted objects already repair it. The parameter `before` has
+    /// the call's outcomes with the original facts.
     pub(super) fn repair(&mut self, position: usize, rejected: &RejectedCall<'_>, before: Outcomes) {
         let RejectedCall { call, reason, cause, as_of } = *rejected;
         let goal = rejected.goal();
@@ -103,11 +104,12 @@ impl<'i> FixPlan<'i> {
             return;
         }
         let Some(outcome) = outcomes.first() else { return };
-        // The observed cause may be more specific than the predicted one. It still applies if the accepted objects have
-        // not changed the reason.
+        // Prefer the observed cause, which may be more specific than the predicted one. But if the accepted objects
+        // have changed the call's reason, the observed cause no longer applies.
         let cause = if verdict.reason == Some(reason) { cause } else { verdict.cause() };
         let mut proposals = propose(&FixContext::new(&self.trial, call, outcome, as_of), cause);
-        // A change of a partly read object would overwrite the parts that were not read.
+        // Drop proposals that change an object with values that mesh-tracer cannot read. The new version of the object
+        // would lack these values.
         let is_unread =
             |object: &ProposedObject| self.trial.unread_of(object.fact.kind(), &object.fact.key()).is_some();
         proposals.retain(|proposal| !proposal.iter().any(is_unread));
@@ -166,9 +168,9 @@ impl<'i> FixPlan<'i> {
             return None;
         }
         let verdicts = typical_calls.into_iter().map(|call| (predict(&self.trial, &call, as_of), call));
-        // A typical call that gets mutual TLS with the proposal cannot be worse than before, so it needs no check. A
-        // plan for several calls checks it nevertheless, because the check adds the call to the requirements for later
-        // proposals.
+        // Next, `find_working_calls` checks that no typical call gets worse. A call that has mutual TLS with the
+        // proposal cannot have got worse, so it can be skipped. If the plan repairs several calls, no typical call is
+        // skipped: the check also turns each working call into a requirement for later proposals.
         let verdicts = verdicts.filter(|(verdict, _)| self.repairs_several || !FixGoal::MutualTls.is_met_by(verdict));
         let verdicts: Vec<(Verdict, Call)> = verdicts.collect();
         if !verdicts.is_empty() {
@@ -207,8 +209,9 @@ impl<'i> FixPlan<'i> {
         index
     }
 
-    /// Returns the objects that were accepted for one other call and are enough to repair this call. If no other call
-    /// has such objects, returns all objects.
+    /// Finds the objects that a call needs if it was repaired as a side effect of other repairs. Each of `groups` lists
+    /// the objects that were accepted for one other call. Returns the first group that alone repairs `rejected`, or all
+    /// accepted objects if no group does.
     fn find_sufficient_objects(&mut self, groups: &[Vec<usize>], rejected: &RejectedCall<'_>) -> Vec<usize> {
         let is_sufficient = |group: &&Vec<usize>| {
             self.trial.revert_to(0);
@@ -228,8 +231,8 @@ const MAX_TYPICAL_CALLS: usize = 256;
 /// The largest number of other workloads to check, each by one of its pods.
 const MAX_OTHER_WORKLOADS: usize = 8;
 
-/// Returns calls that the proposal could break. For each affected pod, these are the rejected request and typical
-/// requests to each of its Services, from several clients.
+/// Returns calls that the proposal could break. For each affected pod, the list has the rejected request and typical
+/// requests to each of the pod's Services. Each request is repeated from several clients.
 fn find_typical_calls(context: &FixContext<'_>, proposal: &[AcceptedObject]) -> Vec<Call> {
     let changes_pods = proposal.iter().any(|object| matches!(object.fact, Fact::Pod(_)));
     let mut typical: Vec<Call> = Vec::new();
@@ -316,8 +319,8 @@ fn selected_pods<'a>(context: &FixContext<'a>, fact: &Fact) -> Vec<&'a Arc<Pod>>
     }
 }
 
-/// Returns the client itself, one pod with a sidecar and one without. The search covers the destination's namespace,
-/// then the client's, then all others.
+/// Returns up to three clients: the client of the rejected call, one pod with a sidecar, and one pod without a sidecar.
+/// The last two are searched first in the destination's namespace, then in the client's namespace, then in all others.
 fn likely_clients<'a>(context: &FixContext<'a>, destination: &Pod) -> Vec<&'a Arc<Pod>> {
     let client_namespace = context.source.map(|pod| &pod.key.namespace);
     let nearest = || [Some(&destination.key.namespace), client_namespace].into_iter().flatten();

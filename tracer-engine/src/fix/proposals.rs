@@ -1,4 +1,5 @@
-//! The changes that may repair a call, by its reason and cause. To add a rule, add an arm to `propose_for_reason`.
+//! The changes that may repair a call, by its reason and cause. To repair another reason or cause, add an arm to
+//! `propose_for_reason`.
 
 use super::Proposal;
 use super::mutual_tls::{add_tls_mode_label, disable_tls_mode_label, set_client_tls_mode, set_port_mtls_mode};
@@ -64,8 +65,8 @@ fn propose_for_reason(context: &FixContext<'_>, cause: Option<Cause>) -> Vec<Pro
     }
 }
 
-/// Proposes configuration that gives the called address a route. Changing an existing port comes last, because this can
-/// rename the port, and a ServiceMonitor may refer to its old name.
+/// Proposes configuration that gives the called address a route. The proposal that changes an existing port comes last.
+/// It can rename the port, and a ServiceMonitor may refer to its old name.
 fn declare_address(context: &FixContext<'_>) -> Vec<Proposal> {
     declare_in_headless_service(context)
         .into_iter()
@@ -184,8 +185,8 @@ const UNSTABLE_LABEL_PREFIXES: [&str; 4] =
 /// The label with the pod's own name, which the StatefulSet controller sets.
 const POD_NAME: &str = "statefulset.kubernetes.io/pod-name";
 
-/// Returns selectors for the pod, the best first: those of its Services, all stable labels, and the label with the
-/// pod's name.
+/// Returns selectors for the pod, the best first. The selectors of the pod's Services come first, then a selector with
+/// all its stable labels, and last the label `POD_NAME` alone.
 pub(super) fn find_selectors(context: &FixContext<'_>, pod: &Pod) -> Vec<Labels> {
     let mut found: Vec<Labels> = Vec::new();
     let mut add = |labels: Labels| {

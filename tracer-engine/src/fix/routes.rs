@@ -15,8 +15,8 @@ use ipnet::IpNet;
 use rustc_hash::FxHashSet as HashSet;
 use std::sync::Arc;
 
-/// Declares the called port in a headless Service of the pod, so that the pod's address gets a route. Existing Services
-/// come first, then new ones.
+/// Declares the called port in a headless Service of the pod, so that the pod's address gets a route. The proposals
+/// that extend an existing Service come before those that create a new Service.
 pub(super) fn declare_in_headless_service(context: &FixContext<'_>) -> Vec<Proposal> {
     let Some(pod) = context.called_pod.filter(|pod| !pod.host_network) else { return Vec::new() };
     let mut proposals: Vec<Proposal> =
@@ -40,9 +40,11 @@ pub(super) fn declare_in_headless_service(context: &FixContext<'_>) -> Vec<Propo
     proposals
 }
 
-/// Returns a Service port for the called port number. For HTTP, the port's name contains no protocol, so that the route
-/// accepts any `Host`. A port named `http` would have routes only for the Service's host names. For other protocols,
-/// the name begins with `tcp`, so that no proxy waits for the first bytes.
+/// Returns a Service port for the called port number. Istio derives the protocol from the port's name.
+///
+/// If the client sends HTTP, the name declares no protocol (`port-8080`), so that the route accepts any `Host`. A port
+/// named `http` would have routes only for the Service's host names. For all other clients, the name declares TCP
+/// (`tcp-9300`), so that no proxy waits for the first bytes.
 fn new_port(context: &FixContext<'_>) -> ServicePort {
     let number = context.call.to.port;
     let prefix = if context.sends_http() { "port" } else { "tcp" };
@@ -56,8 +58,8 @@ fn new_port(context: &FixContext<'_>) -> ServicePort {
     }
 }
 
-/// Returns the pod's headless Services to which the called port can be added. They have a selector and do not declare
-/// this port yet, and all their ports have names.
+/// Returns the pod's headless Services to which the called port can be added. Such a Service has a selector and does
+/// not declare this port yet. All its ports must have names, as Kubernetes requires of a Service with several ports.
 fn extensible_services<'a>(context: &FixContext<'a>, pod: &'a Pod) -> impl Iterator<Item = Service> {
     let number = context.call.to.port;
     let index = context.index;
@@ -145,9 +147,11 @@ pub(super) fn change_inbound_port(context: &FixContext<'_>, protocol: PortProtoc
 }
 
 /// Sets the protocol of a Service port in `appProtocol`. The port keeps its name, because Ingresses and ServiceMonitors
-/// may refer to it. Only `Undeclared` needs another name, because the old name may declare a protocol. Returns `None`
-/// for a Service without a selector: its EndpointSlices are written by hand, so they would keep the old name and
-/// protocol of the port.
+/// may refer to it. Only `Undeclared` renames the port, because an old name such as `http` would still declare a
+/// protocol.
+///
+/// Returns `None` for a Service without a selector. The EndpointSlices of such a Service are written by hand, so they
+/// would keep the old name and protocol of the port.
 fn change_protocol(context: &FixContext<'_>, key: &ObjectKey, number: u16, protocol: PortProtocol) -> Option<Proposal> {
     let old = context.index.service(key)?.to_service()?;
     if old.selector.is_empty() || matches!(old.kind, ServiceKind::ExternalName(_)) {
@@ -213,8 +217,8 @@ fn export_to_client(scope: &ProxyScope<'_>, service: &RegistryService) -> Option
 }
 
 /// Adds the Service to the only egress listener of the client's `Sidecar`. Returns `None` if there are several
-/// listeners, or if the listener has a port or address: the facts lack some fields of such listeners, so the patch
-/// would lack them too.
+/// listeners, or if the listener has a port or address: the facts lack some fields of such listeners, so a patch would
+/// drop these fields.
 fn add_to_sidecar_egress(scope: &ProxyScope<'_>, service: &Arc<RegistryService>) -> Option<Proposal> {
     let mut sidecar = Sidecar::clone(scope.sidecar?);
     let [listener] = &mut sidecar.egress[..] else { return None };

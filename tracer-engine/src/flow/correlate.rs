@@ -4,7 +4,7 @@
 //!
 //! Second, a connection that a proxy opened (an onward leg) gets a parent: the accepted leg that caused it. The kernel
 //! does not show this relation. If exactly one accepted leg can be the cause, it becomes the parent. If several can,
-//! there is no parent and all are marked ambiguous.
+//! the onward leg gets no parent. The onward leg and all its possible parents are then marked as ambiguous.
 
 use super::leg::{FirstBytes, Leg, LegKey, LegSocket, Side};
 use super::role::{self, SocketRole};
@@ -26,7 +26,8 @@ const MAX_SKEW: Duration = Duration::from_secs(5);
 /// Legs of which only one socket was seen.
 #[derive(Debug, Default)]
 pub(super) struct HalfLegs {
-    /// Remote hosts choose half of the key. The random seed of the hash keeps these hosts from causing collisions.
+    /// The key consists of two sequence numbers, and a remote host can choose one of them. The random seed of the hash
+    /// keeps these hosts from causing collisions.
     by_handshake: ShardedMap<Handshake, LegKey, RandomState>,
     /// Legs whose handshake is unknown, by the client's address. `None` if several legs have the same address.
     by_client: FxHashMap<Endpoint, Option<LegKey>>,
@@ -35,9 +36,11 @@ pub(super) struct HalfLegs {
 /// The state of a network namespace that contains a proxy.
 #[derive(Debug, Default)]
 pub(super) struct ProxyNetns {
-    /// Legs that the proxy accepted from the application, if no open upstream leg for them is known.
+    /// Legs that the proxy accepted from the application, and that have no open upstream leg. They are the possible
+    /// parents of the proxy's next upstream leg.
     captures: Vec<LegKey>,
-    /// Legs that the proxy accepted from other pods, if no open local leg for them is known.
+    /// Legs that the proxy accepted from other pods, and that have no open local leg. They are the possible parents of
+    /// the proxy's next local leg.
     inbounds: Vec<LegKey>,
     /// The IDs of the proxy's threads. A thread is added when it opens a connection with a known parent.
     workers: SmallVec<[u32; 4]>,
@@ -46,7 +49,7 @@ pub(super) struct ProxyNetns {
     /// The pod's addresses, one of each family.
     ips: SmallVec<[IpAddr; 2]>,
     /// The original destinations of captured flows that have a record and are still open, each with the number of
-    /// flows. The proxy may connect to them again for later requests.
+    /// flows. The proxy may connect to these destinations again for later requests.
     open_destinations: FxHashMap<Endpoint, u32>,
 }
 
@@ -121,8 +124,8 @@ impl ProxyNetns {
 
 /// Step one: two sockets become one leg.
 impl FlowTable {
-    /// Moves this socket to the leg of the connection's other socket. If the other socket was not seen yet, the leg of
-    /// this socket waits for it in `half_legs`.
+    /// Moves this socket to the leg of the connection's other socket. If the other socket was not seen yet, adds the
+    /// leg `key` to `half_legs`, where the other socket can find it later.
     pub(super) fn join_sockets(
         &mut self,
         key: LegKey,
@@ -165,7 +168,7 @@ impl FlowTable {
         leg.handshake.is_some() || have_matching_addresses(client, server)
     }
 
-    /// Moves the only socket of `key` into `other`.
+    /// Moves the only socket of the leg `key` into the leg `other`, and removes the leg `key`.
     fn merge_legs(&mut self, key: LegKey, other: LegKey, side: Side, predictor: &mut impl RoutePredictor) {
         let Leg {
             client,
@@ -277,8 +280,8 @@ impl FlowTable {
     }
 
     /// Returns whether a leg without a parent was opened by the proxy itself, and not by an application with the
-    /// proxy's user ID. Proxies open such legs for later requests on a kept-alive connection, for connection pools, and
-    /// to retry a flow that already has its verdict.
+    /// proxy's user ID. A proxy opens legs without a parent in three cases: for a later request on a kept-alive
+    /// connection, for a connection pool, and to retry a flow that already has its verdict.
     pub(super) fn is_proxy_internal(&self, leg: &Leg) -> bool {
         let Some(client) = &leg.client else { return false };
         if role::has_ztunnel_mark(&client.socket) || client.started_at < self.limits.proxies_known_from {
@@ -287,8 +290,8 @@ impl FlowTable {
         let is_mesh_tls = |first: &FirstBytes| matches!(&first.payload, Payload::ClientHello(hello) if hello.is_mesh());
         let begins_mesh_tls = leg.first_from_client().is_some_and(is_mesh_tls);
         self.proxies.get(&client.socket.owner.netns).is_some_and(|proxy| {
-            // `cgroup` is `None` until the proxy has accepted a connection. Before that, the proxy has nothing to
-            // forward.
+            // `cgroup` is `None` until the proxy has accepted a connection. Until then, the proxy has nothing to
+            // forward, so mesh TLS on this leg must come from an application.
             begins_mesh_tls && proxy.cgroup.is_some()
                 || proxy.workers.contains(&client.socket.owner.tid)
                 || proxy.open_destinations.contains_key(&client.socket.remote)
@@ -306,7 +309,7 @@ impl FlowTable {
         }
     }
 
-    /// Finds the accepted leg for which a proxy opened `key`.
+    /// Finds the accepted leg for which a proxy opened the leg `key`, and makes it the parent of `key`.
     pub(super) fn find_parent(&mut self, key: LegKey, predictor: &mut impl RoutePredictor) {
         let Some(client) = self.leg(key).and_then(|leg| leg.client.as_ref()) else { return };
         let (netns, role, started_at) = (client.socket.owner.netns, client.role, client.started_at);
@@ -316,8 +319,9 @@ impl FlowTable {
         let candidates: SmallVec<[LegKey; 4]> = waiting.iter().copied().filter(is_candidate).collect();
         let is_open = self.leg(key).is_some_and(Leg::is_open);
         *self.proxies.entry(netns).or_default().waiting_legs(role) = waiting;
-        // An ambiguous leg may already have its own onward leg, although none was assigned to it. The new leg then
-        // belongs to another flow. So an ambiguous leg does not become the parent, even if it is the only candidate.
+        // An accepted leg that is marked as ambiguous does not become the parent, even if it is the only candidate. The
+        // proxy may already have opened an onward leg for it, which the table could not assign. If so, the new leg
+        // `key` belongs to another flow.
         let is_certain = |parent: LegKey| self.leg(parent).is_some_and(|leg| !leg.ambiguous);
         match candidates[..] {
             [parent] if is_certain(parent) => {
@@ -355,8 +359,8 @@ impl FlowTable {
         }
     }
 
-    /// Separates a leg from its parent if none of the flow's predicted routes has the leg's SNI. In this case, the
-    /// parent was wrong.
+    /// Separates a leg from its parent if none of the flow's predicted routes has the leg's SNI. Such an SNI shows that
+    /// `find_parent` chose the wrong parent.
     pub(super) fn verify_parent(&mut self, key: LegKey, predictor: &mut impl RoutePredictor) {
         let Some(leg) = self.leg(key) else { return };
         let (Some(parent), Some(client)) = (leg.parent, &leg.client) else { return };
@@ -434,8 +438,8 @@ impl FlowTable {
         }
     }
 
-    /// Returns whether `parent` can get another child. An accepted leg has one open onward leg at a time, and the proxy
-    /// retries on the same worker thread.
+    /// Returns whether `parent` can get another child. A further child can only be a retry. So all earlier children
+    /// must have ended, and they must come from the same worker thread as the new socket `client`.
     fn is_free_for(&self, parent: &Leg, client: &LegSocket) -> bool {
         parent.children.iter().filter_map(|child| self.leg(*child)).all(|earlier| {
             let is_same_worker = earlier.client.as_ref().is_none_or(|earlier| {
@@ -456,26 +460,30 @@ fn onward_role(accepted: &LegSocket) -> Option<SocketRole> {
     }
 }
 
-/// Returns whether a proxy can have opened `onward` for the client of this accepted leg. ztunnel connects to the
-/// application from the client's address, so for ztunnel this address must match.
+/// Returns whether a proxy can have opened the socket `onward` for the client of this accepted leg. Only ztunnel's
+/// connections to the application can be checked, because ztunnel opens them from the client's address. For all other
+/// sockets, returns `true`.
 fn has_same_client(accepted: &Leg, onward: &Socket) -> bool {
     let is_local = |server: &LegSocket| server.role == SocketRole::Inbound && role::has_ztunnel_mark(onward);
     accepted.server.as_ref().is_none_or(|server| !is_local(server) || server.socket.remote.ip == onward.local.ip)
 }
 
-/// Returns whether the proxy had answered this accepted leg by `time`. If so, the proxy had already forwarded the
-/// request.
+/// Returns whether the proxy had answered this accepted leg by `time`. If so, the proxy had already handled the
+/// request, and a connection that it opens at `time` is for another request.
 fn was_answered(parent: &Leg, time: Ktime) -> bool {
-    // A proxy sends its TLS handshake and its SETTINGS before it connects onwards, so these are not an answer.
+    // A proxy sends its part of the TLS handshake and its HTTP/2 SETTINGS before it opens the onward leg, so these
+    // payloads do not count as an answer.
     let is_greeting =
         |payload: &Payload| matches!(payload, Payload::TlsAnswer { .. } | Payload::Http2Response { status: None });
     parent.first_from_server().is_some_and(|first| first.at <= time && !is_greeting(&first.payload))
 }
 
-/// Returns whether two sockets whose handshake is unknown can belong to one connection. They must have been opened at
-/// about the same time, and their addresses must match. The iptables target REDIRECT can change the server's address,
-/// so for a socket that a proxy accepted, the client's address is enough. For adopted sockets, both addresses must
-/// match, because their opening time is unknown.
+/// Returns whether two sockets whose handshake is unknown can belong to one connection. The sockets must have started
+/// at about the same time, and must show the same client address and the same server address.
+///
+/// If a proxy accepted the connection, the server address may differ, because the iptables target REDIRECT changes it.
+/// This exception does not apply to adopted sockets: their real opening time is unknown, so the client address alone
+/// would be too weak a match.
 fn have_matching_addresses(client: &LegSocket, server: &LegSocket) -> bool {
     let adopted = client.adopted || server.adopted;
     let is_redirected = !adopted && matches!(server.role, SocketRole::Capture | SocketRole::Inbound);

@@ -16,8 +16,8 @@ pub type DropReasons = SmallVec<[(Name, u64); 1]>;
 pub struct ConnectionDrops {
     /// The time of the first drop.
     pub first: Ktime,
-    /// The client's address. If only segments after the handshake were dropped, it is unknown which side is the client.
-    /// This field then has the address of the side that sent the first dropped segment.
+    /// The client's address. Segments after the handshake do not show which side is the client. For such segments, this
+    /// field has the sender of the first one that was dropped.
     pub client: Endpoint,
     /// The server's address in the dropped segment. NAT may have changed it before the drop.
     pub server: Endpoint,
@@ -44,10 +44,12 @@ pub(super) struct DropTable {
     drops: HashMap<DropKey, ConnectionDrops>,
     /// The keys of `drops` by age.
     order: VecDeque<(Ktime, DropKey)>,
-    /// Dropped SYNs that may have no socket on this node, with the time at which the wait for such a socket ends.
+    /// Dropped SYNs, each as a deadline and the client's initial sequence number. If no socket on this node matches the
+    /// SYN by the deadline, the SYN gets a record of its own.
     unmatched_syns: VecDeque<(Ktime, u32)>,
-    /// Failed connection attempts that have a record. If their SYN waited for a neighbour's MAC address, the kernel may
-    /// drop it seconds after the record. This late drop is ignored.
+    /// Failed connection attempts that have a record, by the client's initial sequence number. A SYN can wait in a
+    /// queue until ARP finds the next hop's MAC address, so the kernel may drop the SYN seconds after the record. The
+    /// table ignores such late drops.
     finished_attempts: HashMap<u32, Ktime>,
 }
 
@@ -58,7 +60,8 @@ const MAX_QUEUE_TIME: Duration = Duration::from_secs(10);
 const MAX_ENTRIES: usize = 8192;
 
 impl DropTable {
-    /// Adds a dropped segment. A SYN that matches no socket of this node gets its own record after `patience`.
+    /// Adds a dropped segment. `patience` is how long a dropped SYN waits for a matching socket on this node. If no
+    /// such socket appears, the SYN gets a record of its own.
     pub(super) fn add(&mut self, dropped: &DroppedSegment, patience: Duration) {
         let DroppedSegment { at, reason, source, destination, cookie, netns: _, segment } = dropped;
         self.expire(*at);
@@ -99,7 +102,7 @@ impl DropTable {
     /// Returns the drops that belong to `leg`.
     pub(super) fn of_leg<'a>(&'a self, leg: &Leg) -> impl Iterator<Item = &'a ConnectionDrops> + use<'a> {
         let handshake = leg.client_isn().map(DropKey::Handshake).and_then(|key| self.drops.get(&key));
-        // Any host can choose the same 32-bit sequence number, so one of the addresses must match too.
+        // An unrelated connection can have the same 32-bit sequence number, so one of the addresses must match too.
         let handshake = handshake.filter(|drops| sockets(leg).any(|socket| shares_address(drops, socket)));
         let by_cookie = sockets(leg).map(|socket| DropKey::Socket(socket.socket.cookie));
         let by_endpoints = sockets(leg).map(|socket| endpoints_key(socket.socket.local, socket.socket.remote));

@@ -30,8 +30,8 @@ pub struct Leg {
     pub client: Option<LegSocket>,
     pub server: Option<LegSocket>,
     pub handshake: Option<Handshake>,
-    /// The client's initial sequence number, if the SYN was sent again or the connect failed. Otherwise, only
-    /// `handshake` has this number.
+    /// The client's initial sequence number, if the SYN was sent again or the connect failed. If the first SYN was
+    /// answered, only `handshake` has this number.
     pub(super) syn_isn: Option<u32>,
     /// The accepted leg for which a proxy opened this one.
     pub(super) parent: Option<LegKey>,
@@ -46,10 +46,10 @@ pub struct Leg {
     pub(super) lost_before: u64,
     /// The next time at which to classify the flow, if this is the flow's first leg.
     pub(super) due: Option<Ktime>,
-    /// The number of the SYN retransmission that caused the last `Record::Connecting`, counted from 1. It is 0 if there
-    /// was no such record.
+    /// Which SYN retransmission was last reported in a `Record::Connecting`: 1 for the first, 3 for the third, and 0 if
+    /// there was no such record yet.
     pub(super) retransmits_reported: u8,
-    /// When the flow was first classified without facts that its verdict needs.
+    /// When the flow began to wait for missing facts that its verdict needs.
     pub(super) lacks_facts_since: Option<Ktime>,
     /// The index of this flow in `FlowTable::reported`, while its verdict can be revised. The legs of such a flow stay
     /// in the table.
@@ -71,9 +71,10 @@ pub struct LegSocket {
     pub sent: Option<Box<FirstBytes>>,
     pub received: Option<Box<FirstBytes>>,
     pub closed: Option<SocketClosed>,
-    /// When the probes found that the socket no longer exists, if its close event was missed.
+    /// When the probes found that the socket no longer exists. Set only if its close event was missed.
     pub gone_at: Option<Ktime>,
-    /// Whether events may be missing, because the socket was open when it was first seen or the probes cannot track it.
+    /// Whether events of this socket may be missing. Either the socket was already open when it was first seen, or the
+    /// probes had no room to track it.
     pub adopted: bool,
 }
 
@@ -188,7 +189,8 @@ impl Leg {
         self.is_unanswered() && self.client.as_ref().is_some_and(|client| !client.has_ended())
     }
 
-    /// Returns whether no answer to the SYN was seen, even if the socket no longer exists.
+    /// Returns whether neither an answer to the SYN nor a failure was seen. Unlike [`Self::is_connecting`], this is
+    /// also true if the client's socket no longer exists.
     pub fn is_unanswered(&self) -> bool {
         self.client
             .as_ref()
@@ -335,8 +337,8 @@ impl<'a> FlowView<'a> {
         [self.root].into_iter().chain(self.upstream.iter().copied()).chain(self.local.iter().copied())
     }
 
-    /// Returns the socket that stands for the flow: the client's, or the server's if only that was seen. The flow ends
-    /// when this socket ends.
+    /// Returns the socket that stands for the flow: the client socket of the root leg, or its server socket if the
+    /// client socket was not seen. The flow ends when this socket ends.
     pub fn primary_socket(&self) -> Option<&'a LegSocket> {
         self.root.client.as_ref().or(self.root.server.as_ref())
     }

@@ -1,4 +1,5 @@
-//! Flows that have a record. The table keeps only a few values of each, so that a million of them can be open.
+//! Flows that have a record. The table keeps only a few values of each such flow, so that it can hold a million open
+//! flows.
 
 use super::leg::{FlowView, Leg, LegKey, LegSocket, Side};
 use super::{FlowTable, SocketState};
@@ -20,8 +21,8 @@ pub struct ReportedVerdict {
 #[derive(Debug)]
 pub(super) struct ReportedFlow {
     serial: u64,
-    /// The cookie of the primary socket: the client's, or the server's if only that was seen. The flow ends when this
-    /// socket ends.
+    /// The cookie of the primary socket: the client's socket, or the server's if the client's was not seen. The flow
+    /// ends when this socket ends.
     cookie: Cookie,
     verdict: ReportedVerdict,
     opened_at: Ktime,
@@ -69,8 +70,10 @@ impl FlowTable {
         self.reported.get(index as usize).map(|reported| reported.verdict)
     }
 
-    /// Stores the verdict of a flow. If it is `revisable`, the legs of the flow stay in the table. Returns this flow if
-    /// it has already ended, or another flow that was evicted to make room. Usually, the list is empty.
+    /// Stores the verdict of a flow. If `revisable` is set, the legs of the flow stay in the table.
+    ///
+    /// Returns a list of ended flows, which is usually empty. The list contains this flow if it has already ended. If
+    /// another flow was evicted to make room, the list contains the evicted flow.
     pub fn set_verdict(&mut self, root: LegKey, verdict: ReportedVerdict, revisable: bool) -> SmallVec<[EndedFlow; 1]> {
         let mut ended = SmallVec::new();
         let Some((reported, end, provisional)) = self.view(root).and_then(|view| {
@@ -136,8 +139,8 @@ impl FlowTable {
         reported
     }
 
-    /// Evicts one flow if too many are open. Flows whose close event was lost may never end, so the limit bounds their
-    /// number.
+    /// Evicts one flow if too many are open. Without this limit, flows whose close event was lost could stay in the
+    /// table forever.
     fn evict_if_full(&mut self) -> Option<EndedFlow> {
         if self.reported.len() < self.limits.max_open {
             return None;
@@ -154,8 +157,9 @@ impl FlowTable {
         Some(reported.end(reported.opened_at, EndReason::Evicted, None))
     }
 
-    /// Removes the legs of a flow, but keeps the cookies of their open sockets. `reported` is the flow's index in
-    /// `FlowTable::reported` if the flow is still open. The flow then ends when its primary socket closes.
+    /// Removes the legs of a flow, but keeps the cookies of their open sockets. If the flow is still open, the
+    /// parameter `reported` is its index in `FlowTable::reported`. The primary socket keeps this index, so that its
+    /// close event can end the flow.
     fn remove_legs(&mut self, root: LegKey, reported: Option<u32>) {
         let mut keys: SmallVec<[LegKey; 8]> = SmallVec::from_slice(&[root]);
         let mut next = 0;

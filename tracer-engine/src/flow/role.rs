@@ -1,7 +1,7 @@
 //! The role of a socket in a flow, such as the application's client socket or a socket that a proxy accepted.
 //!
 //! If cgroups are known, a socket counts as a proxy's only if the proxy's container opened it. The socket mark, the
-//! user ID and the ALPN are not enough, because an application can imitate those of a proxy ([`ProxyLookalike`]).
+//! user ID and the ALPN are not enough, because an application can use the same values as a proxy ([`ProxyLookalike`]).
 
 use super::leg::Side;
 use crate::net::CgroupId;
@@ -101,9 +101,9 @@ pub(super) fn socket_role(socket: &Socket, side: Side, proxy: Option<&ProxySetti
     }
 }
 
-/// Returns how an application's socket resembles a proxy's socket, if it does. `proxy_cgroup` belongs to the pod's
-/// proxy. It is `None` if that proxy has accepted no connection. The proxy then has nothing to forward, so a socket
-/// with ztunnel's mark belongs to an application.
+/// Returns how an application's socket resembles a proxy's socket, if it does. `proxy_cgroup` is the cgroup of the
+/// pod's proxy, or `None` if the proxy has accepted no connection yet. Such a proxy has nothing to forward and opens no
+/// sockets. So if `proxy_cgroup` is `None`, a socket with ztunnel's mark belongs to an application.
 pub(super) fn lookalike(
     socket: &Socket,
     proxy: Option<&ProxySettings>,

@@ -5,8 +5,8 @@ use hashbrown::HashTable;
 use std::hash::{BuildHasher, Hash};
 
 const SHARDS: usize = 256;
-/// The position of the eight bits of a hash that select the shard. They are in the middle, because `HashTable` itself
-/// uses the lowest bits to select the bucket, and the highest ones to compare keys.
+/// The position of the eight bits of a hash that select the shard. These bits are in the middle of the hash, because
+/// `HashTable` itself uses the lowest bits to select the bucket, and the highest ones to compare keys.
 const SHARD_SHIFT: u32 = 40;
 
 pub(super) struct ShardedMap<K, V, S> {

@@ -1,5 +1,6 @@
-//! HBONE tunnels into pods of this node. One tunnel carries many connections, and the kernel does not show which. It
-//! shows only the tunnel itself, and the connections that ztunnel opens from the client's address to the application.
+//! HBONE tunnels into pods of this node. One tunnel carries many connections, and the kernel cannot see these inner
+//! connections. It shows only the tunnel itself, and the connections that ztunnel opens from the client's address to
+//! the application.
 
 use super::role::HBONE_PORT;
 use crate::net::{Endpoint, Ktime};
@@ -24,7 +25,7 @@ pub struct TunnelTable {
     /// The source ports of the open tunnels, by the addresses of the client's pod and of the pod on this node.
     open: FxHashMap<(IpAddr, IpAddr), SmallVec<[u16; 4]>>,
     attempts: FxHashMap<(IpAddr, Endpoint), LatestAttempts>,
-    /// The time from which `attempts` is complete. Earlier attempts may have been removed.
+    /// The time from which the map `attempts` is complete. Earlier attempts may have been removed.
     known_from: Ktime,
 }
 
@@ -102,7 +103,7 @@ impl TunnelTable {
     }
 
     /// Returns what happened to the connections from `client` to the application at `to`, from `since` on. Returns
-    /// `None` if they had different results, or if the result is unknown.
+    /// `None` if these connections had different results, or if the result is unknown.
     pub fn end_since(&self, client: IpAddr, to: Endpoint, since: Ktime) -> Option<TunnelledEnd> {
         if since < self.known_from {
             return None;

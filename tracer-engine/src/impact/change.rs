@@ -1,9 +1,8 @@
 //! Changes the facts in the same way as `kubectl apply` and `kubectl delete` would change the cluster.
 //!
-//! A manifest replaces all values that a user sets. The values that the API server, a controller or a webhook sets stay
-//! as they are, such as creation times and cluster IPs. For a running pod, only the labels change. The labels decide
-//! whether the pod is in ambient mode. The EndpointSlices of a changed Service are computed as Kubernetes would write
-//! them.
+//! A manifest replaces all values that a user sets. Values from the API server, a controller or a webhook, such as
+//! creation times and cluster IPs, do not change. For a running pod, only the labels change. The labels decide whether
+//! the pod is in ambient mode. The EndpointSlices of a changed Service are computed as Kubernetes would write them.
 
 use super::ChangedFacts;
 use crate::mesh::endpoint_controller::write_slices;
@@ -51,8 +50,8 @@ pub struct InvalidChange {
 /// precedence. Proposed fixes are even younger (`PROPOSAL_TIME`), because they are tried on top of a change.
 const CREATED_BY_CHANGE: Timestamp = Timestamp(u32::MAX - 1);
 
-/// Prefixes of labels that a controller, a webhook, the kubelet or `kubectl label` usually sets. A manifest does not
-/// remove such labels.
+/// Prefixes of labels that usually come from a controller, a webhook, the kubelet or `kubectl label`. An object keeps
+/// such a label even if its manifest lacks the label.
 const MANAGED_LABEL_PREFIXES: [&str; 9] = [
     "apps.kubernetes.io/",
     "batch.kubernetes.io/",
@@ -309,8 +308,9 @@ fn merge_labels(current: &Labels, manifest: &Labels) -> Labels {
     kept.chain(manifest.iter()).cloned().collect()
 }
 
-/// Returns the kind of a Service with its cluster IPs. Like the API server, fails if the manifest would change them
-/// (`patchAllocatedValues`, `ValidateServiceUpdate`).
+/// Returns the `ServiceKind`, including the cluster IPs, that the Service will have after the change. Fails if the
+/// manifest would change the cluster IPs, as the API server does (`patchAllocatedValues` and `ValidateServiceUpdate` in
+/// Kubernetes).
 fn merge_service_kind(index: &Index, current: Option<&Service>, service: &Service) -> Result<ServiceKind, String> {
     let name = |kind: &ServiceKind| match kind {
         ServiceKind::ClusterIp(ips) => ips.first().map(IpAddr::to_string).unwrap_or_default(),

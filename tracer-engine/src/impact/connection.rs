@@ -1,4 +1,5 @@
-//! Connections between workloads instead of pods. Pods come and go, and a weekly job has no pod for most of the week.
+//! Describes connections by their workloads instead of their pods, so that a connection can be evaluated after its pods
+//! are gone. A weekly job, for example, has no pod for most of the week.
 
 use crate::mesh::facts::{Delta, Fact, Kind, ObjectKey, Pod, PodIps, Workload};
 use crate::mesh::index::Index;
@@ -32,11 +33,11 @@ pub enum Peer {
     /// The cluster IP of a Service.
     Service(ObjectKey),
     Node(Name),
-    /// An address with an unknown owner. Also a destination outside the cluster, if the client's first bytes contain no
-    /// name.
+    /// An address with an unknown owner. Also used for a destination outside the cluster if the client's first bytes
+    /// contain no Host or SNI.
     Address(IpAddr),
-    /// Any client outside the cluster, or a destination outside the cluster if the client's first bytes contain its
-    /// name (Host or SNI). The name distinguishes these destinations.
+    /// Any client outside the cluster. Also used for a destination outside the cluster if the client's first bytes
+    /// contain a Host or SNI. This name, in [`SentBytes::name`], distinguishes one such destination from another.
     Outside,
 }
 
@@ -44,9 +45,11 @@ pub enum Peer {
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct SentBytes {
     pub kind: SentKind,
-    /// The Host or the SNI. [`DESTINATION_IP`] stands for the address of the destination.
+    /// The Host or the SNI. If the name is the destination's IP address, the placeholder [`DESTINATION_IP`] replaces
+    /// the address.
     pub name: Option<Name>,
-    /// The Host or SNI is unknown, because the part of the first bytes that the probes read does not contain it.
+    /// Whether the Host or SNI is unknown, because the probes read only a part of the first bytes and did not find the
+    /// name there.
     pub is_name_unseen: bool,
     /// The protocols of a ClientHello, separated by commas.
     pub alpn: Option<Name>,
@@ -62,7 +65,8 @@ pub enum SentKind {
     Other,
 }
 
-/// Stands for the address of the destination in a Host. It contains a space, so it cannot be a real Host.
+/// The placeholder for the destination's address in a Host. The placeholder contains a space, so it cannot be a real
+/// Host.
 const DESTINATION_IP: &str = "destination ip";
 
 /// The pods of each workload.
@@ -82,8 +86,8 @@ impl DistinctConnection {
     /// Describes connections to the address `to`, which belongs to `server`.
     pub fn new(client: Peer, server: Peer, to: Endpoint, sends: &ClientBytes, uid: Option<u32>) -> Self {
         let sends = SentBytes::new(sends, Some(to.ip));
-        // The many addresses of a service on the internet share a name. Without a name, the address identifies the
-        // server.
+        // A service on the internet can have many addresses, so its name (Host or SNI) identifies it better. The
+        // address identifies the server only if the client sent no name.
         let has_name = sends.name.as_deref().is_some_and(|name| !name.starts_with(DESTINATION_IP));
         let server = if server == Peer::Outside && !has_name { Peer::Address(to.ip) } else { server };
         Self { client, server, port: to.port, sends, uid }
@@ -147,7 +151,7 @@ impl Peer {
         }
     }
 
-    /// Returns the namespace, or else `node`, `unknown` or `external`.
+    /// Returns the namespace. For a peer without a namespace, returns `node`, `unknown` or `external`.
     pub fn namespace(&self) -> Name {
         match self {
             Peer::Workload { namespace, .. } => namespace.clone(),
@@ -272,8 +276,8 @@ fn show_ip(name: &Name, destination: IpAddr) -> Name {
     }
 }
 
-/// Adds a pod for each workload that no longer has one. These pods come from `ended`, the pods that an inventory
-/// remembers.
+/// Adds a pod for each workload that no longer has one. The parameter `ended` has the pods to choose from: those that
+/// an inventory remembers.
 pub fn restore_ended_pods<'p>(index: &mut Index, ended: impl IntoIterator<Item = &'p Arc<Pod>>, as_of: Ktime) {
     let known = WorkloadPods::new(index);
     for pod in ended {
@@ -296,8 +300,8 @@ impl WorkloadPods {
         Self { pods }
     }
 
-    /// Returns a pod of the workload `peer`. If possible, the pod takes part in the mesh in the same way as `peer` did.
-    /// With `must_run`, the pod must still exist and have an address.
+    /// Returns a pod of the workload `peer`. Prefers a pod with the same data plane mode as `peer`, such as sidecar or
+    /// ambient. If `must_run` is set, the pod must still exist and have an address.
     fn find(&self, peer: &Peer, must_run: bool) -> Option<&Arc<Pod>> {
         let Peer::Workload { namespace, workload, mesh } = peer else { return None };
         let pods = self.pods.get(&(namespace.clone(), workload.clone()))?;

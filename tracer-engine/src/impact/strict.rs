@@ -11,13 +11,14 @@ use crate::walk::outcome::Call;
 /// A call, and its prediction from the current facts.
 pub type PredictedCall<'a> = (&'a Call, &'a CallPrediction);
 
-/// The result of setting a namespace to STRICT. Each `usize` is a position in the list `calls` of [`find_strict_plan`].
+/// The result of setting a namespace to STRICT. Each `usize` is an index into the argument `calls` of
+/// [`find_strict_plan`].
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct StrictPlan {
     /// The policy of the whole namespace, or `None` if the namespace is STRICT already.
     pub policy: Option<ObjectChange>,
-    /// Policies of workloads whose ports must still accept plaintext. They must be applied before `policy`, so that no
-    /// call breaks in between.
+    /// Policies that let single ports of workloads still accept plaintext. These exceptions must be applied before
+    /// `policy`, so that no call breaks in between.
     pub exceptions: Vec<ObjectChange>,
     /// The calls that break without the exceptions, with the verdict that each of them would get.
     pub blockers: Vec<(usize, CallPrediction)>,
@@ -27,11 +28,11 @@ pub struct StrictPlan {
     pub undecided: Vec<usize>,
 }
 
-/// The creation time of a new policy. It is later than that of any existing policy.
+/// The creation time of a new policy. The maximum value makes the new policy younger than all existing ones.
 const CREATED_NOW: Timestamp = Timestamp(u32::MAX);
 
-/// Finds the policies that make a namespace STRICT and keep `calls` working. In the root namespace, they apply to the
-/// whole mesh. The facts stay unchanged.
+/// Finds the policies that make a namespace STRICT and keep `calls` working. If `namespace` is the root namespace, the
+/// whole mesh becomes STRICT. The facts stay unchanged.
 pub fn find_strict_plan(index: &mut Index, namespace: &Name, calls: &[PredictedCall<'_>], as_of: Ktime) -> StrictPlan {
     let Some(policy) = strict_policy(index, namespace) else { return StrictPlan::default() };
     let policy = Fact::PeerAuthentication(policy);
@@ -71,9 +72,11 @@ pub fn find_strict_plan(index: &mut Index, namespace: &Name, calls: &[PredictedC
     }
 }
 
-/// Returns the namespace's policy with its mode changed to STRICT, or a new policy if the namespace has none. Only the
-/// oldest policy without a selector applies, so a second one would have no effect. Returns `None` if the namespace is
-/// STRICT already, by its own policy or by that of the whole mesh.
+/// Returns the namespace's policy with its mode changed to STRICT, or a new policy if the namespace has none. Returns
+/// `None` if the namespace is STRICT already, by its own policy or by the mesh-wide policy.
+///
+/// An existing policy must be changed, because Istio applies only the oldest policy without a selector. A second policy
+/// would have no effect.
 fn strict_policy(index: &Index, namespace: &Name) -> Option<PeerAuthentication> {
     if namespace_mtls_mode(index, index.mesh_config(None), namespace).mode == MtlsMode::Strict {
         return None;

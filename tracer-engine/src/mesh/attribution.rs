@@ -9,7 +9,7 @@ use std::sync::Arc;
 #[derive(Clone, PartialEq, Debug)]
 pub enum Attribution {
     Pod(PodIdentity),
-    /// The last pod that had the address. It was deleted or has finished.
+    /// The last pod that had the address. The pod was deleted or has finished.
     Tombstone(PodIdentity),
     Service(ObjectKey),
     Node(Name),
@@ -64,7 +64,7 @@ impl PodIdentity {
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum AddressOwner<'a> {
     Pod(&'a Arc<Pod>),
-    /// The last pod that had the address. It was deleted or has finished.
+    /// The last pod that had the address. The pod was deleted or has finished.
     Tombstone(&'a Arc<Pod>),
     Service(&'a Arc<RegistryService>),
     /// A node, or any of the pods that use the node's network.

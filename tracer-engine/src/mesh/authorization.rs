@@ -48,7 +48,7 @@ pub(crate) struct AccessDecision<'a> {
     pub(crate) denied_by: Option<Denial<'a>>,
     /// The ALLOW policy that lets the call through, and the position of the matching rule.
     pub(crate) allowed_by: Option<(&'a ObjectKey, usize)>,
-    /// The policies that may deny the call, and why it is unknown whether they do.
+    /// The policies that may or may not deny the call, each with the reason for this doubt.
     pub(crate) doubts: Vec<(&'a ObjectKey, AccessDoubt)>,
 }
 
@@ -68,8 +68,8 @@ pub enum AccessDoubt {
     AsksProvider(Name),
     /// The policy depends on an unknown value, such as `the path`.
     DependsOn(&'static str),
-    /// mesh-tracer does not evaluate the policy, because the request is unknown, or because ztunnel enforces the policy
-    /// instead of a sidecar.
+    /// mesh-tracer does not evaluate the policy. Either the request is unknown, or the policy is enforced by ztunnel
+    /// and not by a sidecar.
     NotEvaluated,
     /// The client has not sent anything yet. The proxy denies the call as soon as the client sends a byte.
     WaitsForClient,
@@ -81,8 +81,8 @@ struct PolicySet<'a> {
     mesh: &'a MeshConfig,
 }
 
-/// Returns the policies that the proxy of a workload enforces. They are in the root namespace or in the workload's own
-/// namespace.
+/// Returns the policies that the proxy of a workload enforces. These policies are in the root namespace or in the
+/// workload's own namespace.
 pub(crate) fn find_policies<'a>(
     index: &'a Index,
     mesh: &'a MeshConfig,
@@ -208,9 +208,9 @@ struct RuleEvaluation<'e> {
     request: &'e AccessRequest<'e>,
     mesh: &'e MeshConfig,
     policy_namespace: &'e str,
-    /// The rule belongs to an ALLOW policy. If the proxy cannot check one of the conditions, istiod leaves out the
-    /// whole rule, because the rule would allow too much without that condition. In other policies, istiod leaves out
-    /// only the condition.
+    /// Whether the rule belongs to an ALLOW policy. This matters if the proxy cannot check a condition, such as a path
+    /// on a TCP connection. In an ALLOW policy, istiod then leaves out the whole rule, because the rule would allow too
+    /// much without that condition. In other policies, istiod leaves out only the condition.
     is_allow: bool,
 }
 
@@ -310,7 +310,7 @@ impl RuleEvaluation<'_> {
     }
 
     /// Returns whether a principal, such as `cluster.local/ns/shop/sa/web`, stands for this client. In a principal,
-    /// `cluster.local` and all trust domains of the mesh mean the same (`ReplaceTrustDomainAliases`).
+    /// `cluster.local` and all trust domains of the mesh are interchangeable (`ReplaceTrustDomainAliases`).
     fn matches_principal(&self, value: &str, peer: Peer<'_>) -> bool {
         let Peer { trust_domain, namespace, account } = peer;
         let identity = format!("{trust_domain}/ns/{namespace}/sa/{account}");
@@ -332,7 +332,8 @@ impl RuleEvaluation<'_> {
 }
 
 impl Attribute {
-    /// Returns whether the attribute exists only in HTTP requests. For TCP connections, the proxy cannot check it.
+    /// Returns whether the attribute exists only in HTTP requests. For TCP connections, the proxy cannot check such an
+    /// attribute.
     fn is_http_only(&self) -> bool {
         match self {
             Attribute::Host
@@ -481,8 +482,8 @@ fn matches_token(attribute: &Attribute, value: &str, token: &TokenCheck<'_>) -> 
     })
 }
 
-/// Splits `issuer/subject` at its last slash. Without a slash, `*x` stands for any issuer with the subject `*x`, and
-/// `x*` for the issuer `x*` with any subject (`requestPrincipalGenerator`).
+/// Splits `issuer/subject` at its last slash. A value without a slash is split by the position of its wildcard: `*x`
+/// becomes issuer `*` and subject `*x`, and `x*` becomes issuer `x*` and subject `*` (`requestPrincipalGenerator`).
 fn split_request_principal(value: &str) -> (String, String) {
     match value.rsplit_once('/') {
         _ if value == "*" => ("*".to_owned(), "*".to_owned()),

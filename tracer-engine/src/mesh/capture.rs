@@ -1,5 +1,6 @@
-//! Steps S1 and D1 of `docs/classification.md`: the iptables rules that redirect a pod's connections to its sidecar, in
-//! the order in which `istio-iptables` installs them (`tools/istio-iptables/pkg/rules/run.go`).
+//! Steps S1 and D1 of `docs/classification.md`: the iptables rules that redirect a pod's connections to its sidecar.
+//! This module checks the rules in the order in which `istio-iptables` installs them
+//! (`tools/istio-iptables/pkg/rules/run.go`).
 
 use super::facts::{CaptureRules, InterceptionMode, Pod, Selection};
 use crate::net::Endpoint;
@@ -35,7 +36,8 @@ impl std::fmt::Display for CaptureBypass {
 }
 
 /// Applies the rules of the chain OUTPUT in their order: the pod's own addresses, excluded ports (`-o`), the proxy's
-/// user (`-u`), loopback, excluded ranges (`-x`), included ports (`-q`), included ranges (`-i`).
+/// user (`-u`), loopback, excluded ranges (`-x`), included ports (`-q`), included ranges (`-i`). The flags are
+/// arguments of `istio-iptables`.
 pub fn check_outbound(pod: &Pod, rules: &CaptureRules, uid: Option<u32>, to: Endpoint) -> Result<(), CaptureBypass> {
     if is_own_address(pod, to.ip) {
         return Err(CaptureBypass::OwnAddress);

@@ -22,6 +22,8 @@ pub(crate) struct ClusterPolicy<'a> {
     /// endpoints have the label `security.istio.io/tlsMode: istio`.
     pub(crate) host_passthrough: bool,
     /// The TLS mode from which istiod decides whether clients use mTLS for an endpoint (`trafficPolicyTLSModeForPort`).
+    /// It can differ from the mode in `tls`: if the settings for the port have no TLS mode, this field falls back to
+    /// the policy's general mode.
     pub(crate) endpoint_mode: Option<ClientTlsMode>,
 }
 
@@ -40,8 +42,9 @@ impl<'a> MergedDestinationRule<'a> {
             None => scope.mesh.default_destination_rule_export_to.clone(),
         };
         let is_private = |rule: &DestinationRule| is_private(&export(rule), &rule.key.namespace);
-        // For a client in the root namespace, only private rules are local. The other rules of this namespace apply to
-        // the whole mesh, so the rules of the service's namespace take precedence over them.
+        // `is_local` selects the rules for the first look-up, in the client's namespace. If the client is in the root
+        // namespace, only private rules count here: those that are exported to no other namespace. The other rules of
+        // the root namespace are mesh-wide defaults, and are tried after the service's namespace.
         let is_local = |rule: &DestinationRule| match &rule.export_to {
             _ if client == root || rule.workload_selector.is_some() => is_private(rule),
             Some(ExportTo::Namespaces(named)) => named.iter().any(|name| &**name == "." || *name == rule.key.namespace),
@@ -61,8 +64,8 @@ impl<'a> MergedDestinationRule<'a> {
         let rules =
             rules.or_else(|| find_most_specific(scope, root, service, |rule| !is_private(rule)).map(exported))?;
 
-        // A rule of the client's namespace that selects this client replaces all others
-        // (`SidecarScope.DestinationRule`).
+        // If a rule is in the client's namespace and its `workloadSelector` selects the client, this rule replaces all
+        // other rules (`SidecarScope.DestinationRule`).
         let selecting = rules.iter().find(|rule| {
             let selector = rule.workload_selector.as_ref();
             rule.key.namespace == *client && selector.is_some_and(|labels| labels.selects(&scope.proxy.labels))

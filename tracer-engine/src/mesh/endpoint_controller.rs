@@ -15,8 +15,8 @@ struct SliceGroup {
     ports: Vec<SlicePort>,
 }
 
-/// Returns the slices that the controller writes for a Service. They replace all current slices of the Service. Current
-/// slices that are no longer needed are returned without endpoints.
+/// Returns the slices that the controller writes for a Service. They replace all current slices of the Service. If a
+/// current slice is no longer needed, the result contains it with an empty list of endpoints.
 ///
 /// Returns nothing for an ExternalName or a Service without a selector, because the controller writes no slices for
 /// them.
@@ -40,8 +40,9 @@ pub(crate) fn write_slices(index: &Index, service: &Service) -> Vec<EndpointSlic
     for pod in pods {
         let ports: Vec<SlicePort> = service.ports.iter().filter_map(|port| find_slice_port(pod, port)).collect();
         let in_family = pod.ips.iter().filter(|ip| uses_family(ip));
-        // The facts do not contain the Service's `ipFamilies`. The Service's current endpoints or its ClusterIPs show
-        // the family. If it has neither, assume Kubernetes' default, which is the family of every pod's first address.
+        // The facts do not contain the Service's `ipFamilies`. Infer the family from the Service's current endpoints,
+        // or else from its ClusterIPs. If the Service has neither, assume Kubernetes' default, which is the family of
+        // every pod's first address.
         let addresses =
             if pod.ips.iter().any(uses_family) { in_family.collect() } else { Vec::from_iter(pod.ips.first()) };
         for address in addresses {
@@ -78,8 +79,9 @@ pub(crate) fn write_slices(index: &Index, service: &Service) -> Vec<EndpointSlic
     slices
 }
 
-/// Returns the slices that the controller writes for a new or changed Service. If the selector stays the same, only the
-/// ports of the current slices change, so the pods need not be in the facts.
+/// Returns the slices that the controller writes for a new or changed Service. If the selector stays the same, the
+/// current slices keep their endpoints, and only their ports change. This case works even if the pods are not in the
+/// facts.
 pub(crate) fn change_slices(index: &Index, new: &Service) -> Vec<EndpointSlice> {
     match index.service(&new.key).and_then(|old| old.to_service()) {
         Some(old) if old.selector == new.selector => change_ports(index, &old, new),

@@ -1,7 +1,7 @@
 //! EnvoyFilter and WasmPlugin: which of them change the configuration that a call uses (Istio's package
 //! `networking/core/envoyfilter`).
 //!
-//! Their effect is not simulated. Answers only name these objects.
+//! The effect of these objects is not simulated. An answer of `explain` only names them as caveats.
 
 use super::facts::{EnvoyFilter, EnvoyPatch, Labels, PatchContext, PatchTarget, WasmPlugin};
 use super::request::matches_regex;
@@ -14,7 +14,8 @@ pub(crate) struct UsedConfiguration<'a> {
     pub(crate) direction: PatchContext,
     pub(crate) proxy_version: Option<&'a str>,
     pub(crate) listener: String,
-    /// The port of the listener. For `virtualInbound`, which serves all ports, it is the port of the filter chain.
+    /// The port of the listener. For the listener `virtualInbound`, which serves all ports, this field is the port of
+    /// the filter chain.
     pub(crate) port: Option<u16>,
     /// Whether a filter chain of the listener accepts the connection.
     pub(crate) has_chain: bool,
@@ -81,13 +82,14 @@ fn applies(patch: &EnvoyPatch, used: &UsedConfiguration<'_>) -> bool {
 }
 
 /// Returns whether a regular expression matches a part of the version, as Go's `MatchString` does. An invalid
-/// expression counts as a match, so that the answer names the filter.
+/// expression counts as a match, so that the EnvoyFilter still appears as a caveat.
 fn matches_version(regex: &str, version: &str) -> bool {
     matches_regex(&format!(".*(?:{regex}).*"), version).unwrap_or(true) || matches_regex(regex, version).unwrap_or(true)
 }
 
 fn matches_listener(patch: &EnvoyPatch, used: &UsedConfiguration<'_>) -> bool {
-    // The filter chains that an outbound call uses have no destination port.
+    // The filter chains of outbound calls have no destination port, so a patch with a `chain_port` can match only
+    // inbound calls.
     let is_inbound = used.direction == PatchContext::SidecarInbound;
     patch.name.as_ref().is_none_or(|name| **name == *used.listener)
         && patch.port.is_none_or(|port| used.port == Some(port))

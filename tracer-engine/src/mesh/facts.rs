@@ -42,13 +42,15 @@ use std::net::IpAddr;
 pub enum Delta {
     /// An object that was added or changed.
     Upsert(Box<Fact>),
-    /// An object that was added or changed, without the values that could not be read.
+    /// An object that was added or changed, and has values that could not be read. The `Fact` lacks these values, and
+    /// the `UnreadObject` lists them.
     UpsertPartly(Box<Fact>, UnreadObject),
     /// The object no longer exists. For a `MeshConfig` or `ControlPlane`, the name in the key is the revision.
     Remove(Kind, ObjectKey),
     /// The initial list of this kind is complete.
     Synced(Kind),
-    /// The known part of the cluster changed. Only for an index that reads facts on demand.
+    /// A change in which pods and EndpointSlices are known. It occurs only if facts are read on demand
+    /// (`--pods on-demand`).
     OnDemand(OnDemandChange),
 }
 
@@ -59,7 +61,8 @@ pub enum OnDemandChange {
     NamespaceKnown(Name),
     /// The pods and EndpointSlices of this namespace are no longer watched.
     NamespaceForgotten(Name),
-    /// The look-up of this address is complete: no pod has it, or the namespaces of its pods are known now.
+    /// The look-up of this address is complete. Either no pod has the address, or all pods that have it are now in
+    /// known namespaces.
     AddressResolved(IpAddr),
 }
 
@@ -173,8 +176,8 @@ fn cluster_scoped(name: &Name) -> ObjectKey {
     ObjectKey { namespace: "".into(), name: name.clone() }
 }
 
-/// An object with values that this version cannot read: they come from a newer Kubernetes or Istio, or have a wrong
-/// type.
+/// An object with values that this version of mesh-tracer cannot read. Such values come from a newer Kubernetes or
+/// Istio, or have a wrong type.
 ///
 /// The fact is used without these values, and answers that depend on them carry a caveat.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -189,7 +192,7 @@ pub struct UnreadObject {
 pub struct UnreadValue {
     /// The path in the object, such as `spec.mtls.mode`.
     pub field: Name,
-    /// Empty if the value itself is missing.
+    /// The value as text. Empty if the problem is that the value is missing.
     pub value: Name,
     /// The reason, such as `is not one of STRICT, PERMISSIVE`.
     pub why: Name,

@@ -56,7 +56,7 @@ impl HostRoutes {
         if self.is_gateway_api() { 500 } else { 503 }
     }
 
-    /// Returns whether these routes can apply to a Service that is called from namespace `client`.
+    /// Returns whether these routes can apply to calls to `service`. `client` is the namespace of the client.
     ///
     /// Routes of the Gateway API must be in the namespace of the Service or of the client
     /// (`buildSidecarVirtualHostsForVirtualService`). They never apply to a ServiceEntry that has only wildcard hosts
@@ -95,7 +95,7 @@ pub(crate) fn convert_routes(
     routes: &[(Kind, Arc<GatewayRoute>)],
 ) -> Vec<HostRoutes> {
     let mut converted = Vec::new();
-    // HTTPRoutes and GRPCRoutes of one namespace for the same port are merged.
+    // HTTPRoutes and GRPCRoutes are merged if they are in the same namespace and apply to the same port.
     let mut groups: BTreeMap<(&Name, Option<u16>), Vec<HttpRouteRules<'_>>> = BTreeMap::new();
     for (kind, route) in routes {
         for port in parent_ports(route, parent) {
@@ -136,8 +136,8 @@ fn parent_ports(route: &GatewayRoute, parent: &ParentKey) -> Vec<Option<u16>> {
     ports
 }
 
-/// Merges the rules of several routes. More specific matches come first. Among equally specific ones, the older route
-/// comes first (`mergeHTTPRoutes`).
+/// Merges the rules of several routes. More specific matches come first. If two matches are equally specific, the match
+/// of the older route comes first (`mergeHTTPRoutes`).
 fn merge_group(namespace: &Name, port: Option<u16>, hosts: &[Name], mut group: Vec<HttpRouteRules<'_>>) -> HostRoutes {
     group.sort_by_key(|(_, route, _)| (route.created, &route.key));
     let mut http: Vec<HttpRoute> =
@@ -181,8 +181,8 @@ fn convert_http_rules<'r>(
 }
 
 /// Returns the sort key of a route (`sortHTTPRoutes`). Exact paths come first, then prefixes, then regular expressions.
-/// Among equals, longer paths come first, then matches with a method, and then those with more headers and query
-/// parameters.
+/// Ties are broken in this order: a longer path, a condition on the method, more conditions on headers, more conditions
+/// on query parameters.
 fn match_precedence(route: &HttpRoute) -> Reverse<(bool, u8, usize, bool, usize, usize)> {
     let Some(matched) = route.matches.first() else { return Reverse((false, 0, 0, false, 0, 0)) };
     let (rank, length) = match &matched.uri {
@@ -205,10 +205,11 @@ fn convert_tcp_rule(backends: &[RouteBackend], port: Option<u16>) -> L4Route {
     L4Route { matches: matches.into_iter().collect(), route }
 }
 
-/// Returns the server names (SNI) that select a TLSRoute for one host of its parent. They come from `hostnames`, or
-/// from the parent if `hostnames` is empty or `*`. If there are several names, only those that overlap with `host` are
-/// returned. If none of them overlaps, the result is empty, and the route takes all connections
-/// (`compatibleRoutesForHost`).
+/// Returns the server names (SNI) that a TLSRoute matches for `host`, which is one of its parent's `hosts`.
+///
+/// The names come from the route's `hostnames`, or from `hosts` if `hostnames` is empty or `*`. If there are several
+/// names, only those that overlap with `host` are returned. If none of them overlaps, the result is empty, which means
+/// that the route matches every server name (`compatibleRoutesForHost`).
 fn find_server_names(hostnames: &[Name], hosts: &[Name], host: &Name) -> Vec<Name> {
     let is_any = hostnames.is_empty() || matches!(hostnames, [only] if &**only == "*");
     let names = if is_any { hosts } else { hostnames };

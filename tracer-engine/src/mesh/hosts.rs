@@ -13,10 +13,11 @@ pub(crate) type SharedObjects<T> = SmallVec<[Arc<T>; 1]>;
 #[derive(Debug)]
 pub(crate) struct HostMap<T> {
     exact: HashMap<Name, SharedObjects<T>>,
-    /// By the suffix after the `*`: `.example.com`, or empty for `*`.
+    /// Objects with a wildcard host. The key is the text after the `*`, such as `.example.com`. For the host `*`, the
+    /// key is empty.
     suffix: HashMap<Name, SharedObjects<T>>,
-    /// The number of suffixes that begin within a DNS label, as in `*-db.example.com`. Usually, there are none.
-    /// Look-ups then try only those suffixes of a host that begin with a dot.
+    /// The number of suffixes that begin within a DNS label, as in `*-db.example.com`. Usually, this number is zero,
+    /// and a look-up needs to try only those suffixes of a host that begin with a dot.
     partial_labels: usize,
 }
 
@@ -62,7 +63,8 @@ impl<T> HostMap<T> {
         self.exact.keys()
     }
 
-    /// Returns the objects for exactly this host, which may be a wildcard.
+    /// Returns the objects that were added with exactly this host. For example, `*.example.com` finds only the objects
+    /// with the host `*.example.com`.
     pub(crate) fn for_host(&self, host: &str) -> &[Arc<T>] {
         match host.strip_prefix('*') {
             Some(suffix) => self.for_suffix(suffix),
@@ -109,7 +111,8 @@ pub(crate) fn resolve_short_name(host: &str, namespace: &str) -> Name {
     }
 }
 
-/// Returns whether `of` matches every name that `host` matches (`host.Name.SubsetOf`).
+/// Returns whether every name that matches the first host also matches the second (`host.Name.SubsetOf`). For example,
+/// `*.a.example.com` is a subset of `*.example.com`.
 pub(crate) fn is_subset_of(host: &str, of: &str) -> bool {
     match (of.strip_prefix('*'), host.strip_prefix('*')) {
         (Some(suffix), own) => own.unwrap_or(host).to_ascii_lowercase().ends_with(&suffix.to_ascii_lowercase()),

@@ -73,7 +73,7 @@ pub struct Index {
     mesh_configs: HashMap<Name, MeshConfig>,
     /// Istio's defaults, for a cluster without a mesh configuration.
     default_mesh: MeshConfig,
-    /// By revision.
+    /// The settings of each istiod, by revision.
     control_planes: HashMap<Name, ControlPlane>,
     default_control_plane: ControlPlane,
     peer_authentications: NamespaceMap<PeerAuthentication>,
@@ -230,8 +230,9 @@ impl Index {
         }
     }
 
-    /// Returns the Service port whose endpoints receive the connections to `port` of `owner`. On a node, `port` is the
-    /// `nodePort` of a Service: every node forwards the node ports of all Services.
+    /// Returns the Service port whose endpoints receive a connection. `owner` is the owner of the destination address,
+    /// and `port` is the destination port. If `owner` is a node, `port` is looked up as a `nodePort`. Any node will do,
+    /// because every node forwards the node ports of all Services.
     pub fn forwarded_port<'a>(
         &'a self,
         owner: AddressOwner<'a>,
@@ -252,8 +253,8 @@ impl Index {
     /// Returns the owner of a socket on this node at `at`.
     ///
     /// Pods can share an address, but not a cgroup (trap 16 in `docs/kernel.md`). Therefore, if the cgroup belongs to a
-    /// pod, that pod is the owner. Otherwise, the address decides. ztunnel's sockets are in the network namespaces of
-    /// other pods and count as sockets of these pods.
+    /// pod, that pod is the owner. Otherwise, the address decides. ztunnel is an exception: it opens sockets in the
+    /// network namespaces of other pods, and these sockets count as sockets of those pods.
     pub fn socket_owner(&self, socket: &Socket, at: Ktime) -> AddressOwner<'_> {
         let by_address = self.address_owner(socket.local.ip, at);
         if socket.owner.mark == ZTUNNEL_MARK {
@@ -261,8 +262,9 @@ impl Index {
         }
         let uid = match self.cgroups.process_owner(socket.owner.cgroup) {
             ProcessOwner::Pod(uid) => uid,
-            // The kubelet's probes come from the address of the node's network bridge. This address is in the node's
-            // pod CIDR, but in no Kubernetes object, so it looks like that of an unknown pod.
+            // The kubelet's health checks come from the address of the node's network bridge. This address is in the
+            // node's pod CIDR, but in no Kubernetes object, so it looks like the address of an unknown pod. The cgroup
+            // shows that the socket belongs to the node.
             ProcessOwner::Node if matches!(by_address, AddressOwner::Unknown(UnknownReason::PodNotSeenYet)) => {
                 let node = self.addresses.node_of_pod_cidr(socket.local.ip.to_canonical());
                 return node.map_or(by_address, AddressOwner::Node);
@@ -271,8 +273,8 @@ impl Index {
         };
         match self.addresses.pod_with_uid(socket.local.ip, uid) {
             Some(pod) => AddressOwner::Pod(pod),
-            // The cgroup belongs to one pod, but in the facts, the address belongs to another pod. So the facts are not
-            // up to date yet.
+            // The cgroup belongs to one pod, but in the facts, the address belongs to another pod. Conclude that the
+            // facts are not up to date yet.
             None if matches!(by_address, AddressOwner::Pod(_) | AddressOwner::Tombstone(_)) => {
                 AddressOwner::Unknown(UnknownReason::PodNotSeenYet)
             }
@@ -280,8 +282,8 @@ impl Index {
         }
     }
 
-    /// Returns whether the cgroup proves that the pod with the socket's address opened the socket. Returns `false` if
-    /// the owner of the cgroup is unknown or another pod, such as ztunnel's.
+    /// Returns whether the socket's cgroup and its local address belong to the same pod. If so, that pod opened the
+    /// socket itself. Returns `false` if the cgroup's owner is unknown, or is another pod, such as the ztunnel pod.
     pub(crate) fn is_opened_by_its_pod(&self, socket: &Socket) -> bool {
         let ProcessOwner::Pod(uid) = self.cgroups.process_owner(socket.owner.cgroup) else { return false };
         let ip = socket.local.ip;
@@ -315,8 +317,8 @@ impl Index {
         }
     }
 
-    /// Returns the first time after `at` at which a pod got this address. Returns `None` if there is no such time, or
-    /// if a pod had the address at `at`.
+    /// For an address that was free at the time `at`, returns when the next pod got it. Returns `None` if the address
+    /// was in use at that time, or if no pod has got it since.
     pub(crate) fn next_assignment(&self, ip: IpAddr, at: Ktime) -> Option<Ktime> {
         self.addresses.next_assignment(ip, at)
     }
@@ -327,8 +329,8 @@ impl Index {
         self.addresses.is_recently_assigned(ip, at)
     }
 
-    /// Returns the mesh configuration of an Istio revision, or else that of the default revision, or else Istio's
-    /// defaults.
+    /// Returns the mesh configuration of an Istio revision. Falls back to the configuration of the default revision,
+    /// and then to Istio's built-in defaults.
     pub fn mesh_config(&self, revision: Option<&str>) -> &MeshConfig {
         let own = revision.and_then(|revision| self.mesh_configs.get(revision));
         own.or_else(|| self.mesh_configs.get("default")).unwrap_or(&self.default_mesh)
@@ -360,8 +362,8 @@ impl Index {
         &self.services.hosts
     }
 
-    /// Returns the ServiceEntries with an endpoint at `ip`: those that contain this address in their `endpoints`, or
-    /// select `pod` or a WorkloadEntry with this address. `pod` is the pod with this address.
+    /// Returns the ServiceEntries with an endpoint at `ip`. `pod` is the pod with this address, if there is one. A
+    /// ServiceEntry counts if it lists `ip` in its `endpoints`, selects `pod`, or selects a WorkloadEntry at `ip`.
     pub(crate) fn service_entries_with_endpoint<'a>(
         &'a self,
         ip: IpAddr,
@@ -426,13 +428,13 @@ impl Index {
         self.envoy_filters.len() + self.wasm_plugins.len() > 0
     }
 
-    /// Returns whether a workload outside of Kubernetes has this address and a proxy of the mesh. Such a workload is
-    /// declared in a WorkloadEntry or in the `endpoints` of a ServiceEntry.
+    /// Returns whether this address belongs to a workload that runs outside of Kubernetes and has a mesh proxy. Such a
+    /// workload is declared in a WorkloadEntry or in the `endpoints` of a ServiceEntry.
     pub(crate) fn has_external_proxy(&self, ip: IpAddr) -> bool {
         self.services.has_entry_proxy(ip) || self.external_workloads.at(ip).iter().any(|known| known.entry.has_proxy())
     }
 
-    /// Returns whether a Service or ServiceEntry has this host. `host` may begin with a namespace and a slash.
+    /// Returns whether a Service or ServiceEntry has this host. `host` may have the form `namespace/host`.
     pub(crate) fn has_host(&self, host: &str) -> bool {
         match host.split_once('/') {
             Some((namespace, host)) => {

@@ -1,4 +1,4 @@
-//! PeerAuthentication: the mTLS mode that a workload enforces, and the one that clients assume for a whole namespace.
+//! PeerAuthentication: the mTLS mode that a workload enforces, and the mode that clients assume for a whole namespace.
 
 use super::facts::{Enrolment, Labels, MeshConfig, MtlsMode, ObjectKey, PeerAuthentication, Pod};
 use super::index::Index;
@@ -28,7 +28,7 @@ pub enum MtlsModeSource<'a> {
 }
 
 impl EffectiveMtlsMode<'_> {
-    /// Returns the possible modes: three if the mode is unknown, or else only this one.
+    /// Returns STRICT, PERMISSIVE and DISABLE if the mode is unknown. For a known mode, returns only `self`.
     pub(crate) fn possible_modes(self) -> SmallVec<[Self; 1]> {
         if self.mode != MtlsMode::Unknown {
             return smallvec![self];
@@ -37,8 +37,8 @@ impl EffectiveMtlsMode<'_> {
         modes.into_iter().map(|mode| Self { mode, ..self }).collect()
     }
 
-    /// Returns whether both modes can apply at the same time. Two different modes with the same source cannot, because
-    /// they are alternatives for one unknown mode.
+    /// Returns whether both modes can apply at the same time. For example, `possible_modes` turns one policy with an
+    /// unknown mode into STRICT, PERMISSIVE and DISABLE. These modes have the same `source`, and exclude each other.
     pub(crate) fn is_consistent_with(self, other: EffectiveMtlsMode<'_>) -> bool {
         self.source != other.source || self.mode == other.mode
     }
@@ -92,7 +92,8 @@ pub fn port_mtls_mode<'a>(
     }
 }
 
-/// Returns the mode that the pod's proxy enforces on a port. Returns `None` for pods without a sidecar or ztunnel.
+/// Returns the mode that the pod's proxy enforces on a port. Returns `None` if the pod has no sidecar and is not in
+/// ambient mode.
 pub fn pod_mtls_mode<'a>(index: &'a Index, pod: &Pod, port: u16) -> Option<EffectiveMtlsMode<'a>> {
     let revision = match &*pod.enrolment {
         Enrolment::Sidecar(sidecar) => sidecar.revision.as_deref(),

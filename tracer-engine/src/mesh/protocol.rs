@@ -29,13 +29,13 @@ pub enum ListenerProtocol {
     Auto,
 }
 
-/// Service ports that are TCP if `appProtocol` and the name contain no protocol. Protocol detection could break the
-/// applications on these ports.
+/// Port numbers that Istio treats as TCP, unless `appProtocol` or the port's name declares a protocol. Protocol
+/// detection could break the applications on these ports.
 const WELL_KNOWN_TCP: [u16; 4] = [25, 53, 3306, 27017];
 
 impl Protocol {
-    /// Returns the protocol of a Service port. `appProtocol` replaces the name completely (`config/kube/conversion.go
-    /// ConvertProtocol`).
+    /// Returns the protocol of a Service port. If `appProtocol` is set, the port's name is ignored
+    /// (`config/kube/conversion.go ConvertProtocol`).
     pub fn of_service_port(port: &ServicePort) -> Self {
         if port.transport == Transport::Udp {
             return Protocol::Udp;
@@ -92,7 +92,7 @@ impl Protocol {
         self.outbound_listener() == Some(ListenerProtocol::Http)
     }
 
-    /// Returns whether the port has virtual hosts (`IsHTTPOrSniffed`).
+    /// Returns whether istiod builds virtual hosts for a port with this protocol (`IsHTTPOrSniffed`).
     pub fn is_http_or_sniffed(self) -> bool {
         matches!(self.outbound_listener(), Some(ListenerProtocol::Http | ListenerProtocol::Auto))
     }

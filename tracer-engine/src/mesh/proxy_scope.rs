@@ -50,13 +50,13 @@ impl<'a> ProxyScope<'a> {
         Self { index, proxy, mesh, sidecar: find_sidecar(index, mesh, proxy), as_of }
     }
 
-    /// Returns the policy of the `Sidecar`, or else that of the mesh configuration. If the mesh configuration of the
-    /// proxy's revision is needed but missing, the policy is unknown.
+    /// Returns the outbound policy that the `Sidecar` sets. Without such a setting, the mesh configuration of the
+    /// proxy's revision decides. If that configuration is missing from the facts, the policy is unknown.
     pub fn outbound_policy(&self) -> EffectiveOutboundPolicy<'a> {
         match self.sidecar.and_then(|sidecar| Some((sidecar.outbound?, &sidecar.key))) {
             Some((policy, key)) => EffectiveOutboundPolicy { policy, sidecar: Some(key) },
-            // The revisions of a mesh often differ in this setting, so the default configuration may have the wrong
-            // policy. The evidence may show which policy applies.
+            // `self.mesh` is only a fallback here, and the revisions of a mesh often differ in their outbound policy.
+            // With `Unknown`, both policies are simulated, and the evidence may rule one out.
             None if self.index.missing_revision(self.proxy).is_some() => {
                 EffectiveOutboundPolicy { policy: OutboundPolicy::Unknown, sidecar: None }
             }
@@ -78,12 +78,14 @@ impl<'a> ProxyScope<'a> {
     }
 
     /// Returns the egress listener whose Services provide the virtual hosts of a port (`GetEgressListenerForRDS`). This
-    /// is the listener for exactly this port, or else the one without a port, which Istio requires to be the last one.
+    /// is the listener for exactly this port, or else the listener without a port. Taking the first match is enough,
+    /// because Istio requires a listener without a port to come last.
     pub(crate) fn egress_listener_for(&self, port: u16) -> Option<EgressScope<'a>> {
         self.egress_listeners().find(|egress| egress.port().is_none_or(|own| own.number == port))
     }
 
-    /// Returns whether the egress listener imports this service. To check many services, use one [`EgressImports`].
+    /// Returns whether the egress listener imports this service. To check many services, create one [`EgressImports`]
+    /// and reuse it.
     pub(crate) fn imports(&self, egress: EgressScope<'_>, service: &RegistryService) -> bool {
         EgressImports::new(*self, egress).contains(service)
     }
@@ -96,7 +98,7 @@ impl<'a> ProxyScope<'a> {
             && egress.port().is_none_or(|port| egress.is_http_proxy() || service.port(port.number).is_some())
     }
 
-    /// Returns the services with this host that egress listeners import.
+    /// Returns the services that have this host and are imported by any egress listener.
     pub(crate) fn find_imported(&self, host: &str) -> Option<MergedService<'a>> {
         let same_host = self.index.services_by_host().for_host(host);
         let imported = |egress| {
@@ -112,9 +114,9 @@ impl<'a> ProxyScope<'a> {
 
     /// Returns the services for the host in a route (`collectImportedServices`).
     ///
-    /// If no egress listener imports the host, Istio uses the service of the client's namespace, even if `exportTo`
-    /// hides it. If there is none, Istio uses the Kubernetes Service, or else the oldest service
-    /// (`pickBestVisibleNamespace`).
+    /// If no egress listener imports the host, Istio uses the service with this host in the client's namespace, even if
+    /// `exportTo` hides the service. If that namespace has no such service, Istio uses the Kubernetes Service, or else
+    /// the oldest service (`pickBestVisibleNamespace`).
     pub(crate) fn find_route_target(&self, host: &str) -> Option<MergedService<'a>> {
         self.find_imported(host).or_else(|| {
             let client = &self.proxy.key.namespace;
@@ -130,8 +132,8 @@ impl<'a> ProxyScope<'a> {
         })
     }
 
-    /// Returns whether an HTTP route of a listener on `port` finds this service. The service must have a port with this
-    /// number, even if the route leads to another port (`BuildSidecarOutboundVirtualHosts`).
+    /// Returns whether an HTTP route of a listener on `port` finds this service. The service must declare the
+    /// listener's port, even if the route leads to another port of the service (`BuildSidecarOutboundVirtualHosts`).
     pub(crate) fn is_known_to_http_routes(&self, service: &RegistryService, port: u16) -> bool {
         let egress = self.egress_listener_for(port).filter(|_| service.port(port).is_some());
         egress.is_some_and(|egress| self.imports(egress, service))
@@ -153,8 +155,9 @@ impl<'a> ProxyScope<'a> {
                     .any(|host| self.imports_host(egress, namespace, &resolve_short_name(host, namespace), matches)))
     }
 
-    /// Returns whether the listener has an entry `namespace/dnsName` whose namespace covers `owner` and whose `dnsName`
-    /// matches `host`. An entry with a `~` before its namespace excludes hosts (`convertIstioListenerToWrapper`).
+    /// Returns whether the listener imports `host` from the namespace `owner`. The listener's `hosts` must have an
+    /// entry `namespace/dnsName` that matches both. An entry with a `~` before its namespace excludes the hosts that it
+    /// matches (`convertIstioListenerToWrapper`).
     fn imports_host(
         &self,
         egress: EgressScope<'_>,
@@ -176,7 +179,8 @@ impl<'a> ProxyScope<'a> {
             && !(is_excluded() && self.release().excludes_egress_hosts())
     }
 
-    /// Returns the release of the istiod that configures the proxy. If it is unknown, returns that of the proxy.
+    /// Returns the release of the istiod that configures the proxy. If istiod's version is unknown, uses the proxy's
+    /// own version.
     fn release(&self) -> IstioRelease {
         let of_proxy = || match &*self.proxy.enrolment {
             Enrolment::Sidecar(sidecar) => sidecar.version.as_ref(),
@@ -214,7 +218,8 @@ impl<'a> ProxyScope<'a> {
 }
 
 impl EffectiveOutboundPolicy<'_> {
-    /// Returns `true` if the policy allows a connection and `false` if not. For an unknown policy, returns both.
+    /// Returns the possible decisions on a connection: `true` for allowed, `false` for blocked. For an unknown policy,
+    /// returns both.
     pub(crate) fn possible_decisions(self) -> &'static [bool] {
         match self.policy {
             OutboundPolicy::AllowAny => &[true],
@@ -244,7 +249,7 @@ impl<'a> EgressScope<'a> {
     }
 
     /// Returns the namespaces from which this listener imports, or `None` if it imports from all. `client` is the
-    /// namespace of the proxy. In an entry such as `./*`, the dot stands for this namespace.
+    /// namespace of the proxy. In an entry such as `./*`, the dot stands for `client`.
     pub(crate) fn namespaces(self, client: &'a Name) -> Option<impl Iterator<Item = &'a str>> {
         let hosts = &self.listener?.hosts;
         let named = hosts.iter().filter_map(|host| host.split_once('/')).map(move |(namespace, _)| match namespace {
@@ -263,13 +268,13 @@ impl<'a> EgressScope<'a> {
 /// The services that an egress listener imports (`selectServices`).
 ///
 /// If several namespaces have a service with the same host, a listener imports only the services of one of these
-/// namespaces. This is the client's own namespace, or else that of the first service in the order of
-/// `RegistryService::order_within_host`.
+/// namespaces. The client's own namespace is preferred. If the client's namespace has no such service, the first
+/// service in the order of `RegistryService::order_within_host` decides the namespace.
 pub(crate) struct EgressImports<'a> {
     scope: ProxyScope<'a>,
     egress: EgressScope<'a>,
-    /// The chosen namespace for each host with several services. Hundreds of namespaces may declare the same host, so
-    /// the search for the namespace must not be repeated for each of their services.
+    /// A cache of the chosen namespace for each host with several services. Hundreds of namespaces may declare the same
+    /// host. Without the cache, the choice would be repeated for each of these hundreds of services.
     namespaces: RefCell<HashMap<&'a Name, Option<&'a Name>>>,
 }
 

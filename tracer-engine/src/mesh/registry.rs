@@ -36,7 +36,7 @@ pub struct RegistryService {
     pub waypoint: Option<Name>,
     /// `publishNotReadyAddresses` of a Service. Only `mesh::endpoint_controller` uses it.
     pub publish_not_ready: bool,
-    /// The host to which an ExternalName points.
+    /// The host to which a Service of type ExternalName points.
     pub alias_of: Option<Name>,
     /// The values that only a ServiceEntry has.
     pub entry: Option<Box<ServiceEntryDetails>>,
@@ -47,7 +47,7 @@ pub struct RegistryService {
 pub struct ServiceEntryDetails {
     /// The server identities that clients accept.
     pub subject_alt_names: Box<[Name]>,
-    /// The endpoints in the ServiceEntry. Those of a Kubernetes Service are in EndpointSlices.
+    /// The `endpoints` that the ServiceEntry lists. A Kubernetes Service has its endpoints in EndpointSlices instead.
     pub endpoints: Box<[WorkloadEntry]>,
     /// The ServiceEntry has a `workloadSelector` without labels.
     pub has_empty_selector: bool,
@@ -69,7 +69,7 @@ pub enum ServiceResolution {
     /// ServiceEntries with resolution NONE.
     Passthrough,
     Dns,
-    /// Another name for a host, without a listener or cluster: ExternalName.
+    /// A Service of type ExternalName. It is only another name for a host, and has no listener or cluster of its own.
     Alias,
 }
 
@@ -232,9 +232,9 @@ impl RegistryService {
         (self.created, name, &self.key.namespace)
     }
 
-    /// Returns whether clients that use this service also see the ports of `other`, which has the same host
-    /// (`canMergeServices`). istiod also compares the labels of the two objects, but the facts do not contain these
-    /// labels.
+    /// Returns whether istiod merges this service with `other`, a service with the same host (`canMergeServices`).
+    /// After a merge, clients of this service also see the ports of `other`. istiod also compares the labels of the two
+    /// objects, but the facts do not contain these labels.
     pub(crate) fn can_merge(&self, other: &Self) -> bool {
         self.key.namespace == other.key.namespace
             && self.registry == other.registry
@@ -253,8 +253,8 @@ impl RegistryService {
 }
 
 impl RegistryPort {
-    /// Returns the port number at a pod that a ServiceEntry selects. A container port with the same name as this port
-    /// has priority over the target port.
+    /// Returns the pod's port number for this ServiceEntry port. `pod` is a pod that the ServiceEntry selects. If a
+    /// container port has the same name as the ServiceEntry port, the container port has priority over `targetPort`.
     pub(crate) fn at_selected_pod(&self, pod: &Pod) -> u16 {
         let mut named = pod.template.named_ports.iter().filter(|known| known.transport == Transport::Tcp);
         let own = named.find(|known| known.name == self.name).map(|known| known.number);
@@ -310,7 +310,7 @@ impl RegistryPort {
         }
     }
 
-    /// Returns whether the port is UDP. TCP connections never reach it, whatever its name is.
+    /// Returns whether the port is UDP. TCP connections never reach such a port, even if its name is `tcp` or `http`.
     pub fn is_datagram(&self) -> bool {
         self.transport == Transport::Udp
     }

@@ -20,7 +20,8 @@ impl IstioRelease {
         self < Self([1, 30, 5])
     }
 
-    /// Returns whether a `~` before the namespace in `egress` of a `Sidecar` excludes hosts (release note 60139).
+    /// Returns whether a `Sidecar` can exclude hosts with an `egress` entry of the form `~namespace/host` (Istio's
+    /// release note 60139).
     pub(crate) fn excludes_egress_hosts(self) -> bool {
         self >= Self([1, 31, 0])
     }

@@ -11,11 +11,12 @@ use std::borrow::Cow;
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct RequestHead {
     pub method: Name,
-    /// With the query, if there is one.
+    /// The path, including the query if there is one.
     pub path: Name,
     /// The name of each header in lower case, and its value.
     pub headers: Vec<(Name, Name)>,
-    /// The JSON Web Tokens that a RequestAuthentication finds in the request, without those that cannot be decoded.
+    /// The JSON Web Tokens that a RequestAuthentication finds in the request. Tokens that cannot be decoded are left
+    /// out.
     pub tokens: Vec<Token>,
 }
 
@@ -34,7 +35,8 @@ pub struct Token {
     pub expired: bool,
     /// The signature has an algorithm that mesh-tracer cannot verify.
     pub has_unknown_signature: bool,
-    /// The key sets with which the signature is valid. They come from the cluster's RequestAuthentications.
+    /// The key sets (JWKS) that verify the signature. Only the key sets in the cluster's RequestAuthentications are
+    /// tried.
     pub signed_by: Vec<Name>,
 }
 
@@ -77,8 +79,8 @@ impl RequestHead {
 }
 
 impl StringMatch {
-    /// Returns whether this matches a value. `None` stands for a missing value. For an invalid regular expression, the
-    /// result is unknown.
+    /// Returns whether this condition matches `value`. A missing value (`None`) never matches. For an invalid regular
+    /// expression, the result is unknown.
     pub(crate) fn matches(&self, value: Option<&str>) -> MaybeMatch {
         let Some(value) = value else { return Some(false) };
         Some(match self {
@@ -103,7 +105,7 @@ impl StringMatch {
         }
     }
 
-    /// Returns the same condition for text in lower case.
+    /// Converts this condition, so that it can be compared with text that was converted to lower case.
     pub(crate) fn to_lowercase(&self) -> Self {
         let lower = |text: &Name| text.to_ascii_lowercase().into();
         match self {
@@ -149,8 +151,8 @@ mod tests {
 
     #[test]
     fn compares_text_as_envoy_does() {
-        // A condition, a value that matches it, and a value that does not. The second value is empty if every path
-        // matches.
+        // Each case has a condition, a value that matches, and a value that does not match. The last value is empty if
+        // the condition matches every path.
         let cases = [
             (StringMatch::Exact("/a".into()), "/a", "/a/"),
             (StringMatch::Prefix("/a".into()), "/ab", "/b"),

@@ -9,12 +9,13 @@ use crate::net::Name;
 /// The result when a proxy checks the tokens of a request.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(crate) enum TokenCheck<'a> {
-    /// The request has no token, which is allowed.
+    /// The request has no token. RequestAuthentication accepts such a request.
     None,
     Valid(&'a Token),
     /// The proxy answers 401 because of this policy.
     Refused(&'a ObjectKey),
-    /// It is unknown whether a token is valid, for example because the policy does not contain the keys.
+    /// It is unknown whether a token is valid, for example because the policy has only a `jwksUri` and not the keys
+    /// themselves.
     Unknown(&'a ObjectKey),
 }
 

@@ -20,7 +20,7 @@ enum TrafficType {
 pub(crate) enum Waypoint {
     None,
     /// The waypoint's name, and the addresses of its pods. ztunnel chooses one of these addresses. The port is 0 here,
-    /// because ztunnel always connects to the port for HBONE.
+    /// because ztunnel always connects to port 15008 (HBONE).
     Pods(Name, SmallVec<[Endpoint; 1]>),
     /// A label requests this waypoint, but none of its pods is known.
     Unknown(Name),

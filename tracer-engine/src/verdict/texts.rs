@@ -28,17 +28,19 @@ pub enum FixGoal {
     MutualTls,
 }
 
-/// Returns the text of a reason and cause. A cause without a text of its own gets that of the reason.
+/// Returns the text of a reason and cause. A cause without a text of its own gets the general text of the reason.
 pub fn reason_text(reason: Reason, cause: Option<Cause>) -> VerdictText {
     let find_row = |cause: Option<Cause>| reason_rows().find(|(r, c, _)| *r == reason && *c == cause);
     find_row(cause).or_else(|| find_row(None)).map_or(UNDETERMINED, |(_, _, text)| text)
 }
 
 /// Returns the text of a reason and cause for calls to an address that no pod, node or Service has. This text gives no
-/// advice about the destination's pod. Causes that do not depend on the destination keep the text of [`reason_text`]:
-/// problems in the client's own pod, and a Service that declares the called port number as HTTP.
+/// advice about the destination's pod. Some causes do not depend on the destination address, and keep the text of
+/// [`reason_text`]. One example is a problem in the client's own pod. Another is an unrelated Service that declares the
+/// same port number as HTTP.
 pub fn reason_text_outside(reason: Reason, cause: Option<Cause>) -> VerdictText {
-    // A ServiceEntry matched here, but the text in `OUTSIDE_TEXTS` claims that no ServiceEntry has the address.
+    // With this cause, a ServiceEntry matched. The usual text in `OUTSIDE_TEXTS` would be wrong, because it states that
+    // no ServiceEntry has the address.
     if (reason, cause) == (Reason::Passthrough, Some(Cause::ServiceEntryNone)) {
         return OUTSIDE_SERVICE_ENTRY;
     }
@@ -106,8 +108,9 @@ pub fn causes_of(reason: Reason) -> impl Iterator<Item = Cause> {
     reason_rows().filter(move |(r, ..)| *r == reason).filter_map(|(_, cause, _)| cause)
 }
 
-/// The reasons whose text changes with the cause `ConfigurationTooNew`. Other reasons keep their own text, because it
-/// also explains what happened under the previous configuration.
+/// The reasons that get the text `CONFIGURATION_TOO_NEW` if their cause is `ConfigurationTooNew`, which means that a
+/// proxy still used the previous configuration. All other reasons keep their own text, because that text is true for
+/// the previous configuration too.
 const CONFIGURATION_REASONS: [Reason; 10] = [
     Reason::PlaintextToStrict,
     Reason::TlsWithoutMeshCertificate,

@@ -33,8 +33,8 @@ pub(super) enum Refusal<'a> {
     Denied(Denial<'a>),
 }
 
-/// Evaluates the policies for a call that a filter chain of the pod's proxy accepted. The order is that of Envoy's
-/// filters: CUSTOM, then tokens, then DENY and ALLOW.
+/// Evaluates the policies for a call, after a filter chain of the pod's proxy has matched. The order is the same as in
+/// Envoy: first CUSTOM policies, then RequestAuthentication, then DENY and ALLOW policies.
 pub(super) fn check<'a, T: Trace>(
     context: &CallContext<'a>,
     path: &SourcePath<'a, T>,
@@ -49,8 +49,8 @@ pub(super) fn check<'a, T: Trace>(
     let scope = ProxyScope::new(context.index, pod, context.as_of);
     let mesh = scope.mesh;
     let policies: Vec<_> = authorization::find_policies(context.index, mesh, &pod.key.namespace, &pod.labels).collect();
-    // The request of an observed flow is unknown, and policies that ztunnel enforces are not simulated. In both cases,
-    // each policy becomes a caveat.
+    // Policies are not evaluated in two cases: for an observed flow, because its request is unknown, and for a pod in
+    // ambient mode. Each policy becomes a caveat instead.
     if context.call.request.is_none() || !has_sidecar {
         let doubts = policies.iter().map(|policy| (&policy.key, AccessDoubt::NotEvaluated)).collect();
         return AccessCheck { doubts, ..AccessCheck::default() };
@@ -94,8 +94,9 @@ fn combine<'a>(
     let mut doubts = custom.doubts;
     doubts.extend(decision.doubts);
     match refusal {
-        // If the proxy does not read HTTP, it denies a call only when the client's first byte arrives. This client
-        // waits for the server to send first, so the denial is only a caveat.
+        // On a TCP filter chain, the proxy enforces a denial only when the client's first byte arrives. With
+        // `is_silent`, the client waits for the server to send first, and the server's bytes still get through. So the
+        // denial is only a caveat.
         Some(Refusal::Denied(denial)) if is_silent => {
             doubts.push((denial.policy, AccessDoubt::WaitsForClient));
             AccessCheck { doubts, ..AccessCheck::default() }
@@ -114,7 +115,7 @@ fn combine<'a>(
 }
 
 /// Returns whether the destination's filter chain reads HTTP. If the proxy has to detect the protocol inside mesh mTLS,
-/// the ALPN decides. A sidecar at the source names HTTP in the ALPN only if the connection took the sidecar's HTTP
+/// the ALPN decides. The source's sidecar announces HTTP in the ALPN only if it handled the connection in its own HTTP
 /// filter chain.
 pub(super) fn reads_http<T>(
     path: &SourcePath<'_, T>,

@@ -23,7 +23,8 @@ const DNS_PORT: u16 = 53;
 struct Upstream<'a> {
     target: VisibleTarget,
     endpoints: Vec<HopEndpoint<'a>>,
-    /// The waypoint in front of the Service or pod. It receives connections even if the endpoints do not accept HBONE.
+    /// The waypoint in front of the Service or pod. ztunnel sends connections to the waypoint even if the endpoints
+    /// behind it do not accept HBONE.
     waypoint: Waypoint,
 }
 
@@ -88,7 +89,8 @@ fn find_upstream<'a>(context: &CallContext<'a>) -> Upstream<'a> {
     Upstream { target, endpoints, waypoint }
 }
 
-/// Returns the Service with the destination address, or else a ServiceEntry, preferably one in the client's namespace.
+/// Returns the Service that has the destination address, or else a ServiceEntry that has it. Among ServiceEntries, one
+/// in the client's namespace is preferred.
 fn find_service<'a>(context: &CallContext<'a>) -> Option<&'a Arc<RegistryService>> {
     if let AddressOwner::Service(service) = context.destination {
         return Some(service);
@@ -109,8 +111,8 @@ fn connect<'a, T: Trace>(
 ) {
     let Upstream { target, endpoints, waypoint } = upstream;
     if matches!(context.destination, AddressOwner::Tombstone(pod) if is_ambient(pod)) {
-        // Until ztunnel learns that the pod is gone, it connects through a tunnel. After that, it connects without one.
-        // Both are possible here.
+        // The address belonged to an ambient pod that was deleted. ztunnel uses HBONE until it learns of the deletion,
+        // and connects directly after that. It is unknown whether ztunnel has learned of it yet, so both are possible.
         let endpoints: Vec<_> = endpoints.iter().cloned().map(HopEndpoint::with_tunnel).collect();
         return hop::end_at_endpoints(context, &path, VisibleTarget::Endpoints, &endpoints, out);
     }
@@ -140,8 +142,8 @@ fn connect<'a, T: Trace>(
     hop::end_at_endpoints(context, &path, target, &hbone, out);
 }
 
-/// Decides what happens to a connection to an ambient pod. Only HBONE gives the client an identity, so STRICT denies
-/// everything else that ztunnel captures.
+/// Decides what happens to a connection to an ambient pod. Only HBONE gives the client an identity, so under STRICT,
+/// ztunnel denies every captured connection that does not use HBONE.
 ///
 /// ztunnel does not wait for the client's first bytes to detect the protocol. So a connection does not stall if the
 /// server sends first.

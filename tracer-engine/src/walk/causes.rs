@@ -26,8 +26,9 @@ pub(super) fn find_causes<'a>(
             let mut causes = find_tls_causes(decisions, endpoint);
             causes.extend(find_source_causes(context, decisions, reason));
             let ambient = find_ambient_cause(decisions, endpoint);
-            // Pods in ambient mode never have the label `security.istio.io/tlsMode`. If the missing label is the only
-            // cause so far, ambient mode explains why it is missing, so the ambient cause comes first.
+            // Pods in ambient mode never have the label `security.istio.io/tlsMode`. So for such a pod, a missing label
+            // is only a consequence of ambient mode. If the missing label is the only cause so far, put the ambient
+            // cause before it.
             let is_label_only = matches!(causes[..], [Cause::MixedHeadlessEndpoints | Cause::EndpointWithoutLabel]);
             let position = if is_label_only { 0 } else { causes.len() };
             causes.insert_many(position, ambient);
@@ -132,8 +133,8 @@ fn find_unknown_destination_causes<'a>(context: &CallContext<'a>, decisions: &So
     let is_target_port =
         service_ports.iter().any(|(_, port, target)| *target == number && port.number != number && !port.is_datagram());
     let is_declared = headless.clone().any(|(service, _, _)| is_visible(service));
-    // If a Service has a virtual host for this port, but the request has another Host, this Host is the cause. Then it
-    // does not matter whether the port is also a target port.
+    // If a Service has a virtual host on this port, the call failed to match only because of its Host header. In that
+    // case, `TargetPortDialled` is not a cause, even if the port is also the target port of some Service port.
     let has_virtual_host = matches!(decisions.host, HostMatch::DestinationIp | HostMatch::Unmatched)
         && service_ports.iter().any(|(service, port, _)| {
             port.number == number && port.protocol.is_http_or_sniffed() && is_visible(service)

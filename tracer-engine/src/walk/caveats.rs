@@ -13,7 +13,7 @@ use crate::mesh::registry::{RegistryService, ServiceRegistry};
 use crate::mesh::xds::inbound::DeclaringObject;
 use std::sync::Arc;
 
-/// Adds the caveats about the source and about `pods`, where the path may end.
+/// Adds the caveats about the source's pod and about `pods`. These are the pods at which the path may end.
 pub(super) fn add_caveats<'a, T: Trace>(
     context: &CallContext<'a>,
     path: &mut SourcePath<'_, T>,
@@ -38,7 +38,7 @@ fn is_tested_version(version: &str) -> bool {
 
 /// Adds a caveat for each unreadable value that the path depends on.
 ///
-/// `endpoints` are those where the path may end, and `arrival` describes what happens to the connection there.
+/// The path may end at any of `endpoints`, and `arrival` describes what happens to the connection there.
 pub(super) fn add_unread_caveats<'a, T: Trace>(
     context: &CallContext<'a>,
     path: &mut SourcePath<'a, T>,
@@ -157,7 +157,8 @@ impl UnreadCaveats<'_, '_> {
         }
     }
 
-    /// Adds the unreadable values of the policy that sets the mTLS mode of `port`, a port of the pod.
+    /// Adds the unreadable values of the PeerAuthentication that sets the mTLS mode. `port` is the destination pod's
+    /// port, not the Service port.
     fn add_peer_authentication(&mut self, source: MtlsModeSource<'_>, port: Option<u16>) {
         const PORTS: &str = "spec.portLevelMtls";
         match source {

@@ -41,7 +41,7 @@ pub(super) struct SourcePath<'a, T> {
 /// evidence follow from them.
 #[derive(Clone)]
 pub(super) struct SourceDecisions<'a> {
-    /// The result of S1.
+    /// The proxy that captured the connection, if any (S1).
     pub(super) capture: SourceCapture,
     /// The address that the accepting listener is bound to (S2).
     pub(super) bind: Option<ListenerBind>,
@@ -53,27 +53,27 @@ pub(super) struct SourceDecisions<'a> {
     pub(super) inspects: bool,
     /// The connection took the HTTP filter chain (S3).
     pub(super) took_http_chain: bool,
-    /// The result of S4 on a shared listener.
+    /// Whether the Host matched a virtual host (S4). Only set on a listener that several Services share.
     pub(super) host: HostMatch,
-    /// The objects whose route the connection took.
+    /// The routes that handled the connection, from a VirtualService or from the Gateway API.
     pub(super) routes: Option<&'a HostRoutes>,
     /// The route changes the request.
     pub(super) rewrites: bool,
     /// The route configuration and virtual host of a request. They are recorded only if an EnvoyFilter or WasmPlugin
     /// exists.
     pub(super) route_configuration: Option<UsedRoutes>,
-    /// The result of S5.
+    /// The Envoy cluster that the proxy chose (S5).
     pub(super) cluster: Option<ChosenCluster<'a>>,
     /// No listener or virtual host matched, so the outbound policy decided.
     pub(super) by_outbound_policy: bool,
-    /// The reason of the outcome if the destination accepts the connection.
+    /// The `Reason` that the outcome gets if the destination accepts the connection.
     pub(super) delivered_reason: Reason,
 }
 
 /// The proxy that captures the client's connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum SourceCapture {
-    /// No proxy, for this cause.
+    /// No proxy captures the connection. The `Cause` explains why.
     None(Cause),
     Sidecar,
     Ztunnel,

@@ -31,7 +31,7 @@ pub(super) enum PayloadKind {
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(super) struct ArrivalDecision<'a> {
     pub(super) arrival: DestinationArrival,
-    /// Whether a stalled connection waits in the HTTP codec. Otherwise, it waits in a listener filter that detects the
+    /// Whether a stalled connection waits in the HTTP codec. If `false`, it waits in a listener filter that detects the
     /// protocol.
     pub(super) waits_in_codec: bool,
     pub(super) mode: Option<EffectiveMtlsMode<'a>>,
@@ -41,7 +41,7 @@ pub(super) struct ArrivalDecision<'a> {
 }
 
 /// Returns one copy of the endpoint for each mTLS mode that its port may enforce. There are several copies if a
-/// PeerAuthentication has a mode that this version does not know.
+/// PeerAuthentication has a mode that this version of mesh-tracer does not know.
 pub(super) fn expand_unknown_mode<'a>(
     context: &CallContext<'a>,
     endpoint: &HopEndpoint<'a>,
@@ -49,8 +49,8 @@ pub(super) fn expand_unknown_mode<'a>(
     let Some(mode) = endpoint.pod.and_then(|pod| pod_mtls_mode(context.index, pod, endpoint.address.port)) else {
         return smallvec![endpoint.clone()];
     };
-    // The client's proxy may have chosen its TLS by the same PeerAuthentication. Then this path must assume the same
-    // mode for both proxies.
+    // The TLS choice of the client's proxy may depend on the same PeerAuthentication. If so, this path has already
+    // assumed a mode for that policy, and must assume the same mode at the destination.
     let is_consistent =
         |mode: &EffectiveMtlsMode<'_>| endpoint.tls_choice.is_none_or(|choice| choice.is_consistent_with(*mode));
     let modes = mode.possible_modes().into_iter().filter(is_consistent);
@@ -58,7 +58,7 @@ pub(super) fn expand_unknown_mode<'a>(
 }
 
 /// Decides whether a proxy captures the connection (D1) and which of its filter chains matches (D2). The simulation
-/// assumes that the application accepts it (D3).
+/// assumes that the application accepts the connection (D3).
 pub(super) fn simulate<'a>(
     context: &CallContext<'a>,
     pod: &'a Pod,
@@ -115,8 +115,8 @@ pub(super) fn simulate<'a>(
     ArrivalDecision { arrival, waits_in_codec, mode: Some(mode), port: inbound_port }
 }
 
-/// Decides on the payload after the proxy has decrypted mesh mTLS. An HTTP port accepts only HTTP, and all other ports
-/// accept any payload. Also returns whether a stalled connection waits in the HTTP codec.
+/// Decides what happens to the payload after the proxy has decrypted mesh mTLS. An HTTP port accepts only HTTP, and all
+/// other ports accept any payload. Also returns whether a stalled connection waits in the HTTP codec.
 fn match_inside_mesh_tls(protocol: ListenerProtocol, payload: PayloadKind) -> (ArrivalEnd, bool) {
     match (protocol, payload) {
         (ListenerProtocol::Http, PayloadKind::Nothing) => (ArrivalEnd::Stalls, true),
@@ -127,7 +127,7 @@ fn match_inside_mesh_tls(protocol: ListenerProtocol, payload: PayloadKind) -> (A
     }
 }
 
-/// Decides on TLS without a mesh certificate (`filterchain_options.go getFilterChainMatchOptions`).
+/// Decides what happens to TLS without a mesh certificate (`filterchain_options.go getFilterChainMatchOptions`).
 fn match_foreign_tls(mode: MtlsMode, protocol: ListenerProtocol, mesh_alpn: bool) -> ArrivalEnd {
     match (mode, protocol) {
         (MtlsMode::Strict, _) => ArrivalEnd::HandshakeFails,
@@ -138,8 +138,8 @@ fn match_foreign_tls(mode: MtlsMode, protocol: ListenerProtocol, mesh_alpn: bool
     }
 }
 
-/// Decides on bytes that the source's proxy did not encrypt, by the table of `docs/classification.md#d2`. Also returns
-/// whether a stalled connection waits in the HTTP codec.
+/// Decides what happens to bytes that the source's proxy did not encrypt (see the table in
+/// `docs/classification.md#d2`). Also returns whether a stalled connection waits in the HTTP codec.
 fn match_plaintext(
     mode: MtlsMode,
     protocol: ListenerProtocol,
@@ -151,8 +151,8 @@ fn match_plaintext(
         (PayloadKind::Nothing, MtlsMode::Disable, ListenerProtocol::Http) => return (ArrivalEnd::Stalls, true),
         (PayloadKind::Nothing, MtlsMode::Disable, ListenerProtocol::Tcp) => ArrivalEnd::Delivered,
         (PayloadKind::Nothing, _, _) if !times_out => ArrivalEnd::Stalls,
-        // After the timeout, the connection takes the filter chain for plaintext. On an HTTP port, that chain has an
-        // HTTP codec, which still waits for a request.
+        // After the timeout of protocol detection, the connection takes the filter chain for plaintext. On an HTTP
+        // port, that chain has an HTTP codec, which still waits for a request.
         (PayloadKind::Nothing, MtlsMode::Permissive | MtlsMode::Unset, ListenerProtocol::Http) => {
             return (ArrivalEnd::Stalls, true);
         }

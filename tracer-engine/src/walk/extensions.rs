@@ -1,5 +1,5 @@
-//! Finds the EnvoyFilters and WasmPlugins that change the proxy configuration that a call uses. The simulation does not
-//! apply them, so each of them becomes a caveat.
+//! Finds the EnvoyFilters and WasmPlugins that affect a call, because they change a part of the proxy configuration
+//! that the call uses. The simulation does not apply these objects, so each of them becomes a caveat.
 
 use super::access;
 use super::context::{CallContext, SourceCapture, SourcePath, Trace};

@@ -24,7 +24,7 @@ pub(super) enum ChosenChain<'l, 'a> {
 }
 
 /// The maximum number of Hosts that are tried if the Host is not known. Thousands of Services may share a port, but
-/// they lead to few different outcomes.
+/// most of their Hosts lead to the same few outcomes.
 const MAX_HOSTS: usize = 64;
 
 impl<'a> OutboundListener<'a> {
@@ -35,9 +35,9 @@ impl<'a> OutboundListener<'a> {
             || self.tcp_chains.iter().any(|chain| !chain.server_names.is_empty())
     }
 
-    /// Chooses a filter chain by address, then by SNI, then by the detected protocol. If none matches, chooses the
-    /// chain without conditions, or the catch-all if there is no such chain (`active_tcp_listener`,
-    /// `filter_chain_manager_impl.cc findFilterChain`).
+    /// Chooses a filter chain by address, then by SNI, then by the detected protocol. If no chain matches, chooses the
+    /// default chain, which has no conditions. Without a default chain, returns `ChosenChain::CatchAll`
+    /// (`active_tcp_listener`, `filter_chain_manager_impl.cc findFilterChain`).
     pub(super) fn choose_chain(
         &self,
         scope: &ProxyScope<'_>,
@@ -111,7 +111,7 @@ fn to_lowercase(name: &Name) -> Name {
 }
 
 /// Returns the possible kinds of first bytes for a connection that no sidecar captures at the source. Host and SNI make
-/// no difference there, because only a sidecar's listener compares them.
+/// no difference for such a connection, because only a sidecar's listener compares them.
 pub(super) fn possible_payload_kinds(sends: &ClientBytes) -> Vec<ClientBytes> {
     match sends {
         ClientBytes::Unknown => vec![
@@ -193,8 +193,8 @@ fn possible_hosts(scope: &ProxyScope<'_>, to: Endpoint) -> Vec<Name> {
     hosts
 }
 
-/// Creates the first bytes of an HTTP request. Without `host`, the Host is unknown. On a listener that several Services
-/// share, the simulation treats an unknown Host like one that matches no virtual host.
+/// Creates the first bytes of an HTTP request. If `host` is `None`, the Host is unknown, not absent. On a listener that
+/// several Services share, the simulation treats an unknown Host like one that matches no virtual host.
 fn http_request(http2: bool, host: Option<Name>) -> ClientBytes {
     ClientBytes::Http { http2, host: host.map_or(MaybeKnown::Unknown, |host| MaybeKnown::Known(Some(host))) }
 }

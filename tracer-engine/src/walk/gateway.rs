@@ -27,9 +27,9 @@ pub(super) fn simulate<T: Trace>(context: &CallContext<'_>, gateway: &ObjectKey,
         let hello = parse_mesh_hello(&sends);
         let payloads = hello.as_ref().map_or_else(|| vec![sends.clone()], |hello| hello.payloads.clone());
         let uses_mesh_tls = |endpoint: &HopEndpoint<'_>| {
-            // If the call has a user ID, `sends` was observed on the proxy's own socket, and shows whether the proxy
-            // used mesh mTLS. Without a user ID, `sends` is the request before the proxy secures it, and the facts
-            // decide.
+            // For a gateway, `Call::uid` marks where `sends` comes from. If `uid` is set, `sends` was observed on the
+            // proxy's own socket, and shows whether the proxy used mesh mTLS. If `uid` is `None`, `sends` is the
+            // request before the proxy secures it. In that case, the pod's label `security.istio.io/tlsMode` decides.
             let by_auto_mtls = context.call.uid.is_none() && endpoint.pod.is_some_and(|pod| pod.tls_mode_istio);
             hello.is_some() || by_auto_mtls
         };
@@ -56,9 +56,9 @@ pub(super) fn simulate<T: Trace>(context: &CallContext<'_>, gateway: &ObjectKey,
     }
 }
 
-/// A ClientHello of mesh mTLS, which hides the request.
+/// A ClientHello of mesh mTLS. The request that follows it is encrypted, so its content is unknown.
 struct MeshHello {
-    /// The possible payloads inside, according to the ALPN.
+    /// The payloads that the encrypted connection may carry, according to the ALPN.
     payloads: Vec<ClientBytes>,
     server_name: Option<Name>,
 }

@@ -1,5 +1,5 @@
-//! The hop: the connection that leaves the source. This module finds the endpoints that the hop may reach, lets the
-//! destination decide on each, and records the outcomes.
+//! The hop: the connection that leaves the source. This module finds the endpoints that the hop may reach, simulates
+//! what each endpoint does with the connection, and records the outcomes.
 
 use super::access::{self, AccessCheck};
 use super::context::{CallContext, ChosenCluster, SourceCapture, SourcePath, Trace, is_in_mesh};
@@ -26,8 +26,8 @@ pub(super) const HBONE_PORT: u16 = 15008;
 #[derive(Clone)]
 pub(super) struct HopEndpoint<'a> {
     pub(super) address: Endpoint,
-    /// The addresses that the source's kernel shows instead of `address`: those of tunnels or waypoints. The proxy
-    /// picks one.
+    /// The addresses of the tunnels or waypoints that lead to this endpoint. The proxy connects to one of them, so the
+    /// source's kernel shows that address instead of `address`.
     pub(super) via: SmallVec<[Endpoint; 1]>,
     pub(super) behind_waypoint: bool,
     pub(super) pod: Option<&'a Arc<Pod>>,
@@ -52,7 +52,7 @@ pub(super) enum VisibleTarget {
     Unknown,
 }
 
-/// The end of a path at the source's proxy, which opens no upstream connection.
+/// The end of a path on which the source's proxy opens no upstream connection.
 #[derive(Clone, Copy)]
 pub(super) struct SourceEnd {
     reason: Reason,
@@ -61,7 +61,7 @@ pub(super) struct SourceEnd {
     status: Option<u16>,
 }
 
-/// The decision on one endpoint. Endpoints with equal results share an outcome.
+/// The result of the connection to one endpoint. Endpoints with equal results share an outcome.
 #[derive(Clone)]
 struct HopResult<'a> {
     reason: Reason,
@@ -188,11 +188,12 @@ pub(super) fn end_at_dns_proxy<'a, T: Trace>(
     out.push(Outcome { reason, causes, security, sends, path: expected, steps: trace.into_steps(), caveats });
 }
 
-/// Returns the endpoints behind the address `to`. For the address of a Service or for a node port, kube-proxy chooses
-/// one of them.
+/// Returns the endpoints behind the address `to`. A Service address or a node port can have several endpoints, and
+/// kube-proxy chooses one of them.
 ///
 /// `cluster` is the ORIGINAL_DST cluster through which the proxy connects, if there is one. `to` is the address that
-/// the client called. But for a ServiceEntry with resolution NONE, the port in `to` can be the `targetPort`.
+/// the client called, with one exception: a ServiceEntry with resolution NONE can replace the port with its
+/// `targetPort`.
 pub(super) fn destination_endpoints<'a>(
     context: &CallContext<'a>,
     to: Endpoint,
@@ -233,7 +234,8 @@ pub(super) fn destination_endpoints<'a>(
     }
 }
 
-/// Lets the destination decide (steps D1 and D2 of `docs/classification.md`), and derives reason and causes.
+/// Simulates what the endpoint does with the connection (steps D1 and D2 of `docs/classification.md`). Derives the
+/// reason and the causes from the result.
 fn evaluate_endpoint<'a, T: Trace>(
     context: &CallContext<'a>,
     path: &SourcePath<'a, T>,
@@ -320,7 +322,7 @@ fn build_outcome<'a, T: Trace>(
         VisibleTarget::OriginalDst(address) => (HopTarget::OriginalDst(address), Vec::new()),
         VisibleTarget::Endpoints => {
             let mut via: Vec<Endpoint> = group.iter().flat_map(|endpoint| &endpoint.via).copied().collect();
-            // The endpoints behind a waypoint share its addresses.
+            // All endpoints behind one waypoint have the same `via`, so remove the duplicates.
             via.sort_unstable();
             via.dedup();
             (HopTarget::OneOf(group.iter().map(|endpoint| endpoint.address).collect()), via)
@@ -481,14 +483,14 @@ impl<'a> HopEndpoint<'a> {
         Self::new(Endpoint { ip: endpoint.ip, port: endpoint.port }, pod, None, true)
     }
 
-    /// Creates an endpoint whose address and pod are unknown: behind a DNS name that ztunnel resolves, or behind a
-    /// waypoint. Its `address` is the client's destination instead.
+    /// Creates an endpoint whose address and pod are unknown, because it is behind a waypoint or behind a DNS name that
+    /// ztunnel resolves. The field `address` holds the address that the client called, as a placeholder.
     pub(super) fn unknown(context: &CallContext<'a>) -> Self {
         Self::new(context.to, None, None, true)
     }
 
-    /// Creates an endpoint that the source's proxy may choose. If the endpoint has a DNS name, its address is unknown,
-    /// so `address` is the client's destination instead.
+    /// Creates an endpoint that the source's proxy may choose. If the endpoint has a DNS name, its IP address is
+    /// unknown. The field `address` then holds the address that the client called, as a placeholder.
     pub(super) fn for_cluster_endpoint(
         context: &CallContext<'a>,
         scope: &ProxyScope<'a>,

@@ -11,7 +11,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// The Istio version that the rules were compared with.
+/// The Istio version against which the simulation's rules were tested.
 pub(super) const TESTED_VERSION: &str = "1.30";
 
 /// A call to simulate.
@@ -23,9 +23,9 @@ pub struct Call {
     pub sends: ClientBytes,
     /// The user ID of the client's socket. `None`: any user except the proxy's.
     ///
-    /// For a gateway, it matters only whether there is a value. With a value, `sends` was observed on the socket of the
-    /// gateway's proxy, so the proxy has already secured these bytes. With `None`, `sends` is the request that the
-    /// proxy still has to secure.
+    /// If the client is a gateway, the number is ignored, and the field only marks where `sends` comes from. With
+    /// `Some`, `sends` was observed on the socket of the gateway's proxy, after the proxy added any encryption. With
+    /// `None`, `sends` is the request before the proxy encrypts it.
     pub uid: Option<u32>,
     /// The head of the request, for a call that was not observed, such as a question to `explain`. It is `None` for
     /// observed flows, because mesh-tracer reads only the Host of their requests.
@@ -42,10 +42,11 @@ pub struct Call {
 pub struct Circumstances {
     /// ztunnel connected in plaintext to a pod in ambient mode, because it did not know yet that the pod accepts HBONE.
     pub outdated_ztunnel: bool,
-    /// Whether the mesh's DNS server in the client's pod accepted the connection. `None` if that was not seen. Then the
-    /// pod's configuration decides.
+    /// Whether the mesh's DNS server in the client's pod accepted the connection. `None` if the kernel events do not
+    /// show this. For `None`, the simulation uses the pod's configuration.
     pub by_dns_proxy: Option<bool>,
-    /// The client's address is that of a node that only forwarded the connection.
+    /// The client's address belongs to a node, but the node only forwarded the connection, for example from a node
+    /// port.
     pub forwarded_by_node: bool,
 }
 
@@ -86,7 +87,8 @@ pub enum MaybeKnown<T> {
 /// Every outcome that the facts allow for one call.
 pub type Outcomes = Vec<Outcome>;
 
-/// The end of one path, with everything that evidence can contradict.
+/// The end of one simulated path. It includes what the kernel would show on this path, so that the evidence of a flow
+/// can rule the path out.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Outcome {
     pub reason: Reason,
@@ -111,7 +113,7 @@ pub struct ExpectedPath {
     /// The connection took the HTTP filter chain (S3). The proxy may then send the request over an upstream connection
     /// that was already open. So this path stays possible even if the kernel shows no new upstream connection.
     pub http_chain: bool,
-    /// The HTTP status if the source's proxy itself answers, such as 404 or that of a redirect.
+    /// The HTTP status if the source's proxy itself answers, such as 404, or 301 for a redirect.
     pub proxy_answers: Option<u16>,
     /// The connection that leaves the source (S5, S6). `None` if the source's proxy opens no connection, for example
     /// because no route matches under REGISTRY_ONLY.
@@ -124,8 +126,8 @@ pub struct ExpectedPath {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Hop {
     pub to: HopTarget,
-    /// The addresses that the source's kernel shows instead of `to`: those of tunnels or waypoints. The proxy picks
-    /// one. Empty if the connection leads to `to` directly.
+    /// The addresses of the tunnels or waypoints that lead to `to`. The proxy connects to one of them, so the source's
+    /// kernel shows that address instead of `to`. Empty if the connection leads to `to` directly.
     pub via: Vec<Endpoint>,
     pub begins: HopBytes,
     /// The cluster that the source's Envoy chose, if it is known. `None` for PassthroughCluster.
@@ -154,12 +156,13 @@ pub enum HopTarget {
 /// The first bytes on the hop.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum HopBytes {
-    /// A ClientHello with an ALPN `istio*` and this SNI.
+    /// A ClientHello with an ALPN `istio*` and this SNI. `http` is set if the source's proxy handled the connection in
+    /// its HTTP filter chain.
     MeshTls { sni: Name, http: bool },
     /// TLS without a mesh certificate, from the proxy (DestinationRule SIMPLE, MUTUAL).
     Tls,
-    /// HBONE to port 15008 of the pod or its waypoint. ztunnel sends a ClientHello with ALPN `h2` and without SNI. Its
-    /// socket has the mark 0x539.
+    /// HBONE to port 15008 of the pod or its waypoint. ztunnel sends a ClientHello with ALPN `h2` and without SNI.
+    /// ztunnel's socket has the mark 0x539.
     Hbone,
     /// The bytes of the application, unchanged.
     AsSent,
@@ -168,8 +171,8 @@ pub enum HopBytes {
 /// The result of the connection at the destination.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct DestinationArrival {
-    /// A proxy at the destination captures the connection (D1). Otherwise, the application or a gateway accepts it
-    /// directly.
+    /// A proxy at the destination captures the connection (D1). If `false`, the application or a gateway accepts the
+    /// connection directly.
     pub captured: bool,
     /// The capturing proxy is ztunnel, which reads neither TLS nor HTTP.
     pub by_ztunnel: bool,
@@ -181,7 +184,7 @@ pub struct DestinationArrival {
 /// The end of a connection at the destination (D2, D3).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum ArrivalEnd {
-    /// The application gets the bytes, if it listens.
+    /// The application gets the bytes, provided that it listens on the port.
     Delivered,
     /// No filter chain matches: the proxy resets the connection without reading.
     NoFilterChain,
@@ -235,12 +238,12 @@ pub enum Caveat {
     UnknownToken { policy: ObjectKey, pod: Name },
     /// An EnvoyFilter or WasmPlugin changes configuration that the call uses.
     Extension { kind: Kind, key: ObjectKey, pod: Name },
-    /// The rules were not compared with this version of the proxy.
+    /// The simulation's rules were not tested against this version of the proxy.
     UntestedProxyVersion { pod: Name, version: Name },
     /// This waypoint forwards the connection by its own routes and policies, which are not simulated.
     Waypoint(Name),
-    /// The answer depends on a value that cannot be read. The simulation tries the possible meanings of the value, as
-    /// far as they are known.
+    /// The answer depends on a value that cannot be read. Where it can, the simulation tries every valid value in its
+    /// place, for example each mTLS mode.
     Unread { object: Name, value: UnreadValue },
     /// The simulation needed a fact that is missing.
     Missing(String),

@@ -1,5 +1,5 @@
-//! The source, steps S1 to S6 of `docs/classification.md`: from the application's connect to the connection that its
-//! sidecar opens.
+//! The source, steps S1 to S6 of `docs/classification.md`: from the application's `connect()` to the upstream
+//! connection that its sidecar opens.
 
 use super::context::{CallContext, ChosenCluster, HostMatch, SourceCapture, SourcePath, Trace};
 use super::first_bytes::{ChosenChain, possible_first_bytes, possible_payload_kinds};
@@ -19,7 +19,7 @@ use crate::mesh::xds::routes::{self, HttpRequest, RouteAction, VirtualHost};
 use crate::net::Endpoint;
 use crate::verdict::{Cause, Reason};
 
-/// S1: decides whether a proxy captures the connection, and follows it from there.
+/// S1: decides whether a proxy captures the connection, and simulates the rest of the path.
 pub(super) fn simulate<T: Trace>(context: &CallContext<'_>, mut trace: T, out: &mut Outcomes) {
     // A connection to a node port does not stay local, even on the client's own node: kube-proxy forwards it.
     let stays_local = || context.forwarded_port().is_none();
@@ -95,7 +95,8 @@ impl<'a> SourceProxy<'_, 'a> {
         let to = self.context.to;
         let listener = listener::find_listener(&self.scope, to);
         let at_endpoint = listener.as_ref().is_some_and(OutboundListener::is_at_endpoint);
-        // The proxy may not know a new pod yet. So also follow the listener that it would use without the pod.
+        // This listener exists only because of the destination pod. If that pod is new, the proxy may not have the
+        // listener yet. So add a second path with the listener that the proxy used before the pod existed.
         if at_endpoint && self.context.index.is_recently_assigned(to.ip, self.context.as_of) {
             let previous = listener::find_listener_without_endpoint(&self.scope, to);
             self.choose_filter_chain(trace.clone(), previous.as_ref(), true, out);
@@ -103,7 +104,8 @@ impl<'a> SourceProxy<'_, 'a> {
         self.choose_filter_chain(trace, listener.as_ref(), false, out);
     }
 
-    /// S3: finds the filter chain for the first bytes. If they are unknown, finds the chain for each possible kind.
+    /// S3: finds the filter chain for the first bytes. If the bytes are unknown, follows one path for each kind of
+    /// bytes that the client may send.
     ///
     /// `endpoint_too_new` is set if this path assumes that the proxy has no configuration for the endpoint yet.
     fn choose_filter_chain<T: Trace>(
@@ -417,7 +419,7 @@ impl<'a> SourceProxy<'_, 'a> {
         }
     }
 
-    /// Returns the reason for a request that the destination accepts.
+    /// Returns the `Reason` that an HTTP request to this cluster gets if the destination accepts the request.
     fn http_reason(&self, cluster: &OutboundCluster<'_>, own_listener: bool) -> Reason {
         let is_service_entry = cluster.service.registry == ServiceRegistry::ServiceEntry;
         if cluster.service.has_vip(self.context.to.ip) && !is_service_entry {
@@ -432,8 +434,9 @@ impl<'a> SourceProxy<'_, 'a> {
     }
 }
 
-/// Returns the reason for a TCP connection that the destination accepts. If a VirtualService sends the connection to
-/// another Service or port, the caller uses `Reason::VirtualServiceTcp` instead.
+/// Returns the `Reason` that a TCP connection to this cluster gets if the destination accepts the connection. If a
+/// VirtualService sends the connection to another Service or port, `follow_tcp_chain` uses `Reason::VirtualServiceTcp`
+/// instead.
 fn tcp_reason(cluster: &OutboundCluster<'_>) -> Reason {
     match (cluster.service.registry, cluster.service.resolution) {
         (ServiceRegistry::Kubernetes, ServiceResolution::Passthrough) if cluster.keeps_destination() => {

@@ -1,5 +1,6 @@
 //! Ambient mode: flows that ztunnel carries, with the events that a kernel shows for a real ztunnel. ztunnel opens its
-//! sockets in the network namespaces of the pods. A tunnel carries many connections, but its events do not show which.
+//! sockets in the network namespaces of the pods. A tunnel between two ztunnels carries many connections, but the
+//! tunnel's events do not show which ones.
 
 use crate::lab::{Cluster, Lab, endpoint, flows, ip};
 use crate::wire::{Connection, Process, Sender, payloads};
@@ -33,13 +34,13 @@ fn lab(mode: MtlsMode) -> Lab {
     Lab::new(cluster(mode))
 }
 
-/// Returns the ztunnel that serves the pod `of`.
+/// Returns the ztunnel process that serves a pod. `of` is the pod's name.
 fn ztunnel(lab: &Lab, of: &str) -> Process {
     Process { uid: 0, ..lab.proxy_process(of, 0) }
 }
 
-/// Accepts a connection in the ztunnel of the pod `at`. ztunnel sets its mark on the sockets that it accepts, and also
-/// on those that it opens.
+/// Accepts a connection in the ztunnel of the pod `at`. ztunnel sets the socket mark `ZTUNNEL_MARK` on all sockets that
+/// it accepts or opens.
 fn accept(lab: &mut Lab, conn: &mut Connection, at: &str, port: u16) {
     let (process, from) = (ztunnel(lab, at), conn.client.local);
     let local = if port == 15001 || port == 15053 { Ipv4Addr::LOCALHOST.into() } else { process.ip };
@@ -56,7 +57,8 @@ fn connect_captured(lab: &mut Lab, from: &str, to: &str) -> Connection {
     app
 }
 
-/// Opens a connection from the ztunnel of the pod `of`. Its source address is that of the pod `from`.
+/// Opens a connection from a ztunnel. `of` is the pod that this ztunnel serves. `from` is the pod whose IP becomes the
+/// connection's source address.
 fn connect_ztunnel(lab: &mut Lab, of: &str, from: &str, to: Endpoint) -> Connection {
     let process = Process { ip: lab.app_process(from).ip, ..ztunnel(lab, of) };
     let mut conn = lab.wire.connect(process, to);
@@ -73,7 +75,8 @@ fn open_tunnel(lab: &mut Lab) -> Connection {
     conn
 }
 
-/// Opens ztunnel's connection to the application, from the address of the client.
+/// Opens the connection from the server's ztunnel to the server's application. ztunnel uses the IP of the pod `client`
+/// as the source address.
 fn connect_to_app(lab: &mut Lab, client: &str, port: u16) -> Connection {
     let to = Endpoint::new(lab.app_process(SERVER).ip, port);
     let mut conn = connect_ztunnel(lab, SERVER, client, to);
@@ -82,7 +85,7 @@ fn connect_to_app(lab: &mut Lab, client: &str, port: u16) -> Connection {
     conn
 }
 
-/// Plays one connection that uses an open tunnel.
+/// Generates the events of one connection that uses an open tunnel.
 fn play_through_tunnel(lab: &mut Lab, to: &str) {
     let mut app = connect_captured(lab, CLIENT, to);
     lab.wire.send(&mut app, Sender::Client, &payloads::OTHER);
@@ -135,7 +138,8 @@ fn recognizes_flows_in_an_open_tunnel() {
     }
 }
 
-/// ztunnel connects to the application from the client's address, but this connection is not a flow of the client.
+/// The server's ztunnel connects to the application with the client's IP as the source address. The engine must not
+/// report this connection as a second flow of the client.
 #[test]
 fn ignores_ztunnels_connection_from_the_clients_address() {
     let mut lab = lab(MtlsMode::Permissive);
@@ -156,8 +160,8 @@ fn ignores_ztunnels_connection_from_the_clients_address() {
     assert_eq!(reasons(&lab.records_of(&[SERVER])), [(9000, Some(Reason::SourceUncaptured))]);
 }
 
-/// The source's node sees only that the connection was reset. Only the destination's node sees the refused SYN to the
-/// application.
+/// The server's application does not listen, so ztunnel's SYN to it is refused. Only the destination's node sees this
+/// refusal. The source's node sees just a reset of the client's connection.
 #[test]
 fn finds_a_missing_listener_behind_a_tunnel() {
     let mut lab = lab(MtlsMode::Strict);
@@ -196,7 +200,8 @@ fn finds_out_that_a_policy_denies_a_connection_in_a_tunnel() {
     assert_eq!(flows(&records)[0].verdict.reason, None, "without a policy, the cause of the reset is unknown");
 }
 
-/// ztunnel learns late that a pod has joined ambient mode. Until then, it connects to the pod in plaintext.
+/// After a pod has joined ambient mode, the client's ztunnel needs some time to learn of the change. During this time,
+/// it connects to the pod in plaintext.
 #[test]
 fn distinguishes_plaintext_of_an_outdated_ztunnel_from_a_tunnel() {
     let connect = |lab: &mut Lab| {
@@ -256,8 +261,8 @@ fn explains_a_service_without_an_endpoint_or_without_the_port() {
     }
 }
 
-/// Until ztunnel learns that a pod has ended, it tries to open a tunnel to the pod's port 15008. After that, it
-/// connects to the client's destination without a tunnel, here to port 8080.
+/// The client calls port 8080 of a pod that has ended. As long as ztunnel still knows the pod, it tries to open a
+/// tunnel to the pod's port 15008. Once ztunnel has learned that the pod is gone, it connects directly to port 8080.
 #[test]
 fn recognizes_the_address_of_a_pod_that_is_gone() {
     for port in [8080, 15008] {
@@ -275,7 +280,7 @@ fn recognizes_the_address_of_a_pod_that_is_gone() {
 }
 
 /// ztunnel does not capture connections from the pod's own node, such as the kubelet's probes, because istio-cni
-/// exempts them. In the pod, these connections have a fixed source address.
+/// exempts them. In the pod, these connections have the source address `NODE_IN_POD`.
 #[test]
 fn lets_the_kubelet_bypass_ztunnel() {
     for mode in [MtlsMode::Strict, MtlsMode::Permissive] {
@@ -322,8 +327,8 @@ fn recognizes_the_dns_server_of_ztunnel() {
     assert_eq!(only_flow(&records).verdict.class, Class::MeshRouted);
     assert_verdict(only_flow(&records), Reason::DnsProxy, None, Security::None);
 
-    // The annotation `ambient.istio.io/dns-capture` or a setting of istio-cni can switch off the DNS server. Then
-    // ztunnel forwards DNS like any other connection.
+    // The annotation `ambient.istio.io/dns-capture` or a setting of istio-cni can switch off ztunnel's DNS server. In
+    // that case, ztunnel forwards DNS like any other connection.
     let mut lab = self::lab(MtlsMode::Strict);
     let mut query = connect_captured(&mut lab, CLIENT, "10.244.1.82:53");
     let mut upstream = connect_ztunnel(&mut lab, CLIENT, CLIENT, endpoint("10.244.1.82:53"));

@@ -1,5 +1,5 @@
-//! Calls without an HTTP answer: the application answers with something else, or the call fails. If the request was
-//! delivered, the verdict must still name the route of the request.
+//! Calls without an HTTP answer: either the application's answer is not HTTP, or the call fails. If the request reached
+//! the application, the verdict must still name the route that the request took.
 
 use crate::lab::{ExpectedVerdict, Lab, check, endpoint, flows};
 use crate::meshes::{CLIENT, DB, DB_HOST, NOMESH, basic, close_all, registry_only, strict};
@@ -10,8 +10,9 @@ use tracer_engine::socket::{ConnectError, HttpResponse, Payload, ResponseBody, U
 use tracer_engine::verdict::{Reason, Symptom};
 use tracer_engine::walk::outcome::Component;
 
-/// Returns three answers that a proxy rejects: that of a TCP echo server, that of a mail server, and an HTTP response
-/// with an invalid header. The probes report the invalid response like a valid one.
+/// Returns three answers that an HTTP proxy rejects: a request that a TCP echo server sends back, the greeting of a
+/// mail server, and an HTTP response with an invalid header. The last payload looks valid here, because the probes do
+/// not check a response for invalid headers.
 fn non_http_answers() -> [Payload; 3] {
     [payloads::http("echoed"), payloads::OTHER, payloads::direct_response(200)]
 }
@@ -33,8 +34,8 @@ fn check_symptom(lab: &Lab, from: &str, to: &str, expected: [&'static str; 4]) {
     }
 }
 
-/// Plays the connection between the destination's proxy and its application. The proxy sends a request, the application
-/// answers, and the proxy resets the connection.
+/// Generates the events of the connection between the destination's proxy and its application. The proxy sends a
+/// request, the application answers, and the proxy resets the connection.
 fn play_local_answer(lab: &mut Lab, at: &str, port: u16, answer: &Payload) {
     let mut local = lab.connect_local(at, port);
     lab.wire.send(&mut local, Sender::Client, &payloads::http("x"));
@@ -57,8 +58,8 @@ fn names_the_headless_route_with_two_proxies() {
         lab.wire.send(&mut app, Sender::Server, &payloads::response(502, Some(true), body));
         close_all(&mut lab, &[&app]);
         check(&lab, CLIENT, DB, ["headless-fallback", "any-host", "", "mutual-tls"]);
-        // On the client's node, a 502 without a body may come from the application itself, so the record has no
-        // symptom.
+        // The client's node sees only the 502. If the 502 has no body, the application itself may have sent it. In that
+        // case, the record has no symptom.
         let symptom = body.map(|_| Symptom::AnswerNotHttp);
         assert_eq!(symptoms(&lab.records_of(&[CLIENT])), [symptom]);
     }
@@ -114,7 +115,8 @@ fn names_the_uncaptured_source_with_only_a_destination_proxy() {
     }
 }
 
-/// The application accepts the connection and then closes it. So the proxy answers 503, although its connect succeeded.
+/// The application accepts the proxy's connection, but closes it without an answer. So the proxy answers 503, although
+/// its connect succeeded.
 #[test]
 fn names_the_route_if_the_application_closes() {
     let mut lab = basic();
@@ -132,8 +134,8 @@ fn names_the_route_if_the_application_closes() {
     close_all(&mut lab, &[&app]);
     let expected = ExpectedVerdict { codes: ["unmeshed", "source-uncaptured", "source-not-in-mesh", "none"] };
     expected.check(&lab.records_of_all(), true);
-    // The client's node sees only the 503. An application that does not listen would cause the same answer, so the
-    // correct reason is only a candidate.
+    // The client's node sees only the 503. The proxy would also answer 503 if the application did not listen. This node
+    // cannot distinguish the two cases, so it lists the correct reason only as a candidate.
     let records = lab.records_of(&[NOMESH]);
     let [flow] = flows(&records)[..] else { panic!("{records:#?}") };
     assert!(flow.verdict.candidates.iter().any(|open| open.reason == Reason::SourceUncaptured), "{flow:#?}");
@@ -209,7 +211,8 @@ fn recognizes_a_request_after_an_early_greeting() {
     close_all(&mut lab, &[&app]);
     check_symptom(&lab, NOMESH, "data/srv-0", ["unmeshed", "source-uncaptured", "source-not-in-mesh", "none"]);
 
-    // An early greeting on a TCP port, through the source's proxy.
+    // The server again sends its greeting before the request arrives. This time, the port is a TCP port, and only the
+    // client has a proxy.
     let mut lab = basic();
     let mut app = lab.connect_captured(CLIENT, "10.244.1.41:9702");
     let mut up = lab.connect_upstream(CLIENT, "10.244.1.41:9702", "data/mix-1");
@@ -219,7 +222,8 @@ fn recognizes_a_request_after_an_early_greeting() {
     check_symptom(&lab, CLIENT, "data/mix-1", ["opaque-tcp", "headless-tcp", "", "none"]);
 }
 
-/// Mesh TLS hides the request until the destination's proxy forwards it.
+/// As in the previous test, the server sends its greeting before the request arrives. But now mesh TLS encrypts the
+/// request, so the destination's node first sees it when the proxy forwards it to the application.
 #[test]
 fn recognizes_a_request_after_an_early_greeting_behind_mesh_tls() {
     let mut lab = basic();
@@ -244,8 +248,8 @@ fn recognizes_a_request_after_an_early_greeting_behind_mesh_tls() {
     assert_eq!(flow.verdict.reason, Some(Reason::AnyHost), "{flow:#?}");
 }
 
-/// On the application's node, the verdict is certain as soon as the proxy has forwarded the request. The record must
-/// still wait for the answer, because the symptom depends on it.
+/// On the destination's node, the verdict is certain as soon as the proxy has forwarded the request. The engine must
+/// still wait for the application's answer before it emits the record, because the symptom depends on this answer.
 #[test]
 fn waits_for_a_late_answer() {
     let mut lab = basic();
@@ -279,8 +283,8 @@ fn reports_no_symptom_for_http_answers() {
     }
 }
 
-/// The symptom `answer-not-http` requires an HTTP request that reached an application. The first call sends no HTTP.
-/// The source's proxy answers the second call itself.
+/// The symptom `answer-not-http` requires an HTTP request that reached an application. Neither call in this test has
+/// such a request. The first call is not HTTP, and the second call ends at the source's proxy.
 #[test]
 fn reports_the_symptom_only_for_delivered_http_requests() {
     let mut lab = basic();
@@ -300,8 +304,8 @@ fn reports_the_symptom_only_for_delivered_http_requests() {
     assert_eq!(symptoms(&lab.records_of_all()), [None]);
 }
 
-/// The client waits, because its protocol lets the server send first. But the destination's proxy waits for the
-/// client's first bytes, to detect the protocol.
+/// The client waits, because in its protocol the server sends first. But the destination's proxy waits for the client's
+/// first bytes, to detect the protocol.
 #[test]
 fn a_silent_client_stalls_at_the_destination() {
     let mut lab = basic();
@@ -455,8 +459,8 @@ fn reports_an_icmp_error_to_a_proxy() {
     }
 }
 
-/// The client's proxy applies REGISTRY_ONLY. But the facts have no mesh configuration, so the simulation assumes
-/// ALLOW_ANY.
+/// The client's proxy refuses the request with 502, because its outbound policy is REGISTRY_ONLY. But the facts have no
+/// mesh configuration, so the simulation assumes ALLOW_ANY and expects the proxy to forward the request.
 #[test]
 fn does_not_claim_a_route_that_the_proxy_refused() {
     let Payload::HttpResponse(response) = payloads::source_proxy_response(502) else { panic!("a response") };

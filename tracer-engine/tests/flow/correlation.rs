@@ -26,11 +26,12 @@ fn mesh(mode: MtlsMode) -> Lab {
     )
 }
 
-/// For each call, the address from which the application connects, and the address from which its proxy forwards the
-/// call.
+/// A map with one entry for each call. The key is the source address of the application's connection. The value is the
+/// source address of the upstream connection, which the application's proxy opens to forward the call.
 type UpstreamAddresses = BTreeMap<Endpoint, Endpoint>;
 
-/// Plays parallel calls through four worker threads, which forward them in an order that the kernel does not show.
+/// Generates the events of parallel calls. Four worker threads of the proxy forward the calls, not always in the order
+/// of arrival. The kernel events do not show which call a thread forwards.
 fn play_calls(lab: &mut Lab, calls: u32, spread: Duration) -> UpstreamAddresses {
     let mut upstream_addresses = UpstreamAddresses::new();
     let mut waiting: Vec<(u32, Connection)> = Vec::new();
@@ -105,8 +106,9 @@ fn assigns_every_leg_of_sequential_calls() {
 
 #[test]
 fn joins_captured_legs_with_a_changed_source_port() {
-    // REDIRECT sends both connections to 127.0.0.1:15001. There, two connections from one port would have the same
-    // addresses, so REDIRECT changes the source port of the second connection.
+    // The application connects to two destinations from the same source port. REDIRECT sends both connections to
+    // 127.0.0.1:15001, where their addresses and ports would be identical. To keep them apart, REDIRECT changes the
+    // source port of the second connection.
     let mut lab = mesh(MtlsMode::Strict);
     let app = lab.app_process(FROM);
     let one_port = Endpoint::new(app.ip, 43_000);
@@ -233,9 +235,10 @@ fn does_not_count_an_early_http2_settings_frame_as_an_answer() {
     assert!(flow.legs.iter().any(|leg| leg.kind == LegKind::Upstream), "{flow:#?}");
 }
 
-/// The application does not listen, so the source's proxy repeats the request. Between the two attempts, a plaintext
-/// connection arrives, which STRICT rejects. On the destination's node, the second failed connect to the application
-/// could belong to the request or to the plaintext connection.
+/// The destination's application does not listen, so the source's proxy repeats its request. For each attempt, the
+/// destination's proxy tries to connect to the application. Between the two attempts, an unrelated plaintext connection
+/// arrives, which STRICT rejects. The second connect to the application follows right after it, but the engine must not
+/// make this connect a leg of the plaintext connection.
 #[test]
 fn assigns_no_leg_to_rejected_plaintext() {
     let endpoints = [("es-0", "10.244.1.20"), ("es-1", "10.244.1.21")];

@@ -58,7 +58,8 @@ fn strict_rejects_prometheus_without_a_sidecar() {
     check(&lab, "monitoring/prometheus-0", "search/es-0", REFUSED_UNMESHED);
 }
 
-/// Plays an HTTP call. The source's proxy secures it with mutual TLS, and the application answers it.
+/// Generates the events of an HTTP call. The source's proxy secures the call with mutual TLS, and the application
+/// answers.
 fn http_through(lab: &mut Lab, from: &str, to: &str, at: (&str, &str, u16), host: &str, cluster: (&str, u16)) {
     let (pod, address, port) = at;
     let mut app = lab.connect_captured(from, to);
@@ -89,8 +90,9 @@ fn prometheus_with_a_sidecar_uses_the_headless_fallback() {
     check(&lab, "monitoring/prometheus-mesh-0", "search/es-0", expected);
 }
 
-/// Plays an HTTP call that the source's proxy passes through in plaintext. Because of STRICT, the destination's proxy
-/// resets all three attempts. Then the source's proxy answers 503.
+/// Generates the events of an HTTP call that the source's proxy passes through in plaintext. The source's proxy tries
+/// three times, and the destination's proxy resets each connection because of STRICT. Finally, the source's proxy
+/// answers 503.
 fn http_refused(lab: &mut Lab, from: &str, to: &str, at: &str, host: &str) {
     let mut app = lab.connect_captured(from, to);
     lab.wire.send(&mut app, Sender::Client, &payloads::http(host));

@@ -97,8 +97,8 @@ pub(crate) fn dropped_syn() -> Vec<Record> {
     let mut kernel = DroppingKernel::new();
     let app = kernel.lab.connect(OLD, DESTINATION);
     for count in 1..4 {
-        // DNAT and REDIRECT change addresses and ports, but not the sequence number, by which the engine finds the
-        // connection.
+        // The dropped SYN shows port 15006 instead of 9300, because REDIRECT has changed the port. The engine still
+        // finds the connection by its sequence number, which neither DNAT nor REDIRECT changes.
         kernel.drop_syn(&app, "NETFILTER_DROP", endpoint("10.244.1.20:15006"));
         kernel.lab.wire.advance(Duration::from_secs(1 << (count - 1)));
         kernel.lab.wire.retransmit(&app, count);
@@ -136,8 +136,9 @@ fn trap_07_reports_a_firewalls_reject_once() {
     }
 }
 
-/// kube-proxy rejects the connection at once, but the kernel reports the error to the application only at the second
-/// SYN. An application that gives up before then gets no error.
+/// kube-proxy's rules reject the first SYN. But the kernel reports the error to the application only after it has
+/// retransmitted the SYN. If the application gives up earlier, it gets no error, and the event has
+/// `ConnectError::Abandoned`.
 #[test]
 fn reports_refused_for_a_service_without_endpoints() {
     for error in [ConnectError::RefusedByIcmp, ConnectError::Abandoned] {
@@ -264,7 +265,8 @@ fn reports_drop_counts_with_the_owners_of_the_addresses() {
     assert_eq!((known.count, unknown.between.is_none()), (9, true));
 }
 
-/// If an ARP request gets no answer, the kernel drops the waiting SYN. By then, the client may have given up.
+/// A SYN waits in the kernel until ARP has resolved the next hop's address. If the ARP request gets no answer, the
+/// kernel drops the SYN. By that time, the client may have given up.
 #[test]
 fn ignores_a_syn_that_is_dropped_after_the_verdict() {
     let mut kernel = DroppingKernel::new();
@@ -308,8 +310,8 @@ fn close_without_payload() -> Vec<Record> {
     lab.records_of_all()
 }
 
-/// Returns the records for a call that the destination's proxy denies after the handshake. By then, the proxy has
-/// already connected to the application.
+/// Returns the records for a call to a TCP port that an AuthorizationPolicy denies. The destination's proxy closes the
+/// connection after the TLS handshake. By that time, the proxy has already connected to the application.
 fn deny_on_a_tcp_chain() -> Vec<Record> {
     let mut lab = Lab::new(cluster().authorization("search/deny"));
     let mut app = lab.connect_captured(WEB, "10.244.1.20:9400");
@@ -360,7 +362,8 @@ fn answer_plaintext_despite_strict() -> Vec<Record> {
     lab.records_of(&[WEB])
 }
 
-/// Returns the records for a connect that the sidecar's rules capture, although the sidecar does not listen yet.
+/// Returns the records for a connect that iptables redirects to the client's sidecar. The sidecar does not listen yet,
+/// so the connect is refused.
 fn refuse_in_own_pod() -> Vec<Record> {
     let mut lab = lab();
     let app = lab.connect(WEB, "10.244.1.20:9400");
@@ -368,8 +371,8 @@ fn refuse_in_own_pod() -> Vec<Record> {
     lab.records_of(&[WEB])
 }
 
-/// Returns the records of a failed connect to a Service without endpoints. The client's pod has no proxy. The Service
-/// selects a WorkloadEntry, but kube-proxy knows only EndpointSlices.
+/// Returns the records of a failed connect to a Service without endpoints. The Service selects a WorkloadEntry, but
+/// only proxies use WorkloadEntries. The client's pod has no proxy, and kube-proxy knows only EndpointSlices.
 fn call_without_endpoints(error: ConnectError) -> Vec<Record> {
     let cluster = cluster().vip("search/empty", "10.96.0.9", &[], &[("http", 80, 8080)]);
     let mut lab = Lab::new(cluster.external_workload("search/empty", "10.9.0.1"));
@@ -388,8 +391,8 @@ fn call_while_the_api_server_is_silent() -> Vec<Record> {
     lab.records_on_demand(&[PLAIN], |_| Vec::new())
 }
 
-/// The verdict is due two seconds after the connection opens. Facts that are requested at once usually arrive before
-/// then.
+/// The verdict is due two seconds after the connection opens. If the engine requests the missing facts at once, they
+/// usually arrive in time.
 #[test]
 fn requests_missing_facts_as_soon_as_a_connection_opens() {
     let mut lab = lab();
@@ -443,8 +446,11 @@ fn requests_nothing_about_a_client_with_the_address_of_a_node() {
 
 type ObservedRow = (Reason, Option<Cause>, fn() -> Vec<Record>);
 
-/// Pairs of a reason and a cause, each with a function that makes a call with this verdict and returns its records. The
-/// pairs are those of `TESTED_WITH_EVENTS` in `tests/walk/reasons.rs`, and one more for a denial on a TCP chain.
+/// Each row has a reason, a cause and a function. The function generates a call that must get this reason and cause,
+/// and returns the call's records.
+///
+/// There is a row for each entry of `TESTED_WITH_EVENTS` in `tests/walk/reasons.rs`, and an additional row for
+/// `AuthorizationDenied` on a TCP port.
 const ROWS: [ObservedRow; 15] = [
     (Reason::FactsMissing, None, call_while_the_api_server_is_silent),
     (Reason::NoPayload, None, close_without_payload),

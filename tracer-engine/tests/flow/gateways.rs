@@ -28,7 +28,7 @@ fn gateway_lab(mode: MtlsMode) -> Lab {
     Lab::new(cluster)
 }
 
-/// Plays a request that the gateway forwards.
+/// Generates the events of a request that the gateway forwards.
 fn play_request(mode: MtlsMode, to: &str, at: &str, hello: &Payload, answer: &Payload) -> Lab {
     let mut lab = gateway_lab(mode);
     let proxy = lab.proxy_process(GATEWAY, 1);
@@ -94,9 +94,9 @@ fn classifies_calls_to_a_gateway() {
     }
 }
 
-/// For a call to a NodePort, the node replaces the client's address with the address of the node's bridge. No
-/// Kubernetes object contains the bridge's address. But the kubelet also connects from the bridge's address, so the
-/// engine knows that this address belongs to the node.
+/// For a call to a NodePort, the node replaces the client's address with the address of the node's network bridge. No
+/// Kubernetes object contains the bridge's address. But the kubelet's probes come from this address too, and their
+/// cgroup belongs to no pod. From such a probe, the engine learns that the address belongs to the node.
 #[test]
 fn attributes_a_client_behind_a_node_port_to_the_node() {
     let mut lab = gateway_lab(MtlsMode::Permissive);
@@ -107,7 +107,8 @@ fn attributes_a_client_behind_a_node_port_to_the_node() {
     lab.accept_at(&mut probe, PLAIN);
     lab.wire.close(&probe, Sender::Client);
     lab.wire.advance(Duration::from_secs(20));
-    // The caller runs on another machine, in network namespace 2. The engine gets no events from there.
+    // This client runs on another machine. Network namespace 2 stands for that machine, and the engine gets none of its
+    // events.
     let outside = Process { netns: 2, ..kubelet };
     let mut call = lab.wire.connect(outside, endpoint(TO_WEB));
     lab.accept_at(&mut call, WEB);
@@ -131,7 +132,7 @@ fn attributes_a_client_behind_a_node_port_to_the_node() {
     let [probe, call] = flows(&records)[..] else { panic!("{records:#?}") };
     assert_eq!(probe.traffic, Traffic::Probe);
     assert_eq!((&call.client.identity, call.traffic), (&Attribution::Node("node-1".into()), Traffic::App), "{call:#?}");
-    // The sidecar used an open connection to the application, so no connect event contains the application's port. The
-    // engine takes the port from the facts, because the pod's Services have only one target port.
+    // The sidecar reused an open connection to the application, so no connect event contains the application's port.
+    // But the pod's Services have only one target port, so the engine can take the port from the facts.
     assert_eq!(call.server.port, 8080);
 }

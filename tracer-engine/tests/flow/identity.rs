@@ -1,5 +1,6 @@
-//! Sockets whose cgroup identifies their owner (trap 16 in `docs/kernel.md`), and processes that only look like a proxy
-//! or ztunnel. The records of such a process contain evidence of the kind `Unconfirmed`.
+//! Tests how the engine finds out which process owns a socket. The socket's cgroup can identify the owner, for example
+//! if several pods share an address (trap 16 in `docs/kernel.md`). Some processes only look like a proxy or like
+//! ztunnel. The records of such a process contain evidence of the kind `Unconfirmed`.
 
 use crate::lab::{Cluster, Lab, SHORT_WAIT, endpoint, flows, ip, run};
 use crate::wire::{Connection, Sender, payloads};
@@ -98,8 +99,9 @@ fn reports_sockets_with_ztunnels_mark_on_pods_without_ztunnel() {
     }
 }
 
-/// If a pod in ambient mode is the client or the server, a socket with ztunnel's mark looks like a socket of ztunnel.
-/// But ztunnel has its own cgroup, and connects only after it has accepted a connection.
+/// An application can set ztunnel's mark on its own socket. If the client or the server is in ambient mode, such a
+/// socket looks like a socket of ztunnel. Two things distinguish the real ztunnel: it has its own cgroup, and it
+/// connects only after it has accepted a connection.
 #[test]
 fn distinguishes_a_pods_own_socket_from_ztunnels_by_cgroup() {
     for (from, to, at) in [(PLAIN, TO_AMBIENT, AMBIENT), (AMBIENT, TO_PLAIN, PLAIN)] {
@@ -228,8 +230,8 @@ fn marks_the_client_of_a_syn_without_a_handshake_as_unconfirmed() {
     assert!(!only(&records).client_unconfirmed, "a handshake proves the address");
 }
 
-/// After a pod has ended, the kernel can reuse the number of its network namespace for a new pod. The new pod's proxy
-/// has another cgroup than the old pod's proxy, but must still be recognized as a proxy.
+/// After a pod has ended, the kernel can reuse the number of its network namespace for a new pod. The proxies of the
+/// two pods have different cgroups. The engine must still recognize the new pod's proxy as a proxy.
 #[test]
 fn recognizes_the_proxy_of_a_pod_in_a_reused_namespace() {
     let mut lab = lab();
@@ -279,9 +281,11 @@ fn ignores_proxy_responses_from_a_pod_without_a_proxy() {
     }
 }
 
-/// Returns the records for one connection from each caller. A caller has a name and the UID of the pod that owns its
-/// cgroup. The UID is `-` for a cgroup without a pod, and empty if the owner is unknown. Callers in the namespace
-/// `node` are not pods.
+/// Returns the records for one connection from each client to `TO_WEB`. Each entry of `callers` describes one client
+/// with two strings:
+/// - Its name. A name that starts with `node/` stands for a process of the node, not for a pod.
+/// - The owner of its cgroup: the UID of a pod, `-` if no pod owns the cgroup, or an empty string if the owner is
+///   unknown.
 fn records_for_callers(callers: &[(&str, &str)]) -> Vec<Record> {
     let mut cluster = Cluster::new(&["istio-system", "shop"]).plain(WEB, "10.244.1.40");
     for (caller, _) in callers {
@@ -355,7 +359,8 @@ fn trap_16_distinguishes_pods_with_one_address_by_cgroup() {
 fn trap_16_verifies_the_owner_of_an_address_by_cgroup() {
     let right = records_for_callers(&[("shop/old-0", "uid-of-shop/old-0")]);
     assert_eq!(client_name(flows(&right)[0]), "shop/old-0");
-    // The address now belongs to a pod that the API server has not reported yet.
+    // The facts still assign the address to `shop/old-0`, but the socket's cgroup belongs to another pod. So the
+    // address must now belong to a new pod that the API server has not reported yet.
     let reused = records_for_callers(&[("shop/old-0", "uid-of-another")]);
     assert_eq!(client_name(flows(&reused)[0]), "Unknown(PodNotSeenYet)");
 }

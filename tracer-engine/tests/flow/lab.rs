@@ -1,5 +1,5 @@
-//! A test cluster: facts that a test adds with one method call for each object, and pods with proxies that behave like
-//! real Envoys (`docs/kernel.md#sidecar`).
+//! A simulated cluster. `Cluster` builds the facts, with one method call for each object. `Lab` generates the kernel
+//! events of the cluster's pods, whose proxies behave like real Envoys (`docs/kernel.md#sidecar`).
 
 use crate::wire::{Connection, Process, Sender, Wire};
 use ipnet::IpNet;
@@ -64,9 +64,8 @@ impl Lab {
         self.pod(pod).netns
     }
 
-    /// Connects the application of the pod `from` to `to`. The pod's proxy accepts the connection. The proxy's socket
-    /// shows another client port than the application's socket, because REDIRECT can change this port
-    /// (`docs/kernel.md#trap-13`).
+    /// Connects the application of the pod `from` to the address `to`. The pod's proxy accepts the connection. The two
+    /// sockets show different client ports, because REDIRECT can change this port (`docs/kernel.md#trap-13`).
     pub(crate) fn connect_captured(&mut self, from: &str, to: &str) -> Connection {
         let app = self.app_process(from);
         let mut conn = self.wire.connect(app, endpoint(to));
@@ -76,7 +75,7 @@ impl Lab {
         conn
     }
 
-    /// Connects the proxy of `from` to `to`. The pod `at` accepts the connection.
+    /// Connects the proxy of the pod `from` to the address `to`. The pod `at` accepts the connection.
     pub(crate) fn connect_upstream(&mut self, from: &str, to: &str, at: &str) -> Connection {
         self.connect_upstream_by(from, to, at, 0)
     }
@@ -142,8 +141,8 @@ impl Lab {
         let records = run(&self.cluster, events.cloned().collect());
         let on_demand = self.records_on_demand(pods, |request| self.cluster.answer(request));
         // An engine that reads facts on demand groups sockets into flows before the facts arrive. An engine with all
-        // facts may group the sockets differently, so an undetermined verdict can have other candidates. Only the class
-        // of an undetermined verdict is compared.
+        // facts may group the sockets differently. If the verdict is undetermined, the two engines can therefore list
+        // different candidates. For such a verdict, only the class is compared.
         let verdicts = |records| {
             let verdicts = flows(records).into_iter().map(|flow| flow.verdict.clone());
             verdicts
@@ -177,7 +176,8 @@ impl Lab {
         engine
     }
 
-    /// Returns the facts that the engine requests at the first event of this pod. The engine's node has no other pod.
+    /// Returns the requests for facts that the engine emits when it handles the first event of `pod`. The engine's node
+    /// has no other pod.
     pub(crate) fn first_requests(&self, pod: &str) -> Vec<FactRequest> {
         let mut requests = Vec::new();
         let netns = NetNs(self.netns(pod));
@@ -210,8 +210,8 @@ impl Lab {
             }
         };
         for event in events {
-            // At a tick, the engine can request facts. They must arrive before the next tick, so each tick is handled
-            // separately.
+            // At a tick, the engine can request facts. The answer must arrive before the next tick, so this loop passes
+            // the ticks to the engine one by one.
             while let Some(due) = engine.next_tick().filter(|due| *due < event.at) {
                 handle(&mut engine, due, Input::Tick(due));
             }
@@ -234,8 +234,8 @@ pub(crate) fn endpoint(text: &str) -> Endpoint {
     Endpoint::new(ip(address), port.parse().expect("a port"))
 }
 
-/// Returns the records of an engine that gets the facts, then the events in order of time, and then all ticks that it
-/// needs.
+/// Runs an engine and returns its records. The engine gets the facts first, then the events in order of time, and
+/// finally all ticks that it asks for.
 pub(crate) fn run(cluster: &Cluster, mut events: Vec<SocketEvent>) -> Vec<Record> {
     events.sort_by_key(|event| event.at);
     let mut engine = Engine::new(EngineConfig::default());
@@ -257,7 +257,8 @@ pub(crate) fn flows(records: &[Record]) -> Vec<&FlowRecord> {
     records.iter().filter_map(|record| if let Record::Flow(flow) = record { Some(&**flow) } else { None }).collect()
 }
 
-/// A pause that is longer than `EngineConfig::settle`, the delay between an event and the classification of its flow.
+/// A pause that is long enough for the engine to classify a flow. The engine does so `EngineConfig::settle` after an
+/// event of the flow.
 pub(crate) const SHORT_WAIT: Duration = Duration::from_millis(400);
 
 #[derive(Clone, Copy, Debug)]
@@ -267,8 +268,9 @@ pub(crate) struct ExpectedVerdict {
 }
 
 impl ExpectedVerdict {
-    /// Compares a node's records of one call with the correct verdict. `exact` means that the source's pod is on this
-    /// node. On other nodes, the verdict may be undetermined, but the correct reason must be a candidate.
+    /// Compares a node's records of one call with the expected verdict. `exact` means that the source's pod is on this
+    /// node, so the node must report exactly this verdict. Any other node may report an undetermined verdict instead,
+    /// if the expected reason is among the candidates.
     pub(crate) fn check(&self, records: &[Record], exact: bool) {
         let flows = flows(records);
         let [class, reason, cause, security] = self.codes;
@@ -461,8 +463,8 @@ impl Cluster {
         upserts.chain(kinds.map(Delta::Synced)).collect()
     }
 
-    /// Returns what an API server sends for a request: the pods and EndpointSlices of a whole namespace, or none for an
-    /// address without a pod.
+    /// Returns the facts that answer a request: all pods and EndpointSlices of one namespace. For a requested address,
+    /// this is the namespace of the pod with that address. If no pod has the address, the answer contains no objects.
     pub(crate) fn answer(&self, request: &FactRequest) -> Vec<Delta> {
         let (namespace, resolved) = match request {
             FactRequest::Namespace(namespace) => (Some(namespace.clone()), None),

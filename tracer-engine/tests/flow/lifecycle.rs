@@ -1,8 +1,8 @@
 //! The life of a flow: when it gets its record, when the verdict is revised, and what is different after lost events or
 //! a late start of the tracer.
 //!
-//! In the tests `trap_20_...`, the kernel does not report the close of a socket (trap 20 in `docs/kernel.md`). The
-//! function `vanish` simulates this.
+//! In the tests `trap_20_...`, the kernel does not report the close of a socket (trap 20 in `docs/kernel.md`).
+//! `Wire::vanish` simulates such a missed close.
 
 use crate::lab::{Cluster, Lab, endpoint, flows, run};
 use crate::wire::{Connection, Sender, payloads};
@@ -82,9 +82,9 @@ fn reports_an_open_flow_at_the_deadline_and_its_end_later() {
     assert!(end.duration > Duration::from_secs(59));
 }
 
-/// Plays a connection on which both sides are silent for 8 seconds, so that the engine reports a stall. Then the client
-/// sends data, and gets an answer. Returns the application's connection and the upstream connection, which are still
-/// open.
+/// Generates the events of a connection on which both sides are silent for 8 seconds, so that the engine reports a
+/// stall. After the silence, the client sends data and gets an answer. Returns the lab, the application's connection
+/// and the upstream connection. Both connections are still open.
 fn exchange_after_a_stall() -> (Lab, Connection, Connection) {
     let mut lab = mesh();
     let mut app = lab.connect_captured(FROM, "10.244.1.21:9300");
@@ -120,7 +120,7 @@ fn revises_a_stall_when_a_short_exchange_follows() {
     assert_eq!(reasons(&records), [Some(Reason::ServerFirstStall), Some(Reason::HeadlessTcp)]);
 }
 
-/// The connect takes 4 seconds, longer than `EngineConfig::verdict_deadline`. Then both sides are silent.
+/// The connect takes 4 seconds, longer than `EngineConfig::verdict_deadline`. After the connect, both sides are silent.
 #[test]
 fn reports_a_stall_after_a_slow_connect() {
     let mut lab = mesh();
@@ -233,8 +233,9 @@ fn reports_no_payload_for_a_port_check() {
 
 #[test]
 fn ignores_missing_evidence_after_lost_events() {
-    // The proxy closes the application's connection without opening one itself. This looks like a blackhole, although
-    // the outbound policy is not REGISTRY_ONLY.
+    // The proxy resets the application's connection, and no event shows an upstream connection. A proxy behaves like
+    // this if it blocks a call under REGISTRY_ONLY. But the outbound policy here is ALLOW_ANY, so the evidence
+    // contradicts the facts.
     let mut lab = mesh();
     let mut app = lab.connect_captured(FROM, "10.244.1.21:9400");
     lab.wire.send(&mut app, Sender::Client, &payloads::OTHER);
@@ -306,8 +307,9 @@ fn reports_no_latency_if_the_start_of_the_connect_was_missed() {
     lab.wire.close(&app, Sender::Client);
     let connect = |events: &[tracer_engine::socket::SocketEvent]| flows(&run(&lab.cluster, events.to_vec()))[0].connect;
     assert!(connect(&lab.wire.events).is_some());
-    // If the probes did not see the start of a connect, `since` is the time of the event. This happens if their map of
-    // live sockets was full, or if they missed the connect and report it with the close.
+    // `since` is normally the time at which the connect started. If the probes did not see the start, `since` is the
+    // time of the `Connected` event itself. This happens if the probes' map of open sockets was full, or if they missed
+    // the connect and report it together with the close.
     for event in &mut lab.wire.events {
         if let SocketChange::Connected { since, .. } = &mut event.change {
             *since = event.at;
@@ -325,8 +327,8 @@ fn ignores_later_connections_of_the_proxy() {
     lab.wire.send(&mut up, Sender::Client, &payloads::mesh_tls("es.search.svc.cluster.local", 9200));
     lab.wire.send(&mut app, Sender::Server, &payloads::app_response(200));
     lab.wire.advance(Duration::from_secs(10));
-    // The application's connection stays open for a second request. For this request, the proxy connects again, because
-    // the server has closed `up`.
+    // The application's connection stays open for a second request. The server has closed the first upstream
+    // connection, so the proxy opens a new one for this request.
     lab.wire.close(&up, Sender::Server);
     let again = lab.connect_upstream(FROM, "10.244.1.21:9200", AT);
     lab.wire.advance(Duration::from_secs(10));

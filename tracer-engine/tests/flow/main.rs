@@ -1,5 +1,5 @@
-//! Tests of the engine: events like those of real kernels and proxies go in, records come out. There is no clock, no
-//! sleep and no kernel.
+//! Tests of the engine. Each test passes generated kernel events to the engine, and checks the records that come out.
+//! The tests need no clock, no sleep and no kernel.
 
 mod ambient;
 mod answers;

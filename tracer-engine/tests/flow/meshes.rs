@@ -74,7 +74,8 @@ pub(crate) fn close_all(lab: &mut Lab, conns: &[&Connection]) {
     }
 }
 
-/// Plays a connection that the application answers. Both proxies forward all bytes unchanged.
+/// Generates the events of a connection that the destination's application answers. Both proxies forward all bytes
+/// unchanged.
 fn passed_through(lab: &mut Lab, to: &str, at: &str, port: u16, sends: &Payload, answers: &Payload) {
     let mut app = lab.connect_captured(CLIENT, to);
     let mut up = lab.connect_upstream(CLIENT, to, at);

@@ -30,7 +30,7 @@ fn cluster() -> Cluster {
     cluster
 }
 
-/// Plays one call of the pair `i`. `kind` selects what happens to the call.
+/// Generates the events of one call between the two pods of pair number `i`. `kind` selects what happens to the call.
 fn play(lab: &mut Lab, i: usize, kind: u8) {
     let (from, at) = (format!("a/c{i}-0"), format!("b/s{i}-0"));
     let host = format!("s{i}.b.svc.cluster.local");
@@ -95,7 +95,7 @@ fn play(lab: &mut Lab, i: usize, kind: u8) {
     }
 }
 
-/// Returns the event, delayed by `by`.
+/// Returns a copy of the event in which all times are later. `by` is the delay.
 fn delayed(event: &SocketEvent, by: Duration) -> SocketEvent {
     let mut event = event.clone();
     event.at = event.at + by;

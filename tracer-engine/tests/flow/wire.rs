@@ -86,8 +86,8 @@ impl Wire {
         }
     }
 
-    /// Accepts a connection in the process `at`. `local` and `remote` are the addresses of the server's socket, after
-    /// REDIRECT.
+    /// Accepts a connection. `at` is the server's process. `local` and `remote` are the addresses of the server's
+    /// socket, after REDIRECT.
     pub(crate) fn accept(&mut self, conn: &mut Connection, at: Process, local: Endpoint, remote: Endpoint) {
         self.establish(conn);
         let server = self.socket(at, local, remote, 0);
@@ -132,20 +132,21 @@ impl Wire {
         }
     }
 
-    /// Sends an HTTP/2 answer in two segments: the SETTINGS frame, and then the response headers `head`.
+    /// Sends an HTTP/2 answer in two segments: first the SETTINGS frame, then the response headers. `head` is the
+    /// payload with these headers.
     pub(crate) fn send_http2_answer(&mut self, conn: &mut Connection, head: &Payload) {
         self.send(conn, Sender::Server, &Payload::Http2Response { status: None });
         conn.server_has_sent = false;
         self.send(conn, Sender::Server, head);
     }
 
-    /// Closes the connection. The side `by` sends the first FIN.
+    /// Closes the connection. `by` is the side that sends the first FIN.
     pub(crate) fn close(&mut self, conn: &Connection, by: Sender) {
         let first = |end: Sender| Some(if end == by { FinSender::This } else { FinSender::Peer });
         self.emit_closes(conn, None, None, first(Sender::Client), first(Sender::Server));
     }
 
-    /// Closes the connection with a RST from `by`.
+    /// Closes the connection with a RST. `by` is the side that sends the RST.
     pub(crate) fn reset(&mut self, conn: &Connection, by: Sender) {
         let reset = |end: Sender| Some(if end == by { Reset::Sent } else { Reset::Received });
         self.emit_closes(conn, reset(Sender::Client), reset(Sender::Server), None, None);
@@ -250,7 +251,8 @@ pub(crate) mod payloads {
         response(status, Some(false), body)
     }
 
-    /// Returns a response that the destination's proxy creates itself, as the source's proxy forwards it.
+    /// Returns a response that the destination's proxy has created itself, in the form in which the source's proxy
+    /// forwards it.
     pub(crate) fn destination_proxy_response(status: u16, body: ResponseBody) -> Payload {
         response(status, Some(true), Some(body))
     }

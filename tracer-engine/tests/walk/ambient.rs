@@ -82,9 +82,11 @@ fn has_one_reason_for_any_first_bytes() {
     assert!(outcomes.iter().all(|outcome| outcome.reason == Reason::AmbientHbone));
 }
 
-/// The label `istio.io/waypoint-for` selects the calls that a waypoint serves. The value `workload` selects calls to
-/// pod addresses, `all` selects calls to pod addresses and to Services, and `none` selects no calls. Without the label,
-/// the waypoint serves calls to Services.
+/// A waypoint's label `istio.io/waypoint-for` decides which calls the waypoint serves:
+/// - `workload`: calls to pod addresses
+/// - `all`: calls to pod addresses and to Services
+/// - `none`: no calls
+/// - without the label: calls to Services
 #[test]
 fn uses_a_waypoint_for_its_traffic_type() {
     let labels = |pairs: &[(&str, &str)]| pairs.iter().map(|(k, v)| ((*k).into(), (*v).into())).collect();
@@ -159,7 +161,8 @@ fn uses_hbone_from_a_sidecar_to_ambient_endpoints_of_a_service() {
     assert_eq!(mesh.reason("app/client", "10.96.0.7:80", http("b.amb")), Reason::AmbientPolicyDenied);
 }
 
-/// ztunnel chooses among the endpoints itself, and closes the connection if there is none.
+/// ztunnel itself chooses an endpoint of the Service. If the Service has no endpoint for the called port, ztunnel
+/// closes the connection.
 #[test]
 fn sends_service_calls_to_endpoints_or_nowhere() {
     let mut mesh = mesh();

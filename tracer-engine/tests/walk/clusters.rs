@@ -96,7 +96,8 @@ fn considers_unready_endpoints_and_addresses_without_pods() {
         mesh.endpoint_slice("app/db", vec![own.clone(), other], &ports);
         assert_eq!(mesh.reason("app/client", "10.0.0.2:9000", ClientBytes::Other), Reason::PlaintextToStrict);
     }
-    // An endpoint whose pod is missing in the facts does not count, so the client uses mTLS.
+    // If an endpoint names a pod that is missing from the facts, the simulation ignores this endpoint. The only other
+    // endpoint has a sidecar, so the client uses mTLS.
     let unknown_pod = SliceEndpoint { pod: Some("new-0".into()), address: "10.1.1.2".parse().unwrap(), ..own.clone() };
     mesh.endpoint_slice("app/db", vec![own, unknown_pod], &ports);
     assert_eq!(mesh.reason("app/client", "10.0.0.2:9000", ClientBytes::Other), Reason::HeadlessTcp);
@@ -275,8 +276,8 @@ fn requires_an_identity_of_the_chosen_service() {
     assert_eq!(mesh.reason("app/client", "10.0.0.2:9200", http("db")), Reason::IdentityMismatch);
 }
 
-/// Two checks would fail here: the certificate has the wrong identity, and the payload is not HTTP, although the
-/// destination's port 9001 expects HTTP.
+/// Two checks would fail here. First, the destination's certificate has the wrong identity. Second, the destination
+/// expects HTTP on port 9001, but the payload is not HTTP.
 #[test]
 fn checks_the_identity_before_the_payload() {
     let mut mesh = Mesh::strict();
@@ -326,8 +327,10 @@ fn keeps_the_subset_in_the_sni_of_a_gateway() {
     assert!(matches!(&hop.begins, HopBytes::MeshTls { sni: sent, .. } if **sent == *sni), "{hop:?}");
 }
 
-/// A setting of the host applies only if the subset lacks this setting. If the subset has settings for the port, no
-/// setting of the host applies (`MergeSubsetTrafficPolicy`).
+/// A DestinationRule has a traffic policy for the whole host, and can have another one for each subset. A setting in
+/// the host's policy applies only if the subset's policy lacks this setting. If the subset's policy has
+/// `portLevelSettings` for the called port, the host's policy is ignored completely (`MergeSubsetTrafficPolicy` in
+/// istiod).
 #[test]
 fn settings_of_a_subset_replace_those_of_the_host() {
     let mut mesh = Mesh::strict();
@@ -386,12 +389,14 @@ fn supports_endpoints_in_other_namespaces() {
     let own = mesh.endpoint("app/db-0");
     let foreign = SliceEndpoint { pod: Some("data/db-0".into()), address: "10.0.0.5".parse().unwrap(), ..own.clone() };
     mesh.endpoint_slice("app/db", vec![own, foreign], &[TestPort("tcp", 9000, 9000)]);
-    // The pod of the other namespace has no sidecar, so clients send plaintext to all endpoints.
+    // The endpoint `data/db-0` is in another namespace than the Service, but it still counts. It has no sidecar, so
+    // clients send plaintext to all endpoints.
     assert_eq!(mesh.reason("app/client", "10.0.0.2:9000", ClientBytes::Other), Reason::PlaintextToStrict);
 }
 
-/// A port of a ServiceEntry leads to the container port of the same name. Without such a container port, it leads to
-/// the `targetPort` of the ServiceEntry.
+/// If a ServiceEntry selects a pod, the proxy connects to the container port that has the same name as the
+/// ServiceEntry's port. If the pod has no such container port, the proxy connects to the `targetPort` of the
+/// ServiceEntry.
 #[test]
 fn finds_the_port_of_a_selected_pod_by_its_name() {
     let mut mesh = Mesh::strict();
@@ -414,7 +419,8 @@ fn finds_the_port_of_a_selected_pod_by_its_name() {
     assert_eq!(endpoint(&mesh), ["10.0.0.2:7003"]);
 }
 
-/// An entry in `endpoints` of a ServiceEntry has the same fields as a WorkloadEntry, and they have the same meaning
+/// Each item in the `endpoints` of a ServiceEntry has the fields of a WorkloadEntry. As for a WorkloadEntry, istiod
+/// assumes that the endpoint has a proxy if the item has a service account or the label `tlsMode: istio`
 /// (`getTLSModeFromWorkloadEntry`).
 #[test]
 fn listed_endpoints_can_have_a_proxy() {
@@ -455,7 +461,8 @@ fn dns_names_and_addresses_can_share_a_cluster() {
     assert_eq!(hops, [(Security::None, Some(address)), (Security::MutualTls, Some(HopTarget::Unknown))]);
 }
 
-/// Proxies also choose WorkloadEntries that a Service selects, but kube-proxy knows only EndpointSlices.
+/// If a Service selects a WorkloadEntry, proxies use the WorkloadEntry as an endpoint. kube-proxy does not use it,
+/// because kube-proxy knows only EndpointSlices.
 #[test]
 fn only_proxies_know_workload_entries() {
     let mut mesh = Mesh::strict();
@@ -476,8 +483,9 @@ fn only_proxies_know_workload_entries() {
     assert_eq!(mesh.reason("legacy/plain", "10.96.0.1:80", http("vm")), Reason::Refused);
 }
 
-/// With PASSTHROUGH in a DestinationRule, the proxy keeps the destination's address. Only a ServiceEntry with
-/// resolution NONE replaces the port with its `targetPort` (`PassthroughTargetPorts`).
+/// With the load balancer PASSTHROUGH in a DestinationRule, the proxy connects to the IP and port that the client
+/// called. The exception is a ServiceEntry with resolution NONE: its `targetPort` replaces the port
+/// (`PassthroughTargetPorts`).
 #[test]
 fn only_resolution_none_changes_the_port_of_the_destination() {
     for (resolution, port) in [(ServiceEntryResolution::None, 7001), (ServiceEntryResolution::Static, 7000)] {
@@ -494,8 +502,9 @@ fn only_resolution_none_changes_the_port_of_the_destination() {
     }
 }
 
-/// If a ServiceEntry has the host of a Service in the same namespace, proxies get listeners for the ports of the
-/// ServiceEntry, but no Envoy clusters (`appendSidecarServices`).
+/// A ServiceEntry and a Service in one namespace can have the same host. In that case, proxies still get listeners for
+/// the ports of the ServiceEntry. But they get Envoy clusters only for the ports of the Service
+/// (`appendSidecarServices`).
 #[test]
 fn the_clusters_of_a_service_replace_those_of_a_service_entry() {
     let mut mesh = Mesh::strict();
@@ -516,8 +525,9 @@ fn the_clusters_of_a_service_replace_those_of_a_service_entry() {
     assert_eq!(reasons(&mesh), [Reason::NoHealthyUpstream; 2]);
 }
 
-/// An egress listener for one port imports only the services with this port. The Service has the host of the
-/// ServiceEntry, but not its port 7000. So the Service is not imported, and replaces nothing.
+/// As in the previous test, a Service and a ServiceEntry have the same host. But an egress listener for port 7000
+/// imports only the services with this port, and only the ServiceEntry has it. So the proxy does not import the
+/// Service, and the ServiceEntry keeps its Envoy cluster.
 #[test]
 fn only_an_imported_service_replaces_the_clusters_of_a_service_entry() {
     let mut mesh = Mesh::strict();
@@ -536,7 +546,8 @@ fn only_an_imported_service_replaces_the_clusters_of_a_service_entry() {
 #[test]
 fn merges_service_entries_with_the_same_host() {
     let missing = Err(Reason::NoHealthyUpstream);
-    // istiod finds the endpoints of an Envoy cluster by the name of the port, which is `p` in both ServiceEntries.
+    // istiod finds the endpoints of an Envoy cluster by the name of the port. Both ServiceEntries name their port `p`,
+    // so the cluster gets the endpoints of both.
     let merged = || Ok(HopTarget::OneOf(vec![endpoint("10.9.0.1:7000"), endpoint("10.9.0.2:8000")]));
     for (resolution, export_to, expected) in [
         (ServiceEntryResolution::Static, None, merged()),

@@ -1,5 +1,5 @@
-//! Step D2 of `docs/classification.md`: PeerAuthentication, filter chains and policies of the destination, and the
-//! caveats of an outcome.
+//! Tests step D2 of `docs/classification.md`: the PeerAuthentications, filter chains and authorization policies of the
+//! destination. Also tests the caveats of an outcome.
 
 use crate::mesh::{Mesh, app_label, authorization, call, client_hello, http, key, tls};
 use MtlsMode::{Disable, Permissive, Strict, Unset};
@@ -39,8 +39,8 @@ fn arrival_end(mesh: &Mesh, port: u16, sends: ClientBytes) -> ArrivalEnd {
 fn decides_on_plaintext_and_application_tls_by_port_and_mode() {
     use ArrivalEnd::{CodecError, Delivered, HandshakeFails, NoFilterChain, Stalls};
     use MtlsMode::{Disable, Permissive, Strict};
-    // Each row has the client's bytes, the ports to try (some are repeated to fill the array), and the expected ends
-    // for STRICT, PERMISSIVE and DISABLE.
+    // Each row has a description, the client's first bytes, the ports to try, and the expected `ArrivalEnd` under
+    // STRICT, PERMISSIVE and DISABLE. Some rows repeat a port, only to fill the array.
     let rows: [(&str, ClientBytes, [u16; 4], [ArrivalEnd; 3]); 8] = [
         ("HTTP bytes", http("x"), [TCP, AUTO, HTTP, UNDECLARED], [NoFilterChain, Delivered, Delivered]),
         ("other bytes", ClientBytes::Other, [TCP, AUTO, UNDECLARED, TCP], [NoFilterChain, Delivered, Delivered]),
@@ -61,8 +61,8 @@ fn decides_on_plaintext_and_application_tls_by_port_and_mode() {
     }
 }
 
-/// If a container port has the same name as the port of the ServiceEntry, the inbound listener uses the container port,
-/// not the `targetPort`.
+/// A ServiceEntry selects the pod, and a container port of the pod has the same name as the ServiceEntry's port. In
+/// this case, the ServiceEntry's protocol applies to the container port, not to the `targetPort`.
 #[test]
 fn finds_the_inbound_port_of_a_selected_pod_by_its_name() {
     let mut mesh = mesh_with_mode(Permissive);
@@ -80,8 +80,8 @@ fn finds_the_inbound_port_of_a_selected_pod_by_its_name() {
     assert_eq!(ends, [ArrivalEnd::Delivered, ArrivalEnd::CodecError]);
 }
 
-/// A ServiceEntry with resolution NONE keeps the address of the destination, but its `targetPort` replaces the port
-/// (`PassthroughTargetPorts`).
+/// For a ServiceEntry with resolution NONE, the proxy connects to the IP that the client called. But the `targetPort`
+/// of the ServiceEntry replaces the port (`PassthroughTargetPorts`).
 #[test]
 fn connects_to_the_target_port_of_a_service_entry_without_endpoints() {
     for (target, expected) in [(None, ArrivalEnd::Delivered), (Some(HTTP), ArrivalEnd::CodecError)] {
@@ -128,8 +128,8 @@ fn decides_on_mesh_mtls_by_port_and_mode() {
     assert_eq!(arrival_end_at_service(&mesh, TCP, ClientBytes::Other), Some(MtlsNotTerminated));
     assert_eq!(arrival_end_at_service(&mesh, HTTP, http("db.app")), Some(MtlsNotTerminated));
 
-    // An older Service declares the port as HTTP, and a younger one as TCP. The older one decides, so the HTTP codec
-    // reads the decrypted bytes.
+    // An older Service declares the port as HTTP, and a younger Service declares it as TCP. The destination's proxy
+    // follows the older Service, so it parses the decrypted bytes as HTTP.
     let mut mesh = Mesh::strict();
     mesh.cluster_ip("app/old", "10.96.0.1", &[("http", HTTP)], &["app/db-0"]);
     mesh.headless("app/young", &[("tcp", HTTP)], &["app/db-0"]);
@@ -412,7 +412,8 @@ fn denies_a_call_by_the_policies_of_the_destination() {
     }
 }
 
-/// For an observed call, the evidence shows whether a policy denied it. So `walk` only names the policy.
+/// `request: None` marks an observed call. For such a call, the evidence shows whether a policy denied it. So `walk`
+/// does not evaluate the policy, and only names it in a caveat.
 #[test]
 fn names_policies_as_caveats_of_observed_calls() {
     let mut mesh = Mesh::strict();
@@ -447,8 +448,8 @@ fn names_an_unknown_source_as_caveat() {
     assert!(matches!(&outcome.caveats[..], [Caveat::Missing(what)] if what.contains("app/nobody")), "{outcome:?}");
 }
 
-/// With the mode DISABLE, the destination's proxy has no `tls_inspector` for the port, so it cannot read the server
-/// name (`populateListenerFilters`).
+/// With the mTLS mode DISABLE, the destination's proxy has no `tls_inspector` for the port, so it cannot read the
+/// server name (`populateListenerFilters` in istiod).
 #[test]
 fn compares_the_server_name_only_if_the_proxy_reads_it() {
     for (mode, reason) in [(Permissive, Reason::AuthorizationDenied), (Disable, Reason::ServiceVipTcp)] {
@@ -465,8 +466,9 @@ fn compares_the_server_name_only_if_the_proxy_reads_it() {
     }
 }
 
-/// If a DestinationRule makes the client's proxy send TLS without a mesh certificate, the destination's proxy sees no
-/// request. An ALLOW rule with a condition for HTTP then matches nothing.
+/// With the mode SIMPLE in a DestinationRule, the client's proxy sends TLS without a mesh certificate. The
+/// destination's proxy does not decrypt this TLS, so it cannot see the HTTP request. An ALLOW rule with an HTTP
+/// condition, such as the Host, therefore never matches.
 #[test]
 fn reads_no_http_inside_the_tls_of_a_destination_rule() {
     for (mode, reason) in

@@ -1,7 +1,7 @@
 //! Fixes for a single rejected call, and for several calls together.
 //!
-//! `tracer-daemon/tests/explain/fix.rs` tests the commands of the fixes for all test clusters: it applies them to the
-//! objects of the cluster, and checks that the calls then work.
+//! `tracer-daemon/tests/explain/fix.rs` tests the shell commands of the fixes. For each test cluster, it applies the
+//! commands to the cluster's objects, and checks that the rejected calls work afterwards.
 
 use crate::mesh::{Mesh, addr, app_label, call, client_hello, http, key, tls};
 use tracer_engine::classify::predict;
@@ -168,13 +168,14 @@ fn proposes_no_workload_policy_in_the_root_namespace() {
     assert_eq!(fix_call(&mut mesh, "legacy/plain", "10.0.0.30:9000", ClientBytes::Other), None);
 }
 
-/// Gateways accept clients outside the mesh on purpose, and use mutual TLS inside the mesh. So if the client or the
-/// destination is a gateway, no fix may accept plaintext.
+/// A gateway exists to accept clients from outside the mesh, and it uses mutual TLS inside the mesh. So if the client
+/// or the destination is a gateway, a fix must never make a port accept plaintext.
 #[test]
 fn does_not_accept_plaintext_for_a_gateway() {
     let mut mesh = Mesh::strict();
     mesh.pod_with("edge/ingress", "10.0.0.40", |pod| pod.enrolment = Enrolment::Gateway.into());
-    // `uid` means that the first bytes were observed on a socket of the gateway's proxy. So the proxy sends plaintext.
+    // For a gateway, a call with a `uid` has the first bytes that the gateway's proxy itself sent. Here, these bytes
+    // are an HTTP request, so the proxy sends plaintext.
     let call = Call { uid: Some(1337), ..call("edge/ingress", "10.0.0.2:9000", http("shop.example.com")) };
     let verdict = predict(&mesh.index, &call, Ktime(2));
     let rejected = RejectedCall::new(&call, &verdict, Ktime(2)).expect("STRICT rejects plaintext");
@@ -306,8 +307,9 @@ fn shares_objects_between_the_fixes_of_several_calls() {
     }
 }
 
-/// The client waits for the server's first bytes, but the server's proxy waits for the client's first bytes. If the
-/// port did not accept mTLS, the proxy would not wait. But then the calls of clients with sidecars would break.
+/// The call stalls: the client waits for the server's first bytes, but the server's proxy waits for the client's first
+/// bytes, to detect mTLS. The fix disables mTLS on the port, so that the proxy no longer waits. But this fix would
+/// break the calls of clients with sidecars. So it is proposed only if there is no such client.
 #[test]
 fn does_not_break_calls_that_work() {
     let mut mesh = Mesh::new();
@@ -323,8 +325,9 @@ fn does_not_break_calls_that_work() {
     assert_eq!(call(&mut mesh), None);
 }
 
-/// The search for a fix must not change the outcomes of calls. It must also keep the index's generation, because a new
-/// generation invalidates caches.
+/// The search for a fix tries changes on the index, and must undo them all. Afterwards, every call must have the same
+/// outcomes as before. `Index::generation` must also be unchanged, because a new generation invalidates the cached
+/// simulations.
 #[test]
 fn restores_the_index_after_a_trial() {
     let mut mesh = Mesh::strict();

@@ -1,4 +1,4 @@
-//! The impact of changes on the facts and on calls.
+//! Tests how `impact` applies a change to the facts, and which effect it finds for a call.
 
 use crate::mesh::{Mesh, TestPort, addr, app_label, call, http, key};
 use tracer_engine::impact::{
@@ -53,8 +53,8 @@ fn apply(fact: Fact) -> Delta {
     Delta::Upsert(Box::new(fact))
 }
 
-/// Returns the effect of a change on a call, the reason of the call's verdict after the change, and the action for each
-/// changed object.
+/// Evaluates a change for one call. Returns the effect on the call, the call's reason after the change, and what
+/// happens to each object in the change, such as `ObjectAction::Created`.
 #[track_caller]
 fn impact(mesh: &mut Mesh, change: &[Delta], call: &Call) -> (Effect, Option<Reason>, Vec<ObjectAction>) {
     let before = CallPrediction::new(&mesh.index, call, AT);
@@ -81,8 +81,8 @@ fn compares_calls_before_and_after_a_policy() {
     assert_eq!(impact(&mut mesh, &strict, &by_web).0, Effect::Encrypts);
 }
 
-/// istio-cni redirects the traffic of running pods as soon as their labels, or those of their namespace, request
-/// ambient mode.
+/// As soon as a label of a pod or of its namespace requests ambient mode, istio-cni redirects the pod's traffic to
+/// ztunnel. The pod needs no restart.
 #[test]
 fn labels_enrol_running_pods_in_ambient_mode() {
     let mode = |mode: &str| [("istio.io/dataplane-mode".into(), mode.into())].into_iter().collect::<Labels>();
@@ -223,8 +223,9 @@ fn restores_a_changed_service_entry() {
     assert_eq!((effect, reason), (Effect::Breaks, Some(Reason::Blackhole)));
     let (effect, ..) = impact(&mut mesh, &[Delta::Remove(Kind::ServiceEntry, key("shop/api"))], &to_api);
     assert_eq!(effect, Effect::Breaks);
-    // With this route, calls to the ServiceEntry go to a Service that does not exist. `impact` deletes the ServiceEntry
-    // only for the simulation, so the route must still apply afterwards.
+    // The following route sends calls for the ServiceEntry to a Service that does not exist. `impact` deletes the
+    // ServiceEntry for its simulation, and restores it afterwards. The route must also apply to the restored
+    // ServiceEntry.
     let parent = RouteParent { kind: RouteParentKind::ServiceEntry, key: key("shop/api"), port: None };
     let backend = RouteBackend { host: BackendHost::Service(key("shop/none")), port: 443, weight: 1 };
     let rules = GatewayRouteRules::Tcp(vec![vec![backend]]);
@@ -288,10 +289,12 @@ fn evaluates_a_job_whose_pods_are_gone() {
     assert_eq!(impact(&mut mesh, &strict, &call).0, Effect::Breaks);
 }
 
-/// Because the first bytes are unknown, the simulation finds several ways in which the call can fail under STRICT. For
-/// example, the destination rejects its plaintext, or the call stalls because the client waits for the server to send
-/// first. But such a client would stall without STRICT too, and this call works now. So the call needs only an
-/// exception that accepts plaintext.
+/// The call works now, but its first bytes are unknown. The simulation finds several ways in which it can fail under
+/// STRICT. For example, the destination may reject its plaintext. Or the call may stall, because the client waits for
+/// the server to send first.
+///
+/// A client that waits would also stall without STRICT. This call works, so its client does not wait. The only
+/// exception that the call needs is therefore a policy that accepts plaintext.
 #[test]
 fn makes_an_exception_for_a_working_call_with_unknown_first_bytes() {
     let mut mesh = mesh();
@@ -343,7 +346,8 @@ fn a_working_call_by_a_proxy_with_unknown_settings_can_break() {
     assert_eq!((plan.blockers.len(), plan.unsolved), (1, vec![]));
 }
 
-/// Manifests usually have no `nodePort`. The API server then keeps the port that it chose for the Service.
+/// Manifests usually have no `nodePort`. If such a manifest is applied to an existing Service, the API server keeps the
+/// node port that it chose earlier.
 #[test]
 fn keeps_the_node_port_of_a_service() {
     let mut mesh = mesh();

@@ -1,4 +1,5 @@
-//! The index of the facts: the owners of addresses over time, and changes in any order.
+//! Tests the index of the facts: which pod owned an address at a given time, and that the order of changes does not
+//! matter.
 
 use crate::mesh::{Mesh, addr, app_label, authorization, call, destination, http, key, mesh_config, route, tls};
 use smallvec::smallvec;
@@ -139,10 +140,12 @@ fn explains_why_an_address_has_no_pod() {
     assert_eq!(index.resolve(addr("192.168.0.1"), at(2)), Attribution::External);
 }
 
-/// If the owner of an address is unknown, the index requests the pod with this address. Usually, the pod CIDRs of the
-/// nodes show which node has the address, so the request also names this node. But Calico, for example, ignores the pod
-/// CIDRs. A pod on `n1` can then have an address in the pod CIDR of `n2`, as in the second row. If the index knows such
-/// a pod, its requests name no node.
+/// If the owner of an address is unknown, the index requests the pod with this address. Usually, the pod runs on the
+/// node whose pod CIDR contains the address, so the request names this node.
+///
+/// But some CNI plugins, such as Calico, ignore the pod CIDRs. In the second case of this test, a pod on `n1` has an
+/// address in the pod CIDR of `n2`. Once the index knows such a pod, it no longer trusts the pod CIDRs, and its
+/// requests name no node.
 #[test]
 fn looks_a_pod_up_by_its_address_if_the_cluster_ignores_pod_cidrs() {
     for (own_pod, node) in [("10.0.1.7", Some("n2")), ("10.0.2.7", None)] {
@@ -163,7 +166,8 @@ fn looks_a_pod_up_by_its_address_if_the_cluster_ignores_pod_cidrs() {
     }
 }
 
-/// A relist reports new nodes before the deletion of old ones.
+/// A relist reports a new node before it reports the deletion of the old node. If both nodes have the same addresses,
+/// the deletion must not remove these addresses from the index.
 #[test]
 fn a_new_node_keeps_the_addresses_of_its_predecessor() {
     let mut index = synced();

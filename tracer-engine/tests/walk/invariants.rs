@@ -1,5 +1,5 @@
-//! Invariants of every simulated call, on random meshes, and a limit on the allocations that a hostile `Host` can
-//! cause.
+//! Checks the invariants of simulated calls on random meshes. Also checks that a hostile `Host` header cannot cause
+//! many allocations.
 
 use crate::mesh::{Mesh, TestPort, addr, app_label, call, client_hello, destination, http, key, route};
 use proptest::prelude::*;
@@ -120,7 +120,8 @@ fn check_consistency(outcome: &Outcome) -> Result<(), TestCaseError> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 120, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// For unknown first bytes, the simulation must return every reason that it returns for any known first bytes.
+    /// Unknown first bytes could be any bytes. So if some known first bytes lead to a reason, the simulation must also
+    /// return this reason for `ClientBytes::Unknown`.
     #[test]
     fn unknown_first_bytes_allow_every_reason_of_known_first_bytes(choices in prop::collection::vec(any::<u8>(), 160), from in 0..7_usize) {
         let mesh = build_mesh(&choices);
@@ -147,7 +148,8 @@ proptest! {
     }
 }
 
-/// The system's allocator with a count of allocations per thread, because other tests run at the same time.
+/// The system's allocator with a count of allocations. Each thread has its own count, because other tests allocate at
+/// the same time.
 struct CountingAllocator;
 
 thread_local! {
@@ -157,7 +159,7 @@ thread_local! {
 // SAFETY: every call is passed to the system's allocator unchanged.
 unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        // This fails only while the thread exits. No test needs the count then.
+        // `try_with` fails only while the thread exits. At that point, no test needs the count.
         let _ = ALLOCATIONS.try_with(|count| count.set(count.get() + 1));
         // SAFETY: the caller upholds the contract of `alloc`.
         unsafe { System.alloc(layout) }

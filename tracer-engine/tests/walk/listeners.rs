@@ -10,8 +10,8 @@ use tracer_engine::verdict::{Cause, Reason};
 use tracer_engine::walk::outcome::{Call, ClientBytes, HopBytes, HopTarget};
 use tracer_engine::walk::walk;
 
-/// A change of a pod's capture rules. The tests name most changes after the options of `istio-iptables` that cause
-/// them, such as `-o 9000`.
+/// A change of a pod's capture rules. The tests describe most changes by the equivalent options of `istio-iptables`.
+/// For example, `-o 9000` excludes the outbound port 9000.
 type CaptureChange = fn(&mut CaptureRules);
 
 #[test]
@@ -384,8 +384,8 @@ fn follows_tls_routes_by_sni() {
         service.tls = vec![L4Route { matches: vec![matched], route: vec![destination("c", None)] }];
     });
     assert_eq!(mesh.reason("app/client", "10.0.0.2:8443", client_hello("a.example.com")), Reason::VirtualServiceTcp);
-    // The filter chain of the route replaces that of the Service. Other server names match no filter chain, so the
-    // outbound policy applies: `ALLOW_ANY` lets the client's TLS pass unchanged.
+    // The route's filter chain replaces the Service's filter chain. So the server name `b.org` matches no filter chain,
+    // and the outbound policy applies: `ALLOW_ANY` lets the client's TLS pass unchanged.
     assert_eq!(mesh.reason("app/client", "10.0.0.2:8443", client_hello("b.org")), Reason::TlsWithoutMeshCertificate);
     assert_eq!(mesh.reason("app/client", "10.0.0.2:8443", ClientBytes::Nothing), Reason::ServerFirstStall);
 }
@@ -403,8 +403,9 @@ fn prefers_the_egress_listener_with_the_port() {
         sidecar.key = key("app/out");
         sidecar.egress = vec![listener(Some(9000), &["./c.app.svc.cluster.local"])];
     });
-    // On an egress listener with a port, a headless Service matches every address. The proxy then connects to the
-    // address that the client called.
+    // If an egress listener has a port, a headless Service that it imports matches every address on this port. Here,
+    // `app/c` matches 10.0.0.2, which is not one of its endpoints. The proxy connects to the address that the client
+    // called.
     let outcome = mesh.walk_one("app/client", "10.0.0.2:9000", ClientBytes::Other);
     assert_eq!(
         outcome.path.hop.and_then(|hop| hop.cluster).map(|c| c.host).as_deref(),
@@ -471,9 +472,9 @@ fn an_egress_listener_for_a_udp_port_leads_nowhere() {
     assert_eq!(mesh.reason("app/client", "10.0.0.2:9000", ClientBytes::Other), Reason::NoHealthyUpstream);
 }
 
-/// The HTTP chain of a port with the protocol `http_proxy` accepts every connection. But istiod also adds TCP chains
-/// that have a condition, such as a server name (`mergeTCPFilterChains`). Envoy prefers a chain whose condition
-/// matches.
+/// For a port with the protocol `http_proxy`, the listener has an HTTP filter chain that matches every connection. But
+/// istiod also adds TCP filter chains that have a condition, such as a server name (`mergeTCPFilterChains`). If such a
+/// condition matches, Envoy prefers the TCP chain to the HTTP chain.
 #[test]
 fn a_server_name_precedes_an_http_proxy() {
     let mut mesh = Mesh::strict();

@@ -379,8 +379,8 @@ pub(crate) fn mesh_config(revision: &str) -> MeshConfig {
     }
 }
 
-/// Returns a policy with one rule for the clients in `client_namespace`. If it is `None`, the rule applies to all
-/// clients.
+/// Returns an AuthorizationPolicy with one rule, which matches the clients in `client_namespace`. If `client_namespace`
+/// is `None`, the rule matches all clients.
 pub(crate) fn authorization(name: &str, action: AuthorizationAction, client_namespace: Option<&str>) -> Fact {
     let condition = |namespace: &str| AttributeMatch {
         attribute: Attribute::SourceNamespace,

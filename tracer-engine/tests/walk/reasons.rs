@@ -12,8 +12,8 @@ use tracer_engine::verdict::{Cause, Reason, reason_rows};
 use tracer_engine::walk::outcome::{Call, Circumstances, ClientBytes, Outcome};
 use tracer_engine::walk::walk;
 
-/// The reasons and causes that have no row in `ROWS`, because `tests/flow/failures.rs` tests them with kernel events.
-/// The simulation can return only one of these reasons: `Refused`, if a Service has no ready endpoint.
+/// The reasons and causes that `tests/flow/failures.rs` tests with kernel events. They have no row in the table `ROWS`
+/// below. The simulation never returns these reasons, except `Refused` for a Service without a ready endpoint.
 const TESTED_WITH_EVENTS: [(Reason, Option<Cause>); 14] = [
     (Reason::FactsMissing, None),
     (Reason::NoPayload, None),
@@ -37,7 +37,7 @@ const NODE_PORT: &str = "192.0.2.1:30080";
 
 type ReasonRow = (Reason, Option<Cause>, fn() -> Vec<Outcome>);
 
-/// Simulates a call by `app/client` in [`Mesh::strict`] after a change.
+/// Applies `change` to the mesh [`Mesh::strict`], and simulates a call by `app/client`.
 fn walk_changed(change: impl FnOnce(&mut Mesh), to: &str, sends: ClientBytes) -> Vec<Outcome> {
     walk_changed_from("app/client", change, to, sends)
 }
@@ -62,8 +62,8 @@ fn gateway(mesh: &mut Mesh) {
     mesh.pod_with("edge/gateway", "10.0.0.30", |pod| pod.enrolment = Enrolment::Gateway.into());
 }
 
-/// Adds an HTTP Service on the port of [`POD`]. The listener of this Service then gets all calls to the port, at any
-/// address.
+/// Adds an unrelated HTTP Service on port 9000, the port in [`POD`]. An HTTP listener matches every address, so this
+/// Service's listener also gets the calls to [`POD`].
 fn shared_http_listener(mesh: &mut Mesh) {
     mesh.cluster_ip("other/any", "10.96.0.9", &[("http", 9000)], &[]);
 }
@@ -308,8 +308,9 @@ fn covers_every_reason_and_cause() {
         ROWS.iter().map(|(reason, cause, _)| (*reason, *cause)).chain(TESTED_WITH_EVENTS).collect();
     // `walk` never returns the cause `ConfigurationTooNew`. `tests/flow/late_facts.rs` tests this cause.
     for (reason, cause, _) in reason_rows().filter(|(_, cause, _)| *cause != Some(Cause::ConfigurationTooNew)) {
-        // `reason_rows` also has texts for reasons without a cause. For such a text, a test of the reason with any
-        // cause is enough, because some reasons always have a cause.
+        // `reason_rows` lists the texts for users, each with its reason and cause. Some texts have a reason but no
+        // cause. Such a text counts as covered if any test has this reason, because some reasons never occur without a
+        // cause.
         let by_cause = cause.is_none() && covered.iter().any(|(own, _)| *own == reason);
         assert!(covered.contains(&(reason, cause)) || by_cause, "{reason} {cause:?} has no scenario");
     }

@@ -167,8 +167,8 @@ fn returns_both_outcomes_for_an_unknown_outbound_policy() {
     );
     let unknown_host = ("app/client", "10.0.0.9:9200", http("x"));
     mesh.assert_results(unknown_host, &["passthrough None", "no-virtual-host Unknown"], field);
-    // The other fields of the mesh configuration still apply. Here, automatic mTLS is off, so the proxy sends
-    // plaintext.
+    // Only the outbound policy is unknown. The other fields of the mesh configuration still apply: automatic mTLS is
+    // off, so the proxy sends plaintext.
     mesh.assert_results(("app/client", "10.0.0.2:9000", ClientBytes::Other), &["plaintext-to-strict None"], &[]);
     mesh.assert_results(("legacy/plain", "10.0.0.2:7000", ClientBytes::Other), &["plaintext-to-strict None"], &[]);
 }
@@ -202,8 +202,9 @@ fn assumes_one_mode_of_a_namespace_for_client_and_server() {
     mesh.cluster_ip("app/vip", "10.96.0.1", &[("tcp", 9001)], &["app/db-0"]);
     mesh.upsert_policy_partly(None, MtlsMode::Unknown, &[], "spec.mtls.mode");
     let field = &["PeerAuthentication app/new: spec.mtls.mode"];
-    // In each outcome, the same mode applies to the client and the server. With DISABLE, the client sends plaintext,
-    // and the server accepts it. So every possible mode lets the call through.
+    // The namespace's mTLS mode is unknown, so the simulation tries each mode. It always assumes the same mode for the
+    // client and the server. For example, with DISABLE, the client sends plaintext, and the server accepts plaintext.
+    // The two sides always agree, so the call works with every mode.
     let both = ["headless-tcp MutualTls", "headless-tcp None"];
     mesh.assert_results(("app/client", "10.0.0.2:9000", ClientBytes::Other), &both, field);
     let both = ["service-vip-tcp MutualTls", "service-vip-tcp None"];
@@ -377,7 +378,8 @@ fn a_revision_is_missing_if_it_has_pods_but_no_mesh_configuration() {
     assert_eq!(missing_after(Delta::Remove(Kind::Pod, mesh.facts[1].key())), Some(0));
 }
 
-/// Pods can name any number of revisions that do not exist, so the index must remember only a few of them.
+/// Pods can name any number of revisions that do not exist. To limit its memory, the index remembers only a few of
+/// these revisions.
 #[test]
 fn limits_the_number_of_missing_revisions() {
     let mut engine = tracer_engine::Engine::new(tracer_engine::EngineConfig::default());

@@ -255,8 +255,8 @@ proptest! {
     }
 }
 
-/// Under `REGISTRY_ONLY`, Envoy 1.40 forwards requests with the first group of Hosts, and answers 502 for the second
-/// group and 400 for the third.
+/// The test has three lists of Hosts. Under `REGISTRY_ONLY`, Envoy 1.40 forwards a request if its Host is in the first
+/// list. It answers 502 for the second list, and 400 for the third.
 #[test]
 fn parses_unusual_hosts_like_envoy() {
     let mut mesh = mesh_with_shared_port();
@@ -296,7 +296,8 @@ fn parses_unusual_hosts_like_envoy() {
     }
 }
 
-/// The destination's HTTP codec rejects the request. A TCP port accepts any bytes.
+/// The client has no proxy, so the invalid Host reaches the destination's proxy. On an HTTP port, this proxy rejects
+/// the request. On a TCP port, it accepts any bytes.
 #[test]
 fn rejects_an_invalid_host_at_the_destination_without_a_source_proxy() {
     let mut mesh = mesh_with_shared_port();
@@ -374,8 +375,9 @@ fn replaces_a_delegating_route_by_the_routes_of_its_delegate() {
     assert_eq!(destination_of(&mesh, "/a/z"), "web.app.svc.cluster.local");
 }
 
-/// After a rewrite, the destination gets a different path than the client sent. So the destination's policy may decide
-/// differently.
+/// The root VirtualService rewrites the request and delegates its route. After a rewrite, the destination may get a
+/// different path than the client sent. So the simulation can no longer conclude that the DENY policy for `/a/*`
+/// matches.
 #[test]
 fn a_delegate_inherits_the_rewrite_of_the_root() {
     let reason = |rewrites: bool| {
@@ -493,8 +495,8 @@ fn an_http_route_follows_an_external_name_with_the_same_port() {
     }
 }
 
-/// Routes of the Gateway API apply to a wildcard host only if the same ServiceEntry also has an exact host
-/// (`separateVSHostsAndServices`).
+/// A route of the Gateway API applies to a wildcard host of a ServiceEntry only if this ServiceEntry also has a host
+/// without a wildcard (`separateVSHostsAndServices`).
 #[test]
 fn routes_of_the_gateway_api_apply_to_exact_hosts() {
     for (hosts, applies) in
@@ -513,7 +515,7 @@ fn routes_of_the_gateway_api_apply_to_exact_hosts() {
             parents: vec![parent],
             rules: GatewayRouteRules::Http(vec![GatewayHttpRule::default()]),
         }));
-        // The route has no backend, so the proxy itself answers.
+        // The route has no backend. If the route applies, the proxy answers the request itself, and the reason changes.
         assert_eq!(reason(&mesh) != Reason::HostBalanced, applies, "{hosts:?}");
     }
 }

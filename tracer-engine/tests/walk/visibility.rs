@@ -9,8 +9,8 @@ fn egress(hosts: &[&str]) -> Vec<EgressListener> {
     vec![EgressListener { port: None, bind: None, hosts: hosts.iter().map(|host| (*host).into()).collect() }]
 }
 
-/// Returns whether the client's proxy sees the Service of the pod `data/es-0`. If not, the proxy sends plaintext,
-/// which the destination rejects.
+/// Returns whether the client's proxy sees the Service of the pod `data/es-0`. If the Service is hidden, the proxy
+/// sends plaintext, which the destination rejects.
 #[track_caller]
 fn is_visible(mesh: &Mesh) -> bool {
     let (reason, causes) = mesh.causes("app/client", "10.0.0.5:9000", ClientBytes::Other);
@@ -68,8 +68,8 @@ fn hides_services_that_a_sidecar_does_not_import() {
     }
 }
 
-/// Since Istio 1.31, a `~` before the namespace excludes hosts. Older versions know only `~/*`, which means that
-/// nothing is imported.
+/// Since Istio 1.31, a `~` before the namespace excludes hosts. In older versions, `~` has a meaning only in `~/*`,
+/// which imports nothing.
 #[test]
 fn hides_services_that_a_sidecar_excludes() {
     for (version, hosts, visible) in [
@@ -223,8 +223,8 @@ fn a_destination_rule_that_selects_the_client_replaces_all_others() {
     assert_eq!(mesh.reason("app/client", "10.0.0.5:9000", ClientBytes::Other), Reason::HeadlessTcp);
 }
 
-/// A rule with a `workloadSelector` has no effect on clients in other namespaces. A less specific rule applies to them
-/// instead (`setDestinationRules`).
+/// A rule with a `workloadSelector` has no effect on clients in other namespaces. These clients get a less specific
+/// rule instead (`setDestinationRules` in istiod).
 #[test]
 fn a_destination_rule_with_a_selector_applies_only_in_its_namespace() {
     let mut mesh = mesh_with_export(None);
@@ -241,18 +241,19 @@ fn a_destination_rule_with_a_selector_applies_only_in_its_namespace() {
 #[test]
 fn calls_a_hidden_service_through_a_shared_listener() {
     let mut mesh = mesh_with_export(Some(ExportTo::OwnNamespace));
-    // The HTTP port of `app/seen` creates the listener `0.0.0.0:9000`, which accepts calls to any address. So it also
-    // accepts the call to a pod of the hidden Service `data/es`.
+    // The HTTP port of `app/seen` creates the listener `0.0.0.0:9000`, which accepts calls to any address. So this
+    // listener also accepts the call to a pod of the hidden Service `data/es`.
     mesh.headless("app/seen", &[("http", 9000)], &["app/db-0"]);
     mesh.pod("data/es-0", "10.0.0.5");
     let (reason, causes) = mesh.causes("app/client", "10.0.0.5:9000", http("10.0.0.5"));
     assert_eq!((reason, causes), (Reason::PlaintextToStrict, vec![Cause::ServiceNotVisible, Cause::HostIsPodIp]));
-    // If `Host` names a visible Service, the proxy expects a certificate of that Service, which this pod does not have.
+    // Now `Host` names the visible Service `app/seen`, so the proxy expects a certificate of that Service. The pod
+    // `data/es-0` has no such certificate.
     assert_eq!(mesh.reason("app/client", "10.0.0.5:9000", http("seen")), Reason::IdentityMismatch);
 }
 
-/// ServiceEntries in two namespaces declare the same host. The client's proxy uses only those of one namespace
-/// (`selectServices`).
+/// ServiceEntries in two namespaces declare the same host. The client's proxy uses the ServiceEntries of only one of
+/// these namespaces (`selectServices` in istiod).
 #[test]
 fn uses_one_namespace_for_each_host() {
     let mut mesh = Mesh::strict();

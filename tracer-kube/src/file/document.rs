@@ -5,8 +5,8 @@
 //! lose the line numbers.
 //!
 //! `serde-saphyr` was chosen among the YAML crates for serde. It is maintained, has no unsafe code, and limits the
-//! expansion of aliases. It knows the line of every error, even if a value has the wrong type. Most other crates use
-//! libyaml, translated into unsafe Rust, and many are archived.
+//! expansion of aliases. It reports the line of every error, including type errors. Most other crates use libyaml,
+//! translated into unsafe Rust, and many are archived.
 
 use super::{FactsError, FactsLocation};
 use crate::IstioInstallation;
@@ -28,7 +28,7 @@ pub(super) struct Section<'t> {
 /// The decoded objects of a document.
 pub(super) struct Document {
     pub(super) objects: Vec<Object>,
-    /// The unknown kinds, once for each of their objects.
+    /// The kind of each object that was skipped because its kind is unknown. A kind can occur several times.
     pub(super) unknown_kinds: Vec<String>,
 }
 
@@ -61,7 +61,7 @@ struct HeadMetadata {
     namespace: Option<String>,
 }
 
-/// The action of the second pass for an object or a list.
+/// The action that the second pass takes for an object or a list.
 enum DecodePlan {
     Decode(ObjectKind),
     Skip,
@@ -105,7 +105,8 @@ fn is_marker(line: &str) -> bool {
 /// Decodes the objects of a document. Objects of unknown kinds are skipped, and so are all ConfigMaps except those of
 /// Istio.
 ///
-/// `default_namespace` is the namespace that the caller will give to objects without one.
+/// If an object has no namespace, the caller will put it in `default_namespace`. This function needs that namespace
+/// only to recognize Istio's ConfigMaps.
 pub(super) fn decode(
     section: &Section<'_>,
     default_namespace: &str,
@@ -136,10 +137,10 @@ pub(super) fn decode(
     })
 }
 
-/// Runs the second pass, which decodes the objects. If a value has the wrong type, decodes the objects again and skips
-/// all values of the wrong type.
+/// Runs the second pass, which decodes the objects. If this attempt fails, a second attempt decodes the objects again
+/// and skips all values of the wrong type.
 ///
-/// If that fails too, returns the error of the first attempt.
+/// If the second attempt fails too, returns the error of the first attempt.
 fn decode_objects(
     head: &ObjectHead,
     is_mesh_config: &dyn Fn(&ObjectHead) -> bool,
@@ -154,7 +155,7 @@ fn decode_objects(
     Ok(Document { objects, unknown_kinds })
 }
 
-/// Returns what to do with an object. `list` is the list that contains it.
+/// Returns what to do with an object. If the object is an item of a list such as a PodList, `list` is that list.
 fn plan_decoding(
     head: &ObjectHead,
     list: Option<&ObjectHead>,
@@ -209,7 +210,7 @@ fn yaml_options() -> serde_saphyr::Options {
 /// A decoder that follows the plan for an object or a list.
 struct PlannedDecoder<'p> {
     plan: &'p DecodePlan,
-    /// Whether values of the wrong type are skipped. Otherwise they are errors.
+    /// Whether a value of the wrong type is skipped instead of causing an error.
     skip_invalid: bool,
     objects: &'p mut Vec<Object>,
 }
@@ -281,8 +282,8 @@ impl DocumentError {
         let position = |at: serde_saphyr::Location| Some((at.line().try_into().ok()?, at.column().try_into().ok()?));
         let (line, column) = error.location().and_then(position).unwrap_or((0, 1));
         let why = tracer_text::describe_yaml_error(error);
-        // The text of the error may end with the position of the invalid value. This position is more exact than that
-        // of the object.
+        // The text of the error may end with the position of the invalid value. We prefer this position, because
+        // `error.location()` may only point to the object that contains the value.
         let of_value = why.rsplit_once(POSITION).and_then(|(text, position)| {
             let (line, column) = position.split_once(", column ")?;
             Some(Self { line: line.parse().ok()?, column: column.parse().ok()?, why: text.to_owned() })
@@ -290,7 +291,8 @@ impl DocumentError {
         of_value.unwrap_or(Self { line, column, why })
     }
 
-    /// Adds the position within the file. An error without a line gets the document's first line with content.
+    /// Converts the line within the section to a line within the file. An error about the whole section points to the
+    /// section's first line with content.
     pub(super) fn at(self, location: FactsLocation, section: &Section<'_>) -> FactsError {
         let Self { line, column, why } = self;
         let first = || section.text.lines().position(|line| !is_without_content(line)).map_or(1, |at| at + 1);

@@ -7,7 +7,8 @@ use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// Maximum size of one file, because a device file such as `/dev/zero` is endless. The dump of a cluster is smaller.
+/// Maximum size of one file. A limit is needed because a device file such as `/dev/zero` is endless. The dump of a
+/// whole cluster fits within this limit.
 const MAX_BYTES: u64 = 1 << 30;
 
 /// Standard input, a file or a directory.
@@ -58,7 +59,8 @@ impl FactsLocations {
         stamps
     }
 
-    /// Calls `handle` with each text, in the order of the locations. The files of a directory are sorted by name.
+    /// Calls `handle` with the text of each file or of standard input, in the order of the locations. The files of a
+    /// directory are sorted by name.
     pub(super) fn read(
         &mut self,
         mut handle: impl FnMut(&FactsLocation, &str) -> Result<(), FactsError>,

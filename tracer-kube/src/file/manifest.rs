@@ -18,7 +18,8 @@ pub struct Manifests {
     pub deltas: Vec<Delta>,
     /// The number of objects that are not evaluated, by kind.
     pub ignored: BTreeMap<String, usize>,
-    /// Objects with values that are too large to be read completely. Only the first part of these values is evaluated.
+    /// Objects with values that are too large to be read completely. Only the beginning of each such value is
+    /// evaluated.
     pub partly_read: Vec<UnreadObject>,
 }
 
@@ -60,7 +61,8 @@ const SHORT_NAMES: [(&str, ObjectKind); 12] = [
 ];
 
 impl Manifests {
-    /// Adds the objects of files, directories and standard input (`-`). Objects without a namespace get `namespace`.
+    /// Adds the objects of files, directories and standard input (`-`). The parameter `namespace` is the default for
+    /// objects that have no namespace.
     pub fn read(&mut self, paths: &[PathBuf], namespace: &str, istio: &IstioInstallation) -> Result<(), ManifestError> {
         let mut texts = Vec::new();
         FactsLocations::new(paths)?.read(|location, text| {
@@ -70,7 +72,7 @@ impl Manifests {
         texts.iter().try_for_each(|(location, text)| self.add_text(location, text, namespace, istio))
     }
 
-    /// Adds the objects of a text. Errors name `location` as the place.
+    /// Adds the objects of a YAML or JSON text. `location` is used only in error messages.
     pub fn add_text(
         &mut self,
         location: &FactsLocation,
@@ -104,8 +106,8 @@ impl Manifests {
             namespace.clone_into(&mut metadata.namespace);
         }
         match lower(&ClusterEvent::Applied(Box::new(object)), istio) {
-            // An unreadable value is an error, because the API server would reject it. The exception is a value that is
-            // only too large for mesh-tracer: the API server accepts it.
+            // An unreadable value is an error, because the API server would reject the object. The exception is a value
+            // that merely exceeds mesh-tracer's size limits, because the API server accepts such a value.
             Ok(Some(Delta::UpsertPartly(_, object))) if object.values.iter().any(|value| *value.why != *TOO_LARGE) => {
                 Err(ManifestError::Rejected { place: location.clone(), object })
             }
@@ -122,8 +124,8 @@ impl Manifests {
         }
     }
 
-    /// Adds a deletion. `kind` is written as for kubectl: `Service`, `services` or `svc`. `object` is `namespace/name`,
-    /// or a name in `namespace`.
+    /// Adds a deletion. `kind` is written as for kubectl: `Service`, `services` or `svc`. `object` is written as
+    /// `shop/web` or `web`. In the second form, the parameter `namespace` supplies the namespace.
     pub fn delete(&mut self, kind: &str, object: &str, namespace: &str, istio: &IstioInstallation) {
         let known = find_kind(kind);
         let Some(known) = known else {

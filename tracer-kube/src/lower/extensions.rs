@@ -26,8 +26,8 @@ fn lower_patch(patch: &object::EnvoyPatch) -> facts::EnvoyPatch {
         "HTTP_FILTER" => PatchTarget::HttpFilter,
         "ROUTE_CONFIGURATION" | "VIRTUAL_HOST" | "HTTP_ROUTE" => PatchTarget::Route,
         "CLUSTER" if patch.operation != "ADD" => PatchTarget::Cluster,
-        // These patches change no call by themselves: they add a cluster, define configuration for other patches, or
-        // change settings of the proxy process.
+        // By themselves, these patches affect no call: they add an Envoy cluster, define configuration for other
+        // patches, or change settings of the proxy process.
         "CLUSTER" | "EXTENSION_CONFIG" | "BOOTSTRAP" => PatchTarget::Unused,
         _ => PatchTarget::Other,
     };

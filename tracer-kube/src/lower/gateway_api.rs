@@ -17,8 +17,8 @@ const ISTIO_GROUP: &str = "networking.istio.io";
 pub(super) fn lower_http_route(route: &object::HTTPRoute, values: &mut ValueParser) -> Option<GatewayRoute> {
     let object::HTTPRoute { metadata, spec } = route;
     lower_route(metadata, &spec.parent_refs, values, || {
-        // Objects in manifests lack the defaults that the API server adds: a rule in each route without rules, and the
-        // path prefix `/` in each rule without `matches`.
+        // Objects in manifests lack the defaults that the API server adds, so we add them here. A route without rules
+        // gets one default rule. A rule without `matches` gets the path prefix `/`.
         let default = [object::HttpRouteRule::default()];
         let rules = if spec.rules.is_empty() { &default[..] } else { &spec.rules };
         let rules = rules.iter().map(|rule| {
@@ -59,7 +59,7 @@ pub(super) fn lower_tls_route(route: &object::TLSRoute, values: &mut ValueParser
     })
 }
 
-/// Returns `None` if no parent is a Service or ServiceEntry, or if the rules are invalid.
+/// Returns `None` if the rules are invalid, or if none of the parents is a Service or ServiceEntry.
 fn lower_route(
     metadata: &Metadata,
     parents: &[ParentReference],
@@ -86,7 +86,7 @@ fn lower_parent(parent: &ParentReference, route_namespace: &str) -> Option<Route
     Some(RouteParent { kind, key, port: port.and_then(|port| u16::try_from(port).ok()).filter(|port| *port != 0) })
 }
 
-/// Returns `None` for a filter or backend that istiod rejects.
+/// Returns `None` if the rule has a filter or backend that istiod rejects.
 fn lower_http_rule(
     matches: Vec<HttpMatch>,
     filters: &[RouteFilter],
@@ -99,7 +99,8 @@ fn lower_http_rule(
             "RequestHeaderModifier" | "URLRewrite" => rule.rewrites = true,
             "RequestRedirect" => {
                 let status = filter.request_redirect.as_ref().and_then(|redirect| redirect.status_code);
-                // The API server's default is 302. Objects in manifests lack it.
+                // The API server fills in the default status 302, but objects in manifests have not passed the API
+                // server.
                 rule.redirect = Some(status.and_then(|status| u16::try_from(status).ok()).unwrap_or(302));
             }
             "ResponseHeaderModifier" | "RequestMirror" | "CORS" => {}
@@ -170,7 +171,8 @@ fn lower_http_match(http_match: &object::HttpRouteMatch) -> Option<HttpMatch> {
     })
 }
 
-/// Lowers a match of a GRPCRoute. Service and method are the two segments of the path (`createGRPCURIMatch`).
+/// Lowers a match of a GRPCRoute. The match becomes a condition on the path `/SERVICE/METHOD`, as in istiod's
+/// `createGRPCURIMatch`.
 fn lower_grpc_match(grpc_match: &object::GrpcRouteMatch) -> Option<HttpMatch> {
     let object::GrpcRouteMatch { method, headers } = grpc_match;
     let uri = match method {

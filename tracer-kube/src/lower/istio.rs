@@ -45,8 +45,8 @@ pub(super) fn lower_mesh_config(
     Some(facts::MeshConfig {
         revision: revision.clone(),
         root_namespace: name_or(root_namespace, "istio-system"),
-        // Istio's default is ALLOW_ANY. A policy without a mode replaces this default by REGISTRY_ONLY, the first value
-        // of the enum (`ApplyMeshConfig`).
+        // Without `outboundTrafficPolicy`, Istio uses ALLOW_ANY. If the policy is present but has no mode, Istio uses
+        // REGISTRY_ONLY, the zero value of the enum (`ApplyMeshConfig` in istiod).
         outbound: outbound_traffic_policy.as_ref().map_or(OutboundPolicy::AllowAny, |policy| {
             parse_outbound_policy("outboundTrafficPolicy.mode", &policy.mode, values)
         }),
@@ -138,8 +138,8 @@ fn lower_traffic_policy(policy: &object::TrafficPolicy, values: &mut ValueParser
     }
 }
 
-/// Returns whether the load balancer is `PASSTHROUGH`, which keeps the destination address. All other algorithms choose
-/// an endpoint.
+/// Returns whether the load balancer is `PASSTHROUGH`, which connects to the original destination address. All other
+/// algorithms choose an endpoint.
 fn parse_passthrough(settings: &object::LoadBalancerSettings, values: &mut ValueParser) -> bool {
     let known = [
         ("", false),
@@ -193,7 +193,8 @@ pub(super) fn lower_service_entry(entry: &object::ServiceEntry, values: &mut Val
         hosts: to_names(&spec.hosts),
         addresses,
         ports,
-        // An unknown resolution becomes DNS, which assumes the least about the destination of a connection.
+        // An unknown resolution is treated as DNS, because with DNS the engine assumes the least about where a
+        // connection goes.
         resolution: values
             .parse_enum("spec.resolution", &spec.resolution, &resolutions)
             .unwrap_or(ServiceEntryResolution::Dns),
@@ -266,7 +267,7 @@ pub(super) fn lower_sidecar(sidecar: &object::Sidecar, values: &mut ValueParser)
     }
 }
 
-/// Returns the address of `bind`. A Unix socket has none.
+/// Parses the field `bind` of a listener. Returns `None` if the field is empty or names a Unix socket.
 fn parse_bind(field: &str, text: &str, values: &mut ValueParser) -> Option<IpAddr> {
     if text.is_empty() || text.starts_with("unix:") {
         return None;
@@ -301,7 +302,7 @@ pub(super) fn lower_virtual_service(
     }
 }
 
-/// Lowers a route of a VirtualService in `namespace`.
+/// Lowers an HTTP route. `namespace` is the namespace of its VirtualService.
 fn lower_http_route(
     http_route: &object::VirtualServiceHttpRoute,
     at: usize,
@@ -371,8 +372,8 @@ fn lower_http_match(http_match: &object::HttpMatch, field: &str, values: &mut Va
     }
 }
 
-/// Lowers the conditions on headers or query parameters. A condition without a value or with the regex `*` requires
-/// only that the header or parameter is present (`canBeConvertedToPresentMatch`).
+/// Lowers the conditions on headers or query parameters. If a condition is empty or has the regex `*`, it only requires
+/// the header or parameter to be present (`canBeConvertedToPresentMatch` in istiod).
 fn lower_conditions(
     conditions: &BTreeMap<String, Option<object::StringMatch>>,
     ignores_case: bool,
@@ -436,7 +437,7 @@ fn lower_destinations(
 ) -> Vec<facts::RouteDestination> {
     let mut destinations: Vec<_> =
         destinations.iter().map(|destination| lower_destination(destination, field, values)).collect();
-    // A single destination gets all requests, whatever its weight.
+    // If a route has only one destination, that destination gets all requests, whatever its weight.
     if let [only] = &mut *destinations {
         only.weight = 100;
     }

@@ -1,4 +1,4 @@
-//! Lowers Kubernetes' own objects to facts, apart from pods.
+//! Lowers Kubernetes' own objects to facts. Pods have their own module, `pod`.
 
 use super::pod::image_tag;
 use super::values::{ValueParser, parse_export_to, to_labels, to_name, to_object_key, to_pattern};
@@ -86,7 +86,7 @@ fn lower_service_port(service_port: &object::ServicePort, at: usize, values: &mu
         None | Some(IntOrString::Int(0)) => TargetPort::Number(port),
         Some(IntOrString::Int(number)) => TargetPort::Number(values.check_port(field, *number)?),
         Some(IntOrString::String(text)) if text.is_empty() => TargetPort::Number(port),
-        // The name of a port has at least one letter, so digits alone are a number in quotes.
+        // The name of a port has at least one letter. So a text of only digits, such as "8080", is a port number.
         Some(IntOrString::String(text)) if text.bytes().all(|byte| byte.is_ascii_digit()) => {
             TargetPort::Number(values.parse_port(field, text)?)
         }
@@ -130,11 +130,11 @@ fn lower_endpoint(
     values: &mut ValueParser,
 ) -> Vec<SliceEndpoint> {
     let object::Endpoint { addresses, conditions, target_ref } = endpoint;
-    // The API defines that a missing condition means ready.
+    // According to the API, an endpoint without the condition `ready` counts as ready.
     let ready = conditions.ready.unwrap_or(true);
     let pod = target_ref.as_ref().filter(|target| target.kind == "Pod");
     let pod = pod.map(|pod| match &*pod.namespace {
-        // To save memory, the namespace is stored only if it differs from that of the slice.
+        // To save memory, the pod's namespace is stored only if it differs from the slice's namespace.
         own if own.is_empty() || own == namespace => to_name(&pod.name),
         other => to_pattern(&format!("{other}/{}", pod.name)),
     });

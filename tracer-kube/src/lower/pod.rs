@@ -13,11 +13,11 @@ use tracer_engine::net::Name;
 
 /// The annotation that Istio's injector adds. Its value is JSON with containers, volumes and the revision.
 const INJECTION_STATUS: &str = "sidecar.istio.io/status";
-/// The annotation with the uid of a static pod. The kubelet names the pod's cgroup after this uid. `metadata.uid` is
-/// another uid: that of the mirror pod, which exists only in the API.
+/// The annotation with the uid of a static pod. The kubelet names the pod's cgroup after this uid. The API contains
+/// only a mirror pod for the static pod, and the mirror pod's `metadata.uid` is different.
 ///
 /// The annotation `kubernetes.io/config.hash` has the same value, but users can add it with a false value to any pod.
-/// `kubernetes.io/config.mirror` is safe: if a user adds it to a normal pod, the kubelet deletes the pod.
+/// `kubernetes.io/config.mirror` is safe: if a user adds this annotation to a normal pod, the kubelet deletes the pod.
 const STATIC_POD_UID: &str = "kubernetes.io/config.mirror";
 
 pub(super) fn lower_pod(pod: &object::Pod, values: &mut ValueParser) -> Pod {
@@ -48,7 +48,7 @@ fn lower_template(spec: &PodSpec, values: &mut ValueParser) -> PodTemplate {
     }
 }
 
-/// Returns the named ports in the order in which Kubernetes looks for a name (`podutil.FindPort`).
+/// Returns the named ports in the order in which Kubernetes searches them for a port name (`podutil.FindPort`).
 fn lower_named_ports(spec: &PodSpec, values: &mut ValueParser) -> Vec<NamedPort> {
     let ports = spec.containers.iter().chain(&spec.init_containers).flat_map(|container| &container.ports);
     let lower = |port: &object::ContainerPort| {
@@ -151,7 +151,8 @@ fn lower_ips(status: &PodStatus, values: &mut ValueParser) -> PodIps {
 /// Returns how the pod takes part in the mesh. The result depends on the containers, annotations and labels that Istio
 /// has added to the pod.
 ///
-/// Labels that only request injection are ignored, because they do not change pods that already exist.
+/// Labels that only request injection, such as `sidecar.istio.io/inject`, are ignored, because they do not change pods
+/// that already exist.
 fn lower_enrolment(metadata: &Metadata, spec: &PodSpec, values: &mut ValueParser) -> Enrolment {
     if spec.host_network {
         return Enrolment::None;
@@ -176,7 +177,8 @@ fn lower_enrolment(metadata: &Metadata, spec: &PodSpec, values: &mut ValueParser
         return Enrolment::Gateway;
     }
     let is_capture_off = annotations.get("sidecar.istio.io/interceptionMode") == Some("NONE");
-    // An injected proxy without a capture container is a gateway, unless the mode NONE turns capture off.
+    // A sidecar normally has a capture container (`istio-init` or `istio-validation`), so an injected proxy without
+    // such a container is a gateway. The exception is a sidecar whose interception mode is NONE.
     if capture.is_none() && !is_capture_off {
         return Enrolment::Gateway;
     }
@@ -226,8 +228,8 @@ fn parse_revision(status: &str, values: &mut ValueParser) -> Option<Name> {
     revision.as_deref().and_then(to_optional_name)
 }
 
-/// Returns the workload that a pod belongs to. The pod's labels and the name of its owner are enough, so ReplicaSets
-/// and Jobs are not watched.
+/// Returns the workload that a pod belongs to. The workload follows from the pod's labels and the name of its owner, so
+/// the daemon does not need to watch ReplicaSets and Jobs.
 fn find_workload(metadata: &Metadata) -> Workload {
     let Some(owner) = metadata.owner_references.iter().find(|owner| owner.controller) else {
         return workload("Pod", &metadata.name);
@@ -268,12 +270,13 @@ fn strip_schedule(job: &str) -> Option<&str> {
     (is_scheduled && !cron_job.is_empty()).then_some(cron_job)
 }
 
-/// The sources of a pod's capture rules: the arguments of `istio-iptables`, and annotations for missing arguments.
+/// The sources of a pod's capture rules: the arguments of `istio-iptables`, and the pod's annotations. An annotation is
+/// used only if the corresponding argument is missing.
 ///
-/// The arguments have priority, because they are the rules that were really set. Istio's injector makes the arguments
-/// from annotations and from settings of the mesh.
+/// The arguments have priority, because the iptables rules were really made from them. Istio's injector makes the
+/// arguments from annotations and from settings of the mesh.
 struct CaptureSettings<'t> {
-    /// The values of all flags with one letter. `-k` and `-c` name interfaces, and are not used.
+    /// The values of all one-letter flags. mesh-tracer ignores `-k` and `-c`, which name network interfaces.
     arguments: HashMap<char, &'t str>,
     annotations: &'t Annotations,
 }
@@ -324,9 +327,9 @@ fn lower_capture_rules(args: &[String], annotations: &Annotations, values: &mut 
     }
 }
 
-/// Returns each flag with one letter and the argument after it, as in `-p 15001 -i *`.
+/// Maps each one-letter flag to the argument after it. For example, `-p 15001 -i *` maps `p` to `15001` and `i` to `*`.
 ///
-/// Long flags are ignored. The injector writes their values after `=`, and not as separate arguments.
+/// Long flags are ignored. The injector writes them as `--flag=value`, so there is no separate value to skip.
 fn parse_arguments(args: &[String]) -> HashMap<char, &str> {
     let mut flags = HashMap::new();
     let mut args = args.iter();
@@ -347,11 +350,11 @@ fn list_items(text: &str) -> impl Iterator<Item = &str> {
 
 fn parse_list<T>(setting: Option<CaptureSetting<'_>>, mut parse: impl FnMut(&str, &str) -> Option<T>) -> Vec<T> {
     let Some(CaptureSetting { field, text }) = setting else { return Vec::new() };
-    // istio-iptables also ignores `*` in these lists, as in `-o *`.
+    // Like istio-iptables, we ignore `*` in these lists, as in `-o *`.
     list_items(text).filter(|item| *item != "*").filter_map(|item| parse(&field, item)).collect()
 }
 
-/// Parses a list in which `*` selects everything. A missing setting means `*`, and an empty one selects nothing.
+/// Parses a list in which `*` selects everything. A missing setting means `*`, and an empty setting selects nothing.
 fn parse_selection<T>(setting: Option<CaptureSetting<'_>>, parse: impl FnMut(&str, &str) -> Option<T>) -> Selection<T> {
     match &setting {
         None => Selection::All,

@@ -59,8 +59,8 @@ pub(super) fn lower_authorization_policy(
             })
         }
     };
-    // A rule that has lost a condition matches too many calls. So if any value of the spec was skipped, the action of
-    // the whole policy is unknown.
+    // A value that the decoder skipped may have been a condition of a rule. Without the condition, the rule would match
+    // too many calls. So if any value of the spec was skipped, we treat the policy's action as unknown.
     let is_complete = !metadata.unread.iter().any(|value| value.field.starts_with("spec"));
     let action = action.filter(|_| is_complete).unwrap_or(AuthorizationAction::Unknown);
     Some(facts::AuthorizationPolicy {
@@ -125,7 +125,7 @@ fn lower_operation(operation: &object::RuleOperation) -> Vec<AttributeMatch> {
     ])
 }
 
-/// Returns the conditions that have a value.
+/// Returns a condition for each attribute that has `values` or `not_values`.
 fn collect_conditions<'c>(
     conditions: impl IntoIterator<Item = (Attribute, &'c Vec<String>, &'c Vec<String>)>,
 ) -> Vec<AttributeMatch> {
@@ -191,8 +191,9 @@ fn lower_jwt_rule(rule: &object::JwtRule) -> facts::JwtRule {
     facts::JwtRule {
         issuer: to_pattern(issuer),
         audiences: to_patterns(audiences),
-        // The decoder has replaced each line break by U+FFFD. These characters become spaces, which mean the same as
-        // line breaks in JSON. If the text ends with `…`, the decoder has cut it, so it is no longer JSON.
+        // `jwks` is JSON text, in which the object's decoder has replaced each line break by U+FFFD. We turn these
+        // characters into spaces, to get valid JSON again. A final `…` means that the decoder has truncated the text,
+        // so the keys cannot be used.
         keys: (!jwks.is_empty() && !jwks.ends_with('…')).then(|| jwks.replace(char::REPLACEMENT_CHARACTER, " ").into()),
         from_headers: from_headers.iter().map(header).collect(),
         from_params: to_patterns(from_params),

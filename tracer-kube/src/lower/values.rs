@@ -12,15 +12,15 @@ use tracer_engine::net::Name;
 
 /// A parser for the values of one object, which collects the unreadable values.
 ///
-/// The name of a field is formatted only if its value is unreadable, because a daemon reads hundreds of thousands of
-/// values.
+/// A daemon reads hundreds of thousands of values. To save time, the methods take the name of a field as
+/// `impl Display`, and format it only if the value is unreadable.
 #[derive(Default)]
 pub(super) struct ValueParser {
     unread: Vec<UnreadValue>,
 }
 
 /// The maximum number of unreadable values that are listed for one object. A user can create an object with thousands
-/// of them.
+/// of such values.
 const MAX_UNREAD: usize = 16;
 
 pub(super) fn parse_time(text: &str) -> Option<Timestamp> {
@@ -29,7 +29,8 @@ pub(super) fn parse_time(text: &str) -> Option<Timestamp> {
 }
 
 impl ValueParser {
-    /// Adds an unreadable value. If the list is full, its last entry becomes a note that there are others.
+    /// Adds an unreadable value. If the list is full, its last entry is replaced by a note that more values are
+    /// unreadable.
     pub(super) fn add_unread(&mut self, field: impl Display, value: &str, why: &str) {
         if self.unread.len() < MAX_UNREAD {
             let [field, value, why] =
@@ -64,8 +65,8 @@ impl ValueParser {
 
     /// Parses a list of CIDRs.
     ///
-    /// An empty list matches every address. So if all entries are unreadable, the result must not be empty. It then
-    /// contains only `0.0.0.0`, which is the address of no destination.
+    /// An empty list matches every address. So if all entries are unreadable, the result must not be empty. In that
+    /// case, the result is the single address `0.0.0.0`, which matches no real destination.
     pub(super) fn parse_ranges(&mut self, field: &str, texts: &[String]) -> Vec<IpNet> {
         let mut ranges: Vec<_> = texts
             .iter()
@@ -108,7 +109,7 @@ impl ValueParser {
         self.parse_enum(field, text, &known).unwrap_or(Transport::Tcp)
     }
 
-    /// Parses a value of an enumeration. `known` has the spelling of each value.
+    /// Parses a value of an enumeration. The parameter `known` pairs each valid text with its value.
     pub(super) fn parse_enum<T: Copy>(&mut self, field: impl Display, text: &str, known: &[(&str, T)]) -> Option<T> {
         if let Some((_, value)) = known.iter().find(|(spelling, _)| *spelling == text) {
             return Some(*value);
@@ -158,7 +159,7 @@ pub(super) fn to_names(texts: &[String]) -> Vec<Name> {
     texts.iter().map(|text| to_name(text)).collect()
 }
 
-/// Converts a text that other texts are compared with: an identity, a path or `namespace/host`.
+/// Cleans a pattern of a route or policy, such as an identity, a path or `namespace/host`, and limits its length.
 pub(super) fn to_pattern(text: &str) -> Name {
     tracer_text::pattern(text)
 }
@@ -175,7 +176,8 @@ pub(super) fn to_object_key(metadata: &Metadata) -> ObjectKey {
     ObjectKey { namespace: to_name(&metadata.namespace), name: to_name(&metadata.name) }
 }
 
-/// Parses `exportTo` of an object in `namespace`. Returns `None` for an empty list, where the mesh's default applies.
+/// Parses `exportTo` of an object in `namespace`. Returns `None` for an empty list, which means that the mesh's default
+/// applies.
 pub(super) fn parse_export_to<'t>(values: impl IntoIterator<Item = &'t str>, namespace: &str) -> Option<ExportTo> {
     let values: Vec<_> = values.into_iter().map(str::trim).filter(|value| !value.is_empty()).collect();
     match &*values {

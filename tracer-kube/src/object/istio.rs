@@ -22,8 +22,8 @@ api_structs! {
         traffic_policy: Option<TrafficPolicy>,
         subsets: Vec<Subset>,
     }
-    /// The `workloadSelector` of a DestinationRule. Its labels are in `matchLabels`, but those of every other
-    /// `workloadSelector` are in `labels`.
+    /// The `workloadSelector` of a DestinationRule. It has its labels in the field `matchLabels`. In all other kinds,
+    /// `workloadSelector` has them in the field `labels`.
     WorkloadSelectorLabels {
         match_labels: BTreeMap<String, String>,
     }
@@ -306,7 +306,7 @@ api_structs! {
         r#match: EnvoyMatch,
         patch: PatchOperation,
     }
-    /// How a patch changes its target. The configuration itself is not read.
+    /// How a patch changes its target. The patch's `value`, which contains Envoy configuration, is not read.
     PatchOperation {
         operation: String,
     }
@@ -379,7 +379,7 @@ api_structs! {
         discovery_selectors: Vec<LabelSelector>,
         protocol_detection_timeout: String,
         extension_providers: Vec<ExtensionProvider>,
-        /// Values that were skipped. This field is not a setting of Istio.
+        /// The values that the decoder skipped. mesh-tracer adds this field; it is not a setting of Istio.
         unread: Vec<SkippedValue>,
     }
     FullExtensionProvider {
@@ -392,7 +392,8 @@ api_structs! {
     }
 }
 
-/// A provider of external authorization. `None` stands for any other provider.
+/// An entry of `extensionProviders`. It is `Some` for a provider of external authorization, and `None` for any other
+/// provider, such as one for tracing.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(from = "Option<FullExtensionProvider>")]
 pub struct ExtensionProvider(pub Option<FullExtensionProvider>);
@@ -406,12 +407,12 @@ impl From<Option<FullExtensionProvider>> for ExtensionProvider {
     }
 }
 
-/// The presence of a field whose value the engine does not need.
+/// A marker for a field whose value is dropped. The engine only needs to know that the field is present.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
 pub struct Present;
 
-/// The value of the key `mesh` in a ConfigMap. In the cluster, this value is YAML text. A tape contains the decoded
-/// settings.
+/// The value of the key `mesh` in a ConfigMap. In the cluster, this value is YAML text. In a tape, it is a map of the
+/// decoded settings. Both forms can be deserialized.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 #[serde(transparent)]
 pub struct EmbeddedMeshConfig(pub MeshConfig);
@@ -450,7 +451,7 @@ impl<'de> Deserialize<'de> for EmbeddedMeshConfig {
                     Ok(config) => return Ok(EmbeddedMeshConfig(config.unwrap_or_default())),
                     Err(error) => error,
                 };
-                // If only some values have the wrong type, read all others.
+                // Perhaps only some values have the wrong type. Try again, and skip these values.
                 let tree = serde_saphyr::from_str_with_options::<Value>(text, options()).ok();
                 let read = |from: PathDeserializer<'_, '_, &Value>| {
                     InputGuard::new(MESH_CONFIG_LIMITS).read(from, PhantomData::<MeshConfig>)
@@ -474,8 +475,9 @@ impl<'de> Deserialize<'de> for EmbeddedMeshConfig {
             }
         }
 
-        // `InputGuard` cleans all text of an object, and would replace the line breaks of this YAML. `UNGUARDED`
-        // bypasses it. `visit_str` then guards each setting.
+        // The object is decoded through an `InputGuard`, which cleans all text and would replace the line breaks of
+        // this YAML. `UNGUARDED` bypasses that guard. `visit_str` parses the YAML with a guard of its own, which cleans
+        // each setting.
         from.deserialize_newtype_struct(tracer_text::UNGUARDED, MeshConfigVisitor)
     }
 }

@@ -1,7 +1,7 @@
 //! Kubernetes' own objects, and the metadata that every object has.
 //!
 //! As in Kubernetes, a missing field and null mean the same. Decoding does not check values such as IP addresses. The
-//! module `lower` checks them later, and can then report which object has an invalid value.
+//! module `lower` checks them later, because it can report which object has an invalid value.
 //!
 //! A new field of a Pod, Service, EndpointSlice, Node or Namespace also needs an entry in the tables of `protobuf.rs`.
 
@@ -48,7 +48,8 @@ api_structs! {
         labels: BTreeMap<String, String>,
         annotations: Annotations,
         owner_references: Vec<OwnerReference>,
-        /// The skipped values of the whole object. This field exists only here and in tapes, not in the API.
+        /// The values that the decoder skipped anywhere in the object. mesh-tracer adds this field and writes it to
+        /// tapes. The API has no such field.
         unread: Vec<SkippedValue>,
     }
     OwnerReference {
@@ -202,8 +203,8 @@ pub enum IntOrString {
 
 /// A container without private data.
 ///
-/// Every container keeps its named ports. The proxy's container also keeps its name and image. The containers in
-/// [`Container::CAPTURE`] also keep their name and arguments.
+/// The named ports are kept for every container. The name and image are kept for the proxy's container. The name and
+/// arguments are kept for the containers in [`Container::CAPTURE`].
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(from = "FullContainer")]
 pub struct Container {
@@ -226,7 +227,7 @@ api_structs! {
         name: String,
         image: Option<String>,
         args: Vec<Argument>,
-        /// This field of [`Container`] exists only in tapes, not in the API.
+        /// The API has no such field. It is read from tapes, which contain a serialized [`Container`].
         lacks_arguments: bool,
         ports: Vec<ContainerPort>,
     }
@@ -237,17 +238,17 @@ api_structs! {
     }
 }
 
-/// An argument of a container. The arguments of an application can be long scripts, and are not kept. So their text does
-/// not count towards the size limit of the pod.
+/// An argument of a container. The arguments of an application can be long scripts, and are not kept. Because they are
+/// dropped after decoding, the text of an argument does not count towards the size limit of the pod.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct Argument(#[serde(deserialize_with = "tracer_text::uncounted_text")] String);
 
 impl Container {
     pub const PROXY: &str = "istio-proxy";
-    /// Containers whose arguments define which traffic the sidecar captures. `istio-init` sets the iptables rules for
-    /// this, and `istio-validation` checks the rules that the CNI plugin has set.
+    /// Containers whose arguments define which traffic the sidecar captures. `istio-init` sets the iptables rules. If
+    /// the CNI plugin sets the rules instead, `istio-validation` checks them.
     pub const CAPTURE: [&str; 2] = ["istio-init", "istio-validation"];
-    /// The limit for all arguments of a container in [`Container::CAPTURE`], in bytes.
+    /// The maximum total size of the arguments of a container in [`Container::CAPTURE`], in bytes.
     const MAX_ARGUMENTS: usize = 16 << 10;
 }
 
@@ -272,8 +273,8 @@ impl From<FullContainer> for Container {
     }
 }
 
-/// The container of istiod, with its image and the settings that change the configuration of proxies. All other
-/// containers of the pod are stored empty.
+/// The container of istiod, with its image and the settings that change the configuration of proxies. Every other
+/// container of the pod is decoded to an empty struct.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(from = "FullIstiodContainer")]
 pub struct IstiodContainer {

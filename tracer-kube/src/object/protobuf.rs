@@ -1,9 +1,9 @@
-//! Protobuf, the binary encoding of Kubernetes' own objects. It costs the API server about half of the processor time
-//! that JSON costs.
+//! Protobuf, the binary encoding of Kubernetes' own objects. The API server needs about half as much processor time for
+//! protobuf as for JSON.
 //!
 //! A protobuf message has numbers instead of field names. The tables below map these numbers to the names in JSON, so
-//! that the same structs can be decoded from both formats. Default values, such as 0 and an empty text, are skipped,
-//! because the API server omits them in JSON.
+//! that the same structs can be decoded from both formats. The API server omits default values, such as 0 and an empty
+//! text, in JSON. To get the same result, this decoder skips them too.
 
 use super::{Object, ObjectKind};
 use jiff::Timestamp;
@@ -12,10 +12,10 @@ use serde::de::{DeserializeSeed, Deserializer, Error as _, MapAccess, SeqAccess,
 use serde::forward_to_deserialize_any;
 use std::borrow::Cow;
 
-/// The first bytes of a response in this encoding. They are followed by a message that contains the type of the content
-/// and the content itself.
+/// The first bytes of a response in this encoding. They are followed by an envelope: a message with one field for the
+/// type of the content, and one for the content itself.
 const MAGIC: &[u8] = b"k8s\0";
-/// The number of the field with the content.
+/// The number of the envelope's field that has the content.
 const CONTENT: u64 = 2;
 
 /// The fields that are read from a message. Each has its number in the API group's `generated.proto`, its name in JSON,
@@ -27,11 +27,11 @@ enum FieldType {
     Text,
     Number,
     Bool,
-    /// Like `Bool`, but `false` and a missing value differ.
+    /// Like `Bool`, but `false` is not skipped as a default, because a missing value has another meaning.
     OptionalBool,
-    /// A message with a time, which is a text in JSON.
+    /// A time. It is a message in protobuf, and a text in JSON.
     Time,
-    /// A message that is a number or a text in JSON.
+    /// A value such as `targetPort`. It is a message in protobuf, and a number or a text in JSON.
     IntOrString,
     Message(Fields),
     List(&'static FieldType),
@@ -44,7 +44,7 @@ const STATUS: Fields =
     &[(3, "message", Text), (4, "reason", Text), (5, "details", Message(STATUS_DETAILS)), (6, "code", Number)];
 const STATUS_DETAILS: Fields = &[(5, "retryAfterSeconds", Number)];
 
-/// The part of an object that identifies it and its version.
+/// The fields that identify an object and its version.
 const HEAD: Fields = &[(
     1,
     "metadata",
@@ -172,7 +172,7 @@ impl<'de> ProtobufMessage<'de> {
         Some(bytes.map(|bytes| Self { bytes, fields }))
     }
 
-    /// Returns the part of an object that identifies it.
+    /// Returns a message that decodes only the fields in `HEAD` from the bytes of an object.
     pub(crate) fn object_head(bytes: &'de [u8]) -> Self {
         Self { bytes, fields: HEAD }
     }
@@ -200,10 +200,11 @@ impl<'de> Deserializer<'de> for ProtobufMessage<'de> {
     }
 }
 
-/// Splits a list into its objects while the list arrives.
+/// Splits a list response, such as a PodList, into its objects while the response is still arriving.
 #[derive(Default)]
 pub(crate) struct ProtobufList {
-    /// The number of bytes of the list that were not taken yet. `None` before the list begins.
+    /// The number of bytes of the list that `take_object` has not consumed yet. `None` until the length of the list has
+    /// arrived.
     missing: Option<u64>,
     version: String,
 }
@@ -214,8 +215,8 @@ impl ProtobufList {
         (self.missing == Some(0)).then_some(&self.version)
     }
 
-    /// Removes the next object from the received bytes, and returns its message. `None` means that it has not arrived
-    /// completely, or that there are no more objects.
+    /// Removes the next object from the received bytes, and returns its message. Returns `None` if the object has not
+    /// arrived completely, or if the list has ended.
     pub(crate) fn take_object<'b>(&mut self, received: &mut &'b [u8]) -> Option<&'b [u8]> {
         let mut rest = *received;
         if self.missing.is_none() {
@@ -237,7 +238,7 @@ impl ProtobufList {
     }
 }
 
-/// Removes everything before the list, and returns the length of the list in bytes.
+/// Removes `MAGIC` and the part of the envelope before the list, and returns the length of the list in bytes.
 fn take_list_head(rest: &mut &[u8]) -> Result<u64, Error> {
     *rest = rest.strip_prefix(MAGIC).ok_or_else(truncated)?;
     while take_number(rest)? != CONTENT << 3 | 2 {
@@ -274,7 +275,7 @@ fn take_field<'de>(rest: &mut &'de [u8]) -> Result<Option<(u64, EncodedValue<'de
 }
 
 fn take_number(rest: &mut &[u8]) -> Result<u64, Error> {
-    /// A number of 64 bits has at most this many bytes, with seven bits each.
+    /// The maximum length of a 64-bit varint. Each byte carries seven bits of the number.
     const MAX_BYTES: usize = 10;
     let mut number = 0;
     for at in 0..MAX_BYTES {
@@ -328,8 +329,8 @@ fn find_bytes(message: &[u8], number: u64) -> Result<&[u8], Error> {
 }
 
 fn find_text(message: &[u8], number: u64) -> Result<Cow<'_, str>, Error> {
-    // In protobuf, the API server also sends texts that are not valid UTF-8. In JSON, it replaces the invalid bytes in
-    // the same way as here.
+    // In protobuf, the API server may send texts that are not valid UTF-8. We replace the invalid bytes by U+FFFD, as
+    // the API server does when it sends JSON.
     Ok(String::from_utf8_lossy(find_bytes(message, number)?))
 }
 
@@ -371,7 +372,8 @@ impl<'de> MapAccess<'de> for MessageFields<'de> {
 }
 
 impl MessageFields<'_> {
-    /// Skips the following fields with this number, which are the other elements of the same list or map.
+    /// Advances past the next fields as long as they have this number. Protobuf encodes a list or map as one field for
+    /// each element, and all these fields have the same number.
     fn skip_fields(&mut self, number: u64) -> Result<(), Error> {
         let mut after = self.rest;
         while let Some((next, _)) = take_field(&mut after)?

@@ -1,16 +1,17 @@
 //! Decodes objects in which some values have the wrong type. Only these values are skipped.
 //!
-//! The API server checks most types, but none within a ConfigMap. Manifests from files may contain anything.
+//! The API server checks the types of most values, but it does not check the YAML text inside a ConfigMap. Manifests
+//! from files may contain anything.
 
 use super::SkippedValue;
 use serde_json::{Error, Value};
 use serde_path_to_error::{Deserializer, Path, Segment, Track};
 use std::collections::HashMap;
 
-/// The number of failed attempts to decode an object before larger parts are removed. After each of the first 16
-/// failures, one invalid value is corrected. After each of the next 16, a whole field is removed, such as
-/// `metadata.labels`. After each later one, a whole part is removed, such as `spec`. Without these limits, a hostile
-/// object would be decoded thousands of times.
+/// Each failed attempt to decode an object is followed by a repair. After this number of attempts, the repairs become
+/// coarser. The first 16 repairs each correct or remove one invalid value. The next 16 each remove a second-level
+/// field, such as `metadata.labels`. All later repairs remove a top-level field, such as `spec`. Without these steps, a
+/// hostile object would be decoded thousands of times.
 const ATTEMPTS: usize = 16;
 
 /// One step of a path to a value.
@@ -22,14 +23,15 @@ enum PathKey<'p> {
 /// Calls `decode` until it succeeds. After each failure, corrects the value that caused the failure: turns a number or
 /// a boolean into a string, and removes any other value.
 ///
-/// Returns the result and the values that were removed. Fails if `value` itself has the wrong type.
+/// Returns the result and the values that were removed. Fails if `value` as a whole has the wrong type, for example if
+/// it is a string instead of an object.
 pub(super) fn decode_valid_values<T>(
     mut value: Value,
     decode: impl Fn(Deserializer<'_, '_, &Value>) -> Result<T, Error>,
 ) -> Result<(T, Vec<SkippedValue>), Error> {
     let mut skipped = Vec::new();
-    // The number of items that were removed from each list. In `value`, the indexes of all later items are lower by
-    // this number than in the original object.
+    // The number of items that were removed from each list, by the path of the list. A removal shifts the later items
+    // forward, so `format_path` adds this number to get an item's index in the original object.
     let mut removed_items: HashMap<String, usize> = HashMap::new();
     let mut attempts = 0;
     loop {

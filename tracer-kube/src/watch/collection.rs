@@ -16,7 +16,7 @@ use tracer_system::clock;
 use tracer_text::read_json;
 
 /// The API versions of Istio and the Gateway API, in order of preference. mesh-tracer reads only fields that are the
-/// same in all versions. The newest version comes first, because servers will support it for the longest time.
+/// same in all versions. The newest version comes first, because it will stay supported the longest.
 const VERSIONS: [&str; 5] = ["v1", "v1beta1", "v1alpha3", "v1alpha2", "v1alpha1"];
 
 /// The pods that are watched.
@@ -25,7 +25,8 @@ pub enum PodScope {
     All,
     /// The pods of one node.
     Node(String),
-    /// The pods of this node, and all pods of each namespace that the connections of this node need.
+    /// The pods of the named node. When a connection on that node needs the facts of a namespace, all pods of this
+    /// namespace are watched too.
     OnDemand(String),
 }
 
@@ -42,7 +43,8 @@ pub(super) struct ApiCollection {
 }
 
 impl ApiCollection {
-    /// Returns the collections that are watched from the start. Facts on demand add others later.
+    /// Returns the collections that are watched from the start. With `PodScope::OnDemand`, the collections of single
+    /// namespaces are added later.
     pub(super) fn all(istio: &IstioInstallation, pods: &PodScope) -> Vec<Self> {
         let mut all = Vec::new();
         for kind in ObjectKind::ALL {
@@ -129,7 +131,7 @@ pub(super) fn config_map_names(istio: &IstioInstallation) -> impl Iterator<Item 
     names_by_revision(istio, "istio")
 }
 
-/// Returns the names of istiod's Deployments, which are requested by name too.
+/// Returns the names of istiod's Deployments. Like Istio's ConfigMaps, they are requested by name.
 pub(super) fn deployment_names(istio: &IstioInstallation) -> impl Iterator<Item = String> {
     names_by_revision(istio, "istiod")
 }
@@ -145,9 +147,10 @@ fn names_by_revision(istio: &IstioInstallation, prefix: &'static str) -> impl It
 
 /// The discovery of custom kinds and their versions.
 ///
-/// The server lists all kinds of a group together. For a short time, every kind that this list lacks counts as missing,
-/// without another request. So a cluster without Istio costs one request for each group, and not one for each kind. For
-/// a kind that exists, the list is requested each time.
+/// Discovery returns all kinds of an API group together, and the result is cached for a short time. If the cached
+/// result lacks a kind, the kind counts as missing, and no new request is sent. So a cluster without Istio costs one
+/// request for each group, and not one for each kind. If the cached result has the kind, the cache is bypassed and the
+/// group is requested again.
 #[derive(Clone)]
 pub(super) struct ApiDiscovery {
     client: Client,
@@ -158,7 +161,7 @@ pub(super) struct ApiDiscovery {
 #[derive(Clone)]
 struct DiscoveredGroup {
     requested: Ktime,
-    /// The names of the group's collections by version.
+    /// The plural names of the group's kinds, such as `sidecars`, for each API version.
     versions: BTreeMap<&'static str, BTreeSet<String>>,
 }
 
@@ -195,7 +198,8 @@ impl ApiDiscovery {
 
     /// Returns the version to request, or `None` if the server lacks the kind.
     ///
-    /// Only the list of the existing kinds proves that a kind is missing. A 404 can have other reasons.
+    /// A kind counts as missing only if discovery succeeds and does not list it. A 404 is no proof, because it can have
+    /// other causes.
     pub(super) async fn find_version(&self, kind: ObjectKind) -> Result<Option<&'static str>, ApiError> {
         let mut groups = self.groups.lock().await;
         let now = clock::ktime();

@@ -25,7 +25,8 @@ use tracing::{info, warn};
 pub enum ApiTarget {
     /// The ServiceAccount of the pod that this program runs in.
     InCluster,
-    /// A context of a kubeconfig. Without `file`, `KUBECONFIG` names the files, and the default is `~/.kube/config`.
+    /// A context of a kubeconfig. If `file` is `None`, the files in the environment variable `KUBECONFIG` are read, or
+    /// by default `~/.kube/config`.
     Kubeconfig { file: Option<PathBuf>, context: Option<String> },
 }
 
@@ -85,7 +86,7 @@ struct CurrentClient {
     created: Ktime,
 }
 
-/// An error of a request, with a kind that decides what to do next.
+/// An error of a request. Its `ApiErrorKind` decides what to do next.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ApiError {
     pub(crate) kind: ApiErrorKind,
@@ -98,7 +99,7 @@ pub(crate) enum ApiErrorKind {
     Unreachable,
     /// The server's certificate is invalid, for example because the configured authority did not sign it.
     Certificate,
-    /// The server does not know the credentials.
+    /// The server does not accept the credentials (401).
     Unauthorized,
     /// The account lacks a permission.
     Forbidden,
@@ -114,7 +115,7 @@ pub(crate) enum ApiErrorKind {
 }
 
 impl ApiTarget {
-    /// Reads the configuration. It may have new credentials each time.
+    /// Reads the configuration. Each call may return new credentials.
     async fn read_config(&self) -> Result<Config, ApiTargetError> {
         let mut config = match self {
             ApiTarget::InCluster => Config::incluster().map_err(ApiTargetError::NoPod)?,
@@ -160,7 +161,8 @@ fn kubeconfig_error(error: KubeconfigError, place: &str) -> ApiTargetError {
     }
 }
 
-/// Returns a client with the credentials of the target. This takes some time if the target has a credential plugin.
+/// Returns a client with the credentials of the target. If the kubeconfig names a credential plugin, this function runs
+/// the plugin, which can be slow.
 pub(crate) async fn create_client(target: &ApiTarget) -> Result<Client, ConnectError> {
     create_client_with(target, Client::try_from).await
 }
@@ -190,7 +192,7 @@ impl ApiConnection {
         Ok(Arc::new(Self { target, timing, current, renewal: tokio::sync::Mutex::default() }))
     }
 
-    /// Checks that the API server answers and knows the credentials.
+    /// Checks that the API server answers and accepts the credentials.
     ///
     /// `ConnectError::Unreachable` may be temporary. All other errors last until the configuration is changed.
     pub async fn check_access(self: &Arc<Self>) -> Result<(), ConnectError> {
@@ -205,7 +207,7 @@ impl ApiConnection {
         Err(match kind {
             ApiErrorKind::Certificate => ConnectError::Certificate { url, why },
             ApiErrorKind::Unauthorized => ConnectError::Unauthorized { url, why },
-            // The server knows the credentials, and that is enough here.
+            // A 403 or 404 shows that the server has accepted the credentials, which is all that this check needs.
             ApiErrorKind::Forbidden | ApiErrorKind::NotFound => return Ok(()),
             _ => ConnectError::Unreachable { url, why },
         })
@@ -229,7 +231,7 @@ impl ApiConnection {
         Client::new(service.boxed_clone(), "default")
     }
 
-    /// Sends a request, and repeats it if the credentials were refused and could be read again.
+    /// Sends a request. If the server refuses the credentials, tries to renew them and repeats the request once.
     async fn send(&self, request: Request<Body>) -> Result<Response<Body>, kube::Error> {
         let repeated = copy_request(&request)?;
         let CurrentClient { client, created } = self.current();
@@ -240,17 +242,18 @@ impl ApiConnection {
         self.send_once(&self.current().client, repeated).await
     }
 
-    /// Sends a request and waits for the head of the response. The reader of the body has a timeout of its own.
+    /// Sends a request and waits for the head of the response. The timeout covers only the head: the code that reads
+    /// the body has its own timeout.
     async fn send_once(&self, client: &Client, request: Request<Body>) -> Result<Response<Body>, kube::Error> {
         let timeout = || kube::Error::Service(format!("no answer within {:?}", self.timing.idle_timeout).into());
         tokio::time::timeout(self.timing.idle_timeout, client.send(request)).await.map_err(|_| timeout())?
     }
 
-    /// Reads the credentials again, and returns whether to repeat the request. `refused` is the time at which the
-    /// refused credentials were read.
+    /// Reads the credentials again, and returns whether to repeat the request. The parameter `refused` identifies the
+    /// credentials that the server refused: it is the time at which they were read.
     ///
-    /// If another task has already replaced these credentials, returns `true` without reading. If they are younger than
-    /// `credentials_reload`, returns `false`.
+    /// If another task has already replaced these credentials, returns `true` without reading. If the refused
+    /// credentials were read less than `ApiTiming::credentials_reload` ago, returns `false`.
     async fn renew_credentials(&self, refused: Ktime) -> bool {
         let _lock = self.renewal.lock().await;
         let created = self.current().created;

@@ -1,4 +1,4 @@
-//! The protocol of one watched collection: a list, and then a watch from the version of the list.
+//! The protocol of one watched collection: a list, and then a watch from the resource version of the list.
 //!
 //! After an error, a watch continues from the last version that it received. The collection is listed again only if its
 //! list was interrupted, or if the server no longer has the changes since that version.
@@ -22,26 +22,27 @@ use tracing::debug;
 
 /// Objects in one page of a list, as in client-go.
 const PAGE_OBJECTS: u32 = 500;
-/// Maximum size of a page. A larger page is requested again with fewer objects.
+/// Maximum size of a page. If a page is larger, it is requested again with fewer objects.
 const MAX_PAGE_BYTES: usize = 16 << 20;
-/// The annotation of the bookmark after the last object of a streaming list.
+/// The annotation on the bookmark that marks the end of a streaming list.
 const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
 
 /// The objects and changes of one collection.
 pub(super) struct ListWatch {
     requests: CollectionRequests,
     streaming: bool,
-    /// Whether a list without streaming is one response in protobuf. Otherwise it has pages in JSON. For each page,
-    /// the API server goes through all remaining objects. So 20,000 Services cost the server 0.3 s in one response, but
-    /// 1.4 s in 40 pages.
+    /// The form of a list that is not streamed: one response in protobuf (`true`), or pages in JSON (`false`). Pages
+    /// are expensive, because the API server goes through all remaining objects for each page. For example, 20,000
+    /// Services cost the server 0.3 s in one response, but 1.4 s in 40 pages.
     protobuf: bool,
-    /// Whether the next list has pages, because the previous list failed as a single response.
+    /// Whether the next list is requested in pages, because an attempt to read a list in one response failed.
     retries_with_pages: bool,
-    /// The number of lists that failed as a single response. After the second failure, all lists have pages.
+    /// The number of failed attempts to read a list in one response. After the second failure, all later lists are
+    /// requested in pages.
     failed_responses: u32,
     page_objects: u32,
-    /// Whether the server refused the last watch because its version was too old (410). Any event of a watch resets
-    /// this.
+    /// Whether the server refused the last watch because its version was too old (410). The flag is cleared as soon as
+    /// a later watch works.
     was_too_old: bool,
     state: ListWatchState,
 }
@@ -61,7 +62,8 @@ pub(super) enum ListWatchEvent {
     ListComplete,
     Changed(RawObject),
     Deleted(RawObject),
-    /// The watch works, although nothing has changed: the server sent a bookmark, or ended the watch after some time.
+    /// The watch works, although nothing has changed: the server sent a bookmark, or ended the watch normally after it
+    /// had been open for a while.
     Alive,
 }
 
@@ -89,9 +91,9 @@ enum ListWatchState {
 
 /// The continuation after a page.
 enum NextPage {
-    /// Another page. The token of the first page is `None`.
+    /// The `continue` token for the request of the next page. The first page needs no token.
     Token(Option<String>),
-    /// No further page. The list has this version.
+    /// The last page has been received. The string is the resource version of the list.
     End(String),
 }
 
@@ -170,7 +172,7 @@ impl ListWatch {
         self.was_too_old
     }
 
-    /// Returns the next event. After an error, the caller decides how long to wait before the next call.
+    /// Returns the next event. After an error, the caller must wait before it calls this method again.
     pub(super) async fn next(&mut self) -> Result<ListWatchEvent, ApiError> {
         loop {
             if let Some(event) = self.advance().await? {
@@ -179,7 +181,8 @@ impl ListWatch {
         }
     }
 
-    /// Takes one step. Returns `None` if the step has no event.
+    /// Takes one step of the state machine. Returns `None` if the step produces no event. The state falls back to
+    /// `Start` unless the step sets a new state.
     async fn advance(&mut self) -> Result<Option<ListWatchEvent>, ApiError> {
         match std::mem::replace(&mut self.state, ListWatchState::Start) {
             ListWatchState::Start if self.streaming => self.open_streaming_list().await,
@@ -248,7 +251,7 @@ impl ListWatch {
 
     async fn read_list(&mut self, mut objects: ObjectStream) -> Result<Option<ListWatchEvent>, ApiError> {
         // The API server ends a response after a minute, which may be too short for the whole list. So after a failure,
-        // the next list has pages, each of which is a response of its own.
+        // the next list is requested in pages, because each page is a separate response with its own minute.
         let object = objects.next(RawObject::from_protobuf).await.inspect_err(|_| {
             self.retries_with_pages = true;
             self.failed_responses += 1;
@@ -306,10 +309,12 @@ impl ListWatch {
         }
     }
 
-    /// Begins again with a list, because the server no longer has the version of the watch. `state` is already `Start`.
+    /// Begins again with a list, because the server no longer has the version of the watch. `advance` has already set
+    /// `self.state` to `Start`.
     ///
-    /// Returns `error` if this happens twice without a working watch in between, so that the caller waits before the
-    /// next list. The server may be so slow that the version of every list is too old as soon as the list is complete.
+    /// If the previous watch was refused for the same reason, returns `error`, so that the caller waits before the next
+    /// list. A server can be so slow that the version of every list is already too old when the list is complete.
+    /// Without the wait, we would send such a server one list request after another.
     fn begin_again(&mut self, error: ApiError) -> Result<(), ApiError> {
         if std::mem::replace(&mut self.was_too_old, true) { Err(error) } else { Ok(()) }
     }
@@ -324,8 +329,9 @@ impl ListWatch {
         let max_silence = 2 * self.requests.timing.watch_duration + self.requests.timing.idle_timeout;
         let event = match tokio::time::timeout(max_silence, events.next()).await {
             Ok(Some(Ok(event))) => event,
-            // The server ended the watch, or the connection was closed. With HTTP/2, a closed connection is an error of
-            // the stream. If the watch was open for some time, such an end is normal. The next call opens a new watch.
+            // The server ended the watch, or the connection was closed. With HTTP/2, a closed connection appears as the
+            // error `ReadEvents`. Both cases are normal if the watch was open for longer than `min_backoff`. The next
+            // step opens a new watch.
             Ok(None | Some(Err(kube::Error::ReadEvents(_))))
                 if clock::ktime().since(opened) > self.requests.timing.min_backoff =>
             {
@@ -379,7 +385,8 @@ impl CollectionRequests {
         ApiResponse::open(client, request, protobuf, timing.idle_timeout).await
     }
 
-    /// Opens a watch from `version`. With `initial_events`, it begins with all objects.
+    /// Opens a watch from `version`. With `initial_events`, the watch is a streaming list: the server first sends all
+    /// existing objects.
     async fn open_events(&self, version: &str, initial_events: bool) -> Result<EventStream, ApiError> {
         let Self { client, path, field_selector, timing } = self;
         let seconds = add_jitter(timing.watch_duration).as_secs().try_into().unwrap_or(u32::MAX);
@@ -402,7 +409,8 @@ impl RawObject {
         Self::new(head.unwrap_or_default(), RawContent::Protobuf(bytes.into()))
     }
 
-    /// Creates the object. If its metadata is invalid, the name is empty, and `lower` rejects the object.
+    /// Creates the object. If the object's metadata could not be decoded, `head` is the default value, so the name is
+    /// empty.
     fn new(head: RawObjectHead, content: RawContent) -> Self {
         let RawObjectMetadata { name, namespace, creation_timestamp, resource_version } = head.metadata;
         let created = creation_timestamp.unwrap_or_default();
@@ -418,8 +426,8 @@ impl RawObject {
         ClusterEvent::Deleted { object: self.reference(kind), created: self.created.clone() }
     }
 
-    /// Decodes the object, or returns the reason why it is invalid. Skips values of the wrong type if the rest is
-    /// valid.
+    /// Decodes the object, or returns the reason why it is invalid. In JSON, values of the wrong type are skipped if
+    /// the rest of the object is valid.
     pub(super) fn decode(&self, kind: ObjectKind) -> Result<Object, String> {
         let text = match &self.content {
             RawContent::Json(text) => text.get(),

@@ -1,7 +1,7 @@
 //! The permissions that the daemon needs.
 //!
-//! The rules for reading are made from the collections that are watched. So the manifest, the error that names a
-//! missing rule, and the requests themselves always agree.
+//! The rules for read access are generated from the collections that are watched. So three things always agree: the
+//! daemon's requests, the RBAC manifest, and the rule that an error message asks the user to add.
 
 use super::collection::{ApiCollection, PodScope, config_map_names, deployment_names};
 use crate::IstioInstallation;
@@ -18,7 +18,7 @@ pub(crate) struct RbacRule {
     verbs: Vec<&'static str>,
 }
 
-/// The parameters of `manifests/base/rbac.yaml`.
+/// The parameters from which an RBAC manifest such as `manifests/base/rbac.yaml` is generated.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Rbac {
     /// Namespace of the ServiceAccount.

@@ -13,7 +13,7 @@ use serde::Deserialize;
 use std::io::Write;
 use std::time::Duration;
 
-/// The maximum size of an object in a response. The API server accepts only much smaller objects.
+/// The maximum size of an object in a response. This is far above the API server's own limit for an object.
 const MAX_OBJECT_BYTES: usize = 16 << 20;
 
 /// A successful response, which is read while it arrives.
@@ -28,7 +28,7 @@ pub(super) struct ApiResponse {
 pub(super) struct ObjectStream {
     response: ApiResponse,
     list: ProtobufList,
-    /// The number of bytes at the beginning of the content that belong to earlier objects.
+    /// The number of bytes at the beginning of the response's buffer that have already been consumed.
     position: usize,
 }
 
@@ -40,7 +40,8 @@ enum DecompressedContent {
 impl ApiResponse {
     /// Sends a request and waits for the head of the response.
     ///
-    /// With `protobuf`, the content may be protobuf or JSON. Otherwise it is JSON.
+    /// If `protobuf` is `true`, the request asks for protobuf, but the server may still answer in JSON. If it is
+    /// `false`, the answer is always JSON.
     pub(super) async fn open(
         client: &Client,
         mut request: Request<Vec<u8>>,
@@ -49,7 +50,7 @@ impl ApiResponse {
     ) -> Result<Self, ApiError> {
         request.headers_mut().insert(ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
         if protobuf {
-            // A server or proxy that does not know the first format answers in the second one.
+            // A server or proxy that does not support protobuf answers in JSON.
             let accept = HeaderValue::from_static("application/vnd.kubernetes.protobuf, application/json");
             request.headers_mut().insert(ACCEPT, accept);
         }
@@ -84,7 +85,7 @@ impl ApiResponse {
         Ok(Some(std::mem::take(self.content.received())))
     }
 
-    /// Waits for more content. Returns `false` if it is complete.
+    /// Waits for more content. Returns `false` at the end of the response.
     async fn read_more(&mut self) -> Result<bool, ApiError> {
         let timeout =
             |_| ApiError::new(ApiErrorKind::Unreachable, format!("no data for {:?} during a list", self.idle_timeout));
@@ -94,7 +95,7 @@ impl ApiResponse {
                 received.extend_from_slice(&data);
                 return Ok(true);
             }
-            // Without `flush`, the decoder keeps the last part of the data for itself.
+            // Without `flush`, the last part of the decompressed data would stay in the decoder's internal buffer.
             (Some(Ok(data)), DecompressedContent::Gzip(decoder)) => {
                 decoder.write_all(&data).and_then(|()| decoder.flush()).map(|()| true)
             }

@@ -12,7 +12,8 @@ use tokio::sync::mpsc::channel;
 use tracer_engine::mesh::facts::Delta;
 use tracing::info;
 
-/// The number of times that `read_once` checks for progress within the duration `patience`.
+/// `read_once` gives up after a time without progress: its parameter `patience`. This is the number of checks for
+/// progress within that time.
 const CHECKS: u32 = 15;
 
 /// The facts of the whole cluster.
@@ -80,7 +81,7 @@ impl ClusterWatch {
 /// The part of the cluster that has been read.
 #[derive(Default)]
 struct Snapshot {
-    /// Kinds whose initial list is not complete, except forbidden kinds.
+    /// The kinds whose initial list `read_once` is still waiting for. It does not wait for forbidden kinds.
     incomplete: BTreeSet<ObjectKind>,
     synced: Vec<ObjectKind>,
     objects: BTreeMap<ObjectRef, Delta>,
@@ -137,8 +138,8 @@ impl Snapshot {
         }
     }
 
-    /// Returns whether some collections of this kind are forbidden, and its other collections are complete. Such a kind
-    /// is never reported as synced.
+    /// Returns whether at least one collection of this kind is forbidden, and all its other collections are complete.
+    /// Such a kind is never reported as synced, so `read_once` must stop waiting for it.
     fn is_partly_forbidden(&self, kind: ObjectKind, watch: &ClusterWatch) -> bool {
         let collections = ApiCollection::all(&watch.istio, &watch.pods);
         let states = || {
@@ -155,7 +156,8 @@ impl Snapshot {
         self.objects.len() + self.facts.unreadable.len()
     }
 
-    /// Returns two numbers that grow with the progress. Objects that are sent again do not count.
+    /// Returns the number of objects that were read, and the number of kinds that are finished. An object that the
+    /// server sends twice counts once.
     fn progress(&self) -> (usize, usize) {
         (self.object_count(), ObjectKind::ALL.len() - self.incomplete.len())
     }

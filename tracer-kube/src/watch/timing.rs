@@ -7,8 +7,8 @@ use std::time::Duration;
 /// The timeouts and delays of all requests to one API server.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ApiTiming {
-    /// The delay after the first failure. Each further failure doubles the delay. A watch that ends within
-    /// `min_backoff` is a failure too.
+    /// The delay after the first failure. Each further failure doubles the delay. If a watch ends less than
+    /// `min_backoff` after it was opened, this also counts as a failure.
     pub min_backoff: Duration,
     pub max_backoff: Duration,
     /// The delay before a kind that is missing or forbidden is requested again.
@@ -16,11 +16,11 @@ pub struct ApiTiming {
     /// The minimum time between two reads of the credentials. If the API server rejects credentials that were read less
     /// than this time ago, the request fails without another read.
     pub credentials_reload: Duration,
-    /// The longest time without data in a response. For a watch, twice `watch_duration` is added, because a
-    /// watch without changes can be silent until it ends.
+    /// The longest wait for more data of a response. For a watch, the limit is `idle_timeout + 2 * watch_duration`,
+    /// because the server may send nothing for the whole duration of the watch.
     pub idle_timeout: Duration,
-    /// The duration after which the server should end a watch. With the random part, the duration is up to twice as
-    /// long.
+    /// The duration after which the server should end a watch. Each request asks for a random duration between this
+    /// value and twice this value.
     pub watch_duration: Duration,
 }
 
@@ -66,8 +66,8 @@ pub(super) fn add_jitter(min: Duration) -> Duration {
     min.mul_f64(1.0 + random_fraction())
 }
 
-/// Returns a random number from 0 to 1. It comes from the random keys of a hash map, because the standard library has
-/// no other source of random numbers.
+/// Returns a random number from 0 to 1. It comes from `RandomState`, the randomly seeded hasher of `HashMap`, because
+/// the standard library has no other source of random numbers.
 fn random_fraction() -> f64 {
     use std::hash::{BuildHasher, RandomState};
     RandomState::new().hash_one(0) as f64 / u64::MAX as f64

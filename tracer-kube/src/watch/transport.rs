@@ -13,8 +13,8 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 use tower::{BoxError, ServiceBuilder};
 
-/// The number of connections with HTTP/2. An API server accepts 100 requests at a time on each of them, and a daemon
-/// has up to 550 watches.
+/// The number of connections with HTTP/2. One is not enough: an API server accepts 100 concurrent requests on a
+/// connection, and a daemon has up to 550 watches.
 const CONNECTIONS: usize = 8;
 /// The interval of pings on a connection. If the server does not answer a ping, all requests of the connection fail.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -35,7 +35,8 @@ pub(super) fn build_client(config: Config) -> kube::Result<Client> {
     let connector = https.enable_all_versions().wrap_connector(connector);
     let mut builder = legacy::Client::builder(TokioExecutor::new());
     builder.timer(TokioTimer::new()).http2_keep_alive_interval(CHECK_INTERVAL);
-    // No timeout, because the pool would drop a connection without new requests, even if watches still use it.
+    // The pool counts a connection as idle if it gets no new requests, even if watches still use it. With an idle
+    // timeout, the pool would drop such a connection.
     builder.pool_idle_timeout(None);
     let clients: [legacy::Client<_, Body>; CONNECTIONS] = std::array::from_fn(|_| builder.build(connector.clone()));
     let request_count = Arc::new(AtomicUsize::new(0));

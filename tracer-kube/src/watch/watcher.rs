@@ -30,7 +30,8 @@ pub(super) struct CollectionWatcher {
     unsynced: SyncCounter,
     /// Whether the initial list of this collection is complete.
     synced: bool,
-    /// Whether an object was sent. If so, the next list must also report which objects were deleted.
+    /// Whether this watcher has sent any object to `updates`. If so, the next list must also report which objects were
+    /// deleted.
     has_sent_objects: bool,
     state: Option<WatchState>,
     backoff: Backoff,
@@ -40,7 +41,7 @@ pub(super) struct CollectionWatcher {
 #[derive(Clone)]
 pub(super) struct SyncCounter {
     remaining: Arc<AtomicUsize>,
-    /// The event that reports that all lists are complete.
+    /// The event to send when all lists are complete.
     event: ClusterEvent,
     /// Notified after `event` was sent.
     reported: Arc<Notify>,
@@ -64,10 +65,10 @@ impl SyncCounter {
 /// The receiver of the updates was dropped, so the watcher ends.
 struct ReceiverDropped;
 
-/// The reason why a collection is no longer followed.
+/// The reason why the watcher stopped listing and watching its collection.
 enum FollowEnd {
     ReceiverDropped,
-    /// The server no longer has the collection in this version.
+    /// The server no longer serves the collection in this API version.
     NotFound,
 }
 
@@ -102,7 +103,7 @@ impl CollectionWatcher {
         while let Err(FollowEnd::NotFound) | Ok(()) = self.find_and_follow().await {}
     }
 
-    /// Finds the version of the collection, and watches the collection while it exists.
+    /// Finds the API version of the collection, and watches the collection as long as the server serves that version.
     async fn find_and_follow(&mut self) -> Result<(), FollowEnd> {
         let version = if self.collection.is_custom() {
             match self.discovery.find_version(self.collection.kind).await {
@@ -122,8 +123,9 @@ impl CollectionWatcher {
     }
 
     async fn follow(&mut self, mut list_watch: ListWatch) -> Result<(), FollowEnd> {
-        // The names of the listed objects. The receiver removes all objects of this collection that are not in the
-        // list, because they were deleted. The first list needs no names, because the receiver has no objects yet.
+        // The names of the listed objects. The receiver of the updates uses the names to find deleted objects: it
+        // removes every object of this collection that the list lacks. The first list needs no names, because the
+        // receiver has no objects yet.
         let mut keys = None;
         let mut is_listing = false;
         loop {
@@ -157,7 +159,8 @@ impl CollectionWatcher {
                     self.send_object(&object).await?;
                 }
                 Ok(ListWatchEvent::Deleted(object)) => {
-                    // A streaming list can contain deletions too. Then the state remains `Listing`.
+                    // A deletion can arrive in the middle of a streaming list. In that case, the state must remain
+                    // `Listing`.
                     if !is_listing {
                         self.confirm_watch().await?;
                     }
@@ -204,7 +207,7 @@ impl CollectionWatcher {
         self.set_synced().await
     }
 
-    /// Reports that the server lacks the kind, and that no object of it remains.
+    /// Reports that the server lacks the kind. If objects were sent earlier, an empty relist removes them.
     async fn report_not_served(&mut self) -> Result<(), ReceiverDropped> {
         self.backoff.reset();
         if std::mem::take(&mut self.has_sent_objects) {
@@ -215,8 +218,9 @@ impl CollectionWatcher {
         self.set_synced().await
     }
 
-    /// Records that the initial list of this collection is complete. If it was the last missing list of its kind or
-    /// namespace, reports the kind or namespace as synced.
+    /// Records that the initial list of this collection is complete. The collections of a kind share a `SyncCounter`,
+    /// and so do the collections of a namespace that is watched on demand. The last collection to complete its list
+    /// reports the kind or namespace as synced.
     async fn set_synced(&mut self) -> Result<(), ReceiverDropped> {
         if !std::mem::replace(&mut self.synced, true)
             && let Some(event) = self.unsynced.complete_one()
@@ -267,7 +271,7 @@ impl CollectionWatcher {
             WatchState::Forbidden { .. } | WatchState::Failing { .. } => warn!("{watched}: {state}"),
         }
         self.state = Some(state.clone());
-        // The status has one line for each kind, so it cannot show the watches of single namespaces.
+        // The output of `status` has one line for each kind, so it cannot show the watches of single namespaces.
         if self.collection.namespace.is_some() {
             return Ok(());
         }

@@ -1,4 +1,5 @@
-//! The application that makes calls: the process inside the pod, and the handle with which the mesh controls it.
+//! The application that makes calls. `run_client` is the process inside the pod, and `Mesh` controls this process
+//! through a `ClientHandle`.
 
 use std::collections::HashMap;
 use std::io::{self, Write};
@@ -50,7 +51,7 @@ struct CallReply {
     result: CallResult,
 }
 
-/// The channels on which callers wait for results, by token.
+/// The channel for the result of each call in progress, by the call's token.
 type PendingResults = Arc<Mutex<HashMap<u64, SyncSender<CallResult>>>>;
 
 /// The mesh's handle on a client process.
@@ -103,8 +104,8 @@ impl PendingCall {
     }
 }
 
-/// Passes each result to its caller. When the client ends, the channels close, and callers that still wait get an
-/// error.
+/// Reads the client's replies, and sends each result to the `PendingCall` with the same token. When the client process
+/// ends, every call that has no result yet gets an error.
 fn deliver_results(stdout: ChildStdout, pending: &PendingResults) {
     for line in io::BufRead::lines(io::BufReader::new(stdout)) {
         let Ok(line) = line else { break };
@@ -114,7 +115,7 @@ fn deliver_results(stdout: ChildStdout, pending: &PendingResults) {
         };
         let sender = pending.lock().unwrap_or_else(PoisonError::into_inner).remove(&token);
         if let Some(sender) = sender {
-            // The receiver is gone if its caller has stopped waiting.
+            // Sending fails if the `PendingCall` was dropped. In that case, the result is no longer needed.
             let _given_up = sender.send(result);
         }
     }
@@ -166,9 +167,9 @@ async fn make_call(command: &CallCommand) -> CallResult {
 
 /// Connects, and stores the local address in `local`.
 ///
-/// The address is read while the connect is in progress, because a failed connect clears it. A call of `bind` would set
-/// the address earlier. But the kernel would then choose the port differently than for an application that does not
-/// call `bind`.
+/// The address is read while the connect is in progress, because a failed connect clears it. We could learn the address
+/// earlier by calling `bind` first. But ordinary clients do not call `bind`, and the kernel chooses the local port
+/// differently for a bound socket.
 async fn connect(to: SocketAddr, local: &mut Option<SocketAddr>) -> io::Result<TcpStream> {
     let socket = Socket::new(Domain::for_address(to), Type::STREAM.nonblocking().cloexec(), Some(Protocol::TCP))?;
     match socket.connect(&to.into()) {
@@ -228,8 +229,8 @@ fn exchange_failure(error: &anyhow::Error, stats: &StreamStats) -> CallEnding {
     }
 }
 
-/// Returns the TLS error inside an `io::Error`. The error chain lacks it, because `io::Error::source` skips the wrapped
-/// error.
+/// Returns the TLS error that an `io::Error` wraps. `anyhow::Error::chain` does not list the TLS error, because
+/// `io::Error::source` skips the wrapped error.
 fn find_tls_error<'a>(cause: &'a (dyn std::error::Error + 'static)) -> Option<&'a rustls::Error> {
     cause.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref()
 }

@@ -1,5 +1,5 @@
-//! The application that answers calls on the ports of its pod: the process inside the pod, and the handle with which
-//! the mesh controls it.
+//! The application that answers calls on the ports of its pod. `ServerArgs::run` is the process inside the pod, and
+//! `Mesh` controls this process through a `ServerHandle`.
 
 use std::collections::{BTreeMap, HashSet};
 use std::convert::Infallible;
@@ -28,7 +28,7 @@ use crate::pod::{Pod, PodName};
 use crate::run::Run;
 use crate::tls;
 
-/// A query to the server: which of these requests did it receive?
+/// A query that asks the server which of these tokens it has seen in a request.
 #[derive(Debug, Serialize, Deserialize)]
 struct ReceivedQuery {
     tokens: Vec<u64>,
@@ -91,7 +91,7 @@ impl ServerHandle {
     }
 }
 
-/// The maximum size of a request of the lab's clients, in bytes.
+/// The maximum size, in bytes, of a request that the lab's clients send.
 const MAX_REQUEST: usize = 1024;
 
 #[derive(Args)]
@@ -156,8 +156,8 @@ impl ServerApp {
     async fn serve_connection(self: Arc<Self>, behavior: PortBehavior, mut stream: TcpStream) -> Result<()> {
         match behavior {
             PortBehavior::Http => {
-                // A request that is not HTTP also counts as received, because the application reads its bytes before it
-                // rejects them.
+                // Look for the token before the HTTP parser runs. A request that is not HTTP must count as received
+                // too: the parser rejects it, but it has reached the application.
                 let mut first = [0; MAX_REQUEST];
                 let length = stream.peek(&mut first).await?;
                 self.record_token(find_token(&first[..length]));

@@ -1,8 +1,8 @@
 //! `guest-init`: the first process of a virtual machine that `cargo xtask vm` boots.
 //!
 //! It mounts the file systems, runs the programs of `/plan.json` one after the other, and powers off. All output goes
-//! to the second serial port, because the kernel writes to the first. The lines of `guest-init` itself begin with
-//! `guest: `, and `xtask/src/vm/guest.rs` parses them.
+//! to the second serial port, because the kernel writes to the first. `guest-init` begins its own lines with the prefix
+//! `guest: `, and `xtask/src/vm/guest.rs` parses these lines.
 
 use std::ffi::CStr;
 use std::fs::{self, File};
@@ -22,7 +22,8 @@ const PROGRAM_FOLDER: &str = "/bin";
 
 fn main() {
     if let Err(error) = mount_all().and_then(|()| run_and_report()) {
-        // The second serial port may be missing. stderr is the first serial port, which the kernel has opened.
+        // The second serial port may be missing, so print to stderr. The kernel has connected stderr to the first
+        // serial port.
         eprintln!("guest: failed {error:#}");
     }
     if let Err(error) = reboot(RebootCommand::PowerOff) {
@@ -67,7 +68,7 @@ fn run_program(port: &mut File, GuestProgram { name, argv }: &GuestProgram) -> R
     Ok(())
 }
 
-/// The file systems, each with its mount point. `mount` takes the name as both source and type.
+/// The file systems to mount, as pairs of type and mount point. `mount_all` also passes the type as the source.
 const MOUNTS: [(&str, &str); 7] = [
     ("proc", "/proc"),
     ("sysfs", "/sys"),

@@ -13,10 +13,11 @@ use crate::kubernetes::{ApiClient, render_kubeconfig, service_account_keys};
 use crate::programs::NodePrograms;
 use crate::tls::{CertificateAuthority, SignedCertificate, distinguished_name};
 
-/// The image of the pods' sandboxes. Its program only has to keep running.
+/// The image of each pod's sandbox (the pause container). A sandbox only needs a program that keeps running, so busybox
+/// is enough.
 const SANDBOX_IMAGE: &str = "localhost/busybox:1";
 
-/// The settings of a node. Its first process reads them from a JSON file.
+/// The settings of a node. The node's first process, `tracer-lab cluster-node`, reads them from a JSON file.
 #[derive(Serialize, Deserialize)]
 pub(super) struct NodeSettings {
     pub(super) number: u8,
@@ -205,7 +206,8 @@ pub(super) fn controller_programs(folder: &Path) -> [KubernetesProgram; 2] {
     ]
 }
 
-/// Returns the programs that run on every node. `node_folder` has kubelet.yaml and proxy.yaml.
+/// Returns the programs that run on every node. Their configuration files, kubelet.yaml and proxy.yaml, are in
+/// `node_folder`.
 pub(super) fn node_programs(folder: &Path, number: u8, node_folder: &Path) -> [KubernetesProgram; 2] {
     let kubelet = vec![
         format!("--config={}", node_folder.join("kubelet.yaml").display()),
@@ -223,8 +225,8 @@ pub(super) fn node_programs(folder: &Path, number: u8, node_folder: &Path) -> [K
 
 pub(super) const ADMIN: &str = "admin";
 
-/// The users with a kubeconfig, except the kubelets. An entry has the name of the file, and the user's name and group
-/// in the API.
+/// The users with a kubeconfig, except the kubelets. Each entry is (name of the kubeconfig file, user name in the API,
+/// group in the API).
 const USERS: [(&str, &str, &str); 4] = [
     (ADMIN, ADMIN, "system:masters"),
     ("controller-manager", "system:kube-controller-manager", ""),
@@ -300,12 +302,13 @@ pub(super) fn admin_client(folder: &Path) -> ApiClient {
     ApiClient::new(format!("{API_ADDRESS}:6443"), ca_file(folder), &token(ADMIN))
 }
 
-/// Returns a user's token. It need not be secret, because only this machine can reach the cluster.
+/// Returns a user's token. The token is easy to guess. That is acceptable, because only this machine can reach the
+/// cluster.
 fn token(user: &str) -> String {
     format!("{user}-token")
 }
 
-/// Returns the first address of the Services' range, which belongs to `kubernetes.default`.
+/// Returns the cluster IP of the Service `kubernetes.default`: the first address in `SERVICE_RANGE`.
 fn first_service_address() -> Ipv4Addr {
     Ipv4Addr::from_bits(SERVICE_RANGE.network().to_bits() + 1)
 }

@@ -30,7 +30,8 @@ pub struct NodeArgs {
 const PRIVATE_FOLDERS: [&str; 4] = ["/run", "/var/lib", "/var/log", "/opt"];
 
 /// Kernel settings that kubelet requires. Changing them would affect the whole machine. So the lab leaves them
-/// unchanged, and mounts files with these values over those in `/proc/sys`.
+/// unchanged, and only fakes them for kubelet: it mounts a file with the required value over each setting in
+/// `/proc/sys`.
 const FAKE_SYSCTLS: [(&str, &str); 6] = [
     ("vm/overcommit_memory", "1"),
     ("vm/panic_on_oom", "0"),
@@ -70,7 +71,8 @@ fn set_up_mounts(node: &NodeSettings) -> Result<()> {
             .with_context(|| format!("cannot mount a tmpfs on {folder}"))?;
     }
     let node_folder = node.node_folder();
-    // These folders are on the machine's disk. In a tmpfs, containerd would keep every image in memory.
+    // `/var/lib` is now a tmpfs, in which containerd's images would use up memory. So bind folders from the machine's
+    // disk into it.
     for (what, target) in
         [("kubelet", "/var/lib/kubelet"), ("containerd", "/var/lib/containerd"), ("networks", "/var/lib/cni")]
     {
@@ -171,8 +173,8 @@ pub struct RuncArgs {
 }
 
 impl RuncArgs {
-    /// Replaces this process by runc, after removing the limits from the container's configuration. Does nothing for
-    /// `runc update`, which only changes limits.
+    /// Removes the limits from the container's configuration, and replaces this process with the real runc.
+    /// `runc update` only changes limits, so for that subcommand this function skips runc and returns `None`.
     pub fn run(self) -> Result<Option<Infallible>> {
         let Self { runc, args } = self;
         if args.iter().any(|arg| arg == "update") {

@@ -78,7 +78,8 @@ impl ClusterManifests {
     }
 }
 
-/// Returns the virtual addresses of a Service. Its ports are matched to those of the `EndpointSlice` by name.
+/// Returns the virtual addresses of a Service. The target of each Service port is the port with the same name in
+/// `ports`, which come from the Service's `EndpointSlice`.
 fn virtual_ips_of(spec: &ObjectSpec, ports: &[ServicePort], endpoints: &[SliceEndpoint]) -> Vec<VirtualIp> {
     let Some(ip) = spec.cluster_ip.as_deref().and_then(|ip| ip.parse().ok()) else { return Vec::new() };
     let ready = endpoints.iter().filter(|endpoint| endpoint.conditions.ready);

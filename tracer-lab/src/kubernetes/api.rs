@@ -67,7 +67,8 @@ impl ApiClient {
         self.request("DELETE", &api_path(object)?, "application/json", now).await?.object().map(drop)
     }
 
-    /// Deletes a namespace. It must also be finalized here, because no controller runs.
+    /// Deletes a namespace, and removes its finalizer. In a real cluster a controller removes the finalizer, but this
+    /// API server runs without controllers.
     pub async fn delete_namespace(&self, name: &str) -> Result<()> {
         let namespace = json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": name } });
         self.delete(&namespace).await?;
@@ -129,7 +130,7 @@ fn tls_config(ca: &PathBuf) -> Result<ClientConfig> {
 /// - the API group
 /// - the kind
 /// - the plural, which is part of the paths in the API
-/// - the name in etcd, or `None` if it is the plural
+/// - the resource's name in the keys of etcd, or `None` if the keys use the plural
 /// - whether the objects have a namespace
 struct Resource(&'static str, &'static str, &'static str, Option<&'static str>, bool);
 
@@ -199,8 +200,8 @@ pub fn parse_objects(text: &str) -> Result<Vec<Value>> {
     Ok(documents.into_iter().filter(|document| !document.is_null()).flat_map(unpack).collect())
 }
 
-/// Reads Istio's CustomResourceDefinitions, which `cargo xtask setup` has downloaded. Adds those of the Gateway API,
-/// without their schemas.
+/// Reads Istio's CustomResourceDefinitions, which `cargo xtask setup` has downloaded. Also returns definitions for the
+/// kinds of the Gateway API, with a schema that accepts any object.
 pub fn read_istio_crds() -> Result<Vec<Value>> {
     let file = programs::istio_crds_file();
     let text = fs::read_to_string(&file)
@@ -240,7 +241,8 @@ pub(super) fn api_path(object: &Value) -> Result<String> {
     })
 }
 
-/// Returns the key of an object in etcd. Only keys of custom resources and their definitions contain the group.
+/// Returns the key of an object in etcd. The key contains the API group only if the object is a custom resource or a
+/// CustomResourceDefinition.
 pub(super) fn storage_key(object: &Value) -> Result<String> {
     let resource = resource_of(object)?;
     let name = object_name(object)?;

@@ -37,7 +37,7 @@ impl Etcd {
         Self { socket }
     }
 
-    /// Writes many objects, and returns their number. Clients that watch them receive ordinary events.
+    /// Writes many objects, and returns their number. The API server sends ordinary watch events for these objects.
     pub async fn seed(&self, objects: impl IntoIterator<Item = Value>) -> Result<usize> {
         let mut batches: [Vec<Value>; WRITERS] = Default::default();
         let mut count = 0;
@@ -62,13 +62,13 @@ impl Etcd {
         Ok(count)
     }
 
-    /// Writes one object. Successive calls write in order, while `seed` writes in parallel.
+    /// Writes one object. Use this function if the order of the writes matters, because `seed` writes in parallel.
     pub async fn put(&self, object: &Value) -> Result<()> {
         let value = serde_json::to_vec(object)?;
         self.session().await?.put(&storage_key(object)?, &value).await
     }
 
-    /// Stores any bytes in place of an object.
+    /// Stores `value` under the key of `object`. The bytes need not be a valid object.
     pub async fn put_bytes(&self, object: &Value, value: &[u8]) -> Result<()> {
         self.session().await?.put(&storage_key(object)?, value).await
     }
@@ -83,8 +83,8 @@ impl Etcd {
     pub async fn clear(&self) -> Result<()> {
         let mut session = self.session().await?;
         for prefix in storage_prefixes() {
-            // The range includes `key` but not `range_end`. For `/registry/pods/` it ends at `/registry/pods0`, because
-            // `0` follows `/` in ASCII.
+            // etcd deletes from `key` up to, but not including, `range_end`. To cover all keys with the prefix,
+            // increment its last byte. For example, the range for `/registry/pods/` ends at `/registry/pods0`.
             let mut end = prefix.clone().into_bytes();
             if let Some(last) = end.last_mut() {
                 *last += 1;

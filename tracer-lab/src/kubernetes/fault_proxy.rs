@@ -44,9 +44,10 @@ pub enum Fault {
     },
     /// Refuses streaming lists, like a server that does not support them.
     NoStreamingLists,
-    /// Answers requests for objects outside of the core API group with 404, although discovery lists their kinds.
+    /// Answers with 404 when a client requests objects outside of the core API group. Discovery still lists the kinds
+    /// of these objects.
     MissingKinds,
-    /// Refuses every page of a list after the first, like a server whose continue token has expired.
+    /// Serves only the first page of each list. Later pages get status 410, as if the continue token had expired.
     ExpiredLists,
 }
 
@@ -72,8 +73,8 @@ struct ProxyState {
 type ProxyResponse = Response<BoxBody<Bytes, std::io::Error>>;
 
 impl FaultProxy {
-    /// Starts a proxy for the server of `api`. Each request keeps the credentials of its sender. The token of `api` is
-    /// not used.
+    /// Starts a proxy in front of the API server that `api` connects to. The proxy forwards each request with the
+    /// credentials of its sender, and ignores the token of `api`.
     pub async fn start(api: ApiClient) -> Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await.context("no free port on 127.0.0.1")?;
         let address = listener.local_addr()?.to_string();
@@ -103,7 +104,7 @@ impl FaultProxy {
         self.shared.with_state(|state| state.requests.clone())
     }
 
-    /// Returns the number of forwarded body bytes so far.
+    /// Returns how many bytes of response bodies the proxy has forwarded so far.
     pub fn bytes(&self) -> u64 {
         self.shared.with_state(|state| state.bytes)
     }
@@ -148,7 +149,8 @@ impl ProxyShared {
             Fault::Status { code, retry_after } => status_response(code, retry_after),
             Fault::NoStreamingLists if path.contains("sendInitialEvents") => status_response(422, None),
             Fault::ExpiredLists if path.contains("continue=") => status_response(410, None),
-            // Shorter paths, such as `/apis/GROUP/VERSION`, are discovery.
+            // Paths up to `/apis/GROUP/VERSION` are discovery requests, which must succeed. Longer paths request
+            // objects.
             Fault::MissingKinds if path.starts_with("/apis/") && path.split('/').count() > 4 => {
                 status_response(404, None)
             }

@@ -14,12 +14,12 @@ use tokio::time::{sleep, timeout};
 
 use crate::run;
 
-/// The maximum time until a program is ready. An idle machine needs 3 s, and a busy one 10 s. With 100,000 pods in
-/// etcd, the start takes 20 s.
+/// The maximum time to wait until a program is ready. The start takes 3 s on an idle machine, and 10 s on a busy one.
+/// With 100,000 pods in etcd, the start takes 20 s.
 const TIMEOUT: Duration = Duration::from_mins(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A process of the API server. Dropping this value kills it.
+/// A running etcd or kube-apiserver. Dropping this value kills the process.
 pub(super) struct ServerProcess {
     child: Child,
     name: &'static str,
@@ -76,8 +76,8 @@ impl ServerProcess {
     }
 }
 
-/// Polls until `condition` is true. To wait for a process of this module, use `ServerProcess::wait_until`, which also
-/// fails as soon as the process ends.
+/// Polls until `condition` is true. To wait until a `ServerProcess` is ready, use `ServerProcess::wait_until`, which
+/// also fails as soon as the process ends.
 pub(crate) async fn wait_until(description: &str, condition: impl AsyncFn() -> Result<bool>) -> Result<()> {
     let done = async {
         while !condition().await? {
@@ -102,8 +102,9 @@ const CLEANUP_SCRIPT: &str = r#"cat; until rm -rf -- "$0" 2>/dev/null; do :; don
 
 /// A temporary folder that is removed when this value is dropped, or when this process ends.
 ///
-/// Tests keep their API server in a `static`, which Rust never drops. So a shell process removes the folder when its
-/// stdin closes. Its stdin is a pipe from this process, which the kernel closes when this process ends.
+/// Tests keep their API server in a `static`, which Rust never drops. So `Drop` alone cannot remove the folder.
+/// Instead, a shell runs `CLEANUP_SCRIPT`, with a pipe from this process as its stdin. When this process ends, the
+/// kernel closes the pipe, and the shell removes the folder.
 pub(crate) struct TempFolder {
     path: PathBuf,
     cleaner: Child,
@@ -111,8 +112,8 @@ pub(crate) struct TempFolder {
 }
 
 impl TempFolder {
-    /// Creates the folder below the machine's temporary folder, whose path is short. The folder contains sockets, and
-    /// the path of a socket has at most 108 characters.
+    /// Creates the folder in the machine's temporary directory, such as `/tmp`. The path must be short, because the
+    /// folder will contain Unix sockets, whose paths are limited to 108 characters.
     pub(crate) fn create() -> Result<Self> {
         static FOLDERS: AtomicU32 = AtomicU32::new(0);
         let number = FOLDERS.fetch_add(1, Ordering::Relaxed);
@@ -126,7 +127,7 @@ impl TempFolder {
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null());
-        // Ctrl-C must end the test and not the cleanup.
+        // The shell gets its own process group, so that Ctrl-C ends only the test and the cleanup still runs.
         let mut cleaner = cleaner.process_group(0).spawn().context("cannot start sh")?;
         let cleaner_stdin = cleaner.stdin.take();
         Ok(Self { path, cleaner, cleaner_stdin })

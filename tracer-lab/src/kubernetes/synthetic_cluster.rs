@@ -33,7 +33,7 @@ impl SyntheticCluster {
             .chain((0..self.pods).map(move |number| self.pod(number)))
     }
 
-    /// Returns a pod. It belongs to the Service `number % services`.
+    /// Returns the pod with this number. The pod belongs to the Service with the number `number % services`.
     pub fn pod(self, number: u32) -> Value {
         let service = number % self.services;
         let (namespace, app) = (self.namespace_of(service), app_name(service));
@@ -106,8 +106,8 @@ impl SyntheticCluster {
         })
     }
 
-    /// Returns the `IPAddress` object that reserves the cluster IP of a Service. If these objects were missing, the API
-    /// server would be busy with repairs every three minutes.
+    /// Returns the `IPAddress` object that reserves the cluster IP of a Service. Every three minutes, the API server
+    /// creates each such object that is missing. In a large cluster, that would keep it busy.
     fn cluster_ip_object(self, service: u32) -> Value {
         json!({
             "apiVersion": "networking.k8s.io/v1", "kind": "IPAddress",
@@ -205,8 +205,8 @@ fn policies(number: u32) -> Vec<Value> {
         "apiVersion": "security.istio.io/v1", "kind": "PeerAuthentication",
         "metadata": metadata(0, "default"), "spec": { "mtls": { "mode": "STRICT" } },
     })];
-    // Each rule is for a different Service. A large cluster has 200 namespaces, and each of them contains every 200th
-    // Service. So all five Services are in this namespace.
+    // Each rule is for a different Service of this namespace, assuming that the cluster has 200 namespaces, as the
+    // largest one does. For example, namespace 3 then contains the Services 3, 203, 403 and so on.
     for rule in 0..5 {
         let host = format!("{}.{namespace}.svc.cluster.local", app_name(number + rule * 200));
         policies.push(json!({
@@ -283,7 +283,7 @@ const ISTIO_INIT_ARGS: [&str; 17] = [
     "15090,15021,15020",
 ];
 
-/// Returns `managedFields` like those of a Deployment's pod. They are a large part of each generated pod.
+/// Returns `managedFields` like those of a Deployment's pod. They make up a large part of each generated pod's JSON.
 fn managed_fields() -> Value {
     json!([
         {

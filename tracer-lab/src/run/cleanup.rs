@@ -17,7 +17,7 @@ use rustix::io::Errno;
 use super::{LOCK, RUNS_FOLDER, lock_runs};
 use crate::isolation;
 
-/// How long to wait for killed processes. They end late if they wait for a disk.
+/// How long to wait for killed processes to end. A process that is blocked in disk I/O does not end at once.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A run that was removed because its owner had died.
@@ -45,9 +45,9 @@ pub fn remove_dead_runs() -> Result<Vec<RemovedRun>> {
 
 /// Removes everything that belongs to a run.
 ///
-/// The cgroup comes first: its removal kills the processes, which keep the namespaces alive. The folder comes last,
-/// because it has the run's lock file. If an earlier step fails, the next cleanup finds this file unlocked, counts the
-/// run as dead and removes the rest.
+/// The cgroup is removed first, because this step kills the processes, and a namespace exists as long as it has a
+/// process. The folder is removed last, so that the run's lock file remains if an earlier step fails. After the owner
+/// has ended, the next cleanup finds this file unlocked, counts the run as dead and removes the rest.
 pub(crate) fn remove_run(run: &str) -> Result<RemovedRun> {
     isolation::remove_cgroup(&isolation::cgroup2_mount()?.join(run), TIMEOUT)?;
     let mut namespaces = 0;
@@ -66,8 +66,8 @@ pub(crate) fn remove_run(run: &str) -> Result<RemovedRun> {
     }
 }
 
-/// Returns the run's name at the start of `name`, such as `mt1f3a-12` in `mt1f3a-12-search.es-0`. It consists of `mt`,
-/// the owner's process ID in hexadecimal, `-` and a number.
+/// Returns the run's name at the start of `name`, such as `mt1f3a-12` in `mt1f3a-12-search.es-0`. A run's name consists
+/// of `mt`, the owner's process ID in hexadecimal, `-` and a number.
 fn run_prefix(name: &str) -> Option<&str> {
     let (pid, rest) = name.strip_prefix("mt")?.split_once('-')?;
     let number = rest.split('-').next()?;
@@ -76,8 +76,8 @@ fn run_prefix(name: &str) -> Option<&str> {
     Some(&name[.."mt".len() + pid.len() + "-".len() + number.len()])
 }
 
-/// Returns whether the owner of a run is alive. A living owner holds the lock. If the lock file is gone, the process id
-/// in the run's name decides.
+/// Returns whether the owner of a run is alive. A living owner holds the lock. If the lock file is gone, the owner
+/// counts as alive if a process with the ID in the run's name exists.
 pub(crate) fn is_run_alive(run: &str) -> Result<bool> {
     let path = Path::new(RUNS_FOLDER).join(run).join(LOCK);
     match File::open(&path) {

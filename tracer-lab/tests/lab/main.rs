@@ -26,8 +26,8 @@ fn mesh_options() -> MeshOptions {
 fn check_recorded_calls(name: &str) {
     let mesh = start_mesh(name);
     let results = mesh.call_all(mesh.calls(), Duration::from_millis(60)).unwrap();
-    // An application counts as a receiver only if it has read or sent data. If neither side sends anything, the result
-    // does not show whether the call reached an application, so such a call is not checked.
+    // The lab knows that a call reached a server only from the client's token or from the server's banner. If both
+    // sides stay silent, this evidence is missing, so the test skips the call.
     let is_silent = |call: &Call, result: &CallResult| {
         call.request.send == ClientProtocol::None && result.ending == CallEnding::TimedOut && result.connected.is_some()
     };

@@ -1,4 +1,5 @@
-//! Tests that a run leaves nothing behind. After SIGKILL, its processes end, and `tracer-lab clean` removes the rest.
+//! Tests that a run leaves nothing behind. If `tracer-lab` is killed with SIGKILL, the run's processes must still end,
+//! and `tracer-lab clean` must remove the rest.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -72,7 +73,8 @@ fn interrupt_when(is_far_enough: impl Fn(&Remains) -> bool) {
         assert_eq!(lab.try_wait().unwrap(), None, "tracer-lab ended before it could be interrupted");
     }
     kill_process(pid_of(&lab), Signal::INT).unwrap();
-    // A thread of `tracer-lab` sees the proxies die, and must not report this as a failure.
+    // `tracer-lab` must end by SIGINT. Its main thread sees the proxies die during the cleanup, and must not exit with
+    // an error because of that.
     assert_eq!(lab.wait().unwrap().signal(), Some(Signal::INT.as_raw()));
     assert_eq!(find_remains(&runs), Remains::default());
 }

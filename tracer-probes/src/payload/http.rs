@@ -1,5 +1,5 @@
-//! Parses HTTP heads. From a request, it takes the host. From a response, it takes the status and the signs that show
-//! which component wrote the response.
+//! Parses HTTP heads (the start line and the headers). From a request, this module takes the host. From a response, it
+//! takes the status and the signs that show which component wrote the response.
 //!
 //! HTTP/2 heads are HPACK header blocks (RFC 7541). A client can put anything into them, so only the wanted fields are
 //! decoded and all others are skipped by their lengths.
@@ -14,14 +14,15 @@ use tracer_engine::socket::{HttpResponse, Payload, ResponseBody};
 /// Maximum number of headers to parse: Envoy's default limit.
 const MAX_HEADERS: usize = 100;
 
-/// Methods that identify a request if its target is too long for the captured bytes.
+/// The common methods. If the captured bytes end within a long request target, the HTTP version is cut off. The bytes
+/// still count as a request if they begin with one of these methods.
 const METHODS: [&str; 9] = ["GET", "POST", "PUT", "DELETE", "HEAD", "OPTIONS", "PATCH", "CONNECT", "TRACE"];
 
-/// HTTP/1.1 as httparse numbers it. HTTP/1.0 requests do not count as HTTP.
+/// The number by which httparse represents HTTP/1.1. HTTP/1.0 requests do not count as HTTP.
 ///
 /// By default, Istio's HTTP filter chains do not match HTTP/1.0. On a port with protocol detection, an HTTP/1.0 request
 /// takes the TCP filter chain. On an HTTP port, Envoy's codec rejects the request. istiod's setting `PILOT_HTTP10`
-/// changes this, but mesh-tracer does not read it.
+/// enables HTTP/1.0, but mesh-tracer does not read this setting.
 const HTTP_1_1: u8 = 1;
 
 // Parts of the body that Envoy writes for a connect error.
@@ -36,7 +37,7 @@ pub(super) fn parse_http1(bytes: &[u8]) -> Option<Payload> {
 fn parse_request(bytes: &[u8]) -> Option<Payload> {
     let mut headers = [EMPTY_HEADER; MAX_HEADERS];
     let mut head = httparse::Request::new(&mut headers);
-    // If the head is cut off or invalid, `head` still contains everything before that place.
+    // If the head is cut off or invalid, `head` still contains everything that was parsed before the cut or the error.
     let is_complete = head.parse(bytes).is_ok_and(|parsed| parsed.is_complete());
     let is_known_method = head.method.is_some_and(|method| METHODS.contains(&method));
     let has_long_target =
@@ -48,8 +49,8 @@ fn parse_request(bytes: &[u8]) -> Option<Payload> {
     Some(Payload::Http1 { host: absolute.map(tracer_text::host).or_else(|| host_header(head.headers, is_complete)) })
 }
 
-/// Returns the authority of a target such as `http://web.shop/a`. It takes precedence over the Host header (RFC 9112,
-/// 3.2.2).
+/// Returns the authority of a target such as `http://web.shop/a`. This authority takes precedence over the Host header
+/// (RFC 9112, 3.2.2).
 fn authority_of_target(target: &str) -> Option<&str> {
     let (scheme, rest) = target.split_once("://")?;
     let is_http = ["http", "https"].iter().any(|known| scheme.eq_ignore_ascii_case(known));
@@ -70,7 +71,7 @@ fn host_header(headers: &[Header<'_>], is_complete: bool) -> Option<Name> {
     }
 }
 
-/// Parses the final response if it is in these bytes, or else the last interim response.
+/// Parses the final response. If the bytes contain only interim responses (1xx), returns the last of them.
 fn parse_response(mut bytes: &[u8]) -> Option<HttpResponse> {
     let mut interim = None;
     loop {
@@ -182,8 +183,8 @@ pub(super) fn parse_http2(bytes: &[u8]) -> Option<Payload> {
     })
 }
 
-/// Parses the frames of a server, or the frames that follow a client's preface. Up to the first HEADERS frame, each
-/// segment begins with a frame, because both sides write whole frames.
+/// Parses the frames of a server, or the frames that follow a client's preface. `frames` must begin at a frame
+/// boundary. Up to the first HEADERS frame, every TCP segment does so, because both sides write whole frames.
 pub(super) fn parse_http2_frames(mut frames: &[u8]) -> Payload {
     while let Some((frame, rest)) = split_frame(frames) {
         frames = rest;
@@ -226,9 +227,9 @@ fn http2_response(status: u16, block: &[u8], headers: &Frame<'_>, rest: &[u8]) -
 
 /// Converts a gRPC status to an HTTP status, for a response that consists of one HEADERS frame.
 ///
-/// Envoy sends its own errors to gRPC clients in this form. It replaces the original HTTP status, such as 503, by 200,
-/// and adds a gRPC status that follows from the original one (`httpToGrpcStatus`). Returns `None` for a gRPC status
-/// that is not in this table. The response then keeps its HTTP status.
+/// Envoy sends its own errors to gRPC clients in this form. For example, instead of HTTP status 503, Envoy sends HTTP
+/// status 200 with gRPC status 14 (`httpToGrpcStatus`). This function reverses Envoy's mapping. It returns `None` for a
+/// gRPC status that is not listed below, and the response then keeps its HTTP status.
 fn grpc_to_http(grpc: u16) -> Option<u16> {
     match grpc {
         7 => Some(403),
@@ -315,9 +316,12 @@ struct HpackString<'b> {
 
 /// Returns the value of the first field with this name.
 ///
-/// This ignores references to the dynamic table. In the first block of a connection, such a reference only repeats an
-/// earlier field of the same block, so it is never the first field with its name. After an interim response, a
-/// reference can also repeat a field of the previous block. This function does not find such a field.
+/// References to HPACK's dynamic table are ignored. That is safe in the first header block of a connection, because the
+/// table starts empty. A reference there can only repeat an earlier field of the block, and the search finds that
+/// earlier field first.
+///
+/// After an interim response, a reference can also point to a field of the interim response. This function misses such
+/// a field.
 fn find_field<'b>(mut block: &'b [u8], wanted: &HpackField) -> Option<Cow<'b, [u8]>> {
     loop {
         let representation = *block.first()?;

@@ -1,8 +1,8 @@
 //! Parses TLS records: the names in a ClientHello, and whether the server answers with an alert.
 //!
-//! The TLS crates parse only complete messages. But the probes read only the first segment of a ClientHello, and only
-//! up to a limit, so its end can be missing (trap 15 in `docs/kernel.md`). With a post-quantum key share, a ClientHello
-//! has 1.5 to 2.2 kB.
+//! This parser is our own, because the existing TLS crates need complete messages. The probes read only the first
+//! segment of a ClientHello, and only up to a limit, so the end of the message can be missing (trap 15 in
+//! `docs/kernel.md`). With a post-quantum key share, a ClientHello has 1.5 to 2.2 kB.
 
 use smallvec::SmallVec;
 use tracer_engine::net::Name;
@@ -85,7 +85,8 @@ fn parse_server_name(mut list: Cursor<'_>) -> Option<Name> {
 }
 
 /// Returns the first `MAX_PROTOCOLS` protocols. If one of Istio's own protocols comes later in the list, it replaces
-/// the last protocol of the result, because Istio's proxies need it to choose the filter chain.
+/// the last protocol of the result. Istio's protocol must be kept, because it decides which filter chain a proxy
+/// chooses.
 fn parse_protocols(mut list: Cursor<'_>) -> SmallVec<[Name; MAX_PROTOCOLS]> {
     let mut names: SmallVec<[Name; MAX_PROTOCOLS]> = SmallVec::new();
     let Some((mut list, _)) = list.vector16() else { return names };

@@ -199,8 +199,8 @@ async fn trap_02_a_healthy_active_close_is_not_a_failure() {
         server.read_to_end(&mut Vec::new()).expect("a read");
         server.write_all(b"an answer that is not read before the socket is gone").expect("a write");
         drop(server);
-        // The client has now gone from FIN_WAIT2 to CLOSE, as after every healthy close. So `unread` is false, although
-        // the application has not read the answer.
+        // The client has now gone from FIN_WAIT2 to CLOSE, as in every healthy close. The probes set `Close::unread`
+        // only for an aborted connection. So the flag is false here, although the application has not read the answer.
         client.peek(&mut [0; 1]).expect("the answer");
     });
     trace.wait_for_ends(2, 0).await;

@@ -125,7 +125,7 @@ async fn trap_19_finds_open_sockets_of_every_namespace_once() {
     assert_eq!(ports, expected, "not exactly the two ends of the connection:{}", trace.list());
 
     // The sockets are tracked from now on. Their close is reported. Their payload is not reported, because the probes
-    // cannot know whether the sockets sent payload before.
+    // cannot know whether it is the first payload of the connection.
     let (_, mut client, mut server, twice) = held;
     client.write_all(b"GET / HTTP/1.1\r\n\r\n").expect("a write");
     server.read_exact(&mut [0; 4]).expect("a read");

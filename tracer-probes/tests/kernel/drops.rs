@@ -28,7 +28,8 @@ fn sum_of<'a>(counts: impl IntoIterator<Item = &'a DropCount>, reason: &str) -> 
 }
 
 /// Reads the drop counts twice. The probes count the drops between each pair of addresses, in a map that evicts pairs
-/// when it is full. The drops of an evicted pair are returned only by the second call.
+/// when it is full. `take_drop_counts` returns the drops of an evicted pair one call late, so a single call could miss
+/// them.
 fn read_drop_counts(trace: &mut Trace) -> Vec<DropCount> {
     let mut all = trace.probes.take_drop_counts(Ktime(1)).expect("counts");
     all.extend(trace.probes.take_drop_counts(Ktime(2)).expect("counts"));
@@ -47,7 +48,7 @@ async fn trap_06_reports_a_syn_that_a_firewall_drops_on_arrival() {
     assert_eq!((&**reason, *netns, *cookie), ("NETFILTER_DROP", namespace.id, None));
     assert_eq!((source.ip, destination.ip, destination.port), (LOCALHOST, LOCALHOST, 9));
     assert_eq!(source.port, trace.events[0].socket.local.port);
-    // The socket's event has the same initial sequence number.
+    // The failed connect and the dropped SYN have the same initial sequence number.
     let isn = trace.isn_of_failed_connect();
     assert_eq!(*segment, Segment::Syn { client_isn: isn.expect("an ISN") });
     let counts = read_drop_counts(&mut trace);

@@ -119,7 +119,8 @@ impl Trace {
         }
     }
 
-    /// Reads events until `closed` sockets have closed and `failed` connects have failed.
+    /// Reads events until enough connections have ended. `closed` is the number of socket closes to wait for, and
+    /// `failed` is the number of failed connects.
     pub(crate) async fn wait_for_ends(&mut self, closed: usize, failed: usize) {
         let what = format!("{closed} closes and {failed} failed connects");
         self.wait_for(&what, |events| {
@@ -261,8 +262,8 @@ pub(crate) fn kernel_version() -> (u32, u32) {
     numbers.next().zip(numbers.next()).expect("two numbers")
 }
 
-/// Asserts that `holds` is true since kernel `version`, and false on older kernels. If `holds` is already true on an
-/// older kernel, `version` is too high.
+/// Asserts that the condition `holds` is true if the running kernel is at least `version`, and false if it is older.
+/// The check on older kernels detects a `version` that is too high.
 pub(crate) fn assert_since(version: (u32, u32), holds: bool, what: &str) {
     let running = kernel_version();
     assert_eq!(holds, running >= version, "{what}: since {version:?}, this is {running:?}");

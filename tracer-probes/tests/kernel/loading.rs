@@ -1,6 +1,6 @@
-//! Loading the probes if the kernel or the process lacks something, or if the kernel refuses a call.
+//! Tests how the probes load if the kernel or the process lacks something, or if the kernel refuses a system call.
 //!
-//! The numbers in the names of tests are those of the traps in `docs/kernel.md#traps`.
+//! A test with `trap_12` in its name checks trap 12 of `docs/kernel.md#traps`.
 
 use std::path::PathBuf;
 
@@ -73,8 +73,8 @@ async fn attaches_each_hook_from_its_first_kernel_on() {
     }
 }
 
-/// `cargo xtask vm --kernel 5.10` runs this test by its name on a kernel that is too old. On newer kernels it checks
-/// that the probes load.
+/// `cargo xtask vm --kernel 5.10` runs this test by its name on a kernel that is too old. On newer kernels, the test
+/// checks that the probes load.
 #[tokio::test]
 async fn a_kernel_below_5_12_is_refused_with_the_verifiers_reason() {
     match Probes::load(&ProbeConfig::default()) {
@@ -163,7 +163,8 @@ async fn trap_04_drop_reasons_have_the_same_names_as_in_tracefs() {
 
 const ERRNOS: [(i32, &str); 3] = [(libc::EPERM, "EPERM"), (libc::EACCES, "EACCES"), (libc::EINVAL, "EINVAL")];
 
-/// Hooks whose program has another name. The kernel keeps only the first 15 characters of a program's name.
+/// Pairs of hook name and program name, for the hooks where the two differ. The kernel keeps only the first 15
+/// characters of a program's name.
 const PROGRAM_NAMES: [(&str, &str); 3] = [
     ("cgroup_skb/egress", "first_bytes_sen"),
     ("cgroup_skb/ingress", "first_bytes_rec"),
@@ -216,8 +217,8 @@ fn the_error_names_the_required_hook_and_the_errno() {
         let refused = load_with(BpfRefusal { command: BpfCommand::LoadProgram(program_name(REQUIRED_HOOK)), errno });
         let error = refused.expect_err("the required hook is refused").to_string();
         assert!(error.starts_with(&format!("cannot attach the required hook {REQUIRED_HOOK}: {name}")), "{error}");
-        // For EPERM, the error ends with a list of this thread's restrictions. The only one is the seccomp filter with
-        // which this test refuses the call.
+        // For EPERM, the error ends with a list of this thread's restrictions. The only restriction here is the seccomp
+        // filter that this test installs to make the call fail.
         let names_filter = error.ends_with("(a seccomp filter)");
         assert_eq!(names_filter, errno == libc::EPERM, "{error}");
     }
@@ -229,6 +230,7 @@ fn a_hook_that_loads_but_cannot_be_attached_is_unavailable() {
     let off = hooks.iter().filter(|(_, state)| matches!(state, HookState::Absent { why } if why.starts_with("EPERM")));
     let off: Vec<&str> = off.map(|(name, _)| *name).collect();
     assert!(off.contains(&"cgroup_skb/egress") && off.contains(&"iter/task_file"), "{hooks:?}");
-    // The required hook is a tracepoint. The kernel attaches tracepoints by another command, which is not refused.
+    // The required hook is a tracepoint. Tracepoints are attached by a bpf(2) command other than `CreateLink`, so the
+    // refusal does not affect them.
     assert!(hooks.contains(&(REQUIRED_HOOK, HookState::Attached)), "{hooks:?}");
 }

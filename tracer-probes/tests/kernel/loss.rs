@@ -21,7 +21,8 @@ fn open_one_by_one(connections: usize) {
     }
 }
 
-/// Opens connections and keeps them open. Their address is in the scope of `isolated_trace`.
+/// Opens connections and keeps them open. They go to `127.8.<net>.1`, which `isolated_trace` traces if it gets the same
+/// `net`.
 fn open_together(net: u8, connections: usize) -> Vec<(TcpStream, TcpStream)> {
     let listener = TcpListener::bind(format!("127.8.{net}.1:0")).expect("a listener");
     let to = listener.local_addr().expect("an address");
@@ -122,8 +123,9 @@ async fn reports_a_refused_connect_of_an_untracked_socket_as_a_reset() {
 #[tokio::test]
 async fn a_namespace_with_many_sockets_leaves_room_for_others() {
     const NET: u8 = 5;
-    // `busy` opens 400 sockets. The maps have room for 64 of them: 32 in the array, and 32 in the overflow map. No test
-    // in `recovery.rs` may use an array with 32 slots, because those tests find their own array by its number of slots.
+    // The namespace `busy` opens 400 sockets. The maps have room for 64 of them: 32 in the array, and 32 in the
+    // overflow map. No test in `recovery.rs` may use an array with 32 slots, because those tests find their own array
+    // by its number of slots.
     const SLOTS: u32 = 32;
     let (busy, mut trace) = isolated_trace(NET, SLOTS);
     let quiet = Namespace::new();
@@ -158,8 +160,8 @@ async fn tracks_sockets_that_share_a_slot() {
     const NET: u8 = 10;
     let (namespace, mut trace) = isolated_trace(NET, 1024);
     // Each socket gets a number from the kernel, its cookie. Two sockets share one of the 1024 slots if their cookies
-    // differ by a multiple of 1024. Between two held connections, three others are opened and closed, so the cookies of
-    // the held sockets spread over at least 4000 numbers.
+    // differ by a multiple of 1024. After each connection that it keeps open, the test opens and closes three others.
+    // So the cookies of the open sockets spread over at least 4000 numbers, and some of these sockets share a slot.
     let held =
         namespace.run(|| (0..PAIRS).map(|_| (open_together(NET, 1), drop(open_together(NET, 3)))).collect::<Vec<_>>());
     namespace.run(move || {
@@ -193,9 +195,9 @@ async fn reads_events_that_arrive_without_a_wakeup() {
     assert_eq!(trace.connected().len(), 2);
 }
 
-/// The probes wake the reader for the first event after a pause, and then not again for some time. If the reader has
-/// already taken this first event, epoll discards the wakeup. The reader must still find the later events, which cause
-/// no wakeup.
+/// The probes wake the reader for the first event after a pause, and then not again for some time. If the reader takes
+/// this first event before the wakeup arrives, epoll discards the wakeup. The reader must still find the later events,
+/// which cause no wakeup.
 #[tokio::test]
 async fn an_event_read_before_its_wakeup_does_not_hide_later_ones() {
     const NET: u8 = 22;
@@ -205,8 +207,7 @@ async fn an_event_read_before_its_wakeup_does_not_hide_later_ones() {
         let held = namespace.run(|| open_together(NET, 1));
         trace.drain();
         assert_eq!(trace.events.len(), 2, "{}", trace.list());
-        // The reader waits, and the runtime finds the ring empty and discards the wakeup. Only then do the sockets
-        // close.
+        // Delay the close until the reader is waiting, and epoll has found the ring empty and discarded the wakeup.
         let closing = async {
             for _ in 0..500 {
                 tokio::task::yield_now().await;

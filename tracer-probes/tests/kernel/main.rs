@@ -1,5 +1,5 @@
-//! Tests of the probes on the running kernel. They need root, and fail without it. The number in a name such as
-//! `trap_13_...` is that of a trap in `docs/kernel.md#traps`.
+//! Tests of the probes on the running kernel. They need root, and fail without it. A test named `trap_13_...` checks
+//! trap 13 of `docs/kernel.md#traps`.
 //!
 //! Each test opens its connections in network namespaces of its own, and looks only at the events of these namespaces.
 //! So other traffic does not disturb the tests.

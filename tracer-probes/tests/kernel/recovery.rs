@@ -24,7 +24,7 @@ struct TracedConnection {
     server: TcpStream,
     /// The `Connected` and the `Accepted` event.
     opened: (SocketEvent, SocketEvent),
-    /// Number of events before `clear_opened`.
+    /// Number of events in `trace` at the last call of `clear_opened`.
     events_before: usize,
 }
 
@@ -77,7 +77,7 @@ impl TracedConnection {
         self.events_before = self.trace.events.len();
     }
 
-    /// Waits until the socket has `count` events since `clear_opened`, and returns them.
+    /// Waits until the socket has had `count` new events since the call of `clear_opened`, and returns them.
     async fn wait_for_recovered(&mut self, cookie: Cookie, count: usize) -> Vec<SocketEvent> {
         let of_socket = |events: &[SocketEvent], before: usize| -> Vec<SocketEvent> {
             events[before..].iter().filter(|event| event.socket.cookie == cookie).cloned().collect()
@@ -96,8 +96,8 @@ impl TracedConnection {
     }
 }
 
-/// Asserts that the events are a late opening with the original handshake, and then the first bytes in the direction
-/// `wanted`.
+/// Asserts that there are exactly two events. The first is the recovered opening, with the same handshake as the
+/// original event `opened`. The second has the first bytes, and its direction is `wanted`.
 fn assert_open_then_first_bytes(events: &[SocketEvent], opened: &SocketEvent, wanted: Direction) {
     let [open, payload] = events else { panic!("{events:?}") };
     assert_eq!(handshake(open), handshake(opened));
@@ -140,8 +140,9 @@ async fn recovers_a_servers_opening_when_it_sends_first() {
     connection.close().await;
 }
 
-/// After `clear_opened`, no packet of the server's socket triggers the recovery. So the probes report its opening only
-/// at the close. Both sequence numbers have advanced by then, and the probes calculate the initial ones from them.
+/// This test sends its payload before `clear_opened`, so no later packet triggers the recovery. The probes report the
+/// server's opening only at the close. Both sequence numbers have advanced by then, so the probes must calculate the
+/// initial sequence numbers from the current ones.
 #[tokio::test]
 async fn recovers_an_opening_at_the_close() {
     let mut connection = TracedConnection::new(7).await;
@@ -189,9 +190,9 @@ async fn recovers_a_close_when_the_socket_is_destroyed() {
     assert_eq!(counts.missed, 0, "{counts:?}");
 }
 
-/// Lets a connect fail, and restores the socket's entry in the map, as if the kernel had skipped the program for the
-/// failure. Then destroys the socket. Returns the recovered event and the event counts. `before` and `after` are shell
-/// commands to run before and after the SYN is sent.
+/// Lets a connect fail, which removes the socket's entry from the map. Puts the entry back, as if the kernel had
+/// skipped the program for the failure. Then destroys the socket. Returns the recovered event and the event counts. The
+/// shell command in `before` runs before the SYN is sent, and the command in `after` runs afterwards.
 async fn recover_failed_connect(net: u8, before: &'static str, after: &'static str) -> (SocketEvent, EventCounts) {
     let (namespace, mut trace) = isolated_trace(net, 1 << net);
     let mut entry = SocketMapEntry::open(1 << net);
@@ -236,14 +237,15 @@ async fn recovers_a_failed_connect_with_the_error_that_the_kernel_kept() {
 async fn reports_a_recovered_failure_without_an_error_as_gone() {
     const DROP: &str = "iptables -A INPUT -p tcp --dport 9 -j DROP";
     let (recovered, counts) = recover_failed_connect(4, DROP, "iptables -F").await;
-    // After `iptables -F`, a reset refused the connect. The restored entry is older than the reset and does not show
-    // it. So the probes do not know the result of the connect, and count its `connect` event as lost.
+    // After `iptables -F`, a retransmitted SYN got through, and a reset refused the connect. The restored entry was
+    // saved before the reset, so it has no record of the reset. So the probes do not know the result of the connect,
+    // and count its `connect` event as lost.
     assert_eq!(recovered.change, SocketChange::Gone);
     assert_eq!(counts.of(EventKind::Connect).lost, 1, "{counts:?}");
 }
 
-/// For an idle client, only the last ACK of the handshake can trigger the recovery. The test uses a packet that looks
-/// like this ACK: the answer to a keep-alive probe.
+/// For an idle client, only the last ACK of the handshake can trigger the recovery. That ACK is already sent when the
+/// test calls `clear_opened`. So the test uses a packet that looks the same: the answer to a keep-alive probe.
 #[tokio::test]
 async fn recovers_a_clients_opening_when_it_acknowledges() {
     let mut connection = TracedConnection::new(12).await;
@@ -263,8 +265,8 @@ async fn recovers_a_clients_opening_when_it_acknowledges() {
     connection.close().await;
 }
 
-/// After a failed connect, an application can connect again with the same socket, which keeps its cookie. If the kernel
-/// skipped the program for the failure, the entry of the first connect still exists.
+/// After a failed connect, an application can connect again with the same socket, and thus with the same cookie. If the
+/// kernel skipped the program for the failure, the entry of the first connect still exists.
 #[tokio::test]
 async fn distinguishes_a_second_connect_from_an_unfinished_first() {
     const NET: u8 = 18;
@@ -300,8 +302,8 @@ async fn distinguishes_a_second_connect_from_an_unfinished_first() {
     assert_eq!(counts.of(EventKind::Connect).lost, 1, "the result of the first connect is lost: {counts:?}");
 }
 
-/// With Fast Open, the kernel creates the accepted socket as soon as the SYN arrives. The socket stays in SYN_RECV,
-/// because the last ACK of its handshake is dropped.
+/// With Fast Open, the kernel creates the accepted socket as soon as the SYN arrives. In this test, the socket stays in
+/// SYN_RECV, because a firewall rule drops the last ACK of the handshake.
 #[tokio::test]
 async fn tracks_an_accepted_socket_before_it_is_open() {
     const NET: u8 = 15;
@@ -393,8 +395,8 @@ async fn trap_20_notices_another_socket_at_the_same_memory_address() {
     trace.wait_for("a connection", |events| events.len() == 2).await;
     let cookie = trace.connected()[0].socket.cookie.0;
     assert!(entry.load(cookie), "the socket is not tracked");
-    // Store the entry under another cookie. It then looks like the entry of an earlier socket that had the same memory
-    // address, and whose close was not reported.
+    // Store the entry under another cookie. The entry now seems to belong to an earlier socket whose close was not
+    // reported. The kernel seems to have reused that socket's memory for the client's socket.
     let previous = 1 << 60;
     entry.store(previous);
     assert_eq!((scan(&mut trace), scan(&mut trace)), (vec![], vec![previous]));

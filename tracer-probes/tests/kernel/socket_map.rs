@@ -1,5 +1,6 @@
 //! Access to the probes' map of tracked sockets. The kernel sometimes does not run a probe, or does not report a close
-//! (see `recovery.rs`). A test cannot cause this, but it can put the map into the state that remains afterwards.
+//! (see `recovery.rs`). A test cannot provoke these failures, but it can edit the map so that it looks as if one had
+//! happened.
 
 use std::fs;
 
@@ -28,7 +29,8 @@ impl SocketMapEntry {
     /// Offset of `address` in the same structure.
     const ADDRESS: usize = 104;
 
-    /// Opens the array that has this number of slots. Tests run in parallel, so each test must use a different number.
+    /// Opens the array `LIVE` of a test's probes. Tests run in parallel, and the array is recognized only by its number
+    /// of slots. So each test must use a different number.
     pub(crate) fn open(slots: u32) -> Self {
         const ARRAY: usize = 2;
         let found = fs::read_dir("/proc/self/fdinfo").expect("descriptors").find_map(|file| {
@@ -53,7 +55,7 @@ impl SocketMapEntry {
         self.value[Self::OPENED..][..8].fill(0);
     }
 
-    /// Changes the memory address in the loaded entry, so that the entry belongs to another socket.
+    /// Changes the socket's memory address in the loaded entry, so that the entry seems to belong to another socket.
     pub(crate) fn change_address(&mut self) {
         self.value[Self::ADDRESS] ^= 8;
     }

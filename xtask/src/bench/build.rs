@@ -56,7 +56,8 @@ pub(crate) fn run_build_bench(workspace: &Workspace, json: Option<&Path>) -> Res
         fs::write(&path, changed).with_context(|| format!("cannot write {file}"))?;
         let built = time_build(workspace, &folder);
         fs::write(&path, original).with_context(|| format!("cannot restore {file}"))?;
-        // Restore the file's modification time too. Otherwise, the next build would compile this crate again.
+        // Restore the file's modification time too. With a new time, the next normal build in `target` would compile
+        // this crate again, although its content is unchanged.
         fs::File::options().write(true).open(&path)?.set_modified(modified)?;
         report.add_with_bound(
             format!("after a change in {file}"),

@@ -1,5 +1,5 @@
 //! `cargo xtask bench engine`: the speed of the engine, `explain` and `impact`, the memory of an open flow, and the
-//! cost of a tape.
+//! cost of recording a tape.
 //!
 //! Times are processor time, so that other processes do not affect them. The exception is the cost of a tape, which is
 //! a ratio of two connection rates.
@@ -21,7 +21,8 @@ const PODS: u32 = 100_000;
 /// The pods are distributed evenly among the Services.
 const SERVICES: u32 = 20_000;
 const CALLS: u32 = 100_000;
-/// Calls to this port of the generated Services need no fix. Calls to other ports are encrypted only after a fix.
+/// The port named `tcp` of the generated Services. Calls to this port are encrypted. Calls to other ports are
+/// plaintext, so `explain` must also find a fix for them.
 const TCP_PORT: u16 = 9000;
 const STORM_CONNECTIONS: u32 = 100_000;
 /// The file with the output of the last command, in the folder of the benchmark.
@@ -175,8 +176,8 @@ impl ExplainBench {
         written.with_context(|| format!("cannot write {}", path.display()))
     }
 
-    /// Returns how many questions `explain` answers in a second. Reading the facts takes longer than the answers, so
-    /// the time of a run without questions is subtracted.
+    /// Returns how many questions `explain` answers in a second. Each run first reads the facts, which takes longer
+    /// than answering all questions. To exclude this time, the duration of a run without questions is subtracted.
     fn measure_calls_per_second(&self, calls: &str) -> Result<f64> {
         let seconds = |calls| self.processor_seconds(&["explain", "--batch", calls]);
         let without = seconds("none.jsonl")?;
@@ -219,7 +220,8 @@ fn parse_minutes(text: &str) -> Result<f64> {
     Ok(number(minutes)? * 60.0 + number(seconds)?)
 }
 
-/// The arguments of the container `istio-init`. Without this container, mesh-tracer would take the pod for a gateway.
+/// The arguments of the container `istio-init`. If a pod had a proxy but lacked this container, mesh-tracer would treat
+/// the pod as a gateway.
 const CAPTURE_RULES: [&str; 13] =
     ["istio-iptables", "-p", "15001", "-z", "15006", "-u", "1337", "-m", "REDIRECT", "-i", "*", "-b", "*"];
 
@@ -250,16 +252,16 @@ fn service_objects(service: u32) -> Vec<Value> {
     all
 }
 
-/// Returns a question about a connection.
+/// Returns the input line for `explain --batch` that asks about the generated connection with this number.
 fn explain_question(number: u32) -> Value {
     let (from, to, port, send, host) = connection(number);
     json!({"id": number, "from": format!("{}/pod-{from}", namespace(from % SERVICES)),
            "to": format!("{}:{port}", pod_ip(to)), "send": send, "host": host})
 }
 
-/// Returns a connection between two pods: the numbers of source and destination, the port, the payload and the Host.
-/// The Services declare the ports 8080 and `TCP_PORT`, but not 9999. The Host is the address of the destination or the
-/// name of its Service.
+/// Generates a connection between two pods. Returns the number of the source pod, the number of the destination pod,
+/// the port, the kind of payload, and the Host. The Services declare the ports 8080 and `TCP_PORT`, but not 9999. The
+/// Host is the address of the destination or the name of its Service.
 fn connection(number: u32) -> (u32, u32, u16, &'static str, String) {
     let pod = |factor: u32| number.wrapping_mul(factor) % PODS;
     let (from, to) = (pod(7919), pod(104_729));

@@ -18,7 +18,8 @@ const RATE: u32 = 20_000;
 /// The number of connections in 70 s. Summaries are exported after a minute, so a shorter run would not measure them.
 const CONNECTIONS: u32 = 70 * RATE;
 
-/// The client connects to `PODS` pods. The first of them has the address `FIRST_POD`, and is also the client.
+/// The number of pods that the client connects to. They have consecutive addresses that begin at `FIRST_POD`. The
+/// client itself uses the address `FIRST_POD` too.
 const PODS: u8 = 64;
 const FIRST_POD: &str = "10.177.0.1";
 
@@ -50,7 +51,7 @@ pub(crate) fn run_export_bench(workspace: &Workspace, rounds: usize, json: Optio
         eprintln!("round {} of {rounds}", round + 1);
         let measure = |flags: &[&str]| measure_run(&environment, flags);
         let before = collector.bytes.load(Relaxed);
-        // The order changes, because the speed of a machine changes over time.
+        // Alternate the order of the two runs, so that a gradual change in the machine's speed favours neither.
         if round % 2 == 0 {
             without.push(measure(&[])?);
             with.push(measure(&["--otlp-endpoint", &endpoint])?);

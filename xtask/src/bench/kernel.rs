@@ -1,7 +1,7 @@
 //! `cargo xtask bench kernel`: the cost of the probes. Most figures compare one run with mesh-tracer to two runs
 //! without it, one right before and one right after.
 //!
-//! For comparison, the same runs are repeated with empty programs on the same hooks.
+//! For comparison, the same runs are repeated with empty eBPF programs on the hooks that the probes use.
 
 use std::path::Path;
 use std::time::Duration;
@@ -27,8 +27,8 @@ pub(crate) struct KernelBenchPlan {
 
 /// Both ends of each connection are on this node.
 const ENDS_PER_CONNECTION: f64 = 2.0;
-/// The packets that the probes see for each message: the message and its answer are each sent and received. Separate
-/// ACKs are not counted.
+/// How often the probes see a packet for each message of `tracer-lab ping-pong`. They see the message twice, when it is
+/// sent and when it is received, and they see its answer twice. Separate ACKs are not counted.
 const PACKETS_PER_MESSAGE: f64 = 4.0;
 const MESSAGES: u64 = 200_000;
 const BULK_BYTES: u64 = 4_000_000_000;
@@ -37,7 +37,7 @@ const STEADY_DURATION: Duration = Duration::from_secs(30);
 const IDLE_DURATION: Duration = Duration::from_secs(10);
 const IDLE_MEASUREMENTS: usize = 3;
 
-/// The probes that run during the measured work.
+/// The probes that run during the work. The work is the `tracer-lab` command that is measured, such as `storm`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ProbeSetup {
     Nothing,
@@ -59,8 +59,8 @@ struct RunCost {
 
 /// The cost of a run with a probe setup, and its estimated cost without any probes.
 ///
-/// The speed of a machine changes by more than the measured difference, but slowly. So `without` is the mean of the
-/// runs right before and after.
+/// The speed of a machine drifts slowly, and over many runs this drift can exceed the cost of the probes. To cancel the
+/// drift, `without` is the mean of two runs without probes: one right before `with`, and one right after it.
 #[derive(Clone, Copy, Debug)]
 struct CostPair {
     with: RunCost,
@@ -120,8 +120,8 @@ fn measure_connections(environment: &BenchEnvironment, plan: KernelBenchPlan, re
     Ok(())
 }
 
-/// Measures the cost of packets after the first ones of a connection. The probes read no payload from these later
-/// packets.
+/// Measures the cost of later packets, which are the packets after the first bytes of a connection. The probes run on
+/// these packets too, but read no payload from them.
 fn measure_packets(environment: &BenchEnvironment, plan: KernelBenchPlan, report: &mut BenchReport) -> Result<()> {
     let work = ["ping-pong", "--messages", &MESSAGES.to_string()];
     let [idle, traced] =
@@ -138,10 +138,10 @@ fn measure_packets(environment: &BenchEnvironment, plan: KernelBenchPlan, report
     Ok(())
 }
 
-/// Measures the cost of a later packet with the kernel's own statistics of eBPF programs. A comparison of two runs of
-/// the work is not precise enough, because their times differ by more than this cost.
+/// Measures the cost of a later packet with the kernel's own statistics of eBPF programs. Comparing a run with probes
+/// to a run without them is not precise enough: the random variation between two runs exceeds this cost.
 ///
-/// An empty program shows how much of the measured time the measurement itself takes.
+/// The statistics have an overhead of their own. To exclude it, the run time of an empty program is subtracted.
 fn measure_packet_programs(
     environment: &BenchEnvironment,
     plan: KernelBenchPlan,
@@ -240,8 +240,8 @@ fn measure_start_and_idle(
     Ok(())
 }
 
-/// Runs the work with each setup in turn, and without probes between any two setups. Returns the pairs in the order of
-/// `setups`.
+/// Runs the work with each setup in turn, for `pairs` rounds. Before and after each of these runs, the work runs once
+/// without probes. Returns a list of costs for each setup, in the order of `setups`.
 fn run_rounds<const N: usize>(
     environment: &BenchEnvironment,
     pairs: usize,
@@ -255,7 +255,7 @@ fn run_rounds<const N: usize>(
     let mut before = run_with(environment, ProbeSetup::Nothing, work)?;
     for round in 0..pairs {
         eprintln!("{name}: round {} of {pairs}", round + 1);
-        // Each round begins with another setup, because the order can affect the result.
+        // Each round begins with a different setup, because the order can affect the result.
         for turn in 0..N {
             let index = (turn + round) % N;
             let with = run_with(environment, setups[index], work)?;

@@ -1,6 +1,7 @@
 //! `cargo xtask bench storm`: measures how much tracers slow down new connections.
 //!
-//! A storm opens connections as fast as possible. It runs without a tracer, and beside each of three tracers in turn.
+//! A storm opens connections as fast as possible. The benchmark runs storms without a tracer, and beside each of three
+//! tracers in turn: mesh-tracer, tcplife and tcpstates.
 
 use std::fs;
 use std::path::Path;
@@ -32,9 +33,9 @@ const TRACERS: [StormTracer; 3] = [StormTracer::MeshTracer, StormTracer::Tcplife
 #[derive(Clone, Copy, Debug)]
 struct StormCost {
     per_second: f64,
-    /// Microseconds of processor time of the storm's process for each connection, including the kernel's work.
+    /// The processor time that the storm's process uses per connection, in microseconds. It includes kernel time.
     work: f64,
-    /// Microseconds of processor time of the tracer's process for each connection.
+    /// The processor time that the tracer's process uses per connection, in microseconds.
     tracer: f64,
 }
 
@@ -105,7 +106,8 @@ fn build_report(pairs: &[Vec<StormPair>; TRACERS.len()]) -> BenchReport {
     );
     report.add("connection rate with tcplife, divided by the rate without it", "", relative_speed(tcplife));
     report.add("connection rate with tcpstates, divided by the rate without it", "", relative_speed(tcpstates));
-    // Divide each rate by the rate without a tracer first, because the machine's speed may change within a round.
+    // The machine's speed may change between the storm beside mesh-tracer and the storm beside tcplife. So do not
+    // compare their rates directly: first divide each rate by the `alone` rate of its own pair.
     let [ours_relative, tcplife_relative] = [ours, tcplife]
         .map(|pairs| pairs.iter().map(|pair| pair.with.per_second / pair.alone.per_second).collect::<Vec<_>>());
     let beside_tcplife = Figure::from_pairs(&ours_relative, &tcplife_relative, |ours, tcplife| ours / tcplife);
@@ -178,7 +180,8 @@ fn check_event_counts(environment: &BenchEnvironment, connections: u32) -> Resul
     Ok(conserved)
 }
 
-/// Waits until tcplife or tcpstates has attached its probes. It then has several eBPF files open.
+/// Waits until tcplife or tcpstates has attached its probes. The sign for this is that the process has several file
+/// descriptors of eBPF objects.
 fn wait_until_attached(pid: u32) -> Result<()> {
     for _ in 0..50 {
         pause();

@@ -9,7 +9,7 @@ const LONGEST: usize = 600;
 /// File names that do not describe the content.
 const MEANINGLESS: [&str; 8] = ["common", "helper", "helpers", "manager", "misc", "shared", "util", "utils"];
 
-/// Text that is forbidden in all files below some folders, apart from exceptions.
+/// A rule that forbids `texts` in the files below `folders`. The modules in `except` are exempt.
 struct Forbidden {
     folders: &'static [&'static str],
     texts: &'static [&'static str],
@@ -94,7 +94,7 @@ pub(super) fn findings(file: &Path, text: &str) -> Vec<Finding> {
     if is_test {
         return findings;
     }
-    // Unit tests stand at the end of a file.
+    // Unit tests are at the end of a file, so everything before `#[cfg(test)]` is product code.
     let product: Vec<&str> = text.lines().take_while(|line| line.trim() != "#[cfg(test)]").collect();
     if product.len() > LONGEST {
         let rule = format!(

@@ -20,7 +20,7 @@ impl CitedDocuments {
         Self { anchors: documents.map(|(path, text)| (path.to_owned(), anchors_in(text))).collect() }
     }
 
-    /// Returns the broken citations in a Rust file: those of a missing document or anchor.
+    /// Returns a finding for each comment in a Rust file that cites a missing document or anchor.
     pub(super) fn findings(&self, file: &Path, text: &str) -> Vec<Finding> {
         let mut findings = Vec::new();
         for (number, line) in text.lines().enumerate() {
@@ -39,8 +39,8 @@ impl CitedDocuments {
 
 /// Returns the documents and anchors that a comment cites.
 ///
-/// A comment cites a document by its path. A number such as trap 7 refers to the table in `docs/kernel.md`, and a name
-/// such as S1 refers to a decision in `docs/classification.md`.
+/// A citation has one of three forms. A path in backticks cites a document directly. The words "trap 7" cite a row of
+/// the table in `docs/kernel.md`. A name such as "S1" cites a decision in `docs/classification.md`.
 fn citations_in(comment: &str) -> Vec<(String, String)> {
     let mut citations = Vec::new();
     for quoted in comment.split('`').skip(1).step_by(2).filter(|quoted| quoted.starts_with("docs/")) {
@@ -79,13 +79,13 @@ fn anchors_in(text: &str) -> BTreeSet<String> {
 /// Folders at `/` whose content differs between machines.
 const HOME_FOLDERS: [&str; 2] = ["root", "home"];
 
-/// Hosts that files may name.
+/// Public hosts. Files may name them even if they occur in this machine's settings of apt or pip.
 const PUBLIC_HOSTS: [&str; 6] = ["debian.org", "crates.io", "pypi.org", "pythonhosted.org", "ubuntu.com", "github.com"];
 
 /// Paths and hosts that exist only on this machine.
 pub(super) struct MachinePaths {
-    /// The home folders, the folder of this checkout, and the hosts that this machine's package managers use, except
-    /// for public ones.
+    /// The forbidden texts: the home folders, the folder of this checkout, and the private hosts that this machine's
+    /// package managers use.
     unwanted: Vec<String>,
 }
 
@@ -161,7 +161,7 @@ mod tests {
     #[test]
     fn finds_home_folders_and_the_checkout() {
         let places = MachinePaths::new(Path::new("/src/mesh"), "");
-        // The path is built from two parts, because this file is checked too.
+        // The path of the home folder is built from two parts. As one literal, it would make this file fail the check.
         let text = format!("cd /{}/x\ncd /src/mesh/y\ncd /tmp/z\n", "root");
         assert_eq!(places.findings(Path::new("a.sh"), &text).iter().map(|f| f.line).collect::<Vec<_>>(), [1, 2]);
     }

@@ -1,7 +1,7 @@
 //! The second part of `cargo xtask demo --kube`. It creates and deletes a Service, a policy and a pod while mesh-tracer
-//! runs. Before and after each change, the verdict on a call must be right.
+//! runs. Before and after each change, it makes a call and checks mesh-tracer's verdict.
 //!
-//! The lab's proxies do not see these changes, so their behaviour stays the same.
+//! Only mesh-tracer sees these changes. The lab's proxies keep their configuration, and handle each call as before.
 
 use std::fs;
 use std::io::Write;
@@ -46,7 +46,7 @@ fn cluster_changes() -> [ClusterChange; 3] {
             from: "monitoring/prometheus-0",
             request: || json!({ "to": "10.244.1.20:9114", "send": "http", "host": "10.244.1.20:9114" }),
             without: ("rejected", "plaintext-to-strict"),
-            // Only the cause changes, to `configuration-too-new`, and causes are not compared here.
+            // The policy changes only the verdict's cause, to `configuration-too-new`. `check_call` ignores the cause.
             with: ("rejected", "plaintext-to-strict"),
         },
         ClusterChange {

@@ -83,8 +83,8 @@ impl CallVerdicts {
         self.pairs.iter()
     }
 
-    /// Adds a record. A later record of a call replaces an earlier one, but a record of the destination's side never
-    /// replaces one of the source's side.
+    /// Adds a record. It replaces the earlier record of the same call, with one exception: if the source reported the
+    /// earlier record, a record from the destination is ignored.
     pub(super) fn add_record(&mut self, record: Value) {
         let Some((_, latest)) = self.pairs.iter_mut().find(|(call, _)| call.matches_record(&record)) else { return };
         let from_source = |record: &Value| record["reporter"] == "source";

@@ -1,5 +1,5 @@
-//! Applies the fix that mesh-tracer prints for each failed call, exactly as printed. The same call must then succeed,
-//! and the fix may change only the objects that its commands name. Afterwards, the test reverts the fix.
+//! Applies the fix that mesh-tracer prints for each failed call, exactly as printed. With the fix applied, the call
+//! must succeed. The fix may change only the objects that its commands name. Afterwards, the test reverts the fix.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -80,8 +80,8 @@ fn find_damage(before: &ObjectMap, after: &ObjectMap, commands: &[&str]) -> Opti
     None
 }
 
-/// Returns the first field of `old` that is missing in `new` or has a different value there. Correct fixes only add to
-/// lists and set missing fields.
+/// Returns the path of the first field of `old` that is missing in `new` or has a different value there. Correct fixes
+/// only add to lists and set missing fields.
 fn find_lost_field(old: &Value, new: &Value, path: &str) -> Option<String> {
     match (old, new) {
         (Value::Object(old), Value::Object(new)) => old.iter().find_map(|(key, old)| {
@@ -111,8 +111,10 @@ fn read_objects(mesh: &IstioMesh<'_>) -> Result<ObjectMap> {
     Ok(objects)
 }
 
-/// Deletes new objects and restores changed ones for the next call. Changed pods keep their new labels: `before` lacks
-/// the annotations of pods, so replacing a pod would remove its annotations.
+/// Reverts a fix, so that it does not affect the next call: deletes the new objects and restores the changed ones.
+///
+/// Pods are not restored, so they keep any labels that the fix added. `read_objects` omits annotations, so replacing a
+/// pod with its copy in `before` would remove the pod's annotations.
 fn restore_objects(mesh: &IstioMesh<'_>, before: &ObjectMap, after: &ObjectMap) -> Result<()> {
     for ([kind, namespace, name], new) in after {
         match before.get(&[kind.clone(), namespace.clone(), name.clone()]) {

@@ -12,13 +12,14 @@ use super::{Addresses, ExpectedCall, IstioMesh, find_access_log, is_success, mak
 use crate::processes::pause;
 use crate::shell;
 
-/// A call that is made only after `impact` has run, so the proposed policies have no exception for it. When this call
-/// fails, the proxies have the new policies.
+/// A plaintext call, in the format of `calls.txt`, that shows when the new policies have reached the proxies. The test
+/// makes this call only after `impact` has run, so `impact` proposes no exception for it. The call therefore fails as
+/// soon as the policies are in effect.
 const UNSEEN_CALL: &str = "strict  monitoring/prometheus  search/es-0:9300  tcp  reset  rejected";
 /// The maximum number of polls until istiod has updated every proxy. The pause between two polls is half a second.
 const MAX_POLLS: u32 = 40;
-/// The time within which a proxy closes its older connections after its configuration has changed. Envoy's
-/// `--drain-time-s` sets this limit.
+/// The drain time of a proxy (Envoy's `--drain-time-s`). After a change of its configuration, the proxy closes the
+/// connections that were open before the change. This takes at most the drain time.
 const REPLACEMENT_SECONDS: f64 = 45.0;
 
 /// Returns the number of calls that worked before the policies, and still work with them. The inner `Err` names the
@@ -43,10 +44,10 @@ pub(super) fn check_strict_plan(
         return Ok(Err(format!("impact proposes no policies: {}", answer["mesh"])));
     }
     let working: Vec<&ExpectedCall> = calls.iter().filter(|call| working.contains(&call.id)).collect();
-    // The earlier tests changed the configuration, so the proxies are still closing their older connections. If such a
-    // connection is idle, Envoy 1.40 may lose a request in the last second of the connection. So ignore failures until
-    // the older connections are closed. Later failures count: the clients call without a pause, so no newer connection
-    // is idle.
+    // Envoy 1.40 may lose a request that arrives on an idle connection during the last second of the drain time. The
+    // earlier tests changed the configuration and left idle connections, so this can happen now. The first
+    // `call_during` therefore waits for one drain time and ignores failures. The second `call_during` counts failures.
+    // By then, the clients have been calling without a pause, so no connection is idle.
     call_during(mesh, &working, addresses, || {
         wait_for_replacement();
         Ok(())
@@ -62,7 +63,8 @@ pub(super) fn check_strict_plan(
     Ok(if failed.is_empty() { Ok(working.len()) } else { Err(format!("these calls failed: {}", failed.join(", "))) })
 }
 
-/// Repeats the calls while `action` runs. All clients call at the same time. Returns a description of each failed call.
+/// Repeats the calls until `action` returns, with one thread for each client. Returns a description of each failed
+/// call.
 fn call_during(
     mesh: &IstioMesh<'_>,
     calls: &[&ExpectedCall],
@@ -112,7 +114,8 @@ fn wait_for_replacement() {
     }
 }
 
-/// Waits until the proxies accept plaintext, and mesh-tracer has a record of each call. Returns the calls that work.
+/// Waits until the proxies accept plaintext, and mesh-tracer has a record of each call. Returns the IDs of the calls
+/// that work.
 fn wait_for_plaintext(mesh: &IstioMesh<'_>, calls: &[ExpectedCall], addresses: &Addresses) -> Result<BTreeSet<String>> {
     let calls: Vec<&ExpectedCall> = calls.iter().collect();
     let refused = calls.iter().filter(|call| call.sends.starts_with("http") && call.is_plaintext_to_strict());
@@ -129,7 +132,7 @@ fn wait_for_plaintext(mesh: &IstioMesh<'_>, calls: &[ExpectedCall], addresses: &
     bail!("plaintext is still refused in PERMISSIVE mode")
 }
 
-/// Waits until `UNSEEN_CALL` fails, because the proxies then have the new policies.
+/// Waits until `UNSEEN_CALL` fails. That failure shows that the new policies have reached the proxies.
 fn wait_for_strict(mesh: &IstioMesh<'_>, addresses: &Addresses) -> Result<()> {
     let unseen = ExpectedCall::parse(UNSEEN_CALL).context("UNSEEN_CALL lacks a column")?;
     for _ in 0..MAX_POLLS {

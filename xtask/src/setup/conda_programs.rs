@@ -1,4 +1,4 @@
-//! Single programs of conda-forge: Helm, the linter of workflows, and the programs that publish a release.
+//! Standalone programs from conda-forge: Helm, actionlint, and the programs that publish a release.
 
 use std::fs;
 

@@ -10,7 +10,7 @@ use super::remove_leftover;
 use crate::shell;
 use crate::workspace::Workspace;
 
-/// The Debian release whose packages `prebuilt.rs` unpacks. Its programs also run on later releases.
+/// The Debian release whose packages `prebuilt.rs` unpacks. The programs in these packages also run on later releases.
 pub(super) const STABLE_SUITE: &str = "bookworm";
 
 /// A program that xtask calls, with the Debian package that contains it.
@@ -34,7 +34,7 @@ pub(super) const VM_PROGRAMS: [DebianProgram; 4] = [
     DebianProgram { name: "bash", package: "bash" },
 ];
 
-/// A browser for tests, and `nice`, which raises its priority.
+/// A browser for tests, and `nice`, with which the tests raise the browser's priority.
 pub(super) const BROWSER_PROGRAMS: [DebianProgram; 2] =
     [DebianProgram { name: "chromium", package: "chromium" }, DebianProgram { name: "nice", package: "coreutils" }];
 
@@ -91,7 +91,7 @@ fn apt_install(packages: &[&str]) -> Command {
     command
 }
 
-/// Finishes an installation that was interrupted. Until then, dpkg refuses all others.
+/// Finishes an interrupted installation, if there is one. An unfinished installation blocks all new ones.
 fn finish_interrupted_install() -> Result<()> {
     let audit = shell::read_output(Command::new("dpkg").arg("--audit"))?;
     if audit.trim().is_empty() {
@@ -117,15 +117,15 @@ fn packages_of(programs: &[&DebianProgram]) -> Vec<&'static str> {
 
 /// An apt with its own sources, lists and cache, for packages of other Debian releases.
 ///
-/// It never installs anything, so those packages are not mixed with the machine's own. It downloads packages from the
-/// archive in the machine's sources.
+/// It only downloads and unpacks packages, so the machine's installed packages stay unchanged. It uses the same Debian
+/// mirror as the machine's own apt.
 pub(super) struct PrivateApt {
     folder: PathBuf,
 }
 
 impl PrivateApt {
-    /// Prepares apt for these suites. `purpose` is a part of the folder's name. After an interruption, the next call
-    /// for the same purpose reuses the package lists in this folder.
+    /// Prepares apt for these Debian suites, such as `trixie`. apt keeps its state in `.setup/build/apt-PURPOSE`. After
+    /// an interruption, the next call for the same purpose reuses the package lists in this folder.
     pub(super) fn new(workspace: &Workspace, purpose: &str, suites: &[&str]) -> Result<Self> {
         if !shell::is_on_path("apt-get") {
             bail!("cannot find apt-get, which downloads packages for {purpose}; use Debian or a derivative");
@@ -218,8 +218,8 @@ fn sources_list(machine_config: &str, suites: &[&str]) -> Result<String> {
     Ok(suites.iter().fold(String::new(), |list, suite| format!("{list}deb [signed-by={keys}] {url} {suite} main\n")))
 }
 
-/// Finds the URL of Debian's main archive in apt's sources, which may have either of two formats. This URL ends with
-/// `/debian`, but that of the security archive does not.
+/// Finds the URL of Debian's main archive in apt's sources, which may be in the one-line or the deb822 format. Only
+/// URLs that end with `/debian` are considered. This excludes the security archive, `/debian-security`.
 ///
 /// The URLs of other vendors can end with `/debian` too, such as `https://download.docker.com/linux/debian`. So the URL
 /// with the shortest path is chosen.

@@ -28,7 +28,7 @@ pub(super) const HAS_CONDA_PACKAGES: bool = cfg!(target_arch = "x86_64");
 
 /// Downloads packages of conda-forge and unpacks their files to `folder`. This does not need conda.
 ///
-/// Such a package is a ZIP file that contains a compressed archive with the files.
+/// A conda package is a ZIP file that contains a compressed archive with the files.
 pub(super) fn unpack_conda(packages: &[Download], folder: &Path) -> Result<()> {
     for package in packages {
         let file = download(package, folder)?;

@@ -1,5 +1,5 @@
-//! Istio's own programs, the lab's programs `app` and `dns`, and the images for the cluster. Istio's programs are
-//! compiled from its Go module without changes.
+//! Builds Istio's programs, the lab's programs `app` and `dns`, and their images for the cluster. Istio's programs are
+//! compiled from the unmodified Go module of Istio.
 //!
 //! The image of the sidecars contains the standard Envoy instead of Istio's own build of Envoy. The standard Envoy
 //! lacks a few of Istio's filters, so `tracer-lab/istio/istio.yaml` turns these filters off.
@@ -24,7 +24,8 @@ const MODULE: &str = "istio.io/istio";
 const GATEWAY_API_MODULE: &str = "sigs.k8s.io/gateway-api";
 /// The folder below `.setup/istio` with the definitions of the Gateway API's resources.
 pub(crate) const GATEWAY_API_FOLDER: &str = "gateway-api";
-/// The tag of the images `pilot` and `proxyv2`, as in `istio.yaml`. It does not select Istio's version: `go.mod` does.
+/// The tag of the images `pilot` and `proxyv2`, as in `istio.yaml`. The tag is only a name: `tracer-lab/istio/go.mod`
+/// selects the version of Istio.
 const ISTIO_TAG: &str = "1.32.0";
 pub(crate) const IMAGES: [&str; 4] = ["app", "dns", "pilot", "proxyv2"];
 const GO_PROGRAMS: [&str; 5] = ["app", "dns", "istioctl", "pilot-agent", "pilot-discovery"];
@@ -68,8 +69,10 @@ pub(super) fn install(workspace: &Workspace) -> Result<()> {
     stamp(workspace)?.write()
 }
 
-/// Downloads a Go module and returns its folder. Go does not accept Istio's release tags as versions, because they lack
-/// the `v`. So `go.mod` names a commit of Istio, which may become unavailable.
+/// Downloads a Go module and returns its folder.
+///
+/// `go.mod` pins Istio to a commit, because Istio's release tags lack the prefix `v` that Go requires. The download
+/// fails if this commit becomes unavailable.
 fn download_module(workspace: &Workspace, name: &str) -> Result<PathBuf> {
     let output = go_command(&source_folder(workspace))
         .args(["mod", "download", "-json", name])

@@ -112,7 +112,8 @@ fn newest_release(names: &[String], series: KernelSeries) -> Option<&str> {
     ours.max_by_key(|release| KernelPackage::version_numbers(release))
 }
 
-/// Returns the packages of a kernel: only the image or, for some newer kernels, three packages.
+/// Returns the packages of a kernel. Most kernels have only `linux-image-RELEASE`. Some newer ones also have
+/// `linux-binary-RELEASE` and `linux-modules-RELEASE`.
 fn packages_of(names: &[String], release: &str) -> Vec<String> {
     let parts = ["image", "binary", "modules"].map(|part| format!("linux-{part}-{release}"));
     parts.into_iter().filter(|part| names.contains(part)).collect()
@@ -167,7 +168,8 @@ impl KernelPackage {
         kernels.filter(|kernel| kernel.image().is_file()).collect()
     }
 
-    /// Returns the numbers of a release for comparisons: 6.12.90+deb12.1 is newer than 6.12.90+deb12.
+    /// Returns all numbers in a release, so that releases can be compared. For example, `6.12.90+deb12.1` gives
+    /// `[6, 12, 90, 12, 1]`, and is therefore newer than `6.12.90+deb12`.
     pub(crate) fn version_numbers(release: &str) -> Vec<u32> {
         let digit_groups =
             release.trim_end_matches("amd64").split(|c: char| !c.is_ascii_digit()).filter(|group| !group.is_empty());

@@ -1,6 +1,7 @@
 //! Kubernetes as conda-forge builds it, etcd as Debian builds it, and the definitions of Istio's resources.
 //!
-//! If `KUBEBUILDER_ASSETS` names a folder, as for envtest, an API server without nodes uses the programs in it.
+//! Some tasks need only an API server, without nodes. For these tasks, `KUBEBUILDER_ASSETS` may name a folder that
+//! already contains the programs, as it does for Kubebuilder's envtest.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -37,7 +38,7 @@ const ETCD_PACKAGE: &str = "etcd-server";
 /// The oldest Debian suite with an etcd that Kubernetes 1.34 supports.
 const ETCD_SUITE: &str = "trixie";
 
-/// Istio's API as a Go module. The module is a ZIP file, so Go is not needed.
+/// The Go module of Istio's API, which contains the CRDs. The module is a ZIP file, so Go is not needed.
 const ISTIO_API: Download = Download {
     url: "https://proxy.golang.org/istio.io/api/@v/v1.30.3.zip",
     sha256: "516700a99da7598ff10e85b81483fbdd90baba3752b0c1db1cc9db1407eb5bed",
@@ -75,7 +76,7 @@ pub(super) fn install(workspace: &Workspace) -> Result<()> {
     for name in API_PROGRAMS.iter().chain(&NODE_PROGRAMS) {
         let from = if *name == "etcd" { etcd.clone() } else { build_folder.join("bin").join(name) };
         fs::rename(&from, programs.join(name)).with_context(|| format!("the packages contain no {name}"))?;
-        // Start each program once here, so that a failure has a clear cause.
+        // Start each program once. A program that cannot run on this machine then fails the setup, not a later test.
         shell::read_output(Command::new(programs.join(name)).arg("--help"))?;
     }
     move_into_place(&programs, &programs_folder(workspace))?;

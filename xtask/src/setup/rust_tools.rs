@@ -14,7 +14,8 @@ use super::{InstallStamp, cargo_install, move_into_place, remove_leftover};
 use crate::shell;
 use crate::workspace::Workspace;
 
-/// Debian suites that may have the pinned compiler version. The compiler in Debian's stable release is older.
+/// The Debian suites that may have `rust-src` for the Rust version in `rust-toolchain.toml`. The Rust of Debian's
+/// stable release is too old.
 const RUST_SRC_SUITES: [&str; 3] = ["trixie-backports", "forky", "sid"];
 
 pub(super) fn missing_rust_src() -> Option<String> {
@@ -77,8 +78,8 @@ fn pinned_rustc_version() -> Result<String> {
         .with_context(|| format!("`rustc --version` prints no version: {output:?}"))
 }
 
-/// Returns the newest package version of exactly this compiler version. `madison` is the output of `apt-cache madison`,
-/// which lists the newest version first.
+/// Returns the newest Debian version of `rust-src` for exactly this compiler, such as `1.95.0+dfsg1-2` for `1.95.0`.
+/// `madison` is the output of `apt-cache madison`, which lists the newest version first.
 fn pick_version<'t>(madison: &'t str, compiler_version: &str) -> Option<&'t str> {
     let versions = madison.lines().filter_map(|line| line.split('|').nth(1)).map(str::trim);
     versions.into_iter().find(|version| {
@@ -93,7 +94,8 @@ const LLVM_FEATURE: &str = "llvm-22";
 
 pub(super) fn missing_bpf_linker(workspace: &Workspace) -> Option<String> {
     let linker = workspace.tools().join("bin/bpf-linker");
-    // Start the linker instead of only looking for the file. It fails without the LLVM of the Rust toolchain.
+    // Start the linker instead of only looking for the file. The linker loads the LLVM library of the Rust toolchain,
+    // and cannot start if that library is gone.
     let is_installed = bpf_linker_stamp(workspace).is_ok_and(|stamp| stamp.is_current())
         && shell::succeeds(Command::new(linker).arg("--version"));
     (!is_installed).then(|| {
@@ -199,7 +201,7 @@ const CARGO_AUDITABLE: &str = "cargo-auditable";
 
 const CARGO_FUZZ_VERSION: &str = "0.13.1";
 
-/// The toolchain that compiles the fuzz targets, and nothing else. libFuzzer needs a nightly compiler.
+/// The toolchain for the fuzz targets. Nothing else uses it. libFuzzer needs a nightly compiler.
 pub(crate) const FUZZ_TOOLCHAIN: &str = "nightly";
 
 pub(super) fn missing_cargo_fuzz(workspace: &Workspace) -> Option<String> {

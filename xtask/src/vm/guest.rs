@@ -1,7 +1,8 @@
 //! Boots a virtual machine, parses its output, and ends the machine if it hangs.
 //!
-//! The kernel writes to the first serial port. The second port carries the report: the output of the programs, and the
-//! lines of `guest-init` (`tracer-lab/src/bin/guest-init.rs`), which begin with `guest: `.
+//! The kernel writes to the first serial port. The second port carries the report, which consists of the output of the
+//! guest's programs and of status lines. The status lines begin with `guest: `, and come from the guest's init process
+//! (`tracer-lab/src/bin/guest-init.rs`).
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};
@@ -16,11 +17,11 @@ use crate::test_programs::{self, Tally, TestOutcome};
 /// The time limit of a guest in seconds. Even on a busy machine, a guest needs only a fraction of this time.
 const TIMEOUT_SECONDS: u32 = 900;
 
-/// The exit status of `timeout` after the time limit.
+/// The exit status with which the program `timeout` reports that the time limit was reached.
 const TIMED_OUT: i32 = 124;
 
-/// The kernel's stall detectors are off. They use the wall clock, so they would report false stalls when a busy host
-/// slows down the emulated processor.
+/// The command line of the guest's kernel. It turns off the stall detectors. They use the wall clock, so they would
+/// report false stalls when a busy host slows down the emulated processor.
 const KERNEL_ARGUMENTS: &str =
     "console=ttyS0 loglevel=5 panic=-1 oops=panic nowatchdog rcupdate.rcu_cpu_stall_suppress=1";
 
@@ -46,7 +47,8 @@ impl Guest<'_> {
         self.run_machine(TIMEOUT_SECONDS, &self.qemu(&archive), programs)
     }
 
-    /// Runs `machine`, which writes the console to a file and the report to its stdout.
+    /// Runs `machine`, which is QEMU or, in unit tests, a script. It must write the kernel's console to a file, and the
+    /// report to stdout. `programs` is the number of programs that the guest must run.
     fn run_machine(&self, seconds: u32, machine: &Command, programs: usize) -> Result<TestOutcome> {
         let mut command = command_with_death_signal(Path::new("timeout"));
         command.arg(seconds.to_string()).arg(machine.get_program()).args(machine.get_args());
@@ -109,14 +111,14 @@ impl Guest<'_> {
     }
 }
 
-/// The beginnings of kernel messages that report a failure. A time may precede them.
+/// The beginnings of kernel messages that report a failure. On the console, a timestamp may precede them.
 const FAILURE_PREFIXES: [&str; 7] =
     ["Kernel panic", "Oops", "BUG: ", "kernel BUG at", "WARNING: ", "general protection fault", "Out of memory"];
 
-/// The number of lines that are shown from the first failure on. Registers and a call trace follow the failure.
+/// The number of console lines that are shown for a kernel failure: its message, the registers and the call trace.
 const SHOWN_FAILURE_LINES: usize = 30;
 
-/// Returns the lines from the first failure on, or `None` if the kernel reported no failure.
+/// Returns the first failure message and the lines after it, or `None` if the kernel reported no failure.
 fn find_kernel_failure(console: &str) -> Option<Vec<&str>> {
     let lines: Vec<_> = console.lines().map(str::trim_end).collect();
     let first = lines.iter().position(|line| is_failure(line))?;

@@ -1,6 +1,6 @@
 //! The root file system of a guest: init, kernel modules, the programs to run, and the system programs that they call.
 //!
-//! The kernel unpacks it from a cpio archive in the format `newc`
+//! The kernel unpacks this file system from a cpio archive in the format `newc`
 //! (`Documentation/driver-api/early-userspace/buffer-format.rst` of the kernel).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -80,7 +80,7 @@ impl Userland {
                 json!({ "name": name, "argv": argv })
             })
             .collect();
-        // `/init` loads these modules, and then runs these programs.
+        // The guest's `/init` reads this plan. It loads the listed modules, and then runs the listed programs.
         archive.add_file("/plan.json", json!({ "modules": modules, "programs": programs }).to_string().as_bytes());
         Ok(archive.finish())
     }
@@ -106,13 +106,14 @@ fn shared_libraries(programs: &[PathBuf]) -> Result<BTreeSet<PathBuf>> {
     Ok(parse_ldd(&shell::read_output(Command::new("ldd").args(programs))?))
 }
 
-/// Returns the paths of the libraries in the output of `ldd`. Omits the paths of the programs, which end with a colon.
+/// Returns the paths of the libraries in the output of `ldd`. Skips the headings, in which `ldd` prints the path of a
+/// program followed by a colon.
 fn parse_ldd(ldd: &str) -> BTreeSet<PathBuf> {
     let words = ldd.split_whitespace().filter(|word| word.starts_with('/') && !word.ends_with(':'));
     words.map(PathBuf::from).collect()
 }
 
-/// Returns iptables' extension libraries. Their folder lies beside the library that loads them.
+/// Returns iptables' extension libraries. They are in the folder `xtables` beside `libxtables.so`.
 fn iptables_extensions(programs: &[PathBuf]) -> Result<Vec<PathBuf>> {
     let libraries = shared_libraries(programs)?;
     let loader = libraries.iter().find(|path| path.display().to_string().contains("/libxtables.so"));
@@ -126,10 +127,10 @@ fn iptables_extensions(programs: &[PathBuf]) -> Result<Vec<PathBuf>> {
     Ok(extensions)
 }
 
-/// The modules for pods' interfaces and for the iptables rules of the tests and of Istio.
+/// The kernel modules for the network interfaces of pods, and for the iptables rules that the tests and Istio use.
 ///
-/// A kernel may have no file for a module, because the module is compiled in or a part of another one. If the module is
-/// really missing, a test fails.
+/// A module without a file is skipped, because it may be compiled into the kernel or merged into another module. If the
+/// kernel really lacks the feature, the test that needs it fails.
 const WANTED_MODULES: [&str; 29] = [
     "veth",
     "nf_tables",
@@ -200,8 +201,8 @@ impl ModuleLoader {
     }
 }
 
-/// Adds the file of each module to `files`, with the module's name as the key. This name has underscores where the
-/// file's name may have dashes.
+/// Adds the file of each module to `files`, with the module's name as the key. Dashes in a file name become
+/// underscores: `nf-log.ko` contains the module `nf_log`.
 fn find_modules(folder: &Path, files: &mut BTreeMap<String, PathBuf>) -> Result<()> {
     let entries = fs::read_dir(folder).with_context(|| format!("no modules in {}", folder.display()))?;
     for path in entries.flatten().map(|entry| entry.path()) {
@@ -231,8 +232,8 @@ fn read_module(file: &Path) -> Result<Vec<u8>> {
     Ok(output.stdout)
 }
 
-/// Returns the dependencies of a module. Its section .modinfo contains them as `depends=a,b` among NUL-terminated
-/// strings.
+/// Returns the dependencies of a module. The module's ELF section `.modinfo` consists of NUL-terminated strings. One of
+/// these strings lists the dependencies, such as `depends=a,b`.
 fn dependencies_of(module: &[u8]) -> Vec<String> {
     let strings = module.split(|byte| *byte == 0);
     let list = strings.into_iter().find_map(|string| string.strip_prefix(b"depends="));

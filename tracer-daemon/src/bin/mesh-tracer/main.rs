@@ -94,7 +94,7 @@ fn run_observe(args: ObserveArgs, global: &GlobalArgs) -> Result<CommandAnswer, 
         columns: terminal_columns(),
     };
     let summary = block_on(observe(options, &mut stdout(global), wait_for_interrupt()))?;
-    // If stderr is closed, the records are still a valid answer.
+    // Ignore a closed stderr: the records on stdout are a valid answer even without the summary.
     let _ = writeln!(io::stderr(), "{summary}");
     match &summary.end {
         StreamEnd::Complete => Ok(CommandAnswer::Yes),
@@ -308,7 +308,8 @@ fn run_page(args: PageArgs, global: &GlobalArgs) -> Result<CommandAnswer, Comman
     block_on(page(options, &mut stdout(global), wait_for_interrupt()))
 }
 
-/// Returns the time range from `since` to `until`. Without `since`, the range has the length `default`.
+/// Returns the time range from `since` to `until`. If `since` is `None`, the argument `default` is the length of the
+/// range.
 fn resolve_range(
     since: Option<TimeArg>,
     until: Option<TimeArg>,
@@ -375,7 +376,8 @@ fn copy_stdin(source: RecordSource) -> Result<(RecordSource, Option<StdinCopy>),
 
 /// Writes log lines to stderr. `filter` is a level, or `target=level` pairs.
 fn start_log(filter: &str) -> anyhow::Result<()> {
-    // The crate `kube_client` logs an error for each stream that ends. The commands report these errors themselves.
+    // Turn off the log of the crate `kube_client`, unless the user's filter mentions `kube`. The crate logs an error
+    // for each stream that ends, and the commands already report these errors themselves.
     let filter = if filter.contains("kube") { filter.to_owned() } else { format!("{filter},kube_client=off") };
     let filter = EnvFilter::try_new(&filter).with_context(|| {
         format!("invalid --log {filter:?}: expected error, warn, info, debug, trace, or target=level pairs")
@@ -405,7 +407,8 @@ fn stdout(global: &GlobalArgs) -> AutoStream<StdoutLock<'static>> {
     AutoStream::new(io::stdout().lock(), global.color())
 }
 
-/// Returns stdout for answers. JSON has no colour codes, so it needs no filter that removes them.
+/// Returns stdout for answers. For JSON, `always_ansi` skips the filter that strips colour codes, because JSON contains
+/// none.
 fn answer_stdout(global: &GlobalArgs, format: AnswerFormat) -> AutoStream<StdoutLock<'static>> {
     match format {
         AnswerFormat::Json => AutoStream::always_ansi(io::stdout().lock()),

@@ -12,8 +12,8 @@ use tracer_daemon::lifecycle::{SHUTDOWN_TIMEOUT, Shutdown};
 use tracer_system::memory;
 use tracing::{info, warn};
 
-/// The number of threads that read kernel events and answer requests. The documentation of `app` lists the parts that
-/// have threads of their own.
+/// The number of threads that read kernel events and answer requests. The documentation of the module `app` lists the
+/// parts that have threads of their own.
 const WORKER_THREADS: usize = 2;
 
 struct Signals {

@@ -144,7 +144,8 @@ fn describe_mesh(mesh: &str) -> &str {
     if mesh == "none" { "not in the mesh" } else { mesh }
 }
 
-/// Returns the addresses that the source's proxy connects to, or `None` if it keeps the address that the client called.
+/// Describes the addresses that the source's proxy connects to. Returns `None` if the proxy connects to the same IP
+/// address as the client did.
 fn describe_other_address(answer: &ExplainAnswer, hop: &Hop) -> Option<String> {
     let ip = answer.to.server.ip;
     let is_same = |to: &HopAddress| to.address.parse::<SocketAddr>().is_ok_and(|address| address.ip() == ip);

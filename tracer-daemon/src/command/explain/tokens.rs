@@ -79,7 +79,8 @@ pub(super) fn read_tokens(index: &Index, request: &RequestHead) -> Vec<Token> {
     texts.iter().filter_map(read).collect()
 }
 
-/// Reads one token. `rules` are the rules that find this text in the request.
+/// Parses `text` as a token, and verifies it with each of the `key_sets`. The argument `rules` has the JWT rules that
+/// find this token in the request.
 fn read_token(text: &str, key_sets: &BTreeSet<&Name>, rules: &[&JwtRule]) -> Option<Token> {
     let (signed, signature) = text.rsplit_once('.')?;
     let (header, payload) = signed.split_once('.')?;
@@ -122,9 +123,12 @@ fn read_token(text: &str, key_sets: &BTreeSet<&Name>, rules: &[&JwtRule]) -> Opt
     })
 }
 
-/// Adds each claim with its texts to `values`. The name of a nested claim is written as in an AuthorizationPolicy,
-/// without the outer brackets. For example, `request.auth.claims[login][scope]` becomes `login][scope`. Envoy splits
-/// the text of a claim into words only if the claim is not nested (`AuthenticatorImpl::setPayloadMetadata`).
+/// Adds the name and the string values of each claim to `values`. The name of a nested claim is written as in an
+/// AuthorizationPolicy, without the outer brackets. For example, `request.auth.claims[login][scope]` becomes
+/// `login][scope`.
+///
+/// The claims that `word_lists` names are split at spaces. Nested claims are never split, as in Envoy
+/// (`AuthenticatorImpl::setPayloadMetadata`).
 fn add_claims(
     prefix: &str,
     claims: &Map<String, Value>,

@@ -117,8 +117,8 @@ fn group_by_cause<'a>(groups: &[&'a ImpactGroup]) -> Vec<Vec<&'a ImpactGroup>> {
 fn describe_effect(ImpactGroup { effect, before, after, .. }: &ImpactGroup) -> String {
     match (&**effect, &after.reason) {
         ("breaks", Some(_)) => describe_reason(after.reason.as_ref(), after.cause.as_ref(), [], None),
-        // After the change, the destination's address does not exist. Only the network decides how the connection
-        // fails, so the verdict has no reason.
+        // The connection breaks, but its verdict has no reason. This happens if the change removes the destination's
+        // address: how the connection fails then depends only on the network.
         ("breaks", None) => "no pod or Service has this address any more".to_owned(),
         _ => format!("{} -> {}", describe_verdict(before), describe_verdict(after)),
     }
@@ -143,7 +143,8 @@ fn write_clients(groups: &[&ImpactGroup], out: &mut String) -> fmt::Result {
         groups.iter().flat_map(|group| group.callers.iter().map(move |caller| (caller, *group))).collect();
     rows.sort_by_key(|(caller, _)| Reverse(caller.flows));
     let left_out = rows.len().saturating_sub(MAX_CLIENTS);
-    // A group names at most `MAX_CALLERS` clients. If it names that many, there may be more.
+    // The list of clients in a group is truncated to `MAX_CALLERS`. If a list has this length, some clients may be
+    // missing from it.
     let is_cut = groups.iter().any(|group| group.callers.len() == MAX_CALLERS);
     rows.truncate(MAX_CLIENTS);
     let width =
@@ -205,7 +206,7 @@ fn write_strict(answer: &StrictAnswer, columns: usize, out: &mut String) -> fmt:
     write_limitations(unknown, columns, out)
 }
 
-/// Writes the clients that would be rejected, and what to do so that they need no exception.
+/// Writes the clients that STRICT would reject, and how to repair their calls without an exception from STRICT.
 fn write_blockers(blockers: &[ImpactGroup], columns: usize, out: &mut String) -> fmt::Result {
     if blockers.is_empty() {
         return Ok(());

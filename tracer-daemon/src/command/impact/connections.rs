@@ -26,7 +26,8 @@ use tracer_kube::fleet::FleetMember;
 /// The number of daemons that are read at the same time.
 const PARALLEL_NODES: usize = 16;
 
-/// The connections that were read from daemons or files, and the nodes and the time that they cover.
+/// The connections that were read from daemons or files, together with the nodes and the time range that these sources
+/// cover.
 #[derive(Debug)]
 pub(super) struct SeenConnections {
     pub(super) inventory: SharedInventory,
@@ -40,10 +41,10 @@ pub(super) struct SeenConnections {
     limitations: Vec<Limitation>,
 }
 
-/// A connection with its statistics, and whether its client's node reported it.
+/// A connection, its statistics, and a flag that is `true` if the client's node reported the connection.
 pub(super) type SeenConnection = (DistinctConnection, ConnectionStats, bool);
 
-/// Returns the connections, and for a tape also its facts.
+/// Returns the connections. If the source is a tape, also returns the tape's facts.
 pub(super) async fn read_connections(
     source: &ConnectionSource,
 ) -> Result<(SeenConnections, Option<(Index, Ktime)>), CommandError> {
@@ -71,7 +72,8 @@ pub(super) async fn read_connections(
     Ok((seen, None))
 }
 
-/// Adds the inventory that a daemon sends. The error describes why the inventory is incomplete.
+/// Adds the connections that a daemon sends to `inventory`. An error describes why the daemon's answer could not be
+/// read completely.
 async fn read_lines(mut lines: AnswerLines, inventory: &SharedInventory) -> Result<InventoryHeader, String> {
     let mut reader = InventoryReader::default();
     loop {
@@ -106,7 +108,7 @@ impl SeenConnections {
     async fn read_nodes(&mut self, nodes: &AllNodesClient) {
         let inventory = self.inventory.clone();
         let read_node = async |member: &FleetMember| {
-            // `_process` carries the connection to the daemon. Keep it until the answer is read.
+            // Keep `_process` until the answer is read. Dropping it closes the connection to the daemon.
             let (lines, _process) = nodes.send_request(member, &Request::Connections).await?;
             read_lines(lines, &inventory).await
         };
@@ -203,8 +205,8 @@ impl SeenConnections {
         self.limitations.push(Limitation { code: code.into(), says: text });
     }
 
-    /// Returns each connection once. If the client's node and the server's node both reported it, uses the report of
-    /// the client's node, because only that node knows which address the client connected to.
+    /// Returns each connection once. If both the client's node and the server's node reported a connection, the report
+    /// of the client's node is used. Only that node knows which address the client connected to.
     pub(super) fn merge_reports(&self) -> Vec<SeenConnection> {
         let mut traced_clients: HashSet<Peer> = HashSet::new();
         let mut merged: HashMap<DistinctConnection, (ConnectionStats, bool)> = HashMap::new();
@@ -218,10 +220,10 @@ impl SeenConnections {
             }
         }
         for (connection, stats) in by_destination {
-            // If there are reports of several nodes, the client's node may have reported the same connection with
-            // another server, such as the Service in front of the pod. The two reports cannot be matched. To avoid
-            // counting a connection twice, skip the destination's report if the client's node reported any connection
-            // of this client.
+            // Two nodes may report one connection with different servers. For example, the client's node names a
+            // Service, and the server's node names the pod behind it. Such reports cannot be matched, so the connection
+            // would count twice. To avoid this, skip the report of the server's node if the client's node has reported
+            // any connection of this client.
             if (self.has_all_nodes || self.nodes.len() > 1) && traced_clients.contains(&connection.client) {
                 continue;
             }
@@ -258,7 +260,8 @@ impl SeenConnections {
                 format!("{} connections are missing, because their clients made too many different ones", self.evicted),
             );
         }
-        // With -A, each missing node has a limitation of its own.
+        // Suggest `-A`, unless it was already used. If `-A` could not reach some nodes, `read_nodes` has added a
+        // limitation with the code `node` for each of them.
         if !self.has_all_nodes && self.limitations.iter().all(|known| known.code != "node") {
             add(
                 "node",

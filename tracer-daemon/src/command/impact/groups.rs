@@ -17,15 +17,16 @@ use tracer_engine::walk::outcome::Call;
 /// The largest number of clients that a group names.
 pub(super) const MAX_CALLERS: usize = 20;
 
-/// A connection with its predictions.
+/// A distinct connection, with its predicted verdicts before and after the change.
 pub(super) struct EvaluatedConnection {
     pub(super) connection: DistinctConnection,
     pub(super) count: u64,
     pub(super) last: Timestamp,
     last_verdict: LastVerdict,
-    /// Whether the client's node reported it.
+    /// Whether the client's node reported the connection.
     by_source: bool,
-    /// The call as it would be made now.
+    /// The call that the client would make with the current facts. An error if the client or the server is missing from
+    /// the facts.
     pub(super) call: Result<Call, UnresolvedPeer>,
     pub(super) before: Option<CallPrediction>,
     pub(super) after: Option<CallPrediction>,
@@ -80,8 +81,8 @@ impl EvaluatedConnection {
         self.effect = self.effect_of(self.after.as_ref());
     }
 
-    /// Returns the effect of `changed` without storing it. `find_fixes` uses this to try the change together with its
-    /// fixes.
+    /// Returns the effect that the facts in `changed` have on this connection, without storing the effect. `find_fixes`
+    /// uses this method to try the change together with its fixes.
     pub(super) fn effect_with(&self, changed: &ChangedFacts<'_>) -> Effect {
         self.effect_of(self.call.as_ref().ok().map(|call| changed.predict(call)).as_ref())
     }
@@ -98,9 +99,11 @@ impl EvaluatedConnection {
         match effect(before, after) {
             Effect::None => Effect::None,
             _ if !self.is_prediction_reliable() => Effect::Unknown,
-            // The call already fails, although the facts predict that it works. The change cannot break it.
+            // The call is predicted to work before the change, but its last flow was rejected. The change cannot break
+            // a call that already fails.
             Effect::Breaks if was_rejected => Effect::None,
-            // The call already works, although the facts predict that it fails. The change has nothing to repair.
+            // The call is predicted to fail before the change, but its last flow was not rejected. The change has
+            // nothing to repair.
             Effect::Mends if !was_rejected => Effect::None,
             effect => effect,
         }
@@ -111,8 +114,12 @@ impl EvaluatedConnection {
         self.last_verdict.class == Class::Rejected
     }
 
-    /// Returns whether the prediction is reliable. The destination's node does not know which address a client with a
-    /// proxy called. If only that node reported the connection, the last flow must have had the predicted reason.
+    /// Returns whether the prediction can be trusted. It always can if the client's node reported the connection.
+    ///
+    /// The server's node does not know which address the client connected to, because the client's proxy may have
+    /// replaced the address. If only the server's node reported the connection, the simulated call may therefore be
+    /// wrong. The prediction is then trusted only if its reason before the change equals the reason of the last
+    /// observed flow.
     fn is_prediction_reliable(&self) -> bool {
         let reason = self.before.as_ref().and_then(|before| before.verdict.reason);
         self.by_source || reason == self.last_verdict.reason
@@ -144,7 +151,8 @@ impl EvaluatedConnection {
     }
 }
 
-/// Returns the groups of connections with an effect, and for each group the position of its most frequent connection.
+/// Groups the connections that the change affects. The second result has, for each group, the index in `connections` of
+/// the group's most frequent connection.
 pub(super) fn group_connections(connections: &[EvaluatedConnection]) -> (Vec<ImpactGroup>, Vec<usize>) {
     let mut groups: Vec<(ImpactGroup, usize)> = Vec::new();
     let mut positions: HashMap<GroupKey, usize> = HashMap::new();
@@ -235,7 +243,7 @@ impl GroupKey {
         }
     }
 
-    /// Returns the group without its connections. `group_connections` adds them.
+    /// Returns an empty group for this key. `group_connections` fills in its clients and counts.
     fn to_group(&self, example: &EvaluatedConnection) -> ImpactGroup {
         let is_outside = matches!(example.connection.server, Peer::Outside | Peer::Address(_));
         let text = example.after.as_ref().map(|after| after.verdict.text(is_outside));

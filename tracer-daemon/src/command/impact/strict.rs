@@ -30,7 +30,8 @@ pub(super) fn find_answer(input: ImpactInput) -> StrictAnswer {
     }
 }
 
-/// Names the namespaces that a policy of the whole mesh does not change, because each has a weaker policy of its own.
+/// Returns a limitation that lists the namespaces whose own PeerAuthentication is weaker than STRICT. Such a policy
+/// overrides the mesh-wide one, so making the whole mesh STRICT does not change these namespaces.
 fn find_own_policies(index: &Index, root: &Name) -> Option<Limitation> {
     let policies = index.keys(Kind::PeerAuthentication);
     let namespaces: BTreeSet<&Name> = policies.iter().map(|key| &key.namespace).filter(|own| *own != root).collect();

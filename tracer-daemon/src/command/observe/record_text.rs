@@ -7,14 +7,14 @@ use tracer_api::{Evidence, Leg, Record, RepeatedFlows, Symptom};
 
 /// The width of the time and a space: `10:00:00.123 `.
 const TIME_WIDTH: usize = 13;
-/// The width of the two endpoints together. It is the same for all lines, so that their verdicts start in one column. A
-/// verdict that is too long for the rest of its line starts earlier.
+/// The width of the two endpoints together. All lines pad their endpoints to this width, so that the verdicts are
+/// aligned. If a verdict is too long for the rest of its line, the endpoints in that line get less room.
 const ENDPOINTS_WIDTH: usize = 42;
 /// In a terminal with more columns than this, the endpoints get the additional columns.
 const USUAL_WIDTH: usize = 120;
 /// The largest number of columns for the endpoints.
 const MAX_ENDPOINTS_WIDTH: usize = 72;
-/// The width that the endpoints keep if a verdict is long.
+/// The smallest number of columns for the endpoints, even beside a long verdict.
 const MIN_ENDPOINTS_WIDTH: usize = 30;
 /// In a terminal with fewer columns than this, the reason has a line of its own.
 const MIN_ONE_LINE_WIDTH: usize = 72;
@@ -88,7 +88,7 @@ fn reason(record: &Record) -> String {
     describe_reason(record.reason.as_ref(), record.cause.as_ref(), candidates, symptom)
 }
 
-/// Returns several lines with all details of a flow. The remedy is the last of them.
+/// Returns several lines with all details of a flow. The last line has the remedy.
 pub(super) fn wide_block(record: &Record) -> String {
     let mut out = String::new();
     // Writing into a String cannot fail.

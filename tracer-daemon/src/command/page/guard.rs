@@ -1,7 +1,8 @@
 //! Decides which requests may read the page.
 //!
-//! The path must begin with a secret, so that finding the port is not enough. The Host header must be `localhost` or a
-//! loopback address, so that no website can reach the page through a DNS name of its own (DNS rebinding).
+//! The path of the URL must begin with a secret, so that another user who finds the port cannot read the page. The Host
+//! header must be `localhost` or a loopback address, so that no website can reach the page through a DNS name of its
+//! own (DNS rebinding).
 
 use hyper::header::HOST;
 use hyper::{Method, Request, StatusCode};
@@ -33,7 +34,8 @@ impl PageGuard {
         &self.secret
     }
 
-    /// Returns the path after the secret, or the response for a request that is refused.
+    /// Returns the part of the path after the secret. If the request is refused, returns the status and the text of the
+    /// response.
     pub(super) fn admit<'r, B>(&self, request: &'r Request<B>) -> Result<&'r str, (StatusCode, &'static str)> {
         let mut hosts = request.headers().get_all(HOST).iter();
         let host = hosts.next().and_then(|host| host.to_str().ok()).unwrap_or_default();
@@ -45,7 +47,7 @@ impl PageGuard {
         if !is_equal_in_constant_time(secret.as_bytes(), self.secret.as_bytes()) {
             return Err((StatusCode::FORBIDDEN, "open the complete address that `mesh-tracer page` printed\n"));
         }
-        // Only `impact/` accepts data: manifests, which are evaluated and not stored.
+        // Only `impact/` accepts a request body. The body has manifests, which are evaluated but not stored.
         let method = if rest.starts_with("impact/") { Method::POST } else { Method::GET };
         if request.method() != method {
             return Err((StatusCode::METHOD_NOT_ALLOWED, "only GET, and POST for impact/\n"));
@@ -64,7 +66,7 @@ fn is_loopback(host: &str) -> bool {
     matches!(name, "127.0.0.1" | "[::1]" | "localhost")
 }
 
-/// Compares all bytes, so that the duration does not show how many of them are correct.
+/// Compares all bytes, even after a mismatch, so that the response time does not reveal how many of them are correct.
 fn is_equal_in_constant_time(given: &[u8], secret: &[u8]) -> bool {
     given.len() == secret.len() && given.iter().zip(secret).fold(0, |differs, (a, b)| differs | (a ^ b)) == 0
 }

@@ -8,16 +8,16 @@ use std::collections::{BTreeSet, HashMap};
 use std::fmt::{self, Write};
 use tracer_api::{Example, Fix, Limitation, Problem, WhyAnswer};
 
-/// The width of text in a wide terminal. Longer lines are hard to read.
+/// The largest width of text, even in a wider terminal. Longer lines are hard to read.
 const MAX_WIDTH: usize = 120;
-/// The smallest width of text. A narrower terminal wraps the lines again.
+/// The smallest width of text. In a narrower terminal, the lines overflow and the terminal wraps them.
 const MIN_WIDTH: usize = 40;
 /// The number of examples that are shown for each problem.
 const MAX_EXAMPLES: usize = 4;
-/// The number of problems that are shown. JSON has all of them.
+/// The number of problems that are shown. The output of `-o json` has all problems.
 const MAX_PROBLEMS: usize = 20;
 
-/// The commands that were written, each with the number of the first problem that needs it.
+/// The shell commands that were already printed. Each maps to the list number of the problem under which it appeared.
 type PrintedCommands<'w> = HashMap<&'w str, usize>;
 
 pub(super) fn full_text(answer: &WhyAnswer, columns: usize) -> String {
@@ -33,7 +33,7 @@ fn write_answer(answer: &WhyAnswer, columns: usize, out: &mut String) -> fmt::Re
     let seen_by = if nodes.is_empty() { String::new() } else { format!(", reported by {}", nodes.join(", ")) };
     let summary = summarize(*flows, *hidden, problems);
     write_wrapped(&format!("{subject}: {summary}"), "", columns, Some(BOLD), out)?;
-    // If the range has several days, a time without its date would be ambiguous.
+    // If the time range spans several days, a time without its date would be ambiguous.
     let format: fn(Timestamp) -> String =
         if since.strftime("%F").to_string() == until.strftime("%F").to_string() { format_time } else { format_date };
     let range = format!("{} to {} UTC{seen_by}", format_date(*since), format(*until));
@@ -89,7 +89,7 @@ fn summarize(flows: u64, hidden: u64, problems: &[Problem]) -> String {
     if with_symptom > 0 { format!("{summary}, {with_symptom} with a symptom") } else { summary }
 }
 
-/// Returns the reasons for missing patches, each with the numbers of its problems.
+/// Returns one line for each reason why a patch is missing, such as `no patch for cause 1, 3: ...`.
 fn missing_patches(problems: &[Problem]) -> Vec<String> {
     let mut reasons: Vec<(&str, Vec<String>)> = Vec::new();
     for (number, problem) in (1..).zip(problems) {
@@ -106,7 +106,7 @@ fn missing_patches(problems: &[Problem]) -> Vec<String> {
     reasons.into_iter().map(|(why, numbers)| format!("no patch{}: {why}", list(&numbers))).collect()
 }
 
-/// Returns the caveats that several problems share. They are shown once, below the problems.
+/// Returns the caveats that several problems share. Each such caveat is shown once, below the list of problems.
 fn shared_caveats(problems: &[Problem]) -> BTreeSet<&str> {
     let mut seen = BTreeSet::new();
     let caveats = problems.iter().take(MAX_PROBLEMS).flat_map(|problem| problem.caveats.iter().map(String::as_str));
@@ -163,7 +163,8 @@ fn write_problem(
     Ok(())
 }
 
-/// Writes the commands of a fix. For commands that were already written, writes only the number of their problem.
+/// Writes the shell commands of a fix. If a command was already printed under an earlier problem, refers to that
+/// problem by its number instead.
 fn write_new_commands<'w>(
     number: usize,
     fix: &'w Fix,

@@ -15,10 +15,10 @@ use tracer_engine::net::Name;
 
 /// The maximum number of examples for one problem.
 const MAX_EXAMPLES: usize = 8;
-/// The maximum length of `EndpointPair::newest`.
+/// The number of recent flows that are kept as possible examples for each client-server pair (`EndpointPair::newest`).
 const MAX_NEWEST: usize = 4;
 
-/// The time that the user asks about.
+/// The time range that the user asks about.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TimeRange {
     pub(super) since: Timestamp,
@@ -50,8 +50,8 @@ pub(super) struct SearchResult {
 /// The flows of the subject. The failed flows are grouped by their problem.
 #[derive(Debug, Default)]
 pub(super) struct SubjectFlows {
-    /// The newest report of each flow. The key is a hash of the flow's id, because the id itself would take more
-    /// memory.
+    /// The data from the newest record of each flow. The key is a hash of the flow's id, because the id itself would
+    /// take more memory.
     reports: HashMap<u64, LatestReport>,
     groups: Vec<ProblemGroup>,
     group_indexes: HashMap<ProblemKey, usize>,
@@ -63,8 +63,8 @@ pub(super) struct SubjectFlows {
 #[derive(Clone, Copy, Debug)]
 struct LatestReport {
     time: Timestamp,
-    /// For a failed flow, the index of its group in `groups`, and the index of its endpoints in the `pairs` of the
-    /// group.
+    /// For a failed flow, two indexes: its group in `SubjectFlows::groups`, and its client-server pair in
+    /// `ProblemGroup::pairs`.
     problem: Option<(usize, usize)>,
     /// Present if the record stands for many flows.
     repeated: Option<RepeatedReport>,
@@ -77,8 +77,9 @@ struct RepeatedReport {
     by_source: bool,
 }
 
-/// A number of flows. If one record stands for many flows, the client's node and the server's node may both report
-/// these flows. They are counted separately for each reporter, and the larger number is used.
+/// A number of flows. The client's node and the server's node may each write a record that stands for the same repeated
+/// flows. To avoid counting these flows twice, each side has its own counter, and the total includes only the larger
+/// one.
 #[derive(Clone, Copy, Debug, Default)]
 struct FlowCount {
     single: u64,
@@ -116,8 +117,9 @@ struct ProblemGroup {
 struct EndpointPair {
     from: String,
     to: String,
-    /// Time and id of the latest flows, the newest first. One of them becomes the example of this pair. Several are
-    /// kept, because a later record can move a flow to another problem.
+    /// Time and id of the latest flows, the newest first. The first flow that still has this problem becomes the
+    /// example of this pair. Keeping one flow is not enough, because a later record can revise its verdict and move it
+    /// to another problem.
     newest: Vec<(Timestamp, String)>,
 }
 
@@ -148,7 +150,8 @@ impl SearchResult {
         }
     }
 
-    /// Adds the time of a line. Returns whether this time is in the range.
+    /// Updates `oldest`, `newest` and `covers_beginning` with the time of a line. Returns whether this time is in
+    /// `range`.
     pub(super) fn add_time(&mut self, time: Timestamp, range: TimeRange) -> bool {
         self.oldest = Some(self.oldest.map_or(time, |oldest| oldest.min(time)));
         self.newest = Some(self.newest.map_or(time, |newest| newest.max(time)));
@@ -186,15 +189,14 @@ impl SubjectFlows {
         });
         let report = LatestReport { time: record.time, problem, repeated };
         match self.reports.entry(flow) {
-            // If two records have the same time, only a revision replaces the other record.
+            // If two records of a flow have the same time, keep the stored one, unless the new one is a revision.
             Entry::Occupied(last) if last.get().time == record.time && record.revises.is_none() => {}
             Entry::Occupied(mut last) => drop(last.insert(report)),
             Entry::Vacant(entry) => drop(entry.insert(report)),
         }
     }
 
-    /// Adds the record to its group. Returns the index of the group, and the index of the record's endpoints in
-    /// `pairs`.
+    /// Adds the record to its group. Returns the two indexes for `LatestReport::problem`.
     fn add_to_group(&mut self, record: &Record) -> (usize, usize) {
         let key = ProblemKey::new(record);
         let index = *self.group_indexes.entry(key).or_insert_with_key(|key| {
@@ -216,9 +218,9 @@ impl SubjectFlows {
 
     /// Returns the number of all flows, including those without a problem.
     ///
-    /// The flows of each problem, and those without a problem, are counted separately and then added up. A single
-    /// `FlowCount` would use the same reporter for all problems, so its total could be smaller than the sum of the
-    /// counts in the answer.
+    /// Each problem gets its own `FlowCount`, and so do the flows without a problem. A single `FlowCount` could give a
+    /// total that is too small. For example, the source reports 10 repeated flows of one problem, and the destination
+    /// reports 7 of another. The answer lists 17 flows, but a single `FlowCount` would keep only the larger number, 10.
     pub(super) fn count(&self) -> u64 {
         let without_problem = self.groups.len();
         let mut counts = vec![FlowCount::default(); without_problem + 1];
@@ -236,14 +238,14 @@ impl SubjectFlows {
         self.nodes.iter().cloned().collect()
     }
 
-    /// Returns the workloads behind the Service with the subject's name. A workload with the namespace and name of the
-    /// Service is left out, because a search for this name finds it anyway.
+    /// Returns the workloads behind the subject, if the subject is a Service. Leaves out a workload that has the same
+    /// namespace and name as the Service, because the search for the subject already finds it.
     pub(super) fn backing_workloads(&self) -> BTreeSet<(String, String)> {
         self.backing_workloads.clone()
     }
 
-    /// Returns the problems, the most important first, and the number of hidden flows. If `all` is false, failed
-    /// kubelet probes, metric scrapes and control plane flows are hidden.
+    /// Returns the problems (the most important first) and the number of hidden flows. Unless `all` is set, the
+    /// failures of kubelet probes, metric scrapes and control plane traffic are hidden.
     pub(super) fn problems(&self, all: bool) -> (Vec<Problem>, u64) {
         let is_hidden = |group: &ProblemGroup| !all && group.key.traffic != "app";
         let mut problems: Vec<Option<Problem>> = self.groups.iter().map(|_| None).collect();
@@ -344,8 +346,8 @@ impl ProblemGroup {
         index
     }
 
-    /// Returns the problem of this group with a count of 0, so that the caller can add the flows. `time` is the time of
-    /// any flow of the group.
+    /// Returns the problem of this group with a count of 0 and no examples, for the caller to fill in. `time` is the
+    /// initial value of `first` and `last`. It can be the time of any flow in the group.
     fn to_problem(&self, time: Timestamp) -> Problem {
         let ProblemKey { class, reason, cause, candidates, ended_at, symptom, connecting, traffic, to } =
             self.key.clone();

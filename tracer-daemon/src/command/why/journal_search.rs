@@ -1,8 +1,8 @@
-//! Searches a journal from its end, so that the last minutes are found without reading the records before them.
+//! Searches a journal from its end, so that a question about the last minutes does not read the whole file.
 //!
 //! The subject is the pod, workload or Service that the user asks about. Only two kinds of lines are parsed: lines with
-//! the subject's name, and notices that events or records were lost. The time of the other lines is known too, because
-//! it is at the same place in every line.
+//! the subject's name, and notices that events or records were lost. For all other lines, only the timestamp is read.
+//! This needs no parsing, because every line has its timestamp at the same offset.
 
 use super::Subject;
 use super::flows::{SearchResult, TimeRange, parse_time};
@@ -20,18 +20,19 @@ use tracer_api::{InvalidLine, LOSS_TEXT, SearchTexts};
 
 /// The number of bytes that are read at once.
 ///
-/// The search ends at the first block in which all lines are too old. One old line is not enough: if the system clock
-/// is set back, a later line can have an earlier time.
+/// The search ends at the first block in which all lines are older than the requested time range. Stopping at the first
+/// old line could miss records: if the system clock was set back, the lines before it can have later times.
 const BLOCK: u64 = 1 << 20;
-/// Longer than any line that mesh-tracer writes.
+/// A length in bytes above that of any line that mesh-tracer writes. A longer line counts as invalid.
 const MAX_LINE: usize = 16 << 20;
-/// Longer than a notice of loss, and shorter than any record.
+/// A length in bytes that separates the two kinds of lines: a notice of loss is shorter, and a record is longer.
 const MAX_LOSS_NOTICE: usize = 300;
 
 struct JournalSearch<'s> {
     subject: &'s Subject,
     range: TimeRange,
-    /// The beginning and the end of the range as text, to compare them with lines that are not parsed.
+    /// The beginning and the end of the range as text. The timestamp of a line can be compared with them without
+    /// parsing.
     since: String,
     until: String,
     subject_patterns: Vec<Finder<'static>>,
@@ -49,7 +50,8 @@ pub(super) fn search_journal(path: &Path, subject: &Subject, range: TimeRange) -
     };
     let file = File::open(path).map_err(read_error)?;
     let inode = file.metadata().map_err(read_error)?.ino();
-    // If the journal was rotated between the two calls of `open`, both return the same file.
+    // If the journal was rotated since the `open` above, `FILE.1` is the file that is already open. Comparing the
+    // inodes avoids searching it twice.
     let previous =
         File::open(predecessor(path)).ok().filter(|file| file.metadata().is_ok_and(|metadata| metadata.ino() != inode));
     let search = JournalSearch::new(subject, range);
@@ -79,7 +81,8 @@ impl<'s> JournalSearch<'s> {
     /// `is_growing` means that a daemon may still be writing the last line.
     fn search_file(&self, file: &File, is_growing: bool, result: &mut SearchResult) -> io::Result<bool> {
         let mut position = file.metadata()?.len();
-        // The end of a line that begins earlier in the file.
+        // A block usually starts in the middle of a line. `tail` keeps this partial line until the preceding block is
+        // read.
         let mut tail: Vec<u8> = Vec::new();
         let mut may_be_unfinished = is_growing;
         while position > 0 {
@@ -104,7 +107,7 @@ impl<'s> JournalSearch<'s> {
         Ok(false)
     }
 
-    /// Searches all lines of `block`, the last one first. Returns the newest of the times that `split_time` finds.
+    /// Searches all lines of `block`, the last one first. Returns the newest timestamp of these lines.
     fn search_lines(&self, mut block: &[u8], may_be_unfinished: bool, result: &mut SearchResult) -> Option<Timestamp> {
         let mut is_unfinished = may_be_unfinished && block.last() != Some(&b'\n');
         let mut times: Option<(&[u8], &[u8])> = None;
@@ -127,7 +130,8 @@ impl<'s> JournalSearch<'s> {
         parse_time(newest)
     }
 
-    /// Parses a line if it is relevant. Returns its time if that is known without parsing.
+    /// Parses a line if it is relevant. Returns the text of its timestamp, or `None` if the line has no timestamp at
+    /// the usual offset.
     fn search_line<'l>(&self, line: &'l [u8], is_unfinished: bool, result: &mut SearchResult) -> Option<&'l [u8]> {
         let Some((time, rest)) = tracer_api::split_time(line) else {
             self.parse_line(line, is_unfinished, result);

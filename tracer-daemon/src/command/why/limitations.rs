@@ -59,7 +59,7 @@ fn limitation(code: &'static str, text: impl Into<String>) -> Limitation {
     Limitation { code: code.into(), says: text.into() }
 }
 
-/// Checks whether the subject has any flow.
+/// Returns a limitation if no flow of the subject was found.
 fn check_subject(result: &SearchResult, subject: &str, source: &RecordSource) -> Option<Limitation> {
     let has_all_nodes = matches!(source, RecordSource::AllNodes(..) | RecordSource::Store(_));
     let other_node = if has_all_nodes { "" } else { ", or it runs on another node (try -A)" };
@@ -78,12 +78,12 @@ fn check_subject(result: &SearchResult, subject: &str, source: &RecordSource) ->
     })
 }
 
-/// Returns the limitations of all daemons, and for each limitation the nodes that have it. If limitations differ only
-/// in their numbers, returns only the first of them.
+/// Returns the limitations of all daemons, and for each limitation the nodes that have it. Limitations whose texts
+/// differ only in digits, such as a count or a time, are merged. The merged limitation keeps the text of the first one.
 fn check_daemons(statuses: &[Status], range: TimeRange) -> Vec<(Limitation, Vec<&Name>)> {
     let backlogs = statuses.iter().filter_map(|status| Some((&status.node, check_backlog(status, range)?)));
     let mut backlogs: Vec<_> = backlogs.collect();
-    // The shortest backlog comes first: it lacks the most records, so its limitation is the one to return.
+    // Merging keeps the first text, so put the worst case first: the backlog that begins latest.
     backlogs.sort_by_key(|(node, (begin, _))| (Reverse(*begin), *node));
     let backlogs = backlogs.into_iter().map(|(node, (_, limitation))| (node, limitation));
     let others = statuses.iter().flat_map(|status| check_status(status).into_iter().map(|it| (&status.node, it)));
@@ -100,7 +100,7 @@ fn check_daemons(statuses: &[Status], range: TimeRange) -> Vec<(Limitation, Vec<
     found
 }
 
-/// Checks whether the daemon's backlog begins after `since`. If so, returns the beginning and the limitation.
+/// Returns a limitation if the daemon's backlog begins after `since`, together with the time at which it begins.
 fn check_backlog(status: &Status, TimeRange { since, .. }: TimeRange) -> Option<(Timestamp, Limitation)> {
     let RecordCounts { complete_since, oldest, .. } = status.records;
     // The backlog may begin before the daemon started, because the daemon reads an earlier daemon's records from the
@@ -125,8 +125,8 @@ fn check_backlog(status: &Status, TimeRange { since, .. }: TimeRange) -> Option<
     Some((begin, limitation("window", text)))
 }
 
-/// Checks whether a journal or a tape covers the range. The records of a store cannot show this, because the store
-/// sends only records in the range.
+/// Checks whether a journal or a tape covers the range. A store is not checked: it sends only the records in the range,
+/// so there is no way to see how far back its data goes.
 fn check_recording(
     result: &SearchResult,
     source: &RecordSource,

@@ -1,8 +1,8 @@
 //! Renders the metrics for `/metrics`: content negotiation, compression, and a limit for the processor time.
 //!
 //! The text repeats the same names very often, so gzip reduces it to a sixteenth of its length. Prometheus accepts
-//! compressed responses (RFC 9110, section 12.5.3). For clients that do not, the text is decompressed while they read
-//! it.
+//! compressed responses (RFC 9110, section 12.5.3). The text is kept only in compressed form. For a client that does
+//! not accept gzip, it is decompressed while the client reads it.
 
 use super::super::metrics::{Exposition, ExpositionFormat};
 use flate2::Compression;
@@ -19,16 +19,17 @@ use tokio::sync::Mutex;
 use tracer_engine::net::Ktime;
 use tracer_system::clock;
 
-/// Rendering may use `AT_ONCE` of processor time without a pause. After that, it may use 1/`SHARE` of one processor.
+/// The processor time that rendering may use in one burst. When this budget is used up, rendering is limited to
+/// 1/`SHARE` of one processor.
 const AT_ONCE: Duration = Duration::from_secs(2);
 const SHARE: u32 = 20;
 /// The number of bytes that are compressed or decompressed at once.
 const CHUNK: usize = 16 << 10;
 
-/// A renderer of the metrics. Clients that ask at the same time share one rendering.
+/// A renderer of the metrics. Concurrent scrapes share one rendered text.
 ///
-/// A client that does not read its response therefore holds only a pointer to the shared text. Clients that ask all the
-/// time use only a bounded share of the processor.
+/// Because the text is shared, a client that never reads its response costs only a pointer, not a copy of the text.
+/// Rendering is also rate-limited, so clients that scrape constantly use only a bounded share of the processor.
 #[derive(Debug)]
 pub(super) struct ScrapeRenderer {
     metrics: Arc<Exposition>,
@@ -39,8 +40,8 @@ pub(super) struct ScrapeRenderer {
 struct RenderState {
     open_metrics: Option<RenderedScrape>,
     classic: Option<RenderedScrape>,
-    /// The time at which rendering may again use the whole `AT_ONCE`. Each second of rendering delays this time by
-    /// `SHARE` seconds.
+    /// The time at which the budget of processor time is back at `AT_ONCE`. Each second of rendering delays this time
+    /// by `SHARE` seconds.
     refilled: Ktime,
 }
 
@@ -55,17 +56,17 @@ impl ScrapeRenderer {
         Self { metrics, state: Mutex::default() }
     }
 
-    /// Returns metrics that were rendered after the start of this call.
+    /// Returns fresh metrics: their rendering began after this function was called.
     pub(super) async fn render(self: &Arc<Self>, format: ExpositionFormat) -> Result<GzipText, String> {
         let renderer = Arc::clone(self);
         let requested = clock::ktime();
-        // Render in a separate task, which continues if the client disconnects. If the rendering stopped early, its
-        // processor time would not be counted.
+        // Render in a separate task, which continues if the client disconnects. If a disconnect could cancel
+        // `render_since`, the processor time that it has used would never be charged to the budget.
         let rendering = tokio::spawn(async move { renderer.render_since(format, requested).await });
         rendering.await.map_err(|error| error.to_string())?
     }
 
-    /// Returns the latest scrape if it was started after `requested`, or else a new one.
+    /// Returns the latest text if its rendering began after the time `requested`. Otherwise renders a new text.
     async fn render_since(&self, format: ExpositionFormat, requested: Ktime) -> Result<GzipText, String> {
         let mut state = self.state.lock().await;
         if let Some(scrape) = state.latest(format).as_ref().filter(|scrape| scrape.started >= requested) {
@@ -74,8 +75,8 @@ impl ScrapeRenderer {
         tokio::time::sleep(state.refilled.since(clock::ktime()).saturating_sub(AT_ONCE * SHARE)).await;
         let started = clock::ktime();
         let metrics = Arc::clone(&self.metrics);
-        // Render on a blocking thread. The worker threads also read the probes' ring buffer, and rendering ten thousand
-        // series would delay that for too long.
+        // Render on a blocking thread. Tokio's worker threads also read the probes' ring buffer, and rendering ten
+        // thousand series would keep them from reading it for too long.
         let rendering = tokio::task::spawn_blocking(move || compress(|text| metrics.write(format, text)));
         let text = rendering.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
         let ended = clock::ktime();
@@ -156,7 +157,7 @@ impl Body for GunzipBody {
     }
 }
 
-/// Returns whether an `Accept-Encoding` header names gzip and does not refuse it.
+/// Returns whether an `Accept-Encoding` header lists gzip. `gzip;q=0` is a refusal and does not count.
 pub(super) fn accepts_gzip<'a>(accept: impl Iterator<Item = &'a str>) -> bool {
     accept.flat_map(|value| value.split(',')).any(|coding| {
         let mut parts = coding.split(';').map(str::trim);
@@ -169,8 +170,8 @@ pub(super) fn accepts_gzip<'a>(accept: impl Iterator<Item = &'a str>) -> bool {
 }
 
 /// Returns the format that an `Accept` header asks for (RFC 9110, section 12.5.1). Returns OpenMetrics only if the
-/// header names it, with a quality (`q`) that is at least that of plain text. All clients understand the classic
-/// format.
+/// header lists it and does not give plain text a higher quality (`q`). In all other cases returns the classic
+/// Prometheus text format, which every client understands.
 pub(super) fn preferred_format<'a>(accept: impl Iterator<Item = &'a str>) -> ExpositionFormat {
     let mut open = 0.0_f32;
     let mut classic = 0.0_f32;
@@ -214,8 +215,8 @@ mod tests {
     async fn slows_down_clients_that_ask_all_the_time() {
         let renderer = renderer();
         renderer.state.lock().await.refilled = clock::ktime() + AT_ONCE * SHARE + Duration::from_secs(3);
-        // Rendering must wait three seconds. This wait continues when the first client gives up after two seconds, so
-        // the second client waits only one second.
+        // Rendering must wait three seconds. The first client gives up after two seconds, but the wait goes on, so the
+        // second client waits only one second.
         let two_seconds = Duration::from_secs(2);
         assert!(tokio::time::timeout(two_seconds, renderer.render(ExpositionFormat::Classic)).await.is_err());
         assert!(tokio::time::timeout(two_seconds, renderer.render(ExpositionFormat::Classic)).await.is_ok());

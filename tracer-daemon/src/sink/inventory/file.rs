@@ -1,5 +1,6 @@
-//! The inventory as lines of JSON: for the socket, and compressed in a file that outlives the daemon. The inventory has
-//! the distinct connections of the last 30 days, which `mesh-tracer impact` evaluates.
+//! The inventory as lines of JSON. The daemon sends these lines over its socket, and saves them in a compressed file
+//! that survives a restart. The inventory has the distinct connections of the last 30 days, which `mesh-tracer impact`
+//! evaluates.
 
 use super::{ConnectionKey, ConnectionStats, Inventory, InventoryClient, LastVerdict, SharedInventory};
 use crate::decompressor::Decompressor;
@@ -26,7 +27,7 @@ use tracer_system::{clock, private_file};
 use tracer_text::describe_json_error;
 use tracing::warn;
 
-/// The number of connections in a line.
+/// The maximum number of connections in one line.
 const CONNECTIONS_PER_LINE: usize = 128;
 /// The interval at which the file is written. A daemon that is killed loses the connections since the last write.
 const SAVE_INTERVAL: Duration = Duration::from_mins(5);
@@ -53,7 +54,7 @@ pub enum InventoryError {
     Cut(u64),
 }
 
-/// Writes the inventory of a daemon to its file, regularly and at the end.
+/// Writes the inventory of a daemon to its file, every `SAVE_INTERVAL` and at shutdown.
 #[derive(Debug)]
 pub struct InventoryWriter {
     /// Dropping this sender ends the thread.
@@ -61,7 +62,7 @@ pub struct InventoryWriter {
     thread: JoinHandle<()>,
 }
 
-/// A client, its pod, and those of its connections that are not written yet.
+/// The client that is currently being written, with its pod and its remaining connections.
 type RemainingClient = (Peer, Option<Arc<Pod>>, Vec<(ConnectionKey, ConnectionStats)>);
 
 /// The lines of an inventory. The engine can add connections while the lines are written.
@@ -86,7 +87,7 @@ impl InventoryLines {
         Self { inventory: inventory.clone(), header, clients, client: None, written: 0, has_end: false }
     }
 
-    /// Returns the next connections of a client.
+    /// Returns the connections for the next line. They all belong to one client.
     fn next_connections(&mut self) -> Option<ClientConnections> {
         loop {
             if let Some((client, pod, connections)) = &mut self.client
@@ -146,7 +147,7 @@ fn to_public(key: &ConnectionKey, stats: &ConnectionStats) -> SeenConnection {
     }
 }
 
-/// Returns `None` if another version wrote a class or a security that this version does not know.
+/// Returns `None` if `class` or `security` has a value that this version of mesh-tracer does not know.
 fn from_public(client: Peer, seen: SeenConnection) -> Option<(DistinctConnection, Reporter, ConnectionStats)> {
     let SeenConnection { to, address, port, sent, uid, reporter, count, first, last, .. } = seen;
     let verdict = LastVerdict {
@@ -184,7 +185,7 @@ impl InventoryReader {
         Ok(())
     }
 
-    /// Returns the header, or an error if lines are missing or have another version.
+    /// Returns the header, or an error if lines are missing or the format has another version.
     pub fn finish(self) -> Result<InventoryHeader, InventoryError> {
         let header = self.header.filter(|_| self.has_end).ok_or(InventoryError::Cut(self.connections))?;
         if header.version == VERSION { Ok(header) } else { Err(InventoryError::Version(header.version.into_owned())) }
@@ -200,8 +201,8 @@ fn read_pod(pod: &serde_json::Value) -> Option<Pod> {
     }
 }
 
-/// Adds the connections of a file, whether it is compressed or not. The connections that were read before an error stay
-/// in `to`.
+/// Adds the connections of a plain or compressed file to the inventory `to`. After an error, the inventory keeps the
+/// connections that were read so far.
 pub fn read_file(path: &Path, to: &mut Inventory) -> Result<InventoryHeader, InventoryError> {
     let mut lines = Decompressor::new(BufReader::new(File::open(path)?))?;
     let (mut reader, mut line) = (InventoryReader::default(), Vec::new());
@@ -218,7 +219,7 @@ pub fn read_file(path: &Path, to: &mut Inventory) -> Result<InventoryHeader, Inv
     reader.finish()
 }
 
-/// Replaces the file atomically, so that a crash leaves the old one.
+/// Replaces the file atomically, so that a crash during the write leaves the old file intact.
 pub fn write_file(path: &Path, lines: InventoryLines) -> io::Result<()> {
     let mut new_path = OsString::from(path);
     new_path.push(".new");
@@ -242,7 +243,8 @@ impl InventoryWriter {
         Ok(Self { _stop: stop, thread })
     }
 
-    /// Makes the thread write the file once more and end. Returns the thread, so that the caller can wait for it.
+    /// Stops the thread, which first writes the file one last time. Returns the thread, so that the caller can wait for
+    /// it.
     pub fn stop(self) -> JoinHandle<()> {
         self.thread
     }

@@ -1,6 +1,7 @@
-//! Counts the flows of recent distinct connections, so that the inventory gets only their totals. A lookup in the
-//! inventory takes the engine's thread about a microsecond, and most flows belong to a distinct connection that had
-//! another flow a moment ago.
+//! A small table of counters in front of the inventory.
+//!
+//! A lookup in the inventory costs the engine's thread about a microsecond. Most flows belong to a distinct connection
+//! that had another flow a moment ago. This table counts such flows, and the inventory later gets only their totals.
 
 use super::ConnectionStats;
 use rustc_hash::FxBuildHasher;
@@ -10,7 +11,7 @@ use tracer_engine::impact::DistinctConnection;
 use tracer_engine::record::{Attribution, FlowRecord, Reporter};
 use tracer_engine::walk::outcome::Call;
 
-/// The number of connections that are counted here at the same time. They take up to 1.5 MB.
+/// The maximum number of connections in the table. They take up to 1.5 MB.
 const MAX_RECENT: usize = 2048;
 
 /// Recent connections by their hash. If two connections have the same hash, only the first is counted here.
@@ -29,7 +30,7 @@ pub(super) struct RecentConnection {
 }
 
 impl RecentConnections {
-    /// Counts a flow. Returns `false` if its connection is not a recent one.
+    /// Counts a flow if its connection is in the table. Returns whether the flow was counted.
     pub(super) fn count(&mut self, flow: &FlowRecord, call: &Call, stats: &ConnectionStats) -> bool {
         let Some(recent) = self.0.get_mut(&hash(flow, call)).filter(|recent| recent.is_connection_of(flow, call))
         else {
@@ -42,7 +43,8 @@ impl RecentConnections {
         true
     }
 
-    /// Adds the connection of a flow. The caller adds the flow itself to the inventory.
+    /// Adds the connection of a flow to the table, so that its later flows are counted here. This first flow is not
+    /// counted here: it must be added to the inventory directly.
     pub(super) fn add(&mut self, flow: &FlowRecord, call: &Call, connection: DistinctConnection) {
         self.0.entry(hash(flow, call)).or_insert_with(|| RecentConnection {
             client: flow.client.identity.clone(),
@@ -74,8 +76,8 @@ impl RecentConnection {
     }
 }
 
-/// Returns the hash of a flow's call. A hostile pod can choose calls whose hashes collide. This costs only time,
-/// because the inventory itself then counts these calls.
+/// Returns the hash of a flow's call. A hostile pod can choose calls whose hashes collide. A collision costs only time:
+/// a call whose hash is already taken is counted in the inventory directly.
 fn hash(flow: &FlowRecord, call: &Call) -> u64 {
     FxBuildHasher.hash_one((flow.client.ip, flow.server.ip, call.to, &call.sends, call.uid, flow.reporter))
 }

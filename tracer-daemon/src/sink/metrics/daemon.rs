@@ -158,7 +158,7 @@ impl DaemonMetrics {
         self.limited_drop_events.inner().store(limited_drops, Ordering::Relaxed);
     }
 
-    /// `without` describes what cannot be observed while the probe is off.
+    /// Sets whether a probe is attached. The argument `without` names the data that is missing while the probe is off.
     pub fn set_probe(&self, probe: &'static str, attached: bool, without: &'static str) {
         self.attached.get_or_create(&ProbeLabels { probe }).set(attached.into());
         if !attached {

@@ -1,9 +1,10 @@
 //! Metrics of flows. The engine's thread updates them with every record.
 //!
-//! The number of workloads in a cluster is not limited, but the number of series in a scrape has to be. All families
-//! with workload names therefore share one limit. At the limit, a new series evicts a series of another pod if that pod
-//! has far more series. If there is no such pod, the flow is counted in a shared series, whose workload names are
-//! `other`. Idle series expire.
+//! A cluster can have any number of workloads, but the number of series in a scrape must be bounded. All metric
+//! families with workload names in their labels therefore have one common limit. Each series is charged to the pod
+//! whose flow created it. At the limit, a pod gets a new series only by evicting a series of a pod that has far more.
+//! If no pod has that many, the flow is counted in a shared series. In a shared series, all workload names are replaced
+//! by `other`. Idle series expire.
 
 use super::super::fair::{FairStore, RecordOwner, Ticket};
 use super::labels::{
@@ -39,7 +40,8 @@ const LISTEN_OVERFLOW: &str = "TCP_LISTEN_OVERFLOW";
 /// connections whose SYN had to be repeated.
 const CONNECT_SECONDS: [f64; 12] =
     [0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.05, 0.25, 1.0, 3.0, 10.0];
-/// The shortest interval between two updates of `KnownSeries::used`. Most flows therefore only increase the counter.
+/// The precision of `KnownSeries::used`, the time at which a series was last used. This time is updated at most once
+/// per interval, so most flows only have to increase the counter of their series.
 const USED_PRECISION: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
@@ -239,8 +241,8 @@ impl FlowMetrics {
         }
     }
 
-    /// Counts dropped packets. The reporter is the source if its pod is on this node, or else the destination. Without
-    /// addresses, the reporter is `unknown`.
+    /// Counts dropped packets. The label `reporter` is `source` if a pod on this node sent the packets, and
+    /// `destination` for any other sender. If the record has no addresses, the label is `unknown`.
     fn count_drops(&mut self, DropsRecord { at, reason, between, count }: &DropsRecord) {
         let is_here = |identity: &Attribution| matches!(identity, Attribution::Pod(pod) if pod.node == self.node);
         let reporter = match between {
@@ -289,8 +291,8 @@ pub(super) trait BoundedLabels: Clone + Eq + Hash + Debug + EncodeLabelSet + Sen
     /// class and the reason, stay.
     fn without_names(&self) -> Self;
 
-    /// Returns labels whose values are all `other`. The series with these labels is used if no further shared series
-    /// can be created.
+    /// Returns labels whose values are all `other`. The series with these labels is the last resort, for when the limit
+    /// of shared series is reached too.
     fn all_other() -> Self;
 }
 
@@ -301,7 +303,8 @@ type AnyLabels = Arc<dyn Any + Send + Sync>;
 #[derive(Debug)]
 struct SeriesBudget {
     series: FairStore<RecordOwner, AnyLabels>,
-    /// The number of shared series that can still be created. Few are needed, because only codes distinguish them.
+    /// The number of shared series that can still be created. Few are needed, because they have no workload names and
+    /// differ only in codes such as the class and the reason.
     shared: usize,
     /// Evicted series that are not yet removed from their families.
     evicted: Vec<AnyLabels>,
@@ -309,7 +312,7 @@ struct SeriesBudget {
     scraped: Arc<AtomicU64>,
 }
 
-/// A family of counters. Its series share a budget with those of other families.
+/// A family of counters. The series of all such families count towards one `SeriesBudget`.
 #[derive(Debug)]
 struct BoundedFamily<L: BoundedLabels> {
     family: Family<L, Counter>,
@@ -323,7 +326,8 @@ struct KnownSeries {
     counter: Counter,
     created: Ktime,
     used: Ktime,
-    /// `None` for a shared series. Shared series are never removed, because their values must not decrease.
+    /// The entry of this series in `SeriesBudget::series`, or `None` for a shared series. Shared series are never
+    /// removed, because their values must not decrease.
     ticket: Option<Ticket>,
 }
 
@@ -380,8 +384,8 @@ impl<L: BoundedLabels> BoundedFamily<L> {
         }
     }
 
-    /// Removes series whose last update is older than `before`. A removed series that comes back starts at zero.
-    /// Prometheus treats this as a counter reset.
+    /// Removes the series that were last updated earlier than the time `before`. A removed series that comes back
+    /// starts at zero. Prometheus treats this as a counter reset.
     fn expire(&mut self, before: Ktime, budget: &mut SeriesBudget) {
         let family = &self.family;
         self.known.retain(|labels, known| {
@@ -393,7 +397,7 @@ impl<L: BoundedLabels> BoundedFamily<L> {
     }
 
     /// Removes an evicted series if it belongs to this family. If no scrape has read the series yet, its count moves to
-    /// a shared series.
+    /// a shared series, so that the count is not lost.
     fn evict(&mut self, evicted: &AnyLabels, at: Ktime, budget: &mut SeriesBudget) {
         let Some(labels) = evicted.downcast_ref::<L>() else { return };
         let Some(known) = self.known.remove(labels) else { return };

@@ -1,4 +1,4 @@
-//! Label sets (`docs/metrics.md`). The names of workloads and Services have the same labels as in Istio's metrics, so
+//! Label sets (`docs/metrics.md`). The labels for workloads and Services have the same names as in Istio's metrics, so
 //! that a query can join these metrics with Istio's.
 
 use super::flows::BoundedLabels;
@@ -22,7 +22,7 @@ static OTHER_NAME: LabelValue = LabelValue(literal!("other"));
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct LabelValue(pub(super) Name);
 
-/// The client, the server, and the side that reported the flow.
+/// The labels that name the client and the server of a flow. `reporter` is the side whose node reported the flow.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
 pub(super) struct PeerLabels {
     pub(super) reporter: &'static str,
@@ -94,7 +94,7 @@ pub(super) struct ResetLabels {
 pub(super) struct AttributionLabels {
     /// `source` or `destination`.
     pub(super) end: &'static str,
-    /// The owner of the address at this end, such as `pod` or `node`.
+    /// The kind of owner that the address of the source or destination has, such as `pod` or `node`.
     pub(super) result: &'static str,
 }
 

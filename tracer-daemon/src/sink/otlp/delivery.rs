@@ -41,7 +41,7 @@ pub(super) struct Delivery {
 /// The reason why a batch was not delivered.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum DeliveryError {
-    /// The same batch can be sent again, after the time that the collector asks for.
+    /// The batch can be sent again. `retry_after` is the delay that the collector asked for, if any.
     Temporary { why: String, retry_after: Option<Duration> },
     /// The collector will never take this batch.
     Refused { why: String },
@@ -57,8 +57,8 @@ impl Delivery {
         Self { client, collector, queue, counts, failures: 0 }
     }
 
-    /// Delivers batches until the queue is closed and empty. Once the queue is closed, a temporary failure also ends
-    /// the delivery.
+    /// Delivers batches until the queue is closed and empty. Once the queue is closed, there are no retries: the first
+    /// temporary failure ends the delivery, even if batches remain.
     pub(super) async fn run(mut self) {
         while let Some(batch) = self.queue.next().await {
             match self.deliver(&batch).await {
@@ -100,7 +100,7 @@ impl Delivery {
         }
     }
 
-    /// Logs an error, unless the delivery before this one failed too.
+    /// Stores an error for the status. Logs only the first error of a series of failed deliveries.
     fn report_error(&self, why: &str) {
         if self.counts.set_error(Some(why.to_owned())).is_none() {
             warn!(

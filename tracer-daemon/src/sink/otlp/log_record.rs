@@ -1,7 +1,7 @@
 //! Converts records to OTLP logs.
 //!
-//! The body is the same line as in the journal, so no field is lost. The attributes are for searching. Their names are
-//! from OpenTelemetry's semantic conventions, or begin with `mesh_tracer`.
+//! The body of each log is the record's line of JSON, exactly as in the journal, so no field is lost. The attributes
+//! are for searching. Their names are from OpenTelemetry's semantic conventions, or begin with `mesh_tracer`.
 
 use super::queue::{Batch, BatchContent};
 use crate::sink::OutputRecord;
@@ -36,8 +36,8 @@ impl BatchEncoder {
         Self { resource: Resource { attributes, ..Resource::default() } }
     }
 
-    /// Encodes a batch of `count` records. If `reported_loss` is not zero, `log_records` also contains a notice that
-    /// this number of records was lost.
+    /// Encodes a batch. `log_records` may include a notice of lost records. `count` is the number of records without
+    /// this notice. `reported_loss` is the number of lost records in the notice, or zero if there is no notice.
     pub(super) fn encode(
         &self,
         content: BatchContent,
@@ -100,8 +100,8 @@ fn flow_attributes(record: &Record) -> Vec<KeyValue> {
     let Record { client, server, .. } = record;
     let Client { namespace: from_namespace, pod: from_pod, workload: from_workload, .. } = client;
     let Server { namespace: to_namespace, pod: to_pod, workload: to_workload, service, .. } = server;
-    // `k8s.namespace.name` and `k8s.pod.name` identify the pod on this daemon's node. The pod's own telemetry has the
-    // same attributes.
+    // `k8s.namespace.name` and `k8s.pod.name` identify the pod on this daemon's node. The pod's own telemetry uses
+    // these two attributes too, so one query finds both its telemetry and its flows.
     let (namespace, pod) =
         if record.reporter == "source" { (from_namespace, from_pod) } else { (to_namespace, to_pod) };
     let known = |value: Option<&str>| value.map(text);

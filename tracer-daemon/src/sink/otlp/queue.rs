@@ -1,6 +1,6 @@
 //! The queue of compressed batches that wait for the collector.
 //!
-//! It has a limit in bytes. Ten minutes with 100 rejected flows a second take about 13 MB.
+//! The queue has a limit in bytes. For example, 100 rejected flows a second fill about 13 MB in ten minutes.
 
 use super::ExportCounts;
 use hyper::body::Bytes;
@@ -49,7 +49,8 @@ impl BatchQueue {
         Self { state: Mutex::default(), limit, changed: Notify::new(), closed: Notify::new(), counts }
     }
 
-    /// Adds a batch. If the queue is full, it evicts the oldest summaries first, and then the oldest records.
+    /// Adds a batch. A full queue evicts batches of summaries first, and then batches of records, each starting with
+    /// the oldest.
     pub(super) fn push(&self, batch: Batch) {
         self.counts.waiting.fetch_add(batch.records, Relaxed);
         let mut state = self.lock();
@@ -86,8 +87,8 @@ impl BatchQueue {
         }
     }
 
-    /// Counts the records of a batch as lost. If the batch has a notice of earlier losses, a later batch must repeat
-    /// this notice.
+    /// Counts the records of a batch as lost. If the batch has a notice of earlier losses, this notice is lost too. Its
+    /// number is therefore added to the next notice.
     pub(super) fn count_lost(&self, batch: &Batch) {
         self.counts.waiting.fetch_sub(batch.records, Relaxed);
         self.counts.add_lost(batch.records);

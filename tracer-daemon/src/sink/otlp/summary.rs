@@ -13,10 +13,10 @@ use tracer_engine::net::Ktime;
 use tracer_engine::record::{Attribution, FlowRecord, Party};
 use tracer_engine::walk::outcome::{ClientBytes, MaybeKnown};
 
-/// While an interval has fewer summaries than this, each new distinct connection gets a summary of its own. At this
-/// limit, the flows of new connections share one summary for each pod and verdict.
+/// The number of summaries in an interval up to which each new distinct connection gets a summary of its own. Beyond
+/// this number, new connections share a summary if they have the same pod and the same verdict.
 const MAX_SUMMARIES: usize = 2048;
-/// The limit for the summaries of one pod, with the same effect.
+/// Like `MAX_SUMMARIES`, but for the summaries of one pod.
 const MAX_PER_POD: usize = 256;
 
 #[derive(Debug)]
@@ -89,8 +89,8 @@ impl FlowSummary {
         if flow.revises.is_none() {
             self.count += 1;
             if self.flow.revises.is_some() {
-                // The example must not be a revision. Otherwise the whole summary would look like a revision of an
-                // earlier record.
+                // The example so far is a revision, so replace it with this flow. With a revision as its example, the
+                // whole summary would look like a revision of an earlier record.
                 *self.flow = flow.clone();
             }
         }
@@ -144,8 +144,8 @@ fn hash_party(party: &Party, state: &mut impl Hasher) {
     }
 }
 
-/// Hashes the protocol of the first bytes, and the Host or the SNI. Returns whether there is such a name. An address
-/// does not count as a name, because it differs between the pods of a workload.
+/// Hashes the protocol of the first bytes, and the Host or the SNI. Returns whether a Host or an SNI was hashed. An IP
+/// address in these fields is left out, because it differs between the pods of a workload.
 fn hash_first_bytes(sends: &ClientBytes, state: &mut impl Hasher) -> bool {
     std::mem::discriminant(sends).hash(state);
     match sends {

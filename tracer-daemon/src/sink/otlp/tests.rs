@@ -24,8 +24,8 @@ fn builder(limit: usize) -> BatchBuilder {
     }
 }
 
-/// Returns a copy of the flow with a different client pod and different ports. Identical flows would compress better
-/// than real ones.
+/// Returns a copy of the flow with a different client pod and different ports. Without this variation, the test's flows
+/// would compress better than real flows do.
 fn vary(flow: &FlowRecord, number: u64) -> FlowRecord {
     let mut flow = flow.clone();
     let random = |salt: u64| (number + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15 ^ (salt << 7)).rotate_left(23);

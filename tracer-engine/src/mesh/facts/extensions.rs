@@ -8,7 +8,8 @@ use crate::net::Name;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct EnvoyFilter {
     pub key: ObjectKey,
-    /// `None` or empty: the whole namespace. In the root namespace, this means the whole mesh.
+    /// If `None` or empty, the object applies to its whole namespace, or to the whole mesh if it is in the root
+    /// namespace.
     pub selector: Option<Labels>,
     pub patches: Vec<EnvoyPatch>,
 }
@@ -45,7 +46,7 @@ pub enum PatchTarget {
     /// A route configuration, virtual host or route.
     Route,
     Cluster,
-    /// Something else. It may concern every call.
+    /// Any other target. Such a patch may concern every call.
     Other,
     /// Something that changes no call by itself, such as an additional cluster.
     Unused,
@@ -64,7 +65,8 @@ pub enum PatchContext {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WasmPlugin {
     pub key: ObjectKey,
-    /// `None` or empty: the whole namespace. In the root namespace, this means the whole mesh.
+    /// If `None` or empty, the object applies to its whole namespace, or to the whole mesh if it is in the root
+    /// namespace.
     pub selector: Option<Labels>,
     /// The plugin handles connections (`type: NETWORK`). Plugins of all other types handle HTTP requests.
     pub is_network_filter: bool,

@@ -27,7 +27,7 @@ pub enum RouteParentKind {
     ServiceEntry,
 }
 
-/// The rules of a route. Those of an HTTPRoute and a GRPCRoute have the same form.
+/// The rules of a route. HTTPRoutes and GRPCRoutes both use the variant `Http`.
 #[derive(Clone, PartialEq, Debug)]
 pub enum GatewayRouteRules {
     Http(Vec<GatewayHttpRule>),
@@ -65,6 +65,6 @@ pub enum BackendHost {
     Service(ObjectKey),
     /// Istio's kind `Hostname`.
     Hostname(Name),
-    /// A kind that Istio does not support here.
+    /// A kind that Istio does not support as a backend.
     Unsupported,
 }

@@ -42,7 +42,7 @@ pub enum ClientTlsMode {
     Simple,
     Mutual,
     IstioMutual,
-    /// A value that this version does not know. It may stand for any of the known modes.
+    /// A value that this version of mesh-tracer does not know. It may stand for any of the known modes.
     Unknown,
 }
 
@@ -146,7 +146,8 @@ pub struct EgressListener {
 pub struct VirtualService {
     pub key: ObjectKey,
     pub created: Timestamp,
-    /// Empty for a delegate. Its routes are used only if another VirtualService delegates to it.
+    /// Empty if this VirtualService is a delegate. A delegate's routes are used only if another VirtualService refers
+    /// to the delegate.
     pub hosts: Vec<Name>,
     /// If empty, the gateway is `mesh`.
     pub gateways: Vec<Name>,
@@ -188,7 +189,7 @@ pub struct HttpMatch {
     pub source_labels: Labels,
     pub source_namespace: Option<Name>,
     pub gateways: Vec<Name>,
-    /// There is a condition that this version cannot read.
+    /// Whether the entry has a condition that this version of mesh-tracer cannot read.
     pub has_unread_condition: bool,
 }
 
@@ -200,7 +201,7 @@ pub enum StringMatch {
     PathPrefix(Name),
     /// A regular expression for the whole text.
     Regex(Name),
-    /// The value exists. Its content does not matter.
+    /// Matches if the value, such as a header, exists. Its content does not matter.
     Present,
 }
 
@@ -227,8 +228,8 @@ pub struct L4Match {
 #[derive(Clone, PartialEq, Debug)]
 pub struct RouteDestination {
     pub host: Name,
-    /// `None`: the port of the listener. But if a `tcp` or `tls` route leads to a Service with a single port, the route
-    /// uses the Service's port.
+    /// If `None`, the route uses the port of the listener. The exception is a `tcp` or `tls` route to a Service with a
+    /// single port: such a route uses the Service's port.
     pub port: Option<u16>,
     pub subset: Option<Name>,
     pub weight: u32,
@@ -270,7 +271,7 @@ pub struct AuthorizationProvider {
 pub enum OutboundPolicy {
     AllowAny,
     RegistryOnly,
-    /// The policy is not known, for example because this version cannot read the value.
+    /// The policy is not known, for example because this version of mesh-tracer cannot read the value.
     Unknown,
 }
 

@@ -63,8 +63,8 @@ pub struct NamedPort {
 
 /// The `metadata.uid` of a pod, which distinguishes it from other pods with the same name or address.
 ///
-/// A UUID is kept as it is, and so are the 32 hexadecimal digits that the kubelet gives to a static pod
-/// (`kubernetes.io/config.mirror`). Any other text is hashed.
+/// A UUID is stored as its 16 bytes. The uid that the kubelet gives to a static pod (`kubernetes.io/config.mirror`) has
+/// 32 hexadecimal digits, and is stored like a UUID. Any other text is hashed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct PodUid([u8; 16]);
 
@@ -219,7 +219,7 @@ pub struct CaptureRules {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum InterceptionMode {
     Redirect,
-    /// Keeps the client's address. With `Redirect`, the application sees connections from 127.0.0.6 instead.
+    /// The application sees the client's real address. With `Redirect`, it sees 127.0.0.6 as the client's address.
     Tproxy,
     /// Nothing is captured.
     None,
@@ -323,8 +323,9 @@ pub struct EndpointSlice {
 pub struct SliceEndpoint {
     pub address: IpAddr,
     pub ready: bool,
-    /// The pod in `targetRef`: its name, or `namespace/name` if it is in another namespace than the slice. This takes
-    /// less memory than an `ObjectKey`, and a cluster has as many endpoints as pods.
+    /// The pod in `targetRef`: its name, or `namespace/name` if the pod and the slice are in different namespaces. One
+    /// `Name` takes less memory than an `ObjectKey`. The saving matters, because a cluster has about as many endpoints
+    /// as pods.
     pub pod: Option<Name>,
 }
 

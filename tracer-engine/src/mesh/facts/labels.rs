@@ -5,12 +5,13 @@ use std::fmt;
 use std::ops::Deref;
 use triomphe::ThinArc;
 
-/// The labels of an object. The labels in `shared` are equal for all pods of one template, so these pods share one copy
-/// of them.
+/// The labels of an object, in two parts to save memory. The labels in the field `shared` are equal for all pods of one
+/// pod template, so these pods share one copy.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Labels {
     pub(crate) shared: LabelPairs,
-    /// The labels in `POD_LABELS`. They differ between the pods of one template.
+    /// The labels that differ between the pods of one template, such as the pod index of a StatefulSet. `POD_LABELS`
+    /// lists their keys.
     pub(crate) own: LabelPairs,
 }
 
@@ -92,7 +93,7 @@ impl FromIterator<(Name, Name)> for LabelPairs {
 }
 
 impl FromIterator<(Name, Name)> for Labels {
-    /// Keeps only the smallest value of a key that occurs several times.
+    /// If a key occurs several times, keeps only its smallest value.
     fn from_iter<I: IntoIterator<Item = (Name, Name)>>(pairs: I) -> Self {
         let (own, shared): (Vec<_>, Vec<_>) = pairs.into_iter().partition(|(key, _)| POD_LABELS.contains(&&**key));
         Self { shared: shared.into_iter().collect(), own: own.into_iter().collect() }

@@ -8,7 +8,8 @@ use crate::net::Name;
 pub struct PeerAuthentication {
     pub key: ObjectKey,
     pub created: Timestamp,
-    /// `None` or empty: the whole namespace. In the root namespace, this means the whole mesh.
+    /// If `None` or empty, the policy applies to its whole namespace, or to the whole mesh if it is in the root
+    /// namespace.
     pub selector: Option<Labels>,
     pub mode: MtlsMode,
     /// Modes for single container ports.
@@ -23,7 +24,7 @@ pub enum MtlsMode {
     Disable,
     Permissive,
     Strict,
-    /// A value that this version does not know. It may stand for any of the known modes.
+    /// A value that this version of mesh-tracer does not know. It may stand for any of the known modes.
     Unknown,
 }
 
@@ -31,7 +32,8 @@ pub enum MtlsMode {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AuthorizationPolicy {
     pub key: ObjectKey,
-    /// `None` or empty: the whole namespace. In the root namespace, this means the whole mesh.
+    /// If `None` or empty, the policy applies to its whole namespace, or to the whole mesh if it is in the root
+    /// namespace.
     pub selector: Option<Labels>,
     pub action: AuthorizationAction,
     /// The annotation `istio.io/dry-run: "true"`: the policy is not enforced.
@@ -49,12 +51,13 @@ pub enum AuthorizationAction {
     Custom {
         provider: Name,
     },
-    /// A value that this version does not know.
+    /// A value that this version of mesh-tracer does not know.
     Unknown,
 }
 
-/// A rule of an AuthorizationPolicy. One item of `from`, one item of `to` and all of `when` must match. An item of
-/// `from` or `to` matches if all its conditions are met. An empty list always matches.
+/// A rule of an AuthorizationPolicy. One item of the list `from`, one item of the list `to`, and all items of the list
+/// `when` must match. An item of `from` or `to` is itself a list of conditions, which must all be met. An empty list
+/// always matches.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct AuthorizationRule {
     pub from: Vec<Vec<AttributeMatch>>,
@@ -86,7 +89,8 @@ pub enum Attribute {
     RequestPresenter,
     /// A header by its name in lower case.
     RequestHeader(Name),
-    /// A claim of the token, such as `groups`. The names of nested claims are joined by `][`: `realm_access][roles`.
+    /// A claim of the token, such as `groups`. The names of nested claims are joined by `][`. For example,
+    /// `request.auth.claims[realm_access][roles]` is stored as `realm_access][roles`.
     RequestClaim(Name),
     DestinationIp,
     DestinationPort,
@@ -96,7 +100,7 @@ pub enum Attribute {
     Method,
     /// Metadata of an Envoy filter (`experimental.envoy.filters.`).
     FilterMetadata(Name),
-    /// An attribute that Istio does not know. Istio then ignores the whole rule.
+    /// An attribute that Istio does not know. Istio ignores the whole rule that contains such an attribute.
     Invalid(Name),
 }
 
@@ -104,7 +108,8 @@ pub enum Attribute {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RequestAuthentication {
     pub key: ObjectKey,
-    /// `None` or empty: the whole namespace. In the root namespace, this means the whole mesh.
+    /// If `None` or empty, the policy applies to its whole namespace, or to the whole mesh if it is in the root
+    /// namespace.
     pub selector: Option<Labels>,
     pub rules: Vec<JwtRule>,
 }
@@ -116,14 +121,14 @@ pub struct JwtRule {
     pub issuer: Name,
     /// Empty: any audience.
     pub audiences: Vec<Name>,
-    /// The public keys as a JSON Web Key Set. `None`: Istio fetches them, so it is unknown whether a signature is
-    /// valid.
+    /// The public keys as a JSON Web Key Set. `None`: Istio fetches the keys at run time. mesh-tracer does not have
+    /// them, so it cannot check a token's signature.
     pub keys: Option<Name>,
     /// The headers that can contain the token, each with the text before the token, such as `Bearer `.
     pub from_headers: Vec<(Name, Name)>,
     pub from_params: Vec<Name>,
     pub from_cookies: Vec<Name>,
-    /// The claims whose text is a list of words, separated by spaces. `scope` and `permission` are always such lists,
-    /// so they need not be here.
+    /// The claims whose text is a list of words, separated by spaces. The claims `scope` and `permission` always count
+    /// as such lists, even if this field does not name them.
     pub space_delimited_claims: Vec<Name>,
 }

@@ -1,4 +1,4 @@
-//! Changes of the index: applying them, trying them, and taking them back.
+//! Changes of the index: applying them permanently or only for a trial, and taking them back.
 //!
 //! Most `match`es over [`Kind`] and [`Fact`] are here. A new kind of object needs an arm in each of them.
 
@@ -131,7 +131,8 @@ impl Index {
             return false;
         }
         if let Some(known) = known {
-            // A pod with the same name and another uid is a new pod, and the old one no longer exists.
+            // If the uid differs, `pod` is a new pod that reuses the name. The old pod no longer exists, and releases
+            // all its addresses.
             let kept = if known.uid == pod.uid { &pod.ips[..] } else { &[] };
             self.addresses.release(at, &known, kept);
             self.remove_revision_of(&known);
@@ -159,8 +160,8 @@ impl Index {
         }
     }
 
-    /// Merges the routes of all delegate VirtualServices again, because the mesh configuration decides which of them
-    /// are visible.
+    /// Merges the routes of all delegate VirtualServices again. This is needed after a change of the mesh
+    /// configuration, because its default `exportTo` decides which delegates are visible.
     fn remerge_delegates(&mut self) -> bool {
         self.virtual_services.remerge(None, &self.default_virtual_service_export());
         true
@@ -305,8 +306,8 @@ impl Index {
 }
 
 impl Trial<'_> {
-    /// Adds or replaces an object. Pods must keep their uid and addresses: if the trial gave an address to a pod, the
-    /// history of this address would still contain the pod after the trial.
+    /// Adds or replaces an object. If the object is a pod, it must keep its uid and addresses. The end of a trial
+    /// cannot take back a new address: the pod would stay in the history of that address.
     pub(crate) fn apply(&mut self, at: Ktime, fact: &Fact) {
         self.remember(at, fact.kind(), &fact.key());
         self.index.unread.clear(fact.kind(), || fact.key());
@@ -325,8 +326,8 @@ impl Trial<'_> {
         self.index.trial()
     }
 
-    /// Takes back a change that was applied at `at`, before the trial began. When the trial ends, the change applies
-    /// again.
+    /// Takes back a permanent change for the duration of the trial. `at` is the time of that change, and `undo` is the
+    /// delta that reverses it.
     fn undo_change(&mut self, at: Ktime, undo: &Delta) {
         match undo {
             Delta::Upsert(fact) | Delta::UpsertPartly(fact, _) => self.remember(at, fact.kind(), &fact.key()),
@@ -345,12 +346,12 @@ impl Trial<'_> {
         });
     }
 
-    /// Returns the number of changes so far, as a point for `revert_to`.
+    /// Returns the number of changes so far. Pass it to `revert_to` to return to the current state later.
     pub(crate) fn change_count(&self) -> usize {
         self.undo.len()
     }
 
-    /// Takes back the changes after this point.
+    /// Takes back all changes that were made since `change_count` returned `point`.
     pub(crate) fn revert_to(&mut self, point: usize) {
         for undo in self.undo.drain(point..).rev() {
             match undo {
@@ -368,8 +369,8 @@ impl Trial<'_> {
         }
     }
 
-    /// Returns an object as it was before the trial. Returns `None` if the trial did not change the object, if the
-    /// object did not exist, and for every ServiceEntry.
+    /// Returns an object as it was before the trial. Returns `None` if the object is new, or if the trial did not
+    /// change it. For a ServiceEntry, the result is always `None`.
     pub(crate) fn original(&self, object: &Fact) -> Option<Fact> {
         let (kind, key) = (object.kind(), object.key());
         let first = self.undo.iter().find_map(|undo| match undo {
@@ -401,7 +402,7 @@ impl Drop for Trial<'_> {
 }
 
 impl Index {
-    /// Returns the change that restores the current state of an object.
+    /// Returns a delta that, if applied later, puts an object back into its current state.
     pub(crate) fn undo_delta(&self, kind: Kind, key: &ObjectKey) -> Delta {
         let known = match kind {
             Kind::Namespace => self.namespaces.get(&key.name).cloned().map(Fact::Namespace),
@@ -459,7 +460,7 @@ fn clone_object<T: Clone>(shared: &Arc<T>) -> T {
 /// configuration.
 #[derive(Debug, Default)]
 pub(crate) struct ConfigHistory {
-    /// The time of each change, and the change that takes it back. The latest one is last.
+    /// The time of each change, and the delta that reverses the change. The entries are in chronological order.
     changes: VecDeque<(Ktime, Delta)>,
 }
 
@@ -485,8 +486,9 @@ impl ConfigHistory {
         self.changes.push_back((at, index.undo_delta(kind, &key)));
     }
 
-    /// Returns the index with the configuration that proxies may still have had at `since`. It lacks all changes after
-    /// `since`, and those that istiod may not have pushed by then. Returns `None` if there are no such changes.
+    /// Returns the index with the configuration that proxies may still have had at the time `since`. All later changes
+    /// are taken back. Changes in the `MAX_PUSH_DELAY` before that time are taken back too, because istiod may not have
+    /// pushed them yet. Returns `None` if there is nothing to take back.
     pub(crate) fn before<'i>(&self, index: &'i mut Index, since: Ktime) -> Option<Trial<'i>> {
         let is_recent = |changed: Ktime| changed >= since || since.since(changed) < MAX_PUSH_DELAY;
         let mut recent = self.changes.iter().rev().take_while(|(changed, _)| is_recent(*changed)).peekable();

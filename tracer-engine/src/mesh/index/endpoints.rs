@@ -36,8 +36,8 @@ pub(crate) struct ServiceEndpoint<'a> {
 pub(crate) enum TlsModeLabel {
     Yes,
     No,
-    /// The endpoint has no `targetRef`, but its address is that of a pod with the label. istiod uses the pod's label
-    /// only if it received the pod before the EndpointSlice, and this order is unknown.
+    /// The endpoint has no `targetRef`, but its address belongs to a pod with the label. istiod uses the pod's label
+    /// only if istiod received the pod before the EndpointSlice. mesh-tracer cannot know which came first.
     Unsure,
 }
 
@@ -70,8 +70,8 @@ impl Index {
         endpoints
     }
 
-    /// Returns the endpoints of a Service port, including those that are not ready (`ServiceEndpointsByPort`). Only
-    /// Envoy's clusters with DNS resolution use the endpoints with a DNS name.
+    /// Returns the endpoints of a Service port, including those that are not ready (`ServiceEndpointsByPort`). The
+    /// result also has the endpoints with a DNS name, which Envoy uses only in clusters with DNS resolution.
     pub(crate) fn endpoints_with_dns_names<'a>(
         &'a self,
         service: &'a RegistryService,
@@ -190,8 +190,9 @@ impl Index {
         })
     }
 
-    /// Returns the pods that the `workloadSelector` of a ServiceEntry selects. A container port with the same name as
-    /// `port` has priority over `port.target` (`convertWorkloadInstanceToServiceInstance`).
+    /// Returns the pods that the `workloadSelector` of a ServiceEntry selects. If a pod has a container port with the
+    /// same name as `port`, its endpoint uses that container port instead of `port.target`
+    /// (`convertWorkloadInstanceToServiceInstance`).
     fn selected_pods<'a>(
         &'a self,
         service: &'a RegistryService,
@@ -240,14 +241,14 @@ impl Index {
         })
     }
 
-    /// Returns whether a ServiceEntry has a `workloadSelector` that selects anything. An empty selector does so only in
-    /// some versions of Istio.
+    /// Returns whether a ServiceEntry has a `workloadSelector` that can select workloads. An empty selector counts only
+    /// before Istio 1.30.5, where it selects all workloads of the namespace.
     pub(super) fn has_selector(&self, entry: &RegistryService) -> bool {
         !entry.selector.is_empty() || entry.has_empty_selector() && self.selects_all_if_empty(&entry.key.namespace)
     }
 
-    /// Returns whether istiod has a version in which an empty selector selects all workloads. If istiod's version is
-    /// unknown, that of a sidecar in the namespace is used.
+    /// Returns whether an empty selector selects all workloads in the running version of istiod. If istiod's version is
+    /// unknown, uses the version of a sidecar in the namespace.
     fn selects_all_if_empty(&self, namespace: &Name) -> bool {
         let of_sidecar = || {
             self.pods_in(namespace).find_map(|pod| match &*pod.enrolment {
@@ -260,8 +261,8 @@ impl Index {
     }
 }
 
-/// Converts an entry in `endpoints` of a ServiceEntry, or a WorkloadEntry that the ServiceEntry selects
-/// (`serviceentry/conversion.go convertEndpoint`).
+/// Converts a workload of a ServiceEntry into an endpoint. `entry` is either an item of the ServiceEntry's `endpoints`,
+/// or a WorkloadEntry that the ServiceEntry selects (`serviceentry/conversion.go convertEndpoint`).
 fn service_entry_endpoint<'a>(
     service: &'a RegistryService,
     port: &RegistryPort,
@@ -329,9 +330,9 @@ impl std::fmt::Display for EndpointName<'_> {
 
 /// EndpointSlices by key, Service and address.
 ///
-/// Several slices can share a Service or an address. `services` has an entry for each slice of a Service, and
-/// `addresses` one for each endpoint. Both tables read their keys from the slice itself, so that an entry is as small
-/// as possible.
+/// Several slices can share a Service or an address. The table `services` has an entry for each slice of a Service. The
+/// table `addresses` has an entry for each endpoint. Both tables read their keys from the slice itself, so that an
+/// entry is as small as possible.
 #[derive(Default, Debug)]
 pub(super) struct EndpointSlices {
     objects: ObjectMap<EndpointSlice>,
@@ -350,8 +351,8 @@ struct EndpointRef {
 }
 
 impl EndpointSlices {
-    /// Adds or replaces a slice, and shares the names of its pods with `pods` and other slices. Returns whether
-    /// anything changed.
+    /// Adds or replaces a slice. To save memory, its pod names reuse the strings that `pods` or other slices already
+    /// hold. Returns whether anything changed.
     pub(super) fn upsert(&mut self, slice: &EndpointSlice, interner: &mut Interner, pods: &PodMap) -> bool {
         if self.objects.get(&slice.key).is_some_and(|known| **known == *slice) {
             return false;
@@ -413,7 +414,7 @@ impl EndpointSlices {
         sort_slices(entries.map(|entry| &entry.slice))
     }
 
-    /// Returns the name of a pod from a slice that already has this pod, so that all slices share one copy.
+    /// Returns the copy of a pod's name that a slice already holds. Reusing this copy saves memory.
     pub(super) fn find_pod_name(&self, namespace: &Name, name: &Name, ip: IpAddr) -> Option<&Name> {
         let entries = self.addresses.iter_hash(hash_address(ip.to_canonical()));
         let mut in_namespace = entries.filter(|entry| entry.slice.key.namespace == *namespace);
@@ -430,8 +431,8 @@ impl EndpointSlices {
         name.or_else(|| self.find_pod_name(&key.namespace, &key.name, endpoint.address)).cloned()
     }
 
-    /// Returns whether an EndpointSlice names a pod for this address. Endpoints without a pod do not count, because a
-    /// user may have written them by hand.
+    /// Returns whether an EndpointSlice names a pod for this address. Endpoints without a pod do not count: a user may
+    /// have written them by hand, with any address.
     pub(super) fn is_pod_address(&self, ip: IpAddr) -> bool {
         let ip = ip.to_canonical();
         let mut entries = self.addresses.iter_hash(hash_address(ip)).filter(|entry| entry.address() == ip);

@@ -1,5 +1,5 @@
-//! Shares equal names, labels and ports between facts. Every fact arrives with copies of its own, but the values of
-//! 100,000 pods are nearly always the same few thousand.
+//! Shares equal names, labels and ports between facts. Every fact arrives with its own copies of these values, but
+//! 100,000 pods usually have only a few thousand distinct values.
 
 use crate::mesh::facts::{
     EndpointSlice, Enrolment, LabelPairs, NamedPort, Pod, PodTemplate, Service, SlicePort, TargetPort,
@@ -26,7 +26,7 @@ pub(super) struct Interner {
 #[derive(Debug)]
 struct InternPool<T> {
     known: HashSet<T>,
-    /// The number of values at which unused ones are removed.
+    /// When the pool reaches this size, its unused values are removed.
     limit: usize,
 }
 
@@ -35,8 +35,8 @@ trait RefCounted: Clone + Eq + Hash {
     fn reference_count(&self) -> usize;
 }
 
-/// Copies a name into memory of its own. `tracer-kube` allocates names between temporary data. A name that stayed there
-/// would keep a whole memory page in use.
+/// Copies a name into a new allocation. `tracer-kube` allocated the original on a memory page that mostly holds
+/// temporary data. Keeping the original would keep that whole page in use after the temporary data is freed.
 fn copy_name(name: &Name) -> Name {
     Name::from(&**name)
 }
@@ -62,7 +62,8 @@ impl Interner {
         });
     }
 
-    /// Replaces the values of an EndpointSlice with shared ones. `names` are existing copies of its pods' names.
+    /// Replaces the values of an EndpointSlice with shared ones. For each endpoint, `names` has an existing copy of the
+    /// pod's name, if there is one.
     pub(super) fn intern_slice(&mut self, slice: &mut EndpointSlice, names: Vec<Option<Name>>) {
         self.names.intern_in_place(&mut slice.key.namespace);
         slice.key.name = copy_name(&slice.key.name);
@@ -92,13 +93,13 @@ impl Interner {
         }
     }
 
-    /// Shares the ports of a service. Their names are interned already.
+    /// Shares the ports of a service. `intern_service` has already interned the port names.
     pub(super) fn intern_registry_service(&mut self, service: &mut RegistryService) {
         service.ports = self.ports.get_or_insert(&service.ports, Arc::clone);
     }
 
     /// Interns the labels that differ from pod to pod. For a pod of a StatefulSet, one of the values is the pod's name.
-    /// This value shares the copy in the pod's key.
+    /// This value reuses the string in `pod.key.name`.
     fn intern_pod_labels(&mut self, pod: &Pod) -> LabelPairs {
         let intern = |(key, value): &(Name, Name)| {
             let value = if *value == pod.key.name { pod.key.name.clone() } else { self.names.intern(value) };
@@ -109,7 +110,8 @@ impl Interner {
 }
 
 impl<T: RefCounted> InternPool<T> {
-    /// Returns the known value that equals this one. If there is none, `copy` creates it.
+    /// Returns the value in the pool that equals `value`. If the pool has none, the function `copy` creates one for the
+    /// pool.
     fn get_or_insert(&mut self, value: &T, copy: impl FnOnce(&T) -> T) -> T {
         if let Some(known) = self.known.get(value) {
             return known.clone();

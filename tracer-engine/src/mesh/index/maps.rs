@@ -30,7 +30,7 @@ impl<T: HasKey> ObjectMap<T> {
         self.objects.find(hash(key), |known| known.key() == key)
     }
 
-    /// Adds an object. Returns the one that it replaces.
+    /// Adds an object. Returns the previous object with the same key.
     pub(super) fn insert(&mut self, object: Arc<T>) -> Option<Arc<T>> {
         let key = object.key();
         match self.objects.entry(hash(key), |known| known.key() == key, |known| hash(known.key())) {
@@ -99,7 +99,7 @@ pub(super) struct NamespaceMap<T> {
     by_namespace: HashMap<Name, Vec<Arc<T>>>,
 }
 
-/// An object with a creation time. If several apply, the oldest wins.
+/// An object with a creation time. If several objects of a kind apply, the oldest wins.
 pub(crate) trait HasCreationTime: HasKey {
     fn created(&self) -> Timestamp;
 

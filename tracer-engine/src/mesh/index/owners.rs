@@ -1,7 +1,7 @@
 //! The owners of addresses and cgroups.
 //!
-//! Addresses are reused. A connection belongs to the pod that had the address when the connection was opened. So a pod
-//! that no longer exists stays as a tombstone for a while.
+//! Addresses are reused. A connection belongs to the pod that had the address when the connection was opened. That pod
+//! may be deleted before the connection is classified, so a deleted pod stays as a tombstone for a while.
 
 use super::MAX_PUSH_DELAY;
 use super::maps::IpMap;
@@ -20,8 +20,8 @@ use std::time::Duration;
 /// How long a pod that no longer exists still counts as the last owner of its address.
 const TOMBSTONE_LIFETIME: Duration = Duration::from_mins(5);
 
-/// The longest time from the start of a connection until the daemon lists the pods that its verdict needs, in
-/// nanoseconds.
+/// The longest time from the start of a connection until the list of pods for its verdict arrives, in nanoseconds. This
+/// delay occurs if facts are read on demand.
 const LIST_DELAY: u64 = 10_000_000_000;
 
 /// The pods and nodes to which addresses and pod CIDRs belong.
@@ -30,8 +30,8 @@ pub(super) struct AddressTable {
     histories: IpMap<AddressHistory>,
     /// hostNetwork pods by their node's addresses.
     host_network: IpMap<SmallVec<[Arc<Pod>; 1]>>,
-    /// hostNetwork pods by uid. They can connect from any address of their node, even from one that is in no object,
-    /// such as the address of a bridge.
+    /// hostNetwork pods by uid. They can connect from any address of their node, even from one that no Kubernetes
+    /// object lists, such as the address of a bridge.
     host_network_by_uid: HashMap<PodUid, Arc<Pod>>,
     nodes: IpMap<Name>,
     pod_cidrs: HashMap<IpNet, Name>,
@@ -40,8 +40,8 @@ pub(super) struct AddressTable {
 }
 
 impl AddressTable {
-    /// Assigns the pod its addresses. The pod became known at `at`. If it comes from an initial list, `synced` is false
-    /// and the pod may be older than `at`.
+    /// Assigns the pod its addresses. The pod became known at `at`. `synced` is false if the pod comes from an initial
+    /// list instead of a watch event. Such a pod may have existed long before `at`.
     pub(super) fn assign(&mut self, at: Ktime, pod: &Arc<Pod>, synced: bool) {
         if pod.host_network && !pod.gone {
             self.host_network_by_uid.insert(pod.uid, Arc::clone(pod));
@@ -50,9 +50,9 @@ impl AddressTable {
             if pod.host_network {
                 self.host_network.or_default(*ip).push(Arc::clone(pod));
             } else {
-                // A pod from an initial list may be much older than the list, so it counts as the owner at all earlier
-                // times. If the pod has finished, the list does not contain the time of its end. Assume that it
-                // finished before the connection whose verdict needs the list.
+                // A pod from an initial list may be much older than the list, so its assignment starts at time 0. If
+                // the pod has already finished, the time of its end is unknown. Assume that it finished `LIST_DELAY`
+                // before the list arrived, so that it is not the live owner for the connection that waits for the list.
                 let (from, until) = if synced { (at, at) } else { (Ktime(0), Ktime(at.0.saturating_sub(LIST_DELAY))) };
                 self.histories.or_default(*ip).assign(from, until, pod);
             }
@@ -83,7 +83,7 @@ impl AddressTable {
         }
     }
 
-    /// Removes the pod without a tombstone, because it may still exist.
+    /// Removes a pod that is no longer watched. The pod may still exist, so it leaves no tombstone.
     pub(super) fn forget(&mut self, pod: &Pod) {
         for ip in &pod.ips {
             if self.histories.get_mut(*ip).is_some_and(|history| !history.forget(pod.uid)) {
@@ -93,7 +93,7 @@ impl AddressTable {
         self.forget_host_network(pod);
     }
 
-    /// Takes back the release of a pod's addresses, after a trial that removed the pod.
+    /// Gives a pod its addresses back. This is needed at the end of a `Trial` that removed the pod.
     pub(super) fn undo_release(&mut self, pod: &Pod) {
         for ip in pod.ips.iter().filter(|_| !pod.gone) {
             if let Some(history) = self.histories.get_mut(*ip) {
@@ -149,13 +149,15 @@ impl AddressTable {
         self.histories.get(ip)?.owner_at(at)
     }
 
-    /// Returns the pod with this uid if it has or had this address, or if it uses its node's network.
+    /// Returns the pod with this uid, if that pod has or had the address `ip`. A hostNetwork pod is returned for any
+    /// `ip`.
     pub(super) fn pod_with_uid(&self, ip: IpAddr, uid: PodUid) -> Option<&Arc<Pod>> {
         let with_address = self.histories.get(ip).and_then(|history| history.pod_with_uid(uid));
         with_address.or_else(|| self.host_network_by_uid.get(&uid))
     }
 
-    /// Returns when the address was next assigned after `at`. Returns `None` if a pod had the address at `at`.
+    /// For an address that was free at the time `at`, returns when the next pod got it. Returns `None` if the address
+    /// was in use at that time.
     pub(super) fn next_assignment(&self, ip: IpAddr, at: Ktime) -> Option<Ktime> {
         self.histories.get(ip)?.next_assignment(at)
     }
@@ -172,7 +174,7 @@ impl AddressTable {
         self.nodes.get(ip).or_else(|| Some(&self.host_network.get(ip)?.first()?.node))
     }
 
-    /// Returns the node that has this address, according to its Node object or its connections.
+    /// Returns the node that has this address. The address must be in the Node object, or come from `add_node_address`.
     pub(super) fn node_with_address(&self, ip: IpAddr) -> Option<&Name> {
         self.nodes.get(ip)
     }
@@ -193,8 +195,7 @@ impl AddressTable {
     }
 }
 
-/// The pods that have or had one address. There is nearly always only one pod. The history then takes only two machine
-/// words.
+/// The pods that have or had one address. In the usual case of a single pod, the history takes only two machine words.
 #[derive(Debug)]
 pub(super) enum AddressHistory {
     /// This pod has had the address since `from`.
@@ -223,7 +224,8 @@ struct AssignmentRef<'a> {
 
 impl AddressHistory {
     /// Records that `pod` has had the address since `from`. If the history already contains the pod, the start of its
-    /// assignment does not change. If the pod is gone, its assignment ended at `until`.
+    /// assignment does not change. The argument `until` matters only if `pod.gone` is true, and is the end of the
+    /// assignment.
     pub(super) fn assign(&mut self, from: Ktime, until: Ktime, pod: &Arc<Pod>) {
         self.update(|assignments| {
             assignments.retain(|assignment| !assignment.is_expired(until));
@@ -274,8 +276,8 @@ impl AddressHistory {
     /// next pod that got the address.
     pub(super) fn owner_at(&self, at: Ktime) -> Option<AddressOwner<'_>> {
         if let Self::Single { pod, .. } = self {
-            // The pod is the owner even before `from`, because its first connection can be earlier than the API
-            // server's event.
+            // The pod is the owner even before `from`, because a pod can open its first connection before the API
+            // server reports the pod.
             return Some(AddressOwner::Pod(pod));
         }
         if let Some(owner) = self.current_owner(at) {
@@ -296,14 +298,15 @@ impl AddressHistory {
         self.assignments().map(|assignment| assignment.pod).find(|pod| pod.uid == uid)
     }
 
-    /// Returns when the address was next assigned after `at`. Returns `None` if a pod had the address at `at`.
+    /// For an address that was free at the time `at`, returns when the next pod got it. Returns `None` if the address
+    /// was in use at that time.
     pub(super) fn next_assignment(&self, at: Ktime) -> Option<Ktime> {
         let is_assigned = self.assignments().any(|assignment| assignment.contains(at));
         let next = || self.assignments().map(|assignment| assignment.from).filter(|from| *from > at).min();
         if is_assigned { None } else { next() }
     }
 
-    /// Returns the time of the latest assignment that had not ended at `at`.
+    /// Returns the start of the latest assignment. Assignments that had ended by the time `at` do not count.
     pub(super) fn latest_assignment(&self, at: Ktime) -> Ktime {
         let has_not_ended = |assignment: &AssignmentRef<'_>| assignment.until.is_none_or(|until| at < until);
         self.assignments().filter(has_not_ended).map(|assignment| assignment.from).max().unwrap_or_default()
@@ -392,9 +395,11 @@ pub(super) enum ProcessOwner {
     Unknown,
 }
 
-/// The largest number of cgroups in the table. It is twice the limit of the table in `tracer_probes::cgroups`. When
-/// that table is full, `tracer-probes` empties it and reports the existing cgroups of all pods again. So the existing
-/// cgroups are always in the newer half of the table here, and only the older half is evicted.
+/// The largest number of cgroups in the table. The older half is evicted when `CgroupTable` reaches this size.
+///
+/// Eviction never removes the cgroup of a running pod, for this reason: `tracer_probes::cgroups` remembers only half as
+/// many cgroups (`MAX_KNOWN`). Whenever it reaches its own limit, it reports the cgroups of all running pods again.
+/// These reports keep such cgroups in the newer half of `CgroupTable`.
 const MAX_CGROUPS: usize = 2 * 65_536;
 
 impl CgroupTable {

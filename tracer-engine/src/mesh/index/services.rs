@@ -13,12 +13,12 @@ use std::hash::Hash;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// All services of the registry.
+/// All services of Istio's registry: one for each Kubernetes Service, and one for each host of a ServiceEntry.
 #[derive(Default, Debug)]
 pub(super) struct ServiceTable {
     kubernetes: ObjectMap<RegistryService>,
     entries: HashMap<ObjectKey, SharedObjects<RegistryService>>,
-    /// Services with the same host have the order of `order_within_host`.
+    /// Services by host. Those with the same host are sorted by `RegistryService::order_within_host`.
     pub(super) hosts: HostMap<RegistryService>,
     addresses: IpMap<SharedObjects<RegistryService>>,
     ports: HashMap<u16, PortServices>,
@@ -26,7 +26,7 @@ pub(super) struct ServiceTable {
     node_ports: HashMap<u16, Arc<RegistryService>>,
     /// ServiceEntries by the addresses in their `endpoints`.
     entry_endpoints: IpMap<SharedObjects<RegistryService>>,
-    /// ServiceEntries by the addresses of those `endpoints` that have a proxy of the mesh.
+    /// Like `entry_endpoints`, but only for endpoints that have a mesh proxy.
     entry_proxies: IpMap<SharedObjects<RegistryService>>,
     /// ServiceEntries with a `workloadSelector`, by namespace.
     selecting: HashMap<Name, SharedObjects<RegistryService>>,
@@ -38,8 +38,8 @@ pub(crate) struct PortServices {
     pub(crate) by_namespace: HashMap<Name, SharedObjects<RegistryService>>,
     /// The services whose port is plain HTTP, by namespace.
     pub(crate) plain_http: HashMap<Name, SharedObjects<RegistryService>>,
-    /// The services that use the listener `0.0.0.0:port`, although their port is not plain HTTP
-    /// (`has_wildcard_listener`). Plain HTTP ports always use this listener.
+    /// The other services that use the listener `0.0.0.0:port`, as `has_wildcard_listener` decides. The services in
+    /// `plain_http` always use this listener, and are not repeated here.
     pub(crate) wildcard: SharedObjects<RegistryService>,
 }
 
@@ -151,7 +151,7 @@ impl ServiceTable {
         self.entry_endpoints.get(ip).map_or(&[], |services| services)
     }
 
-    /// Returns whether a ServiceEntry has an endpoint with this address and a proxy of the mesh.
+    /// Returns whether this address belongs to a ServiceEntry's endpoint that has a mesh proxy.
     pub(super) fn has_entry_proxy(&self, ip: IpAddr) -> bool {
         self.entry_proxies.get(ip).is_some()
     }

@@ -1,7 +1,8 @@
-//! The pods that stand for all clients of a namespace when a fix is tried: one with a sidecar and one without.
+//! Typical clients: one pod with a sidecar and one pod without. When a fix is tried, these two pods represent all
+//! clients of their namespace.
 //!
-//! A search reads every pod of a namespace, or even of the cluster, which can have 100,000 pods. So its result is kept
-//! until a pod changes.
+//! Finding them means reading every pod of a namespace, or even of the cluster, which can have 100,000 pods. So the
+//! result is cached until a pod changes.
 
 use super::Index;
 use super::maps::ObjectMap;
@@ -12,12 +13,12 @@ use smallvec::SmallVec;
 use std::cell::RefCell;
 use std::sync::Arc;
 
-/// The first two pods by name among those with a sidecar, or among those without one. The second pod is used if the
-/// first one is the destination.
+/// The first two pods of a group, in the order of their names. A group is either the pods with a sidecar or the pods
+/// without. The second pod is the client if the first pod is itself the destination of the call.
 type FirstPods = SmallVec<[ObjectKey; 2]>;
 
-/// The results so far, by namespace: pods without a sidecar, and pods with one. The key `None` stands for all
-/// namespaces together.
+/// The cached pods by namespace. Each array has the pods without a sidecar at index 0, and those with a sidecar at
+/// index 1. The key `None` stands for all namespaces together.
 #[derive(Default, Debug)]
 pub(super) struct TypicalClients(RefCell<HashMap<Option<Name>, [FirstPods; 2]>>);
 
@@ -29,8 +30,8 @@ impl TypicalClients {
 
 impl Index {
     /// Returns a pod with a sidecar, or without one if `with_sidecar` is false. If there are several, returns the first
-    /// by name. If `namespace` is `None`, the pod can be in any namespace. `destination` and pods that share an address
-    /// with their node are left out.
+    /// by name. If `namespace` is `None`, the pod can be in any namespace. Never returns the pod `destination` or a pod
+    /// with `hostNetwork`.
     pub(crate) fn typical_client(
         &self,
         namespace: Option<&Name>,

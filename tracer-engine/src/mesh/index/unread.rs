@@ -58,10 +58,11 @@ impl Index {
     }
 }
 
-/// The revision of the ConfigMap `istio`. It is never missing, because Istio's defaults apply without that ConfigMap.
+/// The revision of the ConfigMap `istio`. This revision never counts as missing: if the ConfigMap does not exist,
+/// Istio's defaults apply.
 const DEFAULT_REVISION: &str = "default";
-/// The largest number of revisions that are counted. A mesh has two or three, but its pods can name any number of
-/// revisions.
+/// The largest number of revisions that are counted. A real mesh has two or three, but the annotations of pods can name
+/// any number of revisions.
 const MAX_REVISIONS: usize = 20;
 
 /// The revisions whose mesh configuration is unknown, with the number of their pods.
@@ -123,7 +124,8 @@ impl Index {
         self.missing_revisions.pods.len()
     }
 
-    /// Returns the missing mesh configurations in the form of objects with unread values.
+    /// Returns an `UnreadObject` for each missing mesh configuration, so that records can list it like other unreadable
+    /// objects.
     pub(crate) fn missing_revisions(&self) -> impl Iterator<Item = UnreadObject> {
         let root = self.mesh_config(None).root_namespace.clone();
         self.missing_revisions.pods.keys().map(move |revision| {

@@ -1,5 +1,6 @@
-//! VirtualServices by host. A VirtualService that delegates to others gets their routes (`model/virtualservice.go
-//! mergeVirtualServicesIfNeeded`). Routes of the Gateway API are here too, in the form of VirtualServices.
+//! VirtualServices by host. If a VirtualService (the root) delegates to other VirtualServices, their routes are merged
+//! into the root (`model/virtualservice.go mergeVirtualServicesIfNeeded`). Routes of the Gateway API are here too, in
+//! the form of VirtualServices.
 
 use super::maps::{HasCreationTime, NamespaceMap};
 use crate::mesh::facts::{
@@ -211,8 +212,8 @@ impl VirtualServiceTable {
 
     /// Returns the route itself, or the routes of its delegate. `root` is the VirtualService with this route.
     ///
-    /// A delegate has no routes if it does not exist or is hidden from the namespace of `root`. Delegates of delegates
-    /// are ignored, so there are no loops.
+    /// The result is empty if the delegate does not exist, or if its `exportTo` hides it from the namespace of `root`.
+    /// Delegates of delegates are ignored, so there are no loops.
     fn expand_delegate(&self, root: &VirtualService, route: &HttpRoute, default_export: &ExportTo) -> Vec<HttpRoute> {
         let Some(key) = &route.delegate else { return vec![route.clone()] };
         let is_visible = |service: &&Arc<VirtualService>| {
@@ -246,8 +247,8 @@ fn find_route_hosts(service: &VirtualService) -> BTreeSet<Name> {
     http.chain(l4).map(|destination| resolve_short_name(&destination.host, &service.key.namespace)).collect()
 }
 
-/// Merges the conditions of a delegate's route into those of the root's route. Returns `None` if the delegate has a
-/// condition that no condition of the root covers (`mergeHTTPMatchRequests`).
+/// Merges the conditions of a delegate's route into those of the root's route. Each match of the delegate must stay
+/// within at least one match of the root. If that is not the case, returns `None` (`mergeHTTPMatchRequests`).
 fn merge_matches(root: &[HttpMatch], delegate: &[HttpMatch]) -> Option<Vec<HttpMatch>> {
     if root.is_empty() || delegate.is_empty() {
         return Some(if root.is_empty() { delegate } else { root }.to_vec());
@@ -280,7 +281,7 @@ fn is_within(delegate: &HttpMatch, root: &HttpMatch) -> bool {
         && root.source_labels.iter().all(|(key, value)| delegate.source_labels.get(key).is_none_or(|own| own == value))
 }
 
-/// Returns whether two conditions can both apply. `None` applies always.
+/// Returns whether two conditions can both hold. A condition that is `None` always holds.
 fn is_compatible<T: PartialEq>(a: Option<&T>, b: Option<&T>) -> bool {
     a.is_none() || b.is_none() || a == b
 }

@@ -33,7 +33,8 @@ pub(crate) struct ClientTlsChoice<'a> {
     pub(crate) endpoint_mode: Option<EffectiveMtlsMode<'a>>,
 }
 
-/// The possible choices. Usually, there is only one. There are several if a setting behind the choice is unknown.
+/// The possible choices. Usually, there is only one. There are several if the choice depends on a setting that is
+/// unknown.
 pub(crate) type ClientTlsChoices<'a> = SmallVec<[ClientTlsChoice<'a>; 2]>;
 
 /// The reason for a choice.
@@ -47,8 +48,8 @@ pub(crate) enum TlsReason<'a> {
     NamespaceDisable,
     /// No endpoint of the Envoy cluster is known.
     NoEndpoints,
-    /// This endpoint has no label `security.istio.io/tlsMode`. Therefore, the proxy does not use mTLS for any endpoint
-    /// of the port.
+    /// The named endpoint has no label `security.istio.io/tlsMode`. One such endpoint turns mTLS off for all endpoints
+    /// of the port, for example in a headless Service.
     Mixed(EndpointName<'a>),
     /// The chosen endpoint has no label `security.istio.io/tlsMode`.
     EndpointWithoutLabel(EndpointName<'a>),
@@ -59,11 +60,12 @@ pub(crate) enum TlsReason<'a> {
     Ambient(EndpointName<'a>),
 }
 
-/// Chooses the encryption for an ORIGINAL_DST cluster, by the mTLS mode of the namespace and the tlsMode labels of
-/// *all* endpoints of the port (`buildUpstreamTLSSettings`, `BestEffortInferServiceMTLSMode`).
+/// Chooses the encryption for an ORIGINAL_DST cluster. The choice depends on the mTLS mode of the namespace, and on the
+/// tlsMode labels of *all* endpoints of the port (`buildUpstreamTLSSettings`, `BestEffortInferServiceMTLSMode`).
 ///
-/// If a DestinationRule sets PASSTHROUGH, the cluster of a Service with load balancing is an ORIGINAL_DST cluster too.
-/// If the rule sets PASSTHROUGH only for a port or a subset, the labels do not count.
+/// A Service that normally has load balancing also gets an ORIGINAL_DST cluster if a DestinationRule sets PASSTHROUGH.
+/// For such a Service, the labels count only if the rule sets PASSTHROUGH for the whole host, and not just for a port
+/// or a subset.
 pub(crate) fn choose_for_original_dst<'a>(
     scope: &ProxyScope<'a>,
     cluster: &OutboundCluster<'a>,
@@ -141,9 +143,9 @@ fn choose_by_modes<'a>(
     if namespace_mode.mode == MtlsMode::Disable {
         return smallvec![plain(TlsReason::NamespaceDisable)];
     }
-    // A DestinationRule can have a general TLS mode, and port settings that contain no TLS mode. Then the Envoy cluster
-    // of this port has no TLS mode. But istiod still uses the general mode to decide whether an endpoint gets mTLS
-    // (`trafficPolicyTLSModeForPort`).
+    // Suppose a DestinationRule sets a TLS mode for the whole host, and has `portLevelSettings` without `tls` for this
+    // port. The port's settings replace the host's, so the Envoy cluster has no TLS mode. But istiod still uses the
+    // host's TLS mode to decide whether an endpoint gets mTLS (`trafficPolicyTLSModeForPort`).
     let rule_mode = cluster.policy.and_then(|policy| policy.endpoint_mode).zip(cluster.rule.as_ref());
     if let Some((_, rule)) = rule_mode.filter(|(mode, _)| *mode != ClientTlsMode::IstioMutual) {
         return smallvec![plain(TlsReason::DestinationRule(rule.key()))];

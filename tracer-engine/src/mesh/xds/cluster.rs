@@ -37,8 +37,9 @@ impl<'a> OutboundCluster<'a> {
     /// Creates the cluster to which istiod's default route for a Service port leads. Returns `None` if there is no such
     /// cluster, for example for a UDP port (`buildOutboundClusters`).
     ///
-    /// If a namespace has several services with the same host, each of them can create a listener. But only the first
-    /// service, and those that can be merged with it (`MergedService`), have clusters for their ports.
+    /// If a namespace has several services with the same host, each of them can create a listener. But clusters exist
+    /// only for the ports of the preferred service, and of the services that istiod merges with it (see
+    /// `MergedService`).
     pub(crate) fn for_service(
         scope: &ProxyScope<'a>,
         service: &'a Arc<RegistryService>,
@@ -55,8 +56,8 @@ impl<'a> OutboundCluster<'a> {
         Some(Self { service, port, subset: None, has_route: false, rule, policy, balances_headless })
     }
 
-    /// Creates the cluster for a route of an object in `namespace`. Returns `None` if istiod pushes no such cluster
-    /// (`GetDestinationCluster`).
+    /// Creates the cluster for the destination of a route. `namespace` is the namespace of the object with the route,
+    /// such as a VirtualService. Returns `None` if istiod pushes no such cluster (`GetDestinationCluster`).
     pub(crate) fn for_route(
         scope: &ProxyScope<'a>,
         destination: &RouteDestination,
@@ -67,11 +68,11 @@ impl<'a> OutboundCluster<'a> {
         let host = resolve_short_name(&destination.host, namespace);
         let named = scope.find_route_target(&host)?;
         // A destination without a port leads to the listener's port. Exception: if the Service has a single port, a
-        // `tcp` or `tls` route leads to this port.
+        // `tcp` or `tls` route leads to the Service's port.
         let only_port = if is_tcp { named.only_port() } else { None };
         let number = destination.port.or(only_port).unwrap_or(listener_port);
-        // A route to an ExternalName leads to the host behind it. If this host is an ExternalName too, there is no
-        // cluster.
+        // A route to an ExternalName Service leads to the host that this Service points to. If that host is another
+        // ExternalName Service, there is no cluster.
         let merged = match &named.first.alias_of {
             Some(_) if !is_tcp && !scope.is_known_to_http_routes(named.first, listener_port) => return None,
             Some(target) => scope.find_imported(target).filter(|merged| merged.first.alias_of.is_none())?,
@@ -104,9 +105,9 @@ impl<'a> OutboundCluster<'a> {
     /// Returns the endpoints for a connection to `to` (`endpoint_builder.go filterIstioEndpoint`).
     pub(crate) fn endpoints(&self, scope: &ProxyScope<'a>, to: Endpoint) -> ClusterEndpoints<'a> {
         if self.keeps_destination() {
-            // The proxy also keeps the client's destination port. Exception: if a ServiceEntry with resolution NONE
-            // declares the port itself, the proxy uses the target port (`PassthroughTargetPorts`). It keeps a port that
-            // comes from another ServiceEntry with the same host.
+            // The proxy also keeps the client's destination port. Exception: for a ServiceEntry with resolution NONE,
+            // the proxy uses `targetPort` instead (`PassthroughTargetPorts`). The exception covers only the ports that
+            // `self.service` declares, and not those that were merged in from another ServiceEntry with the same host.
             let changes_port = self.service.registry == ServiceRegistry::ServiceEntry
                 && self.service.resolution == ServiceResolution::Passthrough;
             let own_port = self.service.port(self.port.number).filter(|_| changes_port);
@@ -126,9 +127,10 @@ impl<'a> OutboundCluster<'a> {
 
     /// Returns the endpoints, including those that are not ready.
     ///
-    /// All services of a namespace with the same host share their endpoints (`EndpointShards`). Clusters of type EDS
-    /// select endpoints by the name of the service's port (`BuildClusterLoadAssignment`). Other clusters use this name
-    /// only for Kubernetes Services. For ServiceEntries, they use the port's number (`CopyEndpoints`).
+    /// All services of a namespace with the same host share their endpoints (`EndpointShards`). From these, a cluster
+    /// takes the endpoints whose service port has the same name as the cluster's port (`BuildClusterLoadAssignment`).
+    /// Exception: if the cluster's type is not EDS, the ports of ServiceEntries are compared by number instead of by
+    /// name (`CopyEndpoints`).
     fn all_endpoints(&self, scope: &ProxyScope<'a>) -> Vec<ServiceEndpoint<'a>> {
         let by_number = self.service.resolution != ServiceResolution::ClientSideLb;
         let mut endpoints = Vec::new();
@@ -153,9 +155,10 @@ impl<'a> OutboundCluster<'a> {
 
     /// Returns whether the client's proxy accepts the certificate of this service account (`ServiceAccounts`).
     ///
-    /// If the DestinationRule names identities, the proxy accepts only these. Otherwise, it accepts the accounts of all
-    /// endpoints of the Service, even if they are on other ports or not ready. It also accepts the identities that the
-    /// ServiceEntry names. If there is no such account or identity, it accepts every certificate.
+    /// If the DestinationRule has `subjectAltNames`, the proxy accepts only these identities. Otherwise, the proxy
+    /// accepts the `subjectAltNames` of the ServiceEntry, and the service accounts of all endpoints. This includes
+    /// endpoints of other ports, and endpoints that are not ready. If both lists are empty, the proxy accepts every
+    /// certificate.
     pub(crate) fn accepts_identity(&self, scope: &ProxyScope<'a>, namespace: &str, account: &str) -> bool {
         let domain = &scope.mesh.trust_domain;
         let is_named = |names: &[Name]| {
@@ -181,7 +184,7 @@ impl<'a> OutboundCluster<'a> {
         accepts_all || is_named(self.service.subject_alt_names())
     }
 
-    /// Returns the port's first endpoint without the tlsMode label.
+    /// Returns the port's first endpoint that lacks the label `security.istio.io/tlsMode`.
     pub(crate) fn find_unlabelled_endpoint(&self, scope: &ProxyScope<'a>) -> UnlabelledEndpoint<'a> {
         let endpoints = self.all_endpoints(scope);
         if endpoints.is_empty() {
@@ -221,7 +224,7 @@ impl ClusterEndpoints<'_> {
     }
 }
 
-/// A Service port's first endpoint without the tlsMode label.
+/// The result of searching the endpoints of a Service port for one that lacks the label `security.istio.io/tlsMode`.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(crate) enum UnlabelledEndpoint<'a> {
     /// All endpoints have the label.

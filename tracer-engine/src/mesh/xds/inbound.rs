@@ -8,8 +8,8 @@ use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::registry::RegistryService;
 use std::sync::Arc;
 
-/// The ports of the proxy's own listeners. If the target port of a Service is one of them, istiod creates no inbound
-/// filter chains for it. If the Service port is one of them, istiod creates no outbound listener on `0.0.0.0`
+/// The ports of the proxy's own listeners. istiod creates no inbound filter chains for a `targetPort` with one of these
+/// numbers. It also creates no outbound listener on `0.0.0.0` for a Service `port` with one of these numbers
 /// (`conflictWithReservedListener`).
 pub(crate) const RESERVED_PORTS: [u16; 4] = [15001, 15006, 15021, 15090];
 
@@ -43,8 +43,9 @@ impl InboundPort<'_> {
     }
 }
 
-/// Returns the port with this number at the pod. If the pod's `Sidecar` has `ingress` listeners, only these count. If
-/// several Services declare the port, the oldest Service decides.
+/// Returns the inbound port with this number in the configuration of the pod's proxy. If the pod's `Sidecar` has
+/// `ingress` listeners, only these listeners declare ports. If several Services declare the port, the oldest Service
+/// decides.
 pub(crate) fn find_inbound_port<'a>(scope: &ProxyScope<'a>, port: u16) -> Option<InboundPort<'a>> {
     if let Some(sidecar) = scope.sidecar.filter(|sidecar| !sidecar.ingress.is_empty()) {
         let listener = sidecar.ingress.iter().find(|listener| listener.port.number == port)?;

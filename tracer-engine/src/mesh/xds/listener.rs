@@ -25,7 +25,8 @@ pub(crate) struct OutboundListener<'a> {
     pub(crate) http_chain: Option<HttpChain<'a>>,
     /// The first Service that needs the listener.
     first_service: &'a Arc<RegistryService>,
-    /// The protocol of the listener after the merges so far (`outboundListenerEntry.protocol`).
+    /// The protocol of the listener. It can change each time another Service port is merged into the listener
+    /// (`outboundListenerEntry.protocol`).
     merged_protocol: Protocol,
 }
 
@@ -43,19 +44,20 @@ pub(crate) enum ListenerBind {
 /// The filter chain for HTTP.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum HttpChain<'a> {
-    /// Has only the routes of this Service, for any Host.
+    /// The chain belongs to one Service, and uses the routes of this Service for every Host.
     Own { service: &'a Arc<RegistryService>, port: &'a RegistryPort },
-    /// Has the routes of every Service on the port.
+    /// The chain has the routes of every Service on the port, and the request's Host selects among them.
     Shared {
-        /// Whether the chain accepts only HTTP, which the listener detects from the first bytes. Otherwise, the chain
-        /// accepts every connection, for example on a port with the protocol `http_proxy`.
+        /// If `true`, the listener inspects the first bytes, and the chain gets only HTTP connections. If `false`, the
+        /// chain accepts every connection, for example on a port with the protocol `http_proxy`.
         inspected: bool,
     },
 }
 
 /// A Service port that needs a listener.
 struct ListenerCandidate<'a> {
-    /// The export rank of the Service: more private Services come first.
+    /// How widely the Service is exported, from 0 (private) to 2 (public); see `ExportTo::rank`. Services with a lower
+    /// rank are added to the listener first.
     rank: u8,
     service: &'a Arc<RegistryService>,
     port: &'a RegistryPort,
@@ -63,12 +65,12 @@ struct ListenerCandidate<'a> {
     cidr: Option<IpNet>,
 }
 
-/// Returns the listener for this address: the one bound to exactly this address, or else the one on `0.0.0.0:port`.
+/// Returns the listener that is bound to exactly `to`, or else the listener on `0.0.0.0:port`.
 pub(crate) fn find_listener<'a>(scope: &ProxyScope<'a>, to: Endpoint) -> Option<OutboundListener<'a>> {
     build_listener(scope, to, ListenerBind::Exact).or_else(|| build_listener(scope, to, ListenerBind::Wildcard))
 }
 
-/// Returns the listener that accepts the connection if the proxy has no configuration for this endpoint yet.
+/// Returns the listener that the proxy uses while it does not know the endpoint `to` yet, for example a new pod.
 pub(crate) fn find_listener_without_endpoint<'a>(scope: &ProxyScope<'a>, to: Endpoint) -> Option<OutboundListener<'a>> {
     build_listener(scope, to, ListenerBind::Wildcard)
 }
@@ -81,7 +83,8 @@ fn build_listener<'a>(scope: &ProxyScope<'a>, to: Endpoint, bind: ListenerBind) 
     for egress in scope.egress_listeners() {
         match egress.port() {
             Some(port) if port.number != to.port => continue,
-            // If a `Sidecar` has an egress listener for this port, its listener for all ports adds nothing.
+            // This `egress` entry of the `Sidecar` is for all ports. It is ignored if an entry for exactly this port
+            // has already created the listener.
             None if listener.is_some() => break,
             _ => {}
         }
@@ -94,11 +97,12 @@ fn build_listener<'a>(scope: &ProxyScope<'a>, to: Endpoint, bind: ListenerBind) 
     listener
 }
 
-/// Returns the Service ports that need this listener.
+/// Returns the Service ports that need the listener for `to` with this kind of `bind`.
 ///
 /// All plain HTTP ports have the same effect on the listener `0.0.0.0:port`, so the result contains only one of them.
-/// If there are also ports of conflicting protocols, the result contains the HTTP port that istiod adds first. The
-/// order matters then, because the listener keeps the first of two conflicting protocols.
+/// The choice of this port matters only if another port has a protocol that conflicts with HTTP, such as MySQL. The
+/// listener keeps whichever of the two protocols istiod adds first. So in this case, the result contains the HTTP port
+/// that istiod adds first.
 fn find_candidates<'a>(
     scope: &ProxyScope<'a>,
     egress: EgressScope<'a>,
@@ -136,8 +140,9 @@ fn find_candidates<'a>(
         Some(namespaces) => Box::new(namespaces.flat_map(in_namespace).filter_map(of_service)),
         None => Box::new(on_port.plain_http.values().flatten().filter_map(of_service)),
     };
-    // Thousands of Services can have an HTTP port with this number, so compare them only if their order matters. If all
-    // other candidates are plain TCP or TLS, the order has no effect, because HTTP never conflicts with these.
+    // Thousands of Services can have an HTTP port with this number, so it is expensive to find the one that istiod adds
+    // first. If all other candidates are plain TCP or TLS, any HTTP port will do, because HTTP never conflicts with
+    // these protocols.
     if candidates.iter().all(|candidate| matches!(candidate.protocol, Protocol::Tcp | Protocol::Tls)) {
         candidates.extend(plain.next());
     } else {
@@ -151,9 +156,9 @@ fn find_candidates<'a>(
 /// Returns the address that the listener of a Service port is bound to. Returns `None` if this listener cannot accept a
 /// connection to `to`.
 ///
-/// For a Service with an address range, also returns this range. If there are several, returns the one that contains
-/// `to`, or else the first. The listener also accepts connections to addresses outside of the range, but the Service's
-/// own filter chain does not match them.
+/// For a ServiceEntry with an address range (CIDR), also returns this range. Of several ranges, returns the one that
+/// contains `to`, or else the first range. The listener also accepts connections to addresses outside the range, but
+/// the ServiceEntry's filter chain does not match such connections.
 fn find_bind(
     service: &RegistryService,
     port: &RegistryPort,
@@ -273,11 +278,11 @@ impl<'a> OutboundListener<'a> {
         }
     }
 
-    /// Adds the filter chains whose conditions differ from those of all existing chains (`mergeTCPFilterChains`).
+    /// Adds each incoming filter chain, unless an existing chain has the same conditions (`mergeTCPFilterChains`).
     ///
-    /// A chain that does not accept the address `to` cannot get this connection. It has only one effect on the
-    /// connection: if the chain has an SNI, the listener waits for the first bytes. So at most two of these chains are
-    /// kept, one with an SNI and one without.
+    /// Some chains match only other addresses than `to`, so they never get the simulated connection. Such a chain still
+    /// has one effect: if it matches on an SNI, the whole listener waits for the first bytes. Therefore, it is enough
+    /// to keep two of these chains, one with an SNI and one without.
     ///
     /// On some ports, the HTTP chain accepts every connection, for example if the protocol is `http_proxy`. On such
     /// ports, TCP chains without conditions are left out.

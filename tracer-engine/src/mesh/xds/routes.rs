@@ -32,8 +32,8 @@ pub(crate) fn is_valid_authority(host: &str) -> bool {
     !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"#/<>?\\^`{|}".contains(&byte))
 }
 
-/// Returns a Host as Envoy compares it: in lower case, and without the last colon and the text after it
-/// (`HeaderUtility::getPortStart`). For example, `Web:80` becomes `web`.
+/// Returns a Host as Envoy compares it: in lower case, and without its port (`HeaderUtility::getPortStart`). For
+/// example, `Web:80` becomes `web`.
 pub(crate) fn normalize_host(host: &str) -> String {
     let bracket = host.rfind(']');
     let colon = host.rfind(':').filter(|colon| bracket.is_none_or(|bracket| bracket < *colon));
@@ -60,12 +60,12 @@ pub(crate) fn find_virtual_host<'a>(scope: &ProxyScope<'a>, port: u16, host: &st
     if let Some(virtual_host) = routes.find_service_host(host, false) {
         return virtual_host;
     }
-    // A client can send a Host with thousands of dots. Therefore, the text `*{suffix}` is allocated only if a
-    // VirtualService has this wildcard. The `*` stands for at least one character, so the loop skips the Host's first
-    // character.
+    // Look for a wildcard that matches a suffix of the Host, beginning with the longest suffix. A client can send a
+    // Host with thousands of dots, so the loop allocates the text `*{suffix}` only if a VirtualService has this
+    // wildcard. The `*` stands for at least one character, so the loop skips the Host's first character.
     //
     // In most wildcards, such as `*.example.com`, the suffix begins at a dot. Other positions matter only if some
-    // wildcard covers a part of a label, such as `*-db.example.com`.
+    // wildcard covers only a part of a DNS label, such as `*-db.example.com`.
     let has_partial_labels = virtual_services.has_partial_labels() || services.has_partial_labels();
     for (start, character) in host.char_indices().skip(1) {
         if character != '.' && !has_partial_labels {
@@ -99,8 +99,8 @@ pub(crate) fn find_own_virtual_host<'a>(
     port: &'a RegistryPort,
 ) -> VirtualHost<'a> {
     // A `Sidecar` can have one `egress` entry for exactly this port and another one for all ports. Istio takes the
-    // routes only from the entry for this port. If only the other entry imports the Service, Envoy has a listener for
-    // the Service, but no routes, and answers 404.
+    // routes only from the entry for this port. If only the entry for all ports imports the Service, Envoy has a
+    // listener for the Service, but no routes, and answers 404.
     match scope.egress_listener_for(port.number).filter(|egress| scope.imports(*egress, service)) {
         Some(egress) => {
             let routes = find_service_routes(scope, egress, service, port.number);
@@ -119,8 +119,8 @@ struct RouteConfiguration<'s, 'a> {
 }
 
 impl<'a> RouteConfiguration<'_, 'a> {
-    /// Returns the virtual host of the Service that has this name or address as a domain (the reverse of
-    /// `generateVirtualHostDomains`).
+    /// Returns the virtual host of the Service that `name` refers to. `name` is a full host name, a short name such as
+    /// `web` or `web.shop`, or an IP address (the reverse of `generateVirtualHostDomains`).
     fn find_service_host(&self, name: &str, headless_only: bool) -> Option<VirtualHost<'a>> {
         let index = self.scope.index;
         let is_eligible = |service: &&'a Arc<RegistryService>| !headless_only || service.is_headless();
@@ -146,8 +146,8 @@ impl<'a> RouteConfiguration<'_, 'a> {
         }
     }
 
-    /// Returns the Services to which an ExternalName Service with this host points, also through other ExternalName
-    /// Services (`resolveServiceAliases`).
+    /// If `hostname` belongs to an ExternalName Service, returns the Services that it points to. Follows a chain of
+    /// ExternalName Services to its end (`resolveServiceAliases`).
     fn find_alias_targets(&self, hostname: &str) -> &'a [Arc<RegistryService>] {
         let index = self.scope.index;
         let next = |host: &str| index.services_named(host).iter().find_map(|service| service.alias_of.as_ref());
@@ -161,9 +161,10 @@ impl<'a> RouteConfiguration<'_, 'a> {
         seen.last().map_or(&[], |target| index.services_named(target))
     }
 
-    /// Returns the virtual host of the Service that Istio prefers. The Service must be visible to the client. It must
-    /// declare the listener's port, and the protocol of this port must be HTTP or detected from the first bytes. An
-    /// ExternalName Service also needs routes of a VirtualService or of the Gateway API.
+    /// Chooses the Service that Istio prefers among `services`, and returns its virtual host. The Service must be
+    /// visible to the client. It must declare the listener's port, and the protocol of this port must be HTTP or
+    /// detected from the first bytes. An ExternalName Service also needs routes of a VirtualService or of the Gateway
+    /// API.
     fn choose_service(&self, services: impl Iterator<Item = &'a Arc<RegistryService>>) -> Option<VirtualHost<'a>> {
         let scope = self.scope;
         let eligible = services.filter_map(|service| {
@@ -181,12 +182,12 @@ impl<'a> RouteConfiguration<'_, 'a> {
         preferred.map(|(_, service, port, routes)| VirtualHost::Service { service, port, routes })
     }
 
-    /// Returns the VirtualService that has a virtual host for `host`. Returns `None` if a Service with the listener's
-    /// port has this host (`separateVSHostsAndServices`).
+    /// Returns the VirtualService that creates a virtual host of its own for `host`. This is possible only if no
+    /// Service has both this host and the listener's port (`separateVSHostsAndServices`).
     ///
-    /// If no Service has the host, istiod creates the virtual host on port 80. On any other port, istiod creates it
-    /// only if another host of the same VirtualService belongs to a Service with that port. For routes of the Gateway
-    /// API, istiod never creates it.
+    /// On port 80, istiod needs no further condition to create such a virtual host. On any other port, the
+    /// VirtualService must also list another host that belongs to a Service with that port. Routes of the Gateway API
+    /// never create such a virtual host.
     fn find_host_without_service(&self, host: &str, virtual_services: &'a [Arc<HostRoutes>]) -> Option<&'a HostRoutes> {
         if virtual_services.is_empty() || self.has_service(host, |_| true) {
             return None;
@@ -202,8 +203,8 @@ impl<'a> RouteConfiguration<'_, 'a> {
         })
     }
 
-    /// Returns whether the client can see a Service that matches `host` and declares the listener's port. `is_eligible`
-    /// must accept this port.
+    /// Returns whether the client can see a Service that matches `host` and declares the listener's port. A Service
+    /// counts only if `is_eligible` returns true for its port.
     fn has_service(&self, host: &str, is_eligible: impl Fn(&RegistryPort) -> bool) -> bool {
         let has_port = |service: &RegistryService| {
             self.imports.contains(service) && service.port(self.port).is_some_and(&is_eligible)
@@ -256,8 +257,8 @@ pub(crate) struct HttpRequest<'a> {
     pub(crate) head: Option<&'a RequestHead>,
 }
 
-/// Returns the routes for `hostname`, also those for wildcards that match it, in the order in which Istio tries them
-/// (`getConfigsForHost`).
+/// Returns the routes for `hostname` and for all wildcards that match it. The routes are in the order in which Istio
+/// tries them (`getConfigsForHost`).
 pub(crate) fn find_matching_routes<'a>(
     scope: &ProxyScope<'a>,
     egress: EgressScope<'_>,
@@ -267,7 +268,7 @@ pub(crate) fn find_matching_routes<'a>(
     sort_by_precedence(scope, egress, found)
 }
 
-/// Returns the routes for exactly this host, or else those for the most specific wildcard
+/// Returns the routes for exactly this host, or else the routes for the most specific wildcard
 /// (`computeWildcardHostVirtualServiceIndex`).
 fn find_exact_or_wildcard_routes<'a>(
     scope: &ProxyScope<'a>,
@@ -343,8 +344,8 @@ pub(crate) fn find_possible_routes<'a>(
     possible
 }
 
-/// Returns the actions of a route: its own response, or else one `Forward` for each destination with a weight. A single
-/// destination needs no weight (`applyHTTPRouteDestination`).
+/// Returns the actions of a route: a response by the proxy itself, or else one `Forward` for each destination with a
+/// weight above 0. If the route has only one destination, its weight is ignored (`applyHTTPRouteDestination`).
 fn route_actions(route: &HttpRoute) -> impl Iterator<Item = RouteAction<'_>> {
     let is_only = route.route.len() == 1;
     let destinations = route.route.iter().filter(move |destination| is_only || destination.weight > 0);
@@ -376,8 +377,8 @@ fn matches_request(matched: &HttpMatch, request: &HttpRequest<'_>) -> MaybeMatch
             uri.matches(Some(path))
         }
     };
-    // For `withoutHeaders`, a missing header counts as an empty value. Only a condition on the presence of the header
-    // treats it as missing.
+    // `withoutHeaders` compares a missing header as if its value were empty. Exception: `StringMatch::Present` does not
+    // match a missing header.
     let lacks_header = |name: &Name, value: &StringMatch| {
         let found = head?.header(name);
         let missing = if *value == StringMatch::Present { None } else { Some("") };

@@ -69,7 +69,8 @@ impl ApiServerArgs {
             let text = render_kubeconfig(url, ca.as_deref(), &format!("{{token: {token}}}"));
             fs::write(&file, text).with_context(|| format!("cannot write {}", file.display())).map(|()| file)
         };
-        // A client with the second kubeconfig connects through the proxy, which counts its requests and bytes.
+        // The file `kubeconfig` leads directly to the API server. The file `counted` leads through the proxy, which
+        // counts the client's requests and the bytes of the responses.
         let (direct_file, counted_file) =
             (file("kubeconfig", &server.url(), true)?, file("counted", &proxy.url(), false)?);
         print_line(
@@ -126,8 +127,8 @@ fn synthetic_cluster(pods: u32) -> SyntheticCluster {
     }
 }
 
-/// Changes `count` pods, about `rate` per second, but never fewer than 20 per second. Each change sets the label
-/// `version` of a pod to a value that no other `round` uses.
+/// Changes `count` pods, about `rate` per second, but at least 20 per second. Each change sets the label `version` of a
+/// pod. The label's value contains `round`, so it differs from the values that earlier rounds have set.
 async fn churn_pods(
     server: &ApiServer,
     synthetic: SyntheticCluster,
@@ -136,7 +137,8 @@ async fn churn_pods(
     count: u32,
 ) -> Result<Value> {
     ensure!(synthetic.pods > 0, "cannot change pods, because the cluster has none; start api-server with --pods");
-    // A second is divided into slices. They are short enough for an even rate, and long enough for the timer.
+    // The changes are written in one batch per slice of a second. A slice of 50 ms is short enough for an even rate,
+    // and long enough for the timer's resolution.
     let slices = 20;
     let mut ticks = tokio::time::interval(Duration::from_secs(1) / slices);
     for (slice, first) in (0..count).step_by((rate / slices).max(1) as usize).enumerate() {

@@ -1,5 +1,5 @@
-//! `tracer-lab fleet`: simulates the daemons of many nodes, and their API server, until stdin closes. It writes a
-//! kubeconfig for this API server, and prints the path of the file.
+//! `tracer-lab fleet`: simulates the daemons of many nodes, and their API server, until stdin closes. The command
+//! writes a kubeconfig for this API server, and prints the path of the file.
 
 use std::fs;
 use std::path::PathBuf;

@@ -33,7 +33,8 @@ impl MeshArgs {
     }
 }
 
-/// Waits for a signal. The library then removes the mesh and ends the process.
+/// Prints how to enter the pods, and blocks forever. When a signal such as Ctrl-C arrives, a thread that `Mesh::up`
+/// started removes the mesh and ends the process.
 pub(crate) fn leave_up(mesh: &Mesh) -> Result<bool> {
     eprintln!("mesh {} is running until Ctrl-C. To open a shell in a pod, run in another terminal:", mesh.run());
     let program = std::env::current_exe().context("cannot find the path of this program")?;

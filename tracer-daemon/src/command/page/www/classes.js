@@ -1,5 +1,5 @@
-// The look of each verdict class, such as `rejected`, and functions that create elements. The colour, the shape or the
-// letter alone is enough to recognize a class.
+// The look of each verdict class, such as `rejected`, and functions that create elements. Each class has its own
+// colour, shape and letter. Any one of the three is enough to recognize the class.
 
 const SVG = "http://www.w3.org/2000/svg";
 
@@ -11,7 +11,7 @@ const square = "1,1 17,1 17,17 1,17";
 const hexagon = "4,1 14,1 18,9 14,17 4,17 0,9";
 const pentagon = "9,0 17,6 17,17 1,17 1,6";
 
-/** All classes, the most urgent first. `dash` is the pattern of their lines in the graph (`stroke-dasharray`). */
+/** All classes, the most urgent first. `dash` is the line pattern of a class in the graph (`stroke-dasharray`). */
 export const CLASSES = {
   "rejected": { letter: "R", shape: octagon, dash: "8 4", description: "failed" },
   "undetermined": { letter: "?", shape: diamond, dash: "2 4", description: "several verdicts are possible" },
@@ -41,12 +41,13 @@ export function html(name, attributes = {}, ...children) {
   return element;
 }
 
-/** Creates the shape and the letter of a class. The style sheet draws both, so one element is enough for them. */
+/** Creates the mark of a verdict class: its shape with its letter. The element is empty, because `page.css` draws
+    both. */
 export function mark(name) {
   return html("span", { class: `mark ${name}`, "aria-hidden": "true" });
 }
 
-/** Creates the shape and the name of a class. */
+/** Creates the mark of a verdict class, followed by its name. */
 export function badge(name) {
   return html("span", { class: `class ${name}` }, mark(name), html("span", { class: "word" }, name.toUpperCase()));
 }

@@ -2,7 +2,8 @@
 
 import { badge, html, svg } from "./classes.js";
 
-/** Shows a flow in `panel`. The daemon sends the steps and the patch, so they appear later. */
+/** Shows a flow in `panel`. The steps and the patch are not in the record. They appear when the daemon has answered a
+    separate request. */
 export function showDetail(panel, flow, onClose) {
   const explanation = html("div", { "aria-live": "polite" }, html("p", { class: "quiet small" }, "loading the steps from the daemon ..."));
   panel.replaceChildren(
@@ -57,7 +58,7 @@ export function showFix({ patched, commands, lowers_protection: warnings = [] })
   return [...paragraphs, html("p", { class: "small" }, verdict), html("div", { class: "patch" }, html("pre", { tabindex: "0" }, script), button)];
 }
 
-/** Copies a text to the clipboard. Returns whether the browser allowed it. */
+/** Copies a text to the clipboard. Returns whether the browser allowed the copy. */
 async function copy(text) {
   try {
     await navigator.clipboard.writeText(text);
@@ -119,17 +120,18 @@ function drawPath(flow) {
   }
   boxes.push({ at: "application", name: flow.target, sub: "application", isSeen: flow.ended_at === "application" || flow.class !== "rejected" });
 
-  // If the probes saw both sockets of a TCP connection, `flow.legs` can have an entry for each of them: for example,
-  // `app` for the client's socket and `capture` for the accepted socket. `legsBetween` returns the entry of
-  // the accepted socket first.
+  // `legsBetween` returns the legs for the line between two boxes. There can be two if the probes saw both sockets of
+  // the TCP connection: for example, `app` for the client's socket and `capture` for the socket that the proxy
+  // accepted. The leg of the accepted socket comes first.
   const legsBetween = (from, to) => {
     if (to.at === "source-proxy") return [capture, app];
     if (to.at === "destination-proxy") return from.at === "source-proxy" ? [inbound, upstream] : [inbound, app];
     if (from.at === "destination-proxy") return [local];
     return from.at === "source-proxy" ? [upstream] : [app];
   };
-  // `endIndex` is the index of the box where the flow ended. If it ended in the network, the index lies between two
-  // boxes, such as 1.5. If the flow was delivered or its end is unknown, the index is Infinity.
+  // `endIndex` is the index of the box where the flow ended. If the flow ended in the network, the index lies between
+  // two boxes: for example, 1.5 is between the boxes 1 and 2. If the flow was delivered or its end is unknown, the
+  // index is Infinity.
   const boxIndex = boxes.findIndex((box) => box.at === endedAt);
   const endIndex = endedAt === "network" ? networkIndex : boxIndex < 0 ? Infinity : boxIndex;
 
@@ -169,7 +171,8 @@ function drawPath(flow) {
   return drawing;
 }
 
-/** Shortens a name in its middle. The beginning has the namespace, and the end distinguishes the pods of a workload. */
+/** Shortens a name by cutting out its middle. Both ends matter: the beginning has the namespace, and the end
+    distinguishes the pods of a workload. */
 function clipName(name, maxLength = 18) {
   return name.length <= maxLength ? name : `${name.slice(0, maxLength / 2 - 1)}…${name.slice(-maxLength / 2)}`;
 }

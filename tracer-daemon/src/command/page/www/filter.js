@@ -1,17 +1,19 @@
 // The filter of the page, a text such as `web class:rejected class:undetermined -port:9090`. A flow must contain all
-// plain words, such as `web`. Terms with the same key are combined with "or", different keys with "and". A minus sign
-// excludes the flows that match the term. The filters of `mesh-tracer observe` are combined in the same way.
+// plain words, such as `web`. The other terms have the form `key:value`. Terms with the same key are combined with
+// "or", and terms with different keys with "and". A minus sign before a term excludes the flows that match it. The
+// filters of `mesh-tracer observe` are combined in the same way.
 
-/** Returns whether `namespace` is `name`. If the pod of an endpoint is not known, `namespace` has the reason instead,
-    such as `external`. The graph of the view `impact` may show such an endpoint as `unknown`, so `unknown` matches all
-    these reasons. */
+/** Returns whether an endpoint's `namespace` matches the `name` in the filter. For an endpoint without a known pod,
+    `namespace` is the reason why the pod is unknown, such as `external`. The name `unknown` matches the reasons listed
+    below. The graph of the view `impact` uses that name for such endpoints, and a click there puts it into the
+    filter. */
 function isNamespace(namespace, name) {
   const reasons = ["external", "pod-not-seen-yet", "facts-not-synced", "address-not-unique"];
   return namespace === name || name === "unknown" && reasons.includes(namespace);
 }
 
-/** Returns whether the text `names`, which has all names of an endpoint, contains `name`. If `name` ends with a slash,
-    such as `shop/`, returns whether the endpoint is in this namespace. */
+/** Returns whether an endpoint matches the `name` in the filter. A name that ends with a slash, such as `shop/`, must
+    be the endpoint's namespace. Any other name must occur in `names`, a string with all names of the endpoint. */
 function hasName(names, namespace, name) {
   return name.endsWith("/") ? isNamespace(namespace, name.slice(0, -1)) : names.includes(name);
 }
@@ -25,7 +27,8 @@ const KEYS = {
   port: (flow, value) => flow.port === value,
   class: (flow, value) => flow.class === value,
   reason: (flow, value) => flow.reason === value,
-  // A cause may be one of the kernel's drop reasons, which are in upper case. The text of the filter is in lower case.
+  // A cause may be one of the kernel's drop reasons, which are in upper case. `parseTerms` converts the filter to lower
+  // case, so the cause must be converted too.
   cause: (flow, value) => [flow.cause, ...flow.causes ?? []].some((cause) => cause?.toLowerCase() === value),
   security: (flow, value) => flow.security === value,
   traffic: (flow, value) => flow.traffic === value || value === "all",
@@ -39,7 +42,7 @@ function parseTerms(text) {
     const term = negated ? word.slice(1) : word;
     const colon = term.indexOf(":");
     const key = colon > 0 ? term.slice(0, colon) : "";
-    // `10.0.0.1:80` and `shop/web:80` are plain words.
+    // Only a known key counts, so `10.0.0.1:80` and `shop/web:80` are plain words despite their colon.
     return Object.hasOwn(KEYS, key) ? { key, value: term.slice(colon + 1), negated } : { key: "", value: term, negated };
   }).filter((term) => term.value !== "");
 }
@@ -59,12 +62,12 @@ export function compileFilter(text) {
     && [...alternatives.values()].every((terms) => terms.some((term) => matches(flow, term)));
 }
 
-/** Returns `text`, followed by the `traffic:` terms of `from`. */
+/** Returns the filter `text`, followed by the `traffic:` terms of another filter, `from`. */
 export function withTrafficTerms(text, from) {
   return [text, ...from.split(/\s+/).filter((word) => /^-?traffic:/i.test(word))].join(" ");
 }
 
-/** Removes the term from the text, or adds it if it is missing. */
+/** Removes `term` from the filter `text` if it is there, and adds it otherwise. */
 export function toggleTerm(text, term) {
   const words = text.trim().split(/\s+/).filter(Boolean);
   const others = words.filter((word) => word !== term);

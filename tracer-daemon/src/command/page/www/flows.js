@@ -2,9 +2,9 @@
 
 /** The number of flows to keep. */
 const MAX_FLOWS = 20000;
-/** The number by which the flows may exceed `MAX_FLOWS`, so that old flows are removed in batches. */
+/** The number of extra flows that may pile up beyond `MAX_FLOWS`. This lets the store remove old flows in batches. */
 const MAX_EXCESS = 2000;
-/** Milliseconds of parsing after which the browser may handle keys and draw. */
+/** Parsing pauses after this many milliseconds, so that the browser can handle key presses and draw. */
 const SLICE = 5;
 /** Milliseconds before each attempt to connect again. */
 const RETRY_DELAYS = [500, 1000, 2000, 5000, 10000];
@@ -14,8 +14,9 @@ export class FlowStore {
     this.flows = [];
     this.byId = new Map();
     this.lost = { events: 0, records: 0 };
-    /** The losses that were known when the page last connected. The daemon usually sends them again, so `countLost`
-        returns the larger number and not the sum. */
+    /** The losses that were counted before the current connection. `this.lost` starts at zero for each connection, and
+        the daemon usually reports the earlier losses again. To avoid counting them twice, `countLost` returns the
+        larger of the two counts instead of their sum. */
     this.lostBefore = this.lost;
     this.skippedLines = 0;
     this.isConnected = false;
@@ -24,8 +25,8 @@ export class FlowStore {
     this.listeners = [];
   }
 
-  /** Calls `listener(added, hasOtherChanges)` after each change. `added` has the new flows. `hasOtherChanges` is true
-      if earlier flows were removed or revised. */
+  /** Calls `listener(added, hasOtherChanges)` after each change. `added` is an array of the new flows.
+      `hasOtherChanges` is true if earlier flows were removed or revised. */
   addListener(listener) {
     this.listeners.push(listener);
   }
@@ -115,12 +116,12 @@ export class FlowStore {
     return summarize(record, line);
   }
 
-  /** Adds a flow to the store. A new flow is also added to the list `added`. Returns whether the flow replaces an
-      earlier record with the same id. */
+  /** Adds a flow to the store. If its id is new, also appends the flow to the array `added`. Returns whether the flow
+      replaces an earlier record with the same id. */
   add(flow, added) {
     const known = this.byId.get(flow.id);
     if (known !== undefined) {
-      // After a reconnect, the whole backlog arrives again.
+      // A record with the same id and time is a duplicate: after a reconnect, the whole backlog arrives again.
       if (known.time === flow.time) return false;
       Object.assign(known, flow);
       return true;
@@ -158,8 +159,9 @@ export function fullRecord(flow) {
   return JSON.parse(flow.line);
 }
 
-/** Returns the fields that are shown or searched. The other fields stay text until the user opens the flow, because
-    twenty thousand flows with their legs would keep the browser's garbage collector busy. */
+/** Returns the fields that are shown or searched. The other fields are kept only as JSON text in `line`, which is
+    parsed again when the user opens the flow. As objects, twenty thousand full records would keep the browser's garbage
+    collector busy. */
 function summarize(record, line) {
   const { id, time, class: name, reason, cause, causes, symptom, security, traffic, reporter, client, server } = record;
   const [source, target, why] = [shortName(client), `${shortName(server)}:${server.port}`, describeReason(record)];
@@ -170,7 +172,7 @@ function summarize(record, line) {
     ips: [client.ip, server.ip],
     port: String(server.port),
     pair: `${source} → ${target}`,
-    // `why.js` groups flows by this name. The name has the workload instead of the pod, because one fix repairs all
+    // `why.js` groups flows by `destination`. It names the workload instead of the pod, because one fix repairs all
     // pods of a workload.
     destination: server.pod && server.workload ? `${server.namespace}/${server.workload}:${server.port}` : target,
     namespaces: [namespaceOf(client), namespaceOf(server)],
@@ -191,7 +193,7 @@ function ownName({ ip, namespace, pod, pod_unknown: podUnknown, workload, servic
   return ip.includes(":") ? `[${ip}]` : ip;
 }
 
-/** Returns the namespace of an endpoint, or why it has none. */
+/** Returns the namespace of an endpoint. Without one, returns the reason why its pod is unknown, such as `external`. */
 function namespaceOf({ namespace, pod_unknown: podUnknown }) {
   return namespace ?? podUnknown ?? "no pod";
 }
@@ -213,7 +215,8 @@ function describeRoute({ reason, cause, candidates, outcome, syn_retransmits: re
   return reasons.join(" | ") || "no candidate left";
 }
 
-/** Lets the browser handle keys and draw. A timer would wait longer, above all in a background tab. */
+/** Lets the browser handle key presses and draw. Uses a message instead of `setTimeout`, because browsers delay timers,
+    especially in a background tab. */
 function yieldToBrowser() {
   return new Promise((resume) => {
     const { port1, port2 } = new MessageChannel();

@@ -1,12 +1,12 @@
 // The graph of namespaces. Each edge stands for all flows of one class between two namespaces. The table beside the
-// graph has the same data. The view `impact` shows such a graph too. Its edges also have the `effect` of a change.
-// Edges with the effect `none` are pale.
+// graph has the same data. The view `impact` uses this graph too. There, each edge also has an `effect`: what the
+// evaluated change does to its flows. Edges with the effect `none` are pale.
 
 import { CLASSES, badge, html, svg } from "./classes.js";
 
 const SIZE = 640;
 const RADIUS = 40;
-/** The maximum number of namespaces in the graph, which must stay readable. The others are only in the table. */
+/** The maximum number of namespaces in the graph. More would be unreadable, so the rest appear only in the table. */
 const MAX_NODES = 16;
 /** The maximum number of rows in the table. For tens of thousands of rows, the browser would need seconds. */
 const MAX_ROWS = 1000;
@@ -84,22 +84,24 @@ function drawGraph(names, edges, onFilter) {
   return svg("svg", { class: "map", viewBox: `0 0 ${SIZE} ${SIZE}`, role: "group", "aria-label": "Namespaces and the flows between them" }, lines, ...circles, marks);
 }
 
-/** Returns the filter that accepts the flows of an edge. An edge with an effect has the class after the change. The
-    filter omits this class, because the recorded flows have the class from before the change. */
+/** Returns the filter that accepts the flows of an edge. In the view `impact`, `edge.class` is the class that the flows
+    would have after the change. The recorded flows may have another class, so the filter for such an edge has no
+    `class:` term. */
 function edgeFilter(edge) {
   return `from:${edge.from}/ to:${edge.to}/${edge.effect ? "" : ` class:${edge.class}`}`;
 }
 
-/** Returns the point of an edge for its mark, which shows the letter of the class. The mark must not cover a node or
-    another mark. If it would do so at every point, returns the middle of the edge. */
+/** Returns where on an edge to draw its mark (the shape and letter of its class). Looks for a point at which the mark
+    covers neither a node nor another mark. If there is none, returns the middle of the edge. */
 function findMarkPoint(pointAt, nodes, markPoints) {
   const isApart = (a, b, distance) => Math.hypot(a.x - b.x, a.y - b.y) >= distance;
   const isFree = (point) => nodes.every((node) => isApart(point, node, RADIUS + 12)) && markPoints.every((other) => isApart(point, other, 20));
   return [0.5, 0.42, 0.58, 0.34, 0.66, 0.26, 0.74, 0.18, 0.82, 0.1, 0.9].map(pointAt).find(isFree) ?? pointAt(0.5);
 }
 
-/** Returns the path of an edge, a function that returns the point at a position from 0 to 1, and the tip of the arrow.
-    `index` numbers the edges between the same two nodes. Each gets its own curvature, so that no edge hides another. */
+/** Returns `{ path, pointAt, tip }` for an edge. `path` is its SVG path, and `tip` is the tip of its arrow.
+    `pointAt(t)` returns a point on the edge, from the start (0) to the end (1). If several edges connect the same two
+    nodes, each has another `index`. The curvature depends on `index`, so that no edge hides another. */
 function createCurve(from, to, index) {
   if (from === to) {
     // A loop on the outer side of the node, where no other edge is.

@@ -11,11 +11,12 @@ const EFFECTS = {
   encrypts: "would get mutual TLS", reroutes: "would take another route, or be rejected for another reason",
 };
 const MAX_GROUPS = 50;
-/** The largest number of clients shown for a group. The answer itself names up to 20. */
+/** The largest number of clients shown for a group of affected connections. The server sends up to 20. */
 const MAX_CALLERS = 5;
 
-/** Creates the view if it is still empty. Otherwise changes nothing, so that the last answer stays visible. When the
-    user clicks on a namespace or an edge of the graph, `onFilter(text)` shows its flows. */
+/** Fills `view` the first time it is shown. After that it changes nothing, so that the last answer stays visible. When
+    the user clicks on a namespace or an edge of the graph, calls `onFilter(text)` with a filter for the matching
+    flows. */
 export function showImpact(view, onFilter) {
   if (view.childElementCount > 0) return;
   const manifests = html("textarea", {
@@ -36,7 +37,7 @@ export function showImpact(view, onFilter) {
     } catch (error) {
       content = [html("p", { class: "rejected" }, error.message)];
     }
-    // Files that were dropped meanwhile have started a newer evaluation.
+    // If the user dropped files onto the view during the request, a newer evaluation has started. Discard this answer.
     if (number !== evaluations) return;
     answer.replaceChildren(...content);
     button.disabled = false;

@@ -1,4 +1,5 @@
-// A list of any length. It has elements only for the visible rows and a few around them. The newest flow is at the top.
+// The scrolling list of flows. It can have any length, because only the visible rows and a few around them have DOM
+// elements. The newest flow is at the top.
 
 import { badge } from "./classes.js";
 
@@ -32,8 +33,8 @@ export class FlowList {
     });
   }
 
-  /** Shows `flows`, which is sorted from old to new. Its last `added` flows are new. If the user has scrolled down, the
-      visible flows stay in place. */
+  /** Shows `flows`, which is sorted from old to new. `added` is the number of new flows at its end. If the user has
+      scrolled down, the visible flows stay in place. */
   show(flows, added = 0) {
     this.flows = flows;
     if (this.length !== flows.length) {
@@ -57,8 +58,8 @@ export class FlowList {
     this.scheduleDraw();
   }
 
-  /** Returns the flow that is `rows` rows below the selected one. Without a selected flow, returns the first visible
-      one. */
+  /** Returns a flow near the selected one. `rows` is the distance: 1 is the next row down, and -1 is the next row up.
+      If no flow is selected, returns the first visible flow. */
   neighbour(rows) {
     const position = this.selected === null ? -1 : this.positionOf(this.selected);
     const next = position < 0 ? Math.floor(this.list.scrollTop / ROW_HEIGHT) : Math.min(Math.max(position + rows, 0), this.flows.length - 1);
@@ -120,7 +121,7 @@ function createRow() {
 }
 
 function fillRow(row, flow) {
-  // If a flow is revised, the object stays the same, but its time changes.
+  // A revision updates the flow object in place and changes its `time`, so compare the time as well as the object.
   if (row.flow === flow && row.date === flow.time) return;
   row.flow = flow;
   row.date = flow.time;

@@ -1,5 +1,5 @@
-// The main script of the page. The part of the page's address after `#` contains the user's selection. All views except
-// `impact` show the flows that the filter accepts.
+// The main script of the page. The fragment of the URL (after `#`) stores the user's selection: the view, the filter
+// and the open flow. All views except `impact` show the flows that the filter accepts.
 
 import { CLASSES, html, mark } from "./classes.js";
 import { showDetail } from "./detail.js";
@@ -10,7 +10,7 @@ import { showImpact } from "./impact.js";
 import { FlowList } from "./list.js";
 import { showWhy } from "./why.js";
 
-/** Created once, because creating it is slow. */
+/** Creating an `Intl.NumberFormat` is slow, so the page reuses one. */
 const { format: formatNumber } = new Intl.NumberFormat("en");
 const VIEWS = ["flows", "why", "graph", "impact"];
 /** Milliseconds between two redraws of the views `why` and `graph`, which are redrawn as a whole. */
@@ -68,7 +68,8 @@ function showSelection(isSameFilter, isSameView) {
   if (!isSameView) drawView();
 }
 
-/** Shows the details of the open flow. If the flow has not arrived yet, they appear when it arrives. */
+/** Shows the details of the open flow. If the URL names a flow that has not arrived yet, the panel stays hidden until
+    that flow arrives. */
 function showOpenFlow() {
   const flow = selection.flow === "" ? null : store.byId.get(selection.flow) ?? null;
   if (flow === null) {
@@ -104,7 +105,7 @@ store.addListener((added, hasOtherChanges) => {
   }, selection.view === "flows" ? 200 : REDRAW_INTERVAL);
 });
 
-/** Draws the view again, unless the tab is hidden or the user is reading a cause. */
+/** Draws the view again, unless the browser tab is hidden or the user is reading a cause in the view `why`. */
 function redrawView() {
   const view = $("view-why");
   const isBeingRead = !view.hidden && (view.matches(":focus-within") || view.querySelector("[data-open]") !== null);
@@ -129,7 +130,7 @@ function showCounts() {
   }
 }
 
-/** Returns the names of the daemons' nodes, or `connected` for a recording, which has no daemon. */
+/** Returns `live` and the names of the daemons' nodes. For a recording, which has no daemon, returns `connected`. */
 function describeConnection() {
   return statuses.length === 0 ? "connected" : ["live", ...statuses.map((status) => status.node)].join(", ");
 }
@@ -174,7 +175,7 @@ async function pollStatus() {
   setTimeout(pollStatus, STATUS_INTERVAL);
 }
 
-/** Selects the flow that is `rows` rows further down in the list. */
+/** Moves the selection in the list. `rows` is the distance: 1 is one row down, and -1 is one row up. */
 function moveSelection(rows) {
   const flow = list.neighbour(rows);
   if (flow === null) return;

@@ -4,7 +4,7 @@ import { badge, html } from "./classes.js";
 import { showFix } from "./detail.js";
 import { countFlows, countOf, fullRecord } from "./flows.js";
 
-/** The number of client and server pairs that are shown for each cause. */
+/** The number of client-server pairs that are shown for each cause. */
 const MAX_PAIRS = 5;
 /** The number of causes that are shown. */
 const MAX_CAUSES = 25;
@@ -17,7 +17,7 @@ function describeRange(first, last) {
 }
 
 /** Returns groups `{ flow, to, count, first, last, pairs }`. The groups of rejected flows come first, then all others.
-    Both parts are sorted by count. */
+    Within each of these two parts, the largest group comes first. */
 function groupByCause(flows) {
   const groups = new Map();
   for (const flow of flows) {
@@ -40,9 +40,9 @@ function groupByCause(flows) {
 export function showWhy(view, flows, filter, limitations, onOpen) {
   const groups = groupByCause(flows);
   const shown = groups.slice(0, MAX_CAUSES);
-  // A fix changes the route, but the route of a flow with a symptom works already.
+  // A fix repairs the route. If a flow has a symptom, its route already works, so there is nothing to fix.
   const fixable = shown.filter(({ flow }) => !flow.symptom);
-  // One request for all groups: separate fixes could undo each other.
+  // Request the fixes of all groups at once. Fixes that are computed separately could undo each other.
   let request = null;
   const fixes = () => request ??= fetchFixes(fixable).catch((error) => {
     request = null;
