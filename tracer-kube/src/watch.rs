@@ -18,6 +18,7 @@ mod connection;
 mod list_watch;
 mod on_demand;
 mod rbac;
+mod request_limits;
 mod response;
 mod snapshot;
 mod timing;
@@ -74,12 +75,24 @@ pub enum WatchUpdate {
     State(WatchedCollection, WatchState),
 }
 
-/// The objects that one watch covers: all objects of a kind, or a single object.
+/// The objects that one watch covers.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct WatchedCollection {
     pub kind: ObjectKind,
-    /// The name of the single object. `None` means all objects of the kind.
-    pub name: Option<String>,
+    pub scope: WatchScope,
+}
+
+/// The part of a kind's objects that one watch covers.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum WatchScope {
+    /// The objects of the whole cluster. For pods, this can also be those of one node ([`PodScope`]).
+    All,
+    /// The single object with this name.
+    Object(String),
+    /// The objects of a namespace that was requested on demand.
+    Namespace(String),
+    /// Not a watch, but the requests that find a pod by its address.
+    Lookups,
 }
 
 /// The state of one watch.
@@ -205,9 +218,11 @@ impl WatchActivity {
 
 impl fmt::Display for WatchedCollection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.name {
-            Some(name) => write!(f, "{} {name}", self.kind),
-            None => self.kind.fmt(f),
+        match &self.scope {
+            WatchScope::All => self.kind.fmt(f),
+            WatchScope::Object(name) => write!(f, "{} {name}", self.kind),
+            WatchScope::Namespace(name) => write!(f, "{} in namespace {name}", self.kind),
+            WatchScope::Lookups => f.write_str("look-ups of pods by address"),
         }
     }
 }

@@ -282,8 +282,10 @@ impl ClusterForwarder {
     }
 
     fn convert_event(&mut self, event: ClusterEvent) -> Option<ClusterChange> {
-        if let ClusterEvent::Synced(kind) = event {
-            self.unsettled.remove(&kind);
+        match &event {
+            ClusterEvent::Synced(kind) => drop(self.unsettled.remove(kind)),
+            ClusterEvent::NamespaceForgotten(namespace) => self.status.forget_namespace(namespace),
+            _ => {}
         }
         match ClusterChange::from_event(event, &self.istio) {
             Ok(change) => change.inspect(ClusterChange::log_unread_values),

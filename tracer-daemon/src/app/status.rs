@@ -19,7 +19,7 @@ use tracer_engine::mesh::facts::{ControlPlane, Kind};
 use tracer_engine::net::Ktime;
 use tracer_engine::record::FactsRecord;
 use tracer_kube::ObjectKind;
-use tracer_kube::watch::{ActivityByKind, WatchActivity, WatchState, WatchedCollection};
+use tracer_kube::watch::{ActivityByKind, WatchActivity, WatchScope, WatchState, WatchedCollection};
 use tracer_probes::{EventCounts, EventKind, FieldStatus, HookState, HookStatus};
 use tracer_system::clock::{self, Epoch};
 use tracer_system::process::ProcessUsage;
@@ -211,7 +211,18 @@ impl DaemonStatus {
     }
 
     pub(super) fn set_watch_state(&self, watched: WatchedCollection, watch_state: WatchState) {
-        self.with_state(|state| state.watched.insert(watched, watch_state));
+        let is_on_demand = matches!(watched.scope, WatchScope::Namespace(_) | WatchScope::Lookups);
+        // The status has one line for each kind. Requests on demand appear in this line only while they fail.
+        self.with_state(|state| match watch_state.problem() {
+            None if is_on_demand => state.watched.remove(&watched),
+            _ => state.watched.insert(watched, watch_state),
+        });
+    }
+
+    /// Removes the problems of a namespace that is no longer watched.
+    pub(super) fn forget_namespace(&self, namespace: &str) {
+        let scope = WatchScope::Namespace(namespace.to_owned());
+        self.with_state(|state| state.watched.retain(|watched, _| watched.scope != scope));
     }
 
     /// Counts an object of this kind that could not be read.

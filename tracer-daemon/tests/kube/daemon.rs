@@ -1,15 +1,16 @@
 //! `run --kube`: readiness, status and metrics of the daemon. Needs root.
 
-use crate::{account, pod, shared_server, start_server, write_kubeconfig};
+use crate::{account, namespace, pod, shared_server, start_server, write_kubeconfig};
 use serde_json::Value;
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::{Child, ChildStderr, Command, Stdio};
 use std::time::Duration;
 use tempfile::TempDir;
-use tracer_lab::kubernetes::{ApiServer, ApiServerOptions, ServiceAccount};
+use tracer_lab::kubernetes::{ApiServer, ApiServerOptions, Fault, FaultProxy, ServiceAccount};
 
 struct Daemon {
     child: Child,
@@ -131,6 +132,32 @@ async fn is_ready_but_degraded_if_a_kind_is_forbidden() {
     assert!(facts["state"] == "forbidden" && facts["synced"] == false, "{facts}");
     assert!(facts["why"].as_str().unwrap().contains("resources: [pods]"), "{facts}");
     assert_eq!(daemon.status("text").0, Some(1), "degraded");
+    daemon.stop();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn is_degraded_while_a_requested_namespace_cannot_be_read() {
+    let server = shared_server().await;
+    server.admin().apply(&namespace("unreadable")).await.unwrap();
+    let proxy = FaultProxy::start(server.admin()).await.unwrap();
+    proxy.set_fault(Fault::FailingNamespaces);
+    let mut command = Command::new(env!("CARGO_BIN_EXE_mesh-tracer"));
+    command.args(["run", "--kube"]).env("KUBECONFIG", write_kubeconfig(server, &account(), &proxy.url()).await);
+    let mut daemon = Daemon::start(tempfile::tempdir().unwrap(), command);
+    daemon.wait_for("INFO ready");
+    // To find a fix for this call, the daemon needs the namespace of the client.
+    let call = serde_json::json!({
+        "from": { "pod": { "namespace": "unreadable", "name": "web-0" } }, "to": "10.7.2.1:80", "sends": "other",
+        "reason": "plaintext-to-strict",
+    });
+    let mut socket = UnixStream::connect(daemon.dir.path().join("flows.sock")).unwrap();
+    writeln!(socket, "{}", serde_json::json!({ "fix": [call] })).unwrap();
+    let problem = || daemon.facts("EndpointSlice")["why"].as_str().map(str::to_owned);
+    wait_until("the status has the problem", || problem().is_some_and(|why| why.contains("namespace unreadable")))
+        .await;
+    assert_eq!(daemon.status("text").0, Some(1), "degraded");
+    proxy.set_fault(Fault::None);
+    wait_until("the problem is gone", || problem().is_none()).await;
     daemon.stop();
 }
 

@@ -1,8 +1,8 @@
 //! The API collections that are watched, and the discovery of their versions.
 
-use super::WatchedCollection;
 use super::connection::{ApiConnection, ApiError};
 use super::timing::ApiTiming;
+use super::{WatchScope, WatchedCollection};
 use crate::IstioInstallation;
 use crate::object::{ObjectKind, ObjectRef};
 use hyper::Request;
@@ -81,9 +81,14 @@ impl ApiCollection {
         Self { namespace: Some(namespace.to_owned()), ..Self::of_all_objects(kind) }
     }
 
-    /// Returns the kind and the name under which the state of this collection is reported.
+    /// Returns the kind and the scope under which the state of this collection is reported.
     pub(super) fn watched(&self) -> WatchedCollection {
-        WatchedCollection { kind: self.kind, name: self.single.clone().map(|(_, name)| name) }
+        let scope = match self {
+            Self { single: Some((_, name)), .. } => WatchScope::Object(name.clone()),
+            Self { namespace: Some(name), .. } => WatchScope::Namespace(name.clone()),
+            _ => WatchScope::All,
+        };
+        WatchedCollection { kind: self.kind, scope }
     }
 
     /// Returns whether a CustomResourceDefinition defines the kind. A cluster may lack such a kind.

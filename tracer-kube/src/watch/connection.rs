@@ -1,7 +1,7 @@
 //! The connection to the API server, which all watches share: its address, credentials and errors.
 
 use super::WatchActivity;
-use super::timing::ApiTiming;
+use super::timing::{ApiTiming, add_jitter};
 use super::transport::build_client;
 use http_body_util::BodyExt;
 use hyper::body::Buf;
@@ -19,6 +19,9 @@ use tracer_engine::net::Ktime;
 use tracer_system::clock;
 use tracer_text::{describe_yaml_error, message};
 use tracing::{info, warn};
+
+/// The longest `Retry-After` that is obeyed. A faulty proxy could otherwise stop a watch for days.
+const MAX_RETRY_AFTER: Duration = Duration::from_mins(5);
 
 /// The source of the API server's address and of the credentials.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -298,6 +301,15 @@ fn copy_request(request: &Request<Body>) -> Result<Request<Body>, kube::Error> {
 impl ApiError {
     pub(super) fn new(kind: ApiErrorKind, why: impl Into<String>) -> Self {
         Self { kind, why: message(&why.into()).into_owned() }
+    }
+
+    /// Returns the wait that the server demands with `Retry-After`, or zero. A random part is added, so that the nodes
+    /// retry at different times.
+    pub(super) fn retry_after(&self) -> Duration {
+        match self.kind {
+            ApiErrorKind::TooManyRequests(Some(delay)) => add_jitter(delay.min(MAX_RETRY_AFTER)),
+            _ => Duration::ZERO,
+        }
     }
 
     pub(super) fn invalid_protobuf(error: impl Display) -> Self {

@@ -1,21 +1,25 @@
 //! Pods and EndpointSlices on demand. The pods of this node are always watched. Other pods and the EndpointSlices are
-//! watched only in the namespaces that the node's connections need.
+//! watched only in the namespaces that the node's connections need. Such a namespace is *followed*.
 //!
-//! Sometimes only an address is known. To find its pod, the daemon lists the pods of the node whose pod CIDR contains
-//! the address. If the addresses of pods do not follow the pod CIDRs, the daemon lists the pods with this address
-//! instead. To find pods by address, the API server reads every pod, so these requests have a lower rate limit.
+//! Often only the address of a pod is known. A *look-up* finds the namespace of this pod: it lists the pods of the node
+//! whose pod CIDR contains the address. Some network plugins ignore the pod CIDRs, so the node can be unknown. In that
+//! case, the look-up lists by address alone. This is expensive, because the API server has to read every pod.
+//!
+//! Any pod can cause requests, for example with a port scan. Therefore, look-ups and new namespaces wait in queues in
+//! which the pods of this node take turns. Both queues have a rate limit, and pause while the API server fails.
 
 use super::collection::{ApiCollection, ApiDiscovery};
 use super::connection::{ApiConnection, ApiError, ApiErrorKind};
+use super::request_limits::{FairQueue, Rate, TokenBucket};
 use super::response::ApiResponse;
-use super::timing::ApiTiming;
+use super::timing::{ApiTiming, Backoff};
 use super::watcher::{CollectionWatcher, SyncCounter};
-use super::{ActivityByKind, WatchActivity, WatchUpdate};
+use super::{ActivityByKind, WatchActivity, WatchScope, WatchState, WatchUpdate, WatchedCollection};
 use crate::object::{ClusterEvent, ObjectKind, ProtobufMessage, ResponseContent};
 use hyper::Request;
 use kube::Client;
 use serde::Deserialize;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,27 +42,30 @@ pub enum FactDemand {
     Used(String),
 }
 
-/// The time for which a namespace is followed after its last use. While a namespace is followed, its pods and
-/// EndpointSlices are watched.
+/// The time for which a namespace is followed after its last use.
 const UNUSED_LIFETIME: Duration = Duration::from_mins(30);
 const EXPIRY_INTERVAL: Duration = Duration::from_mins(1);
-/// The maximum number of followed namespaces. If there are more, the least recently used one is dropped.
+/// The maximum number of followed namespaces. `choose_eviction` decides what happens at this limit.
 const MAX_NAMESPACES: usize = 256;
+/// A namespace that was not used for this time is evicted first.
+const IDLE_TIME: Duration = Duration::from_mins(5);
+/// The number of namespaces whose initial lists may be read at once. A slow API server thus gets fewer requests.
+const MAX_LOADING: usize = 8;
+/// The part of `MAX_LOADING` that a single pod may use.
+const MAX_LOADING_PER_POD: usize = 4;
 /// The number of look-ups that may run at once.
 const MAX_LOOKUPS: usize = 4;
-/// The number of addresses that may wait for a look-up, for each connecting pod. Further requests are dropped, and the
-/// engine repeats them while it needs the addresses.
-const MAX_WAITING_PER_POD: usize = 64;
-/// The maximum number of pods with waiting addresses.
-const MAX_PODS: usize = 1024;
-
+/// The number of addresses that may wait for the lists of their namespaces.
+const MAX_UNRESOLVED: usize = 4096;
 /// The largest list of pods that a look-up reads.
 const MAX_LIST_BYTES: usize = 16 << 20;
 
 /// The rate limit of look-ups by node.
 const NODE_LOOKUPS: Rate = Rate { burst: 50, interval: Duration::from_millis(100) };
-/// The rate limit of look-ups by address. For each of them, the API server reads all pods.
+/// The rate limit of look-ups by address alone.
 const ADDRESS_LOOKUPS: Rate = Rate { burst: 20, interval: Duration::from_secs(5) };
+/// The rate limit of new namespaces. Each of them takes two lists and two watches.
+const NEW_NAMESPACES: Rate = Rate { burst: 100, interval: Duration::from_millis(250) };
 
 /// Watches the pods and EndpointSlices of the namespaces that are in use.
 pub(super) struct OnDemandWatch {
@@ -68,22 +75,37 @@ pub(super) struct OnDemandWatch {
     timing: ApiTiming,
     updates: Sender<WatchUpdate>,
     client: Client,
-    followed: BTreeMap<String, FollowedNamespace>,
-    waiting: WaitingLookups,
+    waiting_addresses: FairQueue<WaitingAddress>,
     lookups: JoinSet<(Lookup, Result<FoundPods, ApiError>)>,
-    /// Addresses with the namespaces of their pods. An address is removed once the lists of all these namespaces are
-    /// complete.
-    unresolved: Vec<(IpAddr, BTreeSet<String>)>,
-    /// Notified after each `NamespaceKnown` and `NamespaceForgotten` event.
-    namespaces_changed: Arc<Notify>,
-    node_budget: Budget,
-    address_budget: Budget,
+    /// The addresses of all running look-ups.
+    running_addresses: BTreeSet<IpAddr>,
+    /// The results of finished look-ups. An address stays here until the lists of its namespaces are complete.
+    unresolved: FoundPods,
+    waiting_namespaces: FairQueue<String>,
+    followed: BTreeMap<String, FollowedNamespace>,
+    /// Notified when the initial lists of a namespace are complete.
+    namespace_known: Arc<Notify>,
+    node_lookups: TokenBucket,
+    address_lookups: TokenBucket,
+    new_namespaces: TokenBucket,
+    /// The end of the pause after a failed look-up. `None` if the last look-up succeeded.
+    paused_until: Option<Ktime>,
+    backoff: Backoff,
+    /// Whether the log has a recent warning that `MAX_NAMESPACES` is reached.
+    has_warned: bool,
 }
 
 /// The watches of one namespace. Dropping this value ends them.
 struct FollowedNamespace {
     tasks: [AbortHandle; 2],
     synced: SyncCounter,
+    usage: NamespaceUsage,
+}
+
+#[derive(Clone, Copy)]
+struct NamespaceUsage {
+    /// The pod on this node that first needed the namespace.
+    pod: IpAddr,
     last_used: Ktime,
 }
 
@@ -93,12 +115,21 @@ impl Drop for FollowedNamespace {
     }
 }
 
+/// An address that waits for a look-up.
+#[derive(PartialEq, Eq)]
+struct WaitingAddress {
+    ip: IpAddr,
+    /// The node whose pods may have the address.
+    node: Option<String>,
+}
+
 /// A search for the pods with the given addresses.
 #[derive(Debug)]
 struct Lookup {
     /// The node of these pods. If it is `None`, `addresses` has only one address.
     node: Option<String>,
-    addresses: BTreeSet<IpAddr>,
+    /// The keys are the addresses to find. Each value is the pod on this node that needs the address.
+    addresses: BTreeMap<IpAddr, IpAddr>,
 }
 
 /// The namespaces of the pods with each address. An address can have pods in several namespaces: all pods with
@@ -118,15 +149,21 @@ impl OnDemandWatch {
             connection: Arc::clone(connection),
             activity: activity.clone(),
             discovery,
+            backoff: Backoff::new(timing.clone()),
             timing,
             updates,
-            followed: BTreeMap::new(),
-            waiting: WaitingLookups::default(),
+            waiting_addresses: FairQueue::default(),
             lookups: JoinSet::new(),
-            unresolved: Vec::new(),
-            namespaces_changed: Arc::default(),
-            node_budget: Budget::new(NODE_LOOKUPS),
-            address_budget: Budget::new(ADDRESS_LOOKUPS),
+            running_addresses: BTreeSet::new(),
+            unresolved: FoundPods::new(),
+            waiting_namespaces: FairQueue::default(),
+            followed: BTreeMap::new(),
+            namespace_known: Arc::default(),
+            node_lookups: TokenBucket::new(NODE_LOOKUPS),
+            address_lookups: TokenBucket::new(ADDRESS_LOOKUPS),
+            new_namespaces: TokenBucket::new(NEW_NAMESPACES),
+            paused_until: None,
+            has_warned: false,
         }
     }
 
@@ -134,50 +171,79 @@ impl OnDemandWatch {
     pub(super) async fn run(mut self, mut demands: Receiver<FactDemand>) {
         let mut expiry = tokio::time::interval(EXPIRY_INTERVAL);
         expiry.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let namespaces_changed = Arc::clone(&self.namespaces_changed);
+        let namespace_known = Arc::clone(&self.namespace_known);
         loop {
-            let next_lookup = self.next_lookup_at();
+            let after_pause = |time: Ktime| time.max(self.paused_until.unwrap_or_default());
+            let next_lookup = self.next_lookup_at().map(after_pause);
+            let next_namespace = self.next_namespace_at().map(after_pause);
             tokio::select! {
                 demand = demands.recv() => match demand {
-                    Some(FactDemand::Needed { request: FactRequest::Namespace(name), .. }) => self.follow(&name).await,
-                    Some(FactDemand::Needed { request: FactRequest::Address { ip, node }, pod }) => {
-                        self.waiting.push(pod, ip, node.map(|node| node.to_string()));
-                    }
-                    Some(FactDemand::Used(namespace)) => {
-                        if let Some(followed) = self.followed.get_mut(&namespace) {
-                            followed.last_used = clock::ktime();
-                        }
-                    }
+                    Some(demand) => self.add_demand(demand),
                     None => return,
                 },
-                Some(Ok((lookup, found))) = self.lookups.join_next() => self.finish_lookup(&lookup, found).await,
                 () = sleep_until(next_lookup) => self.start_lookup(),
-                () = namespaces_changed.notified() => self.report_resolved().await,
+                Some(Ok((lookup, found))) = self.lookups.join_next() => self.finish_lookup(lookup, found).await,
+                () = sleep_until(next_namespace) => self.follow_next().await,
+                () = namespace_known.notified() => self.report_resolved().await,
                 _ = expiry.tick() => self.drop_unused().await,
                 () = self.updates.closed() => return,
             }
         }
     }
 
-    /// Watches the pods and EndpointSlices of a namespace.
-    async fn follow(&mut self, namespace: &str) {
-        if let Some(followed) = self.followed.get_mut(namespace) {
-            followed.last_used = clock::ktime();
-            return;
-        }
-        if self.followed.len() >= MAX_NAMESPACES {
-            let least_used = self.followed.iter().min_by_key(|(_, followed)| followed.last_used);
-            if let Some(name) = least_used.map(|(name, _)| name.clone()) {
-                self.forget(name).await;
+    fn add_demand(&mut self, demand: FactDemand) {
+        match demand {
+            FactDemand::Needed { request: FactRequest::Namespace(name), pod } => self.need_namespace(&name, pod),
+            FactDemand::Needed { request: FactRequest::Address { ip, node }, pod } => {
+                if !self.running_addresses.contains(&ip) && !self.unresolved.contains_key(&ip) {
+                    self.waiting_addresses.push(pod, WaitingAddress { ip, node: node.map(|node| node.to_string()) });
+                }
             }
+            FactDemand::Used(namespace) => drop(self.mark_used(&namespace)),
+        }
+    }
+
+    /// Records that a namespace is in use. Returns whether it is followed.
+    fn mark_used(&mut self, namespace: &str) -> bool {
+        self.followed.get_mut(namespace).map(|followed| followed.usage.last_used = clock::ktime()).is_some()
+    }
+
+    fn need_namespace(&mut self, namespace: &str, pod: IpAddr) {
+        if !self.mark_used(namespace) {
+            self.waiting_namespaces.push(pod, namespace.to_owned());
+        }
+    }
+
+    /// Returns one entry for each namespace whose initial lists are not complete: the pod that needed the namespace.
+    fn loading_pods(&self) -> Vec<IpAddr> {
+        let loading = self.followed.values().filter(|followed| !followed.synced.is_complete());
+        loading.map(|followed| followed.usage.pod).collect()
+    }
+
+    /// Returns the time at which the rate limit allows the next namespace. Returns `None` if no namespace is waiting,
+    /// or if too many are loading.
+    fn next_namespace_at(&self) -> Option<Ktime> {
+        let loading = self.loading_pods();
+        self.waiting_namespaces.has_any(|pod, _| can_load(&loading, pod)).then(|| self.new_namespaces.available_at())
+    }
+
+    /// Starts to watch the pods and EndpointSlices of the next waiting namespace.
+    async fn follow_next(&mut self) {
+        let loading = self.loading_pods();
+        let Some((pod, namespace)) = self.waiting_namespaces.pop(|pod, _| can_load(&loading, pod)) else { return };
+        // Other pods may wait for the same namespace.
+        if self.followed.contains_key(&namespace) || !self.make_room(pod).await {
+            return self.report_resolved().await;
         }
         debug!("following namespace {namespace}");
-        let known = ClusterEvent::NamespaceKnown(namespace.to_owned());
-        let synced = SyncCounter::new(2, known, Arc::clone(&self.namespaces_changed));
+        let now = clock::ktime();
+        self.new_namespaces.take(now);
+        let known = ClusterEvent::NamespaceKnown(namespace.clone());
+        let synced = SyncCounter::new(2, known, Arc::clone(&self.namespace_known));
         let tasks = [ObjectKind::EndpointSlice, ObjectKind::Pod].map(|kind| {
             let activity = self.activity.get(&kind).map(Arc::clone).unwrap_or_default();
             let watcher = CollectionWatcher::new(
-                ApiCollection::in_namespace(kind, namespace),
+                ApiCollection::in_namespace(kind, &namespace),
                 self.connection.client(activity),
                 self.discovery.clone(),
                 self.timing.clone(),
@@ -187,44 +253,69 @@ impl OnDemandWatch {
             );
             tokio::spawn(watcher.run()).abort_handle()
         });
-        self.followed.insert(namespace.to_owned(), FollowedNamespace { tasks, synced, last_used: clock::ktime() });
+        let usage = NamespaceUsage { pod, last_used: now };
+        self.followed.insert(namespace, FollowedNamespace { tasks, synced, usage });
+    }
+
+    /// Evicts a namespace if `MAX_NAMESPACES` is reached. Returns whether `pod` may add a namespace.
+    async fn make_room(&mut self, pod: IpAddr) -> bool {
+        if self.followed.len() < MAX_NAMESPACES {
+            return true;
+        }
+        let usages: Vec<_> = self.followed.iter().map(|(name, followed)| (&**name, followed.usage)).collect();
+        if let Some(evicted) = choose_eviction(&usages, pod, clock::ktime()).map(str::to_owned) {
+            self.forget(evicted).await;
+            return true;
+        }
+        if !std::mem::replace(&mut self.has_warned, true) {
+            warn!(
+                "the pod with address {pod} connects to too many namespaces: the daemon watches at most \
+                 {MAX_NAMESPACES}, so some flows of this pod are `facts-missing`; use --pods=all to watch every pod"
+            );
+        }
+        false
     }
 
     async fn forget(&mut self, namespace: String) {
         debug!("no longer following namespace {namespace}");
         self.followed.remove(&namespace);
-        self.report(ClusterEvent::NamespaceForgotten(namespace)).await;
-        self.namespaces_changed.notify_one();
+        self.report(WatchUpdate::Event(ClusterEvent::NamespaceForgotten(namespace))).await;
     }
 
     async fn drop_unused(&mut self) {
         let now = clock::ktime();
-        let is_unused = |followed: &FollowedNamespace| now.since(followed.last_used) >= UNUSED_LIFETIME;
+        let is_unused = |followed: &FollowedNamespace| now.since(followed.usage.last_used) >= UNUSED_LIFETIME;
         let unused = self.followed.iter().filter(|(_, followed)| is_unused(followed));
         for namespace in unused.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
             self.forget(namespace).await;
         }
+        self.has_warned = false;
+        self.report_resolved().await;
     }
 
-    /// Returns the time at which the next look-up may start. Returns `None` if no address is waiting, or if too many
-    /// look-ups are running.
+    /// Returns the time at which the rate limits allow the next look-up. Returns `None` if no address is waiting, or if
+    /// too many look-ups are running.
     fn next_lookup_at(&self) -> Option<Ktime> {
-        if self.lookups.len() >= MAX_LOOKUPS {
+        // After a failure, a single look-up tests whether the server works again.
+        let max_lookups = if self.paused_until.is_some() { 1 } else { MAX_LOOKUPS };
+        if self.lookups.len() >= max_lookups {
             return None;
         }
-        let by_node = self.waiting.has_any(true).then(|| self.node_budget.available_at());
-        let by_address = self.waiting.has_any(false).then(|| self.address_budget.available_at());
+        let is_waiting = |by_node| self.waiting_addresses.has_any(|_, address| address.node.is_some() == by_node);
+        let by_node = is_waiting(true).then(|| self.node_lookups.available_at());
+        let by_address = is_waiting(false).then(|| self.address_lookups.available_at());
         by_node.into_iter().chain(by_address).min()
     }
 
     fn start_lookup(&mut self) {
         let now = clock::ktime();
-        for (by_node, budget) in [(true, &mut self.node_budget), (false, &mut self.address_budget)] {
-            if budget.available_at() > now {
+        for (by_node, bucket) in [(true, &mut self.node_lookups), (false, &mut self.address_lookups)] {
+            if bucket.available_at() > now {
                 continue;
             }
-            let Some(lookup) = self.waiting.pop(by_node) else { continue };
-            budget.take(now);
+            let Some(lookup) = take_lookup(&mut self.waiting_addresses, by_node) else { continue };
+            bucket.take(now);
+            self.running_addresses.extend(lookup.addresses.keys());
             let (client, idle_timeout) = (self.client.clone(), self.timing.idle_timeout);
             self.lookups.spawn(async move {
                 let found = find_pods(&client, &lookup, idle_timeout).await;
@@ -234,47 +325,103 @@ impl OnDemandWatch {
         }
     }
 
-    /// Follows the namespaces of the found pods. Then reports the addresses that are resolved.
-    async fn finish_lookup(&mut self, lookup: &Lookup, found: Result<FoundPods, ApiError>) {
-        let found = match found {
+    /// Requests the namespaces of the found pods. Reports the addresses that need no new namespace.
+    async fn finish_lookup(&mut self, lookup: Lookup, found: Result<FoundPods, ApiError>) {
+        self.running_addresses.retain(|ip| !lookup.addresses.contains_key(ip));
+        let mut found = match found {
             Ok(found) => found,
-            Err(ApiError { why, .. }) => {
-                // The engine asks again while it needs the answer.
-                warn!("cannot find the pods of {} addresses: {why}", lookup.addresses.len());
-                return;
-            }
+            Err(error) => return self.handle_failure(lookup, error).await,
         };
-        for ip in &lookup.addresses {
-            let namespaces = found.get(ip).cloned().unwrap_or_default();
+        if self.paused_until.take_if(|until| *until <= clock::ktime()).is_some() {
+            self.backoff.reset();
+            self.report_lookup_state(WatchState::Watching).await;
+        }
+        for (ip, pod) in lookup.addresses {
+            let namespaces = found.remove(&ip).unwrap_or_default();
             for namespace in &namespaces {
-                self.follow(namespace).await;
+                self.need_namespace(namespace, pod);
             }
-            // `unresolved` may already have the address, because the engine repeats its request while a namespace
-            // cannot be read.
-            self.unresolved.retain(|(known, _)| known != ip);
-            self.unresolved.push((*ip, namespaces));
+            if self.unresolved.len() < MAX_UNRESOLVED {
+                self.unresolved.insert(ip, namespaces);
+            }
         }
         self.report_resolved().await;
     }
 
-    /// Reports the resolved addresses. An address is resolved when the initial lists of all namespaces that have a pod
-    /// with this address are complete.
+    /// Pauses all new requests, and puts the addresses of the failed look-up back into the queue.
+    async fn handle_failure(&mut self, Lookup { node, addresses }: Lookup, error: ApiError) {
+        warn!("cannot find the pods of {} addresses: {}", addresses.len(), error.why);
+        if error.kind == ApiErrorKind::Unsupported {
+            // Only this request is at fault, so other look-ups can continue. Repeating it would not help.
+            return;
+        }
+        let now = clock::ktime();
+        // Look-ups that ran at the same time fail together. Only the first of them makes the pause longer.
+        let current_pause = self.paused_until.filter(|until| *until > now);
+        let pause = current_pause.unwrap_or_else(|| now + self.backoff.next_delay());
+        self.paused_until = Some(pause.max(now + error.retry_after()));
+        for (ip, pod) in addresses {
+            self.waiting_addresses.push(pod, WaitingAddress { ip, node: node.clone() });
+        }
+        self.report_lookup_state(WatchState::Failing { why: error.why }).await;
+    }
+
+    /// Reports each address for which the engine now has all pods: the lists of their namespaces are complete.
     async fn report_resolved(&mut self) {
-        let followed = &self.followed;
-        // A namespace that is no longer followed counts as complete, because its lists are no longer read. If the
-        // engine still needs the address, it requests the address again later.
-        let is_known = |name: &String| followed.get(name).is_none_or(|namespace| namespace.synced.is_complete());
-        let resolved: Vec<_> =
-            self.unresolved.extract_if(.., |(_, namespaces)| namespaces.iter().all(is_known)).collect();
+        let Self { followed, waiting_namespaces, unresolved, .. } = self;
+        // A namespace may have found no room in the queue or among the followed ones. Its addresses get no answer, and
+        // the engine requests them again.
+        let waiting: BTreeSet<&String> = waiting_namespaces.iter().collect();
+        let is_expected = |name: &String| followed.contains_key(name) || waiting.contains(name);
+        unresolved.retain(|_, namespaces| namespaces.iter().all(is_expected));
+        let is_known = |name: &String| followed.get(name).is_some_and(|namespace| namespace.synced.is_complete());
+        let resolved: Vec<_> = unresolved.extract_if(.., |_, namespaces| namespaces.iter().all(is_known)).collect();
         for (ip, _) in resolved {
-            self.report(ClusterEvent::AddressResolved(ip)).await;
+            self.report(WatchUpdate::Event(ClusterEvent::AddressResolved(ip))).await;
         }
     }
 
-    async fn report(&self, event: ClusterEvent) {
-        // An error means that the receiver was dropped, and then `run` ends.
-        let _ = self.updates.send(WatchUpdate::Event(event)).await;
+    async fn report_lookup_state(&self, state: WatchState) {
+        let lookups = WatchedCollection { kind: ObjectKind::Pod, scope: WatchScope::Lookups };
+        self.report(WatchUpdate::State(lookups, state)).await;
     }
+
+    async fn report(&self, update: WatchUpdate) {
+        // An error means that the receiver was dropped, and then `run` ends.
+        let _ = self.updates.send(update).await;
+    }
+}
+
+/// Returns whether `pod` may start to load another namespace. `loading` is the result of `loading_pods`.
+fn can_load(loading: &[IpAddr], pod: IpAddr) -> bool {
+    loading.len() < MAX_LOADING && loading.iter().filter(|other| **other == pod).count() < MAX_LOADING_PER_POD
+}
+
+/// Chooses the namespace to evict, so that `pod` can have a new one. Returns `None` if all namespaces must stay.
+///
+/// An idle namespace is evicted first. If all are in use, the pod with the most namespaces loses one, but only to a pod
+/// that has fewer. So a pod that scans the cluster cannot evict the namespaces of other pods. It cannot evict its own
+/// either, because the daemon would then list the same namespaces again and again.
+fn choose_eviction<'n>(usages: &[(&'n str, NamespaceUsage)], pod: IpAddr, now: Ktime) -> Option<&'n str> {
+    let mut counts: BTreeMap<IpAddr, usize> = BTreeMap::new();
+    for (_, usage) in usages {
+        *counts.entry(usage.pod).or_default() += 1;
+    }
+    let new_count = counts.get(&pod).map_or(1, |count| count + 1);
+    let largest = counts.into_iter().max_by_key(|(_, count)| *count).filter(|(_, count)| *count > new_count);
+    let can_evict = |usage: &NamespaceUsage| {
+        now.since(usage.last_used) >= IDLE_TIME || largest.is_some_and(|(largest, _)| usage.pod == largest)
+    };
+    usages.iter().filter(|(_, usage)| can_evict(usage)).min_by_key(|(_, usage)| usage.last_used).map(|(name, _)| *name)
+}
+
+/// Takes the next look-up from the queue: one by node if `by_node` is true, otherwise one by address alone. A look-up
+/// by node includes all waiting addresses of that node.
+fn take_lookup(waiting: &mut FairQueue<WaitingAddress>, by_node: bool) -> Option<Lookup> {
+    let (pod, WaitingAddress { ip, node }) = waiting.pop(|_, address| address.node.is_some() == by_node)?;
+    let others = waiting.remove_all(|other| other.ip == ip || by_node && other.node == node);
+    let addresses = others.into_iter().map(|(pod, other)| (other.ip, pod)).chain([(ip, pod)]).collect();
+    Some(Lookup { node, addresses })
 }
 
 fn pod_activity(activity: &ActivityByKind) -> Arc<WatchActivity> {
@@ -282,8 +429,10 @@ fn pod_activity(activity: &ActivityByKind) -> Arc<WatchActivity> {
 }
 
 async fn sleep_until(time: Option<Ktime>) {
-    match time {
-        Some(time) => tokio::time::sleep(time.since(clock::ktime())).await,
+    match time.map(|time| time.since(clock::ktime())) {
+        // Even a sleep of zero would wait for the next tick of tokio's timer.
+        Some(Duration::ZERO) => {}
+        Some(delay) => tokio::time::sleep(delay).await,
         None => std::future::pending().await,
     }
 }
@@ -322,7 +471,7 @@ struct PodIp {
 
 /// Finds the pods of a look-up.
 async fn find_pods(client: &Client, lookup: &Lookup, idle_timeout: Duration) -> Result<FoundPods, ApiError> {
-    let mut addresses = lookup.addresses.iter();
+    let mut addresses = lookup.addresses.keys();
     let (first, others) = (addresses.next(), addresses.next());
     let by_address = first.map(|ip| format!("status.podIP={ip}"));
     match (&lookup.node, by_address) {
@@ -346,13 +495,14 @@ async fn find_pods(client: &Client, lookup: &Lookup, idle_timeout: Duration) -> 
 
 /// Lists the pods that match a field selector.
 async fn list_pods(client: &Client, selector: &str, idle_timeout: Duration) -> Result<FoundPods, ApiError> {
-    // Version 0 allows an answer from the server's cache. If the pod is too new for the cache, the engine asks again.
     let selector_parameter = selector.replace('=', "%3D").replace(':', "%3A").replace(',', "%2C");
+    // With `resourceVersion=0`, the server answers from its cache. If that lacks a new pod, the engine asks again.
     let path = format!("/api/v1/pods?resourceVersion=0&fieldSelector={selector_parameter}");
     let request = Request::get(path).body(Vec::new()).map_err(kube::Error::HttpError)?;
     let response = ApiResponse::open(client, request, true, idle_timeout).await?;
     let Some(content) = response.read_all(MAX_LIST_BYTES).await? else {
-        return Err(ApiError::new(ApiErrorKind::Server, format!("the list of pods with {selector} is too large")));
+        let why = format!("the list of pods with {selector} is too large");
+        return Err(ApiError::new(ApiErrorKind::Unsupported, why));
     };
     let PodAddresses { items } = match ProtobufMessage::in_response(&content, ResponseContent::Pods) {
         Some(message) => message.and_then(PodAddresses::deserialize).map_err(ApiError::invalid_protobuf)?,
@@ -367,134 +517,41 @@ async fn list_pods(client: &Client, selector: &str, idle_timeout: Duration) -> R
     Ok(found)
 }
 
-/// Addresses that wait for a look-up, grouped by the pod of this node that connects to them. The pods take turns, so
-/// that a port scan by one pod does not delay the others.
-#[derive(Default)]
-struct WaitingLookups {
-    pods: VecDeque<(IpAddr, Vec<WaitingAddress>)>,
-}
-
-#[derive(PartialEq, Eq)]
-struct WaitingAddress {
-    ip: IpAddr,
-    node: Option<String>,
-}
-
-impl WaitingLookups {
-    fn push(&mut self, pod: IpAddr, ip: IpAddr, node: Option<String>) {
-        let address = WaitingAddress { ip, node };
-        let has_place = self.pods.len() < MAX_PODS;
-        match self.pods.iter_mut().find(|(known, _)| *known == pod) {
-            Some((_, waiting)) if waiting.len() < MAX_WAITING_PER_POD && !waiting.contains(&address) => {
-                waiting.push(address);
-            }
-            None if has_place => self.pods.push_back((pod, vec![address])),
-            // The engine asks again while it needs the address.
-            _ => {}
-        }
-    }
-
-    /// Returns whether any address waits for a look-up of this type: by node if `by_node` is true, otherwise by
-    /// address.
-    fn has_any(&self, by_node: bool) -> bool {
-        self.pods.iter().any(|(_, waiting)| waiting.iter().any(|address| address.node.is_some() == by_node))
-    }
-
-    /// Removes the next address. If its node is known, also removes all other addresses on that node.
-    fn pop(&mut self, by_node: bool) -> Option<Lookup> {
-        let is_wanted = |address: &WaitingAddress| address.node.is_some() == by_node;
-        let turn = self.pods.iter().position(|(_, waiting)| waiting.iter().any(is_wanted))?;
-        let (pod, mut waiting) = self.pods.remove(turn)?;
-        let WaitingAddress { ip, node } = waiting.remove(waiting.iter().position(is_wanted)?);
-        if !waiting.is_empty() {
-            self.pods.push_back((pod, waiting));
-        }
-        let mut addresses = BTreeSet::from([ip]);
-        if node.is_some() {
-            for (_, waiting) in &mut self.pods {
-                addresses.extend(waiting.extract_if(.., |address| address.node == node).map(|address| address.ip));
-            }
-            self.pods.retain(|(_, waiting)| !waiting.is_empty());
-        }
-        Some(Lookup { node, addresses })
-    }
-}
-
-/// A rate limit: the number of requests that may start at once, and the time until one more request may start.
-#[derive(Clone, Copy)]
-struct Rate {
-    burst: u32,
-    interval: Duration,
-}
-
-/// A token bucket.
-struct Budget {
-    rate: Rate,
-    /// When the bucket is full again.
-    full_at: Ktime,
-}
-
-impl Budget {
-    fn new(rate: Rate) -> Self {
-        Self { rate, full_at: Ktime::default() }
-    }
-
-    fn available_at(&self) -> Ktime {
-        let burst = self.rate.interval * (self.rate.burst - 1);
-        Ktime(self.full_at.0.saturating_sub(burst.as_nanos() as u64))
-    }
-
-    fn take(&mut self, now: Ktime) {
-        self.full_at = self.full_at.max(now) + self.rate.interval;
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn ip(number: u16) -> IpAddr {
-        let [high, low] = number.to_be_bytes();
-        [10, 0, high, low].into()
-    }
-
-    #[test]
-    fn pods_take_turns() {
-        let mut waiting = WaitingLookups::default();
-        for number in 0..1000 {
-            waiting.push(ip(1), ip(1000 + number), None);
-        }
-        waiting.push(ip(2), ip(5000), None);
-        let order: Vec<_> = (0..3).filter_map(|_| waiting.pop(false)).flat_map(|lookup| lookup.addresses).collect();
-        assert_eq!(order, [ip(1000), ip(5000), ip(1001)]);
-        let rest = std::iter::from_fn(|| waiting.pop(false)).count();
-        assert_eq!(rest, MAX_WAITING_PER_POD - 2, "the limit for one pod");
+    fn ip(number: u8) -> IpAddr {
+        [10, 0, 0, number].into()
     }
 
     #[test]
     fn finds_all_addresses_of_a_node_at_once() {
-        let mut waiting = WaitingLookups::default();
-        let node = |name: &str| Some(name.to_owned());
-        for (client, address, on) in [(1, 10, "a"), (2, 11, "b"), (2, 12, "a"), (3, 13, "a")] {
-            waiting.push(ip(client), ip(address), node(on));
+        let mut waiting = FairQueue::default();
+        let addresses = [(1, 10, Some("a")), (2, 11, Some("b")), (2, 12, Some("a")), (1, 14, None), (3, 14, None)];
+        for (pod, address, node) in addresses {
+            waiting.push(ip(pod), WaitingAddress { ip: ip(address), node: node.map(str::to_owned) });
         }
-        waiting.push(ip(1), ip(14), None);
-        let first = waiting.pop(true).expect("a lookup");
-        assert_eq!((first.node, first.addresses), (node("a"), BTreeSet::from([ip(10), ip(12), ip(13)])));
-        assert_eq!(waiting.pop(true).expect("another").node, node("b"));
-        assert!(waiting.pop(true).is_none() && waiting.has_any(false));
+        let mut take = |by_node| {
+            let Lookup { node, addresses } = take_lookup(&mut waiting, by_node)?;
+            Some((node, addresses.into_keys().collect::<Vec<_>>()))
+        };
+        assert_eq!(take(true), Some((Some("a".to_owned()), vec![ip(10), ip(12)])));
+        assert_eq!(take(true), Some((Some("b".to_owned()), vec![ip(11)])));
+        assert_eq!(take(true), None);
+        assert_eq!(take(false), Some((None, vec![ip(14)])));
+        assert_eq!(take(false), None, "two pods that need the same address share a look-up");
     }
 
     #[test]
-    fn requests_have_a_burst_and_a_rate() {
-        let mut budget = Budget::new(Rate { burst: 3, interval: Duration::from_secs(5) });
-        let mut now = Ktime::default() + Duration::from_mins(1);
-        let mut starts = Vec::new();
-        for _ in 0..5 {
-            now = now.max(budget.available_at());
-            budget.take(now);
-            starts.push(now.since(Ktime::default()).as_secs());
-        }
-        assert_eq!(starts, [60, 60, 60, 65, 70]);
+    fn a_scanning_pod_evicts_no_namespace_that_is_in_use() {
+        let (good, scanner) = (ip(1), ip(2));
+        let second = |seconds| Ktime::default() + Duration::from_secs(seconds);
+        let used = |pod, seconds| NamespaceUsage { pod, last_used: second(seconds) };
+        let usages =
+            [("shop", used(good, 1)), ("a", used(scanner, 3)), ("b", used(scanner, 2)), ("c", used(scanner, 4))];
+        assert_eq!(choose_eviction(&usages, scanner, second(10)), None);
+        assert_eq!(choose_eviction(&usages, good, second(10)), Some("b"));
+        assert_eq!(choose_eviction(&usages, scanner, second(1) + IDLE_TIME), Some("shop"), "an idle namespace");
     }
 }

@@ -234,20 +234,13 @@ impl CollectionWatcher {
     /// Reports an error, and waits before the next attempt.
     async fn handle_error(&mut self, error: &ApiError) -> Result<(), FollowEnd> {
         let why = error.why.clone();
-        let delay = match error.kind {
-            ApiErrorKind::Forbidden => {
-                let rule = RbacRule::for_collection(&self.collection).to_string();
-                self.set_state(WatchState::Forbidden { rule, why }).await?;
-                add_jitter(self.timing.absent_retry)
-            }
-            ApiErrorKind::TooManyRequests(retry_after) => {
-                self.set_state(WatchState::Failing { why }).await?;
-                self.backoff.next_delay().max(retry_after.unwrap_or_default())
-            }
-            _ => {
-                self.set_state(WatchState::Failing { why }).await?;
-                self.backoff.next_delay()
-            }
+        let delay = if error.kind == ApiErrorKind::Forbidden {
+            let rule = RbacRule::for_collection(&self.collection).to_string();
+            self.set_state(WatchState::Forbidden { rule, why }).await?;
+            add_jitter(self.timing.absent_retry)
+        } else {
+            self.set_state(WatchState::Failing { why }).await?;
+            self.backoff.next_delay().max(error.retry_after())
         };
         self.wait(delay).await
     }
@@ -271,10 +264,6 @@ impl CollectionWatcher {
             WatchState::Forbidden { .. } | WatchState::Failing { .. } => warn!("{watched}: {state}"),
         }
         self.state = Some(state.clone());
-        // The output of `status` has one line for each kind, so it cannot show the watches of single namespaces.
-        if self.collection.namespace.is_some() {
-            return Ok(());
-        }
         self.send(WatchUpdate::State(watched, state)).await
     }
 

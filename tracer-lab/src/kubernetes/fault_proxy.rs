@@ -49,6 +49,8 @@ pub enum Fault {
     MissingKinds,
     /// Serves only the first page of each list. Later pages get status 410, as if the continue token had expired.
     ExpiredLists,
+    /// Answers with 500 if a request is for the pods or EndpointSlices of a single namespace.
+    FailingNamespaces,
 }
 
 /// A running proxy. Dropping it closes all its connections.
@@ -149,6 +151,9 @@ impl ProxyShared {
             Fault::Status { code, retry_after } => status_response(code, retry_after),
             Fault::NoStreamingLists if path.contains("sendInitialEvents") => status_response(422, None),
             Fault::ExpiredLists if path.contains("continue=") => status_response(410, None),
+            Fault::FailingNamespaces if path.contains("/namespaces/") && !path.contains("fieldSelector") => {
+                status_response(500, None)
+            }
             // Paths up to `/apis/GROUP/VERSION` are discovery requests, which must succeed. Longer paths request
             // objects.
             Fault::MissingKinds if path.starts_with("/apis/") && path.split('/').count() > 4 => {
