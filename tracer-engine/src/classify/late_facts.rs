@@ -41,10 +41,23 @@ pub(super) fn next_check(index: &Index, flow: &FlowView<'_>, now: Ktime, pods_of
         AddressOwner::Tombstone(_) => active.contains(&ip.to_canonical()),
         _ => false,
     };
-    let (local, remote) = (socket.local.ip, socket.remote.ip);
-    let is_expected = may_be_reported(local, index.socket_owner(socket, as_of))
-        || pods_of_all_nodes && may_be_reported(remote, index.address_owner(remote.to_canonical(), as_of));
+    let remote = socket.remote.ip.to_canonical();
+    let is_remote_expected = pods_of_all_nodes && may_be_reported(remote, index.address_owner(remote, as_of));
+    if is_remote_expected && active.contains(&remote) {
+        // If facts are read on demand, no watch may cover the new pod. Only another request can find it.
+        index.need_pods_at(remote, now);
+    }
+    let is_expected = is_remote_expected || may_be_reported(socket.local.ip, index.socket_owner(socket, as_of));
     is_expected.then(|| latest.min(now + CHECK_INTERVAL))
+}
+
+/// Returns whether `ip` may be the address of a deleted pod that the index has never seen. This can happen only if
+/// facts are read on demand, because the API server lists no deleted pods.
+pub(super) fn may_be_unseen_pod(index: &Index, flow: &FlowView<'_>, ip: IpAddr, owner: AddressOwner<'_>) -> bool {
+    let ip = ip.to_canonical();
+    matches!(owner, AddressOwner::Unknown(UnknownReason::PodNotSeenYet) | AddressOwner::External)
+        && index.was_looked_up(ip)
+        && !active_addresses(flow).contains(&ip)
 }
 
 /// Returns whether the owner of this address is unknown.

@@ -140,6 +140,11 @@ impl Classification {
             flow.hop().and_then(|hop| hop.server.as_ref()).filter(|socket| socket.socket.local.ip == server.ip);
         let server_owner = accepted.map(|socket| index.socket_owner(&socket.socket, as_of));
         let server_owner = server_owner.unwrap_or_else(|| index.address_owner(server.ip, as_of));
+        let unseen_pod_line = late_facts::may_be_unseen_pod(index, flow, server.ip, server_owner).then(|| {
+            let text = "no pod has this address now; a deleted pod may have had it, but --pods=on-demand sees \
+                        deletions only in the namespaces that this node watches";
+            EvidenceLine { kind: EvidenceKind::Unconfirmed, leg: LegKind::App, text: text.into() }
+        });
         let server = called_party(index, server, server_owner, self.service);
         FlowRecord {
             at,
@@ -165,7 +170,7 @@ impl Classification {
             bytes_received: flow.root.bytes_from_server().unwrap_or(0),
             syn_retransmits: flow.retransmits(),
             legs: leg_records(flow),
-            evidence: self.evidence.into_iter().chain(inferred_port_line).collect(),
+            evidence: self.evidence.into_iter().chain(inferred_port_line).chain(unseen_pod_line).collect(),
             drops: drop_summaries(flow),
             events_lost: flow.events_lost,
             simulation: Simulation { as_of, calls: self.calls, remaining: self.remaining },

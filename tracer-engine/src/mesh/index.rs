@@ -217,11 +217,12 @@ impl Index {
                     return AddressOwner::Node(node);
                 }
                 if let Some(tombstone) = previous {
+                    self.need_successor(ip, at);
                     return tombstone;
                 }
             }
         }
-        if self.may_be_unknown_pod(ip, at) || self.slices.is_pod_address(ip) || self.addresses.is_in_pod_cidr(ip) {
+        if self.need_pods_at(ip, at) || self.slices.is_pod_address(ip) || self.addresses.is_in_pod_cidr(ip) {
             AddressOwner::Unknown(UnknownReason::PodNotSeenYet)
         } else if self.is_synced(Kind::Pod) && self.is_synced(Kind::Service) && self.is_synced(Kind::Node) {
             AddressOwner::External

@@ -193,7 +193,17 @@ impl Lab {
     /// Returns the records of a node that has only these pods, and that reads facts about other pods on demand.
     /// `answer` returns the facts for a request.
     pub(crate) fn records_on_demand(&self, pods: &[&str], answer: impl Fn(&FactRequest) -> Vec<Delta>) -> Vec<Record> {
-        let mut engine = self.engine_on_demand(pods);
+        self.answer_requests(&mut self.engine_on_demand(pods), pods, |request, _| answer(request))
+    }
+
+    /// Passes the events of these pods to `engine`, and returns its records. `answer` gets each request of the engine
+    /// with its time, and returns the facts.
+    pub(crate) fn answer_requests(
+        &self,
+        engine: &mut Engine,
+        pods: &[&str],
+        answer: impl Fn(&FactRequest, Ktime) -> Vec<Delta>,
+    ) -> Vec<Record> {
         let netns: Vec<NetNs> = pods.iter().map(|pod| NetNs(self.netns(pod))).collect();
         let mut events: Vec<&SocketEvent> =
             self.wire.events.iter().filter(|event| netns.contains(&event.socket.owner.netns)).collect();
@@ -205,7 +215,7 @@ impl Lab {
                 Record::Request { request, .. } => requests.push(request),
                 record => records.push(record),
             });
-            for delta in requests.iter().flat_map(&answer) {
+            for delta in requests.iter().flat_map(|request| answer(request, at)) {
                 engine.handle(Input::Facts { at, delta }, &mut |record| records.push(record));
             }
         };
@@ -213,12 +223,12 @@ impl Lab {
             // At a tick, the engine can request facts. The answer must arrive before the next tick, so this loop passes
             // the ticks to the engine one by one.
             while let Some(due) = engine.next_tick().filter(|due| *due < event.at) {
-                handle(&mut engine, due, Input::Tick(due));
+                handle(engine, due, Input::Tick(due));
             }
-            handle(&mut engine, event.at, Input::Socket(event.clone()));
+            handle(engine, event.at, Input::Socket(event.clone()));
         }
         while let Some(due) = engine.next_tick() {
-            handle(&mut engine, due, Input::Tick(due));
+            handle(engine, due, Input::Tick(due));
         }
         records
     }

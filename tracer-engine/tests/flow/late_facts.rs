@@ -3,7 +3,8 @@
 use crate::lab::{Cluster, Lab, flows, key};
 use crate::wire::{Connection, Sender, payloads};
 use std::time::Duration;
-use tracer_engine::mesh::facts::{Delta, Fact, Kind, MtlsMode, Pod};
+use tracer_engine::mesh::facts::{Delta, Fact, Kind, MtlsMode, Node, OnDemandChange, Pod};
+use tracer_engine::mesh::index::FactRequest;
 use tracer_engine::net::Ktime;
 use tracer_engine::record::{Attribution, FlowRecord, Record, UnknownReason};
 use tracer_engine::socket::{ConnectError, SocketEvent};
@@ -202,6 +203,64 @@ fn forgets_an_ended_pod_after_five_minutes() {
         let flow = only(&records);
         assert_eq!(flow.verdict.reason == Some(Reason::StalePodIp), stale, "after {seconds} s: {:?}", flow.verdict);
     }
+}
+
+/// Runs an engine that reads facts on demand. Its node has only `CLIENT`, and `ADDRESS` is in the pod CIDR of another
+/// node. The engine knows `known` from the start. The API server has `new_pod` from the given time on.
+fn run_on_demand(lab: &Lab, known: &[Delta], new_pod: Option<(Ktime, &str)>) -> (Engine, Vec<Record>) {
+    let pod_cidrs = ["10.244.1.24/29".parse().expect("a range")].into_iter().collect();
+    let node = Fact::Node(Node { name: pod(OLD).node, addresses: [].into_iter().collect(), pod_cidrs });
+    let mut engine = lab.engine_on_demand(&[CLIENT]);
+    for delta in [&[Delta::Upsert(Box::new(node))], known].concat() {
+        let at = if matches!(delta, Delta::Remove(..)) { Ktime(100) } else { Ktime(2) };
+        engine.handle(Input::Facts { at, delta }, &mut |_| {});
+    }
+    let records = lab.answer_requests(&mut engine, &[CLIENT], |request, at| match request {
+        FactRequest::Namespace(_) => lab.cluster.answer(request),
+        FactRequest::Address { ip, .. } => {
+            let found = new_pod.filter(|(since, _)| at >= *since).map(|(_, name)| {
+                [pod_upsert(name), Delta::OnDemand(OnDemandChange::NamespaceKnown(key(name).namespace))]
+            });
+            found.into_iter().flatten().chain([Delta::OnDemand(OnDemandChange::AddressResolved(*ip))]).collect()
+        }
+    });
+    (engine, records)
+}
+
+/// A pod in a namespace that the client's node does not watch.
+const UNWATCHED: &str = "other/new-0";
+
+#[test]
+fn looks_a_late_pod_up_again_if_its_namespace_is_not_watched() {
+    let mut lab = lab();
+    let start = lab.wire.now;
+    play_answered_call(&mut lab, CLIENT, NEW);
+    let (_, records) = run_on_demand(&lab, &[], Some((after(start, 7000), UNWATCHED)));
+    assert_eq!(identity_name(&only(&records).server.identity), format!("pod {UNWATCHED}"));
+}
+
+#[test]
+fn finds_the_successor_of_a_deleted_pod_in_a_namespace_that_is_not_watched() {
+    let deleted = [pod_upsert(OLD), Delta::Remove(Kind::Pod, key(OLD))];
+    for (successor, identity) in [(Some(UNWATCHED), "pod other/new-0"), (None, "tombstone search/old-0")] {
+        let mut lab = lab();
+        let call = lab.connect(CLIENT, "10.244.1.30:80");
+        lab.wire.fail(&call, ConnectError::Refused);
+        let (engine, records) = run_on_demand(&lab, &deleted, successor.map(|name| (Ktime(0), name)));
+        assert_eq!(identity_name(&only(&records).server.identity), identity);
+        let before_deletion = engine.index().resolve(ADDRESS.parse().expect("an address"), Ktime(50));
+        assert_eq!(identity_name(&before_deletion), format!("pod {OLD}"));
+    }
+}
+
+#[test]
+fn notes_that_a_deleted_pod_may_be_unknown_only_if_facts_are_read_on_demand() {
+    let mut lab = lab();
+    let call = lab.connect(CLIENT, "10.244.1.30:80");
+    lab.wire.fail(&call, ConnectError::TimedOut);
+    let has_note = |records: &[Record]| only(records).evidence.iter().any(|line| line.text.contains("a deleted pod"));
+    assert!(has_note(&run_on_demand(&lab, &[], None).1));
+    assert!(!has_note(&run_with_changes(EngineConfig::default(), &lab, &lab.wire.events, &[])));
 }
 
 /// istiod needs some time to push a change to the proxy. Until the proxy has the change, the evidence fits the previous

@@ -28,7 +28,7 @@ pub enum FactRequest {
 
 /// How long the answer to a [`FactRequest::Address`] is valid for an address in a pod CIDR. After this time, a new pod
 /// may have the address.
-const POD_LOOKUP_LIFETIME: Duration = Duration::from_secs(5);
+const POD_LOOKUP_LIFETIME: Duration = Duration::from_secs(4);
 /// How long the answer to a [`FactRequest::Address`] is valid for an address in a pod CIDR, if the network plugin
 /// ignores the pod CIDRs. The node of the pod is then unknown, which makes the request expensive.
 const EXPENSIVE_LOOKUP_LIFETIME: Duration = Duration::from_secs(20);
@@ -168,15 +168,38 @@ impl Index {
     }
 
     /// Requests the pods with this address if the index may lack them. Returns whether it requested them.
-    pub(super) fn may_be_unknown_pod(&self, ip: IpAddr, at: Ktime) -> bool {
+    pub(crate) fn need_pods_at(&self, ip: IpAddr, at: Ktime) -> bool {
         let Some(known) = &self.known_part else { return false };
+        self.address_request(known, ip, at).map(|request| known.request(request)).is_some()
+    }
+
+    /// Requests the pods at the address of an ended pod: a new pod in an unwatched namespace may have this address now.
+    ///
+    /// Requests nothing if the API server would have to read all pods. A rollout ends many pods at once, and so many
+    /// expensive requests would exceed their rate limit. `classify::late_facts` still requests an address that answers.
+    pub(super) fn need_successor(&self, ip: IpAddr, at: Ktime) {
+        if let Some(known) = &self.known_part
+            && let Some(request @ FactRequest::Address { node: Some(_), .. }) = self.address_request(known, ip, at)
+        {
+            known.request(request);
+        }
+    }
+
+    /// Returns whether the API server has answered a request for the pods with this address.
+    pub(crate) fn was_looked_up(&self, ip: IpAddr) -> bool {
+        self.known_part.as_ref().is_some_and(|known| known.resolved.contains_key(&ip))
+    }
+
+    /// Returns the request for the pods with this address. Returns `None` if the index has a recent answer, or if no
+    /// pod of another node can have the address.
+    fn address_request(&self, known: &KnownPart, ip: IpAddr, at: Ktime) -> Option<FactRequest> {
         // Until the initial lists are complete, nothing is requested, because they may still contain the owner of this
         // address.
         if ![Kind::Pod, Kind::Node, Kind::Service].into_iter().all(|kind| self.is_synced(kind)) {
-            return false;
+            return None;
         }
         if known.is_resolved(ip, at, POD_LOOKUP_LIFETIME) {
-            return false;
+            return None;
         }
         let cidr_node = self.addresses.node_of_pod_cidr(ip);
         // A pod can remain for a while after its node was deleted. Such a pod is not in the sample, because the node's
@@ -193,7 +216,7 @@ impl Index {
             None => OUTSIDE_LOOKUP_LIFETIME,
         };
         if known.is_resolved(ip, at, lifetime) {
-            return false;
+            return None;
         }
         let is_surely_no_pod = if follows_cidrs {
             // An empty sample shows nothing about addresses outside of the pod CIDRs.
@@ -201,10 +224,7 @@ impl Index {
         } else {
             is_public(ip) && !sample.iter().any(|(ip, _)| is_public(*ip))
         };
-        if !is_surely_no_pod {
-            known.request(FactRequest::Address { ip, node: cidr_node.filter(|_| follows_cidrs).cloned() });
-        }
-        !is_surely_no_pod
+        (!is_surely_no_pod).then(|| FactRequest::Address { ip, node: cidr_node.filter(|_| follows_cidrs).cloned() })
     }
 
     /// Changes what is known of the cluster. Returns whether anything changed.
