@@ -2,7 +2,9 @@
 //! the API server.
 
 use crate::exit::CommandError;
+use crate::records::PodName;
 use anyhow::{Context, anyhow};
+use futures_util::stream::{self, BoxStream, FuturesOrdered, StreamExt};
 use std::collections::HashMap;
 use std::fmt;
 use std::io::{self, ErrorKind};
@@ -10,10 +12,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, Lines};
 use tokio::net::UnixStream;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 use tracer_api::{CallLookup, Calls, FailedCall, FixReport, Fixes, Refusal, Request, Status};
+use tracer_engine::net::Ktime;
 use tracer_kube::fleet::{ExecProcess, ExecSession, Fleet, FleetError, FleetMember};
 use tracer_kube::watch::{ApiTarget, ConnectError};
+use tracer_system::clock;
 
 /// The longest wait for a one-line answer from this node's daemon.
 pub(crate) const SOCKET_TIMEOUT: Duration = Duration::from_secs(5);
@@ -52,6 +56,8 @@ pub(crate) struct AllNodesClient {
     members: Vec<FleetMember>,
     /// Limits the number of parallel requests, because all their data passes through the API server.
     slots: Semaphore,
+    /// The newest list of the daemons, with its time. If many streams end at once, their nodes share one list.
+    latest_members: Mutex<(Ktime, Vec<FleetMember>)>,
 }
 
 /// Sends a request to the daemon of this node. Returns its answer.
@@ -115,14 +121,19 @@ impl DaemonClient {
 
     /// Returns one result for each daemon: its status as a line of JSON, or an error.
     pub(crate) async fn statuses(&self) -> Vec<Result<String, CommandError>> {
+        self.stream_statuses().await.collect().await
+    }
+
+    /// Returns the same results as [`statuses`](Self::statuses), but each one as soon as it is next in order.
+    pub(crate) async fn stream_statuses(&self) -> BoxStream<'_, Result<String, CommandError>> {
         match self {
-            Self::Local(socket) => vec![request_line(socket, &Request::Status).await],
+            Self::Local(socket) => stream::once(request_line(socket, &Request::Status)).boxed(),
             Self::AllNodes(nodes) => match nodes.fleet.members().await {
                 Ok(members) => {
-                    let requests = members.iter().map(|member| nodes.request_line(member, &Request::Status));
-                    futures_util::future::join_all(requests).await
+                    let request = |member| async move { nodes.request_line(&member, &Request::Status).await };
+                    members.into_iter().map(request).collect::<FuturesOrdered<_>>().boxed()
                 }
-                Err(error) => vec![Err(fleet_error(error))],
+                Err(error) => stream::iter([Err(fleet_error(error))]).boxed(),
             },
         }
     }
@@ -234,7 +245,7 @@ impl AllNodesClient {
     pub(crate) async fn connect(target: &ApiTarget, namespace: &str) -> Result<Self, CommandError> {
         let fleet = Fleet::open(target, namespace.to_owned()).await.map_err(fleet_error)?;
         let members = fleet.members().await.map_err(fleet_error)?;
-        Ok(Self { fleet, members, slots: Semaphore::new(MAX_PARALLEL_REQUESTS) })
+        Ok(Self { fleet, members, slots: Semaphore::new(MAX_PARALLEL_REQUESTS), latest_members: Mutex::default() })
     }
 
     /// Waits until another request may start. Dropping the permit frees the slot.
@@ -247,15 +258,30 @@ impl AllNodesClient {
         &self.members
     }
 
+    /// Moves the nodes of a subject's pods to the front, so that they are asked first. The names of these pods begin with
+    /// `subject.name`.
+    ///
+    /// The other nodes must be asked too: if a call ends at the client's proxy or in the network, only the client's
+    /// node has a record of it, and the client can be on any node.
+    pub(crate) async fn prefer_nodes_of(&mut self, subject: &PodName) {
+        if self.members.len() > MAX_PARALLEL_REQUESTS {
+            let preferred = self.fleet.find_nodes(&subject.namespace, &subject.name).await;
+            self.members.sort_by_key(|member| !preferred.contains(&member.node));
+        }
+    }
+
     /// Waits until the node has a running daemon again.
     pub(crate) async fn wait_for_daemon(&self, node: &str) -> FleetMember {
         loop {
             tokio::time::sleep(REPLACEMENT_INTERVAL).await;
-            // If the API server does not answer, try again later.
-            let members = self.fleet.members().await.unwrap_or_default();
-            if let Some(member) = members.into_iter().find(|member| member.node == node && member.not_running.is_none())
-            {
-                return member;
+            let (listed_at, members) = &mut *self.latest_members.lock().await;
+            if clock::ktime().since(*listed_at) >= REPLACEMENT_INTERVAL {
+                // If the API server does not answer, try again later.
+                *members = self.fleet.members().await.unwrap_or_default();
+                *listed_at = clock::ktime();
+            }
+            if let Some(member) = members.iter().find(|member| member.node == node && member.not_running.is_none()) {
+                return member.clone();
             }
         }
     }

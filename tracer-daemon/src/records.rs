@@ -122,7 +122,17 @@ impl RecordStream {
     ///
     /// `request.texts` has substrings that the wanted records contain. A daemon or a store uses them to send fewer
     /// records. Unwanted records can still arrive, so filter the stream as well.
-    pub(crate) async fn open(source: &RecordSource, mut request: ObserveRequest) -> Result<Self, CommandError> {
+    pub(crate) async fn open(source: &RecordSource, request: ObserveRequest) -> Result<Self, CommandError> {
+        Self::open_for(source, request, None).await
+    }
+
+    /// Opens the source like [`open`](Self::open). A stream of all nodes begins with the nodes that run the pods of
+    /// `subject`, which can also name a workload or a Service.
+    pub(crate) async fn open_for(
+        source: &RecordSource,
+        mut request: ObserveRequest,
+        subject: Option<PodName>,
+    ) -> Result<Self, CommandError> {
         if request.texts.len() > SearchTexts::MAX_TEXTS && !source.is_recording() {
             // A daemon accepts only a limited number of texts, so request all records. The caller filters them anyway.
             request.texts = SearchTexts::default();
@@ -139,8 +149,11 @@ impl RecordStream {
                 Ok(Self::Socket(DaemonStream::new(lines, &request)))
             }
             RecordSource::AllNodes(target, namespace) => {
-                let stream = AllNodesStream::open(target, namespace, request).await?;
-                Ok(Self::AllNodes(Box::new(stream)))
+                let mut nodes = AllNodesClient::connect(target, namespace).await?;
+                if let Some(subject) = &subject {
+                    nodes.prefer_nodes_of(subject).await;
+                }
+                Ok(Self::AllNodes(Box::new(AllNodesStream::open(nodes, &request))))
             }
         }
     }

@@ -6,6 +6,8 @@ use super::watch::{ApiError, ApiTarget, ConnectError, create_client};
 use k8s_openapi::api::core::v1::Pod;
 use kube::Client;
 use kube::api::{Api, AttachParams, AttachedProcess, ListParams};
+use std::collections::BTreeSet;
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tracer_text::message;
 
@@ -15,9 +17,13 @@ const DAEMONS: &str = "app.kubernetes.io/name=mesh-tracer";
 const RELAY: [&str; 2] = ["/mesh-tracer", "relay"];
 /// The maximum number of bytes that are read from the error output. An error message has one or two lines.
 const MAX_ERROR_BYTES: u64 = 1024;
+/// The number of pods that `find_nodes` reads, and its time limit. Its result is only a hint, so it must be cheap.
+const MAX_HINT_PODS: u32 = 1000;
+const HINT_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// The daemons of all nodes.
 pub struct Fleet {
+    client: Client,
     pods: Api<Pod>,
     namespace: String,
 }
@@ -65,7 +71,17 @@ pub enum FleetError {
 impl Fleet {
     pub async fn open(target: &ApiTarget, namespace: String) -> Result<Self, FleetError> {
         let client: Client = create_client(target).await?;
-        Ok(Self { pods: Api::namespaced(client, &namespace), namespace })
+        Ok(Self { pods: Api::namespaced(client.clone(), &namespace), client, namespace })
+    }
+
+    /// Returns the nodes of the pods in `namespace` whose names begin with `prefix`. Returns no nodes if the API server
+    /// is slow, or does not allow the user to list these pods.
+    pub async fn find_nodes(&self, namespace: &str, prefix: &str) -> BTreeSet<String> {
+        let pods: Api<Pod> = Api::namespaced(self.client.clone(), namespace);
+        let listed = tokio::time::timeout(HINT_TIMEOUT, pods.list(&ListParams::default().limit(MAX_HINT_PODS))).await;
+        let Ok(Ok(pods)) = listed else { return BTreeSet::new() };
+        let has_prefix = |pod: &Pod| pod.metadata.name.as_ref().is_some_and(|name| name.starts_with(prefix));
+        pods.into_iter().filter(has_prefix).filter_map(|pod| pod.spec?.node_name).collect()
     }
 
     /// Returns the daemon of each node, sorted by node. Fails if no daemon is running.

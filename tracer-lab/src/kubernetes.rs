@@ -30,7 +30,7 @@ pub use etcd::Etcd;
 pub use fault_proxy::{Fault, FaultProxy};
 use process::{ServerProcess, command_with_death_signal};
 pub(crate) use process::{TempFolder, wait_until};
-pub use simulated_fleet::{SimulatedDaemons, SimulatedFleet};
+pub use simulated_fleet::{RequestLog, SimulatedDaemons, SimulatedFleet};
 pub use synthetic_cluster::SyntheticCluster;
 
 /// The token of the cluster's administrator.

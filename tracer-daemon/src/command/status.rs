@@ -6,6 +6,7 @@ use crate::client::{self, DaemonClient};
 use crate::exit::{CommandAnswer, CommandError};
 use crate::records::RecordSource;
 use bytesize::ByteSize;
+use futures_util::StreamExt;
 use std::io::{self, Write};
 use tracer_api::{EventCount, ExportStatus, FactsStatus, Hook, KubernetesEventCounts, Status};
 
@@ -19,7 +20,8 @@ pub async fn status(
     let daemons = source.daemons().await?.ok_or_else(client::no_daemon)?;
     let is_local = matches!(daemons, DaemonClient::Local(_));
     let mut answer = CommandAnswer::Yes;
-    for (number, line) in daemons.statuses().await.into_iter().enumerate() {
+    let mut statuses = daemons.stream_statuses().await.enumerate();
+    while let Some((number, line)) = statuses.next().await {
         if number > 0 && format == AnswerFormat::Text {
             writeln!(out).map_err(CommandError::output)?;
         }

@@ -11,7 +11,7 @@ mod limitations;
 use super::AnswerFormat;
 use crate::client::DaemonClient;
 use crate::exit::{CommandAnswer, CommandError};
-use crate::records::{RecordEndpoint, RecordSource, RecordStream, StreamEnd, StreamItem};
+use crate::records::{PodName, RecordEndpoint, RecordSource, RecordStream, StreamEnd, StreamItem};
 use anyhow::anyhow;
 use flows::{SearchResult, TimeRange};
 use jiff::Timestamp;
@@ -68,7 +68,6 @@ pub async fn why(options: WhyOptions, out: &mut (impl Write + ?Sized)) -> Result
 async fn find_answer(options: &WhyOptions) -> Result<WhyAnswer, CommandError> {
     let WhyOptions { subject, source, since, until, all, .. } = options;
     let range = TimeRange { since: *since, until: *until };
-    let daemons = source.daemons().await?;
     let mut subject = subject.clone();
     let mut result = read_records(source, &subject, range).await?;
     if subject.add_backing_workloads(result.flows.backing_workloads()) {
@@ -80,7 +79,7 @@ async fn find_answer(options: &WhyOptions) -> Result<WhyAnswer, CommandError> {
     let name = subject.full_name(result.flows.namespaces())?;
     let unknown = limitations::find_limitations(&result, &name, source, range);
     let (mut problems, hidden) = result.flows.problems(*all);
-    add_fixes(daemons.as_ref(), &mut problems).await;
+    add_fixes(source.daemons().await?.as_ref(), &mut problems).await;
     Ok(WhyAnswer {
         version: VERSION.into(),
         subject: name,
@@ -103,7 +102,8 @@ async fn read_records(
         return journal_search::search_journal(path, subject, range);
     }
     let request = ObserveRequest { backlog: Backlog::All, follow: false, texts: subject.search_texts(), status: true };
-    let mut stream = RecordStream::open(source, request).await?;
+    let full_name = subject.namespace.clone().map(|namespace| PodName { namespace, name: subject.name.clone() });
+    let mut stream = RecordStream::open_for(source, request, full_name).await?;
     // With `--all-nodes`, progress messages show rejected flows while some nodes have not answered yet. Limit these
     // messages to the flows of the subject.
     let wanted = subject.clone();

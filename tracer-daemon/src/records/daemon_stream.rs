@@ -15,7 +15,6 @@ use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::time::{Interval, MissedTickBehavior};
 use tracer_api::{Backlog, Line, ObserveRequest, Record, Request, Status};
 use tracer_kube::fleet::FleetMember;
-use tracer_kube::watch::ApiTarget;
 use tracer_system::clock;
 use tracing::{info, warn};
 
@@ -29,7 +28,7 @@ const ROUND: Duration = Duration::from_millis(1500);
 /// backlog of a daemon.
 const MAX_SENT: usize = 4096;
 /// The interval between progress messages while some nodes have not answered.
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(750);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The lines of one daemon.
 #[derive(Debug)]
@@ -127,12 +126,7 @@ impl DaemonStream {
 }
 
 impl AllNodesStream {
-    pub(super) async fn open(
-        target: &ApiTarget,
-        namespace: &str,
-        request: ObserveRequest,
-    ) -> Result<Self, CommandError> {
-        let nodes = AllNodesClient::connect(target, namespace).await?;
+    pub(super) fn open(nodes: AllNodesClient, request: &ObserveRequest) -> Self {
         let members = nodes.members().to_vec();
         // A daemon marks the end of the backlog only if the request asks for the backlog.
         let has_backlog = request.backlog == Backlog::All;
@@ -150,7 +144,7 @@ impl AllNodesStream {
                 }
             });
         }
-        Ok(Self {
+        Self {
             messages,
             merger: ReportMerger::default(),
             ready: VecDeque::new(),
@@ -163,7 +157,7 @@ impl AllNodesStream {
             follow,
             is_backlog_returned: false,
             has_ended: false,
-        })
+        }
     }
 
     pub(super) fn set_progress_filter(&mut self, is_wanted: Box<RecordTest>) {
@@ -263,9 +257,6 @@ async fn read_node(
     mut request: ObserveRequest,
     sender: &Sender<(String, NodeMessage)>,
 ) {
-    // Slots limit the parallel requests. A stream that follows new records takes no slot, because it would keep the
-    // slot for ever.
-    let _slot = if request.follow { None } else { nodes.slot().await };
     let mut sent = SentRecords::new(request.backlog);
     loop {
         let result = read_daemon(nodes, &member, &request, sender, &mut sent).await;
@@ -337,6 +328,7 @@ async fn read_daemon(
     sender: &Sender<(String, NodeMessage)>,
     sent: &mut SentRecords,
 ) -> Result<(), String> {
+    let mut slot = nodes.slot().await;
     let (lines, mut process) = nodes.send_request(member, &Request::Observe(request.clone())).await?;
     let mut stream = DaemonStream::new(lines, request);
     let mut is_in_backlog = request.backlog == Backlog::All;
@@ -345,6 +337,8 @@ async fn read_daemon(
         let next = if is_in_backlog {
             tokio::time::timeout(NODE_TIMEOUT, stream.next()).await.map_err(|_| describe_timeout())?
         } else {
+            // Waiting for new records is cheap and never ends, so it must not keep a slot.
+            drop(slot.take());
             stream.next().await
         };
         let item = next.map_err(|error| error.to_string())?;

@@ -6,13 +6,16 @@ mod flow_records;
 
 use flow_records::*;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::UnixListener;
 use std::path::Path;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 use tracer_lab::kubernetes::{SimulatedDaemons, SimulatedFleet, render_kubeconfig};
+use tracer_system::clock;
 
 /// Without `--since`, the time range begins 15 minutes before `--until`, and not 15 minutes before now.
 #[test]
@@ -498,20 +501,33 @@ fn lists_the_limitations_of_a_daemon() {
     }
 }
 
+/// 1,000 simulated daemons with their API server.
+struct LargeFleet {
+    fleet: SimulatedFleet,
+    kubeconfig: tempfile::NamedTempFile,
+    _runtime: tokio::runtime::Runtime,
+}
+
+impl LargeFleet {
+    fn start() -> Self {
+        let journal = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/tapes/basic/expected.jsonl");
+        let records = fs::read_to_string(journal).unwrap().lines().map(str::to_owned).collect();
+        let daemons = SimulatedDaemons { nodes: 1000, records, exec_time: Duration::from_millis(100) };
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        let fleet = runtime.block_on(SimulatedFleet::start(daemons)).unwrap();
+        let kubeconfig = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&kubeconfig, render_kubeconfig(fleet.url(), None, "{}")).unwrap();
+        Self { fleet, kubeconfig, _runtime: runtime }
+    }
+}
+
 /// The answers of all daemons pass through the API server. To keep its load low, each daemon gets only one request for
 /// records, and sends only the records that `why` may need. A few daemons get further requests, to find the fix.
 #[test]
-fn asks_each_of_a_thousand_nodes_once() {
-    let dir = tempfile::tempdir().unwrap();
-    let journal = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/tapes/basic/expected.jsonl");
-    let records = fs::read_to_string(journal).unwrap().lines().map(str::to_owned).collect();
-    let daemons = SimulatedDaemons { nodes: 1000, records, exec_time: Duration::ZERO };
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-    let fleet = runtime.block_on(SimulatedFleet::start(daemons)).unwrap();
-    let kubeconfig = dir.path().join("kubeconfig");
-    fs::write(&kubeconfig, render_kubeconfig(fleet.url(), None, "{}")).unwrap();
+fn asks_each_of_a_thousand_nodes_once_and_the_nodes_of_the_subject_first() {
+    let large = LargeFleet::start();
     let args = ["data/db", "--all-nodes", "--since", "2026-11-24T04:00:00Z", "-o", "json"];
-    let answer = answer(&command(&args).env("KUBECONFIG", &kubeconfig).output().unwrap());
+    let answer = answer(&command(&args).env("KUBECONFIG", large.kubeconfig.path()).output().unwrap());
     assert!(problems(&answer).contains(&"rejected app-not-listening data/db:9999 2".to_owned()), "{answer:#}");
     let window: Vec<_> = answer["unknown"].as_array().unwrap().iter().filter(|it| it["code"] == "window").collect();
     assert!(
@@ -522,12 +538,32 @@ fn asks_each_of_a_thousand_nodes_once() {
                 .starts_with("nodes node-0, node-1, node-10, node-100, node-101 and 995 others: ")
     );
 
-    let requests = fleet.requests();
-    assert_eq!(requests.len(), 1000);
-    let observes = |request: &&Value| !request["observe"].is_null();
-    for (pod, requests) in &requests {
-        assert_eq!(requests.iter().filter(observes).count(), 1, "{pod}: {requests:?}");
-    }
-    let others = requests.values().flatten().filter(|request| !observes(request)).count();
+    let log = large.fleet.log();
+    let observed = log.requests.iter().filter(|(_, request)| !request["observe"].is_null());
+    let asked: Vec<&str> = observed.map(|(pod, _)| pod.as_str()).collect();
+    assert_eq!((asked.len(), asked.iter().collect::<BTreeSet<_>>().len()), (1000, 1000));
+    // The last node by name runs a pod of the subject.
+    assert!(asked[..500].contains(&"mesh-tracer-999"), "{asked:?}");
+    let others = log.requests.len() - asked.len();
     assert!(others < 10, "{others} more requests, to find the fix");
+    assert!(log.most_waiting <= 64, "{} parallel requests", log.most_waiting);
+}
+
+/// The simulated daemons end each stream after the backlog, so `observe` also waits for 1,000 new daemons.
+#[test]
+fn limits_the_requests_of_a_stream_that_follows_all_nodes() {
+    let large = LargeFleet::start();
+    let mut observe = Command::new(env!("CARGO_BIN_EXE_mesh-tracer"));
+    observe.args(["observe", "--all-nodes", "--follow", "--last", "1"]).env("KUBECONFIG", large.kubeconfig.path());
+    let start = clock::ktime();
+    let mut observe = observe.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    // The first line comes when all nodes have sent their backlogs.
+    let first = BufReader::new(observe.stdout.take().unwrap()).lines().next();
+    let log = large.fleet.log();
+    observe.kill().unwrap();
+    observe.wait().unwrap();
+    assert!(first.is_some() && log.requests.len() >= 1000);
+    let seconds = clock::ktime().since(start).as_secs() as usize;
+    assert!(log.lists <= 2 + seconds / 2, "{} lists of the daemons in {seconds} s", log.lists);
+    assert!(log.most_waiting <= 64, "{} parallel requests", log.most_waiting);
 }

@@ -3,8 +3,9 @@
 //! With `--all-nodes`, mesh-tracer's commands list the pods of the daemons, and run `mesh-tracer relay` in each pod (an
 //! exec). This server answers these requests itself, so tests can use more nodes than a machine can run.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -28,7 +29,8 @@ use tokio_tungstenite::tungstenite::{Bytes as MessageBytes, Message};
 #[derive(Clone, Debug)]
 pub struct SimulatedDaemons {
     pub nodes: u32,
-    /// The records that every fiftieth daemon has, as lines of JSON. The others have none.
+    /// The records that the last ten daemons have, as lines of JSON. The nodes of these daemons run the servers that the
+    /// records name. The other daemons have no records.
     pub records: Vec<String>,
     /// How long the start of a process in a pod takes.
     pub exec_time: Duration,
@@ -37,15 +39,23 @@ pub struct SimulatedDaemons {
 /// A running fleet. Dropping it closes the server.
 pub struct SimulatedFleet {
     url: String,
-    requests: Arc<RequestLog>,
+    log: Arc<Mutex<RequestLog>>,
     server: AbortHandle,
 }
 
-/// The requests to each daemon, by the name of its pod.
-type RequestLog = Mutex<BTreeMap<String, Vec<Value>>>;
+/// The requests that the daemons have received.
+#[derive(Clone, Default, Debug)]
+pub struct RequestLog {
+    /// Each request with the name of the daemon's pod, in the order of arrival.
+    pub requests: Vec<(String, Value)>,
+    /// The largest number of execs that waited for their answers at the same time.
+    pub most_waiting: usize,
+    /// The number of requests for a list of pods.
+    pub lists: usize,
+    waiting: usize,
+}
 
-/// Every fiftieth daemon has records: those of nodes 0, 50, 100 and so on.
-const RECORDS_INTERVAL: u32 = 50;
+const DAEMONS_WITH_RECORDS: u32 = 10;
 /// The streams of an exec are numbered. Each message begins with the number of its stream.
 const STDIN: u8 = 0;
 const STDOUT: u8 = 1;
@@ -55,8 +65,8 @@ impl SimulatedFleet {
     pub async fn start(daemons: SimulatedDaemons) -> Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await.context("no free port on 127.0.0.1")?;
         let url = format!("http://{}", listener.local_addr()?);
-        let requests = Arc::new(RequestLog::default());
-        let (daemons, log) = (Arc::new(daemons), Arc::clone(&requests));
+        let shared_log = Arc::<Mutex<RequestLog>>::default();
+        let (daemons, log) = (Arc::new(daemons), Arc::clone(&shared_log));
         let server = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let (daemons, log) = (Arc::clone(&daemons), Arc::clone(&log));
@@ -69,17 +79,20 @@ impl SimulatedFleet {
                 tokio::spawn(async move { drop(connection.await) });
             }
         });
-        Ok(Self { url, requests, server: server.abort_handle() })
+        Ok(Self { url, log: shared_log, server: server.abort_handle() })
     }
 
     pub fn url(&self) -> &str {
         &self.url
     }
 
-    /// Returns the requests to each daemon so far, by the name of its pod.
-    pub fn requests(&self) -> BTreeMap<String, Vec<Value>> {
-        self.requests.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    pub fn log(&self) -> RequestLog {
+        lock(&self.log).clone()
     }
+}
+
+fn lock(log: &Mutex<RequestLog>) -> MutexGuard<'_, RequestLog> {
+    log.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Drop for SimulatedFleet {
@@ -93,11 +106,15 @@ type FleetResponse = Response<Either<Full<Bytes>, Empty<Bytes>>>;
 fn answer_request(
     request: Request<Incoming>,
     daemons: Arc<SimulatedDaemons>,
-    log: Arc<RequestLog>,
+    log: Arc<Mutex<RequestLog>>,
 ) -> Result<FleetResponse> {
     let path = request.uri().path().to_owned();
     let Some((_, pod)) = path.strip_suffix("/exec").and_then(|path| path.rsplit_once('/')) else {
-        let pods: Vec<Value> = (0..daemons.nodes).map(daemon_pod).collect();
+        lock(&log).lists += 1;
+        let pods: Vec<Value> = match path.split('/').nth(4).context("the path has no namespace")? {
+            "mesh-tracer" => (0..daemons.nodes).map(daemon_pod).collect(),
+            namespace => daemons.server_pods(namespace),
+        };
         let list = json!({ "kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": pods });
         return Ok(Response::new(Either::Left(Full::from(list.to_string()))));
     };
@@ -123,8 +140,13 @@ async fn relay(
     mut socket: WebSocketStream<TokioIo<hyper::upgrade::Upgraded>>,
     pod: &str,
     daemons: &SimulatedDaemons,
-    log: &RequestLog,
+    log: &Mutex<RequestLog>,
 ) -> Result<()> {
+    {
+        let mut log = lock(log);
+        log.waiting += 1;
+        log.most_waiting = log.most_waiting.max(log.waiting);
+    }
     tokio::time::sleep(daemons.exec_time).await;
     let mut line = Vec::new();
     while !line.ends_with(b"\n") {
@@ -134,8 +156,9 @@ async fn relay(
         }
     }
     let request: Value = serde_json::from_slice(&line).context("the request is not JSON")?;
-    log.lock().unwrap_or_else(PoisonError::into_inner).entry(pod.to_owned()).or_default().push(request.clone());
     let answer = daemons.answer(pod, &request).into_bytes();
+    lock(log).requests.push((pod.to_owned(), request));
+    lock(log).waiting -= 1;
     for chunk in answer.chunks(64 << 10) {
         let message = [&[STDOUT], chunk].concat();
         socket.send(Message::Binary(MessageBytes::from(message))).await?;
@@ -144,6 +167,23 @@ async fn relay(
 }
 
 impl SimulatedDaemons {
+    fn nodes_with_records(&self) -> Range<u32> {
+        self.nodes.saturating_sub(DAEMONS_WITH_RECORDS)..self.nodes
+    }
+
+    /// Returns the pods of a namespace: for each node with records, a copy of every server that the records name.
+    fn server_pods(&self, namespace: &str) -> Vec<Value> {
+        let records = self.records.iter().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        let in_namespace = records.filter(|record| record["server"]["namespace"] == namespace);
+        let names: BTreeSet<_> =
+            in_namespace.filter_map(|record| Some(record["server"]["pod"].as_str()?.to_owned())).collect();
+        let pod = |name: &str, node| {
+            let spec = json!({ "nodeName": node_name(node), "containers": [] });
+            json!({ "metadata": { "name": format!("{name}-{node}") }, "spec": spec })
+        };
+        names.iter().flat_map(|name| self.nodes_with_records().map(|node| pod(name, node))).collect()
+    }
+
     /// Returns the lines that the daemon in this pod sends.
     fn answer(&self, pod: &str, request: &Value) -> String {
         let number: u32 = pod.trim_start_matches("mesh-tracer-").parse().unwrap_or_default();
@@ -160,7 +200,7 @@ impl SimulatedDaemons {
             groups
                 .is_none_or(|groups| groups.iter().all(|group| group.as_array().is_some_and(|any| any.iter().any(has))))
         };
-        if number.is_multiple_of(RECORDS_INTERVAL) {
+        if self.nodes_with_records().contains(&number) {
             for record in &self.records {
                 // The records are from `node-1`. Replace this name, also at the beginning of the flows' ids.
                 let record =

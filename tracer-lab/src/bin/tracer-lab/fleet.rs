@@ -15,7 +15,7 @@ pub(super) struct FleetArgs {
     /// Simulate this many nodes
     #[arg(long, default_value_t = 1000)]
     nodes: u32,
-    /// Give every fiftieth daemon the records of this journal
+    /// Give the last ten daemons the records of this journal
     #[arg(long, value_name = "FILE")]
     journal: PathBuf,
     /// Simulate that the start of a process in a pod takes this many milliseconds
