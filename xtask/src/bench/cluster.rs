@@ -9,7 +9,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use serde_json::Value;
 
 use super::{BenchReport, Bound, Figure, read_cpu_time};
 use crate::processes::{ApiServerProcess, Daemon, FactsSource, pause};
@@ -19,12 +18,12 @@ use crate::workspace::{Profile, Workspace};
 
 /// Changes of pods per second, and their total number.
 const CHANGES_PER_SECOND: u32 = 1000;
-const CHANGES: u32 = 20_000;
+pub(super) const CHANGES: u32 = 20_000;
 
 /// The measured cost of one daemon. Times are in seconds, memory and data in bytes.
-struct ClusterCost {
+pub(super) struct ClusterCost {
     synced: f64,
-    anon: f64,
+    pub(super) anon: f64,
     peak: f64,
     bytes: f64,
     /// Processor time as a percentage of one core while the pods change.
@@ -34,7 +33,7 @@ struct ClusterCost {
     /// Processor time of etcd and the API server until the daemon was ready.
     server: f64,
     /// Data from the API server while the pods changed.
-    bytes_of_changes: f64,
+    pub(super) bytes_of_changes: f64,
 }
 
 /// Runs the benchmark. Returns whether every figure meets its bound.
@@ -52,15 +51,9 @@ pub(crate) fn run_cluster_bench(workspace: &Workspace, pods: u32, json: Option<&
     // This run is not part of the result: the first client fills the server's caches.
     measure_daemon(&programs, &folder, &mut server, "all", 0)?;
     let mut report = BenchReport::default();
-    let scopes = ["all", "node", "on-demand"];
-    let costs = scopes.map(|scope| measure_daemon(&programs, &folder, &mut server, scope, CHANGES));
-    let [all, node, on_demand] = costs;
-    let (all, node, on_demand) = (all?, node?, on_demand?);
-    for (scope, cost) in scopes.into_iter().zip([&all, &node, &on_demand]) {
-        add_figures(&mut report, scope, cost);
+    for scope in ["all", "node", "on-demand"] {
+        add_figures(&mut report, scope, &measure_daemon(&programs, &folder, &mut server, scope, CHANGES)?);
     }
-    add_on_demand_bounds(&mut report, &all, &on_demand);
-    add_lookups(workspace, &mut report, &server)?;
     println!("\n{}", report.markdown());
     if let Some(file) = json {
         report.write_json(file)?;
@@ -69,7 +62,7 @@ pub(crate) fn run_cluster_bench(workspace: &Workspace, pods: u32, json: Option<&
 }
 
 /// Measures a daemon from its start to the end of the initial sync, and then during `changes` changes of pods.
-fn measure_daemon(
+pub(super) fn measure_daemon(
     programs: &Path,
     folder: &Path,
     server: &mut ApiServerProcess,
@@ -127,42 +120,6 @@ fn add_figures(report: &mut BenchReport, scope: &str, cost: &ClusterCost) {
     report.add(name("pod changes per second"), "/s", figure(changes));
     report.add(name("data from the API server while pods change"), "MB", figure(bytes_of_changes / 1e6));
     report.add(name("processor time of the API server until the sync"), "s", figure(server));
-}
-
-/// Adds figures with bounds that apply only to `--pods on-demand`.
-fn add_on_demand_bounds(report: &mut BenchReport, all: &ClusterCost, on_demand: &ClusterCost) {
-    let figure = |value: f64| Figure::new([value]);
-    let mut add = |name: &str, unit, value, most| {
-        report.add_with_bound(format!("on demand: {name}"), unit, figure(value), Bound::AtMost(most));
-    };
-    add("data until the sync", "MB", on_demand.bytes / 1e6, 15.0);
-    add("anonymous memory", "MB", on_demand.anon / 1e6, 25.0);
-    add(
-        "data while pods change, relative to --pods all",
-        "%",
-        100.0 * on_demand.bytes_of_changes / all.bytes_of_changes,
-        1.0,
-    );
-    add("processor time of the API server, relative to --pods all", "%", 100.0 * on_demand.server / all.server, 10.0);
-}
-
-/// Measures how soon a daemon with facts on demand finds the pod behind a new address.
-fn add_lookups(workspace: &Workspace, report: &mut BenchReport, server: &ApiServerProcess) -> Result<()> {
-    let mut bench = workspace.cargo(&["bench", "--locked", "--workspace", "--bench", "on_demand", "--"]);
-    let output = shell::read_output(bench.arg(&server.kubeconfig))?;
-    let line = output.lines().last().context("the benchmark prints nothing")?;
-    let measured: Value = serde_json::from_str(line).with_context(|| format!("not JSON: {line}"))?;
-    let figure = |key: &str| Figure::new(measured[key].as_f64());
-    report.add("on demand: time until an unknown pod is known, median", "ms", figure("median_ms"));
-    report.add_with_bound(
-        "on demand: time until an unknown pod is known, 99th percentile",
-        "ms",
-        figure("p99_ms"),
-        Bound::AtMost(1000.0),
-    );
-    let bytes = Figure::new(measured["bytes_each"].as_f64().map(|bytes| bytes / 1e3));
-    report.add("on demand: data for each new namespace", "kB", bytes);
-    Ok(())
 }
 
 /// Estimates the peak of a process's anonymous memory. Subtracts the current file pages and shared memory from the peak

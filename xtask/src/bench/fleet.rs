@@ -9,6 +9,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
+use super::cluster::{CHANGES, measure_daemon};
 use super::{BenchReport, Bound, Figure};
 use crate::processes::ApiServerProcess;
 use crate::setup::{self, Part};
@@ -28,10 +29,13 @@ pub(crate) fn run_fleet_bench(workspace: &Workspace, json: Option<&Path>) -> Res
     setup::ensure(workspace, &Part::API)?;
     let programs = workspace.build_programs(Profile::Release, &["mesh-tracer", "tracer-lab"])?;
     let mut report = BenchReport::default();
-    measure_questions(workspace, &programs, &mut report)?;
+    let folder = workspace.target_folder()?.join("bench-fleet");
+    fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
+    measure_questions(workspace, &programs, &folder, &mut report)?;
     println!("Starting a Kubernetes API with 100,000 pods and 20,000 Services.");
-    let server = ApiServerProcess::start(workspace, &programs, &["--pods", "100000"])?;
+    let mut server = ApiServerProcess::start(workspace, &programs, &["--pods", "100000"])?;
     measure_api_server(workspace, &server, &mut report)?;
+    measure_real_daemon(&programs, &folder, &mut server, &mut report)?;
     println!("\n{}", report.markdown());
     if let Some(file) = json {
         report.write_json(file)?;
@@ -64,6 +68,7 @@ fn measure_api_server(workspace: &Workspace, server: &ApiServerProcess, report: 
     report.add("data for 60 connections to new pods, per node", "MB", megabytes("traffic_bytes")?);
     let traffic = Figure::new([value("traffic_server_seconds")?]);
     report.add("processor time of the API server for these connections, per node", "s", traffic);
+    report.add("share of these connections whose pod was unknown", "%", Figure::new([100.0 * value("unknown_share")?]));
     report.add("time until an unknown pod is known, median", "ms", Figure::new([value("known_median_ms")?]));
     let slowest = Figure::new([value("known_p99_ms")?]);
     report.add_with_bound(
@@ -84,14 +89,43 @@ fn measure_api_server(workspace: &Workspace, server: &ApiServerProcess, report: 
         let name = format!("time until the verdict on {call}, unknown pod, 99th percentile");
         report.add_with_bound(name, "ms", slowest, bound);
     }
+    for request in measured["requests"].as_array().context("the benchmark reports no requests")? {
+        let name = request["name"].as_str().unwrap_or_default();
+        report.add(
+            format!("{name}: processor time of the API server"),
+            "ms",
+            Figure::new(request["server_ms"].as_f64()),
+        );
+        report.add(format!("{name}: response"), "kB", Figure::new(request["bytes"].as_f64().map(|bytes| bytes / 1e3)));
+    }
+    Ok(())
+}
+
+/// Measures the figures that need a daemon with a process of its own: its memory, and the data that it receives while
+/// pods of other nodes change.
+fn measure_real_daemon(
+    programs: &Path,
+    folder: &Path,
+    server: &mut ApiServerProcess,
+    report: &mut BenchReport,
+) -> Result<()> {
+    let all = measure_daemon(programs, folder, server, "all", CHANGES)?;
+    let on_demand = measure_daemon(programs, folder, server, "on-demand", CHANGES)?;
+    let memory = Figure::new([on_demand.anon / 1e6]);
+    report.add_with_bound("anonymous memory of a ready daemon", "MB", memory, Bound::AtMost(25.0));
+    report.add("anonymous memory of a daemon that watches all pods", "MB", Figure::new([all.anon / 1e6]));
+    report.add_with_bound(
+        "data while 1,000 pods a second change, relative to a node that watches all pods",
+        "%",
+        Figure::new([100.0 * on_demand.bytes_of_changes / all.bytes_of_changes]),
+        Bound::AtMost(1.0),
+    );
     Ok(())
 }
 
 /// Measures `why -A` with 1,000 simulated daemons. `why` starts a process in each daemon's pod, and the simulation
 /// delays each start by 100 ms.
-fn measure_questions(workspace: &Workspace, programs: &Path, report: &mut BenchReport) -> Result<()> {
-    let folder = workspace.target_folder()?.join("bench-fleet");
-    fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
+fn measure_questions(workspace: &Workspace, programs: &Path, folder: &Path, report: &mut BenchReport) -> Result<()> {
     let kubeconfig = folder.join("kubeconfig");
     let journal = workspace.root().join("tracer-daemon/tests/tapes/basic/expected.jsonl");
     let mut fleet = Command::new(programs.join("tracer-lab"));

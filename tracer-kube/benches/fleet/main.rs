@@ -8,6 +8,9 @@
 //! arguments are the server's kubeconfig, and the process IDs of the server and its etcd. The last line of the output is
 //! a JSON object.
 
+mod requests;
+
+use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::fs;
@@ -111,6 +114,8 @@ fn main() -> Result<(), BenchError> {
 }
 
 async fn measure(kubeconfig: PathBuf, servers: &[String]) -> Result<(), BenchError> {
+    eprintln!("comparing requests");
+    let requests = requests::compare_requests(&kubeconfig, servers).await?;
     let (_, all) = start_nodes(&kubeconfig, WATCHING_ALL, |_| PodScope::All, servers).await?;
     let on_demand = |number: u32| PodScope::OnDemand(format!("node-{number}"));
     let (nodes, start) = start_nodes(&kubeconfig, FLEET_NODES, on_demand, servers).await?;
@@ -150,13 +155,14 @@ async fn measure(kubeconfig: PathBuf, servers: &[String]) -> Result<(), BenchErr
         ("start_server_seconds", start.server_seconds),
         ("traffic_bytes", per_node((received(&nodes) - bytes_before) as f64)),
         ("traffic_server_seconds", per_node(server_seconds(servers)? - cpu_before)),
+        ("unknown_share", per_node(delays.known_pod.len() as f64) / f64::from(CONNECTIONS)),
         ("known_median_ms", percentile(&mut delays.known_pod, 50)),
         ("known_p99_ms", percentile(&mut delays.known_pod, 99)),
     ];
     figures.extend(delays.reset.figures(["reset_usual_ms", "reset_median_ms", "reset_p99_ms"]));
     figures.extend(delays.silent.figures(["silent_usual_ms", "silent_median_ms", "silent_p99_ms"]));
-    let figures: Vec<_> = figures.iter().map(|(name, value)| format!(r#""{name}":{value:.3}"#)).collect();
-    println!("{{{}}}", figures.join(","));
+    let figures = figures.into_iter().map(|(name, value)| (name.to_owned(), value.into()));
+    println!("{}", Value::from(figures.chain([("requests".to_owned(), requests)]).collect::<Map<_, _>>()));
     Ok(())
 }
 
