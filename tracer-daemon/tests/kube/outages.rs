@@ -153,11 +153,14 @@ async fn continues_after_a_connection_lost_within_an_object() {
     for after in [1, 100, 333, 1000] {
         proxy.set_fault(Fault::Cut { after });
         proxy.close_connections();
-        server.etcd().put(&pod("trouble", &format!("cut-{after}"), "10.2.0.2")).await.unwrap();
+        // The event of this pod must be longer than `after`, because the watch may get no other event.
+        let mut large = pod("trouble", &format!("cut-{after}"), "10.2.0.2");
+        large["metadata"]["annotations"] = serde_json::json!({ "padding": "x".repeat(after) });
+        server.etcd().put(&large).await.unwrap();
         watcher.wait_until("a cut", |w| !failing(w).is_empty()).await;
         proxy.set_fault(Fault::None);
         watcher.wait_until("the pod", |w| w.pods().contains(&format!("trouble/cut-{after}"))).await;
-        server.etcd().delete(&pod("trouble", &format!("cut-{after}"), "10.2.0.2")).await.unwrap();
+        server.etcd().delete(&large).await.unwrap();
     }
     assert!(watcher.malformed.is_empty(), "{:?}", watcher.malformed);
     watcher.stop().await;

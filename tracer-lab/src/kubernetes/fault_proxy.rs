@@ -191,13 +191,13 @@ fn status_response(code: u16, retry_after: Option<u32>) -> Result<ProxyResponse>
 
 fn forward_body(shared: Arc<ProxyShared>, mut server_body: Incoming, fault: Fault) -> BoxBody<Bytes, std::io::Error> {
     let (mut client, body_to_client) = Channel::new(1);
+    if fault == Fault::EmptyBody {
+        return body_to_client.boxed();
+    }
     tokio::spawn(async move {
         let mut forwarded = 0;
         while let Some(Ok(frame)) = server_body.frame().await {
             let Ok(mut data) = frame.into_data() else { continue };
-            if fault == Fault::EmptyBody {
-                return;
-            }
             while !data.is_empty() {
                 let chunk = match fault {
                     Fault::Throttle { bytes } => {
