@@ -332,13 +332,14 @@ fn evict_newest(clients: &mut [&mut InventoryClient], count: usize) {
     }
     let rank = |stats: &ConnectionStats| (stats.last.saturating_sub(stats.first), Reverse(stats.first));
     let mut ranks: Vec<_> = clients.iter().flat_map(|client| client.connections.values().map(rank)).collect();
-    let (_, limit, _) = ranks.select_nth_unstable(count - 1);
-    let (limit, mut left) = (*limit, count);
+    let (lower, &mut limit, _) = ranks.select_nth_unstable(count - 1);
+    // Every connection below `limit` is evicted. Those at exactly `limit` make up the rest of `count`.
+    let mut at_limit = count - lower.iter().filter(|rank| **rank < limit).count();
     for client in clients {
         client.connections.retain(|_, stats| {
-            let is_evicted = left > 0 && rank(stats) <= limit;
-            left -= usize::from(is_evicted);
-            !is_evicted
+            let is_evicted_at_limit = at_limit > 0 && rank(stats) == limit;
+            at_limit -= usize::from(is_evicted_at_limit);
+            rank(stats) >= limit && !is_evicted_at_limit
         });
     }
 }

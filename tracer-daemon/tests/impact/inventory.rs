@@ -103,6 +103,17 @@ fn keeps_rare_connections_when_it_is_full() {
 }
 
 #[test]
+fn evicts_the_newest_connection_although_all_others_have_the_same_age() {
+    let (web, mut inventory) = (workload("shop", "web"), Inventory::new(1000, begin()));
+    for port in 1..1000 {
+        add(&mut inventory, &web, port, "db.data", begin());
+    }
+    add(&mut inventory, &web, 1000, "db.data", begin() + DAY);
+    add(&mut inventory, &web, 1001, "db.data", begin() + DAY);
+    assert!(inventory.evicted() > 1 && find_port(&inventory, &web, 1000).is_none());
+}
+
+#[test]
 fn limits_the_memory_of_long_names() {
     let mut inventory = Inventory::new(1000, begin());
     for port in 0..1000 {
