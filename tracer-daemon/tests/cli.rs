@@ -342,6 +342,15 @@ fn check_shows_every_requirement_and_its_fix() {
 }
 
 #[test]
+fn check_counts_the_objects_of_a_file() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let namespace = |name: &str| format!("---\n{{apiVersion: v1, kind: Namespace, metadata: {{name: {name}}}}}\n");
+    fs::write(&file, namespace("shop") + &namespace("data")).unwrap();
+    let text = stdout(&mesh_tracer(&["check", "--facts"]).arg(file.path()).output().unwrap());
+    assert!(text.contains(" 2 objects"), "{text}");
+}
+
+#[test]
 fn check_shows_which_connections_would_be_traced() {
     let cluster = concat!(env!("CARGO_MANIFEST_DIR"), "/../tracer-lab/meshes/demo/cluster.yaml");
     let scope = |node: &str| {

@@ -223,7 +223,8 @@ fn check_objects(Facts { deltas, skipped, report: _ }: &Facts) -> Requirement {
     let partly_read = deltas.iter().filter_map(Delta::unread).map(|unread| format!("unknown values: {unread}"));
     let problems: Vec<String> = skipped.chain(partly_read).collect();
     if problems.is_empty() {
-        return requirement("facts", RequirementState::Met, format_args!("{} objects", deltas.len()));
+        let objects = deltas.iter().filter_map(Delta::fact).count();
+        return requirement("facts", RequirementState::Met, format_args!("{objects} objects"));
     }
     let fix = "correct the values, or use a newer mesh-tracer".to_owned();
     requirement("facts", RequirementState::Degraded { fix }, problems.join("; "))
