@@ -106,7 +106,7 @@ impl Index {
     pub fn apply(&mut self, at: Ktime, delta: &Delta) {
         let unread_changed = match delta {
             Delta::Upsert(fact) => self.unread.clear(fact.kind(), || fact.key()),
-            Delta::UpsertPartly(fact, unread) => self.unread.set(fact, unread),
+            Delta::UpsertPartly(fact, unread) => self.unread.set(fact.kind(), fact.key(), unread),
             Delta::Remove(kind, key) => self.unread.clear(*kind, || key.clone()),
             Delta::Synced(_) | Delta::OnDemand(_) => false,
         };

@@ -7,6 +7,7 @@ use super::on_demand::remove_pod;
 use super::{Index, MAX_PUSH_DELAY};
 use crate::mesh::facts::{
     Delta, DestinationRule, ExportTo, Fact, GatewayRoute, Kind, ObjectKey, OnDemandChange, Pod, RouteParentKind,
+    UnreadObject,
 };
 use crate::mesh::hosts::{SharedObjects, resolve_short_name};
 use crate::mesh::registry::RegistryService;
@@ -296,7 +297,7 @@ pub(crate) struct Trial<'i> {
 enum Undo {
     Delta(Ktime, Delta),
     /// Restores a ServiceEntry from its [`RegistryService`]s, because the index does not keep the fact itself.
-    ServiceEntry(ObjectKey, SharedObjects<RegistryService>),
+    ServiceEntry(ObjectKey, SharedObjects<RegistryService>, Option<UnreadObject>),
 }
 
 impl Index {
@@ -341,7 +342,7 @@ impl Trial<'_> {
     fn remember(&mut self, at: Ktime, kind: Kind, key: &ObjectKey) {
         let entry = (kind == Kind::ServiceEntry).then(|| self.index.services.entry(key).cloned()).flatten();
         self.undo.push(match entry {
-            Some(entry) => Undo::ServiceEntry(key.clone(), entry),
+            Some(entry) => Undo::ServiceEntry(key.clone(), entry, self.index.unread_of(kind, key).cloned()),
             None => Undo::Delta(at, self.index.undo_delta(kind, key)),
         });
     }
@@ -355,7 +356,10 @@ impl Trial<'_> {
     pub(crate) fn revert_to(&mut self, point: usize) {
         for undo in self.undo.drain(point..).rev() {
             match undo {
-                Undo::ServiceEntry(key, entry) => {
+                Undo::ServiceEntry(key, entry, unread) => {
+                    if let Some(unread) = &unread {
+                        self.index.unread.set(Kind::ServiceEntry, key.clone(), unread);
+                    }
                     self.index.services.restore_entry(&key, entry);
                     self.index.relink_gateway_routes(&key);
                 }

@@ -19,9 +19,9 @@ impl UnreadObjects {
     }
 
     /// Records the unreadable values of an object. Returns whether anything changed.
-    pub(super) fn set(&mut self, fact: &Fact, unread: &UnreadObject) -> bool {
-        let objects = self.by_kind.entry(fact.kind()).or_default();
-        objects.insert(fact.key(), unread.clone()).as_ref() != Some(unread)
+    pub(super) fn set(&mut self, kind: Kind, key: ObjectKey, unread: &UnreadObject) -> bool {
+        let objects = self.by_kind.entry(kind).or_default();
+        objects.insert(key, unread.clone()).as_ref() != Some(unread)
     }
 
     /// Removes the unreadable values of an object. Returns whether anything changed.
