@@ -235,6 +235,16 @@ fn skips_only_the_values_of_the_wrong_type() {
     }
 }
 
+#[test]
+fn reports_a_mesh_setting_that_is_too_large() {
+    let selectors = "{matchLabels: {team: shop}}, ".repeat(10_000);
+    let unread = crate::unread(&MESH.replace("trustDomain: a", &format!("discoverySelectors: [{selectors}]")));
+    assert!(
+        unread.len() == 1 && unread[0].contains("discoverySelectors") && unread[0].contains("too large"),
+        "{unread:?}"
+    );
+}
+
 /// In the fact, an unknown value of an enumeration becomes `Unknown` or a default. For example, the mode `QUANTUM`
 /// becomes `Unknown`.
 #[test]

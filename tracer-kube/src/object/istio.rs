@@ -1,5 +1,6 @@
 //! Istio's objects, and its mesh configuration in a ConfigMap.
 
+use super::TOO_LARGE;
 use super::kubernetes::{LabelSelector, Metadata, SkippedValue, api_structs};
 use super::repair::decode_valid_values;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -419,6 +420,15 @@ pub struct EmbeddedMeshConfig(pub MeshConfig);
 
 const MESH_CONFIG_LIMITS: InputLimits = InputLimits { text: 4096, field: 64 << 10 };
 
+/// Reads the mesh configuration within its limits. A setting that exceeds them is listed in `unread`.
+fn read_mesh_config<'de, D: Deserializer<'de>>(from: D) -> Result<MeshConfig, D::Error> {
+    let guard = InputGuard::new(MESH_CONFIG_LIMITS);
+    let mut config = guard.read(from, PhantomData::<Option<MeshConfig>>)?.unwrap_or_default();
+    let skip = |field| SkippedValue { field, why: TOO_LARGE.to_owned() };
+    config.unread.extend(guard.into_truncated_fields().into_iter().map(skip));
+    Ok(config)
+}
+
 impl Serialize for Present {
     fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         to.serialize_bool(true)
@@ -444,26 +454,23 @@ impl<'de> Deserialize<'de> for EmbeddedMeshConfig {
 
             fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<EmbeddedMeshConfig, E> {
                 let options = || serde_saphyr::options! { with_snippet: false };
-                let read = |yaml: serde_saphyr::Deserializer<'_, '_>| {
-                    InputGuard::new(MESH_CONFIG_LIMITS).read(yaml, PhantomData::<Option<MeshConfig>>)
-                };
+                let read = |yaml: serde_saphyr::Deserializer<'_, '_>| read_mesh_config(yaml);
                 let error = match serde_saphyr::with_deserializer_from_str_with_options(text, options(), read) {
-                    Ok(config) => return Ok(EmbeddedMeshConfig(config.unwrap_or_default())),
+                    Ok(config) => return Ok(EmbeddedMeshConfig(config)),
                     Err(error) => error,
                 };
                 // Perhaps only some values have the wrong type. Try again, and skip these values.
                 let tree = serde_saphyr::from_str_with_options::<Value>(text, options()).ok();
-                let read = |from: PathDeserializer<'_, '_, &Value>| {
-                    InputGuard::new(MESH_CONFIG_LIMITS).read(from, PhantomData::<MeshConfig>)
-                };
-                let Some((config, unread)) = tree.and_then(|tree| decode_valid_values(tree, read).ok()) else {
+                let read = |from: PathDeserializer<'_, '_, &Value>| read_mesh_config(from);
+                let Some((mut config, unread)) = tree.and_then(|tree| decode_valid_values(tree, read).ok()) else {
                     let at = error.location().map_or(0, |at| at.line());
                     return Err(E::custom(format_args!(
                         "in key mesh, line {at}: {}",
                         tracer_text::describe_yaml_error(&error)
                     )));
                 };
-                Ok(EmbeddedMeshConfig(MeshConfig { unread, ..config }))
+                config.unread.extend(unread);
+                Ok(EmbeddedMeshConfig(config))
             }
 
             fn visit_newtype_struct<D: Deserializer<'de>>(self, from: D) -> Result<EmbeddedMeshConfig, D::Error> {
