@@ -24,10 +24,12 @@ function groupByCause(flows) {
     if (flow.class !== "rejected" && flow.class !== "undetermined" && !flow.symptom) continue;
     const key = `${flow.class} ${flow.why} ${flow.destination}`;
     let group = groups.get(key);
-    if (group === undefined) groups.set(key, group = { to: flow.destination, count: 0, first: flow.time, pairs: new Map() });
+    if (group === undefined) groups.set(key, group = { to: flow.destination, count: 0, first: flow.time, last: flow.time, pairs: new Map() });
     group.count += flow.count;
     group.flow = flow;
-    group.last = flow.time;
+    // A revised flow keeps its place in `flows`, but has a newer time.
+    if (flow.time < group.first) group.first = flow.time;
+    if (flow.time > group.last) group.last = flow.time;
     const pair = group.pairs.get(flow.pair);
     if (pair === undefined) group.pairs.set(flow.pair, { count: flow.count, flow });
     else Object.assign(pair, { count: pair.count + flow.count, flow });
@@ -97,7 +99,7 @@ function showCause({ flow, to, count, first, last, pairs }, onOpen, findFix) {
     html("div", { class: "quiet" }, `${countOf(count, "flow")} to ${to}, ${describeRange(first, last)} UTC`),
     html("ul", {}, ...mostFrequent(pairs).map(([pair, { count, flow }]) =>
       html("li", {}, html("span", {}, String(count)), html("button", { onclick: () => onOpen(flow) }, pair)))),
-    pairs.size > MAX_PAIRS ? html("div", { class: "quiet small" }, `and ${pairs.size - MAX_PAIRS} other pairs`) : null,
+    pairs.size > MAX_PAIRS ? html("div", { class: "quiet small" }, `and ${pairs.size - MAX_PAIRS} more`) : null,
     html("p", {}, explanation),
     html("p", { class: "remedy" }, `To do: ${remedy}`),
     symptom ? null : button, fix);
