@@ -238,7 +238,7 @@ fn restores_a_changed_service_entry() {
     assert_eq!(CallPrediction::new(&mesh.index, &to_api, AT).verdict, routed);
     // The list of unreadable values must be restored too.
     let unread = UnreadObject { object: "ServiceEntry shop/api".into(), values: Vec::new() };
-    mesh.index.apply(Ktime(1), &Delta::UpsertPartly(Box::new(entry(443)), unread.into()));
+    mesh.index.apply(Ktime(1), &Delta::UpsertPartly(Box::new(entry(443)), unread));
     impact(&mut mesh, &[apply(entry(8443))], &to_api);
     assert_eq!(mesh.index.unread_objects(Kind::ServiceEntry).len(), 1);
 }
