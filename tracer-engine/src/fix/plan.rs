@@ -5,7 +5,7 @@ use super::{Fix, ObjectChange, Proposal, ProposedObject, RejectedCall, Repair, W
 use crate::classify::{predict, predict_from};
 use crate::mesh::endpoint_controller::change_slices;
 use crate::mesh::facts::{Fact, Pod};
-use crate::mesh::index::{Index, Trial};
+use crate::mesh::index::{ClientKind, Index, Trial};
 use crate::mesh::protocol::{ListenerProtocol, Protocol};
 use crate::mesh::registry::{RegistryPort, RegistryService};
 use crate::net::{Endpoint, Ktime};
@@ -319,18 +319,18 @@ fn selected_pods<'a>(context: &FixContext<'a>, fact: &Fact) -> Vec<&'a Arc<Pod>>
     }
 }
 
-/// Returns up to three clients: the client of the rejected call, one pod with a sidecar, and one pod without a sidecar.
-/// The last two are searched first in the destination's namespace, then in the client's namespace, then in all others.
+/// Returns the client of the rejected call, and one pod of each [`ClientKind`]. These pods are searched first in the
+/// destination's namespace, then in the client's namespace, then in all others.
 fn likely_clients<'a>(context: &FixContext<'a>, destination: &Pod) -> Vec<&'a Arc<Pod>> {
     let client_namespace = context.source.map(|pod| &pod.key.namespace);
     let nearest = || [Some(&destination.key.namespace), client_namespace].into_iter().flatten();
-    let find_client = |with_sidecar: bool| {
+    let find_client = |kind: ClientKind| {
         nearest()
-            .find_map(|namespace| context.index.typical_client(Some(namespace), with_sidecar, &destination.key))
-            .or_else(|| context.index.typical_client(None, with_sidecar, &destination.key))
+            .find_map(|namespace| context.index.typical_client(Some(namespace), kind, &destination.key))
+            .or_else(|| context.index.typical_client(None, kind, &destination.key))
     };
     let mut clients: Vec<&Arc<Pod>> = context.source.into_iter().collect();
-    for pod in [find_client(true), find_client(false)].into_iter().flatten() {
+    for pod in ClientKind::ALL.into_iter().filter_map(find_client) {
         if clients.iter().all(|known| known.key != pod.key) {
             clients.push(pod);
         }

@@ -23,6 +23,7 @@ pub(crate) use changes::{ConfigHistory, Trial};
 pub(crate) use endpoints::{EndpointName, ServiceEndpoint, TlsModeLabel};
 pub(crate) use maps::HasCreationTime;
 pub use on_demand::FactRequest;
+pub(crate) use typical_clients::ClientKind;
 
 use super::attribution::{Attribution, UnknownReason};
 use super::facts::{

@@ -360,3 +360,25 @@ fn restores_the_index_after_a_trial() {
     assert!(repairs.iter().flatten().count() >= 4, "{repairs:?}");
     assert_eq!(state(&mesh), before);
 }
+
+/// The port's mode is DISABLE, but the client's sidecar sends mutual TLS. The mode PERMISSIVE repairs this call. But
+/// with PERMISSIVE, the destination's proxy waits for the first bytes, so a MySQL client outside the mesh would stall.
+#[test]
+fn checks_a_plaintext_client_even_if_other_pods_without_a_sidecar_come_first() {
+    for other in [Enrolment::Gateway, Enrolment::Ambient(AmbientCapture::default())] {
+        let mut mesh = Mesh::new();
+        mesh.pod("app/client", "10.0.0.1")
+            .pod_with("app/a-other", "10.0.0.3", |pod| pod.enrolment = other.clone().into());
+        mesh.pod_with("app/db-0", "10.0.0.2", |pod| {
+            let tunnel = ("networking.istio.io/tunnel".into(), "http".into());
+            pod.labels = pod.labels.iter().cloned().chain([tunnel]).collect();
+        });
+        mesh.headless("app/db", &[("mysql", 3306)], &["app/db-0"]);
+        mesh.peer_authentication("app/db", Some("db"), MtlsMode::Permissive, &[(3306, MtlsMode::Disable)]);
+        let fix = |mesh: &mut Mesh| fix_call(mesh, "app/client", "10.0.0.2:3306", ClientBytes::Other);
+        let (changes, _) = fix(&mut mesh).expect("a fix, as long as no client is outside the mesh");
+        assert_eq!(policy(&changes).port_level, [(3306, MtlsMode::Permissive)]);
+        mesh.plain_pod("app/plain", "10.0.0.9");
+        assert_eq!(fix(&mut mesh), None, "{other:?}");
+    }
+}

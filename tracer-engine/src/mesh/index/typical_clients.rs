@@ -1,5 +1,5 @@
-//! Typical clients: one pod with a sidecar and one pod without. When a fix is tried, these two pods represent all
-//! clients of their namespace.
+//! Typical clients: one pod of each [`ClientKind`]. When a fix is tried, these pods represent all clients of their
+//! namespace.
 //!
 //! Finding them means reading every pod of a namespace, or even of the cluster, which can have 100,000 pods. So the
 //! result is cached until a pod changes.
@@ -13,14 +13,38 @@ use smallvec::SmallVec;
 use std::cell::RefCell;
 use std::sync::Arc;
 
-/// The first two pods of a group, in the order of their names. A group is either the pods with a sidecar or the pods
-/// without. The second pod is the client if the first pod is itself the destination of the call.
+/// The way in which a client's calls leave its pod. A fix can break the calls of one kind and leave the others intact.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ClientKind {
+    Sidecar,
+    Ambient,
+    /// A pod outside the mesh, which sends plaintext.
+    Plain,
+}
+
+impl ClientKind {
+    pub(crate) const ALL: [Self; 3] = [Self::Sidecar, Self::Ambient, Self::Plain];
+
+    /// Returns `None` for a gateway. A gateway calls only the destinations of its routes, which are not among the
+    /// facts.
+    fn of(pod: &Pod) -> Option<Self> {
+        match *pod.enrolment {
+            Enrolment::Sidecar(_) => Some(Self::Sidecar),
+            Enrolment::Ambient(_) => Some(Self::Ambient),
+            Enrolment::None => Some(Self::Plain),
+            Enrolment::Gateway => None,
+        }
+    }
+}
+
+/// The first two pods of one kind, in the order of their names. The second pod is the client if the first pod is itself
+/// the destination of the call.
 type FirstPods = SmallVec<[ObjectKey; 2]>;
 
-/// The cached pods by namespace. Each array has the pods without a sidecar at index 0, and those with a sidecar at
-/// index 1. The key `None` stands for all namespaces together.
+/// The cached pods by namespace. The index into each array is a [`ClientKind`]. The key `None` stands for all
+/// namespaces together.
 #[derive(Default, Debug)]
-pub(super) struct TypicalClients(RefCell<HashMap<Option<Name>, [FirstPods; 2]>>);
+pub(super) struct TypicalClients(RefCell<HashMap<Option<Name>, [FirstPods; ClientKind::ALL.len()]>>);
 
 impl TypicalClients {
     pub(super) fn forget(&mut self) {
@@ -29,13 +53,12 @@ impl TypicalClients {
 }
 
 impl Index {
-    /// Returns a pod with a sidecar, or without one if `with_sidecar` is false. If there are several, returns the first
-    /// by name. If `namespace` is `None`, the pod can be in any namespace. Never returns the pod `destination` or a pod
-    /// with `hostNetwork`.
+    /// Returns a pod of this kind. If there are several, returns the first by name. If `namespace` is `None`, the pod
+    /// can be in any namespace. Never returns the pod `destination` or a pod with `hostNetwork`.
     pub(crate) fn typical_client(
         &self,
         namespace: Option<&Name>,
-        with_sidecar: bool,
+        kind: ClientKind,
         destination: &ObjectKey,
     ) -> Option<&Arc<Pod>> {
         let mut known = self.typical_clients.0.borrow_mut();
@@ -43,16 +66,17 @@ impl Index {
             Some(namespace) => first_pods(self.known_pods_in(namespace)),
             None => first_pods(self.pods.values().flat_map(ObjectMap::iter)),
         });
-        let key = first_pods[usize::from(with_sidecar)].iter().find(|key| *key != destination)?;
+        let key = first_pods[kind as usize].iter().find(|key| *key != destination)?;
         self.known_pod(key)
     }
 }
 
-/// Returns the first pods without a sidecar, and the first pods with one.
-fn first_pods<'a>(pods: impl Iterator<Item = &'a Arc<Pod>>) -> [FirstPods; 2] {
-    let mut first = [FirstPods::new(), FirstPods::new()];
+/// Returns the first pods of each kind.
+fn first_pods<'a>(pods: impl Iterator<Item = &'a Arc<Pod>>) -> [FirstPods; ClientKind::ALL.len()] {
+    let mut first = ClientKind::ALL.map(|_| FirstPods::new());
     for pod in pods.filter(|pod| !pod.gone && !pod.host_network) {
-        let first = &mut first[usize::from(matches!(*pod.enrolment, Enrolment::Sidecar(_)))];
+        let Some(kind) = ClientKind::of(pod) else { continue };
+        let first = &mut first[kind as usize];
         let position = first.partition_point(|known| *known < pod.key);
         if position < 2 {
             first.insert(position, pod.key.clone());
