@@ -94,6 +94,9 @@ impl Classifier {
 
     /// Decides whether to report the flow now, and with which verdict.
     pub fn classify(&mut self, index: &Index, flow: &FlowView<'_>, now: Ktime) -> Decision {
+        if flow.is_unused_tunnel {
+            return self.classify_unused_tunnel(index, flow, now);
+        }
         let Some(reporter) = reporter(index, flow) else { return Decision::NotAFlow };
         if flow.is_connecting() {
             let is_lost = now.since(flow.root.started_at()) >= MAX_CONNECT_TIME;
@@ -135,6 +138,25 @@ impl Classifier {
             return Decision::Wait(Some(deadline));
         }
         Decision::Report(Box::new(analysis.classification(&remaining)))
+    }
+
+    /// Decides whether a new tunnel without a connection to the application gets a record. It gets one if it stays
+    /// unused until the deadline, and if a policy denies its client on at least one port.
+    fn classify_unused_tunnel(&mut self, index: &Index, flow: &FlowView<'_>, now: Ktime) -> Decision {
+        let deadline = flow.root.started_at() + self.config.verdict_deadline;
+        if now < deadline {
+            return Decision::Wait(Some(deadline));
+        }
+        if let Some(at) = late_facts::next_check(index, flow, now, self.config.pods_of_all_nodes) {
+            return Decision::Wait(Some(at));
+        }
+        let analysis = self.analyze_as(index, flow, Reporter::Destination, now, true);
+        let remaining = analysis.remaining();
+        if analysis.is_decided() && common_reason(&remaining) == Some(Reason::AmbientPolicyDenied) {
+            Decision::Report(Box::new(analysis.classification(&remaining)))
+        } else {
+            Decision::NotAFlow
+        }
     }
 
     /// Classifies a flow whose SYN is unanswered. Its verdict is always `undetermined`.

@@ -441,6 +441,7 @@ impl FlowTable {
         match &event.change {
             SocketChange::SynRetransmitted { count, .. } => {
                 socket.retransmits = socket.retransmits.max(*count);
+                self.add_tunnelled_attempt(key, event.at, AttemptEnd::Pending);
                 return Some(FlowChange::Retransmitted(self.root_of(key)));
             }
             SocketChange::Connected { since, handshake } if socket.established_at.is_none() && side == Side::Client => {

@@ -320,6 +320,7 @@ impl Engine {
     fn classify(&mut self, key: LegKey, now: Ktime, emit: &mut impl FnMut(Record)) {
         let provisional = self.flows.provisional_verdict(key);
         let Some(mut flow) = self.flows.view(key) else { return };
+        let is_unused_tunnel = flow.is_unused_tunnel;
         let misses = self.index.count_misses();
         let mut decision = self.classifier.classify(&self.index, &flow, now);
         // A changed configuration may not have reached the proxy yet. If the evidence contradicts the current
@@ -339,6 +340,7 @@ impl Engine {
             // When the facts arrive, the flow is classified again at once, even if it also waits for evidence.
             self.missing_facts.add_waiting(key, &missing, now);
             decision = match decision {
+                Decision::NotAFlow if is_unused_tunnel && self.flows.wait_for_facts(key, now) => return,
                 Decision::Report(_) if self.flows.wait_for_facts(key, now) => return,
                 Decision::Report(classification) => Decision::Report(classification.with_facts_missing()),
                 other => other,
@@ -347,6 +349,15 @@ impl Engine {
             flow = same_flow;
         }
         let (verdict, is_revisable) = match (decision, provisional) {
+            // The denied call has ended, but its tunnel stays open for other calls. So the flow ends now.
+            (Decision::Report(classification), _) if is_unused_tunnel => {
+                let record = classification.into_record(&self.index, &flow, now, None);
+                let end = FlowEnd::immediate(&record);
+                emit(Record::Flow(Box::new(record)));
+                emit(Record::End(end));
+                drop(flow);
+                return self.flows.discard(key);
+            }
             (Decision::Report(classification), _) => {
                 let Verdict { class, reason, .. } = classification.verdict;
                 let verdict = ReportedVerdict { reporter: classification.reporter, class, reason };

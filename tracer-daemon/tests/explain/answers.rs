@@ -396,3 +396,18 @@ fn a_question_keeps_a_long_token() {
     let question = BatchQuestion::from_line(question.as_bytes()).expect("a question");
     assert!(format!("{question:?}").contains(&token));
 }
+
+/// The kubelet's probes bypass ztunnel, so they work although the pod is STRICT. A PeerAuthentication that opens the
+/// port would weaken the pod for nothing.
+#[test]
+fn offers_no_fix_for_a_kubelets_probe_of_an_ambient_pod() {
+    let mut explainer = create_explainer(&crate_path("../tracer-lab/meshes/ambient/cluster.yaml"));
+    let question = |from: &str| json!({"from": from, "to": "10.244.1.81:8080", "send": "http", "host": "x"});
+    let questions = format!("{}\n{}", question("192.0.2.1"), question("monitoring/prometheus-0"));
+    let (answers, _) = answer_batch(&mut explainer, &questions);
+    let [probe, from_pod] = &answers[..] else { panic!("{answers:?}") };
+    assert_eq!((&probe["class"], &probe["reason"]), (&json!("unmeshed"), &json!("source-uncaptured")), "{probe}");
+    assert_eq!((&probe["patch"], &probe["commands"]), (&Value::Null, &json!([])), "{probe}");
+    assert!(!probe.to_string().contains("PeerAuthentication"), "{probe}");
+    assert!(from_pod["patch"].to_string().contains("PeerAuthentication"), "a pod needs the fix: {from_pod}");
+}

@@ -303,7 +303,7 @@ fn diagnosis(reason: Reason) -> Diagnosis {
             Some(Alert::Rejected),
         ),
         R::AmbientPolicyDenied => (
-            "Source, if it has a sidecar: `0 UR` (TCP) or `503 UC` on `PassthroughCluster`. The destination's ztunnel: `connection complete` with `error=\"connection closed due to policy rejection…\"` and no `src.identity`.",
+            "Source, if it has a sidecar: `0 UR` (TCP) or `503 UC` on `PassthroughCluster`. The destination's ztunnel: `connection complete` with `error=\"connection closed due to policy rejection…\"`; a plaintext client has no `src.identity`. For a call in a tunnel, the source's ztunnel logs `http status: 401 Unauthorized`.",
             &[
                 ZTUNNEL,
                 POLICIES,

@@ -6,7 +6,8 @@
 use super::late_facts;
 use crate::evidence::{Evidence, EvidenceList, arrival_port};
 use crate::flow::{FirstBytes, FlowView, HBONE_PORT, LegSocket, SocketRole};
-use crate::mesh::facts::{Enrolment, Pod, VirtualService};
+use crate::mesh::authorization;
+use crate::mesh::facts::{Attribute, Enrolment, Pod, VirtualService};
 use crate::mesh::hosts::resolve_short_name;
 use crate::mesh::index::{AddressOwner, Index};
 use crate::mesh::xds::cluster::ClusterSni;
@@ -28,7 +29,7 @@ const GATEWAY_UID: u32 = 1337;
 const MAX_DESTINATIONS: usize = 64;
 /// A port that no Service declares. It stands in for the real destination port if that port is unknown and no Service
 /// leads to the pod.
-const UNDECLARED_PORT: u16 = 1;
+pub(super) const UNDECLARED_PORT: u16 = 1;
 /// The port on which a VirtualService applies even if its hosts belong to no Service (`selectVirtualServices` in
 /// Istio's `httproute.go`).
 const HTTP_PORT: u16 = 80;
@@ -82,6 +83,7 @@ pub(super) fn from_destination(index: &Index, flow: &FlowView<'_>, evidence: &Ev
     // If the client's proxy began mesh TLS, only the bytes that the destination's proxy forwards show what the
     // application sent. Without mesh TLS, the first payload that arrived at the pod is what the application sent.
     let sends = match proxy_uid {
+        _ if flow.is_unused_tunnel => ClientBytes::Unknown,
         Some(_) if begins_mesh_tls(flow.root.first_from_client()) => forwarded_payload(flow),
         _ => first_payload(flow, evidence),
     };
@@ -95,13 +97,14 @@ pub(super) fn from_destination(index: &Index, flow: &FlowView<'_>, evidence: &Ev
     // A gateway's call normally gets `GATEWAY_UID`, because the observed bytes are already secured. A call that came
     // through a tunnel gets no user ID: the observed bytes are the plain request from inside the tunnel (see
     // `Call::uid`).
-    let by_gateway = client_pod.is_some_and(|pod| is_gateway(pod)) && !flow.is_from_tunnel;
+    let is_tunnelled = flow.is_from_tunnel || flow.is_unused_tunnel;
+    let by_gateway = client_pod.is_some_and(|pod| is_gateway(pod)) && !is_tunnelled;
     let app_uid = by_gateway.then_some(GATEWAY_UID);
     // An ambient pod sees a node's address only if the node forwarded the connection, for example for a NodePort. For
     // connections that the node itself opens, such as the kubelet's probes, istio-cni replaces the node's address. For
     // pods outside ambient mode, `forwarded_by_node` has no effect.
     let forwarded_by_node = matches!(index.address_owner(client_ip, as_of), AddressOwner::Node(_));
-    let by_tunnel = flow.is_from_tunnel || port == Some(HBONE_PORT);
+    let by_tunnel = is_tunnelled || port == Some(HBONE_PORT);
     let circumstances = Circumstances { outdated_ztunnel: !by_tunnel, by_dns_proxy: None, forwarded_by_node };
     for to in possible_destinations(index, arrived) {
         for uid in [app_uid].into_iter().chain(proxy_uid.map(Some)) {
@@ -245,10 +248,31 @@ fn possible_destinations(index: &Index, arrived: ArrivedConnection<'_>) -> Small
             add_rerouted(index, virtual_service, ip, at, &mut destinations);
         }
     }
+    // ztunnel's decision depends on the ports that policies name, and not on Services. `UNDECLARED_PORT` stands for all
+    // other ports.
+    if let (None, Some(pod)) = (port, index.pod_at(ip, at).filter(|pod| is_ambient(pod))) {
+        for port in [UNDECLARED_PORT].into_iter().chain(ports_in_policies(index, pod)) {
+            add_destination(&mut destinations, Endpoint::new(ip, port));
+        }
+    }
     if destinations.is_empty() {
         destinations.push(Endpoint::new(ip, UNDECLARED_PORT));
     }
     destinations
+}
+
+/// Returns the ports that the AuthorizationPolicies and PeerAuthentications of an ambient pod name.
+fn ports_in_policies<'a>(index: &'a Index, pod: &'a Pod) -> impl Iterator<Item = u16> {
+    let policies = authorization::find_policies(index, index.mesh_config(None), &pod.key.namespace, &pod.labels);
+    let rules = policies.flat_map(|policy| &policy.rules);
+    let conditions = rules.flat_map(|rule| rule.to.iter().flatten().chain(&rule.when));
+    let on_ports = conditions.filter(|condition| condition.attribute == Attribute::DestinationPort);
+    let values = on_ports.flat_map(|condition| condition.values.iter().chain(&condition.not_values));
+    let selecting = index.peer_authentications(&pod.key.namespace).iter();
+    let selecting =
+        selecting.filter(|policy| policy.selector.as_ref().is_some_and(|labels| labels.selects(&pod.labels)));
+    let with_own_mode = selecting.flat_map(|policy| &policy.port_level).map(|(port, _)| *port);
+    values.filter_map(|value| value.parse().ok()).chain(with_own_mode)
 }
 
 /// Adds addresses that a client can have called to get the routes of this VirtualService:

@@ -72,6 +72,8 @@ pub(super) struct DeviationHints {
     destination_answered: bool,
     app_tls: AppTls,
     connect_failures: SmallVec<[Reason; 4]>,
+    /// Whether the source's ztunnel certainly opened no connection for this flow. It can only have used an open tunnel.
+    used_open_tunnel: bool,
     /// Whether a RST answered the application's own SYN. If the pod's connections are redirected to its sidecar, such a
     /// RST means that the sidecar was not listening.
     app_refused: bool,
@@ -155,6 +157,7 @@ impl DeviationHints {
                     hints.kernel_reason = drop_reason.cloned().or_else(|| errno_name(*error).map(Name::from));
                     hints.connect_failures.push(reason);
                 }
+                Evidence::NoUpstream { by_ztunnel: true } => hints.used_open_tunnel = true,
                 Evidence::NoPayload => hints.no_payload = true,
                 Evidence::AppMeshTls { .. } => hints.app_mtls = true,
                 _ => {}
@@ -211,9 +214,12 @@ impl DeviationHints {
         if self.invalid_request && (path.http_chain || path.reaches_envoy()) {
             deviations.push(Deviation::InvalidRequest);
         }
+        // If a call in an open tunnel ends without an answer, the tunnel itself may have broken. But if a policy denies
+        // the call, the denial explains this end, and the call would fail in any tunnel.
+        let is_denied_in_tunnel = self.used_open_tunnel && end == Some(ArrivalEnd::PolicyDenied);
         if self.app_refused && path.captured {
             deviations.push(Deviation::ConnectFailed(Reason::Refused));
-        } else if path.hop.is_some() {
+        } else if path.hop.is_some() && !is_denied_in_tunnel {
             let failures = self.connect_failures.iter();
             deviations.extend(failures.map(|reason| Deviation::ConnectFailed(connect_failure_at(outcome, *reason))));
         }

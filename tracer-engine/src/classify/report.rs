@@ -2,9 +2,9 @@
 
 use super::calls::Calls;
 use super::candidates::{CandidateOutcome, Candidates, NO_SOCKET, end_component};
-use super::late_facts;
+use super::{late_facts, tunnelled};
 use crate::evidence::{EvidenceList, arrival_port, has_non_http_answer};
-use crate::flow::{ConnectionDrops, FlowView, Leg, LegSocket, Side, SocketRole, is_inbound_passthrough};
+use crate::flow::{ConnectionDrops, FlowView, Leg, LegSocket, Side, SocketRole, ZTUNNEL_MARK, is_inbound_passthrough};
 use crate::mesh::facts::{Enrolment, ObjectKey, Pod};
 use crate::mesh::index::{AddressOwner, Index};
 use crate::mesh::registry::CLUSTER_SUFFIX;
@@ -49,6 +49,8 @@ pub struct Classification {
     pub(super) calls: Calls,
     /// The simulated outcomes behind the remaining candidates.
     pub(super) remaining: SmallVec<[CandidateReason; 2]>,
+    /// The only port on which the destination's ztunnel denies the client, if the call was denied.
+    pub(super) denied_port: Option<u16>,
 }
 
 impl Classification {
@@ -70,6 +72,7 @@ impl Classification {
             evidence: evidence.iter().map(|piece| piece.to_line(root_kind)).collect(),
             calls: Calls::new(),
             remaining: simulated_reasons(remaining),
+            denied_port: tunnelled::find_denied_port(remaining),
         }
     }
 
@@ -120,15 +123,12 @@ impl Classification {
         revises: Option<(Class, Option<Reason>)>,
     ) -> FlowRecord {
         let as_of = late_facts::lookup_time(index, flow);
-        let inferred_port = inferred_port(index, flow);
-        let (client, server) = endpoints(flow, inferred_port);
-        let inferred_port_line = inferred_port.map(|port| EvidenceLine {
+        let inferred_port = inferred_port(index, flow, self.denied_port);
+        let (client, server) = endpoints(flow, inferred_port.map(|(port, _)| port));
+        let inferred_port_line = inferred_port.map(|(port, why)| EvidenceLine {
             kind: EvidenceKind::Unconfirmed,
             leg: LegKind::Inbound,
-            text: format!(
-                "port {port} is inferred: the proxy reused a connection, and Services declare no other port of this pod"
-            )
-            .into(),
+            text: format!("port {port} is inferred: {why}").into(),
         });
         let client_socket = flow.root.client.as_ref();
         let client_owner = client_socket.map(|socket| index.socket_owner(&socket.socket, as_of));
@@ -312,15 +312,22 @@ pub(crate) fn chosen_service<'a>(outcomes: impl Iterator<Item = &'a Outcome>) ->
 /// Infers the destination port of a flow that was seen only at the destination's proxy. Normally, the proxy's connect
 /// to the application shows this port. If the proxy reuses an open connection, there is no such connect. The port can
 /// then be inferred only if all Services of the pod have the same single target port.
-fn inferred_port(index: &Index, flow: &FlowView<'_>) -> Option<u16> {
+///
+/// ztunnel never reuses a connection to the application. For a call that ztunnel denied, the result is `denied_port`.
+/// The second value of the result is the reason for the inference.
+fn inferred_port(index: &Index, flow: &FlowView<'_>, denied_port: Option<u16>) -> Option<(u16, &'static str)> {
     let server = flow.root.server.as_ref().filter(|server| server.role == SocketRole::Inbound)?;
     if flow.root.client.is_some() || arrival_port(flow).is_some() {
         return None;
     }
+    if server.socket.owner.mark == ZTUNNEL_MARK {
+        return denied_port.map(|port| (port, "the policies deny this client on no other port"));
+    }
     let ports = index.services_with_endpoint(server.socket.local.ip).filter(|(_, port, _)| !port.is_datagram());
     let mut target_ports = ports.map(|(_, _, target_port)| target_port);
     let first = target_ports.next()?;
-    target_ports.all(|port| port == first).then_some(first)
+    let why = "the proxy reused a connection, and Services declare no other port of this pod";
+    target_ports.all(|port| port == first).then_some((first, why))
 }
 
 /// Returns the client's address and the address that it called. If only the destination's sockets were seen, the called
@@ -364,6 +371,10 @@ fn flow_outcome(flow: &FlowView<'_>, verdict: &Verdict) -> FlowOutcome {
         // error only after the second SYN, which the kernel sends one second later. Many clients give up before that,
         // so their sockets do not show the refusal.
         return FlowOutcome::Refused;
+    }
+    if flow.is_unused_tunnel {
+        // The tunnel stays open, but ztunnel has closed the denied call inside it.
+        return FlowOutcome::Closed;
     }
     let failed_hop = flow.hop().filter(|hop| hop.connect_error().is_some() || hop.is_unanswered());
     leg_outcome(failed_hop.unwrap_or(flow.root), flow.is_captured())

@@ -2,6 +2,8 @@
 //! destination's pod is on this node too, ztunnel's connections to the application show whether the application
 //! accepted the call.
 
+use super::calls::UNDECLARED_PORT;
+use super::candidates::Candidates;
 use crate::flow::{FlowView, TunnelledEnd};
 use crate::mesh::facts::Enrolment;
 use crate::mesh::index::Index;
@@ -39,6 +41,21 @@ pub(super) fn find_end(
         }
         _ => None,
     }
+}
+
+/// Returns the only port on which ztunnel denies the client, among the remaining candidates. ztunnel does not connect
+/// to the application for a denied call, so the destination's kernel does not show the called port.
+pub(super) fn find_denied_port(remaining: &Candidates<'_>) -> Option<u16> {
+    let mut ports = remaining.iter().map(|candidate| {
+        let hop = candidate.outcome.path.hop.as_ref().filter(|_| candidate.ends_with(ArrivalEnd::PolicyDenied))?;
+        match &hop.to {
+            HopTarget::OriginalDst(address) => Some(address.port),
+            HopTarget::OneOf(addresses) => addresses.first().map(|address| address.port),
+            HopTarget::Unknown => None,
+        }
+    });
+    let first = ports.next()??;
+    (first != UNDECLARED_PORT && ports.all(|port| port == Some(first))).then_some(first)
 }
 
 fn may_be_denied(outcome: &Outcome) -> bool {

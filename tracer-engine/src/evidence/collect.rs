@@ -28,6 +28,10 @@ pub struct CollectContext {
 
 pub fn collect<'a>(flow: &FlowView<'a>, context: CollectContext) -> EvidenceList<'a> {
     let mut evidence = EvidenceList::new();
+    if flow.is_unused_tunnel {
+        add_unused_tunnel(flow, &mut evidence);
+        return evidence;
+    }
     if flow.is_from_tunnel {
         add_tunnelled_arrival(flow, &mut evidence);
         add_answer(flow, &mut evidence);
@@ -89,6 +93,17 @@ fn add_tunnelled_arrival<'a>(flow: &FlowView<'a>, evidence: &mut EvidenceList<'a
         evidence.push(Evidence::LocalRefused);
     } else if flow.root.established_at().is_some() {
         evidence.push(Evidence::Tunnelled(TunnelledEnd::Accepted));
+    }
+}
+
+/// Adds the evidence of a new tunnel that has not led to a connection to the application. The missing connection counts
+/// only if ztunnel has answered a TLS handshake. Without a handshake, the client may be a port scan.
+fn add_unused_tunnel<'a>(flow: &FlowView<'a>, evidence: &mut EvidenceList<'a>) {
+    let Some(server) = &flow.root.server else { return };
+    evidence.extend([Evidence::ArrivedAt { ip: server.socket.local.ip, port: None }, Evidence::Hbone]);
+    let answer = flow.root.first_from_server().map(|first| &first.payload);
+    if matches!(answer, Some(Payload::TlsAnswer { alert: false, .. })) && flow.events_lost == 0 {
+        evidence.push(Evidence::Tunnelled(TunnelledEnd::NotForwarded));
     }
 }
 

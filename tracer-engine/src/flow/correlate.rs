@@ -270,6 +270,18 @@ impl FlowTable {
         })
     }
 
+    /// Returns whether this leg is a new tunnel from another node that has not led to a connection to the application.
+    pub(super) fn is_unused_tunnel(&self, leg: &Leg) -> bool {
+        let (None, Some(server)) = (&leg.client, &leg.server) else { return false };
+        let Socket { local, remote, .. } = server.socket;
+        local.port == role::HBONE_PORT
+            && role::has_ztunnel_mark(&server.socket)
+            && !server.adopted
+            && !server.has_ended()
+            && server.started_at >= self.limits.proxies_known_from
+            && self.tunnels.is_unused_since(remote.ip, local.ip, server.started_at)
+    }
+
     /// Adds the result of this leg to the tunnel table, if it is ztunnel's connection to an application.
     pub(super) fn add_tunnelled_attempt(&mut self, key: LegKey, at: Ktime, end: AttemptEnd) {
         let Some(client) = self.leg(key).and_then(|leg| leg.client.as_ref()) else { return };

@@ -118,6 +118,9 @@ pub struct FlowView<'a> {
     pub is_proxy_internal: bool,
     /// Whether the root leg is ztunnel's connection to the application, for a client on another node.
     pub is_from_tunnel: bool,
+    /// Whether the root leg is a new tunnel from another node that has not led to a connection to the application. A
+    /// proxy opens a tunnel only for a call, so such a tunnel stands for a call that ztunnel has not forwarded.
+    pub is_unused_tunnel: bool,
     /// The tunnels into pods of this node, and what ztunnel did with the connections in them.
     pub tunnels: &'a TunnelTable,
 }
@@ -315,6 +318,7 @@ impl<'a> FlowView<'a> {
             dropped: SmallVec::new(),
             is_proxy_internal,
             is_from_tunnel: table.is_from_other_node(root),
+            is_unused_tunnel: table.is_unused_tunnel(root),
             tunnels: &table.tunnels,
         };
         if !table.drops.is_empty() {

@@ -22,11 +22,19 @@ pub enum TunnelledEnd {
 
 #[derive(Debug, Default)]
 pub struct TunnelTable {
-    /// The source ports of the open tunnels, by the addresses of the client's pod and of the pod on this node.
-    open: FxHashMap<(IpAddr, IpAddr), SmallVec<[u16; 4]>>,
+    /// The open tunnels, by the addresses of the client's pod and of the pod on this node.
+    open: FxHashMap<(IpAddr, IpAddr), OpenTunnels>,
     attempts: FxHashMap<(IpAddr, Endpoint), LatestAttempts>,
     /// The time from which the map `attempts` is complete. Earlier attempts may have been removed.
     known_from: Ktime,
+}
+
+/// The open tunnels from one pod to another.
+#[derive(Debug, Default)]
+struct OpenTunnels {
+    source_ports: SmallVec<[u16; 4]>,
+    /// When ztunnel last tried to connect to any port of the application for this client.
+    last_attempt: Ktime,
 }
 
 /// The times of ztunnel's latest attempts to connect to an application for a client, by their result.
@@ -44,6 +52,8 @@ pub(super) enum AttemptEnd {
     Refused,
     /// Any other result, such as a timeout.
     Unclear,
+    /// The SYN has no answer yet.
+    Pending,
 }
 
 /// The largest number of tunnels to remember for each pair of pods.
@@ -62,13 +72,13 @@ impl TunnelTable {
         let pods = (socket.remote.ip, socket.local.ip);
         match event.change {
             SocketChange::Accepted { .. } | SocketChange::Found => {
-                let ports = self.open.entry(pods).or_default();
+                let ports = &mut self.open.entry(pods).or_default().source_ports;
                 if !ports.contains(&socket.remote.port) && ports.len() < MAX_TUNNELS {
                     ports.push(socket.remote.port);
                 }
             }
             SocketChange::Closed(_) | SocketChange::Gone => {
-                if let Some(ports) = self.open.get_mut(&pods) {
+                if let Some(OpenTunnels { source_ports: ports, .. }) = self.open.get_mut(&pods) {
                     ports.retain(|port| *port != socket.remote.port);
                     if ports.is_empty() {
                         self.open.remove(&pods);
@@ -81,15 +91,25 @@ impl TunnelTable {
 
     /// Adds an attempt of ztunnel to connect to the application at `to`, from the address of `client`.
     pub(super) fn add_attempt(&mut self, client: IpAddr, to: Endpoint, at: Ktime, end: AttemptEnd) {
+        if let Some(tunnels) = self.open.get_mut(&(client, to.ip)) {
+            tunnels.last_attempt = tunnels.last_attempt.max(at);
+        }
         if self.attempts.len() >= MAX_ATTEMPTS {
             self.expire(at);
         }
         let latest = self.attempts.entry((client, to)).or_default();
-        *match end {
-            AttemptEnd::Accepted => &mut latest.accepted,
-            AttemptEnd::Refused => &mut latest.refused,
-            AttemptEnd::Unclear => &mut latest.unclear,
-        } = at;
+        match end {
+            AttemptEnd::Accepted => latest.accepted = at,
+            AttemptEnd::Refused => latest.refused = at,
+            AttemptEnd::Unclear => latest.unclear = at,
+            AttemptEnd::Pending => {}
+        }
+    }
+
+    /// Returns whether a tunnel from `client` to `pod` is open, and ztunnel has not tried to connect to any port of the
+    /// pod for this client from `since` on.
+    pub(super) fn is_unused_since(&self, client: IpAddr, pod: IpAddr, since: Ktime) -> bool {
+        self.open.get(&(client, pod)).is_some_and(|tunnels| tunnels.last_attempt < since)
     }
 
     fn expire(&mut self, now: Ktime) {

@@ -1,5 +1,7 @@
 //! AuthorizationPolicy: whether the proxy of a workload lets a call through (`security/authz/builder/builder.go`).
 
+pub(crate) mod ztunnel;
+
 use super::facts::{
     Attribute, AttributeMatch, AuthorizationAction, AuthorizationPolicy, AuthorizationRule, Labels, MeshConfig,
     ObjectKey,
@@ -31,6 +33,14 @@ pub(crate) struct Peer<'a> {
     pub(crate) trust_domain: &'a str,
     pub(crate) namespace: &'a str,
     pub(crate) account: &'a str,
+}
+
+impl Peer<'_> {
+    /// Returns the identity as policies write it, such as `cluster.local/ns/shop/sa/web`.
+    fn principal(self) -> String {
+        let Peer { trust_domain, namespace, account } = self;
+        format!("{trust_domain}/ns/{namespace}/sa/{account}")
+    }
 }
 
 /// The HTTP request of a call. Unknown parts are `None`.
@@ -68,15 +78,23 @@ pub enum AccessDoubt {
     AsksProvider(Name),
     /// The policy depends on an unknown value, such as `the path`.
     DependsOn(&'static str),
-    /// mesh-tracer does not evaluate the policy. Either the request is unknown, or the policy is enforced by ztunnel
-    /// and not by a sidecar.
+    /// mesh-tracer does not evaluate the policy. The policy needs a part of the call that is unknown, such as the
+    /// request of an observed flow.
     NotEvaluated,
     /// The client has not sent anything yet. The proxy denies the call as soon as the client sends a byte.
     WaitsForClient,
 }
 
+/// The kind of proxy that enforces policies. The same rule can match different calls in each kind.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Enforcer {
+    Envoy,
+    Ztunnel,
+}
+
 /// Policies with the same action, which are evaluated together.
 struct PolicySet<'a> {
+    enforcer: Enforcer,
     policies: Vec<&'a AuthorizationPolicy>,
     mesh: &'a MeshConfig,
 }
@@ -121,7 +139,7 @@ pub(crate) fn check_custom<'a>(
         if known.is_some_and(|known| known.http_only && request.http.is_none()) {
             continue;
         }
-        let set = PolicySet { policies: vec![policy], mesh };
+        let set = PolicySet { enforcer: Enforcer::Envoy, policies: vec![policy], mesh };
         let matched = set.find_match(request, false);
         match (matched.decisive, known) {
             // Without a valid provider, the proxy denies every call that the policy matches (`getBadCustomDenyRules`).
@@ -145,7 +163,18 @@ pub(crate) fn check_access<'a>(
     policies: &[&'a AuthorizationPolicy],
     request: &AccessRequest<'_>,
 ) -> AccessDecision<'a> {
+    decide(Enforcer::Envoy, mesh, policies, request)
+}
+
+/// Applies the DENY policies first. If none matches and there are ALLOW policies, one of these must match.
+fn decide<'a>(
+    enforcer: Enforcer,
+    mesh: &'a MeshConfig,
+    policies: &[&'a AuthorizationPolicy],
+    request: &AccessRequest<'_>,
+) -> AccessDecision<'a> {
     let with_action = |action: AuthorizationAction| PolicySet {
+        enforcer,
         policies: policies.iter().copied().filter(|policy| policy.action == action).collect(),
         mesh,
     };
@@ -183,9 +212,13 @@ impl<'a> PolicySet<'a> {
         let mut found = FoundMatch { decisive: None, open: Vec::new() };
         for policy in &self.policies {
             for (position, rule) in policy.rules.iter().enumerate() {
-                let evaluation =
-                    RuleEvaluation { request, mesh: self.mesh, policy_namespace: &policy.key.namespace, is_allow };
-                match evaluation.matches(rule) {
+                let (enforcer, mesh, policy_namespace) = (self.enforcer, self.mesh, &policy.key.namespace);
+                let evaluation = RuleEvaluation { enforcer, request, mesh, policy_namespace, is_allow };
+                let is_match = match enforcer {
+                    Enforcer::Envoy => evaluation.matches(rule),
+                    Enforcer::Ztunnel => evaluation.matches_in_ztunnel(rule),
+                };
+                match is_match {
                     Some(true) => {
                         found.decisive.get_or_insert((*policy, position));
                     }
@@ -205,6 +238,7 @@ impl<'a> PolicySet<'a> {
 
 /// The evaluation of one rule for one call.
 struct RuleEvaluation<'e> {
+    enforcer: Enforcer,
     request: &'e AccessRequest<'e>,
     mesh: &'e MeshConfig,
     policy_namespace: &'e str,
@@ -275,6 +309,9 @@ impl RuleEvaluation<'_> {
                 let is_forwarded = |head: &RequestHead| head.header("x-forwarded-for").is_some();
                 source.filter(|_| http.is_none() || head.is_some_and(|head| !is_forwarded(head))).map(in_range)
             }
+            Attribute::SourceNamespace | Attribute::SourcePrincipal if self.enforcer == Enforcer::Ztunnel => {
+                Some(self.matches_identity_in_ztunnel(attribute, value))
+            }
             Attribute::SourceNamespace => of_peer(&|peer| matches_glob(value, peer.namespace)),
             Attribute::SourceTrustDomain => of_peer(&|peer| {
                 let is_own = |domain: &str| self.trust_domains().any(|own| own == domain);
@@ -312,8 +349,7 @@ impl RuleEvaluation<'_> {
     /// Returns whether a principal, such as `cluster.local/ns/shop/sa/web`, stands for this client. In a principal,
     /// `cluster.local` and all trust domains of the mesh are interchangeable (`ReplaceTrustDomainAliases`).
     fn matches_principal(&self, value: &str, peer: Peer<'_>) -> bool {
-        let Peer { trust_domain, namespace, account } = peer;
-        let identity = format!("{trust_domain}/ns/{namespace}/sa/{account}");
+        let (trust_domain, identity) = (peer.trust_domain, peer.principal());
         if matches_pattern(value, &identity) {
             return true;
         }

@@ -232,11 +232,11 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
         "The server sends first, but the Service declares the port as HTTP, so the destination's proxy waits for a request."
         "Name the Service port `tcp-...` or after its protocol, or set its `appProtocol` to `tcp`." Delivered,
     AmbientPolicyDenied:
-        "The destination's ztunnel closed the connection, because a policy requires mutual TLS or denies the client."
-        "Add the client to the mesh, or set `portLevelMtls` to PERMISSIVE for this port; also check the AuthorizationPolicies of the destination." Delivered,
+        "The destination's ztunnel closed the connection, because an AuthorizationPolicy denies the client, or a PeerAuthentication requires mutual TLS."
+        "In an AuthorizationPolicy, allow the client and the port by a rule without HTTP conditions; for a PeerAuthentication, use mutual TLS, or set `portLevelMtls` to PERMISSIVE for this port." Delivered,
     AmbientPolicyDenied / SourceNotInMesh:
-        "The destination's ztunnel closed the connection: a PeerAuthentication requires mutual TLS, and the client is not in the mesh."
-        "Add the client to the mesh, or set `portLevelMtls` to PERMISSIVE for this port of the destination." Delivered,
+        "The destination's ztunnel closed the connection: a policy requires mutual TLS or a client identity, and the client is not in the mesh."
+        "Add the client to the mesh; or, if a PeerAuthentication denies the call, set `portLevelMtls` to PERMISSIVE for this port of the destination." Delivered,
     AmbientPolicyDenied / SidecarToAmbient:
         "The client's sidecar sends plaintext to pods of this headless Service, but the destination's ztunnel requires mutual TLS."
         "Connect to a ClusterIP Service, for which sidecars use HBONE, or set `portLevelMtls` to PERMISSIVE for this port of the destination." Delivered,

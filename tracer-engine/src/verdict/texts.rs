@@ -111,7 +111,7 @@ pub fn causes_of(reason: Reason) -> impl Iterator<Item = Cause> {
 /// The reasons that get the text `CONFIGURATION_TOO_NEW` if their cause is `ConfigurationTooNew`, which means that a
 /// proxy still used the previous configuration. All other reasons keep their own text, because that text is true for
 /// the previous configuration too.
-const CONFIGURATION_REASONS: [Reason; 10] = [
+const CONFIGURATION_REASONS: [Reason; 11] = [
     Reason::PlaintextToStrict,
     Reason::TlsWithoutMeshCertificate,
     Reason::MtlsNotTerminated,
@@ -120,6 +120,7 @@ const CONFIGURATION_REASONS: [Reason; 10] = [
     Reason::AnsweredByRoute,
     Reason::NoHealthyUpstream,
     Reason::Blackhole,
+    Reason::AmbientPolicyDenied,
     Reason::AuthorizationDenied,
     Reason::TokenRefused,
 ];

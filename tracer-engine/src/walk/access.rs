@@ -4,10 +4,11 @@
 use super::context::{CallContext, ChosenCluster, SourceCapture, SourcePath, Trace};
 use super::destination::ArrivalDecision;
 use super::first_bytes::sni_of;
-use super::hop::HopEndpoint;
-use super::outcome::{ArrivalEnd, CallSource, Caveat, ClientBytes, Component, MaybeKnown};
+use super::hop::{HBONE_PORT, HopEndpoint};
+use super::outcome::{ArrivalEnd, CallSource, Caveat, ClientBytes, Component, DestinationArrival, MaybeKnown};
 use crate::mesh::authorization::{self, AccessDecision, AccessDoubt, AccessRequest, Denial, HttpAccess, Peer};
-use crate::mesh::facts::{Enrolment, MtlsMode, ObjectKey, Pod};
+use crate::mesh::facts::{AuthorizationPolicy, Enrolment, MeshConfig, MtlsMode, ObjectKey, Pod};
+use crate::mesh::index::AddressOwner;
 use crate::mesh::protocol::ListenerProtocol;
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::request_authentication::{self, TokenCheck};
@@ -20,6 +21,8 @@ use std::net::IpAddr;
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(super) struct AccessCheck<'a> {
     pub(super) refusal: Option<Refusal<'a>>,
+    /// ztunnel denies a client without an identity, but would allow the same client in a tunnel.
+    pub(super) lacks_only_identity: bool,
     allowed_by: Option<(&'a ObjectKey, usize)>,
     doubts: Vec<(&'a ObjectKey, AccessDoubt)>,
     /// A RequestAuthentication that may or may not accept the token.
@@ -49,8 +52,12 @@ pub(super) fn check<'a, T: Trace>(
     let scope = ProxyScope::new(context.index, pod, context.as_of);
     let mesh = scope.mesh;
     let policies: Vec<_> = authorization::find_policies(context.index, mesh, &pod.key.namespace, &pod.labels).collect();
-    // Policies are not evaluated in two cases: for an observed flow, because its request is unknown, and for a pod in
-    // ambient mode. Each policy becomes a caveat instead.
+    // A gateway's observed connection to port 15008 is a whole tunnel, so the port of the call is unknown.
+    if arrival.arrival.by_ztunnel && endpoint.address.port != HBONE_PORT {
+        return check_at_ztunnel(context, endpoint, mesh, &policies);
+    }
+    // In the remaining cases, policies are evaluated only for a sidecar, and only if the request is known. The request
+    // of an observed flow is unknown. Each policy becomes a caveat instead.
     if context.call.request.is_none() || !has_sidecar {
         let doubts = policies.iter().map(|policy| (&policy.key, AccessDoubt::NotEvaluated)).collect();
         return AccessCheck { doubts, ..AccessCheck::default() };
@@ -79,6 +86,35 @@ pub(super) fn check<'a, T: Trace>(
     combine(custom, token, decision, !is_http && path.sends == ClientBytes::Nothing)
 }
 
+/// Evaluates the policies of a pod in ambient mode. ztunnel decides before it reads a byte of the client. So the
+/// decision is known even for an observed flow, and a client that sends nothing is denied too.
+fn check_at_ztunnel<'a>(
+    context: &CallContext<'a>,
+    endpoint: &HopEndpoint<'a>,
+    mesh: &'a MeshConfig,
+    policies: &[&'a AuthorizationPolicy],
+) -> AccessCheck<'a> {
+    if policies.is_empty() {
+        return AccessCheck::default();
+    }
+    let decide = |peer| {
+        let request = AccessRequest {
+            peer,
+            source: find_source_ip(context, endpoint.address.ip),
+            destination: Endpoint { ip: endpoint.address.ip.to_canonical(), port: endpoint.address.port },
+            sni: Name::default(),
+            http: None,
+        };
+        authorization::ztunnel::check_connection(mesh, policies, &request)
+    };
+    let identity = find_peer(context, HopEncryption::Hbone);
+    // ztunnel takes the client's identity only from a tunnel. It does not terminate the mutual TLS of a sidecar.
+    let is_tunnelled = endpoint.encryption == HopEncryption::Hbone;
+    let decision = decide(identity.filter(|_| is_tunnelled));
+    let lacks_only_identity = decision.denied_by.is_some() && !is_tunnelled && decide(identity).denied_by.is_none();
+    AccessCheck { lacks_only_identity, ..combine(AccessDecision::default(), TokenCheck::None, decision, false) }
+}
+
 /// Combines the decisions in the order of Envoy's filters. The first refusal decides.
 fn combine<'a>(
     custom: AccessDecision<'a>,
@@ -104,6 +140,7 @@ fn combine<'a>(
         Some(_) => AccessCheck { refusal, ..AccessCheck::default() },
         None => AccessCheck {
             refusal,
+            lacks_only_identity: false,
             allowed_by: decision.allowed_by,
             doubts,
             unknown_token: match token {
@@ -148,6 +185,8 @@ fn find_peer<'a>(context: &CallContext<'a>, encryption: HopEncryption) -> Option
 /// Returns the client's address. If a pod has an IPv4 and an IPv6 address, the destination's address family decides.
 fn find_source_ip(context: &CallContext<'_>, destination: IpAddr) -> Option<IpAddr> {
     match (&context.call.from, context.source) {
+        // For a call to a node port, kube-proxy usually replaces the client's address with an address of the node.
+        _ if matches!(context.destination, AddressOwner::Node(_)) => None,
         (CallSource::Ip(ip), _) => Some(ip.to_canonical()),
         (CallSource::Pod(_), pod) => {
             let is_ipv4 = destination.to_canonical().is_ipv4();
@@ -168,11 +207,12 @@ fn find_server_name<T>(path: &SourcePath<'_, T>, encryption: HopEncryption, arri
 }
 
 impl AccessCheck<'_> {
-    /// Returns how the call ends, if a policy refuses it.
-    pub(super) fn end(&self) -> Option<ArrivalEnd> {
+    /// Returns how the call ends, if a policy refuses it. `by_ztunnel` is set if ztunnel enforces the policies.
+    pub(super) fn refused_arrival(&self, by_ztunnel: bool) -> Option<DestinationArrival> {
         Some(match self.refusal? {
-            Refusal::Token(_) => ArrivalEnd::TokenRefused,
-            Refusal::Denied(_) => ArrivalEnd::AccessDenied,
+            Refusal::Token(_) => DestinationArrival::at_proxy(ArrivalEnd::TokenRefused),
+            Refusal::Denied(_) if by_ztunnel => DestinationArrival::at_ztunnel(ArrivalEnd::PolicyDenied),
+            Refusal::Denied(_) => DestinationArrival::at_proxy(ArrivalEnd::AccessDenied),
         })
     }
 

@@ -127,6 +127,7 @@ fn connect<'a, T: Trace>(
         return hop::end_at_endpoints(context, &path, *target, &hbone, out);
     }
     path.decisions.delivered_reason = Reason::AmbientHbone;
+    let behind_waypoint = *waypoint != Waypoint::None;
     let (target, waypoint) = match waypoint {
         Waypoint::None => (VisibleTarget::Endpoints, &[][..]),
         Waypoint::Pods(name, pods) => {
@@ -138,7 +139,8 @@ fn connect<'a, T: Trace>(
             (VisibleTarget::Unknown, &[][..])
         }
     };
-    let hbone: Vec<_> = hbone.into_iter().map(|endpoint| endpoint.over_hbone(waypoint)).collect();
+    let over_hbone = |endpoint: HopEndpoint<'a>| HopEndpoint { behind_waypoint, ..endpoint.over_hbone(waypoint) };
+    let hbone: Vec<_> = hbone.into_iter().map(over_hbone).collect();
     hop::end_at_endpoints(context, &path, target, &hbone, out);
 }
 
@@ -187,6 +189,6 @@ fn accepts_hbone(endpoint: &HopEndpoint<'_>) -> bool {
     endpoint.pod.is_some_and(|pod| is_in_mesh(pod) && (is_ambient(pod) || has_hbone_sidecar(pod)))
 }
 
-fn is_ambient(pod: &Pod) -> bool {
+pub(super) fn is_ambient(pod: &Pod) -> bool {
     matches!(*pod.enrolment, Enrolment::Ambient(_))
 }

@@ -27,11 +27,11 @@ pub(super) fn find_causes<'a>(
             causes.extend(find_source_causes(context, decisions, reason));
             let ambient = find_ambient_cause(decisions, endpoint);
             // Pods in ambient mode never have the label `security.istio.io/tlsMode`. So for such a pod, a missing label
-            // is only a consequence of ambient mode. If the missing label is the only cause so far, put the ambient
-            // cause before it.
-            let is_label_only = matches!(causes[..], [Cause::MixedHeadlessEndpoints | Cause::EndpointWithoutLabel]);
-            let position = if is_label_only { 0 } else { causes.len() };
-            causes.insert_many(position, ambient);
+            // is only a consequence of ambient mode, and no cause of its own.
+            if ambient == Some(Cause::SidecarToAmbient) {
+                causes.retain(|cause| !matches!(cause, Cause::MixedHeadlessEndpoints | Cause::EndpointWithoutLabel));
+            }
+            causes.extend(ambient);
             causes
         }
         Reason::Passthrough => {

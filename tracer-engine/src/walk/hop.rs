@@ -256,11 +256,9 @@ fn evaluate_endpoint<'a, T: Trace>(
         None => ArrivalDecision::without_proxy(ArrivalEnd::Delivered),
     };
     let mut access = AccessCheck::default();
-    if let Some(pod) = endpoint.pod.filter(|pod| decision.arrival.end == ArrivalEnd::Delivered && is_in_mesh(pod)) {
+    if let Some(pod) = endpoint.pod.filter(|pod| decision.arrival.meets_policies() && is_in_mesh(pod)) {
         access = access::check(context, path, endpoint, pod, &decision);
-        if let Some(end) = access.end() {
-            decision.arrival = DestinationArrival::at_proxy(end);
-        }
+        decision.arrival = access.refused_arrival(decision.arrival.by_ztunnel).unwrap_or(decision.arrival);
     }
     let is_foreign_tls = encryption == HopEncryption::ForeignTls
         || (encryption == HopEncryption::AsSent && matches!(payload, PayloadKind::Tls { .. }));
@@ -283,6 +281,8 @@ fn evaluate_endpoint<'a, T: Trace>(
     };
     let causes = match (reason, payload) {
         (Reason::NotHttpOnHttpPort, PayloadKind::InvalidHttp) => Causes::from_slice(&[Cause::InvalidRequest]),
+        // The causes explain why a call is plaintext. They do not apply if the policy denies the client in any case.
+        _ if access.refusal.is_some() && !access.lacks_only_identity => Causes::new(),
         _ => causes::find_causes(context, &path.decisions, endpoint, &decision, reason),
     };
     HopResult { reason, causes, encryption, decision: Some(decision), access }
@@ -330,7 +330,7 @@ fn build_outcome<'a, T: Trace>(
         VisibleTarget::Unknown => (HopTarget::Unknown, Vec::new()),
     };
     let hop = Hop { to, via, begins, cluster: cluster.map(ChosenCluster::envoy_cluster) };
-    add_hop_steps(context, &mut path, &hop, decision.as_ref(), reason, group[0]);
+    add_hop_steps(context, &mut path, &hop, decision.as_ref(), &access, reason, group[0]);
     access.add_step(&mut path.trace);
     caveats::add_caveats(context, &mut path, group.iter().filter_map(|endpoint| endpoint.pod));
     path.caveats.extend(group.iter().filter_map(|endpoint| endpoint.pod).flat_map(|pod| access.caveats(pod)));
@@ -356,6 +356,7 @@ fn add_hop_steps<T: Trace>(
     path: &mut SourcePath<'_, T>,
     hop: &Hop,
     decision: Option<&ArrivalDecision<'_>>,
+    access: &AccessCheck<'_>,
     reason: Reason,
     endpoint: &HopEndpoint<'_>,
 ) {
@@ -396,6 +397,7 @@ fn add_hop_steps<T: Trace>(
         ArrivalEnd::Stalls => "waits for bytes that never come",
         ArrivalEnd::MtlsNotTerminated => "no proxy terminates the mesh mTLS",
         ArrivalEnd::IdentityMismatch => "the client's proxy does not accept the pod's certificate for this Service",
+        ArrivalEnd::PolicyDenied if access.refusal.is_some() => "ztunnel accepts the connection",
         ArrivalEnd::PolicyDenied => "a policy of ztunnel denies it",
         ArrivalEnd::AccessDenied | ArrivalEnd::TokenRefused => "a filter chain matches",
     };

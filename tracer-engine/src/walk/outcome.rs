@@ -299,6 +299,12 @@ impl DestinationArrival {
     pub(super) fn at_ztunnel(end: ArrivalEnd) -> Self {
         Self { by_ztunnel: true, ..Self::at_proxy(end) }
     }
+
+    /// Returns whether the connection gets as far as the AuthorizationPolicies. ztunnel applies them even to a
+    /// sidecar's mutual TLS, which it would otherwise forward without terminating it.
+    pub(super) fn meets_policies(self) -> bool {
+        self.end == ArrivalEnd::Delivered || self.by_ztunnel && self.end == ArrivalEnd::MtlsNotTerminated
+    }
 }
 
 impl ExpectedPath {

@@ -2,14 +2,17 @@
 //! sockets in the network namespaces of the pods. A tunnel between two ztunnels carries many connections, but the
 //! tunnel's events do not show which ones.
 
-use crate::lab::{Cluster, Lab, endpoint, flows, ip};
+use crate::lab::{Cluster, Lab, endpoint, flows, ip, key};
 use crate::wire::{Connection, Process, Sender, payloads};
 use std::net::Ipv4Addr;
-use tracer_engine::mesh::facts::MtlsMode;
+use std::time::Duration;
+use tracer_engine::mesh::facts::{
+    Attribute, AttributeMatch, AuthorizationAction, AuthorizationPolicy, AuthorizationRule, Fact, MtlsMode,
+};
 use tracer_engine::net::Endpoint;
-use tracer_engine::record::{FlowRecord, Record, Reporter, Traffic};
+use tracer_engine::record::{FlowOutcome, FlowRecord, Record, Reporter, Traffic};
 use tracer_engine::socket::{ConnectError, Payload};
-use tracer_engine::verdict::{Cause, Class, Reason, Security};
+use tracer_engine::verdict::{Basis, Cause, Class, Reason, Security};
 
 const CLIENT: &str = "amb/api-0";
 const SERVER: &str = "amb/db-0";
@@ -180,24 +183,127 @@ fn finds_a_missing_listener_behind_a_tunnel() {
     assert!(open.contains(&Reason::AppNotListening) && open.contains(&Reason::AmbientHbone), "{open:?}");
 }
 
+/// Returns a cluster whose policy denies all connections to these ports of the namespace `amb`.
+fn denying(ports: &[&str]) -> Cluster {
+    let values = ports.iter().map(|port| (*port).into()).collect();
+    let on_ports = AttributeMatch { attribute: Attribute::DestinationPort, values, not_values: Vec::new() };
+    let mut cluster = cluster(MtlsMode::Permissive);
+    cluster.facts.push(Fact::AuthorizationPolicy(AuthorizationPolicy {
+        key: key("amb/deny"),
+        selector: None,
+        action: AuthorizationAction::Deny,
+        dry_run: false,
+        rules: vec![AuthorizationRule { to: vec![vec![on_ports]], ..AuthorizationRule::default() }],
+    }));
+    cluster
+}
+
+/// Generates the events of a call that opens a tunnel and is denied, and returns the tunnel.
+///
 /// For each connection, the source's ztunnel sends a CONNECT request through the tunnel. If a policy denies the
 /// connection, the destination's ztunnel answers 401 and does not connect to the application.
+fn play_denied_in_new_tunnel(lab: &mut Lab) -> Connection {
+    let mut app = connect_captured(lab, CLIENT, TO_SERVER);
+    lab.wire.send(&mut app, Sender::Client, &payloads::OTHER);
+    let tunnel = open_tunnel(lab);
+    lab.wire.reset(&app, Sender::Server);
+    tunnel
+}
+
 #[test]
 fn finds_out_that_a_policy_denies_a_connection_in_a_tunnel() {
-    let denied = |cluster: Cluster| {
+    let mut lab = Lab::new(denying(&["9000"]));
+    let _open = play_denied_in_new_tunnel(&mut lab);
+    play_through_tunnel(&mut lab, "10.244.1.81:8080");
+    let mut again = connect_captured(&mut lab, CLIENT, TO_SERVER);
+    lab.wire.send(&mut again, Sender::Client, &payloads::OTHER);
+    lab.wire.reset(&again, Sender::Server);
+    for (records, basis) in [(lab.records_of_all(), Basis::Observed), (lab.records_of(&[CLIENT]), Basis::Predicted)] {
+        let [first, allowed, second] = flows(&records)[..] else { panic!("{records:#?}") };
+        assert_verdict(allowed, Reason::AmbientHbone, None, Security::MutualTls);
+        for denied in [first, second] {
+            assert_verdict(denied, Reason::AmbientPolicyDenied, None, Security::MutualTls);
+            assert_eq!(denied.verdict.basis, basis);
+        }
+    }
+}
+
+#[test]
+fn does_not_blame_a_policy_that_allows_the_call() {
+    let mut lab = Lab::new(denying(&["8080"]));
+    let _open = play_denied_in_new_tunnel(&mut lab);
+    for records in [lab.records_of_all(), lab.records_of(&[CLIENT])] {
+        let verdict = &only_flow(&records).verdict;
+        assert_eq!(verdict.reason, None);
+        assert!(verdict.candidates.iter().all(|open| open.reason != Reason::AmbientPolicyDenied), "{verdict:?}");
+    }
+}
+
+#[test]
+fn does_not_report_a_denial_if_the_application_answered() {
+    let mut lab = Lab::new(denying(&["9000"]));
+    play_through_tunnel(&mut lab, TO_SERVER);
+    assert_eq!(only_flow(&lab.records_of(&[CLIENT])).verdict.reason, Some(Reason::FactsContradictEvidence));
+}
+
+#[test]
+fn reports_a_denial_in_a_new_tunnel_at_the_destination() {
+    for (ports, reported_port) in [(&["9000"][..], 9000), (&["9000", "9001"][..], 15008)] {
+        let mut lab = Lab::new(denying(ports));
+        let _open = play_denied_in_new_tunnel(&mut lab);
+        let records = lab.records_of(&[SERVER]);
+        let flow = only_flow(&records);
+        assert_verdict(flow, Reason::AmbientPolicyDenied, None, Security::MutualTls);
+        assert_eq!((flow.reporter, flow.client.ip), (Reporter::Destination, ip("10.244.1.80")));
+        assert_eq!((flow.server.port, flow.outcome), (reported_port, FlowOutcome::Closed));
+        assert!(records.iter().any(|record| matches!(record, Record::End(_))), "the flow ends before its tunnel");
+        assert_eq!(only_flow(&lab.records_of_all()).reporter, Reporter::Source, "one node reports the call once");
+    }
+}
+
+#[test]
+fn reports_no_denial_at_the_destination_without_proof() {
+    let assert_no_denial = |cluster: Cluster, case: &str, play: &dyn Fn(&mut Lab)| {
         let mut lab = Lab::new(cluster);
-        let mut app = connect_captured(&mut lab, CLIENT, TO_SERVER);
-        lab.wire.send(&mut app, Sender::Client, &payloads::OTHER);
-        let _open = open_tunnel(&mut lab);
-        lab.wire.reset(&app, Sender::Server);
-        play_through_tunnel(&mut lab, "10.244.1.81:8080");
-        lab.records_of_all()
+        play(&mut lab);
+        let records = lab.records_of(&[SERVER]);
+        assert!(flows(&records).iter().all(|flow| flow.verdict.class != Class::Rejected), "{case}: {records:#?}");
     };
-    let records = denied(cluster(MtlsMode::Strict).authorization("amb/deny"));
-    assert_verdict(flows(&records)[0], Reason::AmbientPolicyDenied, None, Security::MutualTls);
-    assert_eq!(flows(&records)[1].verdict.reason, Some(Reason::AmbientHbone), "the call to port 8080 was not denied");
-    let records = denied(cluster(MtlsMode::Strict));
-    assert_eq!(flows(&records)[0].verdict.reason, None, "without a policy, the cause of the reset is unknown");
+    assert_no_denial(cluster(MtlsMode::Strict), "no policy denies the client", &|lab| {
+        play_denied_in_new_tunnel(lab);
+    });
+    assert_no_denial(denying(&["9000"]), "the call was for another port", &|lab| {
+        open_tunnel(lab);
+        lab.wire.advance(Duration::from_secs(1));
+        play_through_tunnel(lab, "10.244.1.81:8080");
+    });
+    assert_no_denial(denying(&["9000"]), "the application has not answered ztunnel's SYN yet", &|lab| {
+        open_tunnel(lab);
+        let waiting = connect_ztunnel(lab, SERVER, CLIENT, endpoint("10.244.1.81:8080"));
+        lab.wire.retransmit(&waiting, 1);
+    });
+    assert_no_denial(denying(&["9000"]), "the tunnel closed, as after a failed handshake", &|lab| {
+        let tunnel = open_tunnel(lab);
+        lab.wire.close(&tunnel, Sender::Server);
+    });
+    assert_no_denial(denying(&["9000"]), "the client began no handshake", &|lab| {
+        let mut scan = connect_ztunnel(lab, CLIENT, CLIENT, endpoint("10.244.1.81:15008"));
+        accept(lab, &mut scan, SERVER, 15008);
+    });
+}
+
+/// The destination's kernel shows only ztunnel's port 15006, because ztunnel does not connect to the application.
+#[test]
+fn finds_the_denied_port_of_plaintext_at_the_destination() {
+    let mut lab = Lab::new(denying(&["9000"]));
+    let mut app = lab.connect(PLAIN, TO_SERVER);
+    accept(&mut lab, &mut app, SERVER, 15006);
+    lab.wire.send(&mut app, Sender::Client, &payloads::OTHER);
+    lab.wire.reset(&app, Sender::Server);
+    for records in [lab.records_of_all(), lab.records_of(&[PLAIN]), lab.records_of(&[SERVER])] {
+        assert_verdict(only_flow(&records), Reason::AmbientPolicyDenied, None, Security::None);
+        assert_eq!(only_flow(&records).server.port, 9000);
+    }
 }
 
 /// After a pod has joined ambient mode, the client's ztunnel needs some time to learn of the change. During this time,

@@ -1,11 +1,12 @@
 //! Ambient mode: what the ztunnels of the client and of the server do with a connection.
 
-use crate::mesh::{Mesh, addr, call, client_hello, http};
-use tracer_engine::mesh::facts::{AmbientCapture, ClientTlsMode, Enrolment, Fact, MtlsMode, Namespace, Node};
+use crate::fix::fix_call;
+use crate::mesh::{Mesh, addr, app_label, authorization, call, client_hello, http, key};
+use tracer_engine::mesh::facts::*;
 use tracer_engine::net::{Endpoint, Ktime};
 use tracer_engine::verdict::{Cause, Reason, Security};
 use tracer_engine::walk::outcome::{Call, Caveat, Circumstances, ClientBytes, HopBytes, HopTarget};
-use tracer_engine::walk::walk;
+use tracer_engine::walk::{explain, walk};
 
 fn mesh() -> Mesh {
     let mut mesh = Mesh::strict();
@@ -196,6 +197,7 @@ fn exempts_clients_on_the_pods_own_node() {
             (pod.host_network, pod.node, pod.enrolment) = (true, name.into(), Enrolment::None.into());
         });
     }
+    mesh.upsert(authorization("amb/deny-all", AuthorizationAction::Deny, None));
     for from in ["192.0.2.1", "host/node"] {
         assert_eq!(mesh.reason(from, "10.0.0.21:80", http("x")), Reason::SourceUncaptured, "{from}");
     }
@@ -222,4 +224,175 @@ fn captures_dns_and_inbound_connections_by_default() {
     assert_eq!(mesh.reason("amb/a-0", "10.0.0.21:53", ClientBytes::Other), Reason::AmbientHbone);
     assert_eq!(mesh.reason("legacy/plain", "10.0.0.20:80", http("x")), Reason::SourceUncaptured);
     assert_eq!(mesh.reason("amb/b-0", "10.0.0.20:80", http("x")), Reason::AmbientHbone);
+}
+
+const TO_B: &str = "10.0.0.21:9000";
+
+fn condition(attribute: Attribute, value: &str) -> AttributeMatch {
+    AttributeMatch { attribute, values: vec![value.into()], not_values: Vec::new() }
+}
+
+fn negated(attribute: Attribute, value: &str) -> AttributeMatch {
+    AttributeMatch { attribute, values: Vec::new(), not_values: vec![value.into()] }
+}
+
+fn rule_from(conditions: &[AttributeMatch]) -> AuthorizationRule {
+    AuthorizationRule { from: vec![conditions.to_vec()], ..AuthorizationRule::default() }
+}
+
+fn rule_to(items: &[&[AttributeMatch]]) -> AuthorizationRule {
+    AuthorizationRule { to: items.iter().map(|item| item.to_vec()).collect(), ..AuthorizationRule::default() }
+}
+
+fn rule_when(conditions: &[AttributeMatch]) -> AuthorizationRule {
+    AuthorizationRule { when: conditions.to_vec(), ..AuthorizationRule::default() }
+}
+
+fn policy(action: AuthorizationAction, rule: AuthorizationRule) -> AuthorizationPolicy {
+    AuthorizationPolicy { key: key("amb/policy"), selector: None, action, dry_run: false, rules: vec![rule] }
+}
+
+/// Returns a PERMISSIVE mesh with this policy. The pod `amb/a-0` has the service account `a`.
+fn mesh_with(policy: AuthorizationPolicy) -> Mesh {
+    let mut mesh = mesh();
+    mesh.mtls_mode("istio-system", MtlsMode::Permissive).upsert(Fact::AuthorizationPolicy(policy));
+    mesh.pod_with("amb/a-0", "10.0.0.20", |pod| {
+        pod.enrolment = Enrolment::Ambient(AmbientCapture::default()).into();
+        std::sync::Arc::make_mut(&mut pod.template).service_account = "a".into();
+    });
+    mesh
+}
+
+#[track_caller]
+fn is_denied(mesh: &Mesh, from: &str) -> bool {
+    let outcome = mesh.walk_one(from, TO_B, http("x"));
+    assert_eq!(outcome.caveats, []);
+    outcome.reason == Reason::AmbientPolicyDenied
+}
+
+/// Each row has a rule, and whether it matches a GET request of `amb/a-0`: in an ALLOW policy, and in a DENY policy.
+#[test]
+fn matches_rules_as_ztunnel_does() {
+    use Attribute as A;
+    let port = || condition(A::DestinationPort, "9000");
+    let get = || condition(A::Method, "GET");
+    let namespace = |value| condition(A::SourceNamespace, value);
+    let rows = [
+        (AuthorizationRule::default(), true, true),
+        (rule_from(&[condition(A::SourcePrincipal, "cluster.local/ns/amb/sa/a")]), true, true),
+        (rule_from(&[condition(A::SourcePrincipal, "*/sa/b")]), false, false),
+        (rule_from(&[condition(A::SourceServiceAccount, "a")]), true, true),
+        (rule_from(&[condition(A::SourceServiceAccount, "app/a")]), false, false),
+        (rule_from(&[namespace("am*"), condition(A::SourceIp, "10.0.0.16/28")]), true, true),
+        (rule_from(&[namespace("amb"), negated(A::SourceIp, "10.0.0.20")]), false, false),
+        (rule_to(&[&[condition(A::DestinationPort, "80")], &[port()]]), true, true),
+        (rule_when(&[port(), condition(A::DestinationIp, "10.0.0.21")]), true, true),
+        (rule_when(&[port(), namespace("app")]), false, false),
+        // Envoy would accept a wildcard in the middle.
+        (rule_from(&[namespace("a*b")]), false, false),
+        // An HTTP condition removes a whole ALLOW rule, but only itself from a DENY rule.
+        (rule_to(&[&[port(), condition(A::Method, "POST")]]), false, true),
+        (rule_to(&[&[port()], &[get()]]), false, true),
+        (rule_from(&[namespace("amb"), condition(A::RemoteIp, "192.0.2.0/24")]), false, true),
+        // An item without any other condition never matches.
+        (rule_to(&[&[get()]]), false, false),
+        (rule_from(&[negated(A::RequestPrincipal, "*")]), false, false),
+        (rule_to(&[&[negated(A::DestinationPort, "no-number")]]), false, false),
+        (rule_when(&[port(), negated(A::Sni, "x")]), false, false),
+        (rule_when(&[condition(A::SourceServiceAccount, "a")]), false, false),
+        // istiod does not pass trust domains on to ztunnel.
+        (rule_from(&[condition(A::SourceTrustDomain, "cluster.local")]), false, false),
+        (rule_from(&[namespace("amb"), condition(A::SourceTrustDomain, "other")]), true, true),
+    ];
+    for (rule, allows, denies) in rows {
+        let is_denied = |action| is_denied(&mesh_with(policy(action, rule.clone())), "amb/a-0");
+        let found = (!is_denied(AuthorizationAction::Allow), is_denied(AuthorizationAction::Deny));
+        assert_eq!(found, (allows, denies), "{rule:?}");
+    }
+}
+
+#[test]
+fn ztunnel_knows_no_aliases_of_the_trust_domain() {
+    for (domain, expected) in [("corp.example", false), ("old.example", true), ("cluster.local", true)] {
+        let principal = condition(Attribute::SourcePrincipal, &format!("{domain}/ns/amb/sa/a"));
+        let mut mesh = mesh_with(policy(AuthorizationAction::Allow, rule_from(&[principal])));
+        mesh.change_config(|config| {
+            (config.trust_domain, config.trust_domain_aliases) = ("corp.example".into(), vec!["old.example".into()]);
+        });
+        assert_eq!(is_denied(&mesh, "amb/a-0"), expected, "{domain}");
+    }
+}
+
+#[test]
+fn ztunnel_enforces_only_the_policies_of_the_pod() {
+    let deny = || policy(AuthorizationAction::Deny, AuthorizationRule::default());
+    let custom = AuthorizationAction::Custom { provider: "missing".into() };
+    for (policy, expected) in [
+        (AuthorizationPolicy { key: key("istio-system/all"), ..deny() }, true),
+        (AuthorizationPolicy { key: key("istio-system/b"), selector: Some(app_label("b")), ..deny() }, true),
+        (AuthorizationPolicy { key: key("app/all"), ..deny() }, false),
+        (AuthorizationPolicy { selector: Some(app_label("a")), ..deny() }, false),
+        (AuthorizationPolicy { dry_run: true, ..deny() }, false),
+        (AuthorizationPolicy { action: custom, ..deny() }, false),
+        (AuthorizationPolicy { action: AuthorizationAction::Allow, rules: Vec::new(), ..deny() }, true),
+    ] {
+        assert_eq!(is_denied(&mesh_with(policy.clone()), "amb/a-0"), expected, "{policy:?}");
+    }
+    let mesh = mesh_with(AuthorizationPolicy { selector: Some(Labels::default()), ..deny() });
+    let outcome = mesh.walk_one("amb/a-0", TO_B, http("x"));
+    assert_eq!(outcome.reason, Reason::AmbientHbone);
+    assert!(outcome.caveats[0].to_string().contains("empty selector"), "{:?}", outcome.caveats);
+}
+
+#[test]
+fn names_the_rule_that_denies_a_call_in_a_tunnel() {
+    let mut mesh =
+        mesh_with(policy(AuthorizationAction::Deny, rule_to(&[&[condition(Attribute::DestinationPort, "9000")]])));
+    mesh.cluster_ip("amb/b", "10.96.0.7", &[("tcp", 80, 9000), ("tcp-other", 9000, 9001)], &["amb/b-0"]);
+    for from in ["amb/a-0", "app/client"] {
+        // An observed call has no request, and this client sends nothing. ztunnel needs neither for its decision.
+        let observed = Call { request: None, ..call(from, "10.96.0.7:80", ClientBytes::Nothing) };
+        let [outcome] = &explain(&mesh.index, &observed, Ktime(2))[..] else { panic!("several outcomes") };
+        assert_eq!((outcome.reason, outcome.security), (Reason::AmbientPolicyDenied, Security::MutualTls), "{from}");
+        assert_eq!((&outcome.causes[..], &outcome.caveats[..]), (&[][..], &[][..]));
+        assert_eq!(outcome.steps.last().expect("a step").because, "AuthorizationPolicy amb/policy, rule 1");
+        let to_other_port = mesh.reason(from, "10.96.0.7:9000", ClientBytes::Other);
+        assert_ne!(to_other_port, Reason::AmbientPolicyDenied, "the policy names the pod's port, not the Service's");
+    }
+}
+
+#[test]
+fn a_plaintext_client_has_no_identity_at_ztunnel() {
+    let from_legacy = || rule_from(&[condition(Attribute::SourceNamespace, "legacy")]);
+    assert!(!is_denied(&mesh_with(policy(AuthorizationAction::Deny, from_legacy())), "legacy/plain"));
+    let causes = |mesh: &Mesh| mesh.causes("legacy/plain", TO_B, ClientBytes::Other);
+    let mut mesh = mesh_with(policy(AuthorizationAction::Allow, from_legacy()));
+    assert_eq!(causes(&mesh), (Reason::AmbientPolicyDenied, vec![Cause::SourceNotInMesh]));
+    mesh.mtls_mode("amb", MtlsMode::Strict);
+    assert_eq!(fix_call(&mut mesh, "legacy/plain", TO_B, ClientBytes::Other), None, "PERMISSIVE would not be enough");
+    let by_address = rule_from(&[condition(Attribute::SourceIp, "10.0.0.9")]);
+    let mesh = mesh_with(policy(AuthorizationAction::Deny, by_address));
+    assert_eq!(causes(&mesh), (Reason::AmbientPolicyDenied, vec![]), "the client would be denied in the mesh too");
+}
+
+#[test]
+fn a_gateway_has_its_identity_at_ztunnel() {
+    for (namespace, expected) in [("edge", Reason::FromGateway), ("amb", Reason::AmbientPolicyDenied)] {
+        let rule = rule_from(&[condition(Attribute::SourceNamespace, namespace)]);
+        let mut mesh = mesh_with(policy(AuthorizationAction::Allow, rule));
+        mesh.pod_with("edge/gateway", "10.0.0.30", |pod| pod.enrolment = Enrolment::Gateway.into());
+        assert_eq!(mesh.security("edge/gateway", TO_B, http("x")), (expected, Security::MutualTls));
+    }
+}
+
+/// Behind a waypoint, ztunnel sees the waypoint's identity. The client's own identity must not decide.
+#[test]
+fn does_not_deny_the_client_behind_a_missing_waypoint() {
+    let from_amb = rule_from(&[condition(Attribute::SourceNamespace, "amb")]);
+    let mut mesh = mesh_with(policy(AuthorizationAction::Deny, from_amb));
+    mesh.pod_with("amb/b-0", "10.0.0.21", |pod| {
+        pod.enrolment = Enrolment::Ambient(AmbientCapture::default()).into();
+        pod.labels = [("istio.io/use-waypoint".into(), "way".into())].into_iter().collect();
+    });
+    assert_eq!(mesh.reason("amb/a-0", TO_B, ClientBytes::Other), Reason::AmbientHbone);
 }

@@ -1,0 +1,93 @@
+//! AuthorizationPolicy in ambient mode: whether ztunnel lets a connection through to a pod.
+//!
+//! istiod converts each policy into a simpler form (`ambient/authorization.go convertAuthorizationPolicy`), which
+//! ztunnel evaluates (ztunnel's `rbac.rs`). This form has only the addresses, the port and the client's identity.
+//! ztunnel ignores policies with the actions CUSTOM and AUDIT.
+
+use super::{AccessDecision, AccessDoubt, AccessRequest, Enforcer, RuleEvaluation, decide, matches_pattern};
+use crate::mesh::facts::{Attribute, AttributeMatch, AuthorizationPolicy, AuthorizationRule, Labels, MeshConfig};
+use crate::mesh::request::{MaybeMatch, all_match, any_matches};
+
+/// Applies the policies to a connection (`assert_rbac` in ztunnel's `state.rs`).
+pub(crate) fn check_connection<'a>(
+    mesh: &'a MeshConfig,
+    policies: &[&'a AuthorizationPolicy],
+    request: &AccessRequest<'_>,
+) -> AccessDecision<'a> {
+    let with_all = decide(Enforcer::Ztunnel, mesh, policies, request);
+    // In ambient mode, `selector: {}` selects no pod (`buildWorkloadPolicies`), although the same selector selects all
+    // pods with a sidecar. With `selector: {matchLabels: {}}`, the result depends on how istiod decodes the empty map.
+    // The facts do not distinguish the two forms. So if such a policy changes the decision, the decision is unknown.
+    let has_empty_selector = |policy: &&AuthorizationPolicy| policy.selector.as_ref().is_some_and(Labels::is_empty);
+    if !policies.iter().any(has_empty_selector) {
+        return with_all;
+    }
+    let (uncertain, certain): (Vec<_>, Vec<_>) = policies.iter().copied().partition(has_empty_selector);
+    let without_uncertain = decide(Enforcer::Ztunnel, mesh, &certain, request);
+    if with_all.denied_by.is_some() == without_uncertain.denied_by.is_some() {
+        return AccessDecision { doubts: with_all.doubts, ..without_uncertain };
+    }
+    let doubt = AccessDoubt::DependsOn("whether istiod applies its empty selector in ambient mode");
+    let doubts = uncertain.iter().map(|policy| (&policy.key, doubt.clone())).collect();
+    AccessDecision { doubts, ..AccessDecision::default() }
+}
+
+impl RuleEvaluation<'_> {
+    /// Returns whether the rule matches in ztunnel (`handleRule`).
+    pub(super) fn matches_in_ztunnel(&self, rule: &AuthorizationRule) -> MaybeMatch {
+        let AuthorizationRule { from, to, when } = rule;
+        let needs_http = |condition: &AttributeMatch| {
+            condition.attribute.is_http_only() || condition.attribute == Attribute::RemoteIp
+        };
+        // istiod leaves out an ALLOW rule that ztunnel cannot check in full, because the rest would allow too much.
+        if self.is_allow && from.iter().chain(to).flatten().any(needs_http) {
+            return Some(false);
+        }
+        // An unsupported key in `when` disables a rule of either action. istiod leaves out such an ALLOW rule. In a
+        // DENY rule, the key becomes an item without conditions, which never matches.
+        if when.iter().any(|condition| !is_supported_in_when(&condition.attribute)) {
+            return Some(false);
+        }
+        let one_of = |items: &Vec<Vec<AttributeMatch>>| {
+            if items.is_empty() { Some(true) } else { any_matches(items.iter().map(|item| self.matches_item(item))) }
+        };
+        let when = all_match(when.iter().map(|condition| self.matches_item(std::slice::from_ref(condition))));
+        all_match([one_of(from), one_of(to), when])
+    }
+
+    /// Returns whether one item of `from`, `to` or `when` matches.
+    ///
+    /// istiod removes the conditions and values that ztunnel cannot check. If nothing remains, the item never matches
+    /// (`RbacMatch::is_empty`). For example, a DENY rule with `{ports: ["80"], methods: [POST]}` denies all connections
+    /// to port 80, but a DENY rule with only `{methods: [POST]}` denies nothing.
+    fn matches_item(&self, conditions: &[AttributeMatch]) -> MaybeMatch {
+        let remains = |AttributeMatch { attribute, values, not_values }: &&AttributeMatch| {
+            (is_supported_in_when(attribute) || *attribute == Attribute::SourceServiceAccount)
+                && values.iter().chain(not_values).any(|value| attribute.is_valid_value(value))
+        };
+        let mut remaining = conditions.iter().filter(remains).peekable();
+        if remaining.peek().is_none() { Some(false) } else { all_match(remaining.map(|known| self.condition(known))) }
+    }
+
+    /// Returns whether the client's namespace or principal has this value. Unlike Envoy, ztunnel allows `*` in a
+    /// namespace only at the start or the end (`stringToMatch`). It also knows no aliases of the trust domain, so
+    /// `cluster.local` does not stand for the mesh's own trust domain.
+    pub(super) fn matches_identity_in_ztunnel(&self, attribute: &Attribute, value: &str) -> bool {
+        self.request.peer.is_some_and(|peer| match attribute {
+            Attribute::SourceNamespace => matches_pattern(value, peer.namespace),
+            _ => matches_pattern(value, &peer.principal()),
+        })
+    }
+}
+
+/// Returns whether ztunnel supports this attribute as a key of `when` (`l4WhenAttributes`).
+fn is_supported_in_when(attribute: &Attribute) -> bool {
+    matches!(
+        attribute,
+        Attribute::SourceIp
+            | Attribute::SourceNamespace
+            | Attribute::SourcePrincipal
+            | Attribute::DestinationIp
+            | Attribute::DestinationPort
+    )
+}
