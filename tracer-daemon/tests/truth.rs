@@ -129,7 +129,7 @@ fn predicts_calls_with_newer_kinds() {
 fn predicts_every_call_of_the_lab() {
     let clusters: Vec<Cluster> =
         cluster_folders("../tracer-lab/meshes", 6).iter().map(|folder| read_cluster(folder)).collect();
-    assert_eq!(check_predictions(&clusters, ExpectedVerdict::is_observed), 241);
+    assert_eq!(check_predictions(&clusters, ExpectedVerdict::is_observed), 261);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //! client saw.
 
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -10,14 +10,56 @@ use serde::{Deserialize, Serialize};
 
 use crate::pod::PodName;
 
-/// A recorded call: one line of `calls.jsonl`.
+/// A recorded call of `calls.jsonl`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Call {
     pub id: String,
-    pub from: PodName,
+    pub from: CallOrigin,
     #[serde(flatten)]
     pub request: CallRequest,
+    /// The name of a group of calls that need a run of the mesh for themselves. `None` for the mesh's usual calls.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scenario: Option<String>,
+    /// A NetworkPolicy that blocks the client's tunnels to the called pod, from this call until the mesh ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network_policy: Option<BlockAction>,
     pub truth: ExpectedVerdict,
+}
+
+/// One line of `calls.jsonl`.
+#[derive(Deserialize)]
+struct CallEntry {
+    #[serde(flatten)]
+    call: Call,
+    /// How often the call is made. See [`parse_calls`].
+    repeat: Option<usize>,
+}
+
+/// The place where the client of a call runs.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum CallOrigin {
+    Pod(PodName),
+    /// The node with this address. The client is a process outside of all pods, like the kubelet.
+    Node(Ipv4Addr),
+}
+
+/// What a NetworkPolicy does with the packets that it blocks.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum BlockAction {
+    Drop,
+    /// Drops the packet, and answers with an ICMP error.
+    Reject,
+}
+
+impl fmt::Display for CallOrigin {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            CallOrigin::Pod(name) => name.fmt(out),
+            CallOrigin::Node(ip) => ip.fmt(out),
+        }
+    }
 }
 
 /// The request of the calling application.
@@ -92,9 +134,26 @@ impl CallRequest {
 }
 
 /// Parses `calls.jsonl`. An error names the line.
+///
+/// A line with `repeat` stands for several calls, whose IDs get a number. If such lines follow each other and have the
+/// same ID, they take turns. For example, two lines with the ID `pool` and `"repeat": 3` become six calls: `pool-0`,
+/// `pool-2` and `pool-4` from the first line, and `pool-1`, `pool-3` and `pool-5` from the second.
 pub(crate) fn parse_calls(text: &str) -> Result<Vec<Call>> {
     let lines = text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty());
-    lines.map(|(at, line)| serde_json::from_str(line).with_context(|| format!("line {}", at + 1))).collect()
+    let entries = lines.map(|(at, line)| serde_json::from_str(line).with_context(|| format!("line {}", at + 1)));
+    let entries: Vec<CallEntry> = entries.collect::<Result<_>>()?;
+    let mut calls = Vec::new();
+    for group in entries.chunk_by(|one, next| one.call.id == next.call.id && one.repeat == next.repeat) {
+        let turns = group.iter().map(|entry| entry.call.clone());
+        match group[0].repeat {
+            None => calls.extend(turns),
+            Some(times) => {
+                let numbered = turns.cycle().take(group.len() * times).enumerate();
+                calls.extend(numbered.map(|(number, call)| Call { id: format!("{}-{number}", call.id), ..call }));
+            }
+        }
+    }
+    Ok(calls)
 }
 
 fn default_path() -> String {
@@ -185,6 +244,19 @@ mod tests {
         assert_eq!((request.uid, request.path.as_str(), request.send), (2000, "/", ClientProtocol::Tcp));
         assert_eq!((request.timeout_ms, request.connect_timeout()), (4000, Duration::from_secs(4)));
         assert_eq!(calls[0].truth.security, None);
+    }
+
+    #[test]
+    fn repeated_lines_take_turns() {
+        let line = |port: u16| {
+            let truth = r#"{"class": "c", "reason": "r", "causes": [], "security": null, "accepted": true}"#;
+            format!(
+                r#"{{"id": "a", "from": "192.0.2.1", "to": "10.0.0.1:{port}", "send": "tcp", "repeat": 2, "truth": {truth}}}"#
+            )
+        };
+        let calls = parse_calls(&[line(80), line(81)].join("\n")).unwrap();
+        let calls: Vec<_> = calls.iter().map(|call| (call.id.as_str(), call.request.to.port())).collect();
+        assert_eq!(calls, [("a-0", 80), ("a-1", 81), ("a-2", 80), ("a-3", 81)]);
     }
 
     #[test]

@@ -25,7 +25,7 @@ pub mod prometheus;
 pub mod refusal;
 pub mod traffic;
 
-pub use call::{Call, CallEnding, CallRequest, CallResult, ClientProtocol, ExpectedVerdict};
+pub use call::{BlockAction, Call, CallEnding, CallOrigin, CallRequest, CallResult, ClientProtocol, ExpectedVerdict};
 pub use definition::mesh_names;
 pub use mesh::{Mesh, MeshOptions};
 pub use pod::{Pod, PodExecArgs, PodName};

@@ -2,16 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 
 use crate::apps::client::{ClientHandle, PendingCall};
 use crate::apps::server::ServerHandle;
-use crate::call::{Call, CallResult};
+use crate::call::{Call, CallOrigin, CallResult};
 use crate::definition::MeshDefinition;
 use crate::definition::manifests::PodSpec;
 use crate::isolation::{self, Netns};
@@ -43,10 +44,12 @@ impl Default for MeshOptions {
 /// or SIGTERM.
 pub struct Mesh {
     calls: Vec<Call>,
+    scenario_calls: Vec<Call>,
     folder: PathBuf,
+    node: Netns,
     pods: Vec<Pod>,
     servers: Vec<ServerHandle>,
-    clients: Mutex<BTreeMap<(PodName, u32), Arc<ClientHandle>>>,
+    clients: Mutex<BTreeMap<(CallOrigin, u32), Arc<ClientHandle>>>,
     authority: CertificateAuthority,
     tokens: AtomicU64,
     run: RunGuard,
@@ -71,9 +74,14 @@ impl Mesh {
         self.folder.join("cluster.yaml")
     }
 
-    /// Returns the calls in the mesh's `calls.jsonl`, in the same order.
+    /// Returns the calls in the mesh's `calls.jsonl` that belong to no scenario, in the same order.
     pub fn calls(&self) -> &[Call] {
         &self.calls
+    }
+
+    /// Returns the calls in the mesh's `calls.jsonl` that belong to this scenario, in the same order.
+    pub fn calls_of_scenario(&self, name: &str) -> Vec<Call> {
+        self.scenario_calls.iter().filter(|call| call.scenario.as_deref() == Some(name)).cloned().collect()
     }
 
     pub fn pods(&self) -> &[Pod] {
@@ -109,6 +117,10 @@ impl Mesh {
     fn start_call(&self, call: &Call) -> Result<PendingCall> {
         let certificate_folder =
             call.request.cert.as_deref().map(|identity| self.certificate_folder(identity)).transpose()?;
+        if let Some(action) = call.network_policy {
+            let CallOrigin::Pod(client) = &call.from else { bail!("{}: a NetworkPolicy blocks only pods", call.id) };
+            network::block_tunnels(&self.node, self.pod(client)?.ip, call.request.to.ip(), action)?;
+        }
         let token = self.tokens.fetch_add(1, Ordering::Relaxed);
         self.client_for(call)?.start_call(token, call.request.clone(), certificate_folder)
     }
@@ -124,16 +136,31 @@ impl Mesh {
         Ok(results)
     }
 
-    /// Returns the client process for the source pod and uid of `call`. Starts the process on first use.
+    /// Returns the client process for the origin and uid of `call`. Starts the process on first use.
     fn client_for(&self, call: &Call) -> Result<Arc<ClientHandle>> {
         let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
         let key = (call.from.clone(), call.request.uid);
         if let Some(client) = clients.get(&key) {
             return Ok(Arc::clone(client));
         }
-        let client = Arc::new(ClientHandle::start(&self.run, self.pod(&call.from)?, call.request.uid)?);
+        let place = match &call.from {
+            CallOrigin::Pod(name) => self.pod(name)?.clone(),
+            CallOrigin::Node(ip) => self.create_kubelet(*ip)?,
+        };
+        let client = Arc::new(ClientHandle::start(&self.run, &place, call.request.uid)?);
         clients.insert(key, Arc::clone(&client));
         Ok(client)
+    }
+
+    /// Creates the place for a process of the node itself: the node's network namespace, and a cgroup of no pod. The
+    /// node has an address only if a pod with `hostNetwork` has the same one.
+    fn create_kubelet(&self, ip: Ipv4Addr) -> Result<Pod> {
+        let node_inode = self.node.inode()?;
+        let on_node = self.pods.iter().find(|pod| pod.ip == ip && pod.netns_inode == node_inode);
+        let on_node = on_node.with_context(|| format!("{ip} is not the address of the node"))?;
+        let cgroup = self.run.node_cgroup();
+        self.run.create_resource(|| isolation::create_cgroup(&cgroup))?;
+        Ok(Pod { name: PodName::new("node", "kubelet"), cgroup, ..on_node.clone() })
     }
 
     /// Returns the folder with the certificate of `namespace.serviceaccount`. Issues the certificate on first use.
@@ -159,7 +186,7 @@ fn bring_up(name: &str, options: &MeshOptions) -> Result<Mesh> {
 
     // From here on, dropping `run` removes everything that was created.
     let run = run::guard(Run::begin()?)?;
-    let namespaces = run.create_resource(|| network::create_network(&run, &definition))?;
+    let (node, namespaces) = run.create_resource(|| network::create_network(&run, &definition))?;
     let specs = &definition.cluster.pods;
     let pods = specs
         .iter()
@@ -190,7 +217,8 @@ fn bring_up(name: &str, options: &MeshOptions) -> Result<Mesh> {
 
     let MeshDefinition { folder, cluster: _, apps: _, routes: _, ambient: _, calls, proxies: _ } = definition;
     let (clients, tokens) = (Mutex::new(BTreeMap::new()), AtomicU64::new(1));
-    Ok(Mesh { calls, folder, pods, servers, clients, authority, tokens, run })
+    let (calls, scenario_calls) = calls.into_iter().partition(|call| call.scenario.is_none());
+    Ok(Mesh { calls, scenario_calls, folder, node, pods, servers, clients, authority, tokens, run })
 }
 
 /// Creates the cgroup and the folder of a pod.

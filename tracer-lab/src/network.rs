@@ -5,18 +5,20 @@
 //! then get an answer from the pod's address, although it connected to the Service's address.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::process::Command;
 use std::{fs, thread};
 
 use anyhow::{Context, Result, anyhow};
 
+use crate::call::BlockAction;
 use crate::capture;
 use crate::definition::manifests::{PodSpec, Sysctl, VirtualIp};
 use crate::definition::{MeshDefinition, PodlessRoute};
 use crate::isolation::{Netns, run_with_input};
 use crate::run::Run;
+use crate::ztunnel::HBONE_PORT;
 
 /// The gateway of every pod. The node's end of each veth pair has this address.
 const GATEWAY: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
@@ -25,9 +27,9 @@ const GATEWAY: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
 /// number.
 const LOST_MARK: u32 = 101;
 
-/// Creates the network namespaces of the node and of the pods. Returns one namespace for each pod, in the order of
-/// `definition.cluster.pods`. A pod with `hostNetwork` gets the node's namespace.
-pub(crate) fn create_network(run: &Run, definition: &MeshDefinition) -> Result<Vec<Netns>> {
+/// Creates the network namespaces of the node and of the pods. Returns the node's namespace, and one namespace for each
+/// pod in the order of `definition.cluster.pods`. A pod with `hostNetwork` gets the node's namespace.
+pub(crate) fn create_network(run: &Run, definition: &MeshDefinition) -> Result<(Netns, Vec<Netns>)> {
     let all_pods = &definition.cluster.pods;
     let node_ip = all_pods.iter().find(|pod| pod.host_network).map(|pod| pod.ip);
     let pods: Vec<&PodSpec> = all_pods.iter().filter(|pod| !pod.host_network).collect();
@@ -66,7 +68,19 @@ pub(crate) fn create_network(run: &Run, definition: &MeshDefinition) -> Result<V
     })?;
     let mut pod_namespaces = namespaces.into_iter();
     let netns_of = |pod: &PodSpec| if pod.host_network { Some(node.clone()) } else { pod_namespaces.next() };
-    Ok(all_pods.iter().filter_map(netns_of).collect())
+    let of_pods = all_pods.iter().filter_map(netns_of).collect();
+    Ok((node, of_pods))
+}
+
+/// Blocks the tunnels from one pod to another, as a NetworkPolicy does that does not allow the port of HBONE.
+pub(crate) fn block_tunnels(node: &Netns, from: Ipv4Addr, to: IpAddr, action: BlockAction) -> Result<()> {
+    let target = match action {
+        BlockAction::Drop => "DROP",
+        BlockAction::Reject => "REJECT",
+    };
+    let rule = format!("-A FORWARD -s {from}/32 -d {to}/32 -p tcp --dport {HBONE_PORT} -j {target}");
+    let rules = ["*filter".to_owned(), rule, "COMMIT".to_owned()];
+    node.run_inside(|| run_with_input(Command::new("iptables-restore").arg("--noflush"), &rules))
 }
 
 /// Returns the `ip` commands that connect a pod to the node. `node_ip` is the source address of connections from the

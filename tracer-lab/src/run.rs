@@ -101,6 +101,11 @@ impl Run {
         self.cgroup.join("kubepods").join(format!("pod{uid}"))
     }
 
+    /// Returns the cgroup of the node's own processes, such as the kubelet.
+    pub(crate) fn node_cgroup(&self) -> PathBuf {
+        self.cgroup.join("kubelet")
+    }
+
     /// Runs `create`, which creates a resource of the run, such as a network namespace. The run cannot end meanwhile,
     /// so its cleanup cannot miss the new resource. Fails if the run has already ended.
     pub(crate) fn create_resource<T>(&self, create: impl FnOnce() -> Result<T>) -> Result<T> {

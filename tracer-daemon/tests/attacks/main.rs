@@ -17,7 +17,7 @@ use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 use tracer_api::Record;
-use tracer_lab::{Call, CallRequest, CallResult, Mesh, MeshOptions, Pod};
+use tracer_lab::{Call, CallOrigin, CallRequest, CallResult, Mesh, MeshOptions, Pod};
 
 const SCRAPE: &[u8] = b"GET /metrics HTTP/1.1\r\nhost: n1\r\nconnection: close\r\n\r\n";
 
@@ -138,7 +138,8 @@ impl AttackedMesh {
     }
 
     fn good_pod(&self) -> &Pod {
-        self.mesh.pod(&find_call(&self.mesh, GOOD_CALL).from).unwrap()
+        let CallOrigin::Pod(client) = find_call(&self.mesh, GOOD_CALL).from else { panic!("the client is no pod") };
+        self.mesh.pod(&client).unwrap()
     }
 
     /// Lets the hostile pod send a request for each number. Each request starts as a copy of the good pod's request.
@@ -149,7 +150,7 @@ impl AttackedMesh {
 
     fn attack_from(&self, pod: &str, numbers: impl Iterator<Item = u16>, change: impl Fn(&mut CallRequest, u16)) {
         let mut call = find_call(&self.mesh, GOOD_CALL);
-        call.from = pod.parse().unwrap();
+        call.from = CallOrigin::Pod(pod.parse().unwrap());
         let calls = numbers.map(|number| {
             let mut call = call.clone();
             change(&mut call.request, number);

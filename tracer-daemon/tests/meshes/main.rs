@@ -8,6 +8,7 @@
 //! Needs root, Envoy and the program `tracer-lab` (`cargo build -p tracer-lab`), and fails without them. With
 //! `MESH_TRACER_KEEP_TAPES=1`, the new tapes replace the golden tapes in `tests/tapes`.
 
+mod ambient;
 mod score;
 #[expect(dead_code, reason = "the tests of `explain` use the rest")]
 #[path = "../explain/kubectl_simulator.rs"]
@@ -15,7 +16,7 @@ mod kubectl_simulator;
 mod mesh_run;
 
 use kubectl_simulator::ClusterObjects;
-use mesh_run::{MeshRun, replay_pod};
+use mesh_run::{MeshRun, is_refused_in_tunnel, replay_pod};
 use score::{Score, client_address};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -25,7 +26,7 @@ use std::process::Command;
 use std::time::Duration;
 use tracer_api::{Evidence, Record};
 use tracer_lab::prometheus::Prometheus;
-use tracer_lab::{Call, MeshOptions};
+use tracer_lab::{Call, Mesh, MeshOptions};
 
 #[test]
 fn demo() {
@@ -47,14 +48,6 @@ fn registry_only() {
     check_mesh("registry-only");
 }
 
-/// Uses the stand-in for ztunnel (`tracer_lab::ztunnel`).
-#[test]
-fn ambient() {
-    // These two calls fail inside a ztunnel tunnel, where the source's node cannot see the cause. So a daemon that sees
-    // only the source may report them as undetermined.
-    check_mesh_except("ambient", &["amb-off", "amb-vip-off"]);
-}
-
 /// Calls to addresses without a pod, to ports without a listener, and to deleted pods.
 #[test]
 fn unanswered() {
@@ -72,7 +65,7 @@ fn verdicts_without_first_bytes_are_right_or_undetermined() {
     }
     for pod in &run.pods {
         let records = replay_pod(&run.tape, pod, &run.pods);
-        for tested in run.calls.iter().filter(|tested| tested.call.from == pod.name) {
+        for tested in run.calls.iter().filter(|tested| tested.is_from(pod)) {
             let record = records.iter().find(|record| tested.has_record(record));
             source.check_not_wrong(tested, record.unwrap_or_else(|| panic!("no record of {:?}", tested.result)));
         }
@@ -218,8 +211,8 @@ fn all_commands_of_why_together_repair_its_calls() {
 #[test]
 fn trap_13_joins_captured_connections_with_changed_ports() {
     let ids = ["tcp-tcp", "auto-tcp", "auto-http-podip", "undeclared-tcp", "undeclared-http"];
-    let choose = |calls: &[Call]| {
-        let chosen: Vec<_> = ids.iter().map(|id| find_call(calls, id)).collect();
+    let choose = |mesh: &Mesh| {
+        let chosen: Vec<_> = ids.iter().map(|id| find_call(mesh.calls(), id)).collect();
         chosen.into_iter().cycle().take(2000).collect()
     };
     let run = MeshRun::with("basic", "trap-13", &MeshOptions::default(), Duration::from_millis(2), choose);
@@ -238,8 +231,8 @@ fn trap_13_joins_captured_connections_with_changed_ports() {
 #[test]
 fn fifty_concurrent_calls_are_right_or_undetermined() {
     let opts = MeshOptions { concurrency: 4, ..MeshOptions::default() };
-    let run =
-        MeshRun::with("strict", "fifty-at-once", &opts, Duration::ZERO, |calls| vec![find_call(calls, "tcp-tcp"); 50]);
+    let choose = |mesh: &Mesh| vec![find_call(mesh.calls(), "tcp-tcp"); 50];
+    let run = MeshRun::with("strict", "fifty-at-once", &opts, Duration::ZERO, choose);
     let mut score = Score::new("strict", "fifty at once");
     for tested in &run.calls {
         let record = run.record_of(tested).unwrap_or_else(|| panic!("no record of {:?}", tested.result));
@@ -253,36 +246,44 @@ fn find_call(calls: &[Call], id: &str) -> Call {
 }
 
 fn check_mesh(mesh: &str) {
-    check_mesh_except(mesh, &[]);
+    check_run(mesh, &MeshRun::with_all_calls(mesh));
 }
 
-/// Checks the verdicts of all calls in a mesh.
-///
-/// The calls in `hidden` fail inside a ztunnel tunnel that carries many connections. The source's node cannot see the
-/// cause, so a daemon that sees only the source may report these calls as undetermined.
-fn check_mesh_except(mesh: &str, hidden: &[&str]) {
-    let run = MeshRun::with_all_calls(mesh);
-    let mut both = Score::new(mesh, "both ends");
-    let mut source = Score::new(mesh, "the source alone");
-    let mut destination = Score::new(mesh, "the destination alone");
+/// Checks the verdicts of a run with all usual calls of a mesh.
+fn check_run(mesh: &str, run: &MeshRun) {
+    run.keep_tape(mesh);
+    check_calls(mesh, run);
+}
+
+/// Checks the verdicts of all calls in a run.
+fn check_calls(title: &str, run: &MeshRun) {
+    let mut both = Score::new(title, "both ends");
+    let mut source = Score::new(title, "the source alone");
+    let mut destination = Score::new(title, "the destination alone");
     for tested in &run.calls {
-        both.check(tested, run.record_of(tested), &[]);
+        both.check(tested, run.record_of(tested));
     }
     for pod in &run.pods {
         let records = replay_pod(&run.tape, pod, &run.pods);
-        for tested in run.calls.iter().filter(|tested| tested.call.from == pod.name) {
-            source.check(tested, records.iter().find(|record| tested.has_record(record)), hidden);
+        for tested in run.calls.iter().filter(|tested| tested.is_from(pod)) {
+            match records.iter().find(|record| tested.has_record(record)) {
+                // The source's kernel cannot show this refusal. The test
+                // `source_cannot_distinguish_a_refusal_in_a_tunnel_from_a_close` demonstrates why.
+                Some(record) if run.record_of(tested).is_some_and(is_refused_in_tunnel) => {
+                    source.check_not_wrong(tested, record);
+                }
+                record => source.check(tested, record),
+            }
         }
-        for tested in run.calls.iter().filter(|tested| tested.call.from != pod.name) {
+        for tested in run.calls.iter().filter(|tested| !tested.is_from(pod)) {
             let Some(handshake) = run.handshake_of(tested) else { continue };
             for record in records.iter().filter(|record| record.handshake.as_deref() == Some(handshake)) {
-                destination.check_not_wrong(tested, record);
+                destination.check_at_destination(tested, record);
             }
         }
     }
     destination.count_unseen(&run.calls);
-    run.keep_tape(mesh);
-    assert_none_wrong([both, source, destination], &run);
+    assert_none_wrong([both, source, destination], run);
     let strays = run.unexpected_records();
     assert!(strays.is_empty(), "no call made these connections: {strays:#?}");
 }

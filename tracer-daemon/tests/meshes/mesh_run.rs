@@ -5,7 +5,7 @@
 use crate::score::client_address;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -13,11 +13,11 @@ use std::time::Duration;
 use tracer_api::{Line, Record};
 use tracer_daemon::command::replay::replay;
 use tracer_daemon::replay::Replay;
-use tracer_daemon::tape::{TapeError, TapeInput, TapeReader};
+use tracer_daemon::tape::{TapeError, TapeHeader, TapeInput, TapeReader};
 use tracer_engine::net::NetNs;
 use tracer_engine::socket::KernelEvent;
 use tracer_lab::refusal::{BpfCommand, BpfRefusal};
-use tracer_lab::{Call, CallResult, Mesh, MeshOptions, PodName};
+use tracer_lab::{Call, CallOrigin, CallResult, Mesh, MeshOptions, PodName};
 
 /// Only one mesh may run at a time. All meshes use the same addresses, and a daemon traces the connections of the whole
 /// machine.
@@ -40,6 +40,7 @@ pub(crate) struct TestedCall {
 
 pub(crate) struct PodNetns {
     pub(crate) name: PodName,
+    ip: Ipv4Addr,
     pub(crate) netns: NetNs,
 }
 
@@ -50,16 +51,24 @@ struct Daemon {
 }
 
 impl MeshRun {
-    /// Makes every call of the mesh.
+    /// Makes every call of the mesh that belongs to no scenario.
     pub(crate) fn with_all_calls(name: &str) -> Self {
-        Self::with(name, name, &MeshOptions::default(), Duration::from_millis(60), <[Call]>::to_vec)
+        Self::with(name, name, &MeshOptions::default(), Duration::from_millis(60), usual_calls)
+    }
+
+    /// Makes the calls of one scenario of the mesh, one every `interval`.
+    pub(crate) fn with_scenario(name: &str, scenario: &str, interval: Duration) -> Self {
+        let folder = format!("{name}-{scenario}");
+        let run = Self::with(name, &folder, &MeshOptions::default(), interval, |mesh| mesh.calls_of_scenario(scenario));
+        assert!(!run.calls.is_empty(), "the mesh {name} has no scenario {scenario}");
+        run
     }
 
     /// Makes every call of the mesh, while the daemon runs with `--first-bytes off`.
     pub(crate) fn without_first_bytes(name: &str) -> Self {
         let flags = ["--first-bytes", "off"];
         let folder = format!("{name}-without-first-bytes");
-        Self::trace_calls(name, &folder, &flags, &MeshOptions::default(), Duration::from_millis(60), <[Call]>::to_vec)
+        Self::trace_calls(name, &folder, &flags, &MeshOptions::default(), Duration::from_millis(60), usual_calls)
     }
 
     /// Starts the mesh `name`, and makes the calls that `choose` returns, one every `interval`. The tape and the
@@ -69,7 +78,7 @@ impl MeshRun {
         folder: &str,
         options: &MeshOptions,
         interval: Duration,
-        choose: impl Fn(&[Call]) -> Vec<Call>,
+        choose: impl Fn(&Mesh) -> Vec<Call>,
     ) -> Self {
         Self::trace_calls(name, folder, &[], options, interval, choose)
     }
@@ -81,16 +90,17 @@ impl MeshRun {
         flags: &[&str],
         options: &MeshOptions,
         interval: Duration,
-        choose: impl Fn(&[Call]) -> Vec<Call>,
+        choose: impl Fn(&Mesh) -> Vec<Call>,
     ) -> Self {
         let alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
         let mesh = Mesh::up(name, options).unwrap_or_else(|error| panic!("{error:#}"));
         let daemon = Daemon::start(folder, &mesh.facts(), flags);
-        let calls = choose(mesh.calls());
+        let calls = choose(&mesh);
         let results = mesh.call_all(&calls, interval).unwrap_or_else(|error| panic!("{error:#}"));
         let calls = calls.into_iter().zip(results).map(|(call, result)| TestedCall { call, result }).collect();
         let pods = mesh.pods().iter().map(|pod| PodNetns {
             name: pod.name().clone(),
+            ip: pod.ip(),
             netns: NetNs(u32::try_from(pod.netns_inode()).expect("inode numbers of namespaces are 32 bits wide")),
         });
         let pods = pods.collect();
@@ -215,11 +225,29 @@ impl MeshRun {
     }
 }
 
+fn usual_calls(mesh: &Mesh) -> Vec<Call> {
+    mesh.calls().to_vec()
+}
+
+/// Returns whether the record shows that the application refused a call that had come through a tunnel.
+pub(crate) fn is_refused_in_tunnel(record: &Record) -> bool {
+    record.evidence.iter().any(|seen| seen.says == "the application refused the destination's ztunnel")
+}
+
 fn refuse_open_sockets() -> BpfRefusal {
     BpfRefusal { command: BpfCommand::LoadProgram("open_sockets"), errno: libc::EPERM }
 }
 
 impl TestedCall {
+    /// Returns whether the client runs in the network namespace of this pod. A client of the node itself shares its
+    /// namespace with the pod that has the node's address.
+    pub(crate) fn is_from(&self, pod: &PodNetns) -> bool {
+        match &self.call.from {
+            CallOrigin::Pod(name) => *name == pod.name,
+            CallOrigin::Node(ip) => *ip == pod.ip,
+        }
+    }
+
     /// Returns whether the record belongs to this call.
     pub(crate) fn has_record(&self, record: &Record) -> bool {
         let destination = SocketAddr::new(record.server.ip, record.server.port);
@@ -305,7 +333,17 @@ fn parse_journal(text: &str) -> Vec<Record> {
 /// Replays the tape as if `pod` were alone on its node. Leaves out the socket events of other network namespaces, and
 /// the packet drops in other pods.
 pub(crate) fn replay_pod(tape: &Path, pod: &PodNetns, pods: &[PodNetns]) -> Vec<Record> {
-    replay_filtered(tape, |input| match input {
+    replay_filtered(tape, |_| {}, |input| is_visible_to(input, pod, pods))
+}
+
+/// Replays the tape like `replay_pod`, as if the daemon had started long before the first call. In its first two
+/// seconds, a daemon reports no calls that arrive through tunnels.
+pub(crate) fn replay_pod_after_start(tape: &Path, pod: &PodNetns, pods: &[PodNetns]) -> Vec<Record> {
+    replay_filtered(tape, |header| header.engine.started = None, |input| is_visible_to(input, pod, pods))
+}
+
+fn is_visible_to(input: &TapeInput, pod: &PodNetns, pods: &[PodNetns]) -> bool {
+    match input {
         TapeInput::Kernel(KernelEvent::Socket(event)) => event.socket.owner.netns == pod.netns,
         TapeInput::Kernel(KernelEvent::Dropped(dropped)) => {
             dropped.netns == pod.netns || pods.iter().all(|other| dropped.netns != other.netns)
@@ -315,7 +353,7 @@ pub(crate) fn replay_pod(tape: &Path, pod: &PodNetns, pods: &[PodNetns]) -> Vec<
         | TapeInput::Tick(_)
         | TapeInput::Clock(_)
         | TapeInput::Lost { .. } => true,
-    })
+    }
 }
 
 /// Returns the output of `mesh-tracer replay`.
@@ -326,10 +364,11 @@ fn replay_tape(tape: &Path) -> String {
     String::from_utf8(lines).expect("records are text")
 }
 
-fn replay_filtered(tape: &Path, keep: impl Fn(&TapeInput) -> bool) -> Vec<Record> {
+fn replay_filtered(tape: &Path, edit: impl Fn(&mut TapeHeader), keep: impl Fn(&TapeInput) -> bool) -> Vec<Record> {
     let file = File::open(tape).unwrap_or_else(|error| panic!("no tape {}: {error}", tape.display()));
     let mut reader = TapeReader::open(BufReader::new(file)).expect("a tape");
-    let header = reader.header().clone();
+    let mut header = reader.header().clone();
+    edit(&mut header);
     let kept = |input: &Result<TapeInput, TapeError>| input.as_ref().is_ok_and(&keep) || input.is_err();
     let replay = Replay::new(&header, reader.by_ref().filter(kept));
     let mut records: Vec<Record> = replay

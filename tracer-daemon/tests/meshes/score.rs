@@ -23,20 +23,8 @@ impl Score {
         Self { title, right: 0, doubtful: 0, checked: BTreeSet::new(), unseen: 0, wrong: Vec::new() }
     }
 
-    /// Checks the record of a call. Unless the call is in `hidden`, the verdict must match exactly.
-    ///
-    /// The calls in `hidden` fail inside a ztunnel tunnel that carries many connections. The source's node cannot see
-    /// why a single connection in the tunnel failed. For these calls, it is enough that the expected verdict is among
-    /// the candidates.
-    pub(crate) fn check(&mut self, tested: &TestedCall, record: Option<&Record>, hidden: &[&str]) {
-        match record {
-            Some(record) if hidden.contains(&tested.call.id.as_str()) => self.check_not_wrong(tested, record),
-            _ => self.check_exact(tested, record),
-        }
-    }
-
     /// Checks that class, reason, cause, security and symptom are as expected.
-    fn check_exact(&mut self, tested: &TestedCall, record: Option<&Record>) {
+    pub(crate) fn check(&mut self, tested: &TestedCall, record: Option<&Record>) {
         self.checked.insert(tested.call.id.clone());
         let Some(record) = record else { return self.add_wrong(tested, "no record", None) };
         let ExpectedVerdict { class, reason, causes, security, accepted: _, symptom } = &tested.call.truth;
@@ -65,6 +53,22 @@ impl Score {
             self.doubtful += 1;
         } else {
             self.add_wrong(tested, "a wrong verdict", Some(record));
+        }
+    }
+
+    /// Checks a record of the destination's node like `check_not_wrong`. If the record has the expected reason, its
+    /// cause and security must fit too.
+    pub(crate) fn check_at_destination(&mut self, tested: &TestedCall, record: &Record) {
+        let ExpectedVerdict { reason, causes, security, .. } = &tested.call.truth;
+        let has_reason = record.reason.as_deref() == Some(reason);
+        let has_cause = causes.is_empty() || causes.iter().any(|cause| record.cause.as_deref() == Some(cause));
+        let has_security = security.as_ref().is_none_or(|security| record.security == *security);
+        if has_reason && !has_cause {
+            self.add_wrong(tested, "unexpected cause", Some(record));
+        } else if has_reason && !has_security {
+            self.add_wrong(tested, "unexpected security", Some(record));
+        } else {
+            self.check_not_wrong(tested, record);
         }
     }
 

@@ -5,6 +5,7 @@ apps:
     2525: banner
     8080: http
     9000: tcp
+    9998: close
   amb/db-1:
     2525: banner
     8080: http
@@ -42,6 +43,9 @@ ambient:
     amb/db-1: []
     amb/late-0: []
     amb/port-0: [9000]
+  denied:
+    amb/deny-0:
+      9000: [amb/api-0, amb/late-1, amb/open-0]
   outdated:
     10.244.1.86: plain
     10.244.1.87: plain

@@ -1348,3 +1348,47 @@ status:
   - type: Ready
     status: 'True'
     lastTransitionTime: '2026-08-01T00:00:05Z'
+---
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata:
+  name: deny-api
+  namespace: amb
+  creationTimestamp: '2026-08-01T00:00:00Z'
+spec:
+  selector:
+    matchLabels:
+      app: deny
+  action: DENY
+  rules:
+  - from:
+    - source:
+        principals:
+        - cluster.local/ns/amb/sa/api
+    to:
+    - operation:
+        ports:
+        - '9000'
+---
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata:
+  name: deny-open
+  namespace: amb
+  creationTimestamp: '2026-08-01T00:00:00Z'
+spec:
+  selector:
+    matchLabels:
+      app: deny
+  action: DENY
+  rules:
+  - from:
+    - source:
+        serviceAccounts:
+        - open
+    to:
+    - operation:
+        ports:
+        - '9000'
+        methods:
+        - POST

@@ -96,7 +96,7 @@ impl RunArgs {
 }
 
 fn describe_call(call: &Call, result: &CallResult) -> String {
-    let Call { id, from, request, truth } = call;
+    let Call { id, from, request, scenario: _, network_policy: _, truth } = call;
     let from_to = format!("{from} -> {}", request.to);
     let receivers: Vec<_> = result.receivers.iter().map(PodName::to_string).collect();
     let received_by = if receivers.is_empty() { "no pod".to_owned() } else { receivers.join(", ") };
