@@ -155,8 +155,7 @@ impl Mesh {
     /// Creates the place for a process of the node itself: the node's network namespace, and a cgroup of no pod. The
     /// node has an address only if a pod with `hostNetwork` has the same one.
     fn create_kubelet(&self, ip: Ipv4Addr) -> Result<Pod> {
-        let node_inode = self.node.inode()?;
-        let on_node = self.pods.iter().find(|pod| pod.ip == ip && pod.netns_inode == node_inode);
+        let on_node = self.pods.iter().find(|pod| pod.ip == ip && pod.host_network);
         let on_node = on_node.with_context(|| format!("{ip} is not the address of the node"))?;
         let cgroup = self.run.node_cgroup();
         self.run.create_resource(|| isolation::create_cgroup(&cgroup))?;
@@ -223,7 +222,7 @@ fn bring_up(name: &str, options: &MeshOptions) -> Result<Mesh> {
 
 /// Creates the cgroup and the folder of a pod.
 fn create_pod(run: &Run, spec: &PodSpec, netns: Netns, program: &Path) -> Result<Pod> {
-    let PodSpec { name, uid, ip, sidecar, .. } = spec;
+    let PodSpec { name, uid, ip, sidecar, host_network, .. } = spec;
     let cgroup = run.pod_cgroup(uid);
     isolation::create_cgroup(&cgroup)?;
     let folder = run.folder().join(name.dotted());
@@ -231,7 +230,18 @@ fn create_pod(run: &Run, spec: &PodSpec, netns: Netns, program: &Path) -> Result
     let netns_inode = netns.inode()?;
     let (name, uid, program) = (name.clone(), uid.clone(), program.to_path_buf());
     let file = folder.join(POD_FILE);
-    let pod = Pod { name, uid, ip: *ip, sidecar: *sidecar, netns, netns_inode, cgroup, folder, program };
+    let pod = Pod {
+        name,
+        uid,
+        ip: *ip,
+        sidecar: *sidecar,
+        host_network: *host_network,
+        netns,
+        netns_inode,
+        cgroup,
+        folder,
+        program,
+    };
     fs::write(&file, serde_json::to_string(&pod)?).with_context(|| format!("cannot write {}", file.display()))?;
     Ok(pod)
 }

@@ -87,6 +87,7 @@ pub struct Pod {
     pub(crate) uid: String,
     pub(crate) ip: Ipv4Addr,
     pub(crate) sidecar: bool,
+    pub(crate) host_network: bool,
     pub(crate) netns: Netns,
     pub(crate) netns_inode: u64,
     pub(crate) cgroup: PathBuf,
@@ -112,6 +113,10 @@ impl Pod {
 
     pub fn has_sidecar(&self) -> bool {
         self.sidecar
+    }
+
+    pub fn has_host_network(&self) -> bool {
+        self.host_network
     }
 
     /// Returns the name of the pod's network namespace, as `ip netns` lists it.

@@ -5,7 +5,7 @@
 use crate::score::client_address;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -40,7 +40,8 @@ pub(crate) struct TestedCall {
 
 pub(crate) struct PodNetns {
     pub(crate) name: PodName,
-    ip: Ipv4Addr,
+    /// Whether the pod has `hostNetwork`, so that `netns` is the node's namespace.
+    is_node: bool,
     pub(crate) netns: NetNs,
 }
 
@@ -100,7 +101,7 @@ impl MeshRun {
         let calls = calls.into_iter().zip(results).map(|(call, result)| TestedCall { call, result }).collect();
         let pods = mesh.pods().iter().map(|pod| PodNetns {
             name: pod.name().clone(),
-            ip: pod.ip(),
+            is_node: pod.has_host_network(),
             netns: NetNs(u32::try_from(pod.netns_inode()).expect("inode numbers of namespaces are 32 bits wide")),
         });
         let pods = pods.collect();
@@ -240,11 +241,11 @@ fn refuse_open_sockets() -> BpfRefusal {
 
 impl TestedCall {
     /// Returns whether the client runs in the network namespace of this pod. A client of the node itself shares its
-    /// namespace with the pod that has the node's address.
+    /// namespace with a pod that has `hostNetwork`.
     pub(crate) fn is_from(&self, pod: &PodNetns) -> bool {
         match &self.call.from {
             CallOrigin::Pod(name) => *name == pod.name,
-            CallOrigin::Node(ip) => *ip == pod.ip,
+            CallOrigin::Node(_) => pod.is_node,
         }
     }
 
@@ -346,7 +347,7 @@ fn is_visible_to(input: &TapeInput, pod: &PodNetns, pods: &[PodNetns]) -> bool {
     match input {
         TapeInput::Kernel(KernelEvent::Socket(event)) => event.socket.owner.netns == pod.netns,
         TapeInput::Kernel(KernelEvent::Dropped(dropped)) => {
-            dropped.netns == pod.netns || pods.iter().all(|other| dropped.netns != other.netns)
+            dropped.netns == pod.netns || pods.iter().all(|other| other.is_node || dropped.netns != other.netns)
         }
         TapeInput::Kernel(KernelEvent::DropCount(_) | KernelEvent::CgroupOwner(_))
         | TapeInput::Cluster { .. }

@@ -186,7 +186,7 @@ async fn connect(to: SocketAddr, local: &mut Option<SocketAddr>) -> io::Result<T
 }
 
 async fn exchange_payload(command: &CallCommand, stream: TcpStream, result: &mut CallResult) {
-    let (stream, stats) = CountedStream::new(stream);
+    let (stream, stats) = CountedStream::new(stream, command.request.send == ClientProtocol::Http);
     match timeout(command.request.timeout(), exchange(command, stream)).await {
         Ok(Ok(ServerReply { status, banner_from, connection })) => {
             result.status = status;
@@ -338,12 +338,17 @@ struct StreamStats {
 struct CountedStream {
     stream: TcpStream,
     stats: Arc<StreamStats>,
+    /// Whether reads wait for the first write. hyper's HTTP/1 client reads first, and sends no request if the server
+    /// has already closed the connection. The client of the recorded calls always sent its request.
+    writes_first: bool,
+    /// The task whose read waits for the first write.
+    waiting_reader: Option<task::Waker>,
 }
 
 impl CountedStream {
-    fn new(stream: TcpStream) -> (CountedStream, Arc<StreamStats>) {
+    fn new(stream: TcpStream, writes_first: bool) -> (CountedStream, Arc<StreamStats>) {
         let stats = Arc::new(StreamStats::default());
-        (CountedStream { stream, stats: Arc::clone(&stats) }, stats)
+        (CountedStream { stream, stats: Arc::clone(&stats), writes_first, waiting_reader: None }, stats)
     }
 }
 
@@ -360,6 +365,10 @@ impl StreamStats {
 
 impl AsyncRead for CountedStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut task::Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        if self.writes_first {
+            self.waiting_reader = Some(cx.waker().clone());
+            return Poll::Pending;
+        }
         let before = buf.filled().len();
         let result = ready!(Pin::new(&mut self.stream).poll_read(cx, buf));
         let read = buf.filled().len() - before;
@@ -374,6 +383,10 @@ impl AsyncRead for CountedStream {
 impl AsyncWrite for CountedStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut task::Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let result = ready!(Pin::new(&mut self.stream).poll_write(cx, buf));
+        self.writes_first = false;
+        if let Some(reader) = self.waiting_reader.take() {
+            reader.wake();
+        }
         self.stats.sent.fetch_add(*result.as_ref().unwrap_or(&0) as u64, Ordering::Relaxed);
         Poll::Ready(self.stats.record_reset(result))
     }
