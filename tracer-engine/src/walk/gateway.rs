@@ -7,7 +7,7 @@ use super::context::{CallContext, ChosenCluster, SourceCapture, SourcePath, Trac
 use super::first_bytes::possible_payload_kinds;
 use super::hop::{self, HBONE_PORT, HopEndpoint, VisibleTarget};
 use super::outcome::{ClientBytes, Component, MaybeKnown, Outcomes};
-use crate::mesh::facts::ObjectKey;
+use crate::mesh::facts::{ObjectKey, Pod};
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::registry::{RegistryPort, RegistryService};
 use crate::mesh::xds::client_tls::HopEncryption;
@@ -34,6 +34,7 @@ pub(super) fn simulate<T: Trace>(context: &CallContext<'_>, gateway: &ObjectKey,
             let by_auto_mtls = context.call.uid.is_none() && endpoint.pod.is_some_and(|pod| pod.tls_mode_istio);
             hello.is_some() || by_auto_mtls
         };
+        let is_behind_ztunnel = |pod: &Arc<Pod>| is_ambient(pod) && !pod.host_network;
         let endpoints: Vec<_> = endpoints
             .iter()
             .cloned()
@@ -41,7 +42,7 @@ pub(super) fn simulate<T: Trace>(context: &CallContext<'_>, gateway: &ObjectKey,
                 let encryption = match endpoint.address.port {
                     HBONE_PORT => HopEncryption::Hbone,
                     // Like a sidecar, a gateway reaches ambient pods over HBONE (`endpoint_builder.go supportTunnel`).
-                    _ if context.call.uid.is_none() && endpoint.pod.is_some_and(|pod| is_ambient(pod)) => {
+                    _ if context.call.uid.is_none() && endpoint.pod.is_some_and(is_behind_ztunnel) => {
                         HopEncryption::Hbone
                     }
                     _ if uses_mesh_tls(&endpoint) => HopEncryption::MeshTls,
