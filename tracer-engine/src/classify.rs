@@ -20,7 +20,7 @@ use crate::mesh::facts::{AmbientCapture, Enrolment};
 use crate::mesh::index::Index;
 use crate::net::Ktime;
 use crate::record::Reporter;
-use crate::verdict::{Basis, CandidateReason, Causes, Class, Reason, Security, Verdict};
+use crate::verdict::{Basis, CandidateReason, Cause, Causes, Class, Reason, Security, Verdict};
 use crate::walk::outcome::{Call, CallSource, Outcome};
 use crate::walk::walk;
 use calls::Calls;
@@ -277,10 +277,25 @@ impl FlowAnalysis<'_, '_> {
         if is_contradiction {
             let simulated = self.outcomes.iter().flat_map(|outcomes| outcomes.iter());
             let simulated = simulated.map(|outcome| CandidateOutcome { outcome, deviation: Deviation::None }).collect();
-            contradiction(&simulated, &self.hints)
-        } else {
-            require_known_endpoints(name_verdict(remaining, &self.hints, basis), self.has_unknown_endpoint)
+            return contradiction(&simulated, &self.hints);
         }
+        let mut verdict = name_verdict(remaining, &self.hints, basis);
+        if self.reporter == Reporter::Destination {
+            verdict.causes.retain(|cause| self.is_certain_at_destination(*cause, remaining));
+        }
+        require_known_endpoints(verdict, self.has_unknown_endpoint)
+    }
+
+    /// Returns whether a node that sees only the destination can be sure of this cause.
+    ///
+    /// Only one of the guessed calls is the real one, so all candidates must have the cause. Also, if the client's pod
+    /// has a proxy, the destination cannot see whether the application or the proxy wrote the bytes. So it cannot
+    /// confirm the two causes that blame the application.
+    fn is_certain_at_destination(&self, cause: Cause, remaining: &Candidates<'_>) -> bool {
+        // A guessed call has a user ID only if the client's pod has a proxy.
+        let has_proxy = self.calls.iter().any(|call| call.uid.is_some());
+        let blames_application = matches!(cause, Cause::ProxyUid | Cause::AppTls);
+        !(has_proxy && blames_application) && remaining.iter().all(|one| self.hints.causes(one).contains(&cause))
     }
 
     fn classification(&self, remaining: &Candidates<'_>) -> Classification {

@@ -116,7 +116,9 @@ impl Score {
             let cause = verdict.cause().map_or("", |cause| cause.code());
             let is_cause_right = expected.causes.is_empty() || expected.causes.iter().any(|one| one == cause);
             let is_security_right = expected.security.as_ref().is_none_or(|one| verdict.security.code() == one);
-            if depends_on_endpoint || !exact || is_cause_right && is_security_right {
+            // A node that does not see the source may leave out the cause, but must not name a wrong one.
+            let is_right = if exact { is_cause_right && is_security_right } else { is_cause_right || cause.is_empty() };
+            if depends_on_endpoint || is_right {
                 self.right += 1;
             } else {
                 self.add_wrong(cluster, call, expected, "another cause or security", flows);

@@ -57,12 +57,20 @@ impl Score {
     }
 
     /// Checks a record of the destination's node like `check_not_wrong`. If the record has the expected reason, its
-    /// cause and security must fit too.
+    /// cause and security must be as expected too. There are two exceptions (`docs/classification.md#limits`):
+    /// - If the client has a sidecar, the cause may be missing, because the sidecar's decisions are not visible.
+    /// - If no first bytes arrived before the connection closed, the security may be unknown.
     pub(crate) fn check_at_destination(&mut self, tested: &TestedCall, record: &Record) {
         let ExpectedVerdict { reason, causes, security, .. } = &tested.call.truth;
         let has_reason = record.reason.as_deref() == Some(reason);
-        let has_cause = causes.is_empty() || causes.iter().any(|cause| record.cause.as_deref() == Some(cause));
-        let has_security = security.as_ref().is_none_or(|security| record.security == *security);
+        let has_cause = match record.cause.as_deref() {
+            _ if causes.is_empty() => true,
+            Some(found) => causes.iter().any(|cause| cause == found),
+            None => record.client.mesh == "sidecar",
+        };
+        let has_no_bytes = record.evidence.iter().all(|seen| seen.kind != "first-bytes");
+        let has_security = security.as_ref().is_none_or(|security| record.security == *security)
+            || has_no_bytes && record.security == "unknown";
         if has_reason && !has_cause {
             self.add_wrong(tested, "unexpected cause", Some(record));
         } else if has_reason && !has_security {
