@@ -115,6 +115,11 @@ pub(crate) const MAX_WAIT_FOR_FACTS: Duration = Duration::from_secs(5);
 /// that are still missing. When the facts arrive, the flow is classified at once.
 const FACTS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How much longer a dropped SYN waits for its socket, if a pod with a proxy on this node sent the SYN. The probes
+/// report the socket when it sends the SYN again. This normally happens after one second, but it has taken more than
+/// two on a busy node.
+const LATE_RETRANSMISSION: Duration = Duration::from_secs(3);
+
 /// The leg or flow that a socket belongs to.
 #[derive(Clone, Copy, Debug)]
 enum SocketState {
@@ -200,7 +205,9 @@ impl FlowTable {
 
     /// Adds a segment that the kernel dropped.
     pub fn add_drop(&mut self, dropped: &DroppedSegment) {
-        self.drops.add(dropped, self.limits.verdict_deadline);
+        let is_from_this_node = self.pods.contains_key(&dropped.source.ip);
+        let extra = if is_from_this_node { LATE_RETRANSMISSION } else { Duration::ZERO };
+        self.drops.add(dropped, self.limits.verdict_deadline + extra);
     }
 
     /// Returns the next connection attempt that has no socket on this node and is known only by its dropped SYN. The

@@ -44,8 +44,8 @@ pub(super) struct DropTable {
     drops: HashMap<DropKey, ConnectionDrops>,
     /// The keys of `drops` by age.
     order: VecDeque<(Ktime, DropKey)>,
-    /// Dropped SYNs, each as a deadline and the client's initial sequence number. If no socket on this node matches the
-    /// SYN by the deadline, the SYN gets a record of its own.
+    /// Dropped SYNs, each as a deadline and the client's initial sequence number, sorted by deadline. If no socket on
+    /// this node matches the SYN by the deadline, the SYN gets a record of its own.
     unmatched_syns: VecDeque<(Ktime, u32)>,
     /// Failed connection attempts that have a record, by the client's initial sequence number. A SYN can wait in a
     /// queue until ARP finds the next hop's MAC address, so the kernel may drop the SYN seconds after the record. The
@@ -90,7 +90,9 @@ impl DropTable {
         if self.drops.len() > entries_before {
             self.order.push_back((*at, key));
             if let Segment::Syn { client_isn } = segment {
-                self.unmatched_syns.push_back((*at + patience, *client_isn));
+                let deadline = *at + patience;
+                let position = self.unmatched_syns.partition_point(|(other, _)| *other <= deadline);
+                self.unmatched_syns.insert(position, (deadline, *client_isn));
             }
         }
     }

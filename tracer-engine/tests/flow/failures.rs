@@ -124,6 +124,21 @@ fn reports_a_syn_that_netfilter_drops() {
 }
 
 #[test]
+fn reports_a_proxys_dropped_syn_once_if_it_is_sent_again_late() {
+    let mut kernel = DroppingKernel::new();
+    let mut app = kernel.lab.connect_captured(WEB, DESTINATION);
+    kernel.lab.wire.send(&mut app, Sender::Client, &payloads::OTHER);
+    let proxy = kernel.lab.proxy_process(WEB, 0);
+    let upstream = kernel.lab.wire.connect(proxy, endpoint(DESTINATION));
+    kernel.drop_syn(&upstream, "NETFILTER_DROP", upstream.client.remote);
+    kernel.lab.wire.advance(Duration::from_millis(2030));
+    kernel.lab.wire.retransmit(&upstream, 1);
+    kernel.lab.wire.fail(&upstream, ConnectError::Abandoned);
+    kernel.lab.wire.reset(&app, Sender::Server);
+    assert_eq!(only(&kernel.records_of(&[WEB, ES])).verdict.reason, Some(Reason::Dropped));
+}
+
+#[test]
 fn trap_07_reports_a_firewalls_reject_once() {
     for error in [ConnectError::Refused, ConnectError::RefusedByIcmp, ConnectError::Unreachable(Unreachable::Host)] {
         let mut kernel = DroppingKernel::new();
