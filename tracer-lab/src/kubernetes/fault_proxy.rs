@@ -49,6 +49,8 @@ pub enum Fault {
     MissingKinds,
     /// Serves only the first page of each list. Later pages get status 410, as if the continue token had expired.
     ExpiredLists,
+    /// Answers with 500 if a request is for the pods or EndpointSlices of a single namespace.
+    FailingNamespaces,
 }
 
 /// A running proxy. Dropping it closes all its connections.
@@ -149,6 +151,9 @@ impl ProxyShared {
             Fault::Status { code, retry_after } => status_response(code, retry_after),
             Fault::NoStreamingLists if path.contains("sendInitialEvents") => status_response(422, None),
             Fault::ExpiredLists if path.contains("continue=") => status_response(410, None),
+            Fault::FailingNamespaces if path.contains("/namespaces/") && !path.contains("fieldSelector") => {
+                status_response(500, None)
+            }
             // Paths up to `/apis/GROUP/VERSION` are discovery requests, which must succeed. Longer paths request
             // objects.
             Fault::MissingKinds if path.starts_with("/apis/") && path.split('/').count() > 4 => {
@@ -186,13 +191,13 @@ fn status_response(code: u16, retry_after: Option<u32>) -> Result<ProxyResponse>
 
 fn forward_body(shared: Arc<ProxyShared>, mut server_body: Incoming, fault: Fault) -> BoxBody<Bytes, std::io::Error> {
     let (mut client, body_to_client) = Channel::new(1);
+    if fault == Fault::EmptyBody {
+        return body_to_client.boxed();
+    }
     tokio::spawn(async move {
         let mut forwarded = 0;
         while let Some(Ok(frame)) = server_body.frame().await {
             let Ok(mut data) = frame.into_data() else { continue };
-            if fault == Fault::EmptyBody {
-                return;
-            }
             while !data.is_empty() {
                 let chunk = match fault {
                     Fault::Throttle { bytes } => {
