@@ -51,8 +51,8 @@ pub struct Record {
     pub basis: Code,
     pub candidates: Vec<Candidate>,
     /// The component that accepted or refused the flow, or that could not be reached: `source`, `source-proxy`,
-    /// `network`, `destination-proxy`, `application`. Null if the component is unknown, or if an older version of
-    /// mesh-tracer wrote the record.
+    /// `network`, `waypoint`, `destination-proxy`, `application`. Null if the component is unknown, or if an older
+    /// version of mesh-tracer wrote the record.
     #[serde(default)]
     pub ended_at: Option<Code>,
     #[serde(default)]

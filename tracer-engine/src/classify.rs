@@ -15,8 +15,10 @@ pub use report::Classification;
 pub(crate) use report::{called_party, chosen_service, connect_outcome, unmatched_syn_record};
 
 use crate::evidence::{CollectContext, Evidence, EvidenceList, awaits_http_answer, collect};
-use crate::flow::{FlowView, HBONE_PORT, LegSocket, SocketRole, is_inbound_passthrough, is_nodes_own_client};
-use crate::mesh::facts::{AmbientCapture, Enrolment};
+use crate::flow::{
+    FlowView, HBONE_PORT, LegSocket, SocketRole, TunnelledEnd, is_inbound_passthrough, is_nodes_own_client,
+};
+use crate::mesh::facts::{AmbientCapture, Enrolment, Pod};
 use crate::mesh::index::Index;
 use crate::net::Ktime;
 use crate::record::Reporter;
@@ -197,6 +199,11 @@ impl Classifier {
         if flow.root.closed_at().is_some() && !flow.root.has_server_payload() {
             let by_server = evidence.iter().any(|piece| matches!(piece, Evidence::EndedUnanswered { .. }));
             evidence.extend(tunnelled::find_end(index, flow, &outcomes, as_of, by_server).map(Evidence::Tunnelled));
+        } else if tunnelled::is_failure_behind_waypoint(&evidence, &outcomes) {
+            // A waypoint also sends requests over connections that are already open. So the absence of a new connection
+            // does not show a denial, and only a refusal counts.
+            let end = tunnelled::find_end(index, flow, &outcomes, as_of, false);
+            evidence.extend(end.filter(|end| *end == TunnelledEnd::Refused).map(Evidence::Tunnelled));
         }
         let destination = flow.root.client.as_ref().map(|client| client.socket.remote.ip);
         let mut hints = DeviationHints::new(index, &evidence, destination, as_of);
@@ -293,6 +300,7 @@ fn reporter(index: &Index, flow: &FlowView<'_>) -> Option<Reporter> {
     match (flow.root.client.as_ref(), flow.root.server.as_ref()) {
         (Some(client), _) => match client.role {
             SocketRole::Proxy if flow.root.ambiguous || flow.is_proxy_internal || client.adopted => None,
+            SocketRole::App if is_tunnel_of_waypoint(index, client) => None,
             SocketRole::App | SocketRole::Proxy => Some(Reporter::Source),
             SocketRole::Local if flow.is_from_tunnel => Some(Reporter::Destination),
             _ => None,
@@ -301,6 +309,7 @@ fn reporter(index: &Index, flow: &FlowView<'_>) -> Option<Reporter> {
             // An HBONE tunnel is not a flow itself. The flows inside it appear as ztunnel's connections to the
             // application.
             SocketRole::Inbound if server.socket.local.port == HBONE_PORT => None,
+            SocketRole::Accepted if server.socket.local.port == HBONE_PORT && is_in_waypoint(index, server) => None,
             SocketRole::Inbound if !server.adopted => Some(Reporter::Destination),
             SocketRole::Accepted if server.adopted && is_behind_ztunnel(index, server) => None,
             SocketRole::Accepted if !is_from_this_node(server.socket.remote.ip) => Some(Reporter::Destination),
@@ -308,6 +317,20 @@ fn reporter(index: &Index, flow: &FlowView<'_>) -> Option<Reporter> {
         },
         (None, None) => None,
     }
+}
+
+/// Returns whether a waypoint has opened this socket as a tunnel to a pod of the mesh. A connect that fails is not a
+/// tunnel: it gets a record, because no other record shows why the waypoint cannot reach the pod.
+fn is_tunnel_of_waypoint(index: &Index, client: &LegSocket) -> bool {
+    let is_in_mesh = |pod: &Arc<Pod>| *pod.enrolment != Enrolment::None;
+    client.socket.remote.port == HBONE_PORT
+        && (client.established_at.is_some() || client.adopted)
+        && is_in_waypoint(index, client)
+        && index.pod_at(client.socket.remote.ip, client.started_at).is_some_and(is_in_mesh)
+}
+
+fn is_in_waypoint(index: &Index, socket: &LegSocket) -> bool {
+    index.pod_at(socket.socket.local.ip, socket.started_at).is_some_and(|pod| pod.is_waypoint())
 }
 
 /// Returns whether this address belongs to a client on this node: a proxy beside the application, or the node itself.

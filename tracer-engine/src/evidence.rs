@@ -64,6 +64,8 @@ pub enum Evidence<'a> {
     },
     /// The destination's proxy accepted the connection: a socket on port 15006 completed the handshake.
     InboundCaptured,
+    /// A waypoint or a sidecar accepted the tunnel on its own port 15008.
+    TunnelAccepted,
     /// The destination's application accepted the connection itself, without a proxy.
     InboundUncaptured,
     /// The destination's proxy connected to the application. `payload` describes the first payload that the proxy sent
@@ -140,6 +142,9 @@ pub enum Responder {
     /// The source's proxy. The response has Envoy's `server` header and no `x-envoy-upstream-service-time`, and the
     /// flow was captured.
     SourceProxy,
+    /// A waypoint, or the destination's proxy. The headers are the same as for `SourceProxy`, but ztunnel captured the
+    /// flow, and ztunnel writes no responses.
+    ProxyAfterZtunnel,
     /// The destination: the application, or the proxy beside it.
     Upstream,
     /// The destination's proxy. The headers are the same as for `SourceProxy`, but the flow was not captured.
@@ -158,6 +163,13 @@ pub enum LocalPayload {
     Other,
     /// The proxy certainly sent nothing: it closed both connections, although the client had sent data.
     Nothing,
+}
+
+impl Responder {
+    /// Returns whether the headers of the response suggest that a proxy wrote it.
+    pub fn is_proxy(self) -> bool {
+        matches!(self, Responder::SourceProxy | Responder::ProxyAfterZtunnel | Responder::DestinationProxy)
+    }
 }
 
 pub type EvidenceList<'a> = SmallVec<[Evidence<'a>; 8]>;
@@ -190,6 +202,7 @@ impl Evidence<'_> {
             | Evidence::ArrivedAt { .. }
             | Evidence::HopAnswer { tls: true }
             | Evidence::InboundCaptured
+            | Evidence::TunnelAccepted
             | Evidence::InboundUncaptured
             | Evidence::HopReset { .. }
             | Evidence::EndedUnanswered { .. }
@@ -246,6 +259,7 @@ impl Evidence<'_> {
                 (K::InboundCaptured, root, format!("arrived at {address}").into())
             }
             Evidence::InboundCaptured => (K::InboundCaptured, L::Inbound, "accepted by the destination's proxy".into()),
+            Evidence::TunnelAccepted => (K::Hbone, L::Upstream, "the tunnel was accepted on this node".into()),
             Evidence::InboundUncaptured => {
                 (K::InboundCaptured, hop_kind(root), "not captured: accepted by the application itself".into())
             }
@@ -348,6 +362,7 @@ fn describe_hop_security(security: &HopSecurity<'_>) -> Cow<'static, str> {
 fn describe_response(from: Responder, head: HttpResponse) -> Cow<'static, str> {
     let sender = match from {
         Responder::SourceProxy => "from the source's proxy",
+        Responder::ProxyAfterZtunnel => "from a waypoint or the destination's proxy",
         Responder::Upstream => "from upstream",
         Responder::DestinationProxy => "from the destination's proxy",
         Responder::Application => "from the application",

@@ -250,13 +250,14 @@ fn describe_condition(index: &Index, call: &Call, outcome: &Outcome, as_of: Ktim
     if has_unknown_bytes(&call.sends) {
         return describe_first_bytes(&outcome.sends);
     }
-    match &outcome.path.hop {
+    match outcome.path.hop.as_ref().filter(|_| !outcome.path.ends_at_waypoint()) {
         Some(Hop { to: HopTarget::OneOf(endpoints), .. }) => {
             let names: Vec<String> =
                 endpoints.iter().map(|address| describe_endpoint(index, *address, as_of)).collect();
             format!("the proxy chooses {}", names.join(" or "))
         }
         Some(Hop { cluster: Some(cluster), .. }) => format!("the request takes the route to {}", cluster.host),
+        Some(_) if outcome.path.by_waypoint => "the waypoint forwards the call".to_owned(),
         Some(_) => "the proxy forwards the bytes unchanged".to_owned(),
         None => match (outcome.reason, outcome.path.proxy_answers) {
             (Reason::NoRoute | Reason::NoVirtualHost, _) => "no route matches".to_owned(),

@@ -20,7 +20,7 @@
 //! | `extensions` | the EnvoyFilters and WasmPlugins that change the configuration of a call |
 //! | `destination_rule` | the traffic policy that a client's proxy applies to a destination |
 //! | `endpoint_controller` | the EndpointSlices that Kubernetes writes for a Service |
-//! | `waypoint` | the waypoint in front of a pod or Service in ambient mode |
+//! | `waypoint` | the waypoint in front of a pod or Service in ambient mode, and its routes and policies |
 //! | `xds` | listeners, routes and clusters that istiod pushes to a proxy (S2 to S6, D2) |
 //!
 //! Many comments end with a name in parentheses, such as `buildDestination`. This is the function or file in Istio's

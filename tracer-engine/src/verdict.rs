@@ -140,12 +140,15 @@ codes! {
         AppTls = "app-tls",
         SourceSniffs = "source-sniffs",
         DestinationSniffs = "destination-sniffs",
+        WaypointSniffs = "waypoint-sniffs",
         HttpCodec = "http-codec",
         /// For `not-http-on-http-port`: HTTP that Envoy's codec rejects.
         InvalidRequest = "invalid-request",
         NoLocalPort = "no-local-port",
         /// For `no-healthy-upstream`: a route leads to a Service, port or subset that does not exist.
         BackendMissing = "backend-missing",
+        /// For `no-healthy-upstream` and `stale-pod-ip`: the client's ztunnel has no working pod of the waypoint.
+        WaypointNotReady = "waypoint-not-ready",
         /// For `refused`: the client's own proxy did not listen.
         SidecarNotReady = "sidecar-not-ready",
         /// For `refused`: kube-proxy rejected the connection.

@@ -18,8 +18,8 @@
 //! | D3 | Does the application accept it? | assumed; the evidence decides | `crate::classify` |
 //!
 //! S2 to S6 describe sources with a sidecar. The modules `ambient` and `gateway` simulate sources that are in ambient
-//! mode or are gateways. The module `hop` turns the end of a path into an outcome. It uses the modules `causes` and
-//! `caveats` for the details.
+//! mode or are gateways. The module `waypoint` simulates a waypoint between ztunnel and the destination (W1 to W4). The
+//! module `hop` turns the end of a path into an outcome. It uses the modules `causes` and `caveats` for the details.
 
 pub mod outcome;
 
@@ -28,6 +28,7 @@ mod source;
 mod first_bytes;
 mod gateway;
 mod ambient;
+mod waypoint;
 mod hop;
 mod destination;
 mod access;

@@ -96,9 +96,11 @@ fn lower_object(object: &Object, installation: &IstioInstallation) -> Result<Opt
         Object::ConfigMap(o) => istio::lower_mesh_config(o, &key.name, values).map(Fact::MeshConfig),
         Object::Deployment(o) => Some(Fact::ControlPlane(kubernetes::lower_control_plane(o, &key.name))),
         Object::PeerAuthentication(o) => Some(Fact::PeerAuthentication(security::lower_peer_authentication(o, values))),
-        Object::RequestAuthentication(o) => security::lower_request_authentication(o).map(Fact::RequestAuthentication),
+        Object::RequestAuthentication(o) => {
+            Some(Fact::RequestAuthentication(security::lower_request_authentication(o)))
+        }
         Object::AuthorizationPolicy(o) => {
-            security::lower_authorization_policy(o, values).map(Fact::AuthorizationPolicy)
+            Some(Fact::AuthorizationPolicy(security::lower_authorization_policy(o, values)))
         }
         Object::HTTPRoute(o) => gateway_api::lower_http_route(o, values).map(Fact::HTTPRoute),
         Object::GRPCRoute(o) => gateway_api::lower_grpc_route(o, values).map(Fact::GRPCRoute),

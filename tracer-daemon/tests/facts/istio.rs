@@ -216,12 +216,26 @@ fn reads_keys_with_line_breaks() {
 }
 
 #[test]
-fn ignores_an_authorization_policy_with_target_refs() {
+fn reads_the_selector_or_the_targets_of_a_policy() {
+    use tracer_engine::mesh::facts::PolicyTarget;
     let policy = |spec| object("security.istio.io", "AuthorizationPolicy", spec);
     let parsed = fact_as!(AuthorizationPolicy, &policy("selector: {matchLabels: {app: es}}, rules: [{from: [{}]}]"));
-    assert_eq!(parsed.selector, Some(labels(&[("app", "es")])));
-    let read = read(&policy("targetRefs: [{kind: Gateway, name: waypoint}]")).expect("readable facts");
-    assert!(read.deltas.iter().any(|delta| matches!(delta, Delta::Remove(Kind::AuthorizationPolicy, _))));
+    assert_eq!((parsed.selector, parsed.targets), (Some(labels(&[("app", "es")])), vec![]));
+    // The second Gateway lacks its API group. The list replaces `targetRef`.
+    let spec = "targetRef: {kind: Service, name: old}, targetRefs: [{kind: Service, name: web}, {group: \
+                gateway.networking.k8s.io, kind: Gateway, name: way}, {kind: Gateway, name: way}]";
+    let expected = [PolicyTarget::Service("web".into()), PolicyTarget::Gateway("way".into()), PolicyTarget::Other];
+    assert_eq!(fact_as!(AuthorizationPolicy, &policy(spec)).targets, expected);
+    let spec = "targetRef: {group: networking.istio.io, kind: ServiceEntry, name: api}";
+    let parsed = fact_as!(RequestAuthentication, &object("security.istio.io", "RequestAuthentication", spec));
+    assert_eq!(parsed.targets, [PolicyTarget::ServiceEntry("api".into())]);
+}
+
+#[test]
+fn reads_the_waypoint_of_a_service_entry() {
+    let entry = "{apiVersion: networking.istio.io/v1, kind: ServiceEntry, spec: {hosts: [a.example]}, metadata: {name: \
+                 a, namespace: shop, labels: {istio.io/use-waypoint: way, istio.io/use-waypoint-namespace: egress}}}";
+    assert_eq!(fact_as!(ServiceEntry, entry).waypoint.as_deref(), Some("egress/way"));
 }
 
 #[test]

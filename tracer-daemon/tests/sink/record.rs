@@ -139,6 +139,7 @@ fn all_codes_are_as_published() {
         Component::Source,
         Component::SourceProxy,
         Component::Network,
+        Component::Waypoint,
         Component::DestinationProxy,
         Component::Application,
     ];

@@ -62,10 +62,14 @@ pub(super) fn from_source(
     let uid = (has_proxy_uid || pod.is_some_and(|pod| is_gateway(pod))).then_some(client.socket.owner.uid);
     let skips_tunnel =
         |to: Endpoint| to.port != HBONE_PORT && index.pod_at(to.ip, as_of).is_some_and(|pod| is_ambient(pod));
+    let is_to_gone_pod = |to: &Endpoint| {
+        to.port == HBONE_PORT && matches!(index.address_owner(to.ip, as_of), AddressOwner::Tombstone(_))
+    };
     let circumstances = Circumstances {
         outdated_ztunnel: pod.is_some_and(|pod| is_ambient(pod)) && upstream.is_some_and(skips_tunnel),
         by_dns_proxy: flow.root.server.as_ref().map(|server| server.role == SocketRole::Dns),
         forwarded_by_node: false,
+        tunnel_to_gone_pod: upstream.filter(is_to_gone_pod).map(|to| to.ip),
     };
     let from = pod.map_or(CallSource::Ip(client.socket.local.ip), |pod| CallSource::Pod(pod.key.clone()));
     Some(Call { from, to: client.socket.remote, sends, uid, request: None, circumstances })
@@ -102,7 +106,7 @@ pub(super) fn from_destination(index: &Index, flow: &FlowView<'_>, evidence: &Ev
     // pods outside ambient mode, `forwarded_by_node` has no effect.
     let forwarded_by_node = matches!(index.address_owner(client_ip, as_of), AddressOwner::Node(_));
     let by_tunnel = flow.is_from_tunnel || port == Some(HBONE_PORT);
-    let circumstances = Circumstances { outdated_ztunnel: !by_tunnel, by_dns_proxy: None, forwarded_by_node };
+    let circumstances = Circumstances { outdated_ztunnel: !by_tunnel, forwarded_by_node, ..Circumstances::default() };
     for to in possible_destinations(index, arrived) {
         for uid in [app_uid].into_iter().chain(proxy_uid.map(Some)) {
             for sends in [&sends].into_iter().chain(&to_cluster_host) {

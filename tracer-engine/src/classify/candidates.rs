@@ -19,6 +19,8 @@ pub(super) enum Deviation {
     None,
     AppNotListening,
     AuthorizationDenied,
+    /// A policy of the waypoint refused the call. The reason is `AuthorizationDenied` or `TokenRefused`.
+    RefusedByWaypoint(Reason),
     /// The application used its own mesh certificate, and the destination accepted it.
     AppMtls,
     /// The application began TLS like a mesh proxy, but had no mesh certificate.
@@ -59,6 +61,12 @@ pub(super) struct DeviationHints {
     denied: bool,
     /// Whether the answer contained the proxy's message `RBAC: access denied`.
     denied_by_message: bool,
+    /// Whether the answer was 401.
+    token_refused: bool,
+    /// Whether the client got no answer, or a proxy's 503. A waypoint gives these results if it cannot connect.
+    may_be_unreached: bool,
+    /// Whether the source's proxy certainly began no connect while the flow was open.
+    no_upstream: bool,
     app_mtls: bool,
     no_payload: bool,
     /// Whether there may be an answer that the probes did not read. If a proxy on the path parses HTTP, this answer may
@@ -104,6 +112,10 @@ impl DeviationHints {
         });
         hints.app_tls = app_tls(evidence);
         hints.destination_answered = evidence.iter().any(is_destination_answer);
+        hints.may_be_unreached = evidence.iter().any(|piece| match piece {
+            Evidence::Response { from, head } => from.is_proxy() && head.status == 503,
+            piece => matches!(piece, Evidence::EndedUnanswered { .. }),
+        });
         for piece in evidence {
             match piece {
                 Evidence::LocalRefused | Evidence::Tunnelled(TunnelledEnd::Refused) => hints.not_listening = true,
@@ -113,7 +125,9 @@ impl DeviationHints {
                 }
                 Evidence::LocalLeg { payload: None | Some(LocalPayload::Nothing) }
                 | Evidence::HopAnswer { tls: true } => hints.denied = true,
-                Evidence::Response { from: Responder::SourceProxy, head } if head.status == 503 => {
+                Evidence::Response { from: Responder::SourceProxy | Responder::ProxyAfterZtunnel, head }
+                    if head.status == 503 =>
+                {
                     hints.not_listening = true;
                     hints.denied = true;
                     if !hop_seen {
@@ -127,6 +141,7 @@ impl DeviationHints {
                     );
                     hints.not_listening |= matches!(head.status, 503 | 504) && may_be_connection_failure;
                     hints.denied |= head.status == 403;
+                    hints.token_refused |= head.status == 401;
                     hints.denied_by_message |= head.body == Some(ResponseBody::AccessDenied);
                     hints.invalid_request |= is_invalid_request_status(head.status);
                 }
@@ -155,6 +170,7 @@ impl DeviationHints {
                     hints.kernel_reason = drop_reason.cloned().or_else(|| errno_name(*error).map(Name::from));
                     hints.connect_failures.push(reason);
                 }
+                Evidence::NoUpstream { .. } => hints.no_upstream = true,
                 Evidence::NoPayload => hints.no_payload = true,
                 Evidence::AppMeshTls { .. } => hints.app_mtls = true,
                 _ => {}
@@ -199,6 +215,9 @@ impl DeviationHints {
         if is_delivered && (self.denied_by_message || (self.denied || may_be_proxy_answer) && has_policy) {
             deviations.push(Deviation::AuthorizationDenied);
         }
+        if path.by_waypoint {
+            self.add_waypoint_deviations(outcome, is_delivered, &mut deviations);
+        }
         if self.app_mtls && sends_mesh_tls(outcome) || self.unread_request && may_send_mesh_tls(outcome) {
             deviations.push(Deviation::AppMtls);
             if path.reaches_envoy() {
@@ -211,13 +230,39 @@ impl DeviationHints {
         if self.invalid_request && (path.http_chain || path.reaches_envoy()) {
             deviations.push(Deviation::InvalidRequest);
         }
+        // If ztunnel began no connect, it used an open tunnel. If the waypoint then ends the call, no connect can fail.
+        let needs_no_connect = self.no_upstream && path.ends_at_waypoint();
         if self.app_refused && path.captured {
             deviations.push(Deviation::ConnectFailed(Reason::Refused));
-        } else if path.hop.is_some() {
+        } else if path.hop.is_some() && !needs_no_connect {
             let failures = self.connect_failures.iter();
             deviations.extend(failures.map(|reason| Deviation::ConnectFailed(connect_failure_at(outcome, *reason))));
         }
         deviations.into_iter().map(|deviation| CandidateOutcome { outcome, deviation }).collect()
+    }
+
+    /// Adds the deviations that only a call through a waypoint can have.
+    fn add_waypoint_deviations(
+        &self,
+        outcome: &Outcome,
+        is_delivered: bool,
+        deviations: &mut SmallVec<[Deviation; 4]>,
+    ) {
+        let may_be_refusal = self.unread_answer && outcome.path.http_chain;
+        for caveat in &outcome.caveats {
+            let Caveat::WaypointPolicy(caveat) = caveat else { continue };
+            let (reason, is_suggested) = match **caveat {
+                Caveat::UnknownToken { .. } => (Reason::TokenRefused, self.token_refused),
+                _ => (Reason::AuthorizationDenied, self.denied),
+            };
+            if (is_suggested || may_be_refusal) && !deviations.contains(&Deviation::RefusedByWaypoint(reason)) {
+                deviations.push(Deviation::RefusedByWaypoint(reason));
+            }
+        }
+        // The waypoint's own connection is not a leg of the flow, so it may have failed without any evidence.
+        if is_delivered && self.may_be_unreached && self.connect_failures.is_empty() {
+            deviations.extend([Reason::Refused, Reason::TimedOut, Reason::Unreachable].map(Deviation::ConnectFailed));
+        }
     }
 
     /// Returns the kernel's reason why this flow got no connection: a drop reason or an errno.
@@ -240,6 +285,9 @@ impl DeviationHints {
             Deviation::None => candidate.outcome.causes.clone(),
             Deviation::NoCertificate => Causes::from_slice(&[Cause::AppTls]),
             Deviation::InvalidRequest => Causes::from_slice(&[Cause::InvalidRequest]),
+            Deviation::ConnectFailed(Reason::StalePodIp) if candidate.outcome.path.by_waypoint => {
+                candidate.outcome.causes.clone()
+            }
             Deviation::ConnectFailed(Reason::Refused) if self.app_refused && candidate.outcome.path.captured => {
                 Causes::from_slice(&[Cause::SidecarNotReady])
             }
@@ -263,14 +311,14 @@ impl CandidateOutcome<'_> {
             Deviation::NoCertificate => Reason::TlsWithoutMeshCertificate,
             Deviation::NoPayload => Reason::NoPayload,
             Deviation::InvalidRequest => Reason::NotHttpOnHttpPort,
-            Deviation::ConnectFailed(reason) => reason,
+            Deviation::RefusedByWaypoint(reason) | Deviation::ConnectFailed(reason) => reason,
         }
     }
 
     fn security(&self) -> Security {
         match self.deviation {
             Deviation::None | Deviation::AppNotListening | Deviation::AuthorizationDenied => self.outcome.security,
-            Deviation::AppMtls => Security::MutualTls,
+            Deviation::AppMtls | Deviation::RefusedByWaypoint(_) => Security::MutualTls,
             Deviation::NoCertificate => Security::AppTls,
             Deviation::NoPayload | Deviation::InvalidRequest | Deviation::ConnectFailed(_) => Security::Unknown,
         }
@@ -345,6 +393,9 @@ pub(super) fn is_invalid_request_status(status: u16) -> bool {
 /// Returns the reason for a failed connect to this outcome's destination. If the destination redirects the SYN to a
 /// proxy, a refusal shows nothing about the application. In that case, the reason `AppNotListening` becomes `Refused`.
 fn connect_failure_at(outcome: &Outcome, reason: Reason) -> Reason {
+    if outcome.path.by_waypoint && outcome.reason == Reason::StalePodIp {
+        return Reason::StalePodIp;
+    }
     let by_proxy = outcome.path.reaches_proxy();
     if reason == Reason::AppNotListening && by_proxy { Reason::Refused } else { reason }
 }
@@ -451,12 +502,17 @@ fn component_of_candidate(candidate: &CandidateOutcome<'_>, evidence: &EvidenceL
         Deviation::None => Some(candidate.outcome.ended_at()),
         Deviation::NoPayload => None,
         Deviation::AppNotListening | Deviation::AppMtls => Some(Component::Application),
+        Deviation::RefusedByWaypoint(_) => Some(Component::Waypoint),
+        Deviation::InvalidRequest if path.http_chain && path.by_waypoint => Some(Component::Waypoint),
         Deviation::InvalidRequest if path.http_chain => Some(Component::SourceProxy),
         Deviation::AuthorizationDenied | Deviation::NoCertificate | Deviation::InvalidRequest => {
             Some(Component::DestinationProxy)
         }
         Deviation::ConnectFailed(reason) => {
-            Some(component_of_failed_connect(reason, evidence, path.captured, path.reaches_proxy()))
+            match component_of_failed_connect(reason, evidence, path.captured, path.reaches_proxy()) {
+                Component::DestinationProxy if path.by_waypoint => Some(Component::Waypoint),
+                component => Some(component),
+            }
         }
     }
 }

@@ -49,6 +49,7 @@ pub(super) fn rules_out(evidence: &Evidence<'_>, candidate: &CandidateOutcome<'_
         // These are inputs of the simulation, or show nothing about the route.
         Evidence::AppSent(_)
         | Evidence::AnswerNotHttp { .. }
+        | Evidence::TunnelAccepted
         | Evidence::SynRetransmitted { .. }
         | Evidence::Dropped { .. }
         | Evidence::Silent
@@ -74,7 +75,9 @@ fn by_upstream_connect(to: Endpoint, candidate: &CandidateOutcome<'_>) -> bool {
 /// client called. If the called address differs from the pod's address `ip`, the candidate stays possible: the called
 /// address may belong to a Service for which kube-proxy chose this pod.
 fn by_arrival(ip: IpAddr, port: Option<u16>, candidate: &CandidateOutcome<'_>) -> bool {
-    let Some(hop) = &candidate.outcome.path.hop else { return true };
+    let path = &candidate.outcome.path;
+    // The connection arrived from the client's own address. A waypoint would have connected from its own address.
+    let Some(hop) = path.hop.as_ref().filter(|_| !path.by_waypoint) else { return true };
     let has_other_port = |to: &Endpoint| port.is_some_and(|port| to.port != port);
     match &hop.to {
         HopTarget::OriginalDst(to) => to.ip == ip && has_other_port(to),
@@ -113,7 +116,8 @@ fn is_refused_without_proxy(candidate: &CandidateOutcome<'_>) -> bool {
 /// terminate mutual TLS of the mesh.
 fn by_hop_answer(tls: bool, candidate: &CandidateOutcome<'_>) -> bool {
     let begins_tls = candidate.outcome.path.hop.as_ref().is_some_and(|hop| hop.begins != HopBytes::AsSent);
-    let not_terminated = candidate.ends_with(ArrivalEnd::MtlsNotTerminated);
+    // A waypoint answers the ClientHello itself, whatever the destination does later.
+    let not_terminated = candidate.ends_with(ArrivalEnd::MtlsNotTerminated) && !candidate.outcome.path.by_waypoint;
     if tls { not_terminated && candidate.outcome.path.reaches_proxy() } else { begins_tls && !not_terminated }
 }
 
@@ -123,6 +127,14 @@ fn by_response(from: Responder, head: HttpResponse, candidate: &CandidateOutcome
     if candidate.outcome.reason == Reason::ToGateway {
         return by_gateway_response(head, candidate);
     }
+    if let Deviation::RefusedByWaypoint(reason) = candidate.deviation {
+        let status = if reason == Reason::TokenRefused { 401 } else { 403 };
+        return head.status != status || !(from.is_proxy() || from == Responder::Unknown);
+    }
+    if path.by_waypoint && from == Responder::ProxyAfterZtunnel && path.http_chain && by_waypoint_body(head, candidate)
+    {
+        return true;
+    }
     let from = match from {
         // An application can also send the header `server: envoy`. If this candidate has no Envoy at the destination,
         // the application must have written the response.
@@ -130,16 +142,16 @@ fn by_response(from: Responder, head: HttpResponse, candidate: &CandidateOutcome
         _ => from,
     };
     if candidate.deviation == Deviation::InvalidRequest {
-        let by_proxy = matches!(from, Responder::SourceProxy | Responder::DestinationProxy);
-        return !(by_proxy && is_invalid_request_status(head.status));
+        return !(from.is_proxy() && is_invalid_request_status(head.status));
     }
     match from {
         // On a TCP chain, the source's proxy does not write HTTP. A response with Envoy's headers must therefore come
         // from the destination's proxy.
-        Responder::SourceProxy if !path.http_chain && path.proxy_answers.is_none() => {
+        Responder::SourceProxy | Responder::ProxyAfterZtunnel if !path.http_chain && path.proxy_answers.is_none() => {
             by_response(Responder::DestinationProxy, head, candidate)
         }
-        Responder::SourceProxy => match (path.proxy_answers, head.status) {
+        // A waypoint answers in the same cases as a sidecar at the source.
+        Responder::SourceProxy | Responder::ProxyAfterZtunnel => match (path.proxy_answers, head.status) {
             (Some(status), _) => !candidate.is_as_simulated() || status != head.status,
             // The source's proxy answers 502 if the destination accepted the request, but did not answer with HTTP.
             // Such a 502 has a body that describes the error. A 502 with an empty body has another origin: the outbound
@@ -162,6 +174,17 @@ fn by_response(from: Responder, head: HttpResponse, candidate: &CandidateOutcome
         }
         Responder::Application => !candidate.is_delivered(),
         Responder::Unknown => false,
+    }
+}
+
+/// Rules out candidates by the body of a waypoint's own response. A waypoint answers 503 both if it has no endpoint,
+/// and if its connection to an endpoint fails. Only the body distinguishes these cases.
+fn by_waypoint_body(head: HttpResponse, candidate: &CandidateOutcome<'_>) -> bool {
+    let has_no_endpoint = candidate.reason() == Reason::NoHealthyUpstream;
+    match head.body {
+        Some(ResponseBody::NoHealthyUpstream) => !has_no_endpoint,
+        Some(ResponseBody::UpstreamConnectError | ResponseBody::UpstreamConnectionFailure) => has_no_endpoint,
+        Some(ResponseBody::AccessDenied | ResponseBody::Other) | None => false,
     }
 }
 
@@ -218,6 +241,8 @@ fn by_answer(tls: bool, http_status: Option<u16>, candidate: &CandidateOutcome<'
             true
         }
         Deviation::AuthorizationDenied => !tls,
+        // On a TCP port, the server's greeting gets through before the waypoint denies the call.
+        Deviation::RefusedByWaypoint(_) => candidate.outcome.sends != ClientBytes::Nothing,
         Deviation::AppMtls | Deviation::NoCertificate => false,
         Deviation::None => match path.arrival.map(|arrival| arrival.end) {
             _ if path.hop.is_none() => true,
@@ -230,7 +255,8 @@ fn by_answer(tls: bool, http_status: Option<u16>, candidate: &CandidateOutcome<'
                 | ArrivalEnd::Stalls
                 | ArrivalEnd::PolicyDenied
                 | ArrivalEnd::AccessDenied
-                | ArrivalEnd::TokenRefused,
+                | ArrivalEnd::TokenRefused
+                | ArrivalEnd::NotForwarded,
             ) => true,
         },
     }
@@ -263,6 +289,10 @@ fn by_local_leg(payload: Option<LocalPayload>, candidate: &CandidateOutcome<'_>)
 /// Rules out candidates by what ztunnel did with the connections in its tunnels. ztunnel connects to the application
 /// only if no policy denies the client.
 fn by_tunnelled_end(end: TunnelledEnd, candidate: &CandidateOutcome<'_>) -> bool {
+    // A waypoint has many clients. If it did not forward this call, ztunnel's connections were for another client.
+    if candidate.outcome.path.ends_at_waypoint() || matches!(candidate.deviation, Deviation::RefusedByWaypoint(_)) {
+        return false;
+    }
     match end {
         TunnelledEnd::Accepted => !matches!(candidate.deviation, Deviation::NoPayload) && !candidate.is_delivered(),
         TunnelledEnd::Refused => candidate.deviation != Deviation::AppNotListening,
@@ -282,7 +312,7 @@ fn by_proxy_refusal(candidate: &CandidateOutcome<'_>) -> bool {
 /// or application.
 fn by_hop_reset(answered_tls: bool, candidate: &CandidateOutcome<'_>) -> bool {
     match candidate.deviation {
-        Deviation::AppNotListening | Deviation::AuthorizationDenied => false,
+        Deviation::AppNotListening | Deviation::AuthorizationDenied | Deviation::RefusedByWaypoint(_) => false,
         Deviation::NoCertificate => !answered_tls,
         Deviation::NoPayload | Deviation::InvalidRequest | Deviation::ConnectFailed(_) | Deviation::AppMtls => true,
         Deviation::None => match candidate.outcome.path.arrival.map(|arrival| arrival.end) {
@@ -291,6 +321,7 @@ fn by_hop_reset(answered_tls: bool, candidate: &CandidateOutcome<'_>) -> bool {
                 ArrivalEnd::PolicyDenied
                 | ArrivalEnd::AccessDenied
                 | ArrivalEnd::TokenRefused
+                | ArrivalEnd::NotForwarded
                 | ArrivalEnd::MtlsNotTerminated
                 | ArrivalEnd::IdentityMismatch,
             ) => false,
@@ -319,9 +350,11 @@ fn by_app_mesh_tls(continued: Option<bool>, candidate: &CandidateOutcome<'_>) ->
 /// Returns whether this candidate excludes any answer from upstream.
 fn is_surely_unanswered(candidate: &CandidateOutcome<'_>) -> bool {
     match candidate.deviation {
-        Deviation::NoPayload | Deviation::InvalidRequest | Deviation::ConnectFailed(_) | Deviation::NoCertificate => {
-            true
-        }
+        Deviation::NoPayload
+        | Deviation::InvalidRequest
+        | Deviation::ConnectFailed(_)
+        | Deviation::NoCertificate
+        | Deviation::RefusedByWaypoint(_) => true,
         Deviation::AppNotListening | Deviation::AuthorizationDenied | Deviation::AppMtls => false,
         Deviation::None => {
             candidate.outcome.path.hop.is_none()

@@ -2,12 +2,15 @@
 //! destination's pod is on this node too, ztunnel's connections to the application show whether the application
 //! accepted the call.
 
+use crate::evidence::{Evidence, EvidenceList, Responder};
 use crate::flow::{FlowView, TunnelledEnd};
 use crate::mesh::facts::Enrolment;
 use crate::mesh::index::Index;
 use crate::net::{Endpoint, Ktime};
+use crate::socket::ResponseBody;
 use crate::walk::outcome::{ArrivalEnd, Caveat, HopBytes, HopTarget, Outcome};
-use smallvec::SmallVec;
+use smallvec::{SmallVec, smallvec};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 /// Returns what ztunnel at the destination did with this flow, if that is certain. `by_server` is set if the server's
@@ -24,9 +27,15 @@ pub(super) fn find_end(
         return None;
     }
     let outcomes = || outcomes.iter().flat_map(|outcomes| outcomes.iter());
-    let ends = outcomes()
-        .flat_map(|outcome| tunnelled_endpoints(index, outcome, as_of))
-        .map(|endpoint| flow.tunnels.end_since(client.socket.local.ip, endpoint?, flow.root.started_at()));
+    let outcomes = || outcomes().filter(|outcome| !outcome.path.ends_at_waypoint());
+    let ends = outcomes().flat_map(|outcome| {
+        let clients = tunnel_clients(outcome, client.socket.local.ip);
+        tunnelled_endpoints(index, outcome, as_of).flat_map(move |endpoint| {
+            let is_same_family = move |ip: &IpAddr| endpoint.is_none_or(|to| to.ip.is_ipv4() == ip.is_ipv4());
+            let clients = clients.clone().into_iter().filter(is_same_family);
+            clients.map(move |ip| flow.tunnels.end_since(ip, endpoint?, flow.root.started_at()))
+        })
+    });
     let ends: SmallVec<[TunnelledEnd; 4]> = ends.collect::<Option<_>>()?;
     let has = |end| ends.contains(&end);
     match (has(TunnelledEnd::Accepted), has(TunnelledEnd::Refused)) {
@@ -39,6 +48,25 @@ pub(super) fn find_end(
         }
         _ => None,
     }
+}
+
+/// Returns the addresses from which the tunnel may reach the destination: that of `client`, or those of its waypoint.
+fn tunnel_clients(outcome: &Outcome, client: IpAddr) -> SmallVec<[IpAddr; 2]> {
+    let Some(hop) = outcome.path.hop.as_ref().filter(|_| outcome.path.by_waypoint) else { return smallvec![client] };
+    hop.via.iter().map(|waypoint| waypoint.ip).collect()
+}
+
+/// Returns whether a waypoint answered that its connection to an endpoint failed. A waypoint sends this same answer
+/// whether the application refused the connection, or a policy of the destination denied it.
+pub(super) fn is_failure_behind_waypoint(evidence: &EvidenceList<'_>, outcomes: &[Arc<[Outcome]>]) -> bool {
+    let is_connect_error = |piece: &Evidence<'_>| match piece {
+        Evidence::Response { from: Responder::ProxyAfterZtunnel, head } => {
+            head.status == 503 && head.body != Some(ResponseBody::NoHealthyUpstream)
+        }
+        _ => false,
+    };
+    let mut outcomes = outcomes.iter().flat_map(|outcomes| outcomes.iter());
+    evidence.iter().any(is_connect_error) && outcomes.all(|outcome| outcome.path.by_waypoint && outcome.path.http_chain)
 }
 
 fn may_be_denied(outcome: &Outcome) -> bool {

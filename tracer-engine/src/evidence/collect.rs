@@ -73,9 +73,12 @@ fn add_upstream<'a>(flow: &FlowView<'a>, absence_counts: bool, evidence: &mut Ev
         }
     }
     if flow.is_captured() && flow.upstream.is_empty() && absence_counts {
-        let by_ztunnel = flow.root.server.as_ref().is_some_and(|server| server.socket.owner.mark == ZTUNNEL_MARK);
-        evidence.push(Evidence::NoUpstream { by_ztunnel });
+        evidence.push(Evidence::NoUpstream { by_ztunnel: is_captured_by_ztunnel(flow) });
     }
+}
+
+fn is_captured_by_ztunnel(flow: &FlowView<'_>) -> bool {
+    flow.root.server.as_ref().is_some_and(|server| server.socket.owner.mark == ZTUNNEL_MARK)
 }
 
 /// Adds the evidence of ztunnel's connection to the application. The destination's node sees no other part of a
@@ -121,6 +124,10 @@ fn add_arrival<'a>(flow: &FlowView<'a>, is_complete: bool, evidence: &mut Eviden
     if let Some(server) = &hop.server {
         match server.role {
             SocketRole::Inbound => evidence.push(Evidence::InboundCaptured),
+            // A waypoint listens on the port of tunnels itself, so it needs no capture.
+            SocketRole::Accepted if flow.is_captured() && server.socket.local.port == HBONE_PORT => {
+                evidence.push(Evidence::TunnelAccepted);
+            }
             SocketRole::Accepted => evidence.push(Evidence::InboundUncaptured),
             _ => {}
         }
@@ -228,6 +235,7 @@ fn responder(flow: &FlowView<'_>, head: HttpResponse) -> Responder {
         (_, Some(true)) => Responder::Upstream,
         // `head.envoy` shows that the response header `server` names Envoy. Envoy sets this header only if it handles
         // the connection as HTTP.
+        (true, Some(false)) if head.envoy && is_captured_by_ztunnel(flow) => Responder::ProxyAfterZtunnel,
         (true, Some(false)) if head.envoy => Responder::SourceProxy,
         (false, Some(false)) if head.envoy => Responder::DestinationProxy,
         (_, Some(false)) => Responder::Application,
@@ -347,9 +355,7 @@ pub fn has_non_http_answer(evidence: &EvidenceList<'_>) -> bool {
         Evidence::Response { from, head } if head.status == 502 => match head.body {
             Some(body) => body == ResponseBody::UpstreamConnectError,
             // An application can also answer 502, so the response counts only if it comes from a proxy.
-            None => {
-                head.empty_body != Some(true) && matches!(from, Responder::SourceProxy | Responder::DestinationProxy)
-            }
+            None => head.empty_body != Some(true) && from.is_proxy(),
         },
         _ => false,
     })

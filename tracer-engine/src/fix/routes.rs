@@ -254,6 +254,7 @@ pub(super) fn declare_in_service_entry(context: &FixContext<'_>) -> Option<Propo
         workload_selector: None,
         export_to: Some(ExportTo::OwnNamespace),
         subject_alt_names: Vec::new(),
+        waypoint: None,
         key,
     };
     let weakens = Some(Weakening::AllowsOutbound { namespace: namespace.clone(), to });

@@ -259,14 +259,19 @@ impl FlowTable {
 
     /// Returns whether ztunnel opened this leg to the application for a client on another node. The connection came
     /// through a tunnel, so this leg is all that this node sees of the connection.
+    ///
+    /// For a call through a waypoint, the leg has the waypoint's address instead of the client's. The client is
+    /// certainly on this node only if all tunnels into the waypoint come from pods of this node.
     pub(super) fn is_from_other_node(&self, leg: &Leg) -> bool {
+        let is_on_this_node = |ip: &IpAddr| self.pods.contains_key(ip);
         leg.client.as_ref().is_some_and(|client| {
             client.role == SocketRole::Local
                 && role::has_ztunnel_mark(&client.socket)
                 && !leg.ambiguous
                 && !client.adopted
                 && client.started_at >= self.limits.proxies_known_from
-                && !self.pods.contains_key(&client.socket.local.ip)
+                && !is_on_this_node(&client.socket.local.ip)
+                && !self.tunnels.has_only_clients(client.socket.local.ip, is_on_this_node)
         })
     }
 

@@ -22,8 +22,8 @@ pub enum TunnelledEnd {
 
 #[derive(Debug, Default)]
 pub struct TunnelTable {
-    /// The source ports of the open tunnels, by the addresses of the client's pod and of the pod on this node.
-    open: FxHashMap<(IpAddr, IpAddr), SmallVec<[u16; 4]>>,
+    /// The source ports of the open tunnels, by the address of the pod on this node and then by the client's address.
+    open: FxHashMap<IpAddr, FxHashMap<IpAddr, SmallVec<[u16; 4]>>>,
     attempts: FxHashMap<(IpAddr, Endpoint), LatestAttempts>,
     /// The time from which the map `attempts` is complete. Earlier attempts may have been removed.
     known_from: Ktime,
@@ -59,24 +59,32 @@ impl TunnelTable {
         if socket.local.port != HBONE_PORT {
             return;
         }
-        let pods = (socket.remote.ip, socket.local.ip);
+        let (client, pod) = (socket.remote.ip, socket.local.ip);
         match event.change {
             SocketChange::Accepted { .. } | SocketChange::Found => {
-                let ports = self.open.entry(pods).or_default();
+                let ports = self.open.entry(pod).or_default().entry(client).or_default();
                 if !ports.contains(&socket.remote.port) && ports.len() < MAX_TUNNELS {
                     ports.push(socket.remote.port);
                 }
             }
             SocketChange::Closed(_) | SocketChange::Gone => {
-                if let Some(ports) = self.open.get_mut(&pods) {
-                    ports.retain(|port| *port != socket.remote.port);
-                    if ports.is_empty() {
-                        self.open.remove(&pods);
-                    }
+                let Some(clients) = self.open.get_mut(&pod) else { return };
+                let Some(ports) = clients.get_mut(&client) else { return };
+                ports.retain(|port| *port != socket.remote.port);
+                if ports.is_empty() {
+                    clients.remove(&client);
+                }
+                if clients.is_empty() {
+                    self.open.remove(&pod);
                 }
             }
             _ => {}
         }
+    }
+
+    /// Returns whether `pod` has open tunnels, and `is_match` is true for the client of each.
+    pub(super) fn has_only_clients(&self, pod: IpAddr, is_match: impl FnMut(&IpAddr) -> bool) -> bool {
+        self.open.get(&pod).is_some_and(|clients| clients.keys().all(is_match))
     }
 
     /// Adds an attempt of ztunnel to connect to the application at `to`, from the address of `client`.
@@ -113,7 +121,10 @@ impl TunnelTable {
         match (accepted >= since, refused >= since, unclear >= since) {
             (true, false, false) => Some(TunnelledEnd::Accepted),
             (false, true, false) => Some(TunnelledEnd::Refused),
-            (false, false, false) => self.open.contains_key(&(client, to.ip)).then_some(TunnelledEnd::NotForwarded),
+            (false, false, false) => {
+                let is_open = self.open.get(&to.ip).is_some_and(|clients| clients.contains_key(&client));
+                is_open.then_some(TunnelledEnd::NotForwarded)
+            }
             _ => None,
         }
     }

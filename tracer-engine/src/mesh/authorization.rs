@@ -18,6 +18,9 @@ pub(crate) struct AccessRequest<'a> {
     /// The identity in the client's mesh certificate. `None`: the client has no such certificate.
     pub(crate) peer: Option<Peer<'a>>,
     pub(crate) source: Option<IpAddr>,
+    /// The proxy is a waypoint. It checks the call on an internal listener, whose connections have no IP address of
+    /// their own. So `ipBlocks` and `source.ip` match no client, but `remoteIpBlocks` and `remote.ip` work as usual.
+    pub(crate) at_waypoint: bool,
     pub(crate) destination: Endpoint,
     /// The server name in the TLS handshake. Empty if there is none.
     pub(crate) sni: Name,
@@ -96,6 +99,7 @@ pub(crate) fn find_policies<'a>(
         .flat_map(|known| index.authorization_policies(known));
     policies
         .map(AsRef::as_ref)
+        .filter(|policy| policy.targets.is_empty())
         .filter(|policy| !policy.dry_run && policy.selector.as_ref().is_none_or(|selector| selector.selects(labels)))
 }
 
@@ -263,12 +267,13 @@ impl RuleEvaluation<'_> {
 
     /// Returns whether an attribute of the call has this value.
     fn value(&self, attribute: &Attribute, value: &str) -> MaybeMatch {
-        let AccessRequest { peer, source, destination, sni, http } = self.request;
+        let AccessRequest { peer, source, at_waypoint, destination, sni, http } = self.request;
         let in_range = |ip: IpAddr| parse_range(value).is_some_and(|range| range.contains(&ip));
         let of_peer = |matches: &dyn Fn(Peer<'_>) -> bool| Some(peer.is_some_and(matches));
         let http = http.as_ref();
         let head = http.and_then(|http| http.head);
         match attribute {
+            Attribute::SourceIp if *at_waypoint => Some(false),
             Attribute::SourceIp => source.map(in_range),
             // Without `X-Forwarded-For`, the proxy uses the address of the connection.
             Attribute::RemoteIp => {

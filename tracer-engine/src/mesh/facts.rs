@@ -30,7 +30,7 @@ pub(crate) use labels::LabelPairs;
 pub use labels::{LabelExpression, LabelOperator, LabelSelector, Labels};
 pub use security::{
     Attribute, AttributeMatch, AuthorizationAction, AuthorizationPolicy, AuthorizationRule, JwtRule, MtlsMode,
-    PeerAuthentication, RequestAuthentication,
+    PeerAuthentication, PolicyTarget, RequestAuthentication,
 };
 
 use crate::net::Name;

@@ -162,7 +162,7 @@ impl RegistryService {
             export_to: entry.export_to.clone(),
             mesh_external: entry.location == ServiceEntryLocation::MeshExternal,
             selector: entry.workload_selector.clone().unwrap_or_default(),
-            waypoint: None,
+            waypoint: entry.waypoint.clone(),
             publish_not_ready: false,
             alias_of: None,
             entry: Some(Box::new(ServiceEntryDetails {

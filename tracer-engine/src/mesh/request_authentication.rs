@@ -39,6 +39,7 @@ pub(crate) fn find_policies<'a>(
         .filter(|known| is_discovered(index, mesh, known))
         .flat_map(|known| index.request_authentications(known))
         .map(AsRef::as_ref)
+        .filter(|policy| policy.targets.is_empty())
         .filter(|policy| policy.selector.as_ref().is_none_or(|selector| selector.selects(labels)))
 }
 

@@ -1,10 +1,18 @@
-//! Waypoints: the proxies in front of pods and Services in ambient mode
-//! (`serviceregistry/kube/controller/ambient/waypoints.go`).
+//! Waypoints: the proxies in front of pods and Services in ambient mode. This module finds the waypoint of an address
+//! (`serviceregistry/ambient/waypoints.go`), and the routes and policies that the waypoint applies
+//! (`networking/core/listener_waypoint.go`).
+//!
+//! A waypoint is defined by a `Gateway`, a kind that mesh-tracer does not read. The waypoint's pods and its Service
+//! take the place of the `Gateway` here, because istiod creates them from it.
 
-use super::facts::{Labels, Pod};
+use super::facts::{L4Match, L4Route, Labels, ObjectKey, Pod, PolicyTarget, RouteDestination};
+use super::gateway_api::{HostRoutes, service_host};
 use super::index::Index;
-use super::registry::RegistryService;
-use crate::net::{Endpoint, Name};
+use super::protocol::{ListenerProtocol, Protocol};
+use super::proxy_scope::{EgressScope, ProxyScope, is_discovered};
+use super::registry::{RegistryPort, RegistryService, ServiceRegistry};
+use super::xds::routes::{self, HttpRequest, PossibleRoute, RouteAction};
+use crate::net::Name;
 use smallvec::SmallVec;
 use std::sync::Arc;
 
@@ -15,64 +23,247 @@ enum TrafficType {
     Service,
 }
 
-/// The waypoint in front of an address.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Waypoint {
-    None,
-    /// The waypoint's name, and the addresses of its pods. ztunnel chooses one of these addresses. The port is 0 here,
-    /// because ztunnel always connects to port 15008 (HBONE).
-    Pods(Name, SmallVec<[Endpoint; 1]>),
-    /// A label requests this waypoint, but none of its pods is known.
-    Unknown(Name),
+/// The waypoint that the label `istio.io/use-waypoint` requests for an address.
+#[derive(Clone, Debug)]
+pub(crate) struct Waypoint<'a> {
+    /// The namespace and name of the waypoint's `Gateway`.
+    pub(crate) key: ObjectKey,
+    pub(crate) state: WaypointState<'a>,
+}
+
+/// Whether a waypoint can take calls.
+#[derive(Clone, Debug)]
+pub(crate) enum WaypointState<'a> {
+    /// The ready pods, at least one. ztunnel chooses one of them.
+    Ready(SmallVec<[&'a Arc<Pod>; 2]>),
+    /// The waypoint exists, but has no ready pod.
+    NotReady,
+    /// The waypoint has neither a pod nor a Service. istiod ignores a label that names no waypoint
+    /// (`fetchWaypointForTarget`).
+    Missing,
+}
+
+/// The configuration of one waypoint.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WaypointScope<'w, 'a> {
+    pub(crate) key: &'w ObjectKey,
+    /// The objects that the waypoint can see.
+    pub(crate) proxy: ProxyScope<'a>,
 }
 
 const USE_WAYPOINT: &str = "istio.io/use-waypoint";
 const USE_WAYPOINT_NAMESPACE: &str = "istio.io/use-waypoint-namespace";
 const WAYPOINT_FOR: &str = "istio.io/waypoint-for";
 const GATEWAY_NAME: &str = "gateway.networking.k8s.io/gateway-name";
+/// The GatewayClass of Istio's waypoints.
+const WAYPOINT_CLASS: &str = "istio-waypoint";
 
-/// Returns the waypoint for connections to the pod's own address. The waypoint's label `istio.io/waypoint-for` must be
-/// `workload` or `all`.
-pub(crate) fn find_pod_waypoint(index: &Index, pod: &Pod) -> Waypoint {
+/// Returns the waypoint for connections to the pod's own address (`fetchWaypointForWorkload`). The waypoint's label
+/// `istio.io/waypoint-for` must be `workload` or `all`. The pod of a gateway or waypoint never has a waypoint.
+pub(crate) fn find_pod_waypoint<'a>(index: &'a Index, pod: &Pod) -> Option<Waypoint<'a>> {
+    find_waypoint(index, requested_by_pod(index, pod)?, TrafficType::Workload)
+}
+
+/// Returns the waypoint for connections to the address of a Service (`fetchWaypointForService`).
+pub(crate) fn find_service_waypoint<'a>(index: &'a Index, service: &RegistryService) -> Option<Waypoint<'a>> {
+    find_waypoint(index, requested_by_service(index, service)?, TrafficType::Service)
+}
+
+fn requested_by_pod(index: &Index, pod: &Pod) -> Option<ObjectKey> {
     let namespace = &pod.key.namespace;
     let requested = requested_by_labels(&pod.labels, namespace).or_else(|| requested_by_namespace(index, namespace));
-    find_waypoint(index, requested, TrafficType::Workload)
+    requested.filter(|key| &*key.name != "none" && pod.labels.get(GATEWAY_NAME).is_none())
 }
 
-/// Returns the waypoint for connections to the address of a Service.
-pub(crate) fn find_service_waypoint(index: &Index, service: &RegistryService) -> Waypoint {
+fn requested_by_service(index: &Index, service: &RegistryService) -> Option<ObjectKey> {
     let namespace = &service.key.namespace;
     let own = service.waypoint.as_ref().map(|waypoint| match waypoint.split_once('/') {
-        Some((namespace, name)) => (name.into(), namespace.into()),
-        None => (waypoint.clone(), namespace.clone()),
+        Some((namespace, name)) => ObjectKey { namespace: namespace.into(), name: name.into() },
+        None => ObjectKey { namespace: namespace.clone(), name: waypoint.clone() },
     });
-    find_waypoint(index, own.or_else(|| requested_by_namespace(index, namespace)), TrafficType::Service)
+    // A waypoint's own Service has the waypoint's name. The label of the namespace does not apply to this Service.
+    own.or_else(|| requested_by_namespace(index, namespace))
+        .filter(|key| &*key.name != "none" && (*key != service.key || service.selector.get(GATEWAY_NAME).is_none()))
 }
 
-fn requested_by_namespace(index: &Index, namespace: &Name) -> Option<(Name, Name)> {
+fn requested_by_namespace(index: &Index, namespace: &Name) -> Option<ObjectKey> {
     requested_by_labels(&index.namespace(namespace)?.labels, namespace)
 }
 
-/// Returns the name and namespace of the waypoint that these labels request.
-fn requested_by_labels(labels: &Labels, namespace: &Name) -> Option<(Name, Name)> {
+/// Returns the waypoint that these labels request. `namespace` is the namespace of the object with the labels.
+fn requested_by_labels(labels: &Labels, namespace: &Name) -> Option<ObjectKey> {
     let name = labels.get(USE_WAYPOINT)?.clone();
-    Some((name, labels.get(USE_WAYPOINT_NAMESPACE).unwrap_or(namespace).clone()))
+    Some(ObjectKey { namespace: labels.get(USE_WAYPOINT_NAMESPACE).unwrap_or(namespace).clone(), name })
 }
 
-fn find_waypoint(index: &Index, requested: Option<(Name, Name)>, traffic: TrafficType) -> Waypoint {
-    let Some((name, namespace)) = requested.filter(|(name, _)| &**name != "none") else { return Waypoint::None };
-    let belongs_to_waypoint = |pod: &&Arc<Pod>| !pod.gone && pod.labels.get(GATEWAY_NAME) == Some(&name);
-    let mut pods = index.pods_in(&namespace).filter(belongs_to_waypoint).peekable();
-    let Some(first) = pods.peek() else { return Waypoint::Unknown(name) };
-    // All pods of a waypoint have the labels of its Gateway, so the first pod is enough.
-    let is_responsible = match first.labels.get(WAYPOINT_FOR).map(|traffic| &**traffic) {
+/// Returns the waypoint `key`, unless it is known not to serve this kind of traffic.
+fn find_waypoint(index: &Index, key: ObjectKey, traffic: TrafficType) -> Option<Waypoint<'_>> {
+    let pods: SmallVec<[_; 2]> = index.pods_in(&key.namespace).filter(|pod| is_pod_of(pod, &key)).collect();
+    let is_ready = |pod: &&Arc<Pod>| pod.ready && !pod.gone && !pod.ips.is_empty();
+    let ready: SmallVec<[_; 2]> = pods.iter().copied().filter(is_ready).collect();
+    // All pods of a waypoint have the labels of its Gateway, so one pod is enough.
+    if ready.first().or(pods.first()).is_some_and(|pod| !serves(pod, traffic)) {
+        return None;
+    }
+    let has_service = || {
+        let services = index.services_named(&service_host(&key));
+        services.iter().any(|service| service.selector.get(GATEWAY_NAME) == Some(&key.name))
+    };
+    let state = if !ready.is_empty() {
+        WaypointState::Ready(ready)
+    } else if !pods.is_empty() || has_service() {
+        WaypointState::NotReady
+    } else {
+        WaypointState::Missing
+    };
+    Some(Waypoint { key, state })
+}
+
+/// Returns whether this pod belongs to the waypoint `key`.
+pub(crate) fn is_pod_of(pod: &Pod, key: &ObjectKey) -> bool {
+    pod.key.namespace == key.namespace && pod.labels.get(GATEWAY_NAME) == Some(&key.name)
+}
+
+/// Returns whether the waypoint with this pod serves this kind of traffic.
+fn serves(pod: &Pod, traffic: TrafficType) -> bool {
+    match pod.labels.get(WAYPOINT_FOR).map(|traffic| &**traffic) {
         Some("all") => true,
         Some("workload") => traffic == TrafficType::Workload,
-        Some("none") => false,
-        _ => traffic == TrafficType::Service,
-    };
-    if !is_responsible {
-        return Waypoint::None;
+        Some("service") | None => traffic == TrafficType::Service,
+        Some(_) => false,
     }
-    Waypoint::Pods(name.clone(), pods.filter_map(|pod| Some(Endpoint::new(*pod.ips.first()?, 0))).collect())
+}
+
+impl<'w, 'a> WaypointScope<'w, 'a> {
+    /// Creates the scope of the waypoint `key`, to which `proxy.proxy` belongs. `Sidecar` objects do not apply to a
+    /// waypoint (`DefaultSidecarScopeForGateway`).
+    pub(crate) fn new(key: &'w ObjectKey, proxy: ProxyScope<'a>) -> Self {
+        Self { key, proxy: ProxyScope { sidecar: None, ..proxy } }
+    }
+
+    /// Returns whether this is the waypoint of the Service.
+    pub(crate) fn serves_service(&self, service: &RegistryService) -> bool {
+        serves(self.proxy.proxy, TrafficType::Service)
+            && requested_by_service(self.proxy.index, service).as_ref() == Some(self.key)
+    }
+
+    /// Returns whether the waypoint waits for the client's first bytes on a TCP port with this number
+    /// (`buildWaypointInternal`).
+    ///
+    /// All Services of a waypoint share one listener. The listener inspects the first bytes by port number, whichever
+    /// Service was called. For example, if one Service names port 9000 `http`, the waypoint also waits on the port
+    /// `tcp` 9000 of another Service. If the waypoint serves any pod, it waits on all ports.
+    pub(crate) fn inspects_tcp_port(&self, number: u16) -> bool {
+        let index = self.proxy.index;
+        let needs_bytes = |port: &RegistryPort| {
+            port.protocol == Protocol::Tls
+                || port.protocol.outbound_listener().is_some_and(|protocol| protocol != ListenerProtocol::Tcp)
+        };
+        let on_port = index.services_on_port(number);
+        let mut services = on_port.into_iter().flat_map(|on_port| on_port.by_namespace.values().flatten());
+        let is_served = |pod: &Arc<Pod>| !pod.gone && requested_by_pod(index, pod).as_ref() == Some(self.key);
+        services.any(|service| service.port(number).is_some_and(needs_bytes) && self.serves_service(service))
+            || serves(self.proxy.proxy, TrafficType::Workload) && index.pods_in(&self.key.namespace).any(is_served)
+    }
+
+    /// Returns the namespaces whose policies can apply to a call (`ListAuthorizationPolicies`). `service` is the called
+    /// Service, or `None` for a call to the address of a pod.
+    pub(crate) fn policy_namespaces(&self, service: Option<&'a RegistryService>) -> SmallVec<[&'a Name; 3]> {
+        let ProxyScope { index, mesh, proxy, .. } = self.proxy;
+        let mut namespaces = SmallVec::new();
+        let of_service = service.map(|service| &service.key.namespace);
+        for namespace in [&mesh.root_namespace, &proxy.key.namespace].into_iter().chain(of_service) {
+            if !namespaces.contains(&namespace) && is_discovered(index, mesh, namespace) {
+                namespaces.push(namespace);
+            }
+        }
+        namespaces
+    }
+
+    /// Returns whether a policy with these `targetRefs` applies to a call (`ShouldAttachPolicy`). A policy without
+    /// `targetRefs` never applies to a waypoint.
+    pub(crate) fn is_target(
+        &self,
+        policy: &ObjectKey,
+        targets: &[PolicyTarget],
+        service: Option<&RegistryService>,
+    ) -> bool {
+        let names = |key: &ObjectKey, name: &Name| key.namespace == policy.namespace && key.name == *name;
+        let names_service = |registry: ServiceRegistry, name: &Name| {
+            service.is_some_and(|service| service.registry == registry && names(&service.key, name))
+        };
+        targets.iter().any(|target| match target {
+            PolicyTarget::Service(name) => names_service(ServiceRegistry::Kubernetes, name),
+            PolicyTarget::ServiceEntry(name) => names_service(ServiceRegistry::ServiceEntry, name),
+            PolicyTarget::Gateway(name) => names(self.key, name),
+            PolicyTarget::GatewayClass(name) => {
+                policy.namespace == self.proxy.mesh.root_namespace && **name == *WAYPOINT_CLASS
+            }
+            PolicyTarget::Other => false,
+        })
+    }
+
+    /// Returns the objects with routes for a Service, in order (`getVirtualServiceForWaypoint`). Only the namespaces of
+    /// the waypoint and of the Service count. So routes in the client's namespace have no effect.
+    fn find_routes(&self, service: &RegistryService) -> Vec<&'a HostRoutes> {
+        let mut found = routes::find_matching_routes(&self.proxy, EgressScope { listener: None }, &service.hostname);
+        found.retain(|routes| [&self.key.namespace, &service.key.namespace].contains(&&routes.key.namespace));
+        found
+    }
+
+    /// Returns the routes that a request to a Service may take, each with its object. The result is empty if the
+    /// Service has only the default route, which leads to its own endpoints.
+    ///
+    /// A sidecar uses the routes of one object. A waypoint tries those of all objects, one object after the other
+    /// (`buildWaypointInboundHTTPRouteConfig`).
+    pub(crate) fn find_http_routes(
+        &self,
+        service: &RegistryService,
+        request: &HttpRequest<'_>,
+    ) -> Vec<(&'a HostRoutes, PossibleRoute<'a>)> {
+        let mut possible: Vec<(&HostRoutes, PossibleRoute<'_>)> = Vec::new();
+        for routes in self.find_routes(service) {
+            if !routes::has_routes(&self.proxy, routes, request.port) {
+                continue;
+            }
+            // The next object gets only the requests that no earlier route matches.
+            let unmatched = possible.pop_if(|(_, last)| matches!(last.action, RouteAction::NotFound));
+            if unmatched.is_none() && !possible.is_empty() {
+                break;
+            }
+            let is_uncertain = unmatched.is_some_and(|(_, last)| last.depends_on_unseen);
+            possible.extend(routes::find_possible_routes(&self.proxy, routes, request).into_iter().map(|route| {
+                (routes, PossibleRoute { depends_on_unseen: route.depends_on_unseen || is_uncertain, ..route })
+            }));
+        }
+        possible
+    }
+
+    /// Returns the route of a TCP connection to a Service, if there is one (`getWaypointTCPRoutes`).
+    ///
+    /// The waypoint does not compare the client's server name. A `tls` route takes all connections if the Service's
+    /// host is the route's only server name. Conditions on the source never match.
+    pub(crate) fn find_tcp_route(
+        &self,
+        service: &RegistryService,
+        port: u16,
+    ) -> Option<(&'a HostRoutes, &'a [RouteDestination])> {
+        let matches_tcp = |matched: &L4Match| {
+            (matched.gateways.is_empty() || matched.gateways.iter().any(|gateway| &**gateway == "mesh"))
+                && matched.port.is_none_or(|own| own == port)
+                && matched.source_labels.is_empty()
+                && matched.source_namespace.is_none()
+        };
+        let matches_tls = |matched: &L4Match| {
+            matches!(&matched.sni_hosts[..], [only] if *only == service.hostname) && matches_tcp(matched)
+        };
+        let found = self.find_routes(service);
+        let first = |list: fn(&'a HostRoutes) -> &'a [L4Route], is_match: &dyn Fn(&L4Match) -> bool| {
+            found.iter().find_map(|routes| {
+                let applies = |route: &&L4Route| route.matches.is_empty() || route.matches.iter().any(is_match);
+                Some((*routes, &list(routes).iter().find(applies)?.route[..]))
+            })
+        };
+        first(|routes| &routes.tls, &matches_tls).or_else(|| first(|routes| &routes.tcp, &matches_tcp))
+    }
 }

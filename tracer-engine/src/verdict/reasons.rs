@@ -40,7 +40,7 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
         "The client connected to a gateway of the mesh, whose routes decide where each request goes."
         "Nothing; the gateway's connection to the pod has a record of its own.",
     FromGateway:
-        "A gateway of the mesh chose this pod by its own routes."
+        "A gateway or waypoint of the mesh chose this pod by its own routes."
         "Nothing: this is the normal route into or out of the mesh.",
     HeadlessTcp:
         "A headless Service declares the port, and the proxy forwarded the bytes as TCP to exactly this pod."
@@ -184,17 +184,20 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
         "The pod became ready after the client's proxy got its last configuration, so the proxy has no route yet and answers 502 under REGISTRY_ONLY."
         "Retry; if it continues, check istiod's push times and the proxy's sync state (`istioctl proxy-status`).",
     NoRoute:
-        "A VirtualService, HTTPRoute or GRPCRoute matches this Host, but none of its routes matches the request, so the client's proxy answered 404."
+        "A VirtualService, HTTPRoute or GRPCRoute matches this Host, but none of its routes matches the request, so the client's proxy or a waypoint answered 404."
         "Add a route without a match at the end, or correct the matches.",
     AnsweredByRoute:
-        "The route for this request is a redirect or a fixed response, or has no destination with a weight, so the client's proxy answered the request itself."
+        "The route for this request is a redirect or a fixed response, or has no destination with a weight, so the client's proxy or a waypoint answered the request itself."
         "If that is not intended, correct that route of the VirtualService or HTTPRoute.",
     NoHealthyUpstream:
-        "The Service that the proxy chose has no ready endpoint, so the client's proxy answered 503."
+        "The Service that the proxy chose has no ready endpoint, so the client's proxy or a waypoint answered 503."
         "Check the Service's EndpointSlices: whether its selector matches pods, and why they are not ready.",
     NoHealthyUpstream / BackendMissing:
-        "A route leads to a Service, port or subset that does not exist, so the client's proxy rejected the call."
+        "A route leads to a Service, port or subset that does not exist, so the client's proxy or a waypoint rejected the call."
         "Correct the destination of that route, or create the Service, port or subset.",
+    NoHealthyUpstream / WaypointNotReady:
+        "The destination has a waypoint, but the waypoint has no ready pod, so the client's ztunnel closed the connection."
+        "Check the pods of the waypoint that the label `istio.io/use-waypoint` names, and why they are not ready.",
     Blackhole:
         "The outbound policy is REGISTRY_ONLY and no route matches this address, so the client's proxy closed the connection."
         "Declare the destination in a Service or ServiceEntry that the client can see, or set ALLOW_ANY in the client's `Sidecar`." Delivered,
@@ -228,6 +231,9 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
     ServerFirstStall / DestinationSniffs:
         "The server sends first, but the connection arrived in plaintext, so the destination's proxy waits for the client's first bytes."
         "Declare the port as `tcp-...` and set its `portLevelMtls` to DISABLE, or use mutual TLS: inject a sidecar into the client, and declare the port as `tcp-...` in a headless Service." Delivered,
+    ServerFirstStall / WaypointSniffs:
+        "The server sends first, but the waypoint waits for the client's first bytes to detect the protocol."
+        "Name the port `tcp-...` in every Service of the waypoint that has this port number, and use a waypoint that serves only Services.",
     ServerFirstStall / HttpCodec:
         "The server sends first, but the Service declares the port as HTTP, so the destination's proxy waits for a request."
         "Name the Service port `tcp-...` or after its protocol, or set its `appProtocol` to `tcp`." Delivered,
@@ -244,7 +250,7 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
         "The destination joined ambient mode after the client's ztunnel got its last configuration, so the client's ztunnel sent plaintext, but the destination requires mutual TLS."
         "Retry; if it continues, check what the client's ztunnel knows of the pod (`istioctl ztunnel-config workloads`).",
     AuthorizationDenied:
-        "An AuthorizationPolicy at the destination denied the client."
+        "An AuthorizationPolicy at the destination or its waypoint denied the client."
         "Allow the client's principal, namespace and port in that AuthorizationPolicy, or correct the client's service account.",
     TokenRefused:
         "The request had a token that a RequestAuthentication of the destination does not accept, so the destination's proxy answered 401."
@@ -282,6 +288,9 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
     StalePodIp:
         "The destination IP belonged to a pod that no longer exists."
         "Make the client resolve the address again: refresh its cached peers or DNS entries, and connect by name instead of IP.",
+    StalePodIp / WaypointNotReady:
+        "The client's ztunnel tried to reach the destination's waypoint at a pod that no longer exists."
+        "Retry; if it continues, check the pods of the waypoint, and what the client's ztunnel knows of them (`istioctl ztunnel-config workloads`).",
     Passthrough:
         "The client's proxy has no route for this address and forwarded the bytes unchanged."
         "If the call needs mutual TLS, declare the port in a headless Service that selects the pod.",

@@ -20,10 +20,10 @@ use std::net::IpAddr;
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(super) struct AccessCheck<'a> {
     pub(super) refusal: Option<Refusal<'a>>,
-    allowed_by: Option<(&'a ObjectKey, usize)>,
-    doubts: Vec<(&'a ObjectKey, AccessDoubt)>,
+    pub(super) allowed_by: Option<(&'a ObjectKey, usize)>,
+    pub(super) doubts: Vec<(&'a ObjectKey, AccessDoubt)>,
     /// A RequestAuthentication that may or may not accept the token.
-    unknown_token: Option<&'a ObjectKey>,
+    pub(super) unknown_token: Option<&'a ObjectKey>,
 }
 
 /// The policy that refuses a call.
@@ -69,6 +69,7 @@ pub(super) fn check<'a, T: Trace>(
     let request = AccessRequest {
         peer: find_peer(context, endpoint.encryption),
         source: find_source_ip(context, endpoint.address.ip),
+        at_waypoint: false,
         destination: Endpoint { ip: endpoint.address.ip.to_canonical(), port: endpoint.address.port },
         sni: find_server_name(path, endpoint.encryption, arrival),
         http: is_http.then_some(HttpAccess { authority: host, head, token }),
@@ -80,7 +81,7 @@ pub(super) fn check<'a, T: Trace>(
 }
 
 /// Combines the decisions in the order of Envoy's filters. The first refusal decides.
-fn combine<'a>(
+pub(super) fn combine<'a>(
     custom: AccessDecision<'a>,
     token: TokenCheck<'a>,
     decision: AccessDecision<'a>,
@@ -135,7 +136,7 @@ pub(super) fn reads_http<T>(
 }
 
 /// Returns the identity in the client's mesh certificate, or `None` if the client sends no such certificate.
-fn find_peer<'a>(context: &CallContext<'a>, encryption: HopEncryption) -> Option<Peer<'a>> {
+pub(super) fn find_peer<'a>(context: &CallContext<'a>, encryption: HopEncryption) -> Option<Peer<'a>> {
     let source = context.source?;
     let has_certificate = matches!(encryption, HopEncryption::MeshTls | HopEncryption::Hbone);
     has_certificate.then(|| Peer {
@@ -146,7 +147,7 @@ fn find_peer<'a>(context: &CallContext<'a>, encryption: HopEncryption) -> Option
 }
 
 /// Returns the client's address. If a pod has an IPv4 and an IPv6 address, the destination's address family decides.
-fn find_source_ip(context: &CallContext<'_>, destination: IpAddr) -> Option<IpAddr> {
+pub(super) fn find_source_ip(context: &CallContext<'_>, destination: IpAddr) -> Option<IpAddr> {
     match (&context.call.from, context.source) {
         (CallSource::Ip(ip), _) => Some(ip.to_canonical()),
         (CallSource::Pod(_), pod) => {
@@ -188,17 +189,17 @@ impl AccessCheck<'_> {
         doubts.chain(token)
     }
 
-    /// Adds a step with the policy that decides, if there is one.
-    pub(super) fn add_step<T: Trace>(&self, trace: &mut T) {
+    /// Adds a step with the policy that decides, if there is one. `at` is the proxy that enforces the policy.
+    pub(super) fn add_step<T: Trace>(&self, at: Component, trace: &mut T) {
         if let Some(refusal) = &self.refusal {
             let what = match refusal {
                 Refusal::Token(_) => "the token of the request is not valid: 401",
                 Refusal::Denied(_) => "its policies deny the call",
             };
-            trace.add_step(Component::DestinationProxy, || what.to_owned(), || refusal);
+            trace.add_step(at, || what.to_owned(), || refusal);
         } else if let Some((policy, rule)) = self.allowed_by {
             trace.add_step(
-                Component::DestinationProxy,
+                at,
                 || "its policies allow the call".to_owned(),
                 || format!("AuthorizationPolicy {policy}, rule {}", rule + 1),
             );

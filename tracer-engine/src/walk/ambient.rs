@@ -3,14 +3,13 @@
 use super::context::{CallContext, SourceCapture, SourcePath, Trace, is_in_mesh};
 use super::destination::ArrivalDecision;
 use super::hop::{self, HopEndpoint, SourceEnd, VisibleTarget};
-use super::outcome::{
-    ArrivalEnd, CallSource, Caveat, ClientBytes, Component, DestinationArrival, MaybeKnown, Outcomes,
-};
+use super::outcome::{ArrivalEnd, CallSource, ClientBytes, Component, DestinationArrival, MaybeKnown, Outcomes};
+use super::waypoint;
 use crate::mesh::facts::{AmbientCapture, Enrolment, MtlsMode, Pod};
 use crate::mesh::index::AddressOwner;
 use crate::mesh::peer_authentication::EffectiveMtlsMode;
 use crate::mesh::registry::{RegistryService, ServiceRegistry, ServiceResolution};
-use crate::mesh::waypoint::{self, Waypoint};
+use crate::mesh::waypoint::{find_pod_waypoint, find_service_waypoint};
 use crate::mesh::xds::client_tls::HopEncryption;
 use crate::verdict::Reason;
 use smallvec::SmallVec;
@@ -23,9 +22,6 @@ const DNS_PORT: u16 = 53;
 struct Upstream<'a> {
     target: VisibleTarget,
     endpoints: Vec<HopEndpoint<'a>>,
-    /// The waypoint in front of the Service or pod. ztunnel sends connections to the waypoint even if the endpoints
-    /// behind it do not accept HBONE.
-    waypoint: Waypoint,
 }
 
 /// Returns whether the mesh's DNS server in the client's pod accepts the connection. This server is part of ztunnel or
@@ -43,7 +39,14 @@ pub(super) fn simulate_source<T: Trace>(context: &CallContext<'_>, mut trace: T,
         || format!("ztunnel captures {}", context.to),
         || "ambient.istio.io/redirection: enabled",
     );
-    let upstream = find_upstream(context);
+    let service = find_service(context);
+    // Only the called address counts. A call to a Service does not pass the waypoint of the chosen pod, and a call to a
+    // pod's address does not pass the waypoint of the pod's Service.
+    let waypoint = match service {
+        Some(service) => find_service_waypoint(context.index, service),
+        None => context.destination_pod().and_then(|pod| find_pod_waypoint(context.index, pod)),
+    };
+    let upstream = find_upstream(context, service);
     let kinds: &[ClientBytes] = &[
         ClientBytes::Nothing,
         ClientBytes::Other,
@@ -52,8 +55,14 @@ pub(super) fn simulate_source<T: Trace>(context: &CallContext<'_>, mut trace: T,
     ];
     let known = std::slice::from_ref(&context.call.sends);
     for sends in if context.call.sends == ClientBytes::Unknown { kinds } else { known } {
-        let path = SourcePath::new(context, sends.clone(), trace.clone(), SourceCapture::Ztunnel);
-        if upstream.endpoints.is_empty() && upstream.waypoint == Waypoint::None {
+        let mut path = SourcePath::new(context, sends.clone(), trace.clone(), SourceCapture::Ztunnel);
+        if let Some(waypoint) = &waypoint {
+            let may_bypass = waypoint::simulate(context, &mut path, waypoint, service, out);
+            if !may_bypass {
+                continue;
+            }
+        }
+        if upstream.endpoints.is_empty() {
             hop::end_at_source(context, path, SourceEnd::closed(Reason::NoHealthyUpstream), out);
         } else {
             connect(context, path, &upstream, out);
@@ -61,19 +70,16 @@ pub(super) fn simulate_source<T: Trace>(context: &CallContext<'_>, mut trace: T,
     }
 }
 
-/// Finds where ztunnel sends the connection. ztunnel first looks for a Service with the destination address, and then
-/// for a pod (`state.rs find_upstream`).
-fn find_upstream<'a>(context: &CallContext<'a>) -> Upstream<'a> {
-    let service = find_service(context).filter(|service| service.resolution != ServiceResolution::Passthrough);
+/// Finds where ztunnel sends a connection that passes no waypoint. `service` is the Service with the destination
+/// address. Without such a Service, ztunnel looks for a pod (`state.rs find_upstream`).
+fn find_upstream<'a>(context: &CallContext<'a>, service: Option<&'a Arc<RegistryService>>) -> Upstream<'a> {
+    let service = service.filter(|service| service.resolution != ServiceResolution::Passthrough);
     let Some(service) = service else {
         let endpoints = hop::destination_endpoints(context, context.to, None);
-        let pod = context.destination_pod();
-        let waypoint = pod.map_or(Waypoint::None, |pod| waypoint::find_pod_waypoint(context.index, pod));
-        return Upstream { target: VisibleTarget::OriginalDst(context.to), endpoints, waypoint };
+        return Upstream { target: VisibleTarget::OriginalDst(context.to), endpoints };
     };
     let known = service.port(context.to.port).map(|port| context.index.endpoints(service, port, context.as_of));
-    let waypoint = waypoint::find_service_waypoint(context.index, service);
-    let (target, mut endpoints) = match known {
+    let (target, endpoints) = match known {
         Some(known) if known.is_empty() && service.resolution == ServiceResolution::Dns => {
             (VisibleTarget::Unknown, vec![HopEndpoint::unknown(context)])
         }
@@ -82,11 +88,7 @@ fn find_upstream<'a>(context: &CallContext<'a>) -> Upstream<'a> {
             (VisibleTarget::Endpoints, ready.map(|endpoint| HopEndpoint::of_service(context, endpoint)).collect())
         }
     };
-    if endpoints.is_empty() && waypoint != Waypoint::None {
-        // The waypoint accepts the connection, and its routes may lead to another Service. So the endpoint is unknown.
-        endpoints.push(HopEndpoint::unknown(context));
-    }
-    Upstream { target, endpoints, waypoint }
+    Upstream { target, endpoints }
 }
 
 /// Returns the Service that has the destination address, or else a ServiceEntry that has it. Among ServiceEntries, one
@@ -101,15 +103,15 @@ fn find_service<'a>(context: &CallContext<'a>) -> Option<&'a Arc<RegistryService
     entries.filter(|service| service.registry == ServiceRegistry::ServiceEntry).min_by_key(is_elsewhere)
 }
 
-/// Connects to the endpoints. ztunnel uses HBONE if there is a waypoint, or if the endpoint accepts HBONE. It connects
-/// to all other endpoints in plaintext.
+/// Connects to the endpoints. ztunnel uses HBONE if the endpoint accepts HBONE. It connects to all other
+/// endpoints in plaintext.
 fn connect<'a, T: Trace>(
     context: &CallContext<'a>,
     mut path: SourcePath<'a, T>,
     upstream: &Upstream<'a>,
     out: &mut Outcomes,
 ) {
-    let Upstream { target, endpoints, waypoint } = upstream;
+    let Upstream { target, endpoints } = upstream;
     if matches!(context.destination, AddressOwner::Tombstone(pod) if is_ambient(pod)) {
         // The address belonged to an ambient pod that was deleted. ztunnel uses HBONE until it learns of the deletion,
         // and connects directly after that. It is unknown whether ztunnel has learned of it yet, so both are possible.
@@ -118,7 +120,7 @@ fn connect<'a, T: Trace>(
     }
     // ztunnel does not know which pods are behind a node port, so it uses plaintext.
     let is_node = matches!(context.destination, AddressOwner::Node(_));
-    let uses_hbone = |endpoint: &HopEndpoint<'_>| *waypoint != Waypoint::None || !is_node && accepts_hbone(endpoint);
+    let uses_hbone = |endpoint: &HopEndpoint<'_>| !is_node && accepts_hbone(endpoint);
     let (hbone, plain): (Vec<_>, Vec<_>) = endpoints.iter().cloned().partition(uses_hbone);
     hop::end_at_endpoints(context, &path, *target, &plain, out);
     if context.call.circumstances.outdated_ztunnel {
@@ -127,19 +129,8 @@ fn connect<'a, T: Trace>(
         return hop::end_at_endpoints(context, &path, *target, &hbone, out);
     }
     path.decisions.delivered_reason = Reason::AmbientHbone;
-    let (target, waypoint) = match waypoint {
-        Waypoint::None => (VisibleTarget::Endpoints, &[][..]),
-        Waypoint::Pods(name, pods) => {
-            path.caveats.push(Caveat::Waypoint(name.clone()));
-            (VisibleTarget::Endpoints, &pods[..])
-        }
-        Waypoint::Unknown(name) => {
-            path.caveats.push(Caveat::Missing(format!("no pod of waypoint {name} is among the facts")));
-            (VisibleTarget::Unknown, &[][..])
-        }
-    };
-    let hbone: Vec<_> = hbone.into_iter().map(|endpoint| endpoint.over_hbone(waypoint)).collect();
-    hop::end_at_endpoints(context, &path, target, &hbone, out);
+    let hbone: Vec<_> = hbone.into_iter().map(HopEndpoint::over_hbone).collect();
+    hop::end_at_endpoints(context, &path, VisibleTarget::Endpoints, &hbone, out);
 }
 
 /// Decides what happens to a connection to an ambient pod. Only HBONE gives the client an identity, so under STRICT,
@@ -182,11 +173,11 @@ fn is_from_own_node(context: &CallContext<'_>, pod: &Pod) -> bool {
 
 /// Returns whether the endpoint accepts HBONE. Pods in ambient mode do, and so do pods with a sidecar and the label
 /// `networking.istio.io/tunnel: http` (`serviceregistry/ambient/workloads.go`).
-fn accepts_hbone(endpoint: &HopEndpoint<'_>) -> bool {
+pub(super) fn accepts_hbone(endpoint: &HopEndpoint<'_>) -> bool {
     let has_hbone_sidecar = |pod: &Pod| pod.accepts_hbone() && matches!(*pod.enrolment, Enrolment::Sidecar(_));
     endpoint.pod.is_some_and(|pod| is_in_mesh(pod) && (is_ambient(pod) || has_hbone_sidecar(pod)))
 }
 
-fn is_ambient(pod: &Pod) -> bool {
+pub(super) fn is_ambient(pod: &Pod) -> bool {
     matches!(*pod.enrolment, Enrolment::Ambient(_))
 }

@@ -165,13 +165,6 @@ fn match_plaintext(
 }
 
 impl ArrivalDecision<'_> {
-    /// Creates the decision for a connection that a waypoint forwards. The waypoint opens a connection of its own,
-    /// which the destination accepts.
-    pub(super) fn behind_waypoint() -> Self {
-        let arrival = DestinationArrival::at_proxy(ArrivalEnd::Delivered);
-        Self { arrival, waits_in_codec: false, mode: None, port: None }
-    }
-
     /// Creates the decision for a connection that no proxy accepts at the destination.
     pub(super) fn without_proxy(end: ArrivalEnd) -> Self {
         Self { arrival: DestinationArrival::at_application(end), waits_in_codec: false, mode: None, port: None }

@@ -2,6 +2,7 @@
 //! facts. The simulation therefore covers only what follows: how the connection is secured, and what the destination's
 //! proxy does with it.
 
+use super::ambient::is_ambient;
 use super::context::{CallContext, ChosenCluster, SourceCapture, SourcePath, Trace};
 use super::first_bytes::possible_payload_kinds;
 use super::hop::{self, HBONE_PORT, HopEndpoint, VisibleTarget};
@@ -39,6 +40,10 @@ pub(super) fn simulate<T: Trace>(context: &CallContext<'_>, gateway: &ObjectKey,
             .map(|endpoint| {
                 let encryption = match endpoint.address.port {
                     HBONE_PORT => HopEncryption::Hbone,
+                    // Like a sidecar, a gateway reaches ambient pods over HBONE (`endpoint_builder.go supportTunnel`).
+                    _ if context.call.uid.is_none() && endpoint.pod.is_some_and(|pod| is_ambient(pod)) => {
+                        HopEncryption::Hbone
+                    }
                     _ if uses_mesh_tls(&endpoint) => HopEncryption::MeshTls,
                     _ => endpoint.encryption,
                 };

@@ -26,10 +26,9 @@ pub(super) const HBONE_PORT: u16 = 15008;
 #[derive(Clone)]
 pub(super) struct HopEndpoint<'a> {
     pub(super) address: Endpoint,
-    /// The addresses of the tunnels or waypoints that lead to this endpoint. The proxy connects to one of them, so the
-    /// source's kernel shows that address instead of `address`.
+    /// The addresses of the tunnels that lead to this endpoint. The proxy connects to one of them, so the source's
+    /// kernel shows that address instead of `address`.
     pub(super) via: SmallVec<[Endpoint; 1]>,
-    pub(super) behind_waypoint: bool,
     pub(super) pod: Option<&'a Arc<Pod>>,
     /// The endpoint is a workload outside of Kubernetes, and a proxy of the mesh runs there.
     pub(super) has_external_proxy: bool,
@@ -92,6 +91,7 @@ pub(super) fn end_at_source<'a, T: Trace>(
         captured: true,
         source_sniffs: path.decisions.inspects,
         http_chain: path.decisions.took_http_chain,
+        by_waypoint: false,
         proxy_answers: status,
         hop: None,
         arrival: None,
@@ -179,6 +179,7 @@ pub(super) fn end_at_dns_proxy<'a, T: Trace>(
         captured: false,
         source_sniffs: false,
         http_chain: false,
+        by_waypoint: false,
         proxy_answers: None,
         hop: Some(hop),
         arrival: Some(arrival),
@@ -248,7 +249,6 @@ fn evaluate_endpoint<'a, T: Trace>(
     }
     let has_external_proxy = || endpoint.has_external_proxy || context.index.has_external_proxy(endpoint.address.ip);
     let mut decision = match endpoint.pod {
-        _ if endpoint.behind_waypoint => ArrivalDecision::behind_waypoint(),
         Some(pod) => destination::simulate(context, pod, endpoint, payload),
         None if encryption == HopEncryption::MeshTls && !has_external_proxy() => {
             ArrivalDecision::without_proxy(ArrivalEnd::MtlsNotTerminated)
@@ -280,6 +280,8 @@ fn evaluate_endpoint<'a, T: Trace>(
         ArrivalEnd::PolicyDenied => Reason::AmbientPolicyDenied,
         ArrivalEnd::AccessDenied => Reason::AuthorizationDenied,
         ArrivalEnd::TokenRefused => Reason::TokenRefused,
+        // Only the module `waypoint` creates this end, and it sets the reason itself.
+        ArrivalEnd::NotForwarded => Reason::NoHealthyUpstream,
     };
     let causes = match (reason, payload) {
         (Reason::NotHttpOnHttpPort, PayloadKind::InvalidHttp) => Causes::from_slice(&[Cause::InvalidRequest]),
@@ -322,7 +324,7 @@ fn build_outcome<'a, T: Trace>(
         VisibleTarget::OriginalDst(address) => (HopTarget::OriginalDst(address), Vec::new()),
         VisibleTarget::Endpoints => {
             let mut via: Vec<Endpoint> = group.iter().flat_map(|endpoint| &endpoint.via).copied().collect();
-            // All endpoints behind one waypoint have the same `via`, so remove the duplicates.
+            // Endpoints that differ only in their port have the same `via`, so remove the duplicates.
             via.sort_unstable();
             via.dedup();
             (HopTarget::OneOf(group.iter().map(|endpoint| endpoint.address).collect()), via)
@@ -331,7 +333,7 @@ fn build_outcome<'a, T: Trace>(
     };
     let hop = Hop { to, via, begins, cluster: cluster.map(ChosenCluster::envoy_cluster) };
     add_hop_steps(context, &mut path, &hop, decision.as_ref(), reason, group[0]);
-    access.add_step(&mut path.trace);
+    access.add_step(Component::DestinationProxy, &mut path.trace);
     caveats::add_caveats(context, &mut path, group.iter().filter_map(|endpoint| endpoint.pod));
     path.caveats.extend(group.iter().filter_map(|endpoint| endpoint.pod).flat_map(|pod| access.caveats(pod)));
     let extensions = extensions::find_caveats(context, &path, group, decision.as_ref());
@@ -341,6 +343,7 @@ fn build_outcome<'a, T: Trace>(
         captured: !matches!(path.decisions.capture, SourceCapture::None(_)),
         source_sniffs: path.decisions.inspects,
         http_chain: path.decisions.took_http_chain,
+        by_waypoint: false,
         proxy_answers: None,
         hop: Some(hop),
         arrival: decision.map(|decision| decision.arrival),
@@ -397,7 +400,7 @@ fn add_hop_steps<T: Trace>(
         ArrivalEnd::MtlsNotTerminated => "no proxy terminates the mesh mTLS",
         ArrivalEnd::IdentityMismatch => "the client's proxy does not accept the pod's certificate for this Service",
         ArrivalEnd::PolicyDenied => "a policy of ztunnel denies it",
-        ArrivalEnd::AccessDenied | ArrivalEnd::TokenRefused => "a filter chain matches",
+        ArrivalEnd::AccessDenied | ArrivalEnd::TokenRefused | ArrivalEnd::NotForwarded => "a filter chain matches",
     };
     if let (true, Some(mode)) = (decision.arrival.captured, decision.mode) {
         let port = || match decision.port {
@@ -414,7 +417,6 @@ fn add_hop_steps<T: Trace>(
             decision.arrival.at,
             || format!("{}: {end}", name()),
             || match endpoint.pod {
-                _ if decision.arrival.captured => "the waypoint opens this connection",
                 Some(pod) if matches!(*pod.enrolment, Enrolment::Gateway) => {
                     "the proxy of a gateway listens on the port itself"
                 }
@@ -439,6 +441,10 @@ impl SourceEnd {
     /// an HTTP request.
     pub(super) fn backend_missing(status: Option<u16>) -> Self {
         Self { reason: Reason::NoHealthyUpstream, cause: Some(Cause::BackendMissing), status }
+    }
+
+    pub(super) fn waypoint_not_ready() -> Self {
+        Self { reason: Reason::NoHealthyUpstream, cause: Some(Cause::WaypointNotReady), status: None }
     }
 
     pub(super) fn closed(reason: Reason) -> Self {
@@ -466,7 +472,6 @@ impl<'a> HopEndpoint<'a> {
         Self {
             address,
             via,
-            behind_waypoint: false,
             pod,
             has_external_proxy: false,
             encryption,
@@ -483,8 +488,8 @@ impl<'a> HopEndpoint<'a> {
         Self::new(Endpoint { ip: endpoint.ip, port: endpoint.port }, pod, None, true)
     }
 
-    /// Creates an endpoint whose address and pod are unknown, because it is behind a waypoint or behind a DNS name that
-    /// ztunnel resolves. The field `address` holds the address that the client called, as a placeholder.
+    /// Creates an endpoint whose address and pod are unknown, because it is behind a DNS name that ztunnel or a
+    /// waypoint resolves. The field `address` holds the address that the client called, as a placeholder.
     pub(super) fn unknown(context: &CallContext<'a>) -> Self {
         Self::new(context.to, None, None, true)
     }
@@ -506,14 +511,9 @@ impl<'a> HopEndpoint<'a> {
         Self { has_external_proxy, ..Self::new(address, pod, Some(choice), accepts) }
     }
 
-    /// Switches to HBONE: through the waypoint if there is one, and otherwise directly to the pod.
-    pub(super) fn over_hbone(self, waypoint: &[Endpoint]) -> Self {
-        let via = if waypoint.is_empty() {
-            hbone_address(self.address)
-        } else {
-            waypoint.iter().flat_map(|address| hbone_address(*address)).collect()
-        };
-        Self { encryption: HopEncryption::Hbone, via, behind_waypoint: !waypoint.is_empty(), ..self }
+    /// Switches to a tunnel to the endpoint's pod.
+    pub(super) fn over_hbone(self) -> Self {
+        Self { encryption: HopEncryption::Hbone, via: hbone_address(self.address), ..self }
     }
 
     /// Returns the endpoint with both addresses that the source's kernel may show: the endpoint's own address, and the

@@ -31,7 +31,8 @@ pub struct Call {
     /// observed flows, because mesh-tracer reads only the Host of their requests.
     ///
     /// Without the head, the simulation follows every route that the request may take, and evaluates no policies. For
-    /// an observed flow, the evidence shows whether a policy denied the call.
+    /// an observed flow, the evidence shows whether a policy denied the call. The exception is a TCP port of a
+    /// waypoint, whose policies need no request.
     pub request: Option<Arc<RequestHead>>,
     pub circumstances: Circumstances,
 }
@@ -48,6 +49,8 @@ pub struct Circumstances {
     /// The client's address belongs to a node, but the node only forwarded the connection, for example from a node
     /// port.
     pub forwarded_by_node: bool,
+    /// ztunnel tried to open a tunnel to this address, whose pod no longer exists.
+    pub tunnel_to_gone_pod: Option<IpAddr>,
 }
 
 /// The client of a call.
@@ -113,6 +116,9 @@ pub struct ExpectedPath {
     /// The connection took the HTTP filter chain (S3). The proxy may then send the request over an upstream connection
     /// that was already open. So this path stays possible even if the kernel shows no new upstream connection.
     pub http_chain: bool,
+    /// The source's ztunnel sends the connection to a waypoint. The fields `http_chain` and `proxy_answers` then
+    /// describe the waypoint instead of the source's proxy.
+    pub by_waypoint: bool,
     /// The HTTP status if the source's proxy itself answers, such as 404, or 301 for a redirect.
     pub proxy_answers: Option<u16>,
     /// The connection that leaves the source (S5, S6). `None` if the source's proxy opens no connection, for example
@@ -204,6 +210,8 @@ pub enum ArrivalEnd {
     AccessDenied,
     /// The proxy answers 401, because a token of the request is not valid.
     TokenRefused,
+    /// A waypoint ends the call itself, and does not forward it. The outcome's reason shows why.
+    NotForwarded,
 }
 
 /// One step of `explain`.
@@ -224,6 +232,7 @@ pub enum Component {
     Source,
     SourceProxy,
     Network,
+    Waypoint,
     DestinationProxy,
     /// The application that is called.
     Application,
@@ -240,8 +249,10 @@ pub enum Caveat {
     Extension { kind: Kind, key: ObjectKey, pod: Name },
     /// The simulation's rules were not tested against this version of the proxy.
     UntestedProxyVersion { pod: Name, version: Name },
-    /// This waypoint forwards the connection by its own routes and policies, which are not simulated.
-    Waypoint(Name),
+    /// The call passes this waypoint. Some of the objects that configure a waypoint are not among the facts.
+    Waypoint(ObjectKey),
+    /// A caveat `AuthorizationPolicy` or `UnknownToken` about a policy of the waypoint, and not of the destination.
+    WaypointPolicy(Box<Caveat>),
     /// The answer depends on a value that cannot be read. Where it can, the simulation tries every valid value in its
     /// place, for example each mTLS mode.
     Unread { object: Name, value: UnreadValue },
@@ -290,7 +301,8 @@ impl DestinationArrival {
             | ArrivalEnd::Stalls
             | ArrivalEnd::PolicyDenied
             | ArrivalEnd::AccessDenied
-            | ArrivalEnd::TokenRefused => Component::DestinationProxy,
+            | ArrivalEnd::TokenRefused
+            | ArrivalEnd::NotForwarded => Component::DestinationProxy,
         };
         Self { captured: true, by_ztunnel: false, end, at }
     }
@@ -302,9 +314,14 @@ impl DestinationArrival {
 }
 
 impl ExpectedPath {
-    /// Returns whether a proxy accepts the connection at the destination.
+    /// Returns whether a proxy accepts the connection that leaves the source: a waypoint, or the destination's proxy.
     pub(crate) fn reaches_proxy(&self) -> bool {
-        self.arrival.is_some_and(|arrival| arrival.captured)
+        self.arrival.is_some_and(|arrival| arrival.captured || self.by_waypoint)
+    }
+
+    /// Returns whether a waypoint ends the call itself.
+    pub(crate) fn ends_at_waypoint(&self) -> bool {
+        self.arrival.is_some_and(|arrival| arrival.end == ArrivalEnd::NotForwarded)
     }
 
     pub(crate) fn reaches_ztunnel(&self) -> bool {
@@ -313,7 +330,7 @@ impl ExpectedPath {
 
     /// Returns whether a proxy that reads TLS and HTTP accepts the connection at the destination.
     pub(crate) fn reaches_envoy(&self) -> bool {
-        self.reaches_proxy() && !self.reaches_ztunnel()
+        self.arrival.is_some_and(|arrival| arrival.captured && !arrival.by_ztunnel)
     }
 }
 
@@ -359,9 +376,10 @@ impl fmt::Display for Caveat {
                     "the proxy of {pod} has version {version}, but the rules were tested with Istio {TESTED_VERSION}"
                 )
             }
-            Caveat::Waypoint(name) => {
-                write!(f, "waypoint {name} forwards the connection: its routes and policies are not simulated")
+            Caveat::Waypoint(key) => {
+                write!(f, "the Gateway, EnvoyFilters and WasmPlugins of waypoint {key} are not simulated")
             }
+            Caveat::WaypointPolicy(caveat) => caveat.fmt(f),
             Caveat::Unread { object, value } => {
                 write!(f, "{object}: {value}; this answer depends on it")
             }
@@ -383,6 +401,7 @@ impl Component {
             Component::Source => "source",
             Component::SourceProxy => "source-proxy",
             Component::Network => "network",
+            Component::Waypoint => "waypoint",
             Component::DestinationProxy => "destination-proxy",
             Component::Application => "application",
         }

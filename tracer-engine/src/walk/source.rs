@@ -83,6 +83,18 @@ pub(super) fn simulate<T: Trace>(context: &CallContext<'_>, mut trace: T, out: &
     }
 }
 
+/// Simulates S5 and S6 for a proxy that has the clusters of a sidecar. `scope` is the proxy's configuration.
+pub(super) fn connect_to_cluster<'a, T: Trace>(
+    context: &CallContext<'a>,
+    scope: ProxyScope<'a>,
+    path: SourcePath<'a, T>,
+    cluster: &OutboundCluster<'a>,
+    delivered_reason: Reason,
+    out: &mut Outcomes,
+) {
+    SourceProxy { context, scope }.connect_to_cluster(path, cluster, delivered_reason, out);
+}
+
 /// The sidecar of the source, with one connection to route.
 struct SourceProxy<'c, 'a> {
     context: &'c CallContext<'a>,

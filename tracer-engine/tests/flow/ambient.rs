@@ -51,7 +51,7 @@ fn accept(lab: &mut Lab, conn: &mut Connection, at: &str, port: u16) {
 }
 
 /// Connects from the application of the pod `from`. The pod's ztunnel accepts the connection.
-fn connect_captured(lab: &mut Lab, from: &str, to: &str) -> Connection {
+pub(crate) fn connect_captured(lab: &mut Lab, from: &str, to: &str) -> Connection {
     let mut app = lab.connect(from, to);
     accept(lab, &mut app, from, 15001);
     app
@@ -59,7 +59,7 @@ fn connect_captured(lab: &mut Lab, from: &str, to: &str) -> Connection {
 
 /// Opens a connection from a ztunnel. `of` is the pod that this ztunnel serves. `from` is the pod whose IP becomes the
 /// connection's source address.
-fn connect_ztunnel(lab: &mut Lab, of: &str, from: &str, to: Endpoint) -> Connection {
+pub(crate) fn connect_ztunnel(lab: &mut Lab, of: &str, from: &str, to: Endpoint) -> Connection {
     let process = Process { ip: lab.app_process(from).ip, ..ztunnel(lab, of) };
     let mut conn = lab.wire.connect(process, to);
     conn.client.owner.mark = ZTUNNEL_MARK;
@@ -102,7 +102,7 @@ fn reasons(records: &[Record]) -> Vec<(u16, Option<Reason>)> {
 
 /// Returns the only flow among the records.
 #[track_caller]
-fn only_flow(records: &[Record]) -> &FlowRecord {
+pub(crate) fn only_flow(records: &[Record]) -> &FlowRecord {
     let [flow] = flows(records)[..] else { panic!("{records:#?}") };
     flow
 }

@@ -417,6 +417,7 @@ impl Cluster {
 
     pub(crate) fn authorization(mut self, policy: &str) -> Self {
         self.facts.push(Fact::AuthorizationPolicy(AuthorizationPolicy {
+            targets: Vec::new(),
             key: key(policy),
             selector: None,
             action: AuthorizationAction::Allow,

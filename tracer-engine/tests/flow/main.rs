@@ -13,4 +13,5 @@ mod late_facts;
 mod lifecycle;
 mod meshes;
 mod properties;
+mod waypoint;
 mod wire;

@@ -1,10 +1,10 @@
 //! Ambient mode: what the ztunnels of the client and of the server do with a connection.
 
 use crate::mesh::{Mesh, addr, call, client_hello, http};
-use tracer_engine::mesh::facts::{AmbientCapture, ClientTlsMode, Enrolment, Fact, MtlsMode, Namespace, Node};
+use tracer_engine::mesh::facts::{AmbientCapture, ClientTlsMode, Enrolment, Fact, MtlsMode, Node};
 use tracer_engine::net::{Endpoint, Ktime};
 use tracer_engine::verdict::{Cause, Reason, Security};
-use tracer_engine::walk::outcome::{Call, Caveat, Circumstances, ClientBytes, HopBytes, HopTarget};
+use tracer_engine::walk::outcome::{Call, Circumstances, ClientBytes, HopBytes, HopTarget};
 use tracer_engine::walk::walk;
 
 fn mesh() -> Mesh {
@@ -80,72 +80,6 @@ fn has_one_reason_for_any_first_bytes() {
     let outcomes = mesh().walk("amb/a-0", "10.0.0.21:7777", ClientBytes::Unknown);
     assert_eq!(outcomes.len(), 4);
     assert!(outcomes.iter().all(|outcome| outcome.reason == Reason::AmbientHbone));
-}
-
-/// A waypoint's label `istio.io/waypoint-for` decides which calls the waypoint serves:
-/// - `workload`: calls to pod addresses
-/// - `all`: calls to pod addresses and to Services
-/// - `none`: no calls
-/// - without the label: calls to Services
-#[test]
-fn uses_a_waypoint_for_its_traffic_type() {
-    let labels = |pairs: &[(&str, &str)]| pairs.iter().map(|(k, v)| ((*k).into(), (*v).into())).collect();
-    for (traffic, for_pod_ip, for_service) in
-        [(Some("workload"), true, false), (Some("all"), true, true), (Some("none"), false, false), (None, false, true)]
-    {
-        let mut mesh = mesh();
-        mesh.upsert(Fact::Namespace(Namespace {
-            name: "amb".into(),
-            labels: labels(&[("istio.io/use-waypoint", "way")]),
-        }));
-        mesh.cluster_ip("amb/b", "10.96.0.7", &[("tcp", 80)], &["amb/b-0"]);
-        mesh.pod_with("amb/way-0", "10.0.0.25", |pod| {
-            pod.enrolment = Enrolment::None.into();
-            let gateway_name = ("gateway.networking.k8s.io/gateway-name", "way");
-            pod.labels = traffic.map_or_else(
-                || labels(&[gateway_name]),
-                |traffic| labels(&[gateway_name, ("istio.io/waypoint-for", traffic)]),
-            );
-        });
-        let via = |to| {
-            let outcome = mesh.walk_one("amb/a-0", to, ClientBytes::Other);
-            let has_caveat = outcome.caveats.contains(&Caveat::Waypoint("way".into()));
-            (addresses(&outcome.path.hop.expect("a hop").via), has_caveat)
-        };
-        let expected =
-            |waypoint| (vec![if waypoint { "10.0.0.25:15008" } else { "10.0.0.21:15008" }.to_owned()], waypoint);
-        assert_eq!(via("10.0.0.21:7777"), expected(for_pod_ip), "{traffic:?}");
-        assert_eq!(via("10.96.0.7:80"), expected(for_service), "{traffic:?}");
-    }
-}
-
-#[test]
-fn a_waypoint_accepts_calls_to_a_service_without_endpoints() {
-    let mut mesh = mesh();
-    mesh.upsert(Fact::Namespace(Namespace {
-        name: "amb".into(),
-        labels: [("istio.io/use-waypoint".into(), "way".into())].into_iter().collect(),
-    }));
-    mesh.cluster_ip("amb/b", "10.96.0.7", &[("tcp", 80)], &[]);
-    let outcome = mesh.walk_one("amb/a-0", "10.96.0.7:80", ClientBytes::Other);
-    assert!(outcome.caveats.iter().any(|caveat| caveat.to_string().contains("waypoint way")), "{outcome:?}");
-}
-
-#[test]
-fn leaves_the_address_of_a_missing_waypoint_unknown() {
-    let mut mesh = mesh();
-    mesh.pod_with("amb/b-0", "10.0.0.21", |pod| {
-        pod.enrolment = Enrolment::Ambient(AmbientCapture::default()).into();
-        pod.labels = [("istio.io/use-waypoint".into(), "way".into())].into_iter().collect();
-    });
-    let outcome = mesh.walk_one("amb/a-0", "10.0.0.21:7777", ClientBytes::Other);
-    assert_eq!((outcome.reason, outcome.path.hop.map(|hop| hop.to)), (Reason::AmbientHbone, Some(HopTarget::Unknown)));
-    assert!(outcome.caveats.iter().any(|caveat| caveat.to_string().contains("waypoint way")), "{:?}", outcome.caveats);
-    mesh.pod_with("amb/b-0", "10.0.0.21", |pod| {
-        pod.enrolment = Enrolment::Ambient(AmbientCapture::default()).into();
-        pod.labels = [("istio.io/use-waypoint".into(), "none".into())].into_iter().collect();
-    });
-    assert_eq!(mesh.walk_one("amb/a-0", "10.0.0.21:7777", ClientBytes::Other).caveats, []);
 }
 
 #[test]

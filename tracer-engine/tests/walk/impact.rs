@@ -212,6 +212,7 @@ fn restores_a_changed_service_entry() {
             workload_selector: None,
             export_to: None,
             subject_alt_names: Vec::new(),
+            waypoint: None,
         })
     };
     mesh.upsert(entry(443));

@@ -342,6 +342,7 @@ fn every_kind() -> Vec<Delta> {
             workload_selector: Some(app_label("x")),
             export_to: None,
             subject_alt_names: Vec::new(),
+            waypoint: None,
         }),
         Fact::Sidecar(Sidecar {
             key: key("app/default"),
@@ -376,7 +377,12 @@ fn every_kind() -> Vec<Delta> {
         Fact::GRPCRoute(gateway_route("app/grpc", GatewayRouteRules::Http(vec![GatewayHttpRule::default()]))),
         Fact::TCPRoute(gateway_route("app/tcp", GatewayRouteRules::Tcp(vec![Vec::new()]))),
         Fact::TLSRoute(gateway_route("app/tls", GatewayRouteRules::Tls { hostnames: Vec::new(), rules: Vec::new() })),
-        Fact::RequestAuthentication(RequestAuthentication { key: key("app/jwt"), selector: None, rules: Vec::new() }),
+        Fact::RequestAuthentication(RequestAuthentication {
+            key: key("app/jwt"),
+            selector: None,
+            targets: Vec::new(),
+            rules: Vec::new(),
+        }),
         Fact::EnvoyFilter(EnvoyFilter { key: key("app/filter"), selector: None, patches: Vec::new() }),
         Fact::WasmPlugin(WasmPlugin {
             key: key("app/wasm"),

@@ -13,3 +13,4 @@ mod reasons;
 mod unknown;
 mod virtual_hosts;
 mod visibility;
+mod waypoint;

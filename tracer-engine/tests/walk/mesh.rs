@@ -236,6 +236,7 @@ impl Mesh {
             workload_selector: None,
             export_to: None,
             subject_alt_names: Vec::new(),
+            waypoint: None,
         };
         change(&mut entry);
         self.upsert(Fact::ServiceEntry(entry))
@@ -391,6 +392,7 @@ pub(crate) fn authorization(name: &str, action: AuthorizationAction, client_name
     Fact::AuthorizationPolicy(AuthorizationPolicy {
         key: key(name),
         selector: None,
+        targets: Vec::new(),
         action,
         dry_run: false,
         rules: vec![AuthorizationRule { from, ..AuthorizationRule::default() }],

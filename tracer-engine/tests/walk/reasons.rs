@@ -3,6 +3,7 @@
 //! `tests/flow/failures.rs` tests the reasons that only observed connections can have.
 
 use crate::mesh::*;
+use crate::waypoint;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tracer_engine::mesh::facts::*;
@@ -260,11 +261,14 @@ const ROWS: &[ReasonRow] = {
             let mut mesh = Mesh::strict();
             headless("http")(&mut mesh);
             let rule = JwtRule { issuer: "shop".into(), audiences: vec![], keys: None, from_headers: vec![], from_params: vec![], from_cookies: vec![], space_delimited_claims: vec![] };
-            mesh.upsert(Fact::RequestAuthentication(RequestAuthentication { key: key("app/jwt"), selector: None, rules: vec![rule] }));
+            mesh.upsert(Fact::RequestAuthentication(RequestAuthentication { key: key("app/jwt"), selector: None, targets: Vec::new(), rules: vec![rule] }));
             let headers = vec![("authorization".into(), "Bearer nonsense".into())];
             let request = RequestHead { headers, ..RequestHead::default() };
             walk(&mesh.index, &Call { request: Some(request.into()), ..call("app/client", POD, http("db")) }, Ktime(2))
         }),
+        (R::ServerFirstStall, Some(C::WaypointSniffs), || waypoint::mesh().walk(waypoint::CLIENT, "10.96.0.7:8000", ClientBytes::Nothing)),
+        (R::NoHealthyUpstream, Some(C::WaypointNotReady), || waypoint::walk_without_ready_pod()[..1].to_vec()),
+        (R::StalePodIp, Some(C::WaypointNotReady), waypoint::walk_to_gone_pod),
         (R::StalePodIp, None, || walk_changed(|m| { m.pod_with("app/old", "10.0.0.7", |p| p.gone = true); }, "10.0.0.7:9000", ClientBytes::Other)),
 
         (R::Passthrough, Some(C::ServiceEntryNone), || walk_changed(|m| { service_entry_none(m); permissive(m); }, POD, ClientBytes::Other)),

@@ -203,6 +203,7 @@ pub(super) fn lower_service_entry(entry: &object::ServiceEntry, values: &mut Val
             .unwrap_or(ServiceEntryLocation::MeshExternal),
         endpoints: spec.endpoints.iter().map(|endpoint| lower_workload_entry(endpoint, values)).collect(),
         workload_selector: spec.workload_selector.as_ref().map(|selector| to_labels(&selector.labels)),
+        waypoint: super::kubernetes::lower_waypoint_label(metadata),
         export_to: parse_export_to(spec.export_to.iter().map(String::as_str), &metadata.namespace),
         subject_alt_names: to_patterns(&spec.subject_alt_names),
     }

@@ -50,12 +50,16 @@ pub(super) fn lower_service(service: &object::Service, values: &mut ValueParser)
         ports,
         selector: to_labels(&spec.selector),
         export_to: parse_export_to(export_to.split(','), &metadata.namespace),
-        waypoint: metadata.labels.get("istio.io/use-waypoint").map(|waypoint| {
-            let namespace = metadata.labels.get("istio.io/use-waypoint-namespace");
-            to_name(&namespace.map_or_else(|| waypoint.clone(), |namespace| format!("{namespace}/{waypoint}")))
-        }),
+        waypoint: lower_waypoint_label(metadata),
         publish_not_ready: spec.publish_not_ready_addresses,
     }
+}
+
+/// Returns the waypoint that the labels of a Service or ServiceEntry request, as `name` or `namespace/name`.
+pub(super) fn lower_waypoint_label(metadata: &object::Metadata) -> Option<Name> {
+    let waypoint = metadata.labels.get("istio.io/use-waypoint")?;
+    let namespace = metadata.labels.get("istio.io/use-waypoint-namespace");
+    Some(to_name(&namespace.map_or_else(|| waypoint.clone(), |namespace| format!("{namespace}/{waypoint}"))))
 }
 
 fn lower_service_kind(spec: &object::ServiceSpec, values: &mut ValueParser) -> ServiceKind {

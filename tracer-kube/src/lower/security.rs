@@ -2,7 +2,9 @@
 
 use super::values::{ValueParser, to_labels, to_name, to_object_key, to_pattern, to_patterns};
 use crate::object::{self, LabelSelector};
-use tracer_engine::mesh::facts::{self, Attribute, AttributeMatch, AuthorizationAction, Labels, MtlsMode};
+use tracer_engine::mesh::facts::{
+    self, Attribute, AttributeMatch, AuthorizationAction, Labels, MtlsMode, PolicyTarget,
+};
 
 pub(super) fn lower_peer_authentication(
     policy: &object::PeerAuthentication,
@@ -38,16 +40,28 @@ pub(super) fn lower_selector(selector: Option<&LabelSelector>) -> Option<Labels>
     selector.map(|selector| to_labels(&selector.match_labels))
 }
 
-/// Returns `None` for a policy with `targetRefs`. Such a policy applies to a waypoint or a gateway, never to a sidecar.
+/// Lowers `targetRefs`, or the older field `targetRef` if the list is empty (`GetTargetRefs`).
+fn lower_targets(
+    single: Option<&object::PolicyTargetReference>,
+    list: &[object::PolicyTargetReference],
+) -> Vec<PolicyTarget> {
+    const GATEWAY_API: &str = "gateway.networking.k8s.io";
+    let lower = |object::PolicyTargetReference { group, kind, name }: &_| match (&**group, &**kind) {
+        ("" | "core", "Service") => PolicyTarget::Service(to_name(name)),
+        ("networking.istio.io", "ServiceEntry") => PolicyTarget::ServiceEntry(to_name(name)),
+        (GATEWAY_API, "Gateway") => PolicyTarget::Gateway(to_name(name)),
+        (GATEWAY_API, "GatewayClass") => PolicyTarget::GatewayClass(to_name(name)),
+        _ => PolicyTarget::Other,
+    };
+    list.iter().chain(single.filter(|_| list.is_empty())).map(lower).collect()
+}
+
 pub(super) fn lower_authorization_policy(
     policy: &object::AuthorizationPolicy,
     values: &mut ValueParser,
-) -> Option<facts::AuthorizationPolicy> {
+) -> facts::AuthorizationPolicy {
     let object::AuthorizationPolicy { metadata, spec } = policy;
     let object::AuthorizationPolicySpec { selector, target_ref, target_refs, action, provider, rules } = spec;
-    if target_ref.is_some() || !target_refs.is_empty() {
-        return None;
-    }
     let action = match &**action {
         "CUSTOM" => Some(AuthorizationAction::Custom { provider: to_name(&provider.name) }),
         action => {
@@ -63,13 +77,14 @@ pub(super) fn lower_authorization_policy(
     // too many calls. So if any value of the spec was skipped, we treat the policy's action as unknown.
     let is_complete = !metadata.unread.iter().any(|value| value.field.starts_with("spec"));
     let action = action.filter(|_| is_complete).unwrap_or(AuthorizationAction::Unknown);
-    Some(facts::AuthorizationPolicy {
+    facts::AuthorizationPolicy {
         key: to_object_key(metadata),
         selector: lower_selector(selector.as_ref()),
+        targets: lower_targets(target_ref.as_ref(), target_refs),
         action,
         dry_run: metadata.annotations.get("istio.io/dry-run") == Some("true"),
         rules: rules.iter().map(lower_rule).collect(),
-    })
+    }
 }
 
 fn lower_rule(rule: &object::AuthorizationRule) -> facts::AuthorizationRule {
@@ -168,20 +183,15 @@ fn parse_attribute(key: &str) -> Attribute {
     }
 }
 
-/// Returns `None` for a policy with `targetRefs`. Such a policy applies to a waypoint or a gateway, never to a sidecar.
-pub(super) fn lower_request_authentication(
-    policy: &object::RequestAuthentication,
-) -> Option<facts::RequestAuthentication> {
+pub(super) fn lower_request_authentication(policy: &object::RequestAuthentication) -> facts::RequestAuthentication {
     let object::RequestAuthentication { metadata, spec } = policy;
     let object::RequestAuthenticationSpec { selector, target_ref, target_refs, jwt_rules } = spec;
-    if target_ref.is_some() || !target_refs.is_empty() {
-        return None;
-    }
-    Some(facts::RequestAuthentication {
+    facts::RequestAuthentication {
         key: to_object_key(metadata),
         selector: lower_selector(selector.as_ref()),
+        targets: lower_targets(target_ref.as_ref(), target_refs),
         rules: jwt_rules.iter().map(lower_jwt_rule).collect(),
-    })
+    }
 }
 
 fn lower_jwt_rule(rule: &object::JwtRule) -> facts::JwtRule {

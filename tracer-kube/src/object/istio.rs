@@ -258,6 +258,7 @@ api_structs! {
         not_values: Vec<String>,
     }
     PolicyTargetReference {
+        group: String,
         kind: String,
         name: String,
     }

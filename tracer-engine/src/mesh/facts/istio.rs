@@ -67,6 +67,8 @@ pub struct ServiceEntry {
     pub workload_selector: Option<Labels>,
     pub export_to: Option<ExportTo>,
     pub subject_alt_names: Vec<Name>,
+    /// The label `istio.io/use-waypoint`, as `name` or `namespace/name`.
+    pub waypoint: Option<Name>,
 }
 
 /// A port of a ServiceEntry or Sidecar.

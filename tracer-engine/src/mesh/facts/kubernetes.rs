@@ -88,6 +88,12 @@ impl Pod {
     pub(crate) fn accepts_hbone(&self) -> bool {
         self.labels.get("networking.istio.io/tunnel").is_some_and(|tunnel| *tunnel == "http")
     }
+
+    /// Returns whether this is a pod of a waypoint that istiod has deployed.
+    pub(crate) fn is_waypoint(&self) -> bool {
+        *self.enrolment == Enrolment::Gateway
+            && self.labels.get("gateway.istio.io/managed").is_some_and(|by| *by == "istio.io-mesh-controller")
+    }
 }
 
 impl From<&str> for PodUid {

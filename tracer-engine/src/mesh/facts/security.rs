@@ -35,11 +35,25 @@ pub struct AuthorizationPolicy {
     /// If `None` or empty, the policy applies to its whole namespace, or to the whole mesh if it is in the root
     /// namespace.
     pub selector: Option<Labels>,
+    /// `targetRefs`. If not empty, the policy applies only to waypoints and gateways, and `selector` is ignored.
+    pub targets: Vec<PolicyTarget>,
     pub action: AuthorizationAction,
     /// The annotation `istio.io/dry-run: "true"`: the policy is not enforced.
     pub dry_run: bool,
     /// One of these must match. If empty, the policy matches nothing.
     pub rules: Vec<AuthorizationRule>,
+}
+
+/// An item of a policy's `targetRefs`: the kind and name of an object. Except for a GatewayClass, the object is in the
+/// policy's namespace.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum PolicyTarget {
+    Service(Name),
+    ServiceEntry(Name),
+    Gateway(Name),
+    GatewayClass(Name),
+    /// An object to which Istio attaches no policy.
+    Other,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -111,6 +125,8 @@ pub struct RequestAuthentication {
     /// If `None` or empty, the policy applies to its whole namespace, or to the whole mesh if it is in the root
     /// namespace.
     pub selector: Option<Labels>,
+    /// `targetRefs`. If not empty, the policy applies only to waypoints and gateways, and `selector` is ignored.
+    pub targets: Vec<PolicyTarget>,
     pub rules: Vec<JwtRule>,
 }
 

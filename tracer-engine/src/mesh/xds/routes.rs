@@ -310,7 +310,7 @@ fn sort_by_precedence<'a>(
 }
 
 /// Returns whether there is an `http` route for this proxy and port (`BuildHTTPRoutesForVirtualService`).
-fn has_routes(scope: &ProxyScope<'_>, routes: &HostRoutes, port: u16) -> bool {
+pub(crate) fn has_routes(scope: &ProxyScope<'_>, routes: &HostRoutes, port: u16) -> bool {
     routes.http.iter().any(|route| {
         route.matches.is_empty() || route.matches.iter().any(|matched| matches_source_and_port(scope, port, matched))
     })
@@ -355,6 +355,10 @@ fn route_actions(route: &HttpRoute) -> impl Iterator<Item = RouteAction<'_>> {
 
 /// Returns whether a match applies to this proxy and port (`sourceMatchHTTP`).
 fn matches_source_and_port(scope: &ProxyScope<'_>, port: u16, matched: &HttpMatch) -> bool {
+    // A waypoint does not know the client's labels, so istiod drops such a match (`waypointInboundRoute`).
+    if !matched.source_labels.is_empty() && scope.proxy.is_waypoint() {
+        return false;
+    }
     let by_source = || {
         matched.source_labels.selects(&scope.proxy.labels)
             && matched.source_namespace.as_ref().is_none_or(|own| *own == scope.proxy.key.namespace)

@@ -115,7 +115,9 @@ function drawPath(flow) {
   if (capture || upstream || endedAt === "source-proxy") boxes.push({ at: "source-proxy", name: proxyName(flow.client), sub: "source", isSeen: true });
   // The network is between the boxes of the source and those of the destination.
   const networkIndex = boxes.length - 0.5;
-  if (inbound || local || endedAt === "destination-proxy" || (hasProxy(flow.server) && flow.class !== "unmeshed")) {
+  if (endedAt === "waypoint") {
+    boxes.push({ at: "waypoint", name: "waypoint", sub: "destination", isSeen: true });
+  } else if (inbound || local || endedAt === "destination-proxy" || (hasProxy(flow.server) && flow.class !== "unmeshed")) {
     boxes.push({ at: "destination-proxy", name: proxyName(flow.server), sub: "destination", isSeen: Boolean(inbound || local) || endedAt === "destination-proxy" });
   }
   boxes.push({ at: "application", name: flow.target, sub: "application", isSeen: flow.ended_at === "application" || flow.class !== "rejected" });
@@ -126,7 +128,7 @@ function drawPath(flow) {
   const legsBetween = (from, to) => {
     if (to.at === "source-proxy") return [capture, app];
     if (to.at === "destination-proxy") return from.at === "source-proxy" ? [inbound, upstream] : [inbound, app];
-    if (from.at === "destination-proxy") return [local];
+    if (from.at === "destination-proxy" || from.at === "waypoint") return [local];
     return from.at === "source-proxy" ? [upstream] : [app];
   };
   // `endIndex` is the index of the box where the flow ended. If the flow ended in the network, the index lies between

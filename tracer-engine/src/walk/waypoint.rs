@@ -1,0 +1,522 @@
+//! A waypoint as a hop between the client's ztunnel and the destination (`docs/classification.md#waypoints`).
+//!
+//! A call through a waypoint has two parts: the tunnel from the client's ztunnel to the waypoint, and the waypoint's
+//! own connection to an endpoint. The second part is simulated as a call whose source is the waypoint's pod. So the
+//! destination sees the identity and the address of the waypoint. `join_parts` makes one outcome of both parts.
+
+use super::access::{self, AccessCheck, Refusal};
+use super::context::{CallContext, ChosenCluster, SourceCapture, SourcePath, Trace};
+use super::first_bytes::sni_of;
+use super::hop::{self, HBONE_PORT, HopEndpoint, SourceEnd, VisibleTarget};
+use super::outcome::{
+    ArrivalEnd, Call, CallSource, Caveat, ClientBytes, Component, DestinationArrival, ExpectedPath, Hop, HopBytes,
+    HopTarget, MaybeKnown, Outcome, Outcomes, Step,
+};
+use super::{ambient, caveats, source};
+use crate::mesh::authorization::{self, AccessDoubt, AccessRequest, HttpAccess};
+use crate::mesh::facts::{ClientTlsMode, ObjectKey, Pod, RouteDestination};
+use crate::mesh::gateway_api::HostRoutes;
+use crate::mesh::index::AddressOwner;
+use crate::mesh::protocol::{ListenerProtocol, Protocol};
+use crate::mesh::proxy_scope::ProxyScope;
+use crate::mesh::registry::{RegistryPort, RegistryService, ServiceRegistry};
+use crate::mesh::request_authentication::{self, TokenCheck};
+use crate::mesh::waypoint::{self, Waypoint, WaypointScope, WaypointState};
+use crate::mesh::xds::client_tls::HopEncryption;
+use crate::mesh::xds::cluster::{ClusterEndpoints, OutboundCluster};
+use crate::mesh::xds::routes::{HttpRequest, RouteAction};
+use crate::net::Endpoint;
+use crate::verdict::{Cause, Causes, Reason, Security};
+use std::sync::Arc;
+
+/// A waypoint, with one connection to forward.
+struct WaypointProxy<'c, 'a> {
+    /// The call as the client made it.
+    client: &'c CallContext<'a>,
+    /// The same call with the waypoint as its source.
+    onward: &'c CallContext<'a>,
+    scope: WaypointScope<'c, 'a>,
+    /// The called Service. `None` if the client called the address of a pod.
+    service: Option<&'a Arc<RegistryService>>,
+}
+
+/// Follows a connection to an address whose labels request `waypoint`. `service` is the Service with that address.
+///
+/// Returns whether the client's ztunnel may bypass the waypoint. If so, the caller continues `path` as if there were no
+/// waypoint.
+pub(super) fn simulate<'a, T: Trace>(
+    context: &CallContext<'a>,
+    path: &mut SourcePath<'a, T>,
+    waypoint: &Waypoint<'a>,
+    service: Option<&'a Arc<RegistryService>>,
+    out: &mut Outcomes,
+) -> bool {
+    let Waypoint { key, state } = waypoint;
+    if let Some(pod) = find_gone_pod(context, key) {
+        out.push(end_at_gone_pod(context, path.clone(), key, pod));
+        return false;
+    }
+    match state {
+        WaypointState::Ready(pods) => {
+            enter_waypoint(context, path.clone(), key, pods, service, out);
+            return false;
+        }
+        // istiod uses a waypoint as soon as its Gateway has an address. The Gateway gets this address with its first
+        // ready pod, and never loses it (`reportGatewayStatus`). The facts do not show whether the waypoint has ever
+        // had a ready pod, so both paths are possible.
+        WaypointState::NotReady => {
+            path.caveats.push(Caveat::Missing(format!(
+                "waypoint {key} has no ready pod: ztunnel closes the connection if the waypoint's Gateway has an \
+                 address in its status, and bypasses the waypoint if not; Gateways are not among the facts"
+            )));
+            let mut closed = path.clone();
+            closed.trace.add_step(
+                Component::SourceProxy,
+                || format!("waypoint {key} has no ready pod: closed"),
+                || "the label istio.io/use-waypoint",
+            );
+            hop::end_at_source(context, closed, SourceEnd::waypoint_not_ready(), out);
+            path.trace.add_step(
+                Component::SourceProxy,
+                || format!("bypasses waypoint {key}"),
+                || "istiod ignores a waypoint that has never had a ready pod",
+            );
+        }
+        WaypointState::Missing => path.caveats.push(Caveat::Missing(format!(
+            "a label requests waypoint {key}, but no pod or Service of it is among the facts; ztunnel bypasses a \
+             waypoint that does not exist"
+        ))),
+    }
+    true
+}
+
+/// Returns the former pod of the waypoint to which ztunnel was seen to connect, if there is one.
+fn find_gone_pod<'a>(context: &CallContext<'a>, waypoint: &ObjectKey) -> Option<(&'a ObjectKey, Endpoint)> {
+    let ip = context.call.circumstances.tunnel_to_gone_pod?;
+    match context.index.address_owner(ip, context.as_of) {
+        AddressOwner::Tombstone(pod) if waypoint::is_pod_of(pod, waypoint) => {
+            Some((&pod.key, Endpoint::new(ip, HBONE_PORT)))
+        }
+        _ => None,
+    }
+}
+
+fn end_at_gone_pod<'a, T: Trace>(
+    context: &CallContext<'a>,
+    mut path: SourcePath<'a, T>,
+    waypoint: &ObjectKey,
+    (pod, tunnel): (&ObjectKey, Endpoint),
+) -> Outcome {
+    caveats::add_caveats(context, &mut path, std::iter::empty());
+    path.trace.add_step(
+        Component::Network,
+        || format!("waypoint {waypoint} cannot be reached at {tunnel}"),
+        || format!("Pod {pod} had this IP and no longer exists"),
+    );
+    let hop = Hop { to: HopTarget::OneOf(vec![tunnel]), via: vec![tunnel], begins: HopBytes::Hbone, cluster: None };
+    let causes = Causes::from_slice(&[Cause::WaypointNotReady]);
+    Outcome { causes, ..uncertain_outcome(path, Reason::StalePodIp, hop, None) }
+}
+
+/// Returns an outcome in which the security of the connection to the destination is unknown.
+fn uncertain_outcome<T: Trace>(
+    path: SourcePath<'_, T>,
+    reason: Reason,
+    hop: Hop,
+    arrival: Option<DestinationArrival>,
+) -> Outcome {
+    let SourcePath { sends, trace, caveats, .. } = path;
+    let path = ExpectedPath {
+        captured: true,
+        source_sniffs: false,
+        http_chain: false,
+        by_waypoint: true,
+        proxy_answers: None,
+        hop: Some(hop),
+        arrival,
+    };
+    let (causes, security) = (Causes::new(), Security::Unknown);
+    Outcome { reason, causes, security, sends, path, steps: trace.into_steps(), caveats }
+}
+
+/// Adds the outcome of a path on which the waypoint's next step is not simulated. The outcome assumes that the waypoint
+/// delivers the call. `why` becomes a caveat.
+fn end_unsimulated<T: Trace>(mut path: SourcePath<'_, T>, why: String, out: &mut Outcomes) {
+    path.caveats.push(Caveat::Missing(why));
+    let hop = Hop { to: HopTarget::Unknown, via: Vec::new(), begins: HopBytes::Hbone, cluster: None };
+    out.push(uncertain_outcome(
+        path,
+        Reason::AmbientHbone,
+        hop,
+        Some(DestinationArrival::at_proxy(ArrivalEnd::Delivered)),
+    ));
+}
+
+/// Follows the tunnel to one of the waypoint's `pods`, and the call from there on.
+fn enter_waypoint<'a, T: Trace>(
+    context: &CallContext<'a>,
+    mut tunnel: SourcePath<'a, T>,
+    key: &ObjectKey,
+    pods: &[&'a Arc<Pod>],
+    service: Option<&'a Arc<RegistryService>>,
+    out: &mut Outcomes,
+) {
+    // All pods of a waypoint have the same identity and configuration, so one pod stands for all.
+    let Some(pod) = pods.first().copied() else { return };
+    let ips = pods.iter().flat_map(|pod| pod.ips.iter());
+    let via: Vec<_> = ips.map(|ip| Endpoint::new(*ip, HBONE_PORT)).collect();
+    tunnel.trace.add_step(
+        Component::SourceProxy,
+        || format!("to waypoint {key}: HBONE"),
+        || "the label istio.io/use-waypoint",
+    );
+    caveats::add_caveats(context, &mut tunnel, std::iter::empty());
+    caveats::add_unread_caveats(context, &mut tunnel, &[], None);
+
+    let call = Call { from: CallSource::Pod(pod.key.clone()), ..context.call.clone() };
+    let onward = CallContext { call: &call, source: Some(pod), caveats: Vec::new(), ..*context };
+    let path = SourcePath::new(&onward, tunnel.sends.clone(), T::default(), SourceCapture::Ztunnel);
+    let mut outcomes = Outcomes::new();
+    if pod.is_waypoint() {
+        tunnel.caveats.push(Caveat::Waypoint(key.clone()));
+        let scope = WaypointScope::new(key, ProxyScope::new(context.index, pod, context.as_of));
+        WaypointProxy { client: context, onward: &onward, scope, service }.choose_filter_chain(path, &mut outcomes);
+    } else {
+        let why = format!("waypoint {key} is not Istio's own proxy: its routes and policies are not simulated");
+        end_unsimulated(path, why, &mut outcomes);
+    }
+    out.extend(outcomes.into_iter().map(|outcome| join_parts(&tunnel, &via, outcome)));
+}
+
+/// Joins the client's path to the waypoint with an outcome of the waypoint's own call. `via` has the addresses of the
+/// waypoint.
+///
+/// In `onward`, the waypoint is the source's proxy. In the result, the client's ztunnel has this role.
+fn join_parts<T: Trace>(tunnel: &SourcePath<'_, T>, via: &[Endpoint], onward: Outcome) -> Outcome {
+    let Outcome { reason, causes, security, sends, path, steps: onward_steps, caveats: onward_caveats } = onward;
+    let rename = |at| if at == Component::SourceProxy { Component::Waypoint } else { at };
+    let mut steps = tunnel.trace.clone().into_steps();
+    steps.extend(onward_steps.into_iter().map(|step| Step { at: rename(step.at), ..step }));
+    let mut caveats = tunnel.caveats.clone();
+    caveats.extend(onward_caveats.into_iter().filter(|caveat| !tunnel.caveats.contains(caveat)));
+    let (to, arrival, security) = if let Some(hop) = path.hop {
+        // The tunnel to the waypoint always has mutual TLS. So the call is as secure as the waypoint's own connection.
+        (hop.to, path.arrival.map(|arrival| DestinationArrival { at: rename(arrival.at), ..arrival }), security)
+    } else {
+        let arrival =
+            DestinationArrival { at: Component::Waypoint, ..DestinationArrival::at_proxy(ArrivalEnd::NotForwarded) };
+        (HopTarget::OneOf(via.to_vec()), Some(arrival), Security::MutualTls)
+    };
+    let hop = Some(Hop { to, via: via.to_vec(), begins: HopBytes::Hbone, cluster: None });
+    let path = ExpectedPath { by_waypoint: true, hop, arrival, ..path };
+    Outcome { reason, causes, security, sends, path, steps, caveats }
+}
+
+impl<'a> WaypointProxy<'_, 'a> {
+    /// W1: finds the filter chain for the called address and the first bytes (`buildWaypointInternal`).
+    fn choose_filter_chain<T: Trace>(&self, mut path: SourcePath<'a, T>, out: &mut Outcomes) {
+        let (to, key) = (self.onward.to, self.scope.key);
+        let port = self.service.and_then(|service| service.port(to.port));
+        let protocol = match self.service {
+            Some(_) => port.and_then(|port| port.protocol.outbound_listener()),
+            None => Some(ListenerProtocol::Auto),
+        };
+        let mut add_step = |what: &str| {
+            let because = || match self.service {
+                Some(service) => service.display_name(),
+                None => "a waypoint detects the protocol of calls to a pod's address".to_owned(),
+            };
+            path.trace.add_step(Component::SourceProxy, || format!("{key}, port {}: {what}", to.port), because);
+        };
+        let (what, end) = match (protocol, &path.sends) {
+            (None, _) => ("no filter chain matches, closed", SourceEnd::closed(Reason::NoHealthyUpstream)),
+            (Some(ListenerProtocol::Http), ClientBytes::Nothing) => {
+                ("the HTTP codec waits for a request", SourceEnd::stalled(Cause::HttpCodec))
+            }
+            (Some(protocol), ClientBytes::Nothing)
+                if protocol == ListenerProtocol::Auto || self.scope.inspects_tcp_port(to.port) =>
+            {
+                ("waits for the client's first bytes", SourceEnd::stalled(Cause::WaypointSniffs))
+            }
+            (Some(ListenerProtocol::Http | ListenerProtocol::Auto), sends) if sends.is_invalid_request() => {
+                ("no valid Host, the waypoint answers 400", SourceEnd::invalid_request())
+            }
+            (Some(ListenerProtocol::Http), ClientBytes::Tls { .. }) => {
+                ("not HTTP, the waypoint answers 400", SourceEnd::answered(Reason::TlsToHttpPort, 400))
+            }
+            (Some(ListenerProtocol::Http), ClientBytes::Other) => {
+                ("not HTTP, the waypoint answers 400", SourceEnd::answered(Reason::NotHttpOnHttpPort, 400))
+            }
+            (Some(protocol), sends) => {
+                let is_http = protocol != ListenerProtocol::Tcp && matches!(sends, ClientBytes::Http { .. });
+                add_step(if is_http { "handled as HTTP" } else { "handled as TCP" });
+                path.decisions.took_http_chain = is_http;
+                return self.apply_policies(path, port, out);
+            }
+        };
+        add_step(what);
+        hop::end_at_source(self.onward, path, end, out);
+    }
+
+    /// W2: applies the policies with `targetRefs`, and routes the call if they allow it.
+    fn apply_policies<T: Trace>(
+        &self,
+        mut path: SourcePath<'a, T>,
+        port: Option<&'a RegistryPort>,
+        out: &mut Outcomes,
+    ) {
+        let check = self.check_access(&path, port);
+        check.add_step(Component::SourceProxy, &mut path.trace);
+        let doubts = check.caveats(self.scope.proxy.proxy);
+        path.caveats.extend(doubts.map(|doubt| Caveat::WaypointPolicy(Box::new(doubt))));
+        let end = match (check.refusal, self.service.zip(port)) {
+            (Some(Refusal::Token(_)), _) => SourceEnd::answered(Reason::TokenRefused, 401),
+            (Some(Refusal::Denied(_)), _) => reject(&path, Reason::AuthorizationDenied, 403),
+            (None, None) => return self.connect_to_pod(path, out),
+            (None, Some((service, port))) if path.decisions.took_http_chain => {
+                return self.route_request(path, service, port, out);
+            }
+            (None, Some((service, port))) => return self.route_connection(path, service, port, out),
+        };
+        hop::end_at_source(self.onward, path, end, out);
+    }
+
+    /// Evaluates the waypoint's policies. They see the identity of the client, and the address that the client called.
+    /// So a condition on the port means the Service's port, and not the target port.
+    fn check_access<T>(&self, path: &SourcePath<'a, T>, port: Option<&RegistryPort>) -> AccessCheck<'a> {
+        let (client, scope) = (self.client, &self.scope);
+        let (index, mesh) = (client.index, scope.proxy.mesh);
+        let service = self.service.map(AsRef::as_ref);
+        let namespaces = scope.policy_namespaces(service);
+        let policies = namespaces.iter().flat_map(|namespace| index.authorization_policies(namespace));
+        let policies =
+            policies.filter(|policy| !policy.dry_run && scope.is_target(&policy.key, &policy.targets, service));
+        let policies: Vec<_> = policies.map(AsRef::as_ref).collect();
+        let rules = namespaces.iter().flat_map(|namespace| index.request_authentications(namespace));
+        let mut rules = rules.map(AsRef::as_ref).filter(|rule| scope.is_target(&rule.key, &rule.targets, service));
+        let head = client.call.request.as_deref();
+        let (token, http) = match (path.decisions.took_http_chain, head) {
+            (false, _) => (TokenCheck::None, None),
+            (true, Some(head)) => {
+                let token = request_authentication::check_tokens(rules, head);
+                (token, Some(HttpAccess { authority: host_of(&path.sends), head: Some(head), token }))
+            }
+            // The request of an observed flow is unknown. The waypoint's answer shows whether a policy refused it.
+            (true, None) => {
+                return AccessCheck {
+                    doubts: policies.iter().map(|policy| (&policy.key, AccessDoubt::NotEvaluated)).collect(),
+                    unknown_token: rules.next().map(|rule| &rule.key),
+                    ..AccessCheck::default()
+                };
+            }
+        };
+        let reads_server_name = port.is_some_and(|port| port.protocol == Protocol::Tls);
+        let request = AccessRequest {
+            peer: access::find_peer(client, HopEncryption::Hbone),
+            source: access::find_source_ip(client, client.to.ip),
+            at_waypoint: true,
+            destination: client.to,
+            sni: sni_of(&path.sends).filter(|_| reads_server_name).unwrap_or_default(),
+            http,
+        };
+        let allows_several = scope.proxy.control_plane().allows_several_providers;
+        let custom = authorization::check_custom(index, mesh, &policies, &request, allows_several);
+        let decision = authorization::check_access(mesh, &policies, &request);
+        access::combine(custom, token, decision, path.sends == ClientBytes::Nothing)
+    }
+
+    /// W3: follows every route that a request to a Service may take. The Host does not select the Service, because the
+    /// called address has already done so.
+    fn route_request<T: Trace>(
+        &self,
+        path: SourcePath<'a, T>,
+        service: &'a Arc<RegistryService>,
+        port: &'a RegistryPort,
+        out: &mut Outcomes,
+    ) {
+        let head = self.onward.call.request.as_deref();
+        let request = HttpRequest { port: port.number, authority: host_of(&path.sends), head };
+        let possible = self.scope.find_http_routes(service, &request);
+        if possible.is_empty() {
+            return self.follow_default_route(path, service, port, out);
+        }
+        for (routes, route) in possible {
+            let mut path = path.clone();
+            (path.decisions.routes, path.decisions.rewrites) = (Some(routes), route.rewrites);
+            path.caveats
+                .extend(route.depends_on_unseen.then(|| Caveat::UnseenMatch { routes: routes.to_string().into() }));
+            let (what, reason, status) = match route.action {
+                RouteAction::Forward(destination) => {
+                    self.follow_route(path, routes, destination, out);
+                    continue;
+                }
+                RouteAction::Respond(status) => ("the waypoint itself answers", Reason::AnsweredByRoute, status),
+                RouteAction::NotFound => ("no route matches, the waypoint answers", Reason::NoRoute, 404),
+            };
+            path.trace.add_step(Component::SourceProxy, || format!("{what} {status}"), || routes);
+            hop::end_at_source(self.onward, path, SourceEnd::answered(reason, status), out);
+        }
+    }
+
+    /// W3: follows the route of a TCP connection to a Service (`buildWaypointNetworkFilters`).
+    fn route_connection<T: Trace>(
+        &self,
+        mut path: SourcePath<'a, T>,
+        service: &'a Arc<RegistryService>,
+        port: &'a RegistryPort,
+        out: &mut Outcomes,
+    ) {
+        let route = self.scope.find_tcp_route(service, port.number);
+        let Some((routes, destinations)) = route.filter(|(_, destinations)| !destinations.is_empty()) else {
+            return self.follow_default_route(path, service, port, out);
+        };
+        path.decisions.routes = Some(routes);
+        for destination in destinations.iter().filter(|destination| destinations.len() == 1 || destination.weight > 0) {
+            self.follow_route(path.clone(), routes, destination, out);
+        }
+    }
+
+    fn follow_default_route<T: Trace>(
+        &self,
+        path: SourcePath<'a, T>,
+        service: &'a Arc<RegistryService>,
+        port: &'a RegistryPort,
+        out: &mut Outcomes,
+    ) {
+        if let Some(cluster) = OutboundCluster::for_service(&self.scope.proxy, service, port) {
+            return self.connect_to_cluster(path, &cluster, out);
+        }
+        let status = path.decisions.took_http_chain.then_some(503);
+        hop::end_at_source(self.onward, path, SourceEnd::backend_missing(status), out);
+    }
+
+    /// Follows a route to one of its destinations (`getWaypointDestinationCluster`).
+    fn follow_route<T: Trace>(
+        &self,
+        mut path: SourcePath<'a, T>,
+        routes: &HostRoutes,
+        destination: &RouteDestination,
+        out: &mut Outcomes,
+    ) {
+        // A destination without a port leads to the only port of its Service. A sidecar has this rule only for TCP
+        // routes, but a waypoint has it for all routes.
+        let (namespace, port, is_like_tcp) = (&routes.key.namespace, self.onward.to.port, true);
+        let cluster = OutboundCluster::for_route(&self.scope.proxy, destination, namespace, port, is_like_tcp);
+        let note = if cluster.is_some() { "" } else { ", which has no cluster" };
+        path.trace.add_step(Component::SourceProxy, || format!("route to {}{note}", destination.host), || routes);
+        if let Some(cluster) = cluster {
+            return self.connect_to_cluster(path, &cluster, out);
+        }
+        let status = path.decisions.took_http_chain.then(|| routes.missing_backend_status());
+        hop::end_at_source(self.onward, path, SourceEnd::backend_missing(status), out);
+    }
+
+    /// W4: finds the endpoints that the waypoint may choose, and how the connection to each is secured
+    /// (`buildWaypointInboundVIPCluster`).
+    fn connect_to_cluster<T: Trace>(
+        &self,
+        mut path: SourcePath<'a, T>,
+        cluster: &OutboundCluster<'a>,
+        out: &mut Outcomes,
+    ) {
+        let (context, key) = (self.onward, self.scope.key);
+        let is_called = self.service.is_some_and(|service| service.hostname == cluster.service.hostname)
+            && cluster.port.number == context.to.port;
+        let reason = match self.service.map(|service| service.registry) {
+            _ if !is_called && !path.decisions.took_http_chain => Reason::VirtualServiceTcp,
+            Some(ServiceRegistry::ServiceEntry) => Reason::ServiceEntryTakeover,
+            _ if path.decisions.took_http_chain => Reason::ServiceVip,
+            _ => Reason::ServiceVipTcp,
+        };
+        if cluster.keeps_destination() {
+            let host = &cluster.service.hostname;
+            let why = format!("waypoint {key} chooses no endpoint for {host}; what happens instead is not simulated");
+            return end_unsimulated(path, why, out);
+        }
+        if !self.scope.serves_service(cluster.service) {
+            // For the Services of other waypoints, or without a waypoint, the waypoint has the same clusters as a
+            // sidecar. It connects to their endpoints directly.
+            return source::connect_to_cluster(context, self.scope.proxy, path, cluster, reason, out);
+        }
+        let endpoints = cluster.endpoints(&self.scope.proxy, context.to);
+        path.trace.add_step(
+            Component::SourceProxy,
+            || format!("{}, port {}: {}", cluster.service.hostname, cluster.port.number, endpoints.describe()),
+            || cluster.service.display_name(),
+        );
+        (path.decisions.delivered_reason, path.decisions.cluster) = (reason, Some(ChosenCluster::new(cluster)));
+        let ready = match endpoints {
+            ClusterEndpoints::Ready(ready) if !ready.is_empty() => ready,
+            _ => {
+                let end = reject(&path, Reason::NoHealthyUpstream, 503);
+                return hop::end_at_source(context, path, end, out);
+            }
+        };
+        // The waypoint never uses the mutual TLS of sidecars for its own Services. An endpoint that does not accept
+        // HBONE gets plaintext, unless a DestinationRule adds TLS (`buildWaypointTLSContext`).
+        let mode = cluster.policy.and_then(|policy| policy.tls).map(|tls| tls.mode);
+        let adds_tls = matches!(mode, Some(ClientTlsMode::Simple | ClientTlsMode::Mutual));
+        let secure = |endpoint: HopEndpoint<'a>| match endpoint {
+            _ if ambient::accepts_hbone(&endpoint) => endpoint.over_hbone(),
+            _ if adds_tls => HopEndpoint { encryption: HopEncryption::ForeignTls, ..endpoint },
+            _ => endpoint,
+        };
+        let (names, addresses): (Vec<_>, Vec<_>) = ready.iter().partition(|endpoint| endpoint.is_dns_name());
+        let addresses: Vec<_> =
+            addresses.into_iter().map(|known| secure(HopEndpoint::of_service(context, known))).collect();
+        let (tunnelled, direct): (Vec<_>, Vec<_>) =
+            addresses.into_iter().partition(|endpoint| endpoint.encryption == HopEncryption::Hbone);
+        self.open_tunnels(path.clone(), &tunnelled, out);
+        hop::end_at_endpoints(context, &path, VisibleTarget::Endpoints, &direct, out);
+        if !names.is_empty() {
+            hop::end_at_endpoints(
+                context,
+                &path,
+                VisibleTarget::Unknown,
+                &[secure(HopEndpoint::unknown(context))],
+                out,
+            );
+        }
+    }
+
+    /// W4: forwards a call to the pod whose address the client called. The waypoint always uses HBONE for this (the
+    /// cluster `encap`).
+    fn connect_to_pod<T: Trace>(&self, mut path: SourcePath<'a, T>, out: &mut Outcomes) {
+        let context = self.onward;
+        let endpoints = hop::destination_endpoints(context, context.to, None);
+        if !endpoints.iter().all(ambient::accepts_hbone) {
+            path.trace.add_step(
+                Component::SourceProxy,
+                || format!("to {}: HBONE, which the pod does not accept", context.to.ip),
+                || "the pod has a waypoint, but is not in ambient mode",
+            );
+            let end = reject(&path, Reason::Refused, 503);
+            return hop::end_at_source(context, path, end, out);
+        }
+        path.decisions.delivered_reason = Reason::AmbientHbone;
+        let endpoints: Vec<_> = endpoints.into_iter().map(HopEndpoint::over_hbone).collect();
+        self.open_tunnels(path, &endpoints, out);
+    }
+
+    fn open_tunnels<T: Trace>(&self, mut path: SourcePath<'a, T>, endpoints: &[HopEndpoint<'a>], out: &mut Outcomes) {
+        let pod = self.scope.proxy.proxy;
+        path.trace.add_step(
+            Component::SourceProxy,
+            || "HBONE: the destination sees the waypoint's identity".to_owned(),
+            || format!("service account {}/{}", pod.key.namespace, pod.template.service_account),
+        );
+        hop::end_at_endpoints(self.onward, &path, VisibleTarget::Endpoints, endpoints, out);
+    }
+}
+
+/// Returns the end of a call that the waypoint rejects. A request gets `status`, and a TCP connection is closed.
+fn reject<T>(path: &SourcePath<'_, T>, reason: Reason, status: u16) -> SourceEnd {
+    if path.decisions.took_http_chain { SourceEnd::answered(reason, status) } else { SourceEnd::closed(reason) }
+}
+
+fn host_of(sends: &ClientBytes) -> Option<&str> {
+    match sends {
+        ClientBytes::Http { host: MaybeKnown::Known(Some(host)), .. } => Some(host),
+        _ => None,
+    }
+}
