@@ -127,14 +127,18 @@ fn predicts_calls_with_newer_kinds() {
 /// The lab runs these meshes with real Envoys.
 #[test]
 fn predicts_every_call_of_the_lab() {
-    let clusters: Vec<Cluster> =
-        cluster_folders("../tracer-lab/meshes", 6).iter().map(|folder| read_cluster(folder)).collect();
-    assert_eq!(check_predictions(&clusters, ExpectedVerdict::is_observed), 241);
+    let mut clusters: Vec<Cluster> =
+        cluster_folders("../tracer-lab/meshes", 7).iter().map(|folder| read_cluster(folder)).collect();
+    // These two calls go to waypoints without a pod. They differ only in their Gateways, which are not among the facts.
+    for cluster in clusters.iter_mut().filter(|cluster| cluster.name == "waypoint") {
+        cluster.calls.retain(|(call, _)| call.id != "idle" && call.id != "unborn");
+    }
+    assert_eq!(check_predictions(&clusters, ExpectedVerdict::is_observed), 276);
 }
 
 #[test]
 fn has_the_right_candidate_if_the_first_bytes_are_unknown() {
-    let folders = cluster_folders("tests/truth", 40).into_iter().chain(cluster_folders("../tracer-lab/meshes", 6));
+    let folders = cluster_folders("tests/truth", 40).into_iter().chain(cluster_folders("../tracer-lab/meshes", 7));
     let (mut checked, mut missing) = (0, String::new());
     for cluster in folders.map(|folder| read_cluster(&folder)) {
         for (call_line, expected) in cluster.calls.iter().filter(|(_, expected)| !expected.is_observed()) {
@@ -160,7 +164,7 @@ fn has_the_right_candidate_if_the_first_bytes_are_unknown() {
 /// namespace when a simulation needs them. Its predictions must equal those of a daemon that has all facts.
 #[test]
 fn predicts_the_same_with_facts_on_demand() {
-    let folders = [("tests/truth", 40), ("tests/truth-next", 24), ("../tracer-lab/meshes", 6)];
+    let folders = [("tests/truth", 40), ("tests/truth-next", 24), ("../tracer-lab/meshes", 7)];
     let (mut checked, mut wrong) = (0, String::new());
     for cluster in
         folders.iter().flat_map(|(parent, count)| cluster_folders(parent, *count)).map(|it| read_cluster(&it))

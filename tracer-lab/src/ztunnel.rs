@@ -6,6 +6,7 @@
 //! - pooled HBONE tunnels (HTTP/2 CONNECT over mutual TLS)
 //! - the refusal of plaintext: ztunnel accepts the connection, and closes it without reading
 //! - DNS over TCP
+//! - tunnels to waypoints
 //!
 //! The stand-in differs from the real ztunnel in its certificates and metrics, and in the source of its workload data.
 //! Also, the lab runs one stand-in for each pod, whereas the real ztunnel runs once on each node.
@@ -64,6 +65,8 @@ pub(crate) struct ZtunnelWorkloads {
     /// The addresses of the pods that accept HBONE, as far as ztunnel knows.
     pub(crate) ambient: BTreeSet<Ipv4Addr>,
     pub(crate) services: BTreeMap<SocketAddrV4, Vec<SocketAddrV4>>,
+    /// See `AmbientSettings::waypoints`.
+    pub(crate) waypoints: BTreeMap<Ipv4Addr, Vec<Ipv4Addr>>,
     pub(crate) policy: PodPolicy,
 }
 
@@ -130,7 +133,7 @@ impl ZtunnelWorkloads {
             denied: denied.collect::<Result<_>>()?,
         };
         let services = cluster.virtual_ips.iter().map(|ip| (ip.address, ip.endpoints.clone())).collect();
-        Ok(ZtunnelWorkloads { ambient: known, services, policy })
+        Ok(ZtunnelWorkloads { ambient: known, services, waypoints: ambient.waypoints.clone(), policy })
     }
 }
 
@@ -347,12 +350,23 @@ impl OutboundProxy {
     }
 
     async fn forward(self: Arc<Self>, from_app: TcpStream) -> Result<()> {
-        let to = self.choose_endpoint(original_destination(&from_app)?)?;
+        let called = original_destination(&from_app)?;
+        if let Some(pods) = self.workloads.waypoints.get(called.ip()) {
+            // The waypoint gets the address that the client called, and chooses the endpoint itself.
+            let waypoint = pods.first().with_context(|| format!("{called}: the waypoint has no pod"))?;
+            return self.forward_in_tunnel(from_app, *waypoint, called).await;
+        }
+        let to = self.choose_endpoint(called)?;
         if !self.workloads.ambient.contains(to.ip()) {
             return Ok(copy_both_ways(from_app, connect_to_pod(to).await?).await?);
         }
+        self.forward_in_tunnel(from_app, *to.ip(), to).await
+    }
+
+    /// Forwards a connection through a tunnel to `pod`. The proxy at the tunnel's end gets `to` as the destination.
+    async fn forward_in_tunnel(&self, from_app: TcpStream, pod: Ipv4Addr, to: SocketAddrV4) -> Result<()> {
         let request = hyper::Request::connect(to.to_string()).body(Empty::new())?;
-        let tunnel = self.tunnel_to(*to.ip()).await?;
+        let tunnel = self.tunnel_to(pod).await?;
         let response = HboneTunnel::clone(&tunnel).send_request(request).await?;
         ensure!(response.status().is_success(), "{to}: {}", response.status());
         Ok(copy_both_ways(from_app, TokioIo::new(hyper::upgrade::on(response).await?)).await?)

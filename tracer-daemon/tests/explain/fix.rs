@@ -29,7 +29,7 @@ fn cluster_folders() -> Vec<PathBuf> {
     let mut folders: Vec<PathBuf> = entries.map(|entry| entry.expect("an entry can be read").path()).collect();
     folders.retain(|folder| folder.is_dir());
     folders.sort();
-    assert_eq!(folders.len(), 46);
+    assert_eq!(folders.len(), 47);
     folders
 }
 

@@ -13,6 +13,7 @@ mod score;
 #[path = "../explain/kubectl_simulator.rs"]
 mod kubectl_simulator;
 mod mesh_run;
+mod waypoint;
 
 use kubectl_simulator::ClusterObjects;
 use mesh_run::{MeshRun, replay_pod};

@@ -305,10 +305,16 @@ fn parse_journal(text: &str) -> Vec<Record> {
 /// Replays the tape as if `pod` were alone on its node. Leaves out the socket events of other network namespaces, and
 /// the packet drops in other pods.
 pub(crate) fn replay_pod(tape: &Path, pod: &PodNetns, pods: &[PodNetns]) -> Vec<Record> {
+    replay_node(tape, &[pod], pods)
+}
+
+/// Replays the tape like `replay_pod`, for a node with the pods `on_node`.
+pub(crate) fn replay_node(tape: &Path, on_node: &[&PodNetns], pods: &[PodNetns]) -> Vec<Record> {
+    let is_on_node = |netns: NetNs| on_node.iter().any(|pod| pod.netns == netns);
     replay_filtered(tape, |input| match input {
-        TapeInput::Kernel(KernelEvent::Socket(event)) => event.socket.owner.netns == pod.netns,
+        TapeInput::Kernel(KernelEvent::Socket(event)) => is_on_node(event.socket.owner.netns),
         TapeInput::Kernel(KernelEvent::Dropped(dropped)) => {
-            dropped.netns == pod.netns || pods.iter().all(|other| dropped.netns != other.netns)
+            is_on_node(dropped.netns) || pods.iter().all(|other| dropped.netns != other.netns)
         }
         TapeInput::Kernel(KernelEvent::DropCount(_) | KernelEvent::CgroupOwner(_))
         | TapeInput::Cluster { .. }

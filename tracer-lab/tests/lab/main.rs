@@ -67,6 +67,11 @@ fn unanswered_calls_end_as_recorded() {
 }
 
 #[test]
+fn waypoint_calls_end_as_recorded() {
+    check_recorded_calls("waypoint");
+}
+
+#[test]
 fn client_reports_how_a_call_ended() {
     let mesh = start_mesh("basic");
     let call = |id: &str| mesh.call(call_named(&mesh, id)).unwrap();

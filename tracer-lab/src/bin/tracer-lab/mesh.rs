@@ -16,7 +16,7 @@ use tracer_lab::{Call, CallResult, Mesh, MeshOptions, Pod, PodName};
 /// The choice of a mesh, and the settings of its Envoys.
 #[derive(Args)]
 pub(crate) struct MeshArgs {
-    /// Choose the mesh: ambient, basic, demo, registry-only, strict or unanswered
+    /// Choose the mesh: ambient, basic, demo, registry-only, strict, unanswered or waypoint
     mesh: String,
     /// Run this Envoy [default: the one of `cargo xtask setup`]
     #[arg(long, value_name = "PATH", env = "TRACER_LAB_ENVOY")]

@@ -1,0 +1,101 @@
+//! Calls through waypoints, which are real Envoys. A call passes up to three pods, so the test replays the tape for
+//! several ways to place these pods on nodes.
+
+use crate::assert_none_wrong;
+use crate::mesh_run::{MeshRun, PodNetns, replay_node};
+use crate::score::Score;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tracer_api::Record;
+use tracer_lab::{Call, MeshOptions};
+
+/// The facts do not show whether a waypoint without a pod has ever had one. So the engine cannot tell whether ztunnel
+/// closed this call, or bypassed the waypoint and failed later.
+const WITHOUT_POD: &str = "idle";
+/// The source's node sees only that the waypoint got no answer for these calls.
+const NOT_LISTENING: [&str; 2] = ["http-off", "tcp-off"];
+
+const CLIENTS: [&str; 2] = ["client-0", "guest-0"];
+const WAYPOINTS: [&str; 2] = ["waypoint-0", "for-pods-0"];
+const DESTINATIONS: [&str; 4] = ["web-0", "next-0", "solo-0", "plain-0"];
+
+/// The record of the waypoint's plaintext connection to the pod outside the mesh. Unlike a tunnel, this connection is a
+/// flow of its own.
+const TO_PLAIN_POD: &str = "source: waypoint-0 to plain-0:8080, from-gateway, none";
+
+/// The distinct records of a node that has the destinations, but not the clients.
+const ARRIVALS: [&str; 12] = [
+    "destination: waypoint-0 to web-0:8080, from-gateway, mutual-tls",
+    "destination: waypoint-0 to web-0:9000, from-gateway, mutual-tls",
+    "destination: waypoint-0 to web-0:2525, from-gateway, mutual-tls",
+    "destination: waypoint-0 to web-0:7000, app-not-listening, mutual-tls",
+    "destination: waypoint-0 to web-0:7001, app-not-listening, mutual-tls",
+    "destination: waypoint-0 to next-0:8080, from-gateway, mutual-tls",
+    "destination: for-pods-0 to solo-0:8080, from-gateway, mutual-tls",
+    "destination: for-pods-0 to solo-0:9000, from-gateway, mutual-tls",
+    // On a TCP port, the waypoint connects before it checks its policies. It then denies the call, and sends nothing.
+    "destination: waypoint-0 to web-0:9000, no-payload, unknown",
+    // These calls bypass the waypoints.
+    "destination: guest-0 to web-0:8080, ambient-hbone, mutual-tls",
+    "destination: guest-0 to solo-0:8080, ambient-hbone, mutual-tls",
+    "destination: client-0 to next-0:8080, ambient-hbone, mutual-tls",
+];
+
+#[test]
+fn calls_have_their_verdicts_on_every_node() {
+    // In its first two seconds, a daemon does not report ztunnel's connections to applications. So `calls.jsonl` begins
+    // with 16 calls that reach no application, and the interval makes these calls last longer than two seconds.
+    let interval = Duration::from_millis(150);
+    let run = MeshRun::with("waypoint", "waypoint", &MeshOptions::default(), interval, <[Call]>::to_vec);
+    let hidden_from_source = [&NOT_LISTENING[..], &[WITHOUT_POD]].concat();
+    let all = replay(&run, &[&CLIENTS, &WAYPOINTS, &DESTINATIONS]);
+    let source = replay(&run, &[&CLIENTS]);
+    let with_waypoints = replay(&run, &[&CLIENTS, &WAYPOINTS]);
+    let scores = [
+        score(&run, "all pods", &all, &[WITHOUT_POD]),
+        score(&run, "the source alone", &source, &hidden_from_source),
+        score(&run, "the source and the waypoint", &with_waypoints, &hidden_from_source),
+    ];
+    assert_none_wrong(scores, &run);
+
+    // Each call has one record at its source. Tunnels have none.
+    let of_no_call = |records: &[Record]| -> Vec<String> {
+        let others = records.iter().filter(|record| !run.calls.iter().any(|tested| tested.has_record(record)));
+        others.map(describe).collect()
+    };
+    assert_eq!(of_no_call(&all), [TO_PLAIN_POD]);
+    assert_eq!(of_no_call(&source), [""; 0]);
+    assert_eq!(of_no_call(&with_waypoints), [TO_PLAIN_POD]);
+    assert_eq!(of_no_call(&replay(&run, &[&WAYPOINTS])), [TO_PLAIN_POD]);
+
+    let arrivals = |pods: &[&[&str]]| BTreeSet::from_iter(of_no_call(&replay(&run, pods)));
+    let expected = |last: &str| ARRIVALS.into_iter().chain([last]).map(str::to_owned).collect();
+    assert_eq!(arrivals(&[&DESTINATIONS]), expected("destination: waypoint-0 to plain-0:8080, from-gateway, none"));
+    assert_eq!(arrivals(&[&WAYPOINTS, &DESTINATIONS]), expected(TO_PLAIN_POD));
+}
+
+/// Returns the records of a node with these pods, the newest first. Leaves out the records of unanswered SYNs, which
+/// have no verdict yet.
+fn replay(run: &MeshRun, pods: &[&[&str]]) -> Vec<Record> {
+    let on_node: Vec<&PodNetns> = run.pods.iter().filter(|pod| pods.concat().contains(&pod.name.pod())).collect();
+    let mut records = replay_node(&run.tape, &on_node, &run.pods);
+    records.retain(|record| record.outcome != "still-connecting");
+    records
+}
+
+/// Checks that each call has exactly one record, with the expected verdict.
+fn score(run: &MeshRun, perspective: &str, records: &[Record], hidden: &[&str]) -> Score {
+    let mut score = Score::new("waypoint", perspective);
+    for tested in &run.calls {
+        let own: Vec<_> = records.iter().filter(|record| tested.has_record(record)).collect();
+        assert!(own.len() <= 1, "{perspective}: {} has several records: {own:#?}", tested.call.id);
+        score.check(tested, own.first().copied(), hidden);
+    }
+    score
+}
+
+fn describe(record: &Record) -> String {
+    let Record { reporter, client, server, reason, security, .. } = record;
+    let [from, to] = [&client.pod, &server.pod].map(|pod| pod.as_deref().unwrap_or("no pod"));
+    format!("{reporter}: {from} to {to}:{}, {}, {security}", server.port, reason.as_deref().unwrap_or("no reason"))
+}
