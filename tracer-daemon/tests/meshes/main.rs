@@ -14,6 +14,7 @@ mod score;
 #[path = "../explain/kubectl_simulator.rs"]
 mod kubectl_simulator;
 mod mesh_run;
+mod waypoint;
 
 use kubectl_simulator::ClusterObjects;
 use mesh_run::{MeshRun, is_refused_in_tunnel, replay_pod};

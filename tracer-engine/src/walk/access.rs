@@ -23,10 +23,10 @@ pub(super) struct AccessCheck<'a> {
     pub(super) refusal: Option<Refusal<'a>>,
     /// ztunnel denies a client without an identity, but would allow the same client in a tunnel.
     pub(super) lacks_only_identity: bool,
-    allowed_by: Option<(&'a ObjectKey, usize)>,
-    doubts: Vec<(&'a ObjectKey, AccessDoubt)>,
+    pub(super) allowed_by: Option<(&'a ObjectKey, usize)>,
+    pub(super) doubts: Vec<(&'a ObjectKey, AccessDoubt)>,
     /// A RequestAuthentication that may or may not accept the token.
-    unknown_token: Option<&'a ObjectKey>,
+    pub(super) unknown_token: Option<&'a ObjectKey>,
 }
 
 /// The policy that refuses a call.
@@ -76,6 +76,7 @@ pub(super) fn check<'a, T: Trace>(
     let request = AccessRequest {
         peer: find_peer(context, endpoint.encryption),
         source: find_source_ip(context, endpoint.address.ip),
+        at_waypoint: false,
         destination: Endpoint { ip: endpoint.address.ip.to_canonical(), port: endpoint.address.port },
         sni: find_server_name(path, endpoint.encryption, arrival),
         http: is_http.then_some(HttpAccess { authority: host, head, token }),
@@ -101,6 +102,7 @@ fn check_at_ztunnel<'a>(
         let request = AccessRequest {
             peer,
             source: find_source_ip(context, endpoint.address.ip),
+            at_waypoint: false,
             destination: Endpoint { ip: endpoint.address.ip.to_canonical(), port: endpoint.address.port },
             sni: Name::default(),
             http: None,
@@ -116,7 +118,7 @@ fn check_at_ztunnel<'a>(
 }
 
 /// Combines the decisions in the order of Envoy's filters. The first refusal decides.
-fn combine<'a>(
+pub(super) fn combine<'a>(
     custom: AccessDecision<'a>,
     token: TokenCheck<'a>,
     decision: AccessDecision<'a>,
@@ -172,7 +174,7 @@ pub(super) fn reads_http<T>(
 }
 
 /// Returns the identity in the client's mesh certificate, or `None` if the client sends no such certificate.
-fn find_peer<'a>(context: &CallContext<'a>, encryption: HopEncryption) -> Option<Peer<'a>> {
+pub(super) fn find_peer<'a>(context: &CallContext<'a>, encryption: HopEncryption) -> Option<Peer<'a>> {
     let source = context.source?;
     let has_certificate = matches!(encryption, HopEncryption::MeshTls | HopEncryption::Hbone);
     has_certificate.then(|| Peer {
@@ -183,7 +185,7 @@ fn find_peer<'a>(context: &CallContext<'a>, encryption: HopEncryption) -> Option
 }
 
 /// Returns the client's address. If a pod has an IPv4 and an IPv6 address, the destination's address family decides.
-fn find_source_ip(context: &CallContext<'_>, destination: IpAddr) -> Option<IpAddr> {
+pub(super) fn find_source_ip(context: &CallContext<'_>, destination: IpAddr) -> Option<IpAddr> {
     match (&context.call.from, context.source) {
         // For a call to a node port, kube-proxy usually replaces the client's address with an address of the node.
         _ if matches!(context.destination, AddressOwner::Node(_)) => None,
@@ -228,17 +230,17 @@ impl AccessCheck<'_> {
         doubts.chain(token)
     }
 
-    /// Adds a step with the policy that decides, if there is one.
-    pub(super) fn add_step<T: Trace>(&self, trace: &mut T) {
+    /// Adds a step with the policy that decides, if there is one. `at` is the proxy that enforces the policy.
+    pub(super) fn add_step<T: Trace>(&self, at: Component, trace: &mut T) {
         if let Some(refusal) = &self.refusal {
             let what = match refusal {
                 Refusal::Token(_) => "the token of the request is not valid: 401",
                 Refusal::Denied(_) => "its policies deny the call",
             };
-            trace.add_step(Component::DestinationProxy, || what.to_owned(), || refusal);
+            trace.add_step(at, || what.to_owned(), || refusal);
         } else if let Some((policy, rule)) = self.allowed_by {
             trace.add_step(
-                Component::DestinationProxy,
+                at,
                 || "its policies allow the call".to_owned(),
                 || format!("AuthorizationPolicy {policy}, rule {}", rule + 1),
             );
