@@ -152,7 +152,7 @@ pub fn find_caveats(index: &Index, call: &Call, reason: Reason, as_of: Ktime) ->
 /// Adds the caveats that are not in the list yet.
 fn add_new(caveats: &mut Vec<Caveat>, more: impl IntoIterator<Item = Caveat>) {
     for caveat in more {
-        if !caveats.contains(&caveat) {
+        if !caveats.iter().any(|known| caveat.repeats(known)) {
             caveats.push(caveat);
         }
     }

@@ -6,6 +6,7 @@ use super::facts::{
 };
 use super::index::Index;
 use super::proxy_scope::is_discovered;
+use super::release::IstioRelease;
 use super::request::{MaybeMatch, RequestHead, all_match, any_matches};
 use super::request_authentication::TokenCheck;
 use crate::net::{Endpoint, Name};
@@ -39,6 +40,8 @@ pub(crate) struct HttpAccess<'a> {
     pub(crate) authority: Option<&'a str>,
     pub(crate) head: Option<&'a RequestHead>,
     pub(crate) token: TokenCheck<'a>,
+    /// The release of the istiod that translates the policies.
+    pub(crate) release: IstioRelease,
 }
 
 /// The decision of all policies together.
@@ -292,6 +295,9 @@ impl RuleEvaluation<'_> {
                 http?.authority.map(|host| matches_pattern(&value.to_ascii_lowercase(), &host.to_ascii_lowercase()))
             }
             Attribute::Path => head.map(|head| matches_path(value, head.path_only())),
+            Attribute::Method if http?.release.ignores_case_of_methods() => {
+                head.map(|head| matches_pattern(&value.to_ascii_uppercase(), &head.method.to_ascii_uppercase()))
+            }
             Attribute::Method => head.map(|head| matches_pattern(value, &head.method)),
             // Proxies between the client and the destination set such headers, so the values are unknown.
             Attribute::RequestHeader(name) if name.starts_with("x-") && is_set_by_proxies(name) => None,

@@ -91,21 +91,23 @@ impl<'a> MergedDestinationRule<'a> {
     /// Returns the policy for one Envoy cluster. The subset's policy has priority, and the host's policy fills its
     /// gaps. Within each of these policies, settings for the port replace the general ones. If the subset has settings
     /// for the port, the host's policy is not used (`MergeSubsetTrafficPolicy`, `GetPortLevelTrafficPolicy`).
-    pub(crate) fn policy(&self, port: u16, subset: Option<&str>) -> ClusterPolicy<'a> {
+    pub(crate) fn policy(&self, scope: &ProxyScope<'_>, port: u16, subset: Option<&str>) -> ClusterPolicy<'a> {
         let host = self.rules.iter().find_map(|rule| rule.traffic_policy.as_ref());
         let of_subset = subset.and_then(|name| self.subset(name)).and_then(|subset| subset.traffic_policy.as_ref());
         let replaces_host = of_subset.is_some_and(|policy| policy.port_level.iter().any(|(number, _)| *number == port));
         let base = host.filter(|_| !replaces_host).map(|policy| port_policy(policy, port));
         let over = of_subset.map(|policy| port_policy(policy, port));
-        let endpoint_policy = if subset.is_some() { of_subset } else { host };
+        let tls_mode = |policy: &TrafficPolicy| {
+            let port = policy.port_level.iter().find(|(number, _)| *number == port);
+            port.and_then(|(_, policy)| policy.tls.as_ref()).or(policy.tls.as_ref()).map(|tls| tls.mode)
+        };
+        let inherited_mode =
+            || host.and_then(tls_mode).filter(|_| subset.is_none() || scope.release().inherits_tls_mode_in_subsets());
         ClusterPolicy {
             tls: over.and_then(|policy| policy.tls.as_ref()).or_else(|| base.and_then(|policy| policy.tls.as_ref())),
             passthrough: [over, base].into_iter().flatten().find_map(|policy| policy.passthrough) == Some(true),
             host_passthrough: host.is_some_and(|policy| policy.passthrough == Some(true)),
-            endpoint_mode: endpoint_policy.and_then(|policy| {
-                let port = policy.port_level.iter().find(|(number, _)| *number == port);
-                port.and_then(|(_, policy)| policy.tls.as_ref()).or(policy.tls.as_ref()).map(|tls| tls.mode)
-            }),
+            endpoint_mode: of_subset.and_then(tls_mode).or_else(inherited_mode),
         }
     }
 

@@ -371,7 +371,9 @@ impl Index {
     ) -> impl Iterator<Item = &'a Arc<RegistryService>> {
         let selecting = pod.into_iter().flat_map(|pod| {
             let entries = self.services.selecting_entries(&pod.key.namespace);
-            entries.iter().filter(|entry| self.has_selector(entry) && entry.selector.selects(&pod.labels))
+            let selecting =
+                entries.iter().filter(|entry| self.has_selector(entry) && entry.selector.selects(&pod.labels));
+            selecting.filter(|_| pod.ready || self.selects_unready_pods(&pod.key.namespace))
         });
         let workloads = self.external_workloads.at(ip).iter();
         let selecting_workloads = workloads.flat_map(|workload| {

@@ -9,7 +9,7 @@ use super::gateway_api::HostRoutes;
 use super::hosts::{hosts_overlap, is_subset_of, resolve_short_name};
 use super::index::Index;
 use super::registry::{RegistryPort, RegistryService, ServiceRegistry};
-use super::release::IstioRelease;
+use super::release::{self, IstioRelease};
 use crate::net::{Ktime, Name};
 use rustc_hash::FxHashMap as HashMap;
 use std::cell::RefCell;
@@ -176,18 +176,12 @@ impl<'a> ProxyScope<'a> {
             })
         };
         entries().any(|(namespace, listed)| covers(namespace) && matches(host, listed))
-            && !(is_excluded() && self.release().excludes_egress_hosts())
+            && !(is_excluded() && release::excludes_egress_hosts(self.control_plane(), self.proxy, &listener.hosts))
     }
 
-    /// Returns the release of the istiod that configures the proxy. If istiod's version is unknown, uses the proxy's
-    /// own version.
-    fn release(&self) -> IstioRelease {
-        let of_proxy = || match &*self.proxy.enrolment {
-            Enrolment::Sidecar(sidecar) => sidecar.version.as_ref(),
-            Enrolment::Gateway | Enrolment::Ambient(_) | Enrolment::None => None,
-        };
-        let version = self.control_plane().version.as_ref().or_else(of_proxy);
-        IstioRelease::parse(version.map(|version| &**version))
+    /// Returns the release of the istiod that configures the proxy.
+    pub(crate) fn release(&self) -> IstioRelease {
+        IstioRelease::of(self.control_plane(), [self.proxy])
     }
 
     /// Returns the settings of the istiod that configures the proxy.

@@ -1,29 +1,115 @@
-//! Rules that differ between releases of Istio.
+//! Rules that differ between releases of Istio, and the releases against which the simulation was checked.
+//!
+//! istiod generates the configuration of every proxy, so istiod's release decides each of these rules. In Istio's code,
+//! none of them tests the version of the proxy (`Proxy.VersionGreaterOrEqual`). For example, a proxy of version 1.30
+//! follows the rules of 1.31 as soon as istiod is upgraded to 1.31.
+//!
+//! A new setting, such as `ALLOW_ANY_DYNAMIC_DNS`, has no rule here. If a cluster has the setting, the simulation
+//! assumes that istiod knows it.
+
+use super::facts::{ControlPlane, Enrolment, Pod};
+use crate::net::Name;
+
+/// The oldest and the newest minor release whose code decided the calls of our tests.
+pub(crate) const OLDEST_CHECKED: MinorRelease = MinorRelease(1, 30);
+pub(crate) const NEWEST_CHECKED: MinorRelease = MinorRelease(1, 32);
+
+/// The first two numbers of a version.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct MinorRelease(u32, u32);
 
 /// The version of an istiod. Later versions are greater. An unknown version is greater than all others.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct IstioRelease([u32; 3]);
 
 impl IstioRelease {
+    /// Returns the release of `istiod`. If its version is unknown, returns the newest version among the sidecars of
+    /// `pods`, because istiod is at least as new as the sidecars that it injected.
+    pub(crate) fn of<'p>(istiod: &ControlPlane, pods: impl IntoIterator<Item = &'p Pod>) -> Self {
+        let of_sidecars = || pods.into_iter().filter_map(sidecar_version).map(|tag| Self::parse(tag)).max();
+        istiod.version.as_deref().map(Self::parse).or_else(of_sidecars).unwrap_or(Self([u32::MAX; 3]))
+    }
+
     /// Parses an image tag such as `1.30.3`.
-    pub(crate) fn parse(tag: Option<&str>) -> Self {
-        let mut parts = tag.unwrap_or_default().splitn(3, '.').map(|part| {
+    fn parse(tag: &str) -> Self {
+        let mut parts = tag.splitn(3, '.').map(|part| {
             let digits = part.find(|c: char| !c.is_ascii_digit()).unwrap_or(part.len());
             part[..digits].parse().unwrap_or(u32::MAX)
         });
         Self(std::array::from_fn(|_| parts.next().unwrap_or(u32::MAX)))
     }
 
-    /// Returns whether an empty `workloadSelector` of a ServiceEntry selects all workloads of the namespace. From Istio
-    /// 1.30.5 on, it selects none.
-    pub(crate) fn selects_all_if_empty(self) -> bool {
-        self < Self([1, 30, 5])
+    fn minor(self) -> MinorRelease {
+        MinorRelease(self.0[0], self.0[1])
     }
 
-    /// Returns whether a `Sidecar` can exclude hosts with an `egress` entry of the form `~namespace/host` (Istio's
-    /// release note 60139).
-    pub(crate) fn excludes_egress_hosts(self) -> bool {
+    /// Returns whether this release has a fix that Istio published in several minor releases. `first` lists the first
+    /// version with the fix in each of them, the oldest first. All later minor releases have the fix too.
+    fn has_fix(self, first: &[[u32; 3]]) -> bool {
+        let is_in_own_minor = |version: &[u32; 3]| Self(*version).minor() == self.minor() && self.0 >= *version;
+        first.iter().any(is_in_own_minor) || first.last().is_some_and(|newest| self.0 >= *newest)
+    }
+
+    /// Returns whether an empty `workloadSelector` of a ServiceEntry selects all workloads of the namespace. After the
+    /// fix, it selects none (`serviceentry/conversion.go services`).
+    pub(crate) fn selects_all_if_empty(self) -> bool {
+        !self.has_fix(&[[1, 30, 5], [1, 31, 1]])
+    }
+
+    /// Returns whether the `workloadSelector` of a ServiceEntry also selects pods that are not ready
+    /// (`PodCache.onEvent`).
+    pub(crate) fn selects_unready_pods(self, istiod: &ControlPlane) -> bool {
+        self.has_fix(&[[1, 31, 3]]) && (istiod.sends_unready_by_default || istiod.always_sends_unready)
+    }
+
+    /// Returns whether a subset without a TLS mode inherits the mode of its DestinationRule when istiod decides on
+    /// mutual TLS for an endpoint (`tlsModeForDestinationRule`).
+    pub(crate) fn inherits_tls_mode_in_subsets(self) -> bool {
         self >= Self([1, 31, 0])
+    }
+
+    /// Returns whether a detected port adds its TCP filter chains to a listener that already detects the protocol.
+    /// Older releases ignore such a port (`buildSidecarOutboundListener`).
+    pub(crate) fn merges_detected_ports(self) -> bool {
+        self >= Self([1, 32, 0])
+    }
+
+    /// Returns whether an AuthorizationPolicy compares methods without regard to case (`matcher.MethodMatcher`).
+    pub(crate) fn ignores_case_of_methods(self) -> bool {
+        self.has_fix(&[[1, 29, 9], [1, 30, 6], [1, 31, 2]])
+    }
+}
+
+/// Returns whether the entries with a `~` exclude hosts. `entries` are the `hosts` of an egress listener in the
+/// `Sidecar` of `pod`.
+///
+/// Exclusions exist since Istio 1.31 (`convertIstioListenerToWrapper`). Older releases accept an entry such as `~/*`
+/// and ignore it. They refuse an entry with a namespace, such as `~shop/*`, so such an entry proves a newer istiod.
+pub(crate) fn excludes_egress_hosts(istiod: &ControlPlane, pod: &Pod, entries: &[Name]) -> bool {
+    let exclusions = || entries.iter().filter_map(|entry| entry.strip_prefix('~'));
+    // An old sidecar does not prove an old istiod. With an old istiod, only `~/*` is of any use: it imports nothing.
+    let suggests_newer_istiod = || istiod.version.is_none() && exclusions().any(|rest| rest != "/*");
+    IstioRelease::of(istiod, [pod]) >= IstioRelease([1, 31, 0])
+        || exclusions().any(|rest| !rest.starts_with('/'))
+        || suggests_newer_istiod()
+}
+
+/// Returns whether the simulation was checked against the release with this image tag.
+pub(crate) fn is_checked(tag: &str) -> bool {
+    (OLDEST_CHECKED..=NEWEST_CHECKED).contains(&IstioRelease::parse(tag).minor())
+}
+
+/// Returns the image tag of the pod's sidecar.
+fn sidecar_version(pod: &Pod) -> Option<&Name> {
+    match &*pod.enrolment {
+        Enrolment::Sidecar(sidecar) => sidecar.version.as_ref(),
+        _ => None,
+    }
+}
+
+impl std::fmt::Display for MinorRelease {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}.{}", self.0, self.1)
     }
 }
 
@@ -34,10 +120,15 @@ mod tests {
     #[test]
     fn compares_versions_by_number() {
         let tags = ["1.9.9", "1.30.3", "1.30.4-distroless", "1.30.5", "1.31-alpha.7f3a", "latest"];
-        let releases = tags.map(|tag| IstioRelease::parse(Some(tag)));
+        let releases = tags.map(IstioRelease::parse);
         assert!(releases.is_sorted(), "{releases:?}");
-        assert_eq!(releases.map(IstioRelease::selects_all_if_empty), [true, true, true, false, false, false]);
-        assert_eq!(releases.map(IstioRelease::excludes_egress_hosts), [false, false, false, false, true, true]);
-        assert!(IstioRelease::parse(None).excludes_egress_hosts());
+        assert_eq!(tags.map(is_checked), [false, true, true, true, true, false]);
+    }
+
+    #[test]
+    fn finds_a_fix_in_each_minor_release() {
+        let tags = ["1.29.12", "1.30.4", "1.30.5", "1.31.0", "1.31.1", "1.32.0", "latest"];
+        let selects_all = tags.map(|tag| IstioRelease::parse(tag).selects_all_if_empty());
+        assert_eq!(selects_all, [true, true, false, true, false, false, false]);
     }
 }

@@ -71,7 +71,7 @@ pub(super) fn check<'a, T: Trace>(
         source: find_source_ip(context, endpoint.address.ip),
         destination: Endpoint { ip: endpoint.address.ip.to_canonical(), port: endpoint.address.port },
         sni: find_server_name(path, endpoint.encryption, arrival),
-        http: is_http.then_some(HttpAccess { authority: host, head, token }),
+        http: is_http.then(|| HttpAccess { authority: host, head, token, release: scope.release() }),
     };
     let allows_several = scope.control_plane().allows_several_providers;
     let custom = authorization::check_custom(context.index, mesh, &policies, &request, allows_several);

@@ -1,15 +1,16 @@
-//! Caveats: reasons why a simulated outcome may be wrong, such as a missing mesh configuration, an untested version of
-//! the proxy, or a value that could not be read.
+//! Caveats: reasons why a simulated outcome may be wrong, such as a missing mesh configuration, an unchecked version of
+//! Istio, or a value that could not be read.
 
 use super::context::{CallContext, SourceCapture, SourceDecisions, SourcePath, Trace};
 use super::destination::ArrivalDecision;
 use super::hop::HopEndpoint;
-use super::outcome::{Caveat, ClientBytes, TESTED_VERSION};
+use super::outcome::{Caveat, ClientBytes};
 use crate::mesh::facts::{Enrolment, Kind, ObjectKey, Pod};
 use crate::mesh::gateway_api::HostRoutes;
 use crate::mesh::peer_authentication::MtlsModeSource;
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::registry::{RegistryService, ServiceRegistry};
+use crate::mesh::release;
 use crate::mesh::xds::inbound::DeclaringObject;
 use std::sync::Arc;
 
@@ -24,16 +25,12 @@ pub(super) fn add_caveats<'a, T: Trace>(
         let missing_revision = revision.map(|revision| Caveat::missing_revision(&pod.key, revision));
         path.caveats.extend(missing_revision.filter(|caveat| !path.caveats.contains(caveat)));
         if let Enrolment::Sidecar(proxy) = &*pod.enrolment {
-            let untested = proxy.version.as_ref().filter(|version| !is_tested_version(version));
-            let caveat = untested
-                .map(|version| Caveat::UntestedProxyVersion { pod: pod.key.name.clone(), version: version.clone() });
-            path.caveats.extend(caveat.filter(|caveat| !path.caveats.contains(caveat)));
+            let istiod = context.index.control_plane(proxy.revision.as_deref().unwrap_or("default"));
+            let unchecked = istiod.version.iter().chain(&proxy.version).find(|version| !release::is_checked(version));
+            let caveat = unchecked.cloned().map(Caveat::UncheckedVersion);
+            path.caveats.extend(caveat.filter(|caveat| !path.caveats.iter().any(|known| caveat.repeats(known))));
         }
     }
-}
-
-fn is_tested_version(version: &str) -> bool {
-    version.strip_prefix(TESTED_VERSION).is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '-']))
 }
 
 /// Adds a caveat for each unreadable value that the path depends on.

@@ -2,6 +2,7 @@
 
 use crate::mesh::authorization::AccessDoubt;
 use crate::mesh::facts::{Kind, ObjectKey, UnreadValue};
+use crate::mesh::release::{NEWEST_CHECKED, OLDEST_CHECKED};
 use crate::mesh::request::RequestHead;
 use crate::mesh::xds::routes::is_valid_authority;
 use crate::net::{Endpoint, Name};
@@ -10,9 +11,6 @@ use smallvec::SmallVec;
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
-
-/// The Istio version against which the simulation's rules were tested.
-pub(super) const TESTED_VERSION: &str = "1.30";
 
 /// A call to simulate.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -238,8 +236,9 @@ pub enum Caveat {
     UnknownToken { policy: ObjectKey, pod: Name },
     /// An EnvoyFilter or WasmPlugin changes configuration that the call uses.
     Extension { kind: Kind, key: ObjectKey, pod: Name },
-    /// The simulation's rules were not tested against this version of the proxy.
-    UntestedProxyVersion { pod: Name, version: Name },
+    /// The simulation's rules were not checked against this version of a sidecar or of its istiod. An answer has at
+    /// most one such caveat.
+    UncheckedVersion(Name),
     /// This waypoint forwards the connection by its own routes and policies, which are not simulated.
     Waypoint(Name),
     /// The answer depends on a value that cannot be read. Where it can, the simulation tries every valid value in its
@@ -253,6 +252,11 @@ pub enum Caveat {
 }
 
 impl Caveat {
+    /// Returns whether `self` adds nothing to an answer that already has the caveat `other`.
+    pub(crate) fn repeats(&self, other: &Self) -> bool {
+        self == other || matches!((self, other), (Self::UncheckedVersion(_), Self::UncheckedVersion(_)))
+    }
+
     pub(crate) fn missing_revision(pod: &ObjectKey, revision: &str) -> Self {
         Self::Missing(format!(
             "{pod} has Istio revision {revision}, but ConfigMap istio-{revision} is not among the facts; the default \
@@ -353,12 +357,10 @@ impl fmt::Display for Caveat {
             Caveat::Extension { kind, key, pod } => {
                 write!(f, "{} {key} changes the configuration of {pod} for this call and is not simulated", kind.name())
             }
-            Caveat::UntestedProxyVersion { pod, version } => {
-                write!(
-                    f,
-                    "the proxy of {pod} has version {version}, but the rules were tested with Istio {TESTED_VERSION}"
-                )
-            }
+            Caveat::UncheckedVersion(version) => write!(
+                f,
+                "this call uses Istio {version}, but the rules were checked only with {OLDEST_CHECKED} to {NEWEST_CHECKED}"
+            ),
             Caveat::Waypoint(name) => {
                 write!(f, "waypoint {name} forwards the connection: its routes and policies are not simulated")
             }

@@ -426,10 +426,15 @@ fn names_policies_as_caveats_of_observed_calls() {
 }
 
 #[test]
-fn names_untested_proxy_versions_as_caveats() {
-    for (version, untested) in
-        [("1.30.3", false), ("1.30.0-distroless", false), ("1.30", false), ("1.29.1", true), ("1.300.1", true)]
-    {
+fn names_unchecked_proxy_versions_as_caveats() {
+    for (version, untested) in [
+        ("1.30.3", false),
+        ("1.30.0-distroless", false),
+        ("1.32", false),
+        ("1.33.0", true),
+        ("1.29.1", true),
+        ("1.300.1", true),
+    ] {
         let mut mesh = Mesh::strict();
         mesh.pod_with("app/db-0", "10.0.0.2", |pod| {
             if let Enrolment::Sidecar(proxy) = std::sync::Arc::make_mut(&mut pod.enrolment) {

@@ -69,7 +69,7 @@ fn hides_services_that_a_sidecar_does_not_import() {
 }
 
 /// Since Istio 1.31, a `~` before the namespace excludes hosts. In older versions, `~` has a meaning only in `~/*`,
-/// which imports nothing.
+/// which imports nothing. istiod's version decides: the client's sidecar has version 1.30.3 in all cases.
 #[test]
 fn hides_services_that_a_sidecar_excludes() {
     for (version, hosts, visible) in [
@@ -81,6 +81,10 @@ fn hides_services_that_a_sidecar_excludes() {
         ("1.31.0", &["*/*", "~./*"], true),
         ("1.30.3", &["data/*", "~/*.data.svc.cluster.local"], true),
         ("1.30.3", &["~/*"], false),
+        ("1.30.3", &["data/*", "~/*"], true),
+        ("1.31.0", &["data/*", "~/*"], false),
+        // Istio 1.30 would have refused this object, so the tag cannot be istiod's real version.
+        ("1.30.3", &["*/*", "~data/*"], false),
     ] {
         let mut mesh = mesh_with_export(None);
         mesh.upsert(Fact::ControlPlane(ControlPlane {

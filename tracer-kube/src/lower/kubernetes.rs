@@ -172,6 +172,12 @@ pub(super) fn lower_control_plane(deployment: &object::Deployment, revision: &Na
         reads_gateway_api: setting(IstiodContainer::READS_GATEWAY_API, defaults.reads_gateway_api),
         selects_workload_entries: setting(IstiodContainer::SELECTS_WORKLOAD_ENTRIES, defaults.selects_workload_entries),
         allows_several_providers: setting(IstiodContainer::ALLOWS_SEVERAL_PROVIDERS, defaults.allows_several_providers),
+        sends_unready_by_default: setting(IstiodContainer::SENDS_UNREADY_BY_DEFAULT, defaults.sends_unready_by_default),
+        always_sends_unready: setting(IstiodContainer::ALWAYS_SENDS_UNREADY, defaults.always_sends_unready),
+        shares_headless_listeners: setting(
+            IstiodContainer::SHARES_HEADLESS_LISTENERS,
+            defaults.shares_headless_listeners,
+        ),
         ..defaults
     }
 }

@@ -291,6 +291,14 @@ pub struct ControlPlane {
     pub selects_workload_entries: bool,
     /// `PILOT_ENABLE_MULTIPLE_CUSTOM_AUTHZ_PROVIDERS`: a workload may ask several authorization services.
     pub allows_several_providers: bool,
+    /// `PILOT_AUTO_SEND_UNHEALTHY_ENDPOINTS`: proxies also get the endpoints that are not ready, unless a
+    /// DestinationRule sets `minHealthPercent`.
+    pub sends_unready_by_default: bool,
+    /// `PILOT_SEND_UNHEALTHY_ENDPOINTS`: proxies always get the endpoints that are not ready, and never use them.
+    pub always_sends_unready: bool,
+    /// `PILOT_ENABLE_HEADLESS_FILTER_CHAIN_LISTENER`: for a TCP port of a headless Service, each endpoint has a filter
+    /// chain in the listener `0.0.0.0:port` instead of a listener of its own.
+    pub shares_headless_listeners: bool,
 }
 
 impl ControlPlane {
@@ -303,6 +311,9 @@ impl ControlPlane {
             reads_gateway_api: true,
             selects_workload_entries: true,
             allows_several_providers: false,
+            sends_unready_by_default: true,
+            always_sends_unready: false,
+            shares_headless_listeners: false,
         }
     }
 }

@@ -3,13 +3,14 @@
 use super::interner::Interner;
 use super::maps::ObjectMap;
 use super::{Index, PodMap};
-use crate::mesh::facts::{EndpointSlice, Enrolment, Labels, ObjectKey, Pod, SliceEndpoint, WorkloadEntry};
+use crate::mesh::facts::{EndpointSlice, Labels, ObjectKey, Pod, SliceEndpoint, WorkloadEntry};
 use crate::mesh::registry::{RegistryPort, RegistryService, ServiceRegistry, ServiceResolution};
 use crate::mesh::release::IstioRelease;
 use crate::net::{Ktime, Name};
 use hashbrown::HashTable;
 use rustc_hash::FxBuildHasher;
 use smallvec::SmallVec;
+use std::cell::LazyCell;
 use std::hash::BuildHasher;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -199,8 +200,11 @@ impl Index {
         port: &RegistryPort,
     ) -> impl Iterator<Item = ServiceEndpoint<'a>> {
         let pods = self.has_selector(service).then(|| self.pods.get(&service.key.namespace)).flatten();
-        let selected = pods.into_iter().flat_map(ObjectMap::iter);
-        selected.filter(|pod| !pod.gone && service.selector.selects(&pod.labels)).filter_map(move |pod| {
+        let selects_unready = LazyCell::new(|| self.selects_unready_pods(&service.key.namespace));
+        let is_selected = move |pod: &&Arc<Pod>| {
+            !pod.gone && service.selector.selects(&pod.labels) && (pod.ready || *selects_unready)
+        };
+        pods.into_iter().flat_map(ObjectMap::iter).filter(is_selected).filter_map(move |pod| {
             Some(ServiceEndpoint {
                 ip: pod.ips.first()?.to_canonical(),
                 port: port.at_selected_pod(pod),
@@ -242,22 +246,22 @@ impl Index {
     }
 
     /// Returns whether a ServiceEntry has a `workloadSelector` that can select workloads. An empty selector counts only
-    /// before Istio 1.30.5, where it selects all workloads of the namespace.
+    /// in the releases of Istio in which it selects all workloads of the namespace.
     pub(super) fn has_selector(&self, entry: &RegistryService) -> bool {
-        !entry.selector.is_empty() || entry.has_empty_selector() && self.selects_all_if_empty(&entry.key.namespace)
+        !entry.selector.is_empty()
+            || entry.has_empty_selector() && self.release_in(&entry.key.namespace).selects_all_if_empty()
     }
 
-    /// Returns whether an empty selector selects all workloads in the running version of istiod. If istiod's version is
-    /// unknown, uses the version of a sidecar in the namespace.
-    fn selects_all_if_empty(&self, namespace: &Name) -> bool {
-        let of_sidecar = || {
-            self.pods_in(namespace).find_map(|pod| match &*pod.enrolment {
-                Enrolment::Sidecar(proxy) => proxy.version.as_ref(),
-                _ => None,
-            })
-        };
-        let version = self.control_plane("default").version.as_ref().or_else(of_sidecar);
-        IstioRelease::parse(version.map(|version| &**version)).selects_all_if_empty()
+    /// Returns whether a ServiceEntry of this namespace also selects pods that are not ready.
+    pub(super) fn selects_unready_pods(&self, namespace: &Name) -> bool {
+        self.release_in(namespace).selects_unready_pods(self.control_plane("default"))
+    }
+
+    /// Returns the release of the istiod that reads the objects of this namespace.
+    fn release_in(&self, namespace: &Name) -> IstioRelease {
+        // `flat_map` delays the call of `pods_in`. So the pods are requested only if istiod's version is unknown.
+        let pods = std::iter::once(namespace).flat_map(|namespace| self.pods_in(namespace));
+        IstioRelease::of(self.control_plane("default"), pods.map(AsRef::as_ref))
     }
 }
 

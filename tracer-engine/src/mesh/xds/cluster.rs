@@ -51,7 +51,7 @@ impl<'a> OutboundCluster<'a> {
             return None;
         }
         let rule = MergedDestinationRule::find(scope, service);
-        let policy = rule.as_ref().map(|rule| rule.policy(port.number, None));
+        let policy = rule.as_ref().map(|rule| rule.policy(scope, port.number, None));
         let balances_headless = scope.control_plane().balances_headless;
         Some(Self { service, port, subset: None, has_route: false, rule, policy, balances_headless })
     }
@@ -81,7 +81,7 @@ impl<'a> OutboundCluster<'a> {
         let service = merged.first;
         let port = merged.port(number).filter(|port| port.protocol.outbound_listener().is_some())?;
         let rule = MergedDestinationRule::find(scope, service);
-        let policy = rule.as_ref().map(|rule| rule.policy(number, destination.subset.as_deref()));
+        let policy = rule.as_ref().map(|rule| rule.policy(scope, number, destination.subset.as_deref()));
         let cluster = Self {
             service,
             port,

@@ -249,6 +249,7 @@ fn add_candidate<'a>(
                 listener.merged_protocol = Protocol::Auto;
             }
         }
+        ListenerProtocol::Auto if scope.release().merges_detected_ports() => listener.merge_tcp_chains(to, build_tcp()),
         ListenerProtocol::Http | ListenerProtocol::Auto => {}
     }
     Some(listener)
