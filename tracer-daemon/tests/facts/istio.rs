@@ -43,6 +43,7 @@ fn uses_the_defaults_of_istio_for_missing_settings() {
         default_destination_rule_export_to: ExportTo::All,
         discovery_selectors: Vec::new(),
         protocol_detection_timeout: Duration::ZERO,
+        service_entry_visibility: None,
         authorization_providers: Vec::new(),
     };
     for config in ["accessLogFile: /dev/stdout", "outboundTrafficPolicy:", "# nothing", ""] {

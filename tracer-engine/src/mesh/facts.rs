@@ -18,8 +18,8 @@ pub use gateway_api::{
 pub use istio::{
     AuthorizationProvider, ClientTls, ClientTlsMode, ControlPlane, DestinationRule, EgressListener, ExternalWorkload,
     HttpMatch, HttpRoute, IngressListener, IstioPort, L4Match, L4Route, MeshConfig, OutboundPolicy, RouteDestination,
-    ServiceEntry, ServiceEntryLocation, ServiceEntryResolution, Sidecar, StringMatch, Subset, TrafficPolicy,
-    VirtualService, WorkloadEntry,
+    ServiceEntry, ServiceEntryLocation, ServiceEntryResolution, ServiceEntryVisibility, Sidecar, StringMatch, Subset,
+    TrafficPolicy, VirtualService, Visibility, VisibilityPolicy, WorkloadEntry,
 };
 pub use kubernetes::{
     AmbientCapture, CaptureRules, EndpointSlice, Enrolment, ExportTo, InterceptionMode, NamedPort, Namespace, Node,

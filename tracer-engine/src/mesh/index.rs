@@ -497,6 +497,7 @@ fn istio_defaults() -> MeshConfig {
         default_destination_rule_export_to: ExportTo::All,
         discovery_selectors: Vec::new(),
         protocol_detection_timeout: Duration::ZERO,
+        service_entry_visibility: None,
         authorization_providers: Vec::new(),
     }
 }

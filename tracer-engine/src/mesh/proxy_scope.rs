@@ -1,9 +1,9 @@
-//! The configuration that one proxy can see. It depends on `exportTo`, the proxy's `Sidecar` and the discovery
-//! selectors.
+//! The configuration that one proxy can see. It depends on `exportTo`, the proxy's `Sidecar`, the discovery selectors
+//! and `serviceEntryVisibility`.
 
 use super::facts::{
     ControlPlane, EgressListener, Enrolment, ExportTo, IstioPort, LabelExpression, LabelOperator, LabelSelector,
-    Labels, MeshConfig, ObjectKey, OutboundPolicy, Pod, Sidecar, VirtualService,
+    Labels, MeshConfig, ObjectKey, OutboundPolicy, Pod, ServiceEntryVisibility, Sidecar, VirtualService, Visibility,
 };
 use super::gateway_api::HostRoutes;
 use super::hosts::{hosts_overlap, is_subset_of, resolve_short_name};
@@ -191,11 +191,18 @@ impl<'a> ProxyScope<'a> {
 
     /// Returns the export rank of the service for the proxy, as [`ExportTo::rank`] defines it
     /// (`servicesExportedToNamespace`). Services in namespaces that istiod does not watch are hidden.
+    ///
+    /// `serviceEntryVisibility` can narrow the `exportTo` of a ServiceEntry, but never widen it (`serviceExportTo`).
     pub(crate) fn export_rank(&self, service: &RegistryService) -> Option<u8> {
-        self.export_rank_in(
-            service.export_to.as_ref().unwrap_or(&self.mesh.default_service_export_to),
-            &service.key.namespace,
-        )
+        let owner = &service.key.namespace;
+        let rank =
+            self.export_rank_in(service.export_to.as_ref().unwrap_or(&self.mesh.default_service_export_to), owner)?;
+        let limit = self.mesh.service_entry_visibility.as_ref().filter(|limit| limit.applies_to_sidecars);
+        match limit.map_or(Visibility::Public, |limit| limit.of_service(self.index, service)) {
+            Visibility::Public => Some(rank),
+            Visibility::Namespace => ExportTo::OwnNamespace.rank(owner, &self.proxy.key.namespace),
+            Visibility::None => None,
+        }
     }
 
     pub(crate) fn virtual_service_export_rank(&self, service: &VirtualService) -> Option<u8> {
@@ -208,6 +215,20 @@ impl<'a> ProxyScope<'a> {
             return None;
         }
         export.rank(owner, &self.proxy.key.namespace)
+    }
+}
+
+impl ServiceEntryVisibility {
+    /// Returns the visibility of a service (`VisibilityFor`). The setting does not limit Kubernetes Services.
+    pub(crate) fn of_service(&self, index: &Index, service: &RegistryService) -> Visibility {
+        if service.registry == ServiceRegistry::Kubernetes {
+            return Visibility::Public;
+        }
+        let none = Labels::default();
+        let labels = index.namespace(&service.key.namespace).map_or(&none, |namespace| &namespace.labels);
+        let is_selected = |selector| matches_selector(selector, labels);
+        let matching = self.policies.iter().find(|policy| policy.namespace_selectors.iter().all(is_selected));
+        matching.map_or(self.default, |policy| policy.visibility)
     }
 }
 

@@ -439,6 +439,7 @@ impl Cluster {
             default_destination_rule_export_to: ExportTo::All,
             discovery_selectors: Vec::new(),
             protocol_detection_timeout: std::time::Duration::ZERO,
+            service_entry_visibility: None,
             authorization_providers: Vec::new(),
         }));
         self

@@ -375,6 +375,7 @@ pub(crate) fn mesh_config(revision: &str) -> MeshConfig {
         default_destination_rule_export_to: ExportTo::All,
         discovery_selectors: Vec::new(),
         protocol_detection_timeout: std::time::Duration::ZERO,
+        service_entry_visibility: None,
         authorization_providers: Vec::new(),
     }
 }

@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 use tracer_engine::mesh::facts::{
     self, ClientTls, ClientTlsMode, ExportTo, IstioPort, ObjectKey, OutboundPolicy, ServiceEntryLocation,
-    ServiceEntryResolution, StringMatch,
+    ServiceEntryResolution, StringMatch, Visibility,
 };
 use tracer_engine::net::Name;
 
@@ -35,6 +35,7 @@ pub(super) fn lower_mesh_config(
         default_destination_rule_export_to,
         discovery_selectors,
         protocol_detection_timeout,
+        service_entry_visibility,
         extension_providers,
         unread,
     } = config;
@@ -60,8 +61,45 @@ pub(super) fn lower_mesh_config(
             .map(|(at, selector)| values.parse_selector(&format!("discoverySelectors[{at}]"), selector))
             .collect(),
         protocol_detection_timeout: parse_timeout(protocol_detection_timeout, values),
+        service_entry_visibility: service_entry_visibility.as_ref().map(|setting| lower_visibility(setting, values)),
         authorization_providers: extension_providers.iter().filter_map(lower_authorization_provider).collect(),
     })
+}
+
+/// Lowers the setting `serviceEntryVisibility` (`CompileServiceEntryVisibility` in istiod).
+fn lower_visibility(
+    setting: &object::ServiceEntryVisibility,
+    values: &mut ValueParser,
+) -> facts::ServiceEntryVisibility {
+    let object::ServiceEntryVisibility { default_visibility, apply_to_sidecars, policies } = setting;
+    let policies = policies.iter().enumerate().filter_map(|(at, policy)| {
+        let field = format!("serviceEntryVisibility.policies[{at}]");
+        // A rule without a selector never matches. Its policy then never matches either, and is left out.
+        let selectors = policy.matching_rules.iter().map(|rule| {
+            let field = format!("{field}.matchingRules[].namespaceSelector");
+            Some(values.parse_selector(&field, rule.namespace_selector.as_ref()?))
+        });
+        Some(facts::VisibilityPolicy {
+            namespace_selectors: selectors.collect::<Option<_>>()?,
+            visibility: parse_visibility(&format!("{field}.visibility"), &policy.visibility, values),
+        })
+    });
+    facts::ServiceEntryVisibility {
+        policies: policies.collect(),
+        default: parse_visibility("serviceEntryVisibility.defaultVisibility", default_visibility, values),
+        applies_to_sidecars: *apply_to_sidecars,
+    }
+}
+
+fn parse_visibility(field: &str, text: &str, values: &mut ValueParser) -> Visibility {
+    let known = [
+        ("", Visibility::Public),
+        ("VISIBILITY_UNSPECIFIED", Visibility::Public),
+        ("PUBLIC", Visibility::Public),
+        ("NAMESPACE", Visibility::Namespace),
+        ("NONE", Visibility::None),
+    ];
+    values.parse_enum(field, text, &known).unwrap_or(Visibility::Public)
 }
 
 /// Returns `None` for a provider that is not for authorization.

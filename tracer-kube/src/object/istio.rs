@@ -378,9 +378,22 @@ api_structs! {
         default_destination_rule_export_to: Vec<String>,
         discovery_selectors: Vec<LabelSelector>,
         protocol_detection_timeout: String,
+        service_entry_visibility: Option<ServiceEntryVisibility>,
         extension_providers: Vec<ExtensionProvider>,
         /// The values that the decoder skipped. mesh-tracer adds this field; it is not a setting of Istio.
         unread: Vec<SkippedValue>,
+    }
+    ServiceEntryVisibility {
+        default_visibility: String,
+        apply_to_sidecars: bool,
+        policies: Vec<VisibilityPolicy>,
+    }
+    VisibilityPolicy {
+        visibility: String,
+        matching_rules: Vec<VisibilityRule>,
+    }
+    VisibilityRule {
+        namespace_selector: Option<LabelSelector>,
     }
     FullExtensionProvider {
         name: String,

@@ -252,8 +252,36 @@ pub struct MeshConfig {
     pub discovery_selectors: Vec<LabelSelector>,
     /// Zero, the default, means no timeout.
     pub protocol_detection_timeout: Duration,
+    pub service_entry_visibility: Option<ServiceEntryVisibility>,
     /// The services that AuthorizationPolicies with the action CUSTOM may ask.
     pub authorization_providers: Vec<AuthorizationProvider>,
+}
+
+/// The setting `serviceEntryVisibility`: an upper limit for the `exportTo` of ServiceEntries.
+#[derive(Clone, PartialEq, Debug)]
+pub struct ServiceEntryVisibility {
+    /// The visibility of a ServiceEntry that matches no policy.
+    pub default: Visibility,
+    /// The first policy that matches decides.
+    pub policies: Vec<VisibilityPolicy>,
+    /// Whether sidecars obey the limit. ztunnel and waypoints always do.
+    pub applies_to_sidecars: bool,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub struct VisibilityPolicy {
+    pub visibility: Visibility,
+    /// The policy matches a ServiceEntry if all these selectors select the ServiceEntry's namespace.
+    pub namespace_selectors: Vec<LabelSelector>,
+}
+
+/// The clients that may see a ServiceEntry.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Visibility {
+    Public,
+    /// Only the clients in the ServiceEntry's own namespace.
+    Namespace,
+    None,
 }
 
 /// An external authorization service that the mesh configuration declares.
