@@ -424,6 +424,7 @@ mod tests {
             export_to: None,
             waypoint: None,
             publish_not_ready,
+            prefers_near_endpoints: false,
         })
     }
 

@@ -149,6 +149,7 @@ fn service(number: u32) -> Fact {
         export_to: None,
         waypoint: None,
         publish_not_ready: false,
+        prefers_near_endpoints: false,
     })
 }
 
@@ -156,6 +157,7 @@ fn slice(number: u32) -> Fact {
     let endpoints = (number..PODS).step_by(SERVICES as usize).map(|pod| SliceEndpoint {
         address: ip(pod),
         ready: true,
+        terminating: false,
         pod: Some(pod_name(pod).into()),
     });
     let port = |name: &str, port: u16| SlicePort { name: name.into(), port: Some(port), transport: Transport::Tcp };

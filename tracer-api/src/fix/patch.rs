@@ -209,7 +209,17 @@ pub(super) fn new_object(fact: &Fact) -> Option<Value> {
 }
 
 fn new_service(service: &Service) -> Value {
-    let Service { key: _, created: _, kind, ports, selector, export_to, waypoint: _, publish_not_ready: _ } = service;
+    let Service {
+        key: _,
+        created: _,
+        kind,
+        ports,
+        selector,
+        export_to,
+        waypoint: _,
+        publish_not_ready: _,
+        prefers_near_endpoints: _,
+    } = service;
     let mut body = json!({"spec": {"selector": labels_to_json(selector), "ports": ports.iter().map(service_port).collect::<Value>()}});
     if *kind == ServiceKind::Headless {
         body["spec"]["clusterIP"] = "None".into();

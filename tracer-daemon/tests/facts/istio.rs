@@ -44,6 +44,7 @@ fn uses_the_defaults_of_istio_for_missing_settings() {
         discovery_selectors: Vec::new(),
         protocol_detection_timeout: Duration::ZERO,
         service_entry_visibility: None,
+        min_health_percent: 0,
         authorization_providers: Vec::new(),
     };
     for config in ["accessLogFile: /dev/stdout", "outboundTrafficPolicy:", "# nothing", ""] {
@@ -245,7 +246,10 @@ fn reads_a_destination_rule() {
         subject_alt_names: vec!["spiffe://a".into()],
         ..tls(ClientTlsMode::Simple)
     };
-    assert_eq!(rule.traffic_policy, Some(TrafficPolicy { tls: Some(host_tls), passthrough: Some(true), port_level }));
+    assert_eq!(
+        rule.traffic_policy,
+        Some(TrafficPolicy { tls: Some(host_tls), passthrough: Some(true), port_level, ..TrafficPolicy::default() })
+    );
     let [subset] = &*rule.subsets else { panic!("expected one subset") };
     assert_eq!(subset.labels, labels(&[("version", "v1")]));
     let policy = subset.traffic_policy.as_ref().expect("a policy");

@@ -110,6 +110,7 @@ fn reads_the_endpoints_of_a_slice() {
     let endpoint = |ip: &str, ready, pod: Option<&str>| SliceEndpoint {
         address: ip.parse().expect("an ip"),
         ready,
+        terminating: !ready,
         pod: pod.map(Into::into),
     };
     assert_eq!(slice.service.as_deref(), Some("web"));

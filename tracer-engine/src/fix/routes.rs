@@ -34,6 +34,7 @@ pub(super) fn declare_in_headless_service(context: &FixContext<'_>) -> Vec<Propo
             export_to: export_if_hidden(context, pod),
             waypoint: None,
             publish_not_ready: false,
+            prefers_near_endpoints: false,
         };
         proposals.push(vec![Fact::Service(service).into()]);
     }

@@ -21,6 +21,7 @@ pub(crate) struct ClusterPolicy<'a> {
     /// The traffic policy for the whole host sets PASSTHROUGH. In this case, clients use automatic mTLS only if all
     /// endpoints have the label `security.istio.io/tlsMode: istio`.
     pub(crate) host_passthrough: bool,
+    pub(crate) has_outlier_detection: bool,
     /// The TLS mode from which istiod decides whether clients use mTLS for an endpoint (`trafficPolicyTLSModeForPort`).
     /// It can differ from the mode in `tls`: if the settings for the port have no TLS mode, this field falls back to
     /// the policy's general mode.
@@ -107,6 +108,7 @@ impl<'a> MergedDestinationRule<'a> {
             tls: over.and_then(|policy| policy.tls.as_ref()).or_else(|| base.and_then(|policy| policy.tls.as_ref())),
             passthrough: [over, base].into_iter().flatten().find_map(|policy| policy.passthrough) == Some(true),
             host_passthrough: host.is_some_and(|policy| policy.passthrough == Some(true)),
+            has_outlier_detection: [over, base].into_iter().flatten().any(|policy| policy.has_outlier_detection),
             endpoint_mode: of_subset.and_then(tls_mode).or_else(inherited_mode),
         }
     }

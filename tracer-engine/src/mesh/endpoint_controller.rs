@@ -48,7 +48,8 @@ pub(crate) fn write_slices(index: &Index, service: &Service) -> Vec<EndpointSlic
         for address in addresses {
             let group = SliceGroup { is_ipv6: address.is_ipv6(), ports: ports.clone() };
             let ready = pod.ready || service.publish_not_ready;
-            let endpoint = SliceEndpoint { address: *address, ready, pod: Some(pod.key.name.clone()) };
+            let endpoint =
+                SliceEndpoint { address: *address, ready, terminating: false, pod: Some(pod.key.name.clone()) };
             match groups.iter_mut().find(|(known, _)| *known == group) {
                 Some((_, endpoints)) => endpoints.push(endpoint),
                 None => groups.push((group, vec![endpoint])),

@@ -498,6 +498,7 @@ fn istio_defaults() -> MeshConfig {
         discovery_selectors: Vec::new(),
         protocol_detection_timeout: Duration::ZERO,
         service_entry_visibility: None,
+        min_health_percent: 0,
         authorization_providers: Vec::new(),
     }
 }

@@ -36,6 +36,8 @@ pub struct RegistryService {
     pub waypoint: Option<Name>,
     /// `publishNotReadyAddresses` of a Service. Only `mesh::endpoint_controller` uses it.
     pub publish_not_ready: bool,
+    /// The Service has a `trafficDistribution`.
+    pub prefers_near_endpoints: bool,
     /// The host to which a Service of type ExternalName points.
     pub alias_of: Option<Name>,
     /// The values that only a ServiceEntry has.
@@ -91,7 +93,17 @@ pub struct RegistryPort {
 impl RegistryService {
     /// Converts a Kubernetes Service (`kube.ConvertService`).
     pub fn from_service(service: &Service) -> Self {
-        let Service { key, created, kind, ports, selector, export_to, waypoint, publish_not_ready } = service;
+        let Service {
+            key,
+            created,
+            kind,
+            ports,
+            selector,
+            export_to,
+            waypoint,
+            publish_not_ready,
+            prefers_near_endpoints,
+        } = service;
         let (resolution, addresses) = match kind {
             ServiceKind::ClusterIp(ips) => {
                 (ServiceResolution::ClientSideLb, ips.iter().map(|ip| IpNet::from(*ip)).collect())
@@ -112,6 +124,7 @@ impl RegistryService {
             selector: selector.clone(),
             waypoint: waypoint.clone(),
             publish_not_ready: *publish_not_ready,
+            prefers_near_endpoints: *prefers_near_endpoints,
             alias_of: match kind {
                 ServiceKind::ExternalName(target) => Some(target.to_ascii_lowercase().trim_end_matches('.').into()),
                 ServiceKind::ClusterIp(_) | ServiceKind::Headless => None,
@@ -140,6 +153,7 @@ impl RegistryService {
             export_to: self.export_to.clone(),
             waypoint: self.waypoint.clone(),
             publish_not_ready: self.publish_not_ready,
+            prefers_near_endpoints: self.prefers_near_endpoints,
         })
     }
 
@@ -164,6 +178,7 @@ impl RegistryService {
             selector: entry.workload_selector.clone().unwrap_or_default(),
             waypoint: None,
             publish_not_ready: false,
+            prefers_near_endpoints: false,
             alias_of: None,
             entry: Some(Box::new(ServiceEntryDetails {
                 subject_alt_names: entry.subject_alt_names.as_slice().into(),
@@ -350,6 +365,7 @@ mod tests {
             export_to: Some(ExportTo::Namespaces(vec!["shop".into(), "other".into()])),
             waypoint: Some("waypoint".into()),
             publish_not_ready: true,
+            prefers_near_endpoints: true,
         };
         let ips = ["10.0.0.1", "fd00::1"].map(|ip| ip.parse().expect("an address"));
         let kinds = [

@@ -394,7 +394,7 @@ impl<'a> SourceProxy<'_, 'a> {
                     hop::end_at_endpoints(context, &path, VisibleTarget::OriginalDst(address), &endpoints, out);
                 }
             }
-            ClusterEndpoints::Ready(endpoints) if endpoints.is_empty() => {
+            ClusterEndpoints::Balanced(endpoints) if endpoints.is_empty() => {
                 let end = if path.decisions.took_http_chain {
                     SourceEnd::answered(Reason::NoHealthyUpstream, 503)
                 } else {
@@ -402,7 +402,7 @@ impl<'a> SourceProxy<'_, 'a> {
                 };
                 hop::end_at_source(context, path, end, out);
             }
-            ClusterEndpoints::Ready(endpoints) => {
+            ClusterEndpoints::Balanced(endpoints) => {
                 let (names, addresses): (Vec<_>, Vec<_>) =
                     endpoints.iter().partition(|endpoint| endpoint.is_dns_name());
                 for (target, endpoints) in [(VisibleTarget::Endpoints, addresses), (VisibleTarget::Unknown, names)] {

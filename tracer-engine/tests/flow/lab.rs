@@ -440,6 +440,7 @@ impl Cluster {
             discovery_selectors: Vec::new(),
             protocol_detection_timeout: std::time::Duration::ZERO,
             service_entry_visibility: None,
+            min_health_percent: 0,
             authorization_providers: Vec::new(),
         }));
         self
@@ -496,6 +497,7 @@ impl Cluster {
             export_to: None,
             waypoint: None,
             publish_not_ready: false,
+            prefers_near_endpoints: false,
         }));
         self.facts.push(Fact::EndpointSlice(EndpointSlice {
             key: ObjectKey { namespace: key.namespace.clone(), name: format!("{}-abcde", key.name).into() },
@@ -579,7 +581,7 @@ fn service_port((name, port, target): &PortSpec) -> ServicePort {
 }
 
 fn slice_endpoint(pod: &str, address: &str) -> SliceEndpoint {
-    SliceEndpoint { address: ip(address), ready: true, pod: Some(pod.into()) }
+    SliceEndpoint { address: ip(address), ready: true, terminating: false, pod: Some(pod.into()) }
 }
 
 fn labels(pairs: &[(&str, &str)]) -> Labels {

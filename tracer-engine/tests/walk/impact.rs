@@ -35,6 +35,7 @@ fn service(name: &str, kind: ServiceKind, port: &str, app: &str) -> Fact {
         export_to: None,
         waypoint: None,
         publish_not_ready: false,
+        prefers_near_endpoints: false,
     })
 }
 

@@ -298,6 +298,7 @@ fn every_kind() -> Vec<Delta> {
             export_to: None,
             waypoint: None,
             publish_not_ready: false,
+            prefers_near_endpoints: false,
         }),
         Fact::EndpointSlice(EndpointSlice {
             key: key("app/web-1"),

@@ -123,6 +123,7 @@ impl Mesh {
             export_to: None,
             waypoint: None,
             publish_not_ready: false,
+            prefers_near_endpoints: false,
         };
         change(&mut service);
         self.upsert(Fact::Service(service));
@@ -376,6 +377,7 @@ pub(crate) fn mesh_config(revision: &str) -> MeshConfig {
         discovery_selectors: Vec::new(),
         protocol_detection_timeout: std::time::Duration::ZERO,
         service_entry_visibility: None,
+        min_health_percent: 0,
         authorization_providers: Vec::new(),
     }
 }
@@ -445,7 +447,7 @@ fn service_port(port: &TestPort) -> ServicePort {
 }
 
 fn endpoint(pod: &Pod) -> SliceEndpoint {
-    SliceEndpoint { address: pod.ips[0], ready: true, pod: Some(pod.key.to_string().into()) }
+    SliceEndpoint { address: pod.ips[0], ready: true, terminating: false, pod: Some(pod.key.to_string().into()) }
 }
 
 /// Shortens the pod's name from `namespace/name` to `name` if the pod is in the namespace of the EndpointSlice.

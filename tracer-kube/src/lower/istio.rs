@@ -36,6 +36,7 @@ pub(super) fn lower_mesh_config(
         discovery_selectors,
         protocol_detection_timeout,
         service_entry_visibility,
+        default_traffic_policy,
         extension_providers,
         unread,
     } = config;
@@ -62,6 +63,7 @@ pub(super) fn lower_mesh_config(
             .collect(),
         protocol_detection_timeout: parse_timeout(protocol_detection_timeout, values),
         service_entry_visibility: service_entry_visibility.as_ref().map(|setting| lower_visibility(setting, values)),
+        min_health_percent: default_traffic_policy.outlier_detection.min_health_percent.clamp(0, 100) as u8,
         authorization_providers: extension_providers.iter().filter_map(lower_authorization_provider).collect(),
     })
 }
@@ -158,19 +160,21 @@ pub(super) fn lower_destination_rule(
 }
 
 fn lower_traffic_policy(policy: &object::TrafficPolicy, values: &mut ValueParser) -> facts::TrafficPolicy {
-    let object::TrafficPolicy { tls, load_balancer, port_level_settings } = policy;
+    let object::TrafficPolicy { tls, load_balancer, outlier_detection, port_level_settings } = policy;
     let port_level = port_level_settings.iter().filter_map(|settings| {
-        let object::PortTrafficPolicy { port, tls, load_balancer } = settings;
+        let object::PortTrafficPolicy { port, tls, load_balancer, outlier_detection } = settings;
         let port = values.check_port("spec.trafficPolicy.portLevelSettings[].port.number", port.number)?;
         let policy = facts::TrafficPolicy {
             tls: tls.as_ref().map(|tls| lower_client_tls(tls, values)),
             passthrough: load_balancer.as_ref().map(|settings| parse_passthrough(settings, values)),
+            has_outlier_detection: outlier_detection.is_some(),
             port_level: Vec::new(),
         };
         Some((port, policy))
     });
     facts::TrafficPolicy {
         port_level: port_level.collect(),
+        has_outlier_detection: outlier_detection.is_some(),
         tls: tls.as_ref().map(|tls| lower_client_tls(tls, values)),
         passthrough: load_balancer.as_ref().map(|settings| parse_passthrough(settings, values)),
     }

@@ -55,7 +55,15 @@ pub(super) fn lower_service(service: &object::Service, values: &mut ValueParser)
             to_name(&namespace.map_or_else(|| waypoint.clone(), |namespace| format!("{namespace}/{waypoint}")))
         }),
         publish_not_ready: spec.publish_not_ready_addresses,
+        prefers_near_endpoints: prefers_near_endpoints(service),
     }
+}
+
+/// Returns whether the Service has a traffic distribution that istiod knows (`GetTrafficDistribution`).
+fn prefers_near_endpoints(service: &object::Service) -> bool {
+    let annotation = service.metadata.annotations.get("networking.istio.io/traffic-distribution").unwrap_or_default();
+    let is_set = |known: &&str| service.spec.traffic_distribution == *known || annotation.eq_ignore_ascii_case(known);
+    ["PreferClose", "PreferSameZone", "PreferSameNode"].iter().any(is_set)
 }
 
 fn lower_service_kind(spec: &object::ServiceSpec, values: &mut ValueParser) -> ServiceKind {
@@ -132,6 +140,9 @@ fn lower_endpoint(
     let object::Endpoint { addresses, conditions, target_ref } = endpoint;
     // According to the API, an endpoint without the condition `ready` counts as ready.
     let ready = conditions.ready.unwrap_or(true);
+    // If the endpoint is not ready and lacks the condition `terminating`, istiod treats it as terminating
+    // (`endpointHealthStatus`).
+    let terminating = !ready && conditions.terminating.unwrap_or(true);
     let pod = target_ref.as_ref().filter(|target| target.kind == "Pod");
     let pod = pod.map(|pod| match &*pod.namespace {
         // To save memory, the pod's namespace is stored only if it differs from the slice's namespace.
@@ -139,7 +150,7 @@ fn lower_endpoint(
         other => to_pattern(&format!("{other}/{}", pod.name)),
     });
     let addresses = addresses.iter().filter_map(|ip| values.parse_ip(format_args!("endpoints[{at}].addresses"), ip));
-    addresses.map(|address| SliceEndpoint { address, ready, pod: pod.clone() }).collect()
+    addresses.map(|address| SliceEndpoint { address, ready, terminating, pod: pod.clone() }).collect()
 }
 
 fn lower_endpoint_port(endpoint_port: &object::EndpointPort, at: usize, values: &mut ValueParser) -> Option<SlicePort> {

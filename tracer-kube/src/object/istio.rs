@@ -30,12 +30,17 @@ api_structs! {
     TrafficPolicy {
         tls: Option<ClientTlsSettings>,
         load_balancer: Option<LoadBalancerSettings>,
+        outlier_detection: Option<OutlierDetection>,
         port_level_settings: Vec<PortTrafficPolicy>,
     }
     PortTrafficPolicy {
         port: PortSelector,
         tls: Option<ClientTlsSettings>,
         load_balancer: Option<LoadBalancerSettings>,
+        outlier_detection: Option<OutlierDetection>,
+    }
+    OutlierDetection {
+        min_health_percent: i64,
     }
     PortSelector {
         number: i64,
@@ -379,9 +384,13 @@ api_structs! {
         discovery_selectors: Vec<LabelSelector>,
         protocol_detection_timeout: String,
         service_entry_visibility: Option<ServiceEntryVisibility>,
+        default_traffic_policy: DefaultTrafficPolicy,
         extension_providers: Vec<ExtensionProvider>,
         /// The values that the decoder skipped. mesh-tracer adds this field; it is not a setting of Istio.
         unread: Vec<SkippedValue>,
+    }
+    DefaultTrafficPolicy {
+        outlier_detection: OutlierDetection,
     }
     ServiceEntryVisibility {
         default_visibility: String,

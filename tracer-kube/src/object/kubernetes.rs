@@ -137,6 +137,7 @@ api_structs! {
         ports: Vec<ServicePort>,
         selector: BTreeMap<String, String>,
         publish_not_ready_addresses: bool,
+        traffic_distribution: String,
     }
     ServicePort {
         name: String,
@@ -160,6 +161,7 @@ api_structs! {
     }
     EndpointConditions {
         ready: Option<bool>,
+        terminating: Option<bool>,
     }
     TargetRef {
         kind: String,
@@ -331,7 +333,7 @@ impl From<FullIstiodContainer> for IstiodContainer {
 }
 
 impl Annotations {
-    const KEPT: [&str; 15] = [
+    const KEPT: [&str; 16] = [
         "ambient.istio.io/bypass-inbound-capture",
         "ambient.istio.io/dns-capture",
         "ambient.istio.io/redirection",
@@ -339,6 +341,7 @@ impl Annotations {
         "istio.io/dry-run",
         "kubernetes.io/config.mirror",
         "networking.istio.io/exportTo",
+        "networking.istio.io/traffic-distribution",
         "sidecar.istio.io/interceptionMode",
         "sidecar.istio.io/status",
         "traffic.sidecar.istio.io/excludeInboundPorts",

@@ -106,6 +106,7 @@ const SERVICE: Fields = &[
             (10, "externalName", Text),
             (13, "publishNotReadyAddresses", Bool),
             (18, "clusterIPs", List(&Text)),
+            (23, "trafficDistribution", Text),
         ]),
     ),
 ];
@@ -126,7 +127,7 @@ const ENDPOINT_SLICE: Fields = &[
 ];
 const ENDPOINT: Fields = &[
     (1, "addresses", List(&Text)),
-    (2, "conditions", Message(&[(1, "ready", OptionalBool)])),
+    (2, "conditions", Message(&[(1, "ready", OptionalBool), (3, "terminating", OptionalBool)])),
     (4, "targetRef", Message(&[(1, "kind", Text), (2, "namespace", Text), (3, "name", Text)])),
 ];
 
@@ -520,6 +521,22 @@ mod tests {
         }"#;
         let expected: Pod = serde_json::from_str(json).expect("a pod");
         assert_eq!(ObjectKind::Pod.decode_protobuf(&pod().concat()).expect("a pod"), Object::Pod(expected));
+    }
+
+    #[test]
+    fn decodes_the_fields_that_decide_on_panic_mode() {
+        let metadata = bytes(1, [bytes(1, "web"), bytes(3, "shop")].concat());
+        let slice = [metadata.clone(), bytes(2, bytes(2, [number(1, 0), number(3, 0)].concat()))].concat();
+        let Ok(Object::EndpointSlice(slice)) = ObjectKind::EndpointSlice.decode_protobuf(&slice) else {
+            panic!("not a slice");
+        };
+        assert_eq!(slice.endpoints[0].conditions.terminating, Some(false));
+        // The key of field 23 takes two bytes.
+        let service = [metadata, bytes(2, [&[0xba, 1, 11][..], b"PreferClose"].concat())].concat();
+        let Ok(Object::Service(service)) = ObjectKind::Service.decode_protobuf(&service) else {
+            panic!("not a Service");
+        };
+        assert_eq!(service.spec.traffic_distribution, "PreferClose");
     }
 
     #[test]

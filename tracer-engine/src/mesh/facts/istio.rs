@@ -24,6 +24,8 @@ pub struct TrafficPolicy {
     pub tls: Option<ClientTls>,
     /// Whether `loadBalancer.simple` is PASSTHROUGH. `None`: there is no `loadBalancer`.
     pub passthrough: Option<bool>,
+    /// Whether there is an `outlierDetection`. It replaces the one in the mesh configuration.
+    pub has_outlier_detection: bool,
     /// Policies for single ports. Each replaces the general policy completely: nothing is inherited.
     pub port_level: Vec<(u16, TrafficPolicy)>,
 }
@@ -253,6 +255,8 @@ pub struct MeshConfig {
     /// Zero, the default, means no timeout.
     pub protocol_detection_timeout: Duration,
     pub service_entry_visibility: Option<ServiceEntryVisibility>,
+    /// `defaultTrafficPolicy.outlierDetection.minHealthPercent`, from 0 to 100.
+    pub min_health_percent: u8,
     /// The services that AuthorizationPolicies with the action CUSTOM may ask.
     pub authorization_providers: Vec<AuthorizationProvider>,
 }

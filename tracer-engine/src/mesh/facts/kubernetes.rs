@@ -245,6 +245,9 @@ pub struct Service {
     pub waypoint: Option<Name>,
     /// `publishNotReadyAddresses`: all endpoints count as ready.
     pub publish_not_ready: bool,
+    /// The Service prefers near endpoints, by `trafficDistribution` or by the annotation
+    /// `networking.istio.io/traffic-distribution`.
+    pub prefers_near_endpoints: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -323,6 +326,8 @@ pub struct EndpointSlice {
 pub struct SliceEndpoint {
     pub address: IpAddr,
     pub ready: bool,
+    /// The endpoint is not ready, because its pod is shutting down.
+    pub terminating: bool,
     /// The pod in `targetRef`: its name, or `namespace/name` if the pod and the slice are in different namespaces. One
     /// `Name` takes less memory than an `ObjectKey`. The saving matters, because a cluster has about as many endpoints
     /// as pods.

@@ -24,6 +24,7 @@ pub(crate) struct ServiceEndpoint<'a> {
     pub(crate) pod: Option<&'a Arc<Pod>>,
     pub(crate) labels: Option<&'a Labels>,
     pub(crate) ready: bool,
+    pub(crate) terminating: bool,
     pub(crate) tls_mode_label: TlsModeLabel,
     /// The namespace and name of the service account in the endpoint's certificate.
     pub(crate) account: Option<(&'a Name, &'a Name)>,
@@ -185,6 +186,7 @@ impl Index {
             pod,
             labels: pod.map(|pod| &pod.labels),
             ready: endpoint.ready,
+            terminating: endpoint.terminating,
             tls_mode_label,
             account: pod.map(|pod| (&pod.key.namespace, &pod.template.service_account)),
             name: pod.map_or(EndpointName::Address(ip), |pod| EndpointName::Pod(&pod.key)),
@@ -211,6 +213,7 @@ impl Index {
                 pod: Some(pod),
                 labels: Some(&pod.labels),
                 ready: pod.ready,
+                terminating: false,
                 tls_mode_label: if pod.tls_mode_istio { TlsModeLabel::Yes } else { TlsModeLabel::No },
                 account: Some((&pod.key.namespace, &pod.template.service_account)),
                 name: EndpointName::Pod(&pod.key),
@@ -284,6 +287,7 @@ fn external_endpoint<'a>(namespace: &'a Name, entry: &'a WorkloadEntry, port: u1
         pod: None,
         labels: Some(&entry.labels),
         ready: true,
+        terminating: false,
         tls_mode_label: if entry.has_proxy() { TlsModeLabel::Yes } else { TlsModeLabel::No },
         account: entry.service_account.as_ref().map(|account| (namespace, account)),
         name: ip.map_or(EndpointName::Host(&entry.address), EndpointName::Address),
@@ -301,6 +305,7 @@ fn host_endpoint<'a>(service: &'a RegistryService, port: &RegistryPort) -> Optio
         pod: None,
         labels: None,
         ready: true,
+        terminating: false,
         tls_mode_label: TlsModeLabel::No,
         account: None,
         name: EndpointName::Host(&service.hostname),
@@ -492,7 +497,12 @@ mod tests {
     use super::*;
 
     fn slice(name: &str, addresses: &[&str]) -> EndpointSlice {
-        let endpoint = |ip: &&str| SliceEndpoint { address: ip.parse().expect("an address"), ready: true, pod: None };
+        let endpoint = |ip: &&str| SliceEndpoint {
+            address: ip.parse().expect("an address"),
+            ready: true,
+            terminating: false,
+            pod: None,
+        };
         EndpointSlice {
             key: ObjectKey { namespace: "shop".into(), name: name.into() },
             service: Some("web".into()),

@@ -29,8 +29,8 @@ pub(crate) struct OutboundCluster<'a> {
 pub(crate) enum ClusterEndpoints<'a> {
     /// The client's destination address, for clusters of type ORIGINAL_DST.
     OriginalDst(Endpoint),
-    /// The ready endpoints. The proxy chooses one.
-    Ready(Vec<ServiceEndpoint<'a>>),
+    /// The endpoints among which the proxy chooses one. They are all ready, unless the cluster is in panic mode.
+    Balanced(Vec<ServiceEndpoint<'a>>),
 }
 
 impl<'a> OutboundCluster<'a> {
@@ -120,9 +120,29 @@ impl<'a> OutboundCluster<'a> {
             let in_subset = subset
                 .filter(|subset| !subset.is_empty())
                 .is_none_or(|subset| endpoint.labels.is_some_and(|labels| subset.selects(labels)));
-            endpoint.ready && in_subset
+            !endpoint.terminating && in_subset
         });
-        ClusterEndpoints::Ready(endpoints)
+        if !is_in_panic(&endpoints, self.panic_threshold(scope)) {
+            endpoints.retain(|endpoint| endpoint.ready);
+        }
+        ClusterEndpoints::Balanced(endpoints)
+    }
+
+    /// Returns the percentage of ready endpoints below which the proxy also uses the endpoints that are not ready. 0
+    /// means that the proxy never uses them.
+    ///
+    /// The proxy needs two things for this: istiod must send it these endpoints (`supportsUnhealthyEndpoints`), and the
+    /// cluster must have a `minHealthPercent` (`applyOutlierDetection`). If a DestinationRule sets `minHealthPercent`,
+    /// istiod holds the endpoints back. But istiod overlooks a `minHealthPercent` in the mesh configuration, so only
+    /// that one has this effect (`applyDefaultTrafficPolicy`).
+    fn panic_threshold(&self, scope: &ProxyScope<'a>) -> u8 {
+        if scope.mesh.min_health_percent == 0 || self.policy.is_some_and(|policy| policy.has_outlier_detection) {
+            return 0;
+        }
+        let istiod = scope.control_plane();
+        // In these two cases, istiod sets the threshold to 0 (`ForcesSupportUnhealthyEndpoints`).
+        let is_disabled = istiod.always_sends_unready || self.service.prefers_near_endpoints;
+        if istiod.sends_unready_by_default && !is_disabled { scope.mesh.min_health_percent } else { 0 }
     }
 
     /// Returns the endpoints, including those that are not ready.
@@ -209,17 +229,29 @@ impl<'a> OutboundCluster<'a> {
     }
 }
 
+/// Returns whether so few endpoints are ready that Envoy ignores readiness (`LoadBalancerBase::isHostSetInPanic`).
+///
+/// Envoy assumes that each endpoint can carry 140% of its share. It panics only if the ready endpoints still cannot
+/// carry the whole load (`recalculatePerPriorityPanic`). For example, 3 ready endpoints of 4 are always enough.
+fn is_in_panic(endpoints: &[ServiceEndpoint<'_>], threshold: u8) -> bool {
+    let ready = || endpoints.iter().filter(|endpoint| endpoint.ready).count();
+    threshold > 0 && ready() * 100 < endpoints.len() * usize::from(threshold) && ready() * 140 < endpoints.len() * 100
+}
+
 impl ClusterEndpoints<'_> {
     /// Describes the endpoints for a step of `explain`.
     pub(crate) fn describe(&self) -> String {
         match self {
             ClusterEndpoints::OriginalDst(address) => format!("keeps the destination {address} (ORIGINAL_DST)"),
-            ClusterEndpoints::Ready(endpoints) if endpoints.is_empty() => "no ready endpoint".to_owned(),
-            ClusterEndpoints::Ready(endpoints) if endpoints.iter().all(ServiceEndpoint::is_dns_name) => {
+            ClusterEndpoints::Balanced(endpoints) if endpoints.is_empty() => "no ready endpoint".to_owned(),
+            ClusterEndpoints::Balanced(endpoints) if endpoints.iter().all(ServiceEndpoint::is_dns_name) => {
                 "an address from DNS".to_owned()
             }
-            ClusterEndpoints::Ready(endpoints) if endpoints.len() == 1 => "one ready endpoint".to_owned(),
-            ClusterEndpoints::Ready(endpoints) => format!("one of {} ready endpoints", endpoints.len()),
+            ClusterEndpoints::Balanced(endpoints) if endpoints.iter().any(|endpoint| !endpoint.ready) => {
+                "any endpoint, ready or not, because fewer are ready than the mesh's minHealthPercent".to_owned()
+            }
+            ClusterEndpoints::Balanced(endpoints) if endpoints.len() == 1 => "one ready endpoint".to_owned(),
+            ClusterEndpoints::Balanced(endpoints) => format!("one of {} ready endpoints", endpoints.len()),
         }
     }
 }
