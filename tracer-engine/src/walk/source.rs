@@ -95,8 +95,8 @@ impl<'a> SourceProxy<'_, 'a> {
         let to = self.context.to;
         let listener = listener::find_listener(&self.scope, to);
         let at_endpoint = listener.as_ref().is_some_and(OutboundListener::is_at_endpoint);
-        // This listener exists only because of the destination pod. If that pod is new, the proxy may not have the
-        // listener yet. So add a second path with the listener that the proxy used before the pod existed.
+        // This listener or its filter chain exists only because of the destination pod. If that pod is new, the proxy
+        // may not have it yet. So add a second path with the listener that the proxy used before the pod existed.
         if at_endpoint && self.context.index.is_recently_assigned(to.ip, self.context.as_of) {
             let previous = listener::find_listener_without_endpoint(&self.scope, to);
             self.choose_filter_chain(trace.clone(), previous.as_ref(), true, out);

@@ -28,6 +28,8 @@ pub(crate) struct OutboundListener<'a> {
     /// The protocol of the listener. It can change each time another Service port is merged into the listener
     /// (`outboundListenerEntry.protocol`).
     merged_protocol: Protocol,
+    /// A filter chain of this shared listener exists only because the destination is an endpoint of a Service.
+    has_endpoint_chain: bool,
 }
 
 /// The address that a listener is bound to.
@@ -63,19 +65,27 @@ struct ListenerCandidate<'a> {
     port: &'a RegistryPort,
     protocol: Protocol,
     cidr: Option<IpNet>,
+    /// The port needs this shared listener only because the destination is one of the Service's endpoints.
+    is_for_endpoint: bool,
 }
 
 /// Returns the listener that is bound to exactly `to`, or else the listener on `0.0.0.0:port`.
 pub(crate) fn find_listener<'a>(scope: &ProxyScope<'a>, to: Endpoint) -> Option<OutboundListener<'a>> {
-    build_listener(scope, to, ListenerBind::Exact).or_else(|| build_listener(scope, to, ListenerBind::Wildcard))
+    let build = |bind| build_listener(scope, to, bind, true);
+    build(ListenerBind::Exact).or_else(|| build(ListenerBind::Wildcard))
 }
 
 /// Returns the listener that the proxy uses while it does not know the endpoint `to` yet, for example a new pod.
 pub(crate) fn find_listener_without_endpoint<'a>(scope: &ProxyScope<'a>, to: Endpoint) -> Option<OutboundListener<'a>> {
-    build_listener(scope, to, ListenerBind::Wildcard)
+    build_listener(scope, to, ListenerBind::Wildcard, false)
 }
 
-fn build_listener<'a>(scope: &ProxyScope<'a>, to: Endpoint, bind: ListenerBind) -> Option<OutboundListener<'a>> {
+fn build_listener<'a>(
+    scope: &ProxyScope<'a>,
+    to: Endpoint,
+    bind: ListenerBind,
+    knows_endpoint: bool,
+) -> Option<OutboundListener<'a>> {
     if bind == ListenerBind::Wildcard && RESERVED_PORTS.contains(&to.port) {
         return None;
     }
@@ -90,8 +100,12 @@ fn build_listener<'a>(scope: &ProxyScope<'a>, to: Endpoint, bind: ListenerBind) 
         }
         let mut candidates = find_candidates(scope, egress, to, bind);
         candidates.sort_by(|a, b| (a.rank, a.service.creation_order()).cmp(&(b.rank, b.service.creation_order())));
-        for candidate in candidates {
-            listener = add_candidate(scope, egress, (bind, to), listener, &candidate);
+        candidates.retain(|candidate| knows_endpoint || !candidate.is_for_endpoint);
+        for candidate in &candidates {
+            listener = add_candidate(scope, egress, (bind, to), listener, candidate);
+        }
+        if let Some(listener) = &mut listener {
+            listener.has_endpoint_chain |= candidates.iter().any(|candidate| candidate.is_for_endpoint);
         }
     }
     listener
@@ -114,9 +128,12 @@ fn find_candidates<'a>(
     let candidate = |service: &'a Arc<RegistryService>, port: &'a RegistryPort| -> Option<ListenerCandidate<'a>> {
         let protocol = egress.port().map_or(port.protocol, |own| Protocol::parse(&own.protocol));
         let (service_bind, cidr) = find_bind(service, port, protocol, egress, to)?;
+        if has_chain_per_endpoint(scope, egress, service, port) {
+            return None;
+        }
         let is_candidate = service_bind == bind && service.alias_of.is_none() && imports.contains(service);
         let rank = is_candidate.then(|| scope.export_rank(service))??;
-        Some(ListenerCandidate { rank, service, port, protocol, cidr })
+        Some(ListenerCandidate { rank, service, port, protocol, cidr, is_for_endpoint: false })
     };
     if egress.port().is_some() {
         let on_port = index.services_on_port(to.port);
@@ -134,6 +151,7 @@ fn find_candidates<'a>(
     let Some(on_port) = index.services_on_port(to.port) else { return Vec::new() };
     let of_service = |service: &'a Arc<RegistryService>| candidate(service, service.port(to.port)?);
     let mut candidates: Vec<_> = on_port.wildcard.iter().filter_map(of_service).collect();
+    candidates.extend(find_endpoint_chain_candidates(scope, egress, to));
     let in_namespace = |namespace: &str| on_port.plain_http.get(namespace).into_iter().flatten();
     let mut plain: Box<dyn Iterator<Item = ListenerCandidate<'a>>> = match egress.namespaces(&scope.proxy.key.namespace)
     {
@@ -151,6 +169,64 @@ fn find_candidates<'a>(
         );
     }
     candidates
+}
+
+/// Returns whether each endpoint has a filter chain in the listener `0.0.0.0:port`, instead of a listener of its own.
+/// istiod does this only for TCP ports, and not for detected ports (`EnableHeadlessFilterChainListener`).
+fn has_chain_per_endpoint(
+    scope: &ProxyScope<'_>,
+    egress: EgressScope<'_>,
+    service: &RegistryService,
+    port: &RegistryPort,
+) -> bool {
+    service.has_listener_per_endpoint(port)
+        && port.protocol.outbound_listener() == Some(ListenerProtocol::Tcp)
+        && egress.listener.is_none_or(|listener| listener.port.is_none() && listener.bind.is_none())
+        && scope.control_plane().shares_headless_listeners
+}
+
+/// Returns the Service ports whose endpoints have filter chains in the listener `0.0.0.0:port`. Each candidate stands
+/// for one endpoint: `to` if it is an endpoint of the Service, and otherwise any endpoint.
+///
+/// The chain of another endpoint never gets the connection to `to`, but it can still matter in two ways. Its protocol
+/// can keep other ports out of the listener. And its routes can match other addresses, or make the listener wait for an
+/// SNI. If neither is possible, the Service is left out, so that its endpoints need not be read.
+fn find_endpoint_chain_candidates<'a>(
+    scope: &ProxyScope<'a>,
+    egress: EgressScope<'a>,
+    to: Endpoint,
+) -> Vec<ListenerCandidate<'a>> {
+    let index = scope.index;
+    let on_port = index.services_on_port(to.port).filter(|_| scope.control_plane().shares_headless_listeners);
+    let Some(on_port) = on_port else { return Vec::new() };
+    let ports =
+        || on_port.by_namespace.values().flatten().filter_map(|service| Some((service, service.port(to.port)?)));
+    let can_conflict = ports().any(|(_, port)| is_exclusive(port.protocol));
+    let of_destination: Vec<_> = index.registry_services_with_endpoint(to.ip, scope.as_of).collect();
+    let imports = EgressImports::new(*scope, egress);
+    let candidate = |(service, port): (&'a Arc<RegistryService>, &'a RegistryPort)| {
+        if !has_chain_per_endpoint(scope, egress, service, port) || !imports.contains(service) {
+            return None;
+        }
+        let is_for_endpoint = of_destination.iter().any(|(known, own, _)| Arc::ptr_eq(known, service) && *own == port);
+        let ip = if is_for_endpoint {
+            to.ip
+        } else if can_conflict || !find_matching_routes(scope, egress, &service.hostname).is_empty() {
+            // A proxy has no filter chain for its own address.
+            let mut ips = index.endpoints(service, port, scope.as_of).into_iter().map(|endpoint| endpoint.ip);
+            ips.find(|ip| scope.proxy.ips.first() != Some(ip))?
+        } else {
+            return None;
+        };
+        let rank = scope.export_rank(service)?;
+        Some(ListenerCandidate { rank, service, port, protocol: port.protocol, cidr: Some(ip.into()), is_for_endpoint })
+    };
+    ports().filter_map(candidate).collect()
+}
+
+/// Returns whether the protocol cannot share a listener with another protocol (`isConflictWithWellKnownPort`).
+fn is_exclusive(protocol: Protocol) -> bool {
+    matches!(protocol, Protocol::Mongo | Protocol::MySql)
 }
 
 /// Returns the address that the listener of a Service port is bound to. Returns `None` if this listener cannot accept a
@@ -208,6 +284,7 @@ fn add_candidate<'a>(
             http_chain,
             first_service: service,
             merged_protocol: Protocol::HttpProxy,
+            has_endpoint_chain: false,
         });
     }
     let Some(candidate_protocol) = protocol.outbound_listener() else { return listener };
@@ -225,11 +302,16 @@ fn add_candidate<'a>(
             ListenerProtocol::Tcp => (build_tcp(), None, protocol),
             ListenerProtocol::Auto => (build_tcp(), Some(own_chain), Protocol::Auto),
         };
-        return Some(OutboundListener { bind, tcp_chains, http_chain, first_service: service, merged_protocol });
+        return Some(OutboundListener {
+            bind,
+            tcp_chains,
+            http_chain,
+            first_service: service,
+            merged_protocol,
+            has_endpoint_chain: false,
+        });
     };
     let is_tcp = listener.merged_protocol.outbound_listener() == Some(ListenerProtocol::Tcp);
-    // Mongo and MySQL cannot share a listener with another protocol (`isConflictWithWellKnownPort`).
-    let is_exclusive = |protocol: Protocol| matches!(protocol, Protocol::Mongo | Protocol::MySql);
     let is_conflict =
         (is_exclusive(protocol) || is_exclusive(listener.merged_protocol)) && protocol != listener.merged_protocol;
     match candidate_protocol {
@@ -256,9 +338,9 @@ fn add_candidate<'a>(
 }
 
 impl<'a> OutboundListener<'a> {
-    /// Returns whether the listener exists only because the address is an endpoint of a Service.
+    /// Returns whether the listener or one of its filter chains exists only because the address is an endpoint of a Service.
     pub(crate) fn is_at_endpoint(&self) -> bool {
-        self.bind == ListenerBind::Exact && self.first_service.addresses.is_empty()
+        self.has_endpoint_chain || self.bind == ListenerBind::Exact && self.first_service.addresses.is_empty()
     }
 
     /// Describes the Service behind the listener. If several Services share the listener, describes one of them,
@@ -375,8 +457,9 @@ fn build_tcp_chains<'a>(
         }
         if chains.is_empty() {
             // A Service with an address range or without an address shares the listener `0.0.0.0:port` with others.
-            // Only the SNI distinguishes these Services.
-            let needs_sni = cidr.is_some() || (service.addresses.is_empty() && bind == ListenerBind::Wildcard);
+            // Only the SNI distinguishes these Services. The chain of a single endpoint needs no SNI.
+            let is_shared = cidr.is_some() || (service.addresses.is_empty() && bind == ListenerBind::Wildcard);
+            let needs_sni = is_shared && !has_chain_per_endpoint(scope, egress, service, port);
             let names = needs_sni.then(|| service.hostname.clone()).into_iter().collect();
             chains.push(chain(None, service_cidr(), names));
         }
