@@ -9,7 +9,7 @@ use crate::net::Name;
 /// The result when a proxy checks the tokens of a request.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(crate) enum TokenCheck<'a> {
-    /// The request has no token. RequestAuthentication accepts such a request.
+    /// The request has no token. RequestAuthentication accepts such a request, unless a rule requires a token.
     None,
     Valid(&'a Token),
     /// The proxy answers 401 because of this policy.
@@ -44,22 +44,31 @@ pub(crate) fn find_policies<'a>(
 
 /// Checks the tokens of a request. A request without a token is accepted. A request with tokens is accepted if at least
 /// one rule accepts a token.
+///
+/// If any rule has `presence: REQUIRED`, every rule counts: a required token must be present, and each token that is
+/// present must be valid (`convertToEnvoyJwtConfig`).
 pub(crate) fn check_tokens<'a>(
     policies: impl Iterator<Item = &'a RequestAuthentication>,
     request: &'a RequestHead,
 ) -> TokenCheck<'a> {
     let rules = policies.flat_map(|policy| policy.rules.iter().map(move |rule| (&policy.key, rule)));
     let mut found: Vec<(&ObjectKey, MaybeMatch, Option<&Token>)> = Vec::new();
+    let mut needs_all = false;
     for (policy, rule) in rules {
+        needs_all |= rule.is_required;
         match find_token(rule, request) {
+            FoundToken::Missing if rule.is_required => found.push((policy, Some(false), None)),
             FoundToken::Missing => {}
             FoundToken::Unreadable => found.push((policy, Some(false), None)),
             FoundToken::Found(token) => found.push((policy, is_valid(rule, token), Some(token))),
         }
     }
-    let Some((policy, ..)) = found.first() else { return TokenCheck::None };
+    let refusing = found.iter().find(|(_, valid, _)| needs_all && *valid == Some(false));
+    let Some((policy, ..)) = refusing.or(found.first()) else { return TokenCheck::None };
     let valid = found.iter().find_map(|(_, valid, token)| token.filter(|_| *valid == Some(true)));
-    match any_matches(found.iter().map(|(_, valid, _)| *valid)) {
+    let results = found.iter().map(|(_, valid, _)| *valid);
+    let is_accepted = if needs_all { all_match(results) } else { any_matches(results) };
+    match is_accepted {
         Some(true) => valid.map_or(TokenCheck::None, TokenCheck::Valid),
         Some(false) => TokenCheck::Refused(policy),
         None => TokenCheck::Unknown(policy),
@@ -128,6 +137,7 @@ mod tests {
             from_params: Vec::new(),
             from_cookies: vec!["token".into()],
             space_delimited_claims: Vec::new(),
+            is_required: false,
         };
         for (cookies, expected) in [
             ("token=a.b.c", Some("a.b.c")),

@@ -247,8 +247,8 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
         "An AuthorizationPolicy at the destination denied the client."
         "Allow the client's principal, namespace and port in that AuthorizationPolicy, or correct the client's service account.",
     TokenRefused:
-        "The request had a token that a RequestAuthentication of the destination does not accept, so the destination's proxy answered 401."
-        "Send a valid token with the right audience, from an issuer that the RequestAuthentication names, or send none.",
+        "A RequestAuthentication of the destination does not accept the token of the request, or requires a token that is missing, so the destination's proxy answered 401."
+        "Send a valid token with the right audience, from an issuer that the RequestAuthentication names; a request without a token passes unless a rule has `presence: REQUIRED`.",
     AppNotListening:
         "The connection reached the pod, but no process listens on this port."
         "Check the port number, and whether the application has started and listens on the pod IP instead of 127.0.0.1.",

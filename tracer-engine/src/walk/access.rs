@@ -192,7 +192,7 @@ impl AccessCheck<'_> {
     pub(super) fn add_step<T: Trace>(&self, trace: &mut T) {
         if let Some(refusal) = &self.refusal {
             let what = match refusal {
-                Refusal::Token(_) => "the token of the request is not valid: 401",
+                Refusal::Token(_) => "the request has no valid token: 401",
                 Refusal::Denied(_) => "its policies deny the call",
             };
             trace.add_step(Component::DestinationProxy, || what.to_owned(), || refusal);

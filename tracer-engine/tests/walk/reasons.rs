@@ -259,7 +259,7 @@ const ROWS: &[ReasonRow] = {
         (R::TokenRefused, None, || {
             let mut mesh = Mesh::strict();
             headless("http")(&mut mesh);
-            let rule = JwtRule { issuer: "shop".into(), audiences: vec![], keys: None, from_headers: vec![], from_params: vec![], from_cookies: vec![], space_delimited_claims: vec![] };
+            let rule = JwtRule { issuer: "shop".into(), audiences: vec![], keys: None, from_headers: vec![], from_params: vec![], from_cookies: vec![], space_delimited_claims: vec![], is_required: false };
             mesh.upsert(Fact::RequestAuthentication(RequestAuthentication { key: key("app/jwt"), selector: None, rules: vec![rule] }));
             let headers = vec![("authorization".into(), "Bearer nonsense".into())];
             let request = RequestHead { headers, ..RequestHead::default() };

@@ -185,8 +185,16 @@ pub(super) fn lower_request_authentication(
 }
 
 fn lower_jwt_rule(rule: &object::JwtRule) -> facts::JwtRule {
-    let object::JwtRule { issuer, audiences, jwks, from_headers, from_params, from_cookies, space_delimited_claims } =
-        rule;
+    let object::JwtRule {
+        issuer,
+        audiences,
+        jwks,
+        from_headers,
+        from_params,
+        from_cookies,
+        space_delimited_claims,
+        presence,
+    } = rule;
     let header = |header: &object::JwtHeader| (to_name(&header.name.to_ascii_lowercase()), to_pattern(&header.prefix));
     facts::JwtRule {
         issuer: to_pattern(issuer),
@@ -199,5 +207,6 @@ fn lower_jwt_rule(rule: &object::JwtRule) -> facts::JwtRule {
         from_params: to_patterns(from_params),
         from_cookies: to_patterns(from_cookies),
         space_delimited_claims: to_patterns(space_delimited_claims),
+        is_required: presence == "REQUIRED",
     }
 }

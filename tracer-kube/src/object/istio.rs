@@ -286,6 +286,7 @@ api_structs! {
         from_params: Vec<String>,
         from_cookies: Vec<String>,
         space_delimited_claims: Vec<String>,
+        presence: String,
     }
     JwtHeader {
         name: String,
