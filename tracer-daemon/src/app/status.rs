@@ -312,7 +312,7 @@ impl DaemonStatus {
                     synced: known.is_some_and(|known| known.synced),
                     age_seconds: known.map(|known| ago(known.changed.as_second())),
                     state: worst.map(|(_, state)| state.code().to_owned()),
-                    why: worst.and_then(|(watched, state)| Some(format!("{watched}: {}", state.problem()?))),
+                    why: worst.and_then(|(watched, state)| describe_problem(watched, state)),
                     heard_seconds: heard(kind),
                     malformed: state.unreadable.get(&kind).copied().unwrap_or_default(),
                     partly_read: known.map_or(0, |known| known.unread as u64),
@@ -353,4 +353,12 @@ impl DaemonStatus {
     fn with_state<T>(&self, update: impl FnOnce(&mut StatusData) -> T) -> T {
         update(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
     }
+}
+
+/// Describes the problem of a watch, if it has one.
+fn describe_problem(watched: &WatchedCollection, state: &WatchState) -> Option<String> {
+    let is_istiod = watched.kind.fact_kind() == Kind::ControlPlane;
+    let assumes_defaults = is_istiod && matches!(state, WatchState::Forbidden { .. });
+    let consequence = if assumes_defaults { "; until then, istiod's default settings are assumed" } else { "" };
+    Some(format!("{watched}: {}{consequence}", state.problem()?))
 }

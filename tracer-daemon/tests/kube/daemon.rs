@@ -130,7 +130,13 @@ async fn is_ready_but_degraded_if_a_kind_is_forbidden() {
     let facts = daemon.facts("Pod");
     assert!(facts["state"] == "forbidden" && facts["synced"] == false, "{facts}");
     assert!(facts["why"].as_str().unwrap().contains("resources: [pods]"), "{facts}");
-    assert_eq!(daemon.status("text").0, Some(1), "degraded");
+    let (status, text) = daemon.status("text");
+    assert_eq!(status, Some(1), "degraded");
+    let line = text.lines().find(|line| line.contains("Deployment istiod: cannot be read"));
+    let line = line.unwrap_or_else(|| panic!("no line about istiod: {text}"));
+    assert!(line.contains("resources: [deployments]"), "{line}");
+    assert!(line.ends_with("until then, istiod's default settings are assumed"), "{line}");
+    assert_eq!(text.matches("default settings").count(), 1, "{text}");
     daemon.stop();
 }
 
