@@ -357,6 +357,7 @@ fn describe_response(from: Responder, head: HttpResponse) -> Cow<'static, str> {
         Some(ResponseBody::UpstreamConnectionFailure) => ": upstream connection failure",
         Some(ResponseBody::UpstreamConnectError) => ": upstream connect error",
         Some(ResponseBody::NoHealthyUpstream) => ": no healthy upstream",
+        Some(ResponseBody::DnsFailure) => ": DNS resolution failure",
         Some(ResponseBody::AccessDenied) => ": RBAC: access denied",
         Some(ResponseBody::Other) | None => "",
     };

@@ -284,6 +284,8 @@ pub enum ResponseBody {
     UpstreamConnectError,
     /// `no healthy upstream`
     NoHealthyUpstream,
+    /// `DNS resolution failure`: the proxy found no address for the request's Host.
+    DnsFailure,
     /// `RBAC: access denied`
     AccessDenied,
     /// None of Envoy's own messages.

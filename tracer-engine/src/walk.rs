@@ -19,13 +19,15 @@
 //!
 //! S2 to S6 describe sources with a sidecar. The modules `ambient` and `gateway` simulate sources that are in ambient
 //! mode or are gateways. The module `hop` turns the end of a path into an outcome. It uses the modules `causes` and
-//! `caveats` for the details.
+//! `caveats` for the details. The module `dynamic_dns` replaces S5 and S6 for a request that a sidecar forwards by its
+//! Host.
 
 pub mod outcome;
 
 mod context;
 mod source;
 mod first_bytes;
+mod dynamic_dns;
 mod gateway;
 mod ambient;
 mod hop;

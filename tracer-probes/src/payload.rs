@@ -212,6 +212,7 @@ mod tests {
             assert_eq!(classify(&body), Some(ResponseBody::UpstreamConnectError), "{body}");
         }
         assert_eq!(classify("no healthy upstream"), Some(ResponseBody::NoHealthyUpstream));
+        assert_eq!(classify("DNS resolution failure"), Some(ResponseBody::DnsFailure));
         assert_eq!(classify("RBAC: access denied"), Some(ResponseBody::AccessDenied));
         assert_eq!(classify("it broke"), Some(ResponseBody::Other));
         assert_eq!(classify(""), None);

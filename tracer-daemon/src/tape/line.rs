@@ -212,7 +212,7 @@ mirror_enums! {
     Unreachable { Host, Network, Protocol, Prohibited, Other }
     Reset { Received, Sent }
     FinSender { This, Peer }
-    ResponseBody { UpstreamConnectionFailure, UpstreamConnectError, NoHealthyUpstream, AccessDenied, Other }
+    ResponseBody { UpstreamConnectionFailure, UpstreamConnectError, NoHealthyUpstream, DnsFailure, AccessDenied, Other }
 }
 
 impl From<&SocketEvent> for SocketLine {

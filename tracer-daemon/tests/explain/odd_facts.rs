@@ -55,7 +55,7 @@ endpoints: [{addresses: [10.0.0.3], targetRef: {kind: Pod, namespace: data, name
 "#;
 
 /// Adds these objects to the cluster, and then answers the question.
-fn answer(objects: &[&str], question: &str) -> Value {
+pub(crate) fn answer(objects: &[&str], question: &str) -> Value {
     let dir = tempfile::tempdir().expect("a folder");
     let path = dir.path().join("cluster.yaml");
     fs::write(&path, [CLUSTER, &objects.join("\n---\n")].join("\n---\n")).expect("a file");
@@ -70,7 +70,7 @@ fn send_plaintext(objects: &[&str]) -> Value {
 }
 
 /// Explains an HTTP request with this Host to the HTTP port.
-fn send_request(objects: &[&str], host: &str) -> Value {
+pub(crate) fn send_request(objects: &[&str], host: &str) -> Value {
     answer(objects, &format!(r#"{{"from":"shop/web-0","to":"10.0.0.3:8080","send":"http","host":{host:?}}}"#))
 }
 
@@ -193,7 +193,7 @@ fn unknown_values_make_only_dependent_answers_undetermined() {
 #[test]
 fn reads_a_mesh_configuration_with_unknown_values() {
     let mesh = "{apiVersion: v1, kind: ConfigMap, metadata: {name: istio, namespace: istio-system}, \
-                data: {mesh: '{outboundTrafficPolicy: {mode: ALLOW_ANY_DYNAMIC_DNS}, enableAutoMtls: false, \
+                data: {mesh: '{outboundTrafficPolicy: {mode: ALLOW_SOME}, enableAutoMtls: false, \
                 newField: [1], trustDomain: [a]}'}}";
     let answer = send_request(&[mesh], "db.data");
     assert_eq!((&answer["reason"], &answer["security"]), (&"host-matched".into(), &"none".into()), "{answer}");
@@ -205,7 +205,7 @@ fn reads_a_mesh_configuration_with_unknown_values() {
     );
     let answer = send_request(&[mesh], "10.0.0.3");
     assert_eq!(class_and_reasons(&answer), ("undetermined", vec!["passthrough", "no-virtual-host"]));
-    assert!(unread_values(&answer)[0].contains("outboundTrafficPolicy.mode \"ALLOW_ANY_DYNAMIC_DNS\""), "{answer}");
+    assert!(unread_values(&answer)[0].contains("outboundTrafficPolicy.mode \"ALLOW_SOME\""), "{answer}");
 }
 
 #[test]

@@ -244,8 +244,8 @@ fn reports_an_unknown_value_and_reads_the_rest_of_the_object() {
         (replace(SLICE, "TCP", "QUIC", "ports[0].protocol \"QUIC\""), "10.0.0.1"),
         (replace(SERVICE, "type: ClusterIP", "type: Global", "spec.type \"Global\""), "10.96.0.1"),
         (replace(NODE, "10.0.0.0/24", "ten", "spec.podCIDR \"ten\""), "192.0.2.1"),
-        (replace(MESH, "REGISTRY_ONLY", "ALLOW_ANY_DYNAMIC_DNS", "outboundTrafficPolicy.mode"), "auto_mtls: false"),
-        (replace(MESH, "REGISTRY_ONLY", "ALLOW_ANY_DYNAMIC_DNS", "outboundTrafficPolicy.mode"), "outbound: Unknown"),
+        (replace(MESH, "REGISTRY_ONLY", "ALLOW_SOME", "outboundTrafficPolicy.mode"), "auto_mtls: false"),
+        (replace(MESH, "REGISTRY_ONLY", "ALLOW_SOME", "outboundTrafficPolicy.mode"), "outbound: Unknown"),
         (
             replace(PEER, "STRICT", "QUANTUM", "spec.mtls.mode \"QUANTUM\""),
             "mode: Unknown, port_level: [(80, Disable)]",

@@ -35,6 +35,7 @@ fn uses_the_defaults_of_istio_for_missing_settings() {
         revision: "default".into(),
         root_namespace: "istio-system".into(),
         outbound: OutboundPolicy::AllowAny,
+        outbound_tls: None,
         auto_mtls: true,
         trust_domain: "cluster.local".into(),
         trust_domain_aliases: Vec::new(),
@@ -399,7 +400,7 @@ fn names_every_unreadable_value() {
         (
             config_map("istio", "outboundTrafficPolicy: {mode: SOME}\nprotocolDetectionTimeout: soon"),
             "ConfigMap istio-system/istio: outboundTrafficPolicy.mode \"SOME\" is not one of REGISTRY_ONLY, \
-             ALLOW_ANY; protocolDetectionTimeout \"soon\" is not a duration such as 5s or 100ms",
+             ALLOW_ANY, ALLOW_ANY_DYNAMIC_DNS; protocolDetectionTimeout \"soon\" is not a duration such as 5s or 100ms",
         ),
     ];
     for (text, expected) in cases {

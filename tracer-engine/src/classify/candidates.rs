@@ -76,6 +76,10 @@ pub(super) struct DeviationHints {
     /// RST means that the sidecar was not listening.
     app_refused: bool,
     no_ready_endpoint: bool,
+    /// Whether the source's proxy answered with its message `DNS resolution failure`.
+    dns_failed: bool,
+    /// Whether the source's proxy answered 503 without a connection of its own, and the message was not seen.
+    unread_proxy_error: bool,
     /// The cause of a failed connect. It is set for only two errors: the client had no free local port, or an ICMP
     /// error refused the connect.
     connect_cause: Option<Cause>,
@@ -118,7 +122,9 @@ impl DeviationHints {
                     hints.denied = true;
                     if !hop_seen {
                         hints.add_possible_connect_failures(is_stale);
+                        hints.unread_proxy_error = head.body.is_none();
                     }
+                    hints.dns_failed = head.body == Some(ResponseBody::DnsFailure);
                 }
                 Evidence::Response { head, .. } => {
                     let may_be_connection_failure = matches!(
@@ -211,6 +217,12 @@ impl DeviationHints {
         if self.invalid_request && (path.http_chain || path.reaches_envoy()) {
             deviations.push(Deviation::InvalidRequest);
         }
+        // A request has neither a known address nor a cluster of a Service only if the proxy forwards it by its Host.
+        let goes_by_host = |hop: &Hop| hop.to == HopTarget::Unknown && hop.cluster.is_none();
+        let can_lack_address = |hop: &Hop| self.dns_failed || self.unread_proxy_error && goes_by_host(hop);
+        if path.http_chain && path.hop.as_ref().is_some_and(can_lack_address) {
+            deviations.push(Deviation::ConnectFailed(Reason::NoHealthyUpstream));
+        }
         if self.app_refused && path.captured {
             deviations.push(Deviation::ConnectFailed(Reason::Refused));
         } else if path.hop.is_some() {
@@ -246,6 +258,7 @@ impl DeviationHints {
             Deviation::ConnectFailed(Reason::Refused) if self.no_ready_endpoint => {
                 Causes::from_slice(&[Cause::NoReadyEndpoint])
             }
+            Deviation::ConnectFailed(Reason::NoHealthyUpstream) => Causes::from_slice(&[Cause::HostUnknown]),
             Deviation::ConnectFailed(Reason::Abandoned | Reason::Refused) => Causes::from_iter(self.connect_cause),
             _ => Causes::new(),
         }
@@ -477,6 +490,8 @@ fn component_of_failed_connect(
         (_, Some((ConnectError::NoLocalPort, _))) => Component::Source,
         // The connect did not leave the client's pod, because the pod's sidecar was not listening.
         (Reason::Refused, Some((ConnectError::Refused, false))) if is_captured => Component::SourceProxy,
+        // DNS had no address, so the proxy did not try to connect.
+        (Reason::NoHealthyUpstream, _) => Component::SourceProxy,
         (Reason::Refused, Some((ConnectError::Refused, _))) if at_proxy => Component::DestinationProxy,
         (Reason::AppNotListening, _) | (Reason::Refused, Some((ConnectError::Refused, _))) => Component::Application,
         _ => Component::Network,

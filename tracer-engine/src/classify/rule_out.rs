@@ -34,7 +34,7 @@ pub(super) fn rules_out(evidence: &Evidence<'_>, candidate: &CandidateOutcome<'_
         Evidence::RefusedByProxy { .. } => by_proxy_refusal(candidate),
         Evidence::HopReset { answered_tls } => by_hop_reset(answered_tls, candidate),
         Evidence::EndedUnanswered { .. } => {
-            candidate.outcome.reason == Reason::ServerFirstStall && candidate.is_as_simulated()
+            candidate.outcome.reason == Reason::ServerFirstStall && candidate.is_as_simulated() && !path.source_gives_up
         }
         Evidence::ConnectFailed { by_proxy, .. } => {
             !matches!(candidate.deviation, Deviation::ConnectFailed(_)) || by_proxy && !path.captured
@@ -145,6 +145,10 @@ fn by_response(from: Responder, head: HttpResponse, candidate: &CandidateOutcome
             // Such a 502 has a body that describes the error. A 502 with an empty body has another origin: the outbound
             // traffic policy or a route.
             (None, 502) => !candidate.is_delivered() || head.empty_body == Some(true),
+            // The proxy found no address for the Host, so it did not try to connect.
+            (None, 503) if head.body == Some(ResponseBody::DnsFailure) => {
+                candidate.deviation != Deviation::ConnectFailed(Reason::NoHealthyUpstream)
+            }
             // The connection to the destination failed, or the destination closed it.
             (None, 503) => {
                 is_surely_answered(candidate) && !can_close_unanswered(head, candidate) || path.hop.is_none()

@@ -64,6 +64,12 @@ impl<'a> ProxyScope<'a> {
         }
     }
 
+    /// Returns whether the outbound policy of this proxy is `ALLOW_ANY_DYNAMIC_DNS` (`IsAllowAnyDynamicDNSOutbound`).
+    pub(crate) fn uses_dynamic_dns(&self) -> bool {
+        self.mesh.outbound == OutboundPolicy::AllowAnyDynamicDns
+            && self.outbound_policy().policy == OutboundPolicy::AllowAnyDynamicDns
+    }
+
     /// Returns whether any listener of this proxy imports `service`.
     pub fn can_see(&self, service: &RegistryService) -> bool {
         self.egress_listeners().any(|egress| self.imports(egress, service))
@@ -219,8 +225,17 @@ impl<'a> ProxyScope<'a> {
 }
 
 impl ServiceEntryVisibility {
+    /// Returns whether the setting lets a client in the namespace `client` see the service.
+    pub(crate) fn shows(&self, index: &Index, service: &RegistryService, client: &Name) -> bool {
+        match self.of_service(index, service) {
+            Visibility::Public => true,
+            Visibility::Namespace => service.key.namespace == *client,
+            Visibility::None => false,
+        }
+    }
+
     /// Returns the visibility of a service (`VisibilityFor`). The setting does not limit Kubernetes Services.
-    pub(crate) fn of_service(&self, index: &Index, service: &RegistryService) -> Visibility {
+    fn of_service(&self, index: &Index, service: &RegistryService) -> Visibility {
         if service.registry == ServiceRegistry::Kubernetes {
             return Visibility::Public;
         }
@@ -237,7 +252,7 @@ impl EffectiveOutboundPolicy<'_> {
     /// returns both.
     pub(crate) fn possible_decisions(self) -> &'static [bool] {
         match self.policy {
-            OutboundPolicy::AllowAny => &[true],
+            OutboundPolicy::AllowAny | OutboundPolicy::AllowAnyDynamicDns => &[true],
             OutboundPolicy::RegistryOnly => &[false],
             OutboundPolicy::Unknown => &[true, false],
         }
@@ -248,6 +263,7 @@ impl fmt::Display for EffectiveOutboundPolicy<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self.policy {
             OutboundPolicy::AllowAny => "ALLOW_ANY",
+            OutboundPolicy::AllowAnyDynamicDns => "ALLOW_ANY_DYNAMIC_DNS",
             OutboundPolicy::RegistryOnly => "REGISTRY_ONLY",
             OutboundPolicy::Unknown => "unknown outbound policy",
         })?;

@@ -130,8 +130,8 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
         "The application uses TLS itself, on a port where the destination's proxy requires a mesh certificate."
         "Declare the port as `tcp-...` in a headless Service, so that the application's TLS runs inside the mesh's mutual TLS, or set `portLevelMtls` to PERMISSIVE for this port of the destination." Delivered,
     TlsWithoutMeshCertificate / DestinationRule:
-        "A DestinationRule makes the client's proxy use TLS without a mesh certificate, but the destination requires one."
-        "Set `trafficPolicy.tls.mode: ISTIO_MUTUAL` in that DestinationRule." MutualTls,
+        "A DestinationRule, or `outboundTrafficPolicy.tls` in the mesh configuration, makes the client's proxy use TLS without a mesh certificate, but the destination requires one."
+        "Set `trafficPolicy.tls.mode: ISTIO_MUTUAL` in that DestinationRule; without one, send a Host that has a route." MutualTls,
     TlsToHttpPort:
         "The application sent TLS to a port that the Service declares as HTTP, so no filter chain of the destination's proxy matched."
         "Name the Service port `https-...` or `tls-...`, or let the client send plain HTTP." Delivered,
@@ -192,6 +192,9 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
     NoHealthyUpstream:
         "The Service that the proxy chose has no ready endpoint, so the client's proxy answered 503."
         "Check the Service's EndpointSlices: whether its selector matches pods, and why they are not ready.",
+    NoHealthyUpstream / HostUnknown:
+        "The client's proxy had to look up the request's Host in DNS, as under ALLOW_ANY_DYNAMIC_DNS, and got no address, so it answered 503."
+        "Send a Host that DNS can resolve in the client's pod, and check that the cluster's DNS works.",
     NoHealthyUpstream / BackendMissing:
         "A route leads to a Service, port or subset that does not exist, so the client's proxy rejected the call."
         "Correct the destination of that route, or create the Service, port or subset.",
@@ -223,8 +226,8 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
         "The client waits for the server to send first, while a proxy waits for the client's first bytes to detect the protocol."
         "Name the Service port `tcp-...` and connect from within the mesh, so that no proxy waits for the client's bytes.",
     ServerFirstStall / SourceSniffs:
-        "The server sends first, but the client's proxy waits for the client's first bytes, because the Service port names no protocol."
-        "Name the Service port `tcp-...` or after its protocol (`mysql`, `mongo`), or declare it so in a headless Service that selects the pod." Delivered,
+        "The server sends first, but the client's proxy waits for the client's first bytes, because the Service port names no protocol or the outbound policy is ALLOW_ANY_DYNAMIC_DNS."
+        "Name the Service port `tcp-...` or after its protocol (`mysql`, `mongo`), or declare it so in a headless Service that selects the pod; under ALLOW_ANY_DYNAMIC_DNS, also set ALLOW_ANY in the client's `Sidecar`." Delivered,
     ServerFirstStall / DestinationSniffs:
         "The server sends first, but the connection arrived in plaintext, so the destination's proxy waits for the client's first bytes."
         "Declare the port as `tcp-...` and set its `portLevelMtls` to DISABLE, or use mutual TLS: inject a sidecar into the client, and declare the port as `tcp-...` in a headless Service." Delivered,

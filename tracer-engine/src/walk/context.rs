@@ -123,6 +123,11 @@ impl<'a> CallContext<'a> {
         self.index.pod_at(ip, self.as_of)
     }
 
+    /// Returns the owner of an address. The owner of the called address is already known.
+    pub(super) fn owner_of(&self, ip: IpAddr) -> AddressOwner<'a> {
+        if ip == self.to.ip { self.destination } else { self.index.address_owner(ip, self.as_of) }
+    }
+
     /// If kube-proxy forwards this call to an endpoint of a Service, returns the Service and its port.
     pub(super) fn forwarded_port(&self) -> Option<(&'a Arc<RegistryService>, &'a RegistryPort)> {
         self.index.forwarded_port(self.destination, self.to.port)

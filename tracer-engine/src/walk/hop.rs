@@ -59,6 +59,8 @@ pub(super) struct SourceEnd {
     cause: Option<Cause>,
     /// The HTTP status that the proxy answers with.
     status: Option<u16>,
+    /// The proxy closes a stalled connection after a timeout.
+    gives_up: bool,
 }
 
 /// The result of the connection to one endpoint. Endpoints with equal results share an outcome.
@@ -79,7 +81,7 @@ pub(super) fn end_at_source<'a, T: Trace>(
     end: SourceEnd,
     out: &mut Outcomes,
 ) {
-    let SourceEnd { reason, cause, status } = end;
+    let SourceEnd { reason, cause, status, gives_up } = end;
     let causes = cause.map_or_else(
         || causes::find_source_causes(context, &path.decisions, reason),
         |cause| Causes::from_slice(&[cause]),
@@ -91,6 +93,7 @@ pub(super) fn end_at_source<'a, T: Trace>(
     let expected = ExpectedPath {
         captured: true,
         source_sniffs: path.decisions.inspects,
+        source_gives_up: gives_up,
         http_chain: path.decisions.took_http_chain,
         proxy_answers: status,
         hop: None,
@@ -178,6 +181,7 @@ pub(super) fn end_at_dns_proxy<'a, T: Trace>(
     let expected = ExpectedPath {
         captured: false,
         source_sniffs: false,
+        source_gives_up: false,
         http_chain: false,
         proxy_answers: None,
         hop: Some(hop),
@@ -192,8 +196,8 @@ pub(super) fn end_at_dns_proxy<'a, T: Trace>(
 /// kube-proxy chooses one of them.
 ///
 /// `cluster` is the ORIGINAL_DST cluster through which the proxy connects, if there is one. `to` is the address that
-/// the client called, with one exception: a ServiceEntry with resolution NONE can replace the port with its
-/// `targetPort`.
+/// the client called, with two exceptions. A ServiceEntry with resolution NONE can replace the port with its
+/// `targetPort`. And with `ALLOW_ANY_DYNAMIC_DNS`, the request's Host can replace both address and port.
 pub(super) fn destination_endpoints<'a>(
     context: &CallContext<'a>,
     to: Endpoint,
@@ -205,12 +209,13 @@ pub(super) fn destination_endpoints<'a>(
     let endpoint = |address, pod: Option<&'a Arc<Pod>>| {
         HopEndpoint::new(address, pod, tls_choice, pod.is_none_or(|pod| accepts(pod)))
     };
-    match context.destination {
+    let owner = context.owner_of(to.ip);
+    match owner {
         AddressOwner::Tombstone(_) => {
             vec![HopEndpoint { unreachable: Some(Reason::StalePodIp), ..endpoint(to, None) }]
         }
         AddressOwner::Service(_) | AddressOwner::Node(_) => {
-            let Some((service, port)) = context.index.forwarded_port(context.destination, to.port) else {
+            let Some((service, port)) = context.index.forwarded_port(owner, to.port) else {
                 return vec![endpoint(to, None)];
             };
             let service_endpoints = context.index.kube_proxy_endpoints(service, port, context.as_of);
@@ -228,9 +233,8 @@ pub(super) fn destination_endpoints<'a>(
                 endpoints
             }
         }
-        AddressOwner::Pod(_) | AddressOwner::External | AddressOwner::Unknown(_) => {
-            vec![endpoint(to, context.destination_pod())]
-        }
+        AddressOwner::Pod(pod) => vec![endpoint(to, Some(pod))],
+        AddressOwner::External | AddressOwner::Unknown(_) => vec![endpoint(to, None)],
     }
 }
 
@@ -340,6 +344,7 @@ fn build_outcome<'a, T: Trace>(
     let expected = ExpectedPath {
         captured: !matches!(path.decisions.capture, SourceCapture::None(_)),
         source_sniffs: path.decisions.inspects,
+        source_gives_up: false,
         http_chain: path.decisions.took_http_chain,
         proxy_answers: None,
         hop: Some(hop),
@@ -373,14 +378,18 @@ fn add_hop_steps<T: Trace>(
         };
         path.trace.add_step(Component::SourceProxy, || format!("to {}: {what}", to()), || choice);
     }
-    let name = || endpoint.pod.map_or_else(|| endpoint.address.to_string(), |pod| pod.key.to_string());
+    let name = || match endpoint.pod {
+        Some(pod) => pod.key.to_string(),
+        None if hop.to == HopTarget::Unknown && endpoint.tls_choice.is_some() => "the address from DNS".to_owned(),
+        None => endpoint.address.to_string(),
+    };
     let Some(decision) = decision else {
         path.trace.add_step(
             Component::Network,
             || format!("{} cannot be reached: {reason}", endpoint.address),
-            || match context.destination {
+            || match context.owner_of(endpoint.address.ip) {
                 AddressOwner::Tombstone(pod) => format!("Pod {} had this IP and no longer exists", pod.key),
-                _ => context.forwarded_port().map_or_else(
+                owner => context.index.forwarded_port(owner, endpoint.address.port).map_or_else(
                     || "no running pod has this IP".to_owned(),
                     |(service, _)| format!("{} has no ready endpoint", service.display_name()),
                 ),
@@ -432,17 +441,27 @@ fn add_hop_steps<T: Trace>(
 
 impl SourceEnd {
     pub(super) fn stalled(cause: Cause) -> Self {
-        Self { reason: Reason::ServerFirstStall, cause: Some(cause), status: None }
+        Self { cause: Some(cause), ..Self::closed(Reason::ServerFirstStall) }
+    }
+
+    /// Creates the end of a call that stalls at the source until the proxy closes it.
+    pub(super) fn stalled_until_closed() -> Self {
+        Self { gives_up: true, ..Self::stalled(Cause::SourceSniffs) }
+    }
+
+    /// Creates the end of a request whose Host does not exist in DNS.
+    pub(super) fn unresolved_host() -> Self {
+        Self { cause: Some(Cause::HostUnknown), ..Self::answered(Reason::NoHealthyUpstream, 503) }
     }
 
     /// Creates the end of a call whose route leads to a missing cluster. `status` is the proxy's answer if the call is
     /// an HTTP request.
     pub(super) fn backend_missing(status: Option<u16>) -> Self {
-        Self { reason: Reason::NoHealthyUpstream, cause: Some(Cause::BackendMissing), status }
+        Self { reason: Reason::NoHealthyUpstream, cause: Some(Cause::BackendMissing), status, gives_up: false }
     }
 
     pub(super) fn closed(reason: Reason) -> Self {
-        Self { reason, cause: None, status: None }
+        Self { reason, cause: None, status: None, gives_up: false }
     }
 
     pub(super) fn invalid_request() -> Self {
@@ -450,7 +469,7 @@ impl SourceEnd {
     }
 
     pub(super) fn answered(reason: Reason, status: u16) -> Self {
-        Self { reason, cause: None, status: Some(status) }
+        Self { reason, cause: None, status: Some(status), gives_up: false }
     }
 }
 
@@ -484,7 +503,7 @@ impl<'a> HopEndpoint<'a> {
     }
 
     /// Creates an endpoint whose address and pod are unknown, because it is behind a waypoint or behind a DNS name that
-    /// ztunnel resolves. The field `address` holds the address that the client called, as a placeholder.
+    /// the proxy resolves. The field `address` holds the address that the client called, as a placeholder.
     pub(super) fn unknown(context: &CallContext<'a>) -> Self {
         Self::new(context.to, None, None, true)
     }

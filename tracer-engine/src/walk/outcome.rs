@@ -108,6 +108,8 @@ pub struct ExpectedPath {
     pub captured: bool,
     /// The source's proxy waits for the first bytes before it opens an upstream connection (S3).
     pub source_sniffs: bool,
+    /// The source's proxy closes the connection, because it has waited too long for the first bytes (S3).
+    pub source_gives_up: bool,
     /// The connection took the HTTP filter chain (S3). The proxy may then send the request over an upstream connection
     /// that was already open. So this path stays possible even if the kernel shows no new upstream connection.
     pub http_chain: bool,
@@ -143,7 +145,8 @@ pub struct EnvoyCluster {
 /// The address that the hop leads to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum HopTarget {
-    /// The address that the client called, as for an Envoy cluster of type ORIGINAL_DST.
+    /// The address that the client called, as for an Envoy cluster of type ORIGINAL_DST. With
+    /// `ALLOW_ANY_DYNAMIC_DNS`, it can also be the address of the request's Host.
     OriginalDst(Endpoint),
     /// One of these endpoints, which all lead to the same outcome.
     OneOf(Vec<Endpoint>),

@@ -5,7 +5,7 @@ use super::context::{CallContext, ChosenCluster, HostMatch, SourceCapture, Sourc
 use super::first_bytes::{ChosenChain, possible_first_bytes, possible_payload_kinds};
 use super::hop::{self, HopEndpoint, SourceEnd, VisibleTarget};
 use super::outcome::{CallSource, Caveat, ClientBytes, Component, MaybeKnown, Outcomes};
-use super::{ambient, gateway};
+use super::{ambient, dynamic_dns, gateway};
 use crate::mesh::capture::{self, CaptureBypass};
 use crate::mesh::extensions::UsedRoutes;
 use crate::mesh::facts::{Enrolment, RouteDestination};
@@ -18,6 +18,10 @@ use crate::mesh::xds::listener::{self, HttpChain, ListenerBind, OutboundListener
 use crate::mesh::xds::routes::{self, HttpRequest, RouteAction, VirtualHost};
 use crate::net::Endpoint;
 use crate::verdict::{Cause, Reason};
+
+/// The port on which the proxy itself listens. The proxy closes connections to this port, because PassthroughCluster
+/// would lead them back to the proxy.
+const OUTBOUND_PORT: u16 = 15001;
 
 /// S1: decides whether a proxy captures the connection, and simulates the rest of the path.
 pub(super) fn simulate<T: Trace>(context: &CallContext<'_>, mut trace: T, out: &mut Outcomes) {
@@ -125,15 +129,35 @@ impl<'a> SourceProxy<'_, 'a> {
                 None => format!("no Service or ServiceEntry that {} can see creates one", self.scope.proxy.key),
             },
         );
+        // With ALLOW_ANY_DYNAMIC_DNS, the listener `virtualOutbound` inspects every connection before it passes the
+        // connection to any other listener (`buildVirtualOutboundListener`).
+        let inspects_all = self.scope.uses_dynamic_dns();
         for sends in possible_first_bytes(&self.scope, to, &self.context.call.sends, listener) {
             let mut path = SourcePath::new(self.context, sends, trace.clone(), SourceCapture::Sidecar);
             path.decisions.bind = Some(listener.map_or(ListenerBind::CatchAll, |listener| listener.bind));
             path.decisions.has_http_chain = listener.is_some_and(|listener| listener.http_chain.is_some());
-            path.decisions.inspects = listener.is_some_and(OutboundListener::inspects_first_bytes);
+            path.decisions.inspects = inspects_all || listener.is_some_and(OutboundListener::inspects_first_bytes);
             path.decisions.endpoint_too_new = endpoint_too_new;
             let chain =
                 listener.map_or(ChosenChain::CatchAll, |listener| listener.choose_chain(&self.scope, to, &path.sends));
+            let is_http = matches!(path.sends, ClientBytes::Http { .. });
             match chain {
+                // Istio sets no timeout for `virtualOutbound`, so Envoy's default applies.
+                _ if inspects_all && path.sends == ClientBytes::Nothing => {
+                    path.trace.add_step(
+                        Component::SourceProxy,
+                        || {
+                            "the proxy waits for the client's first bytes, and closes the connection after 15 s"
+                                .to_owned()
+                        },
+                        || self.scope.outbound_policy(),
+                    );
+                    hop::end_at_source(self.context, path, SourceEnd::stalled_until_closed(), out);
+                }
+                // `virtualOutbound` then also has an HTTP filter chain, whose only virtual host is `*`.
+                ChosenChain::CatchAll if inspects_all && is_http && listener.is_none() && to.port != OUTBOUND_PORT => {
+                    self.choose_virtual_host(path, None, out);
+                }
                 ChosenChain::Stalls => {
                     path.trace.add_step(
                         Component::SourceProxy,
@@ -161,7 +185,7 @@ impl<'a> SourceProxy<'_, 'a> {
                 }
                 ChosenChain::CatchAll => self.apply_outbound_policy(path, out),
                 ChosenChain::Tcp(chain) => self.follow_tcp_chain(path, chain, out),
-                ChosenChain::Http(chain) => self.choose_virtual_host(path, chain, out),
+                ChosenChain::Http(chain) => self.choose_virtual_host(path, Some(chain), out),
             }
         }
     }
@@ -170,9 +194,7 @@ impl<'a> SourceProxy<'_, 'a> {
     fn apply_outbound_policy<T: Trace>(&self, mut path: SourcePath<'a, T>, out: &mut Outcomes) {
         let policy = self.scope.outbound_policy();
         path.decisions.by_outbound_policy = true;
-        // The proxy itself listens on port 15001. It closes connections to this port, because PassthroughCluster would
-        // lead them back to the proxy.
-        let loops = self.context.to.port == 15001;
+        let loops = self.context.to.port == OUTBOUND_PORT;
         for allows in if loops { &[false][..] } else { policy.possible_decisions() } {
             let mut path = path.clone();
             let cluster = if *allows { "PassthroughCluster: forwarded unchanged" } else { "BlackHoleCluster: closed" };
@@ -221,8 +243,14 @@ impl<'a> SourceProxy<'_, 'a> {
         }
     }
 
-    /// S4: finds the virtual host for the request's Host, and follows its routes.
-    fn choose_virtual_host<T: Trace>(&self, mut path: SourcePath<'a, T>, chain: HttpChain<'a>, out: &mut Outcomes) {
+    /// S4: finds the virtual host for the request's Host, and follows its routes. `chain` is `None` for the HTTP filter
+    /// chain of `virtualOutbound`.
+    fn choose_virtual_host<T: Trace>(
+        &self,
+        mut path: SourcePath<'a, T>,
+        chain: Option<HttpChain<'a>>,
+        out: &mut Outcomes,
+    ) {
         path.decisions.took_http_chain = true;
         let authority = match &path.sends {
             ClientBytes::Http { host: MaybeKnown::Known(Some(host)), .. } => Some(host.clone()),
@@ -243,6 +271,9 @@ impl<'a> SourceProxy<'_, 'a> {
             return hop::end_at_source(self.context, path, SourceEnd::invalid_request(), out);
         }
         let host = authority.as_deref().map(routes::normalize_host);
+        let Some(chain) = chain else {
+            return self.apply_outbound_policy_to_host(path, host.as_deref().unwrap_or("(unknown)"), out);
+        };
         let virtual_host = match chain {
             HttpChain::Own { service, port } => routes::find_own_virtual_host(&self.scope, service, port),
             HttpChain::Shared { .. } => host.as_deref().map_or(VirtualHost::CatchAll, |host| {
@@ -345,10 +376,15 @@ impl<'a> SourceProxy<'_, 'a> {
     }
 
     /// Applies the outbound policy to a request whose Host matches no virtual host: the proxy forwards the request
-    /// unchanged, or answers 502 (`buildCatchAllVirtualHost`).
+    /// unchanged, forwards it by its Host, or answers 502 (`buildCatchAllVirtualHost`).
     fn apply_outbound_policy_to_host<T: Trace>(&self, mut path: SourcePath<'a, T>, host: &str, out: &mut Outcomes) {
         let policy = self.scope.outbound_policy();
         path.decisions.by_outbound_policy = true;
+        if self.scope.uses_dynamic_dns() {
+            let decision = || format!("no virtual host for {host}: forwarded to the address and port of the Host");
+            path.trace.add_step(Component::SourceProxy, decision, || policy);
+            return dynamic_dns::forward_by_host(self.context, &self.scope, &path, out);
+        }
         for allows in policy.possible_decisions() {
             let mut path = path.clone();
             let what = if *allows { "forwarded unchanged (PassthroughCluster)" } else { "the proxy answers 502" };

@@ -236,9 +236,13 @@ pub(crate) fn endpoint(text: &str) -> Endpoint {
 
 /// Runs an engine and returns its records. The engine gets the facts first, then the events in order of time, and
 /// finally all ticks that it asks for.
-pub(crate) fn run(cluster: &Cluster, mut events: Vec<SocketEvent>) -> Vec<Record> {
+pub(crate) fn run(cluster: &Cluster, events: Vec<SocketEvent>) -> Vec<Record> {
+    run_with(Engine::new(EngineConfig::default()), cluster, events)
+}
+
+/// Same as `run`, with an engine that has other settings.
+pub(crate) fn run_with(mut engine: Engine, cluster: &Cluster, mut events: Vec<SocketEvent>) -> Vec<Record> {
     events.sort_by_key(|event| event.at);
-    let mut engine = Engine::new(EngineConfig::default());
     let mut records = Vec::new();
     let mut emit = |record| records.push(record);
     for delta in cluster.deltas() {
@@ -302,7 +306,7 @@ impl ExpectedVerdict {
 /// report this component.
 fn ended_at(reason: &str, cause: &str) -> &'static str {
     match reason {
-        "no-virtual-host" | "blackhole" => "source-proxy",
+        "no-virtual-host" | "blackhole" | "no-healthy-upstream" => "source-proxy",
         "server-first-stall" if cause == "source-sniffs" => "source-proxy",
         "refused" if cause == "icmp-port-unreachable" => "network",
         "timed-out" | "unreachable" | "abandoned" | "dropped" | "stale-pod-ip" => "network",
@@ -426,11 +430,16 @@ impl Cluster {
         self
     }
 
-    pub(crate) fn registry_only(mut self) -> Self {
+    pub(crate) fn registry_only(self) -> Self {
+        self.outbound_policy(OutboundPolicy::RegistryOnly)
+    }
+
+    pub(crate) fn outbound_policy(mut self, outbound: OutboundPolicy) -> Self {
         self.facts.push(Fact::MeshConfig(MeshConfig {
             revision: "default".into(),
             root_namespace: "istio-system".into(),
-            outbound: OutboundPolicy::RegistryOnly,
+            outbound,
+            outbound_tls: None,
             auto_mtls: true,
             trust_domain: "cluster.local".into(),
             trust_domain_aliases: Vec::new(),

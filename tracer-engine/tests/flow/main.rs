@@ -5,6 +5,7 @@ mod ambient;
 mod answers;
 mod correlation;
 mod demo;
+mod dynamic_dns;
 mod failures;
 mod gateways;
 mod identity;

@@ -5,7 +5,7 @@ use crate::mesh::{Mesh, TestPort, addr, app_label, client_hello, destination, ht
 use smallvec::smallvec;
 use std::sync::Arc;
 use tracer_engine::mesh::facts::*;
-use tracer_engine::net::Endpoint;
+use tracer_engine::net::{Endpoint, Ktime};
 use tracer_engine::verdict::{Cause, Reason, Security};
 use tracer_engine::walk::outcome::{ClientBytes, Hop, HopBytes, HopTarget, MaybeKnown};
 
@@ -17,6 +17,36 @@ fn hop(mesh: &Mesh, to: &str, sends: ClientBytes) -> Hop {
 fn endpoint(address: &str) -> Endpoint {
     let address: std::net::SocketAddr = address.parse().expect("an address and a port");
     Endpoint::new(address.ip(), address.port())
+}
+
+#[test]
+fn does_not_guess_the_address_of_a_foreign_host() {
+    let mut mesh = Mesh::strict();
+    mesh.change_config(|config| config.outbound = OutboundPolicy::AllowAnyDynamicDns);
+    for kind in [Kind::Pod, Kind::Service, Kind::Node] {
+        mesh.index.apply(Ktime(1), &Delta::Synced(kind));
+    }
+    let reasons = |to| {
+        let outcomes = mesh.walk("app/client", to, http("api.example.com:9000"));
+        assert!(outcomes.iter().all(|outcome| outcome.caveats.len() == 1), "{outcomes:?}");
+        outcomes.iter().map(|outcome| outcome.reason).collect::<Vec<_>>()
+    };
+    assert_eq!(reasons("10.0.0.2:9000"), [Reason::Passthrough, Reason::PlaintextToStrict, Reason::NoHealthyUpstream]);
+    assert_eq!(reasons("203.0.113.7:9000"), [Reason::Passthrough]);
+    assert_eq!(hop(&mesh, "203.0.113.7:9000", http("api.example.com")).to, HopTarget::Unknown);
+}
+
+#[test]
+fn resolves_the_host_of_an_external_name() {
+    let mut mesh = Mesh::strict();
+    mesh.change_config(|config| config.outbound = OutboundPolicy::AllowAnyDynamicDns);
+    mesh.headless("app/db", &[("tcp", 9000)], &["app/db-0"]);
+    for (name, target) in [("app/alias", "db.app.svc.cluster.local"), ("app/circle", "circle.app.svc.cluster.local")] {
+        mesh.service::<TestPort>(name, ServiceKind::ExternalName(target.into()), &[], &[], |_| {});
+    }
+    assert_eq!(hop(&mesh, "203.0.113.7:81", http("alias:82")).to, HopTarget::OriginalDst(endpoint("10.0.0.2:82")));
+    let circle = http("circle.app.svc.cluster.local");
+    assert_eq!(mesh.reason("app/client", "203.0.113.7:81", circle), Reason::NoHealthyUpstream);
 }
 
 #[test]

@@ -368,6 +368,7 @@ pub(crate) fn mesh_config(revision: &str) -> MeshConfig {
         revision: revision.into(),
         root_namespace: "istio-system".into(),
         outbound: OutboundPolicy::AllowAny,
+        outbound_tls: None,
         auto_mtls: true,
         trust_domain: "cluster.local".into(),
         trust_domain_aliases: Vec::new(),

@@ -187,6 +187,10 @@ const ROWS: &[ReasonRow] = {
         (R::PlaintextToStrict, Some(C::PortUndeclared), || walk_changed(|_| {}, POD, ClientBytes::Other)),
         (R::PlaintextToStrict, Some(C::AmbientToSidecar), || walk_changed_from("amb/a-0", ambient, POD, ClientBytes::Other)),
         (R::PlaintextToStrict, Some(C::EndpointTooNew), || by_outdated_proxy(walk_changed(new_pod, "10.0.0.4:9000", ClientBytes::Other))),
+        (R::PlaintextToStrict, Some(C::EndpointTooNew), || by_outdated_proxy(walk_changed(|m| {
+            new_pod(m);
+            m.upsert(Fact::ControlPlane(ControlPlane { shares_headless_listeners: true, ..ControlPlane::with_defaults("default".into()) }));
+        }, "10.0.0.4:9000", ClientBytes::Other))),
 
         (R::TlsWithoutMeshCertificate, Some(C::AppTls), || walk_changed(|_| {}, POD, client_hello("a"))),
         (R::TlsWithoutMeshCertificate, Some(C::DestinationRule), || walk_changed(|m| rule(m, ClientTlsMode::Simple), POD, ClientBytes::Other)),
@@ -237,6 +241,7 @@ const ROWS: &[ReasonRow] = {
             headless("x")(m);
             m.virtual_service("app/db", &["db"], |v| v.http = vec![route(destination("gone", None))]);
         }, POD, http("x"))),
+        (R::NoHealthyUpstream, Some(C::HostUnknown), || walk_changed(|m| { m.change_config(|c| c.outbound = OutboundPolicy::AllowAnyDynamicDns); }, POD, http("gone.app.svc.cluster.local"))),
         (R::NoHealthyUpstream, None, || walk_changed(|m| { m.cluster_ip("app/web", "10.96.0.1", &[("http", 80)], &[]); }, "10.96.0.1:80", http("web"))),
         (R::Blackhole, Some(C::NonHttpOnHttpNamedPort), || walk_changed(|m| { headless("http")(m); m.registry_only(); }, POD, ClientBytes::Other)),
         (R::Blackhole, Some(C::TargetPortDialled), || walk_changed(|m| { m.headless("app/db", &[("tcp", 80, 9000)], &["app/db-0"]).registry_only(); }, POD, ClientBytes::Other)),

@@ -14,6 +14,16 @@ use tracer_engine::mesh::facts::{
 };
 use tracer_engine::net::Name;
 
+/// The modes of `outboundTrafficPolicy`. A missing mode is `REGISTRY_ONLY`, the zero value of Istio's enumeration.
+const MESH_OUTBOUND_MODES: [(&str, OutboundPolicy); 4] = [
+    ("", OutboundPolicy::RegistryOnly),
+    ("REGISTRY_ONLY", OutboundPolicy::RegistryOnly),
+    ("ALLOW_ANY", OutboundPolicy::AllowAny),
+    ("ALLOW_ANY_DYNAMIC_DNS", OutboundPolicy::AllowAnyDynamicDns),
+];
+/// Istio refuses the last of these modes in a Sidecar (`validateSidecarOutboundTrafficPolicy`).
+const SIDECAR_OUTBOUND_MODES: &[(&str, OutboundPolicy)] = MESH_OUTBOUND_MODES.split_at(3).0;
+
 /// Lowers the mesh configuration of a revision, with Istio's defaults for missing settings.
 ///
 /// Returns `None` for Istio's other ConfigMaps, such as `istio-ca-root-cert` and `istio-sidecar-injector`.
@@ -50,8 +60,12 @@ pub(super) fn lower_mesh_config(
         // Without `outboundTrafficPolicy`, Istio uses ALLOW_ANY. If the policy is present but has no mode, Istio uses
         // REGISTRY_ONLY, the zero value of the enum (`ApplyMeshConfig` in istiod).
         outbound: outbound_traffic_policy.as_ref().map_or(OutboundPolicy::AllowAny, |policy| {
-            parse_outbound_policy("outboundTrafficPolicy.mode", &policy.mode, values)
+            parse_outbound_policy("outboundTrafficPolicy.mode", &policy.mode, &MESH_OUTBOUND_MODES, values)
         }),
+        outbound_tls: outbound_traffic_policy
+            .as_ref()
+            .and_then(|policy| policy.tls.as_ref())
+            .map(|tls| parse_tls_mode("outboundTrafficPolicy.tls.mode", &tls.mode, values)),
         auto_mtls: enable_auto_mtls.unwrap_or(true),
         trust_domain: name_or(trust_domain, "cluster.local"),
         trust_domain_aliases: to_names(trust_domain_aliases),
@@ -126,15 +140,13 @@ fn parse_timeout(text: &str, values: &mut ValueParser) -> Duration {
     })
 }
 
-/// Parses the mode of an outbound traffic policy. A missing mode is `REGISTRY_ONLY`, the zero value of Istio's
-/// enumeration.
-fn parse_outbound_policy(field: &str, mode: &str, values: &mut ValueParser) -> OutboundPolicy {
-    let known = [
-        ("", OutboundPolicy::RegistryOnly),
-        ("REGISTRY_ONLY", OutboundPolicy::RegistryOnly),
-        ("ALLOW_ANY", OutboundPolicy::AllowAny),
-    ];
-    values.parse_enum(field, mode, &known).unwrap_or(OutboundPolicy::Unknown)
+fn parse_outbound_policy(
+    field: &str,
+    mode: &str,
+    known: &[(&str, OutboundPolicy)],
+    values: &mut ValueParser,
+) -> OutboundPolicy {
+    values.parse_enum(field, mode, known).unwrap_or(OutboundPolicy::Unknown)
 }
 
 pub(super) fn lower_destination_rule(
@@ -197,6 +209,14 @@ fn parse_passthrough(settings: &object::LoadBalancerSettings, values: &mut Value
 
 fn lower_client_tls(settings: &object::ClientTlsSettings, values: &mut ValueParser) -> ClientTls {
     let object::ClientTlsSettings { mode, sni, subject_alt_names } = settings;
+    ClientTls {
+        mode: parse_tls_mode("spec.trafficPolicy.tls.mode", mode, values),
+        sni: to_optional_name(sni),
+        subject_alt_names: to_patterns(subject_alt_names),
+    }
+}
+
+fn parse_tls_mode(field: &str, mode: &str, values: &mut ValueParser) -> ClientTlsMode {
     let known = [
         ("", ClientTlsMode::Disable),
         ("DISABLE", ClientTlsMode::Disable),
@@ -204,11 +224,7 @@ fn lower_client_tls(settings: &object::ClientTlsSettings, values: &mut ValuePars
         ("MUTUAL", ClientTlsMode::Mutual),
         ("ISTIO_MUTUAL", ClientTlsMode::IstioMutual),
     ];
-    ClientTls {
-        mode: values.parse_enum("spec.trafficPolicy.tls.mode", mode, &known).unwrap_or(ClientTlsMode::Unknown),
-        sni: to_optional_name(sni),
-        subject_alt_names: to_patterns(subject_alt_names),
-    }
+    values.parse_enum(field, mode, &known).unwrap_or(ClientTlsMode::Unknown)
 }
 
 pub(super) fn lower_service_entry(entry: &object::ServiceEntry, values: &mut ValueParser) -> facts::ServiceEntry {
@@ -302,9 +318,9 @@ pub(super) fn lower_sidecar(sidecar: &object::Sidecar, values: &mut ValueParser)
         workload_selector: workload_selector.as_ref().map(|selector| to_labels(&selector.labels)),
         ingress,
         egress: egress.collect(),
-        outbound: outbound_traffic_policy
-            .as_ref()
-            .map(|policy| parse_outbound_policy("spec.outboundTrafficPolicy.mode", &policy.mode, values)),
+        outbound: outbound_traffic_policy.as_ref().map(|policy| {
+            parse_outbound_policy("spec.outboundTrafficPolicy.mode", &policy.mode, SIDECAR_OUTBOUND_MODES, values)
+        }),
         created: values.parse_creation_time(metadata),
     }
 }

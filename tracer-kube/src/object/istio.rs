@@ -114,6 +114,8 @@ api_structs! {
     }
     OutboundTrafficPolicy {
         mode: String,
+        /// Only the mesh configuration has this field.
+        tls: Option<ClientTlsSettings>,
     }
 
     VirtualService {

@@ -125,6 +125,9 @@ fn classify_body(bytes: &[u8]) -> ResponseBody {
     if bytes.starts_with(b"no healthy upstream") {
         return ResponseBody::NoHealthyUpstream;
     }
+    if bytes.starts_with(b"DNS resolution failure") {
+        return ResponseBody::DnsFailure;
+    }
     if bytes.starts_with(b"RBAC: access denied") { ResponseBody::AccessDenied } else { ResponseBody::Other }
 }
 

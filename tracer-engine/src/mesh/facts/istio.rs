@@ -244,6 +244,8 @@ pub struct MeshConfig {
     pub revision: Name,
     pub root_namespace: Name,
     pub outbound: OutboundPolicy,
+    /// `outboundTrafficPolicy.tls`: the TLS that a sidecar adds to requests that it forwards by their Host.
+    pub outbound_tls: Option<ClientTlsMode>,
     pub auto_mtls: bool,
     pub trust_domain: Name,
     pub trust_domain_aliases: Vec<Name>,
@@ -302,6 +304,8 @@ pub struct AuthorizationProvider {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum OutboundPolicy {
     AllowAny,
+    /// Like `AllowAny`, but an HTTP request goes to the address of its Host. Only the mesh configuration can set this.
+    AllowAnyDynamicDns,
     RegistryOnly,
     /// The policy is not known, for example because this version of mesh-tracer cannot read the value.
     Unknown,

@@ -41,6 +41,8 @@ pub(crate) type ClientTlsChoices<'a> = SmallVec<[ClientTlsChoice<'a>; 2]>;
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(crate) enum TlsReason<'a> {
     DestinationRule(&'a ObjectKey),
+    /// The proxy forwards the request by its Host, so `outboundTrafficPolicy.tls` decides.
+    DynamicDns,
     /// The destination is a ServiceEntry outside the mesh.
     External,
     AutoMtlsOff,
@@ -169,14 +171,7 @@ fn choose_by_modes<'a>(
 fn choose_without_endpoints<'a>(scope: &ProxyScope<'a>, cluster: &OutboundCluster<'a>) -> Option<ClientTlsChoices<'a>> {
     let choose = |encryption, reason| ClientTlsChoice::new(encryption, reason, None, None);
     if let Some((tls, rule)) = cluster.policy.and_then(|policy| policy.tls).zip(cluster.rule.as_ref()) {
-        let possible: &[HopEncryption] = match tls.mode {
-            ClientTlsMode::Disable => &[HopEncryption::AsSent],
-            ClientTlsMode::Simple | ClientTlsMode::Mutual => &[HopEncryption::ForeignTls],
-            ClientTlsMode::IstioMutual => &[HopEncryption::MeshTls],
-            ClientTlsMode::Unknown => &[HopEncryption::AsSent, HopEncryption::ForeignTls, HopEncryption::MeshTls],
-        };
-        let reason = TlsReason::DestinationRule(rule.key());
-        return Some(possible.iter().map(|encryption| choose(*encryption, reason)).collect());
+        return Some(choose_by_tls_mode(tls.mode, TlsReason::DestinationRule(rule.key())));
     }
     if cluster.service.mesh_external {
         return Some(smallvec![choose(HopEncryption::AsSent, TlsReason::External)]);
@@ -185,6 +180,22 @@ fn choose_without_endpoints<'a>(scope: &ProxyScope<'a>, cluster: &OutboundCluste
         return Some(smallvec![choose(HopEncryption::AsSent, TlsReason::AutoMtlsOff)]);
     }
     None
+}
+
+/// Chooses the encryption for a request that the proxy forwards by its Host. Automatic mTLS does not apply to such a
+/// request (`buildAllowAnyDFPCluster`).
+pub(crate) fn choose_for_dynamic_dns<'a>(scope: &ProxyScope<'a>) -> ClientTlsChoices<'a> {
+    choose_by_tls_mode(scope.mesh.outbound_tls.unwrap_or(ClientTlsMode::Disable), TlsReason::DynamicDns)
+}
+
+fn choose_by_tls_mode(mode: ClientTlsMode, reason: TlsReason<'_>) -> ClientTlsChoices<'_> {
+    let possible: &[HopEncryption] = match mode {
+        ClientTlsMode::Disable => &[HopEncryption::AsSent],
+        ClientTlsMode::Simple | ClientTlsMode::Mutual => &[HopEncryption::ForeignTls],
+        ClientTlsMode::IstioMutual => &[HopEncryption::MeshTls],
+        ClientTlsMode::Unknown => &[HopEncryption::AsSent, HopEncryption::ForeignTls, HopEncryption::MeshTls],
+    };
+    possible.iter().map(|encryption| ClientTlsChoice::new(*encryption, reason, None, None)).collect()
 }
 
 impl<'a> ClientTlsChoice<'a> {
@@ -208,6 +219,10 @@ impl fmt::Display for ClientTlsChoice<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.reason {
             TlsReason::DestinationRule(key) => write!(f, "DestinationRule {key}"),
+            TlsReason::DynamicDns if self.encryption == HopEncryption::AsSent => {
+                f.write_str("outboundTrafficPolicy (mesh config) adds no TLS")
+            }
+            TlsReason::DynamicDns => f.write_str("outboundTrafficPolicy.tls (mesh config)"),
             TlsReason::External => f.write_str("ServiceEntry outside the mesh: no auto-mTLS"),
             TlsReason::AutoMtlsOff => f.write_str("enableAutoMtls: false (mesh config)"),
             TlsReason::NamespaceDisable => match self.namespace_mode {

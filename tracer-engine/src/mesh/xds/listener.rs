@@ -80,6 +80,8 @@ pub(crate) fn find_listener_without_endpoint<'a>(scope: &ProxyScope<'a>, to: End
     build_listener(scope, to, ListenerBind::Wildcard, false)
 }
 
+/// Builds the listener for `to` with this kind of `bind`. Without `knows_endpoint`, the listener lacks the filter chain
+/// that exists only because `to` is an endpoint.
 fn build_listener<'a>(
     scope: &ProxyScope<'a>,
     to: Endpoint,
@@ -188,9 +190,13 @@ fn has_chain_per_endpoint(
 /// Returns the Service ports whose endpoints have filter chains in the listener `0.0.0.0:port`. Each candidate stands
 /// for one endpoint: `to` if it is an endpoint of the Service, and otherwise any endpoint.
 ///
-/// The chain of another endpoint never gets the connection to `to`, but it can still matter in two ways. Its protocol
-/// can keep other ports out of the listener. And its routes can match other addresses, or make the listener wait for an
-/// SNI. If neither is possible, the Service is left out, so that its endpoints need not be read.
+/// The chain of another endpoint never gets the connection to `to`, but it can still matter:
+/// - Its protocol can keep other ports out of the listener.
+/// - Its routes can match other addresses, or make the listener wait for an SNI.
+/// - With `ALLOW_ANY_DYNAMIC_DNS`, the listener keeps requests from being forwarded by their Host. One chain is enough
+///   to create the listener.
+///
+/// If none of this is possible, the Service is left out, so that its endpoints need not be read.
 fn find_endpoint_chain_candidates<'a>(
     scope: &ProxyScope<'a>,
     egress: EgressScope<'a>,
@@ -204,6 +210,7 @@ fn find_endpoint_chain_candidates<'a>(
     let can_conflict = ports().any(|(_, port)| is_exclusive(port.protocol));
     let of_destination: Vec<_> = index.registry_services_with_endpoint(to.ip, scope.as_of).collect();
     let imports = EgressImports::new(*scope, egress);
+    let mut needs_any_chain = scope.uses_dynamic_dns();
     let candidate = |(service, port): (&'a Arc<RegistryService>, &'a RegistryPort)| {
         if !has_chain_per_endpoint(scope, egress, service, port) || !imports.contains(service) {
             return None;
@@ -211,7 +218,8 @@ fn find_endpoint_chain_candidates<'a>(
         let is_for_endpoint = of_destination.iter().any(|(known, own, _)| Arc::ptr_eq(known, service) && *own == port);
         let ip = if is_for_endpoint {
             to.ip
-        } else if can_conflict || !find_matching_routes(scope, egress, &service.hostname).is_empty() {
+        } else if needs_any_chain || can_conflict || !find_matching_routes(scope, egress, &service.hostname).is_empty()
+        {
             // A proxy has no filter chain for its own address.
             let mut ips = index.endpoints(service, port, scope.as_of).into_iter().map(|endpoint| endpoint.ip);
             ips.find(|ip| scope.proxy.ips.first() != Some(ip))?
@@ -219,6 +227,7 @@ fn find_endpoint_chain_candidates<'a>(
             return None;
         };
         let rank = scope.export_rank(service)?;
+        needs_any_chain = false;
         Some(ListenerCandidate { rank, service, port, protocol: port.protocol, cidr: Some(ip.into()), is_for_endpoint })
     };
     ports().filter_map(candidate).collect()
@@ -338,7 +347,8 @@ fn add_candidate<'a>(
 }
 
 impl<'a> OutboundListener<'a> {
-    /// Returns whether the listener or one of its filter chains exists only because the address is an endpoint of a Service.
+    /// Returns whether the listener or one of its filter chains exists only because the address is an endpoint of a
+    /// Service.
     pub(crate) fn is_at_endpoint(&self) -> bool {
         self.has_endpoint_chain || self.bind == ListenerBind::Exact && self.first_service.addresses.is_empty()
     }
