@@ -90,7 +90,7 @@ fn find_upstream<'a>(context: &CallContext<'a>) -> Upstream<'a> {
 }
 
 /// Returns the Service that has the destination address, or else a ServiceEntry that has it. Among ServiceEntries, one
-/// in the client's namespace is preferred.
+/// in the client's namespace is preferred. ztunnel ignores those that `serviceEntryVisibility` hides from the client.
 fn find_service<'a>(context: &CallContext<'a>) -> Option<&'a Arc<RegistryService>> {
     if let AddressOwner::Service(service) = context.destination {
         return Some(service);
@@ -98,6 +98,9 @@ fn find_service<'a>(context: &CallContext<'a>) -> Option<&'a Arc<RegistryService
     let entries = context.index.services_with_ip(context.to.ip).iter();
     let namespace = context.source.map(|pod| &pod.key.namespace);
     let is_elsewhere = |service: &&Arc<RegistryService>| Some(&service.key.namespace) != namespace;
+    let limit = context.index.mesh_config(None).service_entry_visibility.as_ref().zip(namespace);
+    let entries =
+        entries.filter(|service| limit.is_none_or(|(limit, client)| limit.shows(context.index, service, client)));
     entries.filter(|service| service.registry == ServiceRegistry::ServiceEntry).min_by_key(is_elsewhere)
 }
 

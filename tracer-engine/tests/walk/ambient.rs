@@ -1,7 +1,9 @@
 //! Ambient mode: what the ztunnels of the client and of the server do with a connection.
 
 use crate::mesh::{Mesh, addr, call, client_hello, http};
-use tracer_engine::mesh::facts::{AmbientCapture, ClientTlsMode, Enrolment, Fact, MtlsMode, Namespace, Node};
+use tracer_engine::mesh::facts::{
+    AmbientCapture, ClientTlsMode, Enrolment, Fact, MtlsMode, Namespace, Node, ServiceEntryVisibility, Visibility,
+};
 use tracer_engine::net::{Endpoint, Ktime};
 use tracer_engine::verdict::{Cause, Reason, Security};
 use tracer_engine::walk::outcome::{Call, Caveat, Circumstances, ClientBytes, HopBytes, HopTarget};
@@ -180,6 +182,25 @@ fn sends_service_calls_to_endpoints_or_nowhere() {
     });
     let hop = mesh.walk_one("amb/a-0", "192.0.2.7:443", client_hello("x")).path.hop.expect("a hop");
     assert!(matches!(&hop.to, HopTarget::OneOf(at) if addresses(at) == ["10.9.9.9:443"]), "{:?}", hop.to);
+}
+
+#[test]
+fn ztunnel_ignores_a_hidden_service_entry() {
+    for (entry, default, is_used) in [
+        ("app/outside", Visibility::Public, true),
+        ("app/outside", Visibility::Namespace, false),
+        ("amb/outside", Visibility::Namespace, true),
+        ("amb/outside", Visibility::None, false),
+    ] {
+        let mut mesh = mesh();
+        let limit = ServiceEntryVisibility { default, policies: Vec::new(), applies_to_sidecars: false };
+        mesh.change_config(|config| config.service_entry_visibility = Some(limit));
+        mesh.service_entry(entry, (443, "TLS"), |entry| {
+            entry.addresses = vec!["192.0.2.7/32".parse().expect("a network")];
+        });
+        let hop = mesh.walk_one("amb/a-0", "192.0.2.7:443", client_hello("x")).path.hop.expect("a hop");
+        assert_eq!(matches!(hop.to, HopTarget::OneOf(_)), is_used, "{entry} {default:?}");
+    }
 }
 
 /// The kubelet and pods with `hostNetwork` bypass ztunnel if they call a pod on their own node.
