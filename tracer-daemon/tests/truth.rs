@@ -124,6 +124,14 @@ fn predicts_calls_with_newer_kinds() {
     assert_eq!(check_predictions(&clusters, |_| false), 1023 - 51, "51 calls have no expected class");
 }
 
+/// These clusters use settings and rules that came with Istio 1.31 and 1.32.
+#[test]
+fn predicts_calls_of_newer_releases() {
+    let folders = cluster_folders("tests/truth-releases", 16);
+    let clusters: Vec<Cluster> = folders.iter().map(|folder| read_cluster(folder)).collect();
+    assert_eq!(check_predictions(&clusters, |_| false), 356);
+}
+
 /// The lab runs these meshes with real Envoys.
 #[test]
 fn predicts_every_call_of_the_lab() {
@@ -160,7 +168,8 @@ fn has_the_right_candidate_if_the_first_bytes_are_unknown() {
 /// namespace when a simulation needs them. Its predictions must equal those of a daemon that has all facts.
 #[test]
 fn predicts_the_same_with_facts_on_demand() {
-    let folders = [("tests/truth", 40), ("tests/truth-next", 24), ("../tracer-lab/meshes", 6)];
+    let folders =
+        [("tests/truth", 40), ("tests/truth-next", 24), ("tests/truth-releases", 16), ("../tracer-lab/meshes", 6)];
     let (mut checked, mut wrong) = (0, String::new());
     for cluster in
         folders.iter().flat_map(|(parent, count)| cluster_folders(parent, *count)).map(|it| read_cluster(&it))

@@ -4,6 +4,7 @@ mod answers;
 mod fix;
 mod kubectl_simulator;
 mod odd_facts;
+mod policies;
 
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};

@@ -447,6 +447,20 @@ fn names_unchecked_proxy_versions_as_caveats() {
 }
 
 #[test]
+fn names_only_one_of_several_unchecked_versions() {
+    let mut mesh = Mesh::strict();
+    for (name, ip, version) in [("app/client", "10.0.0.1", "1.33.0"), ("app/db-0", "10.0.0.2", "1.34.0")] {
+        mesh.pod_with(name, ip, |pod| {
+            if let Enrolment::Sidecar(proxy) = std::sync::Arc::make_mut(&mut pod.enrolment) {
+                proxy.version = Some(version.into());
+            }
+        });
+    }
+    let outcome = mesh.walk_one("app/client", "10.0.0.2:9000", ClientBytes::Other);
+    assert_eq!(outcome.caveats, [Caveat::UncheckedVersion("1.33.0".into())]);
+}
+
+#[test]
 fn names_an_unknown_source_as_caveat() {
     let mesh = Mesh::strict();
     let outcome = mesh.walk_one("app/nobody", "10.0.0.2:9000", ClientBytes::Other);

@@ -1,0 +1,50 @@
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: istio, namespace: istio-system, creationTimestamp: '2026-08-01T00:01:00Z'}
+data: {mesh: '{}'}
+---
+apiVersion: v1
+kind: Namespace
+metadata: {name: istio-system, creationTimestamp: '2026-08-01T00:02:00Z', labels: {kubernetes.io/metadata.name: istio-system}}
+---
+apiVersion: v1
+kind: Namespace
+metadata: {name: shop, creationTimestamp: '2026-08-01T00:03:00Z', labels: {kubernetes.io/metadata.name: shop}}
+---
+apiVersion: v1
+kind: Namespace
+metadata: {name: data, creationTimestamp: '2026-08-01T00:04:00Z', labels: {kubernetes.io/metadata.name: data}}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: istiod, namespace: istio-system, creationTimestamp: '2026-08-01T00:05:00Z'}
+spec: {template: {spec: {containers: [{name: discovery, image: 'istio/pilot:1.31.0'}]}}}
+---
+apiVersion: security.istio.io/v1
+kind: PeerAuthentication
+metadata: {name: default, namespace: istio-system, creationTimestamp: '2026-08-01T00:06:00Z'}
+spec: {mtls: {mode: STRICT}}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: client, namespace: shop, creationTimestamp: '2026-08-01T00:07:00Z', labels: {app: client, security.istio.io/tlsMode: istio}, annotations: {sidecar.istio.io/status: '{"containers":["istio-proxy"]}'}, uid: 00000000-0000-0000-0000-000000000007}
+spec: {serviceAccountName: default, nodeName: node-a, containers: [{name: app}, {name: istio-proxy, image: 'istio/proxyv2:1.31.0'}], initContainers: [{name: istio-init, args: [istio-iptables, -p, '15001', -z, '15006', -u, '1337', -i, '*', -b, '*']}]}
+status: {phase: Running, podIP: 10.1.0.10, podIPs: [{ip: 10.1.0.10}], conditions: [{type: Ready, status: 'True'}]}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: down-0, namespace: shop, creationTimestamp: '2026-08-01T00:08:00Z', labels: {app: down, security.istio.io/tlsMode: istio}, annotations: {sidecar.istio.io/status: '{"containers":["istio-proxy"]}'}, uid: 00000000-0000-0000-0000-000000000008}
+spec: {serviceAccountName: default, nodeName: node-a, containers: [{name: app}, {name: istio-proxy, image: 'istio/proxyv2:1.31.0'}], initContainers: [{name: istio-init, args: [istio-iptables, -p, '15001', -z, '15006', -u, '1337', -i, '*', -b, '*']}]}
+status: {phase: Running, podIP: 10.1.0.11, podIPs: [{ip: 10.1.0.11}], conditions: [{type: Ready, status: 'False'}]}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: down, namespace: shop, creationTimestamp: '2026-08-01T00:09:00Z'}
+spec: {clusterIP: 10.96.0.11, selector: {app: down}, ports: [{name: http, port: 8080, targetPort: 8080, protocol: TCP}, {name: tcp, port: 9000, targetPort: 9000, protocol: TCP}]}
+---
+apiVersion: discovery.k8s.io/v1
+kind: EndpointSlice
+metadata: {name: down-1, namespace: shop, creationTimestamp: '2026-08-01T00:10:00Z', labels: {kubernetes.io/service-name: down}}
+addressType: IPv4
+ports: [{name: http, port: 8080, protocol: TCP}, {name: tcp, port: 9000, protocol: TCP}]
+endpoints: [{addresses: [10.1.0.11], conditions: {ready: false, terminating: false}, targetRef: {kind: Pod, namespace: shop, name: down-0}}]
