@@ -20,12 +20,14 @@
 //! S2 to S6 describe sources with a sidecar. The modules `ambient` and `gateway` simulate sources that are in ambient
 //! mode or are gateways. The module `waypoint` simulates a waypoint between ztunnel and the destination (W1 to W4). The
 //! module `hop` turns the end of a path into an outcome. It uses the modules `causes` and `caveats` for the details.
+//! The module `dynamic_dns` replaces S5 and S6 for a request that a sidecar forwards by its Host.
 
 pub mod outcome;
 
 mod context;
 mod source;
 mod first_bytes;
+mod dynamic_dns;
 mod gateway;
 mod ambient;
 mod waypoint;

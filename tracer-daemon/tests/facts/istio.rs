@@ -35,6 +35,7 @@ fn uses_the_defaults_of_istio_for_missing_settings() {
         revision: "default".into(),
         root_namespace: "istio-system".into(),
         outbound: OutboundPolicy::AllowAny,
+        outbound_tls: None,
         auto_mtls: true,
         trust_domain: "cluster.local".into(),
         trust_domain_aliases: Vec::new(),
@@ -43,6 +44,8 @@ fn uses_the_defaults_of_istio_for_missing_settings() {
         default_destination_rule_export_to: ExportTo::All,
         discovery_selectors: Vec::new(),
         protocol_detection_timeout: Duration::ZERO,
+        service_entry_visibility: None,
+        min_health_percent: 0,
         authorization_providers: Vec::new(),
     };
     for config in ["accessLogFile: /dev/stdout", "outboundTrafficPolicy:", "# nothing", ""] {
@@ -258,7 +261,10 @@ fn reads_a_destination_rule() {
         subject_alt_names: vec!["spiffe://a".into()],
         ..tls(ClientTlsMode::Simple)
     };
-    assert_eq!(rule.traffic_policy, Some(TrafficPolicy { tls: Some(host_tls), passthrough: Some(true), port_level }));
+    assert_eq!(
+        rule.traffic_policy,
+        Some(TrafficPolicy { tls: Some(host_tls), passthrough: Some(true), port_level, ..TrafficPolicy::default() })
+    );
     let [subset] = &*rule.subsets else { panic!("expected one subset") };
     assert_eq!(subset.labels, labels(&[("version", "v1")]));
     let policy = subset.traffic_policy.as_ref().expect("a policy");
@@ -408,7 +414,7 @@ fn names_every_unreadable_value() {
         (
             config_map("istio", "outboundTrafficPolicy: {mode: SOME}\nprotocolDetectionTimeout: soon"),
             "ConfigMap istio-system/istio: outboundTrafficPolicy.mode \"SOME\" is not one of REGISTRY_ONLY, \
-             ALLOW_ANY; protocolDetectionTimeout \"soon\" is not a duration such as 5s or 100ms",
+             ALLOW_ANY, ALLOW_ANY_DYNAMIC_DNS; protocolDetectionTimeout \"soon\" is not a duration such as 5s or 100ms",
         ),
     ];
     for (text, expected) in cases {

@@ -7,7 +7,7 @@ use crate::score::Score;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tracer_api::Record;
-use tracer_lab::{Call, MeshOptions};
+use tracer_lab::MeshOptions;
 
 /// The facts do not show whether a waypoint without a pod has ever had one. So the engine cannot tell whether ztunnel
 /// closed this call, or bypassed the waypoint and failed later.
@@ -46,7 +46,7 @@ fn calls_have_their_verdicts_on_every_node() {
     // In its first two seconds, a daemon does not report ztunnel's connections to applications. So `calls.jsonl` begins
     // with 16 calls that reach no application, and the interval makes these calls last longer than two seconds.
     let interval = Duration::from_millis(150);
-    let run = MeshRun::with("waypoint", "waypoint", &MeshOptions::default(), interval, <[Call]>::to_vec);
+    let run = MeshRun::with("waypoint", "waypoint", &MeshOptions::default(), interval, |mesh| mesh.calls().to_vec());
     let hidden_from_source = [&NOT_LISTENING[..], &[WITHOUT_POD]].concat();
     let all = replay(&run, &[&CLIENTS, &WAYPOINTS, &DESTINATIONS]);
     let source = replay(&run, &[&CLIENTS]);
@@ -83,13 +83,17 @@ fn replay(run: &MeshRun, pods: &[&[&str]]) -> Vec<Record> {
     records
 }
 
-/// Checks that each call has exactly one record, with the expected verdict.
+/// Checks that each call has exactly one record, with the expected verdict. The calls in `hidden` fail where this node
+/// cannot see it, so for them the expected verdict only has to be among the candidates.
 fn score(run: &MeshRun, perspective: &str, records: &[Record], hidden: &[&str]) -> Score {
     let mut score = Score::new("waypoint", perspective);
     for tested in &run.calls {
         let own: Vec<_> = records.iter().filter(|record| tested.has_record(record)).collect();
         assert!(own.len() <= 1, "{perspective}: {} has several records: {own:#?}", tested.call.id);
-        score.check(tested, own.first().copied(), hidden);
+        match own.first() {
+            Some(record) if hidden.contains(&tested.call.id.as_str()) => score.check_not_wrong(tested, record),
+            record => score.check(tested, record.copied()),
+        }
     }
     score
 }

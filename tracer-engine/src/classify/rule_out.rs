@@ -34,7 +34,7 @@ pub(super) fn rules_out(evidence: &Evidence<'_>, candidate: &CandidateOutcome<'_
         Evidence::RefusedByProxy { .. } => by_proxy_refusal(candidate),
         Evidence::HopReset { answered_tls } => by_hop_reset(answered_tls, candidate),
         Evidence::EndedUnanswered { .. } => {
-            candidate.outcome.reason == Reason::ServerFirstStall && candidate.is_as_simulated()
+            candidate.outcome.reason == Reason::ServerFirstStall && candidate.is_as_simulated() && !path.source_gives_up
         }
         Evidence::ConnectFailed { by_proxy, .. } => {
             !matches!(candidate.deviation, Deviation::ConnectFailed(_)) || by_proxy && !path.captured
@@ -157,6 +157,10 @@ fn by_response(from: Responder, head: HttpResponse, candidate: &CandidateOutcome
             // Such a 502 has a body that describes the error. A 502 with an empty body has another origin: the outbound
             // traffic policy or a route.
             (None, 502) => !candidate.is_delivered() || head.empty_body == Some(true),
+            // The proxy found no address for the Host, so it did not try to connect.
+            (None, 503) if head.body == Some(ResponseBody::DnsFailure) => {
+                candidate.deviation != Deviation::ConnectFailed(Reason::NoHealthyUpstream)
+            }
             // The connection to the destination failed, or the destination closed it.
             (None, 503) => {
                 is_surely_answered(candidate) && !can_close_unanswered(head, candidate) || path.hop.is_none()
@@ -184,7 +188,7 @@ fn by_waypoint_body(head: HttpResponse, candidate: &CandidateOutcome<'_>) -> boo
     match head.body {
         Some(ResponseBody::NoHealthyUpstream) => !has_no_endpoint,
         Some(ResponseBody::UpstreamConnectError | ResponseBody::UpstreamConnectionFailure) => has_no_endpoint,
-        Some(ResponseBody::AccessDenied | ResponseBody::Other) | None => false,
+        Some(ResponseBody::AccessDenied | ResponseBody::DnsFailure | ResponseBody::Other) | None => false,
     }
 }
 

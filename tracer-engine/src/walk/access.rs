@@ -79,7 +79,7 @@ pub(super) fn check<'a, T: Trace>(
         at_waypoint: false,
         destination: Endpoint { ip: endpoint.address.ip.to_canonical(), port: endpoint.address.port },
         sni: find_server_name(path, endpoint.encryption, arrival),
-        http: is_http.then_some(HttpAccess { authority: host, head, token }),
+        http: is_http.then(|| HttpAccess { authority: host, head, token, release: scope.release() }),
     };
     let allows_several = scope.control_plane().allows_several_providers;
     let custom = authorization::check_custom(context.index, mesh, &policies, &request, allows_several);
@@ -234,7 +234,7 @@ impl AccessCheck<'_> {
     pub(super) fn add_step<T: Trace>(&self, at: Component, trace: &mut T) {
         if let Some(refusal) = &self.refusal {
             let what = match refusal {
-                Refusal::Token(_) => "the token of the request is not valid: 401",
+                Refusal::Token(_) => "the request has no valid token: 401",
                 Refusal::Denied(_) => "its policies deny the call",
             };
             trace.add_step(at, || what.to_owned(), || refusal);

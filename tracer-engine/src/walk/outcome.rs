@@ -2,6 +2,7 @@
 
 use crate::mesh::authorization::AccessDoubt;
 use crate::mesh::facts::{Kind, ObjectKey, UnreadValue};
+use crate::mesh::release::{NEWEST_CHECKED, OLDEST_CHECKED};
 use crate::mesh::request::RequestHead;
 use crate::mesh::xds::routes::is_valid_authority;
 use crate::net::{Endpoint, Name};
@@ -10,9 +11,6 @@ use smallvec::SmallVec;
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
-
-/// The Istio version against which the simulation's rules were tested.
-pub(super) const TESTED_VERSION: &str = "1.30";
 
 /// A call to simulate.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -113,6 +111,8 @@ pub struct ExpectedPath {
     pub captured: bool,
     /// The source's proxy waits for the first bytes before it opens an upstream connection (S3).
     pub source_sniffs: bool,
+    /// The source's proxy closes the connection, because it has waited too long for the first bytes (S3).
+    pub source_gives_up: bool,
     /// The connection took the HTTP filter chain (S3). The proxy may then send the request over an upstream connection
     /// that was already open. So this path stays possible even if the kernel shows no new upstream connection.
     pub http_chain: bool,
@@ -151,7 +151,8 @@ pub struct EnvoyCluster {
 /// The address that the hop leads to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum HopTarget {
-    /// The address that the client called, as for an Envoy cluster of type ORIGINAL_DST.
+    /// The address that the client called, as for an Envoy cluster of type ORIGINAL_DST. With
+    /// `ALLOW_ANY_DYNAMIC_DNS`, it can also be the address of the request's Host.
     OriginalDst(Endpoint),
     /// One of these endpoints, which all lead to the same outcome.
     OneOf(Vec<Endpoint>),
@@ -247,8 +248,9 @@ pub enum Caveat {
     UnknownToken { policy: ObjectKey, pod: Name },
     /// An EnvoyFilter or WasmPlugin changes configuration that the call uses.
     Extension { kind: Kind, key: ObjectKey, pod: Name },
-    /// The simulation's rules were not tested against this version of the proxy.
-    UntestedProxyVersion { pod: Name, version: Name },
+    /// The simulation's rules were not checked against this version of a sidecar or of its istiod. An answer has at
+    /// most one such caveat.
+    UncheckedVersion(Name),
     /// The call passes this waypoint. Some of the objects that configure a waypoint are not among the facts.
     Waypoint(ObjectKey),
     /// A caveat `AuthorizationPolicy` or `UnknownToken` about a policy of the waypoint, and not of the destination.
@@ -264,6 +266,11 @@ pub enum Caveat {
 }
 
 impl Caveat {
+    /// Returns whether `self` adds nothing to an answer that already has the caveat `other`.
+    pub(crate) fn repeats(&self, other: &Self) -> bool {
+        self == other || matches!((self, other), (Self::UncheckedVersion(_), Self::UncheckedVersion(_)))
+    }
+
     pub(crate) fn missing_revision(pod: &ObjectKey, revision: &str) -> Self {
         Self::Missing(format!(
             "{pod} has Istio revision {revision}, but ConfigMap istio-{revision} is not among the facts; the default \
@@ -376,12 +383,10 @@ impl fmt::Display for Caveat {
             Caveat::Extension { kind, key, pod } => {
                 write!(f, "{} {key} changes the configuration of {pod} for this call and is not simulated", kind.name())
             }
-            Caveat::UntestedProxyVersion { pod, version } => {
-                write!(
-                    f,
-                    "the proxy of {pod} has version {version}, but the rules were tested with Istio {TESTED_VERSION}"
-                )
-            }
+            Caveat::UncheckedVersion(version) => write!(
+                f,
+                "this call uses Istio {version}, but the rules were checked only with {OLDEST_CHECKED} to {NEWEST_CHECKED}"
+            ),
             Caveat::Waypoint(key) => {
                 write!(f, "the Gateway, EnvoyFilters and WasmPlugins of waypoint {key} are not simulated")
             }

@@ -129,6 +129,7 @@ fn uncertain_outcome<T: Trace>(
     let path = ExpectedPath {
         captured: true,
         source_sniffs: false,
+        source_gives_up: false,
         http_chain: false,
         by_waypoint: true,
         proxy_answers: None,
@@ -299,7 +300,8 @@ impl<'a> WaypointProxy<'_, 'a> {
             (false, _) => (TokenCheck::None, None),
             (true, Some(head)) => {
                 let token = request_authentication::check_tokens(rules, head);
-                (token, Some(HttpAccess { authority: host_of(&path.sends), head: Some(head), token }))
+                let release = scope.proxy.release();
+                (token, Some(HttpAccess { authority: host_of(&path.sends), head: Some(head), token, release }))
             }
             // The request of an observed flow is unknown. The waypoint's answer shows whether a policy refused it.
             (true, None) => {
@@ -446,7 +448,7 @@ impl<'a> WaypointProxy<'_, 'a> {
         );
         (path.decisions.delivered_reason, path.decisions.cluster) = (reason, Some(ChosenCluster::new(cluster)));
         let ready = match endpoints {
-            ClusterEndpoints::Ready(ready) if !ready.is_empty() => ready,
+            ClusterEndpoints::Balanced(ready) if !ready.is_empty() => ready,
             _ => {
                 let end = reject(&path, Reason::NoHealthyUpstream, 503);
                 return hop::end_at_source(context, path, end, out);

@@ -5,7 +5,7 @@ use crate::mesh::{Mesh, addr, app_label, authorization, call, client_hello, http
 use tracer_engine::mesh::facts::*;
 use tracer_engine::net::{Endpoint, Ktime};
 use tracer_engine::verdict::{Cause, Reason, Security};
-use tracer_engine::walk::outcome::{Call, Caveat, Circumstances, ClientBytes, HopBytes, HopTarget};
+use tracer_engine::walk::outcome::{Call, Circumstances, ClientBytes, HopBytes, HopTarget};
 use tracer_engine::walk::{explain, walk};
 
 fn mesh() -> Mesh {
@@ -117,6 +117,25 @@ fn sends_service_calls_to_endpoints_or_nowhere() {
     assert!(matches!(&hop.to, HopTarget::OneOf(at) if addresses(at) == ["10.9.9.9:443"]), "{:?}", hop.to);
 }
 
+#[test]
+fn ztunnel_ignores_a_hidden_service_entry() {
+    for (entry, default, is_used) in [
+        ("app/outside", Visibility::Public, true),
+        ("app/outside", Visibility::Namespace, false),
+        ("amb/outside", Visibility::Namespace, true),
+        ("amb/outside", Visibility::None, false),
+    ] {
+        let mut mesh = mesh();
+        let limit = ServiceEntryVisibility { default, policies: Vec::new(), applies_to_sidecars: false };
+        mesh.change_config(|config| config.service_entry_visibility = Some(limit));
+        mesh.service_entry(entry, (443, "TLS"), |entry| {
+            entry.addresses = vec!["192.0.2.7/32".parse().expect("a network")];
+        });
+        let hop = mesh.walk_one("amb/a-0", "192.0.2.7:443", client_hello("x")).path.hop.expect("a hop");
+        assert_eq!(matches!(hop.to, HopTarget::OneOf(_)), is_used, "{entry} {default:?}");
+    }
+}
+
 /// The kubelet and pods with `hostNetwork` bypass ztunnel if they call a pod on their own node.
 #[test]
 fn exempts_clients_on_the_pods_own_node() {
@@ -183,7 +202,14 @@ fn rule_when(conditions: &[AttributeMatch]) -> AuthorizationRule {
 }
 
 fn policy(action: AuthorizationAction, rule: AuthorizationRule) -> AuthorizationPolicy {
-    AuthorizationPolicy { key: key("amb/policy"), selector: None, action, dry_run: false, rules: vec![rule] }
+    AuthorizationPolicy {
+        key: key("amb/policy"),
+        selector: None,
+        targets: Vec::new(),
+        action,
+        dry_run: false,
+        rules: vec![rule],
+    }
 }
 
 /// Returns a PERMISSIVE mesh with this policy. The pod `amb/a-0` has the service account `a`.

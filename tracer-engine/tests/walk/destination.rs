@@ -426,10 +426,15 @@ fn names_policies_as_caveats_of_observed_calls() {
 }
 
 #[test]
-fn names_untested_proxy_versions_as_caveats() {
-    for (version, untested) in
-        [("1.30.3", false), ("1.30.0-distroless", false), ("1.30", false), ("1.29.1", true), ("1.300.1", true)]
-    {
+fn names_unchecked_proxy_versions_as_caveats() {
+    for (version, untested) in [
+        ("1.30.3", false),
+        ("1.30.0-distroless", false),
+        ("1.32", false),
+        ("1.33.0", true),
+        ("1.29.1", true),
+        ("1.300.1", true),
+    ] {
         let mut mesh = Mesh::strict();
         mesh.pod_with("app/db-0", "10.0.0.2", |pod| {
             if let Enrolment::Sidecar(proxy) = std::sync::Arc::make_mut(&mut pod.enrolment) {
@@ -439,6 +444,20 @@ fn names_untested_proxy_versions_as_caveats() {
         let outcome = mesh.walk_one("app/client", "10.0.0.2:9000", ClientBytes::Other);
         assert_eq!(!outcome.caveats.is_empty(), untested, "{version}");
     }
+}
+
+#[test]
+fn names_only_one_of_several_unchecked_versions() {
+    let mut mesh = Mesh::strict();
+    for (name, ip, version) in [("app/client", "10.0.0.1", "1.33.0"), ("app/db-0", "10.0.0.2", "1.34.0")] {
+        mesh.pod_with(name, ip, |pod| {
+            if let Enrolment::Sidecar(proxy) = std::sync::Arc::make_mut(&mut pod.enrolment) {
+                proxy.version = Some(version.into());
+            }
+        });
+    }
+    let outcome = mesh.walk_one("app/client", "10.0.0.2:9000", ClientBytes::Other);
+    assert_eq!(outcome.caveats, [Caveat::UncheckedVersion("1.33.0".into())]);
 }
 
 #[test]

@@ -220,6 +220,7 @@ fn refuses_an_invalid_token() {
         from_params: vec![],
         from_cookies: vec![],
         space_delimited_claims: vec![],
+        is_required: false,
     };
     let request = RequestHead { headers: vec![("authorization".into(), "Bearer x".into())], ..RequestHead::default() };
     for (targets, reason) in

@@ -52,6 +52,7 @@ pub(super) fn lower_service(service: &object::Service, values: &mut ValueParser)
         export_to: parse_export_to(export_to.split(','), &metadata.namespace),
         waypoint: lower_waypoint_label(metadata),
         publish_not_ready: spec.publish_not_ready_addresses,
+        prefers_near_endpoints: prefers_near_endpoints(service),
     }
 }
 
@@ -60,6 +61,13 @@ pub(super) fn lower_waypoint_label(metadata: &object::Metadata) -> Option<Name> 
     let waypoint = metadata.labels.get("istio.io/use-waypoint")?;
     let namespace = metadata.labels.get("istio.io/use-waypoint-namespace");
     Some(to_name(&namespace.map_or_else(|| waypoint.clone(), |namespace| format!("{namespace}/{waypoint}"))))
+}
+
+/// Returns whether the Service has a traffic distribution that istiod knows (`GetTrafficDistribution`).
+fn prefers_near_endpoints(service: &object::Service) -> bool {
+    let annotation = service.metadata.annotations.get("networking.istio.io/traffic-distribution").unwrap_or_default();
+    let is_set = |known: &&str| service.spec.traffic_distribution == *known || annotation.eq_ignore_ascii_case(known);
+    ["PreferClose", "PreferSameZone", "PreferSameNode"].iter().any(is_set)
 }
 
 fn lower_service_kind(spec: &object::ServiceSpec, values: &mut ValueParser) -> ServiceKind {
@@ -136,6 +144,9 @@ fn lower_endpoint(
     let object::Endpoint { addresses, conditions, target_ref } = endpoint;
     // According to the API, an endpoint without the condition `ready` counts as ready.
     let ready = conditions.ready.unwrap_or(true);
+    // If the endpoint is not ready and lacks the condition `terminating`, istiod treats it as terminating
+    // (`endpointHealthStatus`).
+    let terminating = !ready && conditions.terminating.unwrap_or(true);
     let pod = target_ref.as_ref().filter(|target| target.kind == "Pod");
     let pod = pod.map(|pod| match &*pod.namespace {
         // To save memory, the pod's namespace is stored only if it differs from the slice's namespace.
@@ -143,7 +154,7 @@ fn lower_endpoint(
         other => to_pattern(&format!("{other}/{}", pod.name)),
     });
     let addresses = addresses.iter().filter_map(|ip| values.parse_ip(format_args!("endpoints[{at}].addresses"), ip));
-    addresses.map(|address| SliceEndpoint { address, ready, pod: pod.clone() }).collect()
+    addresses.map(|address| SliceEndpoint { address, ready, terminating, pod: pod.clone() }).collect()
 }
 
 fn lower_endpoint_port(endpoint_port: &object::EndpointPort, at: usize, values: &mut ValueParser) -> Option<SlicePort> {
@@ -176,6 +187,12 @@ pub(super) fn lower_control_plane(deployment: &object::Deployment, revision: &Na
         reads_gateway_api: setting(IstiodContainer::READS_GATEWAY_API, defaults.reads_gateway_api),
         selects_workload_entries: setting(IstiodContainer::SELECTS_WORKLOAD_ENTRIES, defaults.selects_workload_entries),
         allows_several_providers: setting(IstiodContainer::ALLOWS_SEVERAL_PROVIDERS, defaults.allows_several_providers),
+        sends_unready_by_default: setting(IstiodContainer::SENDS_UNREADY_BY_DEFAULT, defaults.sends_unready_by_default),
+        always_sends_unready: setting(IstiodContainer::ALWAYS_SENDS_UNREADY, defaults.always_sends_unready),
+        shares_headless_listeners: setting(
+            IstiodContainer::SHARES_HEADLESS_LISTENERS,
+            defaults.shares_headless_listeners,
+        ),
         ..defaults
     }
 }

@@ -31,12 +31,17 @@ api_structs! {
     TrafficPolicy {
         tls: Option<ClientTlsSettings>,
         load_balancer: Option<LoadBalancerSettings>,
+        outlier_detection: Option<OutlierDetection>,
         port_level_settings: Vec<PortTrafficPolicy>,
     }
     PortTrafficPolicy {
         port: PortSelector,
         tls: Option<ClientTlsSettings>,
         load_balancer: Option<LoadBalancerSettings>,
+        outlier_detection: Option<OutlierDetection>,
+    }
+    OutlierDetection {
+        min_health_percent: i64,
     }
     PortSelector {
         number: i64,
@@ -110,6 +115,8 @@ api_structs! {
     }
     OutboundTrafficPolicy {
         mode: String,
+        /// Only the mesh configuration has this field.
+        tls: Option<ClientTlsSettings>,
     }
 
     VirtualService {
@@ -283,6 +290,7 @@ api_structs! {
         from_params: Vec<String>,
         from_cookies: Vec<String>,
         space_delimited_claims: Vec<String>,
+        presence: String,
     }
     JwtHeader {
         name: String,
@@ -380,9 +388,26 @@ api_structs! {
         default_destination_rule_export_to: Vec<String>,
         discovery_selectors: Vec<LabelSelector>,
         protocol_detection_timeout: String,
+        service_entry_visibility: Option<ServiceEntryVisibility>,
+        default_traffic_policy: DefaultTrafficPolicy,
         extension_providers: Vec<ExtensionProvider>,
         /// The values that the decoder skipped. mesh-tracer adds this field; it is not a setting of Istio.
         unread: Vec<SkippedValue>,
+    }
+    DefaultTrafficPolicy {
+        outlier_detection: OutlierDetection,
+    }
+    ServiceEntryVisibility {
+        default_visibility: String,
+        apply_to_sidecars: bool,
+        policies: Vec<VisibilityPolicy>,
+    }
+    VisibilityPolicy {
+        visibility: String,
+        matching_rules: Vec<VisibilityRule>,
+    }
+    VisibilityRule {
+        namespace_selector: Option<LabelSelector>,
     }
     FullExtensionProvider {
         name: String,
