@@ -15,12 +15,14 @@ pub use report::Classification;
 pub(crate) use report::{called_party, chosen_service, connect_outcome, unmatched_syn_record};
 
 use crate::evidence::{CollectContext, Evidence, EvidenceList, awaits_http_answer, collect};
-use crate::flow::{FlowView, HBONE_PORT, LegSocket, SocketRole, is_inbound_passthrough, is_nodes_own_client};
-use crate::mesh::facts::{AmbientCapture, Enrolment};
+use crate::flow::{
+    FlowView, HBONE_PORT, LegSocket, SocketRole, TunnelledEnd, is_inbound_passthrough, is_nodes_own_client,
+};
+use crate::mesh::facts::{AmbientCapture, Enrolment, Pod};
 use crate::mesh::index::Index;
 use crate::net::Ktime;
 use crate::record::Reporter;
-use crate::verdict::{Basis, CandidateReason, Causes, Class, Reason, Security, Verdict};
+use crate::verdict::{Basis, CandidateReason, Cause, Causes, Class, Reason, Security, Verdict};
 use crate::walk::outcome::{Call, CallSource, Outcome};
 use crate::walk::walk;
 use calls::Calls;
@@ -94,6 +96,9 @@ impl Classifier {
 
     /// Decides whether to report the flow now, and with which verdict.
     pub fn classify(&mut self, index: &Index, flow: &FlowView<'_>, now: Ktime) -> Decision {
+        if flow.is_unused_tunnel {
+            return self.classify_unused_tunnel(index, flow, now);
+        }
         let Some(reporter) = reporter(index, flow) else { return Decision::NotAFlow };
         if flow.is_connecting() {
             let is_lost = now.since(flow.root.started_at()) >= MAX_CONNECT_TIME;
@@ -135,6 +140,25 @@ impl Classifier {
             return Decision::Wait(Some(deadline));
         }
         Decision::Report(Box::new(analysis.classification(&remaining)))
+    }
+
+    /// Decides whether a new tunnel without a connection to the application gets a record. It gets one if it stays
+    /// unused until the deadline, and if a policy denies its client on at least one port.
+    fn classify_unused_tunnel(&mut self, index: &Index, flow: &FlowView<'_>, now: Ktime) -> Decision {
+        let deadline = flow.root.started_at() + self.config.verdict_deadline;
+        if now < deadline {
+            return Decision::Wait(Some(deadline));
+        }
+        if let Some(at) = late_facts::next_check(index, flow, now, self.config.pods_of_all_nodes) {
+            return Decision::Wait(Some(at));
+        }
+        let analysis = self.analyze_as(index, flow, Reporter::Destination, now, true);
+        let remaining = analysis.remaining();
+        if analysis.is_decided() && common_reason(&remaining) == Some(Reason::AmbientPolicyDenied) {
+            Decision::Report(Box::new(analysis.classification(&remaining)))
+        } else {
+            Decision::NotAFlow
+        }
     }
 
     /// Classifies a flow whose SYN is unanswered. Its verdict is always `undetermined`.
@@ -197,6 +221,11 @@ impl Classifier {
         if flow.root.closed_at().is_some() && !flow.root.has_server_payload() {
             let by_server = evidence.iter().any(|piece| matches!(piece, Evidence::EndedUnanswered { .. }));
             evidence.extend(tunnelled::find_end(index, flow, &outcomes, as_of, by_server).map(Evidence::Tunnelled));
+        } else if tunnelled::is_failure_behind_waypoint(&evidence, &outcomes) {
+            // A waypoint also sends requests over connections that are already open. So the absence of a new connection
+            // does not show a denial, and only a refusal counts.
+            let end = tunnelled::find_end(index, flow, &outcomes, as_of, false);
+            evidence.extend(end.filter(|end| *end == TunnelledEnd::Refused).map(Evidence::Tunnelled));
         }
         let destination = flow.root.client.as_ref().map(|client| client.socket.remote.ip);
         let mut hints = DeviationHints::new(index, &evidence, destination, as_of);
@@ -255,10 +284,25 @@ impl FlowAnalysis<'_, '_> {
         if is_contradiction {
             let simulated = self.outcomes.iter().flat_map(|outcomes| outcomes.iter());
             let simulated = simulated.map(|outcome| CandidateOutcome { outcome, deviation: Deviation::None }).collect();
-            contradiction(&simulated, &self.hints)
-        } else {
-            require_known_endpoints(name_verdict(remaining, &self.hints, basis), self.has_unknown_endpoint)
+            return contradiction(&simulated, &self.hints);
         }
+        let mut verdict = name_verdict(remaining, &self.hints, basis);
+        if self.reporter == Reporter::Destination {
+            verdict.causes.retain(|cause| self.is_certain_at_destination(*cause, remaining));
+        }
+        require_known_endpoints(verdict, self.has_unknown_endpoint)
+    }
+
+    /// Returns whether a node that sees only the destination can be sure of this cause.
+    ///
+    /// Only one of the guessed calls is the real one, so all candidates must have the cause. Also, if the client's pod
+    /// has a proxy, the destination cannot see whether the application or the proxy wrote the bytes. So it cannot
+    /// confirm the two causes that blame the application.
+    fn is_certain_at_destination(&self, cause: Cause, remaining: &Candidates<'_>) -> bool {
+        // A guessed call has a user ID only if the client's pod has a proxy.
+        let has_proxy = self.calls.iter().any(|call| call.uid.is_some());
+        let blames_application = matches!(cause, Cause::ProxyUid | Cause::AppTls);
+        !(has_proxy && blames_application) && remaining.iter().all(|one| self.hints.causes(one).contains(&cause))
     }
 
     fn classification(&self, remaining: &Candidates<'_>) -> Classification {
@@ -293,6 +337,7 @@ fn reporter(index: &Index, flow: &FlowView<'_>) -> Option<Reporter> {
     match (flow.root.client.as_ref(), flow.root.server.as_ref()) {
         (Some(client), _) => match client.role {
             SocketRole::Proxy if flow.root.ambiguous || flow.is_proxy_internal || client.adopted => None,
+            SocketRole::App if is_tunnel_of_waypoint(index, client) => None,
             SocketRole::App | SocketRole::Proxy => Some(Reporter::Source),
             SocketRole::Local if flow.is_from_tunnel => Some(Reporter::Destination),
             _ => None,
@@ -301,6 +346,7 @@ fn reporter(index: &Index, flow: &FlowView<'_>) -> Option<Reporter> {
             // An HBONE tunnel is not a flow itself. The flows inside it appear as ztunnel's connections to the
             // application.
             SocketRole::Inbound if server.socket.local.port == HBONE_PORT => None,
+            SocketRole::Accepted if server.socket.local.port == HBONE_PORT && is_in_waypoint(index, server) => None,
             SocketRole::Inbound if !server.adopted => Some(Reporter::Destination),
             SocketRole::Accepted if server.adopted && is_behind_ztunnel(index, server) => None,
             SocketRole::Accepted if !is_from_this_node(server.socket.remote.ip) => Some(Reporter::Destination),
@@ -308,6 +354,20 @@ fn reporter(index: &Index, flow: &FlowView<'_>) -> Option<Reporter> {
         },
         (None, None) => None,
     }
+}
+
+/// Returns whether a waypoint has opened this socket as a tunnel to a pod of the mesh. A connect that fails is not a
+/// tunnel: it gets a record, because no other record shows why the waypoint cannot reach the pod.
+fn is_tunnel_of_waypoint(index: &Index, client: &LegSocket) -> bool {
+    let is_in_mesh = |pod: &Arc<Pod>| *pod.enrolment != Enrolment::None;
+    client.socket.remote.port == HBONE_PORT
+        && (client.established_at.is_some() || client.adopted)
+        && is_in_waypoint(index, client)
+        && index.pod_at(client.socket.remote.ip, client.started_at).is_some_and(is_in_mesh)
+}
+
+fn is_in_waypoint(index: &Index, socket: &LegSocket) -> bool {
+    index.pod_at(socket.socket.local.ip, socket.started_at).is_some_and(|pod| pod.is_waypoint())
 }
 
 /// Returns whether this address belongs to a client on this node: a proxy beside the application, or the node itself.

@@ -35,6 +35,7 @@ fn uses_the_defaults_of_istio_for_missing_settings() {
         revision: "default".into(),
         root_namespace: "istio-system".into(),
         outbound: OutboundPolicy::AllowAny,
+        outbound_tls: None,
         auto_mtls: true,
         trust_domain: "cluster.local".into(),
         trust_domain_aliases: Vec::new(),
@@ -43,6 +44,8 @@ fn uses_the_defaults_of_istio_for_missing_settings() {
         default_destination_rule_export_to: ExportTo::All,
         discovery_selectors: Vec::new(),
         protocol_detection_timeout: Duration::ZERO,
+        service_entry_visibility: None,
+        min_health_percent: 0,
         authorization_providers: Vec::new(),
     };
     for config in ["accessLogFile: /dev/stdout", "outboundTrafficPolicy:", "# nothing", ""] {
@@ -216,12 +219,26 @@ fn reads_keys_with_line_breaks() {
 }
 
 #[test]
-fn ignores_an_authorization_policy_with_target_refs() {
+fn reads_the_selector_or_the_targets_of_a_policy() {
+    use tracer_engine::mesh::facts::PolicyTarget;
     let policy = |spec| object("security.istio.io", "AuthorizationPolicy", spec);
     let parsed = fact_as!(AuthorizationPolicy, &policy("selector: {matchLabels: {app: es}}, rules: [{from: [{}]}]"));
-    assert_eq!(parsed.selector, Some(labels(&[("app", "es")])));
-    let read = read(&policy("targetRefs: [{kind: Gateway, name: waypoint}]")).expect("readable facts");
-    assert!(read.deltas.iter().any(|delta| matches!(delta, Delta::Remove(Kind::AuthorizationPolicy, _))));
+    assert_eq!((parsed.selector, parsed.targets), (Some(labels(&[("app", "es")])), vec![]));
+    // The second Gateway lacks its API group. The list replaces `targetRef`.
+    let spec = "targetRef: {kind: Service, name: old}, targetRefs: [{kind: Service, name: web}, {group: \
+                gateway.networking.k8s.io, kind: Gateway, name: way}, {kind: Gateway, name: way}]";
+    let expected = [PolicyTarget::Service("web".into()), PolicyTarget::Gateway("way".into()), PolicyTarget::Other];
+    assert_eq!(fact_as!(AuthorizationPolicy, &policy(spec)).targets, expected);
+    let spec = "targetRef: {group: networking.istio.io, kind: ServiceEntry, name: api}";
+    let parsed = fact_as!(RequestAuthentication, &object("security.istio.io", "RequestAuthentication", spec));
+    assert_eq!(parsed.targets, [PolicyTarget::ServiceEntry("api".into())]);
+}
+
+#[test]
+fn reads_the_waypoint_of_a_service_entry() {
+    let entry = "{apiVersion: networking.istio.io/v1, kind: ServiceEntry, spec: {hosts: [a.example]}, metadata: {name: \
+                 a, namespace: shop, labels: {istio.io/use-waypoint: way, istio.io/use-waypoint-namespace: egress}}}";
+    assert_eq!(fact_as!(ServiceEntry, entry).waypoint.as_deref(), Some("egress/way"));
 }
 
 #[test]
@@ -244,7 +261,10 @@ fn reads_a_destination_rule() {
         subject_alt_names: vec!["spiffe://a".into()],
         ..tls(ClientTlsMode::Simple)
     };
-    assert_eq!(rule.traffic_policy, Some(TrafficPolicy { tls: Some(host_tls), passthrough: Some(true), port_level }));
+    assert_eq!(
+        rule.traffic_policy,
+        Some(TrafficPolicy { tls: Some(host_tls), passthrough: Some(true), port_level, ..TrafficPolicy::default() })
+    );
     let [subset] = &*rule.subsets else { panic!("expected one subset") };
     assert_eq!(subset.labels, labels(&[("version", "v1")]));
     let policy = subset.traffic_policy.as_ref().expect("a policy");
@@ -394,7 +414,7 @@ fn names_every_unreadable_value() {
         (
             config_map("istio", "outboundTrafficPolicy: {mode: SOME}\nprotocolDetectionTimeout: soon"),
             "ConfigMap istio-system/istio: outboundTrafficPolicy.mode \"SOME\" is not one of REGISTRY_ONLY, \
-             ALLOW_ANY; protocolDetectionTimeout \"soon\" is not a duration such as 5s or 100ms",
+             ALLOW_ANY, ALLOW_ANY_DYNAMIC_DNS; protocolDetectionTimeout \"soon\" is not a duration such as 5s or 100ms",
         ),
     ];
     for (text, expected) in cases {

@@ -34,6 +34,7 @@ pub(super) fn declare_in_headless_service(context: &FixContext<'_>) -> Vec<Propo
             export_to: export_if_hidden(context, pod),
             waypoint: None,
             publish_not_ready: false,
+            prefers_near_endpoints: false,
         };
         proposals.push(vec![Fact::Service(service).into()]);
     }
@@ -254,6 +255,7 @@ pub(super) fn declare_in_service_entry(context: &FixContext<'_>) -> Option<Propo
         workload_selector: None,
         export_to: Some(ExportTo::OwnNamespace),
         subject_alt_names: Vec::new(),
+        waypoint: None,
         key,
     };
     let weakens = Some(Weakening::AllowsOutbound { namespace: namespace.clone(), to });

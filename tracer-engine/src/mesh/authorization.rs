@@ -1,11 +1,14 @@
 //! AuthorizationPolicy: whether the proxy of a workload lets a call through (`security/authz/builder/builder.go`).
 
+pub(crate) mod ztunnel;
+
 use super::facts::{
     Attribute, AttributeMatch, AuthorizationAction, AuthorizationPolicy, AuthorizationRule, Labels, MeshConfig,
     ObjectKey,
 };
 use super::index::Index;
 use super::proxy_scope::is_discovered;
+use super::release::IstioRelease;
 use super::request::{MaybeMatch, RequestHead, all_match, any_matches};
 use super::request_authentication::TokenCheck;
 use crate::net::{Endpoint, Name};
@@ -18,6 +21,9 @@ pub(crate) struct AccessRequest<'a> {
     /// The identity in the client's mesh certificate. `None`: the client has no such certificate.
     pub(crate) peer: Option<Peer<'a>>,
     pub(crate) source: Option<IpAddr>,
+    /// The proxy is a waypoint. It checks the call on an internal listener, whose connections have no IP address of
+    /// their own. So `ipBlocks` and `source.ip` match no client, but `remoteIpBlocks` and `remote.ip` work as usual.
+    pub(crate) at_waypoint: bool,
     pub(crate) destination: Endpoint,
     /// The server name in the TLS handshake. Empty if there is none.
     pub(crate) sni: Name,
@@ -33,12 +39,22 @@ pub(crate) struct Peer<'a> {
     pub(crate) account: &'a str,
 }
 
+impl Peer<'_> {
+    /// Returns the identity as policies write it, such as `cluster.local/ns/shop/sa/web`.
+    fn principal(self) -> String {
+        let Peer { trust_domain, namespace, account } = self;
+        format!("{trust_domain}/ns/{namespace}/sa/{account}")
+    }
+}
+
 /// The HTTP request of a call. Unknown parts are `None`.
 #[derive(Clone, Debug)]
 pub(crate) struct HttpAccess<'a> {
     pub(crate) authority: Option<&'a str>,
     pub(crate) head: Option<&'a RequestHead>,
     pub(crate) token: TokenCheck<'a>,
+    /// The release of the istiod that translates the policies.
+    pub(crate) release: IstioRelease,
 }
 
 /// The decision of all policies together.
@@ -68,15 +84,23 @@ pub enum AccessDoubt {
     AsksProvider(Name),
     /// The policy depends on an unknown value, such as `the path`.
     DependsOn(&'static str),
-    /// mesh-tracer does not evaluate the policy. Either the request is unknown, or the policy is enforced by ztunnel
-    /// and not by a sidecar.
+    /// mesh-tracer does not evaluate the policy. The policy needs a part of the call that is unknown, such as the
+    /// request of an observed flow.
     NotEvaluated,
     /// The client has not sent anything yet. The proxy denies the call as soon as the client sends a byte.
     WaitsForClient,
 }
 
+/// The kind of proxy that enforces policies. The same rule can match different calls in each kind.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Enforcer {
+    Envoy,
+    Ztunnel,
+}
+
 /// Policies with the same action, which are evaluated together.
 struct PolicySet<'a> {
+    enforcer: Enforcer,
     policies: Vec<&'a AuthorizationPolicy>,
     mesh: &'a MeshConfig,
 }
@@ -96,6 +120,7 @@ pub(crate) fn find_policies<'a>(
         .flat_map(|known| index.authorization_policies(known));
     policies
         .map(AsRef::as_ref)
+        .filter(|policy| policy.targets.is_empty())
         .filter(|policy| !policy.dry_run && policy.selector.as_ref().is_none_or(|selector| selector.selects(labels)))
 }
 
@@ -121,7 +146,7 @@ pub(crate) fn check_custom<'a>(
         if known.is_some_and(|known| known.http_only && request.http.is_none()) {
             continue;
         }
-        let set = PolicySet { policies: vec![policy], mesh };
+        let set = PolicySet { enforcer: Enforcer::Envoy, policies: vec![policy], mesh };
         let matched = set.find_match(request, false);
         match (matched.decisive, known) {
             // Without a valid provider, the proxy denies every call that the policy matches (`getBadCustomDenyRules`).
@@ -145,7 +170,18 @@ pub(crate) fn check_access<'a>(
     policies: &[&'a AuthorizationPolicy],
     request: &AccessRequest<'_>,
 ) -> AccessDecision<'a> {
+    decide(Enforcer::Envoy, mesh, policies, request)
+}
+
+/// Applies the DENY policies first. If none matches and there are ALLOW policies, one of these must match.
+fn decide<'a>(
+    enforcer: Enforcer,
+    mesh: &'a MeshConfig,
+    policies: &[&'a AuthorizationPolicy],
+    request: &AccessRequest<'_>,
+) -> AccessDecision<'a> {
     let with_action = |action: AuthorizationAction| PolicySet {
+        enforcer,
         policies: policies.iter().copied().filter(|policy| policy.action == action).collect(),
         mesh,
     };
@@ -183,9 +219,13 @@ impl<'a> PolicySet<'a> {
         let mut found = FoundMatch { decisive: None, open: Vec::new() };
         for policy in &self.policies {
             for (position, rule) in policy.rules.iter().enumerate() {
-                let evaluation =
-                    RuleEvaluation { request, mesh: self.mesh, policy_namespace: &policy.key.namespace, is_allow };
-                match evaluation.matches(rule) {
+                let (enforcer, mesh, policy_namespace) = (self.enforcer, self.mesh, &policy.key.namespace);
+                let evaluation = RuleEvaluation { enforcer, request, mesh, policy_namespace, is_allow };
+                let is_match = match enforcer {
+                    Enforcer::Envoy => evaluation.matches(rule),
+                    Enforcer::Ztunnel => evaluation.matches_in_ztunnel(rule),
+                };
+                match is_match {
                     Some(true) => {
                         found.decisive.get_or_insert((*policy, position));
                     }
@@ -205,6 +245,7 @@ impl<'a> PolicySet<'a> {
 
 /// The evaluation of one rule for one call.
 struct RuleEvaluation<'e> {
+    enforcer: Enforcer,
     request: &'e AccessRequest<'e>,
     mesh: &'e MeshConfig,
     policy_namespace: &'e str,
@@ -263,17 +304,21 @@ impl RuleEvaluation<'_> {
 
     /// Returns whether an attribute of the call has this value.
     fn value(&self, attribute: &Attribute, value: &str) -> MaybeMatch {
-        let AccessRequest { peer, source, destination, sni, http } = self.request;
+        let AccessRequest { peer, source, at_waypoint, destination, sni, http } = self.request;
         let in_range = |ip: IpAddr| parse_range(value).is_some_and(|range| range.contains(&ip));
         let of_peer = |matches: &dyn Fn(Peer<'_>) -> bool| Some(peer.is_some_and(matches));
         let http = http.as_ref();
         let head = http.and_then(|http| http.head);
         match attribute {
+            Attribute::SourceIp if *at_waypoint => Some(false),
             Attribute::SourceIp => source.map(in_range),
             // Without `X-Forwarded-For`, the proxy uses the address of the connection.
             Attribute::RemoteIp => {
                 let is_forwarded = |head: &RequestHead| head.header("x-forwarded-for").is_some();
                 source.filter(|_| http.is_none() || head.is_some_and(|head| !is_forwarded(head))).map(in_range)
+            }
+            Attribute::SourceNamespace | Attribute::SourcePrincipal if self.enforcer == Enforcer::Ztunnel => {
+                Some(self.matches_identity_in_ztunnel(attribute, value))
             }
             Attribute::SourceNamespace => of_peer(&|peer| matches_glob(value, peer.namespace)),
             Attribute::SourceTrustDomain => of_peer(&|peer| {
@@ -292,6 +337,9 @@ impl RuleEvaluation<'_> {
                 http?.authority.map(|host| matches_pattern(&value.to_ascii_lowercase(), &host.to_ascii_lowercase()))
             }
             Attribute::Path => head.map(|head| matches_path(value, head.path_only())),
+            Attribute::Method if http?.release.ignores_case_of_methods() => {
+                head.map(|head| matches_pattern(&value.to_ascii_uppercase(), &head.method.to_ascii_uppercase()))
+            }
             Attribute::Method => head.map(|head| matches_pattern(value, &head.method)),
             // Proxies between the client and the destination set such headers, so the values are unknown.
             Attribute::RequestHeader(name) if name.starts_with("x-") && is_set_by_proxies(name) => None,
@@ -312,8 +360,7 @@ impl RuleEvaluation<'_> {
     /// Returns whether a principal, such as `cluster.local/ns/shop/sa/web`, stands for this client. In a principal,
     /// `cluster.local` and all trust domains of the mesh are interchangeable (`ReplaceTrustDomainAliases`).
     fn matches_principal(&self, value: &str, peer: Peer<'_>) -> bool {
-        let Peer { trust_domain, namespace, account } = peer;
-        let identity = format!("{trust_domain}/ns/{namespace}/sa/{account}");
+        let (trust_domain, identity) = (peer.trust_domain, peer.principal());
         if matches_pattern(value, &identity) {
             return true;
         }

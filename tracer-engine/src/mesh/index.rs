@@ -23,6 +23,7 @@ pub(crate) use changes::{ConfigHistory, Trial};
 pub(crate) use endpoints::{EndpointName, ServiceEndpoint, TlsModeLabel};
 pub(crate) use maps::HasCreationTime;
 pub use on_demand::FactRequest;
+pub(crate) use typical_clients::ClientKind;
 
 use super::attribution::{Attribution, UnknownReason};
 use super::facts::{
@@ -372,7 +373,9 @@ impl Index {
     ) -> impl Iterator<Item = &'a Arc<RegistryService>> {
         let selecting = pod.into_iter().flat_map(|pod| {
             let entries = self.services.selecting_entries(&pod.key.namespace);
-            entries.iter().filter(|entry| self.has_selector(entry) && entry.selector.selects(&pod.labels))
+            let selecting =
+                entries.iter().filter(|entry| self.has_selector(entry) && entry.selector.selects(&pod.labels));
+            selecting.filter(|_| pod.ready || self.selects_unready_pods(&pod.key.namespace))
         });
         let workloads = self.external_workloads.at(ip).iter();
         let selecting_workloads = workloads.flat_map(|workload| {
@@ -488,6 +491,7 @@ fn istio_defaults() -> MeshConfig {
         revision: "default".into(),
         root_namespace: "istio-system".into(),
         outbound: OutboundPolicy::AllowAny,
+        outbound_tls: None,
         auto_mtls: true,
         trust_domain: "cluster.local".into(),
         trust_domain_aliases: Vec::new(),
@@ -496,6 +500,8 @@ fn istio_defaults() -> MeshConfig {
         default_destination_rule_export_to: ExportTo::All,
         discovery_selectors: Vec::new(),
         protocol_detection_timeout: Duration::ZERO,
+        service_entry_visibility: None,
+        min_health_percent: 0,
         authorization_providers: Vec::new(),
     }
 }

@@ -1,15 +1,15 @@
-//! The configuration that one proxy can see. It depends on `exportTo`, the proxy's `Sidecar` and the discovery
-//! selectors.
+//! The configuration that one proxy can see. It depends on `exportTo`, the proxy's `Sidecar`, the discovery selectors
+//! and `serviceEntryVisibility`.
 
 use super::facts::{
     ControlPlane, EgressListener, Enrolment, ExportTo, IstioPort, LabelExpression, LabelOperator, LabelSelector,
-    Labels, MeshConfig, ObjectKey, OutboundPolicy, Pod, Sidecar, VirtualService,
+    Labels, MeshConfig, ObjectKey, OutboundPolicy, Pod, ServiceEntryVisibility, Sidecar, VirtualService, Visibility,
 };
 use super::gateway_api::HostRoutes;
 use super::hosts::{hosts_overlap, is_subset_of, resolve_short_name};
 use super::index::Index;
 use super::registry::{RegistryPort, RegistryService, ServiceRegistry};
-use super::release::IstioRelease;
+use super::release::{self, IstioRelease};
 use crate::net::{Ktime, Name};
 use rustc_hash::FxHashMap as HashMap;
 use std::cell::RefCell;
@@ -62,6 +62,12 @@ impl<'a> ProxyScope<'a> {
             }
             None => EffectiveOutboundPolicy { policy: self.mesh.outbound, sidecar: None },
         }
+    }
+
+    /// Returns whether the outbound policy of this proxy is `ALLOW_ANY_DYNAMIC_DNS` (`IsAllowAnyDynamicDNSOutbound`).
+    pub(crate) fn uses_dynamic_dns(&self) -> bool {
+        self.mesh.outbound == OutboundPolicy::AllowAnyDynamicDns
+            && self.outbound_policy().policy == OutboundPolicy::AllowAnyDynamicDns
     }
 
     /// Returns whether any listener of this proxy imports `service`.
@@ -176,18 +182,12 @@ impl<'a> ProxyScope<'a> {
             })
         };
         entries().any(|(namespace, listed)| covers(namespace) && matches(host, listed))
-            && !(is_excluded() && self.release().excludes_egress_hosts())
+            && !(is_excluded() && release::excludes_egress_hosts(self.control_plane(), self.proxy, &listener.hosts))
     }
 
-    /// Returns the release of the istiod that configures the proxy. If istiod's version is unknown, uses the proxy's
-    /// own version.
-    fn release(&self) -> IstioRelease {
-        let of_proxy = || match &*self.proxy.enrolment {
-            Enrolment::Sidecar(sidecar) => sidecar.version.as_ref(),
-            Enrolment::Gateway | Enrolment::Ambient(_) | Enrolment::None => None,
-        };
-        let version = self.control_plane().version.as_ref().or_else(of_proxy);
-        IstioRelease::parse(version.map(|version| &**version))
+    /// Returns the release of the istiod that configures the proxy.
+    pub(crate) fn release(&self) -> IstioRelease {
+        IstioRelease::of(self.control_plane(), [self.proxy])
     }
 
     /// Returns the settings of the istiod that configures the proxy.
@@ -197,11 +197,18 @@ impl<'a> ProxyScope<'a> {
 
     /// Returns the export rank of the service for the proxy, as [`ExportTo::rank`] defines it
     /// (`servicesExportedToNamespace`). Services in namespaces that istiod does not watch are hidden.
+    ///
+    /// `serviceEntryVisibility` can narrow the `exportTo` of a ServiceEntry, but never widen it (`serviceExportTo`).
     pub(crate) fn export_rank(&self, service: &RegistryService) -> Option<u8> {
-        self.export_rank_in(
-            service.export_to.as_ref().unwrap_or(&self.mesh.default_service_export_to),
-            &service.key.namespace,
-        )
+        let owner = &service.key.namespace;
+        let rank =
+            self.export_rank_in(service.export_to.as_ref().unwrap_or(&self.mesh.default_service_export_to), owner)?;
+        let limit = self.mesh.service_entry_visibility.as_ref().filter(|limit| limit.applies_to_sidecars);
+        match limit.map_or(Visibility::Public, |limit| limit.of_service(self.index, service)) {
+            Visibility::Public => Some(rank),
+            Visibility::Namespace => ExportTo::OwnNamespace.rank(owner, &self.proxy.key.namespace),
+            Visibility::None => None,
+        }
     }
 
     pub(crate) fn virtual_service_export_rank(&self, service: &VirtualService) -> Option<u8> {
@@ -217,12 +224,35 @@ impl<'a> ProxyScope<'a> {
     }
 }
 
+impl ServiceEntryVisibility {
+    /// Returns whether the setting lets a client in the namespace `client` see the service.
+    pub(crate) fn shows(&self, index: &Index, service: &RegistryService, client: &Name) -> bool {
+        match self.of_service(index, service) {
+            Visibility::Public => true,
+            Visibility::Namespace => service.key.namespace == *client,
+            Visibility::None => false,
+        }
+    }
+
+    /// Returns the visibility of a service (`VisibilityFor`). The setting does not limit Kubernetes Services.
+    fn of_service(&self, index: &Index, service: &RegistryService) -> Visibility {
+        if service.registry == ServiceRegistry::Kubernetes {
+            return Visibility::Public;
+        }
+        let none = Labels::default();
+        let labels = index.namespace(&service.key.namespace).map_or(&none, |namespace| &namespace.labels);
+        let is_selected = |selector| matches_selector(selector, labels);
+        let matching = self.policies.iter().find(|policy| policy.namespace_selectors.iter().all(is_selected));
+        matching.map_or(self.default, |policy| policy.visibility)
+    }
+}
+
 impl EffectiveOutboundPolicy<'_> {
     /// Returns the possible decisions on a connection: `true` for allowed, `false` for blocked. For an unknown policy,
     /// returns both.
     pub(crate) fn possible_decisions(self) -> &'static [bool] {
         match self.policy {
-            OutboundPolicy::AllowAny => &[true],
+            OutboundPolicy::AllowAny | OutboundPolicy::AllowAnyDynamicDns => &[true],
             OutboundPolicy::RegistryOnly => &[false],
             OutboundPolicy::Unknown => &[true, false],
         }
@@ -233,6 +263,7 @@ impl fmt::Display for EffectiveOutboundPolicy<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self.policy {
             OutboundPolicy::AllowAny => "ALLOW_ANY",
+            OutboundPolicy::AllowAnyDynamicDns => "ALLOW_ANY_DYNAMIC_DNS",
             OutboundPolicy::RegistryOnly => "REGISTRY_ONLY",
             OutboundPolicy::Unknown => "unknown outbound policy",
         })?;

@@ -26,10 +26,9 @@ pub(super) const HBONE_PORT: u16 = 15008;
 #[derive(Clone)]
 pub(super) struct HopEndpoint<'a> {
     pub(super) address: Endpoint,
-    /// The addresses of the tunnels or waypoints that lead to this endpoint. The proxy connects to one of them, so the
-    /// source's kernel shows that address instead of `address`.
+    /// The addresses of the tunnels that lead to this endpoint. The proxy connects to one of them, so the source's
+    /// kernel shows that address instead of `address`.
     pub(super) via: SmallVec<[Endpoint; 1]>,
-    pub(super) behind_waypoint: bool,
     pub(super) pod: Option<&'a Arc<Pod>>,
     /// The endpoint is a workload outside of Kubernetes, and a proxy of the mesh runs there.
     pub(super) has_external_proxy: bool,
@@ -59,6 +58,8 @@ pub(super) struct SourceEnd {
     cause: Option<Cause>,
     /// The HTTP status that the proxy answers with.
     status: Option<u16>,
+    /// The proxy closes a stalled connection after a timeout.
+    gives_up: bool,
 }
 
 /// The result of the connection to one endpoint. Endpoints with equal results share an outcome.
@@ -79,7 +80,7 @@ pub(super) fn end_at_source<'a, T: Trace>(
     end: SourceEnd,
     out: &mut Outcomes,
 ) {
-    let SourceEnd { reason, cause, status } = end;
+    let SourceEnd { reason, cause, status, gives_up } = end;
     let causes = cause.map_or_else(
         || causes::find_source_causes(context, &path.decisions, reason),
         |cause| Causes::from_slice(&[cause]),
@@ -91,7 +92,9 @@ pub(super) fn end_at_source<'a, T: Trace>(
     let expected = ExpectedPath {
         captured: true,
         source_sniffs: path.decisions.inspects,
+        source_gives_up: gives_up,
         http_chain: path.decisions.took_http_chain,
+        by_waypoint: false,
         proxy_answers: status,
         hop: None,
         arrival: None,
@@ -178,7 +181,9 @@ pub(super) fn end_at_dns_proxy<'a, T: Trace>(
     let expected = ExpectedPath {
         captured: false,
         source_sniffs: false,
+        source_gives_up: false,
         http_chain: false,
+        by_waypoint: false,
         proxy_answers: None,
         hop: Some(hop),
         arrival: Some(arrival),
@@ -192,8 +197,8 @@ pub(super) fn end_at_dns_proxy<'a, T: Trace>(
 /// kube-proxy chooses one of them.
 ///
 /// `cluster` is the ORIGINAL_DST cluster through which the proxy connects, if there is one. `to` is the address that
-/// the client called, with one exception: a ServiceEntry with resolution NONE can replace the port with its
-/// `targetPort`.
+/// the client called, with two exceptions. A ServiceEntry with resolution NONE can replace the port with its
+/// `targetPort`. And with `ALLOW_ANY_DYNAMIC_DNS`, the request's Host can replace both address and port.
 pub(super) fn destination_endpoints<'a>(
     context: &CallContext<'a>,
     to: Endpoint,
@@ -205,12 +210,13 @@ pub(super) fn destination_endpoints<'a>(
     let endpoint = |address, pod: Option<&'a Arc<Pod>>| {
         HopEndpoint::new(address, pod, tls_choice, pod.is_none_or(|pod| accepts(pod)))
     };
-    match context.destination {
+    let owner = context.owner_of(to.ip);
+    match owner {
         AddressOwner::Tombstone(_) => {
             vec![HopEndpoint { unreachable: Some(Reason::StalePodIp), ..endpoint(to, None) }]
         }
         AddressOwner::Service(_) | AddressOwner::Node(_) => {
-            let Some((service, port)) = context.index.forwarded_port(context.destination, to.port) else {
+            let Some((service, port)) = context.index.forwarded_port(owner, to.port) else {
                 return vec![endpoint(to, None)];
             };
             let service_endpoints = context.index.kube_proxy_endpoints(service, port, context.as_of);
@@ -228,9 +234,8 @@ pub(super) fn destination_endpoints<'a>(
                 endpoints
             }
         }
-        AddressOwner::Pod(_) | AddressOwner::External | AddressOwner::Unknown(_) => {
-            vec![endpoint(to, context.destination_pod())]
-        }
+        AddressOwner::Pod(pod) => vec![endpoint(to, Some(pod))],
+        AddressOwner::External | AddressOwner::Unknown(_) => vec![endpoint(to, None)],
     }
 }
 
@@ -248,7 +253,6 @@ fn evaluate_endpoint<'a, T: Trace>(
     }
     let has_external_proxy = || endpoint.has_external_proxy || context.index.has_external_proxy(endpoint.address.ip);
     let mut decision = match endpoint.pod {
-        _ if endpoint.behind_waypoint => ArrivalDecision::behind_waypoint(),
         Some(pod) => destination::simulate(context, pod, endpoint, payload),
         None if encryption == HopEncryption::MeshTls && !has_external_proxy() => {
             ArrivalDecision::without_proxy(ArrivalEnd::MtlsNotTerminated)
@@ -256,11 +260,9 @@ fn evaluate_endpoint<'a, T: Trace>(
         None => ArrivalDecision::without_proxy(ArrivalEnd::Delivered),
     };
     let mut access = AccessCheck::default();
-    if let Some(pod) = endpoint.pod.filter(|pod| decision.arrival.end == ArrivalEnd::Delivered && is_in_mesh(pod)) {
+    if let Some(pod) = endpoint.pod.filter(|pod| decision.arrival.meets_policies() && is_in_mesh(pod)) {
         access = access::check(context, path, endpoint, pod, &decision);
-        if let Some(end) = access.end() {
-            decision.arrival = DestinationArrival::at_proxy(end);
-        }
+        decision.arrival = access.refused_arrival(decision.arrival.by_ztunnel).unwrap_or(decision.arrival);
     }
     let is_foreign_tls = encryption == HopEncryption::ForeignTls
         || (encryption == HopEncryption::AsSent && matches!(payload, PayloadKind::Tls { .. }));
@@ -280,9 +282,13 @@ fn evaluate_endpoint<'a, T: Trace>(
         ArrivalEnd::PolicyDenied => Reason::AmbientPolicyDenied,
         ArrivalEnd::AccessDenied => Reason::AuthorizationDenied,
         ArrivalEnd::TokenRefused => Reason::TokenRefused,
+        // Only the module `waypoint` creates this end, and it sets the reason itself.
+        ArrivalEnd::NotForwarded => Reason::NoHealthyUpstream,
     };
     let causes = match (reason, payload) {
         (Reason::NotHttpOnHttpPort, PayloadKind::InvalidHttp) => Causes::from_slice(&[Cause::InvalidRequest]),
+        // The causes explain why a call is plaintext. They do not apply if the policy denies the client in any case.
+        _ if access.refusal.is_some() && !access.lacks_only_identity => Causes::new(),
         _ => causes::find_causes(context, &path.decisions, endpoint, &decision, reason),
     };
     HopResult { reason, causes, encryption, decision: Some(decision), access }
@@ -322,7 +328,7 @@ fn build_outcome<'a, T: Trace>(
         VisibleTarget::OriginalDst(address) => (HopTarget::OriginalDst(address), Vec::new()),
         VisibleTarget::Endpoints => {
             let mut via: Vec<Endpoint> = group.iter().flat_map(|endpoint| &endpoint.via).copied().collect();
-            // All endpoints behind one waypoint have the same `via`, so remove the duplicates.
+            // Endpoints that differ only in their port have the same `via`, so remove the duplicates.
             via.sort_unstable();
             via.dedup();
             (HopTarget::OneOf(group.iter().map(|endpoint| endpoint.address).collect()), via)
@@ -330,8 +336,8 @@ fn build_outcome<'a, T: Trace>(
         VisibleTarget::Unknown => (HopTarget::Unknown, Vec::new()),
     };
     let hop = Hop { to, via, begins, cluster: cluster.map(ChosenCluster::envoy_cluster) };
-    add_hop_steps(context, &mut path, &hop, decision.as_ref(), reason, group[0]);
-    access.add_step(&mut path.trace);
+    add_hop_steps(context, &mut path, &hop, decision.as_ref(), &access, reason, group[0]);
+    access.add_step(Component::DestinationProxy, &mut path.trace);
     caveats::add_caveats(context, &mut path, group.iter().filter_map(|endpoint| endpoint.pod));
     path.caveats.extend(group.iter().filter_map(|endpoint| endpoint.pod).flat_map(|pod| access.caveats(pod)));
     let extensions = extensions::find_caveats(context, &path, group, decision.as_ref());
@@ -340,7 +346,9 @@ fn build_outcome<'a, T: Trace>(
     let expected = ExpectedPath {
         captured: !matches!(path.decisions.capture, SourceCapture::None(_)),
         source_sniffs: path.decisions.inspects,
+        source_gives_up: false,
         http_chain: path.decisions.took_http_chain,
+        by_waypoint: false,
         proxy_answers: None,
         hop: Some(hop),
         arrival: decision.map(|decision| decision.arrival),
@@ -356,6 +364,7 @@ fn add_hop_steps<T: Trace>(
     path: &mut SourcePath<'_, T>,
     hop: &Hop,
     decision: Option<&ArrivalDecision<'_>>,
+    access: &AccessCheck<'_>,
     reason: Reason,
     endpoint: &HopEndpoint<'_>,
 ) {
@@ -373,14 +382,18 @@ fn add_hop_steps<T: Trace>(
         };
         path.trace.add_step(Component::SourceProxy, || format!("to {}: {what}", to()), || choice);
     }
-    let name = || endpoint.pod.map_or_else(|| endpoint.address.to_string(), |pod| pod.key.to_string());
+    let name = || match endpoint.pod {
+        Some(pod) => pod.key.to_string(),
+        None if hop.to == HopTarget::Unknown && endpoint.tls_choice.is_some() => "the address from DNS".to_owned(),
+        None => endpoint.address.to_string(),
+    };
     let Some(decision) = decision else {
         path.trace.add_step(
             Component::Network,
             || format!("{} cannot be reached: {reason}", endpoint.address),
-            || match context.destination {
+            || match context.owner_of(endpoint.address.ip) {
                 AddressOwner::Tombstone(pod) => format!("Pod {} had this IP and no longer exists", pod.key),
-                _ => context.forwarded_port().map_or_else(
+                owner => context.index.forwarded_port(owner, endpoint.address.port).map_or_else(
                     || "no running pod has this IP".to_owned(),
                     |(service, _)| format!("{} has no ready endpoint", service.display_name()),
                 ),
@@ -396,8 +409,9 @@ fn add_hop_steps<T: Trace>(
         ArrivalEnd::Stalls => "waits for bytes that never come",
         ArrivalEnd::MtlsNotTerminated => "no proxy terminates the mesh mTLS",
         ArrivalEnd::IdentityMismatch => "the client's proxy does not accept the pod's certificate for this Service",
+        ArrivalEnd::PolicyDenied if access.refusal.is_some() => "ztunnel accepts the connection",
         ArrivalEnd::PolicyDenied => "a policy of ztunnel denies it",
-        ArrivalEnd::AccessDenied | ArrivalEnd::TokenRefused => "a filter chain matches",
+        ArrivalEnd::AccessDenied | ArrivalEnd::TokenRefused | ArrivalEnd::NotForwarded => "a filter chain matches",
     };
     if let (true, Some(mode)) = (decision.arrival.captured, decision.mode) {
         let port = || match decision.port {
@@ -414,7 +428,6 @@ fn add_hop_steps<T: Trace>(
             decision.arrival.at,
             || format!("{}: {end}", name()),
             || match endpoint.pod {
-                _ if decision.arrival.captured => "the waypoint opens this connection",
                 Some(pod) if matches!(*pod.enrolment, Enrolment::Gateway) => {
                     "the proxy of a gateway listens on the port itself"
                 }
@@ -432,17 +445,31 @@ fn add_hop_steps<T: Trace>(
 
 impl SourceEnd {
     pub(super) fn stalled(cause: Cause) -> Self {
-        Self { reason: Reason::ServerFirstStall, cause: Some(cause), status: None }
+        Self { cause: Some(cause), ..Self::closed(Reason::ServerFirstStall) }
+    }
+
+    /// Creates the end of a call that stalls at the source until the proxy closes it.
+    pub(super) fn stalled_until_closed() -> Self {
+        Self { gives_up: true, ..Self::stalled(Cause::SourceSniffs) }
+    }
+
+    /// Creates the end of a request whose Host does not exist in DNS.
+    pub(super) fn unresolved_host() -> Self {
+        Self { cause: Some(Cause::HostUnknown), ..Self::answered(Reason::NoHealthyUpstream, 503) }
     }
 
     /// Creates the end of a call whose route leads to a missing cluster. `status` is the proxy's answer if the call is
     /// an HTTP request.
     pub(super) fn backend_missing(status: Option<u16>) -> Self {
-        Self { reason: Reason::NoHealthyUpstream, cause: Some(Cause::BackendMissing), status }
+        Self { reason: Reason::NoHealthyUpstream, cause: Some(Cause::BackendMissing), status, gives_up: false }
+    }
+
+    pub(super) fn waypoint_not_ready() -> Self {
+        Self { reason: Reason::NoHealthyUpstream, cause: Some(Cause::WaypointNotReady), status: None, gives_up: false }
     }
 
     pub(super) fn closed(reason: Reason) -> Self {
-        Self { reason, cause: None, status: None }
+        Self { reason, cause: None, status: None, gives_up: false }
     }
 
     pub(super) fn invalid_request() -> Self {
@@ -450,7 +477,7 @@ impl SourceEnd {
     }
 
     pub(super) fn answered(reason: Reason, status: u16) -> Self {
-        Self { reason, cause: None, status: Some(status) }
+        Self { reason, cause: None, status: Some(status), gives_up: false }
     }
 }
 
@@ -466,7 +493,6 @@ impl<'a> HopEndpoint<'a> {
         Self {
             address,
             via,
-            behind_waypoint: false,
             pod,
             has_external_proxy: false,
             encryption,
@@ -483,8 +509,8 @@ impl<'a> HopEndpoint<'a> {
         Self::new(Endpoint { ip: endpoint.ip, port: endpoint.port }, pod, None, true)
     }
 
-    /// Creates an endpoint whose address and pod are unknown, because it is behind a waypoint or behind a DNS name that
-    /// ztunnel resolves. The field `address` holds the address that the client called, as a placeholder.
+    /// Creates an endpoint whose address and pod are unknown, because it is behind a DNS name that a proxy resolves.
+    /// The field `address` holds the address that the client called, as a placeholder.
     pub(super) fn unknown(context: &CallContext<'a>) -> Self {
         Self::new(context.to, None, None, true)
     }
@@ -506,14 +532,9 @@ impl<'a> HopEndpoint<'a> {
         Self { has_external_proxy, ..Self::new(address, pod, Some(choice), accepts) }
     }
 
-    /// Switches to HBONE: through the waypoint if there is one, and otherwise directly to the pod.
-    pub(super) fn over_hbone(self, waypoint: &[Endpoint]) -> Self {
-        let via = if waypoint.is_empty() {
-            hbone_address(self.address)
-        } else {
-            waypoint.iter().flat_map(|address| hbone_address(*address)).collect()
-        };
-        Self { encryption: HopEncryption::Hbone, via, behind_waypoint: !waypoint.is_empty(), ..self }
+    /// Switches to a tunnel to the endpoint's pod.
+    pub(super) fn over_hbone(self) -> Self {
+        Self { encryption: HopEncryption::Hbone, via: hbone_address(self.address), ..self }
     }
 
     /// Returns the endpoint with both addresses that the source's kernel may show: the endpoint's own address, and the

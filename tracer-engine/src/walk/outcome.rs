@@ -2,6 +2,7 @@
 
 use crate::mesh::authorization::AccessDoubt;
 use crate::mesh::facts::{Kind, ObjectKey, UnreadValue};
+use crate::mesh::release::{NEWEST_CHECKED, OLDEST_CHECKED};
 use crate::mesh::request::RequestHead;
 use crate::mesh::xds::routes::is_valid_authority;
 use crate::net::{Endpoint, Name};
@@ -10,9 +11,6 @@ use smallvec::SmallVec;
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
-
-/// The Istio version against which the simulation's rules were tested.
-pub(super) const TESTED_VERSION: &str = "1.30";
 
 /// A call to simulate.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -31,7 +29,8 @@ pub struct Call {
     /// observed flows, because mesh-tracer reads only the Host of their requests.
     ///
     /// Without the head, the simulation follows every route that the request may take, and evaluates no policies. For
-    /// an observed flow, the evidence shows whether a policy denied the call.
+    /// an observed flow, the evidence shows whether a policy denied the call. The exception is a TCP port of a
+    /// waypoint, whose policies need no request.
     pub request: Option<Arc<RequestHead>>,
     pub circumstances: Circumstances,
 }
@@ -48,6 +47,8 @@ pub struct Circumstances {
     /// The client's address belongs to a node, but the node only forwarded the connection, for example from a node
     /// port.
     pub forwarded_by_node: bool,
+    /// ztunnel tried to open a tunnel to this address, whose pod no longer exists.
+    pub tunnel_to_gone_pod: Option<IpAddr>,
 }
 
 /// The client of a call.
@@ -110,9 +111,14 @@ pub struct ExpectedPath {
     pub captured: bool,
     /// The source's proxy waits for the first bytes before it opens an upstream connection (S3).
     pub source_sniffs: bool,
+    /// The source's proxy closes the connection, because it has waited too long for the first bytes (S3).
+    pub source_gives_up: bool,
     /// The connection took the HTTP filter chain (S3). The proxy may then send the request over an upstream connection
     /// that was already open. So this path stays possible even if the kernel shows no new upstream connection.
     pub http_chain: bool,
+    /// The source's ztunnel sends the connection to a waypoint. The fields `http_chain` and `proxy_answers` then
+    /// describe the waypoint instead of the source's proxy.
+    pub by_waypoint: bool,
     /// The HTTP status if the source's proxy itself answers, such as 404, or 301 for a redirect.
     pub proxy_answers: Option<u16>,
     /// The connection that leaves the source (S5, S6). `None` if the source's proxy opens no connection, for example
@@ -145,7 +151,8 @@ pub struct EnvoyCluster {
 /// The address that the hop leads to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum HopTarget {
-    /// The address that the client called, as for an Envoy cluster of type ORIGINAL_DST.
+    /// The address that the client called, as for an Envoy cluster of type ORIGINAL_DST. With
+    /// `ALLOW_ANY_DYNAMIC_DNS`, it can also be the address of the request's Host.
     OriginalDst(Endpoint),
     /// One of these endpoints, which all lead to the same outcome.
     OneOf(Vec<Endpoint>),
@@ -204,6 +211,8 @@ pub enum ArrivalEnd {
     AccessDenied,
     /// The proxy answers 401, because a token of the request is not valid.
     TokenRefused,
+    /// A waypoint ends the call itself, and does not forward it. The outcome's reason shows why.
+    NotForwarded,
 }
 
 /// One step of `explain`.
@@ -224,6 +233,7 @@ pub enum Component {
     Source,
     SourceProxy,
     Network,
+    Waypoint,
     DestinationProxy,
     /// The application that is called.
     Application,
@@ -238,10 +248,13 @@ pub enum Caveat {
     UnknownToken { policy: ObjectKey, pod: Name },
     /// An EnvoyFilter or WasmPlugin changes configuration that the call uses.
     Extension { kind: Kind, key: ObjectKey, pod: Name },
-    /// The simulation's rules were not tested against this version of the proxy.
-    UntestedProxyVersion { pod: Name, version: Name },
-    /// This waypoint forwards the connection by its own routes and policies, which are not simulated.
-    Waypoint(Name),
+    /// The simulation's rules were not checked against this version of a sidecar or of its istiod. An answer has at
+    /// most one such caveat.
+    UncheckedVersion(Name),
+    /// The call passes this waypoint. Some of the objects that configure a waypoint are not among the facts.
+    Waypoint(ObjectKey),
+    /// A caveat `AuthorizationPolicy` or `UnknownToken` about a policy of the waypoint, and not of the destination.
+    WaypointPolicy(Box<Caveat>),
     /// The answer depends on a value that cannot be read. Where it can, the simulation tries every valid value in its
     /// place, for example each mTLS mode.
     Unread { object: Name, value: UnreadValue },
@@ -253,6 +266,11 @@ pub enum Caveat {
 }
 
 impl Caveat {
+    /// Returns whether `self` adds nothing to an answer that already has the caveat `other`.
+    pub(crate) fn repeats(&self, other: &Self) -> bool {
+        self == other || matches!((self, other), (Self::UncheckedVersion(_), Self::UncheckedVersion(_)))
+    }
+
     pub(crate) fn missing_revision(pod: &ObjectKey, revision: &str) -> Self {
         Self::Missing(format!(
             "{pod} has Istio revision {revision}, but ConfigMap istio-{revision} is not among the facts; the default \
@@ -290,7 +308,8 @@ impl DestinationArrival {
             | ArrivalEnd::Stalls
             | ArrivalEnd::PolicyDenied
             | ArrivalEnd::AccessDenied
-            | ArrivalEnd::TokenRefused => Component::DestinationProxy,
+            | ArrivalEnd::TokenRefused
+            | ArrivalEnd::NotForwarded => Component::DestinationProxy,
         };
         Self { captured: true, by_ztunnel: false, end, at }
     }
@@ -299,12 +318,23 @@ impl DestinationArrival {
     pub(super) fn at_ztunnel(end: ArrivalEnd) -> Self {
         Self { by_ztunnel: true, ..Self::at_proxy(end) }
     }
+
+    /// Returns whether the connection gets as far as the AuthorizationPolicies. ztunnel applies them even to a
+    /// sidecar's mutual TLS, which it would otherwise forward without terminating it.
+    pub(super) fn meets_policies(self) -> bool {
+        self.end == ArrivalEnd::Delivered || self.by_ztunnel && self.end == ArrivalEnd::MtlsNotTerminated
+    }
 }
 
 impl ExpectedPath {
-    /// Returns whether a proxy accepts the connection at the destination.
+    /// Returns whether a proxy accepts the connection that leaves the source: a waypoint, or the destination's proxy.
     pub(crate) fn reaches_proxy(&self) -> bool {
-        self.arrival.is_some_and(|arrival| arrival.captured)
+        self.arrival.is_some_and(|arrival| arrival.captured || self.by_waypoint)
+    }
+
+    /// Returns whether a waypoint ends the call itself.
+    pub(crate) fn ends_at_waypoint(&self) -> bool {
+        self.arrival.is_some_and(|arrival| arrival.end == ArrivalEnd::NotForwarded)
     }
 
     pub(crate) fn reaches_ztunnel(&self) -> bool {
@@ -313,7 +343,7 @@ impl ExpectedPath {
 
     /// Returns whether a proxy that reads TLS and HTTP accepts the connection at the destination.
     pub(crate) fn reaches_envoy(&self) -> bool {
-        self.reaches_proxy() && !self.reaches_ztunnel()
+        self.arrival.is_some_and(|arrival| arrival.captured && !arrival.by_ztunnel)
     }
 }
 
@@ -353,15 +383,14 @@ impl fmt::Display for Caveat {
             Caveat::Extension { kind, key, pod } => {
                 write!(f, "{} {key} changes the configuration of {pod} for this call and is not simulated", kind.name())
             }
-            Caveat::UntestedProxyVersion { pod, version } => {
-                write!(
-                    f,
-                    "the proxy of {pod} has version {version}, but the rules were tested with Istio {TESTED_VERSION}"
-                )
+            Caveat::UncheckedVersion(version) => write!(
+                f,
+                "this call uses Istio {version}, but the rules were checked only with {OLDEST_CHECKED} to {NEWEST_CHECKED}"
+            ),
+            Caveat::Waypoint(key) => {
+                write!(f, "the Gateway, EnvoyFilters and WasmPlugins of waypoint {key} are not simulated")
             }
-            Caveat::Waypoint(name) => {
-                write!(f, "waypoint {name} forwards the connection: its routes and policies are not simulated")
-            }
+            Caveat::WaypointPolicy(caveat) => caveat.fmt(f),
             Caveat::Unread { object, value } => {
                 write!(f, "{object}: {value}; this answer depends on it")
             }
@@ -383,6 +412,7 @@ impl Component {
             Component::Source => "source",
             Component::SourceProxy => "source-proxy",
             Component::Network => "network",
+            Component::Waypoint => "waypoint",
             Component::DestinationProxy => "destination-proxy",
             Component::Application => "application",
         }

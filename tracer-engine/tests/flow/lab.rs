@@ -246,9 +246,13 @@ pub(crate) fn endpoint(text: &str) -> Endpoint {
 
 /// Runs an engine and returns its records. The engine gets the facts first, then the events in order of time, and
 /// finally all ticks that it asks for.
-pub(crate) fn run(cluster: &Cluster, mut events: Vec<SocketEvent>) -> Vec<Record> {
+pub(crate) fn run(cluster: &Cluster, events: Vec<SocketEvent>) -> Vec<Record> {
+    run_with(Engine::new(EngineConfig::default()), cluster, events)
+}
+
+/// Same as `run`, with an engine that has other settings.
+pub(crate) fn run_with(mut engine: Engine, cluster: &Cluster, mut events: Vec<SocketEvent>) -> Vec<Record> {
     events.sort_by_key(|event| event.at);
-    let mut engine = Engine::new(EngineConfig::default());
     let mut records = Vec::new();
     let mut emit = |record| records.push(record);
     for delta in cluster.deltas() {
@@ -312,7 +316,7 @@ impl ExpectedVerdict {
 /// report this component.
 fn ended_at(reason: &str, cause: &str) -> &'static str {
     match reason {
-        "no-virtual-host" | "blackhole" => "source-proxy",
+        "no-virtual-host" | "blackhole" | "no-healthy-upstream" => "source-proxy",
         "server-first-stall" if cause == "source-sniffs" => "source-proxy",
         "refused" if cause == "icmp-port-unreachable" => "network",
         "timed-out" | "unreachable" | "abandoned" | "dropped" | "stale-pod-ip" => "network",
@@ -427,6 +431,7 @@ impl Cluster {
 
     pub(crate) fn authorization(mut self, policy: &str) -> Self {
         self.facts.push(Fact::AuthorizationPolicy(AuthorizationPolicy {
+            targets: Vec::new(),
             key: key(policy),
             selector: None,
             action: AuthorizationAction::Allow,
@@ -436,11 +441,16 @@ impl Cluster {
         self
     }
 
-    pub(crate) fn registry_only(mut self) -> Self {
+    pub(crate) fn registry_only(self) -> Self {
+        self.outbound_policy(OutboundPolicy::RegistryOnly)
+    }
+
+    pub(crate) fn outbound_policy(mut self, outbound: OutboundPolicy) -> Self {
         self.facts.push(Fact::MeshConfig(MeshConfig {
             revision: "default".into(),
             root_namespace: "istio-system".into(),
-            outbound: OutboundPolicy::RegistryOnly,
+            outbound,
+            outbound_tls: None,
             auto_mtls: true,
             trust_domain: "cluster.local".into(),
             trust_domain_aliases: Vec::new(),
@@ -449,6 +459,8 @@ impl Cluster {
             default_destination_rule_export_to: ExportTo::All,
             discovery_selectors: Vec::new(),
             protocol_detection_timeout: std::time::Duration::ZERO,
+            service_entry_visibility: None,
+            min_health_percent: 0,
             authorization_providers: Vec::new(),
         }));
         self
@@ -505,6 +517,7 @@ impl Cluster {
             export_to: None,
             waypoint: None,
             publish_not_ready: false,
+            prefers_near_endpoints: false,
         }));
         self.facts.push(Fact::EndpointSlice(EndpointSlice {
             key: ObjectKey { namespace: key.namespace.clone(), name: format!("{}-abcde", key.name).into() },
@@ -588,7 +601,7 @@ fn service_port((name, port, target): &PortSpec) -> ServicePort {
 }
 
 fn slice_endpoint(pod: &str, address: &str) -> SliceEndpoint {
-    SliceEndpoint { address: ip(address), ready: true, pod: Some(pod.into()) }
+    SliceEndpoint { address: ip(address), ready: true, terminating: false, pod: Some(pod.into()) }
 }
 
 fn labels(pairs: &[(&str, &str)]) -> Labels {

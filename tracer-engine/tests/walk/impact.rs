@@ -35,6 +35,7 @@ fn service(name: &str, kind: ServiceKind, port: &str, app: &str) -> Fact {
         export_to: None,
         waypoint: None,
         publish_not_ready: false,
+        prefers_near_endpoints: false,
     })
 }
 
@@ -212,6 +213,7 @@ fn restores_a_changed_service_entry() {
             workload_selector: None,
             export_to: None,
             subject_alt_names: Vec::new(),
+            waypoint: None,
         })
     };
     mesh.upsert(entry(443));

@@ -123,6 +123,7 @@ impl Mesh {
             export_to: None,
             waypoint: None,
             publish_not_ready: false,
+            prefers_near_endpoints: false,
         };
         change(&mut service);
         self.upsert(Fact::Service(service));
@@ -236,6 +237,7 @@ impl Mesh {
             workload_selector: None,
             export_to: None,
             subject_alt_names: Vec::new(),
+            waypoint: None,
         };
         change(&mut entry);
         self.upsert(Fact::ServiceEntry(entry))
@@ -367,6 +369,7 @@ pub(crate) fn mesh_config(revision: &str) -> MeshConfig {
         revision: revision.into(),
         root_namespace: "istio-system".into(),
         outbound: OutboundPolicy::AllowAny,
+        outbound_tls: None,
         auto_mtls: true,
         trust_domain: "cluster.local".into(),
         trust_domain_aliases: Vec::new(),
@@ -375,6 +378,8 @@ pub(crate) fn mesh_config(revision: &str) -> MeshConfig {
         default_destination_rule_export_to: ExportTo::All,
         discovery_selectors: Vec::new(),
         protocol_detection_timeout: std::time::Duration::ZERO,
+        service_entry_visibility: None,
+        min_health_percent: 0,
         authorization_providers: Vec::new(),
     }
 }
@@ -391,6 +396,7 @@ pub(crate) fn authorization(name: &str, action: AuthorizationAction, client_name
     Fact::AuthorizationPolicy(AuthorizationPolicy {
         key: key(name),
         selector: None,
+        targets: Vec::new(),
         action,
         dry_run: false,
         rules: vec![AuthorizationRule { from, ..AuthorizationRule::default() }],
@@ -444,7 +450,7 @@ fn service_port(port: &TestPort) -> ServicePort {
 }
 
 fn endpoint(pod: &Pod) -> SliceEndpoint {
-    SliceEndpoint { address: pod.ips[0], ready: true, pod: Some(pod.key.to_string().into()) }
+    SliceEndpoint { address: pod.ips[0], ready: true, terminating: false, pod: Some(pod.key.to_string().into()) }
 }
 
 /// Shortens the pod's name from `namespace/name` to `name` if the pod is in the namespace of the EndpointSlice.

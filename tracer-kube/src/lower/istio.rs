@@ -10,9 +10,19 @@ use std::net::IpAddr;
 use std::time::Duration;
 use tracer_engine::mesh::facts::{
     self, ClientTls, ClientTlsMode, ExportTo, IstioPort, ObjectKey, OutboundPolicy, ServiceEntryLocation,
-    ServiceEntryResolution, StringMatch,
+    ServiceEntryResolution, StringMatch, Visibility,
 };
 use tracer_engine::net::Name;
+
+/// The modes of `outboundTrafficPolicy`. A missing mode is `REGISTRY_ONLY`, the zero value of Istio's enumeration.
+const MESH_OUTBOUND_MODES: [(&str, OutboundPolicy); 4] = [
+    ("", OutboundPolicy::RegistryOnly),
+    ("REGISTRY_ONLY", OutboundPolicy::RegistryOnly),
+    ("ALLOW_ANY", OutboundPolicy::AllowAny),
+    ("ALLOW_ANY_DYNAMIC_DNS", OutboundPolicy::AllowAnyDynamicDns),
+];
+/// Istio refuses the last of these modes in a Sidecar (`validateSidecarOutboundTrafficPolicy`).
+const SIDECAR_OUTBOUND_MODES: &[(&str, OutboundPolicy)] = MESH_OUTBOUND_MODES.split_at(3).0;
 
 /// Lowers the mesh configuration of a revision, with Istio's defaults for missing settings.
 ///
@@ -35,6 +45,8 @@ pub(super) fn lower_mesh_config(
         default_destination_rule_export_to,
         discovery_selectors,
         protocol_detection_timeout,
+        service_entry_visibility,
+        default_traffic_policy,
         extension_providers,
         unread,
     } = config;
@@ -48,8 +60,12 @@ pub(super) fn lower_mesh_config(
         // Without `outboundTrafficPolicy`, Istio uses ALLOW_ANY. If the policy is present but has no mode, Istio uses
         // REGISTRY_ONLY, the zero value of the enum (`ApplyMeshConfig` in istiod).
         outbound: outbound_traffic_policy.as_ref().map_or(OutboundPolicy::AllowAny, |policy| {
-            parse_outbound_policy("outboundTrafficPolicy.mode", &policy.mode, values)
+            parse_outbound_policy("outboundTrafficPolicy.mode", &policy.mode, &MESH_OUTBOUND_MODES, values)
         }),
+        outbound_tls: outbound_traffic_policy
+            .as_ref()
+            .and_then(|policy| policy.tls.as_ref())
+            .map(|tls| parse_tls_mode("outboundTrafficPolicy.tls.mode", &tls.mode, values)),
         auto_mtls: enable_auto_mtls.unwrap_or(true),
         trust_domain: name_or(trust_domain, "cluster.local"),
         trust_domain_aliases: to_names(trust_domain_aliases),
@@ -60,8 +76,46 @@ pub(super) fn lower_mesh_config(
             .map(|(at, selector)| values.parse_selector(&format!("discoverySelectors[{at}]"), selector))
             .collect(),
         protocol_detection_timeout: parse_timeout(protocol_detection_timeout, values),
+        service_entry_visibility: service_entry_visibility.as_ref().map(|setting| lower_visibility(setting, values)),
+        min_health_percent: default_traffic_policy.outlier_detection.min_health_percent.clamp(0, 100) as u8,
         authorization_providers: extension_providers.iter().filter_map(lower_authorization_provider).collect(),
     })
+}
+
+/// Lowers the setting `serviceEntryVisibility` (`CompileServiceEntryVisibility` in istiod).
+fn lower_visibility(
+    setting: &object::ServiceEntryVisibility,
+    values: &mut ValueParser,
+) -> facts::ServiceEntryVisibility {
+    let object::ServiceEntryVisibility { default_visibility, apply_to_sidecars, policies } = setting;
+    let policies = policies.iter().enumerate().filter_map(|(at, policy)| {
+        let field = format!("serviceEntryVisibility.policies[{at}]");
+        // A rule without a selector never matches. Its policy then never matches either, and is left out.
+        let selectors = policy.matching_rules.iter().map(|rule| {
+            let field = format!("{field}.matchingRules[].namespaceSelector");
+            Some(values.parse_selector(&field, rule.namespace_selector.as_ref()?))
+        });
+        Some(facts::VisibilityPolicy {
+            namespace_selectors: selectors.collect::<Option<_>>()?,
+            visibility: parse_visibility(&format!("{field}.visibility"), &policy.visibility, values),
+        })
+    });
+    facts::ServiceEntryVisibility {
+        policies: policies.collect(),
+        default: parse_visibility("serviceEntryVisibility.defaultVisibility", default_visibility, values),
+        applies_to_sidecars: *apply_to_sidecars,
+    }
+}
+
+fn parse_visibility(field: &str, text: &str, values: &mut ValueParser) -> Visibility {
+    let known = [
+        ("", Visibility::Public),
+        ("VISIBILITY_UNSPECIFIED", Visibility::Public),
+        ("PUBLIC", Visibility::Public),
+        ("NAMESPACE", Visibility::Namespace),
+        ("NONE", Visibility::None),
+    ];
+    values.parse_enum(field, text, &known).unwrap_or(Visibility::Public)
 }
 
 /// Returns `None` for a provider that is not for authorization.
@@ -86,15 +140,13 @@ fn parse_timeout(text: &str, values: &mut ValueParser) -> Duration {
     })
 }
 
-/// Parses the mode of an outbound traffic policy. A missing mode is `REGISTRY_ONLY`, the zero value of Istio's
-/// enumeration.
-fn parse_outbound_policy(field: &str, mode: &str, values: &mut ValueParser) -> OutboundPolicy {
-    let known = [
-        ("", OutboundPolicy::RegistryOnly),
-        ("REGISTRY_ONLY", OutboundPolicy::RegistryOnly),
-        ("ALLOW_ANY", OutboundPolicy::AllowAny),
-    ];
-    values.parse_enum(field, mode, &known).unwrap_or(OutboundPolicy::Unknown)
+fn parse_outbound_policy(
+    field: &str,
+    mode: &str,
+    known: &[(&str, OutboundPolicy)],
+    values: &mut ValueParser,
+) -> OutboundPolicy {
+    values.parse_enum(field, mode, known).unwrap_or(OutboundPolicy::Unknown)
 }
 
 pub(super) fn lower_destination_rule(
@@ -120,19 +172,21 @@ pub(super) fn lower_destination_rule(
 }
 
 fn lower_traffic_policy(policy: &object::TrafficPolicy, values: &mut ValueParser) -> facts::TrafficPolicy {
-    let object::TrafficPolicy { tls, load_balancer, port_level_settings } = policy;
+    let object::TrafficPolicy { tls, load_balancer, outlier_detection, port_level_settings } = policy;
     let port_level = port_level_settings.iter().filter_map(|settings| {
-        let object::PortTrafficPolicy { port, tls, load_balancer } = settings;
+        let object::PortTrafficPolicy { port, tls, load_balancer, outlier_detection } = settings;
         let port = values.check_port("spec.trafficPolicy.portLevelSettings[].port.number", port.number)?;
         let policy = facts::TrafficPolicy {
             tls: tls.as_ref().map(|tls| lower_client_tls(tls, values)),
             passthrough: load_balancer.as_ref().map(|settings| parse_passthrough(settings, values)),
+            has_outlier_detection: outlier_detection.is_some(),
             port_level: Vec::new(),
         };
         Some((port, policy))
     });
     facts::TrafficPolicy {
         port_level: port_level.collect(),
+        has_outlier_detection: outlier_detection.is_some(),
         tls: tls.as_ref().map(|tls| lower_client_tls(tls, values)),
         passthrough: load_balancer.as_ref().map(|settings| parse_passthrough(settings, values)),
     }
@@ -155,6 +209,14 @@ fn parse_passthrough(settings: &object::LoadBalancerSettings, values: &mut Value
 
 fn lower_client_tls(settings: &object::ClientTlsSettings, values: &mut ValueParser) -> ClientTls {
     let object::ClientTlsSettings { mode, sni, subject_alt_names } = settings;
+    ClientTls {
+        mode: parse_tls_mode("spec.trafficPolicy.tls.mode", mode, values),
+        sni: to_optional_name(sni),
+        subject_alt_names: to_patterns(subject_alt_names),
+    }
+}
+
+fn parse_tls_mode(field: &str, mode: &str, values: &mut ValueParser) -> ClientTlsMode {
     let known = [
         ("", ClientTlsMode::Disable),
         ("DISABLE", ClientTlsMode::Disable),
@@ -162,11 +224,7 @@ fn lower_client_tls(settings: &object::ClientTlsSettings, values: &mut ValuePars
         ("MUTUAL", ClientTlsMode::Mutual),
         ("ISTIO_MUTUAL", ClientTlsMode::IstioMutual),
     ];
-    ClientTls {
-        mode: values.parse_enum("spec.trafficPolicy.tls.mode", mode, &known).unwrap_or(ClientTlsMode::Unknown),
-        sni: to_optional_name(sni),
-        subject_alt_names: to_patterns(subject_alt_names),
-    }
+    values.parse_enum(field, mode, &known).unwrap_or(ClientTlsMode::Unknown)
 }
 
 pub(super) fn lower_service_entry(entry: &object::ServiceEntry, values: &mut ValueParser) -> facts::ServiceEntry {
@@ -203,6 +261,7 @@ pub(super) fn lower_service_entry(entry: &object::ServiceEntry, values: &mut Val
             .unwrap_or(ServiceEntryLocation::MeshExternal),
         endpoints: spec.endpoints.iter().map(|endpoint| lower_workload_entry(endpoint, values)).collect(),
         workload_selector: spec.workload_selector.as_ref().map(|selector| to_labels(&selector.labels)),
+        waypoint: super::kubernetes::lower_waypoint_label(metadata),
         export_to: parse_export_to(spec.export_to.iter().map(String::as_str), &metadata.namespace),
         subject_alt_names: to_patterns(&spec.subject_alt_names),
     }
@@ -260,9 +319,9 @@ pub(super) fn lower_sidecar(sidecar: &object::Sidecar, values: &mut ValueParser)
         workload_selector: workload_selector.as_ref().map(|selector| to_labels(&selector.labels)),
         ingress,
         egress: egress.collect(),
-        outbound: outbound_traffic_policy
-            .as_ref()
-            .map(|policy| parse_outbound_policy("spec.outboundTrafficPolicy.mode", &policy.mode, values)),
+        outbound: outbound_traffic_policy.as_ref().map(|policy| {
+            parse_outbound_policy("spec.outboundTrafficPolicy.mode", &policy.mode, SIDECAR_OUTBOUND_MODES, values)
+        }),
         created: values.parse_creation_time(metadata),
     }
 }

@@ -137,6 +137,7 @@ api_structs! {
         ports: Vec<ServicePort>,
         selector: BTreeMap<String, String>,
         publish_not_ready_addresses: bool,
+        traffic_distribution: String,
     }
     ServicePort {
         name: String,
@@ -160,6 +161,7 @@ api_structs! {
     }
     EndpointConditions {
         ready: Option<bool>,
+        terminating: Option<bool>,
     }
     TargetRef {
         kind: String,
@@ -305,11 +307,17 @@ impl IstiodContainer {
     pub const READS_GATEWAY_API: &str = "PILOT_ENABLE_GATEWAY_API";
     pub const SELECTS_WORKLOAD_ENTRIES: &str = "PILOT_ENABLE_K8S_SELECT_WORKLOAD_ENTRIES";
     pub const ALLOWS_SEVERAL_PROVIDERS: &str = "PILOT_ENABLE_MULTIPLE_CUSTOM_AUTHZ_PROVIDERS";
-    const KEPT: [&str; 4] = [
+    pub const SENDS_UNREADY_BY_DEFAULT: &str = "PILOT_AUTO_SEND_UNHEALTHY_ENDPOINTS";
+    pub const ALWAYS_SENDS_UNREADY: &str = "PILOT_SEND_UNHEALTHY_ENDPOINTS";
+    pub const SHARES_HEADLESS_LISTENERS: &str = "PILOT_ENABLE_HEADLESS_FILTER_CHAIN_LISTENER";
+    const KEPT: [&str; 7] = [
         Self::BALANCES_HEADLESS,
         Self::READS_GATEWAY_API,
         Self::SELECTS_WORKLOAD_ENTRIES,
         Self::ALLOWS_SEVERAL_PROVIDERS,
+        Self::SENDS_UNREADY_BY_DEFAULT,
+        Self::ALWAYS_SENDS_UNREADY,
+        Self::SHARES_HEADLESS_LISTENERS,
     ];
 }
 
@@ -325,7 +333,7 @@ impl From<FullIstiodContainer> for IstiodContainer {
 }
 
 impl Annotations {
-    const KEPT: [&str; 15] = [
+    const KEPT: [&str; 16] = [
         "ambient.istio.io/bypass-inbound-capture",
         "ambient.istio.io/dns-capture",
         "ambient.istio.io/redirection",
@@ -333,6 +341,7 @@ impl Annotations {
         "istio.io/dry-run",
         "kubernetes.io/config.mirror",
         "networking.istio.io/exportTo",
+        "networking.istio.io/traffic-distribution",
         "sidecar.istio.io/interceptionMode",
         "sidecar.istio.io/status",
         "traffic.sidecar.istio.io/excludeInboundPorts",

@@ -24,6 +24,8 @@ pub struct TrafficPolicy {
     pub tls: Option<ClientTls>,
     /// Whether `loadBalancer.simple` is PASSTHROUGH. `None`: there is no `loadBalancer`.
     pub passthrough: Option<bool>,
+    /// Whether there is an `outlierDetection`. It replaces the one in the mesh configuration.
+    pub has_outlier_detection: bool,
     /// Policies for single ports. Each replaces the general policy completely: nothing is inherited.
     pub port_level: Vec<(u16, TrafficPolicy)>,
 }
@@ -67,6 +69,8 @@ pub struct ServiceEntry {
     pub workload_selector: Option<Labels>,
     pub export_to: Option<ExportTo>,
     pub subject_alt_names: Vec<Name>,
+    /// The label `istio.io/use-waypoint`, as `name` or `namespace/name`.
+    pub waypoint: Option<Name>,
 }
 
 /// A port of a ServiceEntry or Sidecar.
@@ -242,6 +246,8 @@ pub struct MeshConfig {
     pub revision: Name,
     pub root_namespace: Name,
     pub outbound: OutboundPolicy,
+    /// `outboundTrafficPolicy.tls`: the TLS that a sidecar adds to requests that it forwards by their Host.
+    pub outbound_tls: Option<ClientTlsMode>,
     pub auto_mtls: bool,
     pub trust_domain: Name,
     pub trust_domain_aliases: Vec<Name>,
@@ -252,8 +258,38 @@ pub struct MeshConfig {
     pub discovery_selectors: Vec<LabelSelector>,
     /// Zero, the default, means no timeout.
     pub protocol_detection_timeout: Duration,
+    pub service_entry_visibility: Option<ServiceEntryVisibility>,
+    /// `defaultTrafficPolicy.outlierDetection.minHealthPercent`, from 0 to 100.
+    pub min_health_percent: u8,
     /// The services that AuthorizationPolicies with the action CUSTOM may ask.
     pub authorization_providers: Vec<AuthorizationProvider>,
+}
+
+/// The setting `serviceEntryVisibility`: an upper limit for the `exportTo` of ServiceEntries.
+#[derive(Clone, PartialEq, Debug)]
+pub struct ServiceEntryVisibility {
+    /// The visibility of a ServiceEntry that matches no policy.
+    pub default: Visibility,
+    /// The first policy that matches decides.
+    pub policies: Vec<VisibilityPolicy>,
+    /// Whether sidecars obey the limit. ztunnel and waypoints always do.
+    pub applies_to_sidecars: bool,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub struct VisibilityPolicy {
+    pub visibility: Visibility,
+    /// The policy matches a ServiceEntry if all these selectors select the ServiceEntry's namespace.
+    pub namespace_selectors: Vec<LabelSelector>,
+}
+
+/// The clients that may see a ServiceEntry.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Visibility {
+    Public,
+    /// Only the clients in the ServiceEntry's own namespace.
+    Namespace,
+    None,
 }
 
 /// An external authorization service that the mesh configuration declares.
@@ -270,6 +306,8 @@ pub struct AuthorizationProvider {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum OutboundPolicy {
     AllowAny,
+    /// Like `AllowAny`, but an HTTP request goes to the address of its Host. Only the mesh configuration can set this.
+    AllowAnyDynamicDns,
     RegistryOnly,
     /// The policy is not known, for example because this version of mesh-tracer cannot read the value.
     Unknown,
@@ -291,6 +329,14 @@ pub struct ControlPlane {
     pub selects_workload_entries: bool,
     /// `PILOT_ENABLE_MULTIPLE_CUSTOM_AUTHZ_PROVIDERS`: a workload may ask several authorization services.
     pub allows_several_providers: bool,
+    /// `PILOT_AUTO_SEND_UNHEALTHY_ENDPOINTS`: proxies also get the endpoints that are not ready, unless a
+    /// DestinationRule sets `minHealthPercent`.
+    pub sends_unready_by_default: bool,
+    /// `PILOT_SEND_UNHEALTHY_ENDPOINTS`: proxies always get the endpoints that are not ready, and never use them.
+    pub always_sends_unready: bool,
+    /// `PILOT_ENABLE_HEADLESS_FILTER_CHAIN_LISTENER`: for a TCP port of a headless Service, each endpoint has a filter
+    /// chain in the listener `0.0.0.0:port` instead of a listener of its own.
+    pub shares_headless_listeners: bool,
 }
 
 impl ControlPlane {
@@ -303,6 +349,9 @@ impl ControlPlane {
             reads_gateway_api: true,
             selects_workload_entries: true,
             allows_several_providers: false,
+            sends_unready_by_default: true,
+            always_sends_unready: false,
+            shares_headless_listeners: false,
         }
     }
 }

@@ -88,6 +88,12 @@ impl Pod {
     pub(crate) fn accepts_hbone(&self) -> bool {
         self.labels.get("networking.istio.io/tunnel").is_some_and(|tunnel| *tunnel == "http")
     }
+
+    /// Returns whether this is a pod of a waypoint that istiod has deployed.
+    pub(crate) fn is_waypoint(&self) -> bool {
+        *self.enrolment == Enrolment::Gateway
+            && self.labels.get("gateway.istio.io/managed").is_some_and(|by| *by == "istio.io-mesh-controller")
+    }
 }
 
 impl From<&str> for PodUid {
@@ -245,6 +251,9 @@ pub struct Service {
     pub waypoint: Option<Name>,
     /// `publishNotReadyAddresses`: all endpoints count as ready.
     pub publish_not_ready: bool,
+    /// The Service prefers near endpoints, by `trafficDistribution` or by the annotation
+    /// `networking.istio.io/traffic-distribution`.
+    pub prefers_near_endpoints: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -323,6 +332,8 @@ pub struct EndpointSlice {
 pub struct SliceEndpoint {
     pub address: IpAddr,
     pub ready: bool,
+    /// The endpoint is not ready, because its pod is shutting down.
+    pub terminating: bool,
     /// The pod in `targetRef`: its name, or `namespace/name` if the pod and the slice are in different namespaces. One
     /// `Name` takes less memory than an `ObjectKey`. The saving matters, because a cluster has about as many endpoints
     /// as pods.

@@ -3,13 +3,14 @@
 use super::interner::Interner;
 use super::maps::ObjectMap;
 use super::{Index, PodMap};
-use crate::mesh::facts::{EndpointSlice, Enrolment, Labels, ObjectKey, Pod, SliceEndpoint, WorkloadEntry};
+use crate::mesh::facts::{EndpointSlice, Labels, ObjectKey, Pod, SliceEndpoint, WorkloadEntry};
 use crate::mesh::registry::{RegistryPort, RegistryService, ServiceRegistry, ServiceResolution};
 use crate::mesh::release::IstioRelease;
 use crate::net::{Ktime, Name};
 use hashbrown::HashTable;
 use rustc_hash::FxBuildHasher;
 use smallvec::SmallVec;
+use std::cell::LazyCell;
 use std::hash::BuildHasher;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -23,6 +24,7 @@ pub(crate) struct ServiceEndpoint<'a> {
     pub(crate) pod: Option<&'a Arc<Pod>>,
     pub(crate) labels: Option<&'a Labels>,
     pub(crate) ready: bool,
+    pub(crate) terminating: bool,
     pub(crate) tls_mode_label: TlsModeLabel,
     /// The namespace and name of the service account in the endpoint's certificate.
     pub(crate) account: Option<(&'a Name, &'a Name)>,
@@ -184,6 +186,7 @@ impl Index {
             pod,
             labels: pod.map(|pod| &pod.labels),
             ready: endpoint.ready,
+            terminating: endpoint.terminating,
             tls_mode_label,
             account: pod.map(|pod| (&pod.key.namespace, &pod.template.service_account)),
             name: pod.map_or(EndpointName::Address(ip), |pod| EndpointName::Pod(&pod.key)),
@@ -199,14 +202,18 @@ impl Index {
         port: &RegistryPort,
     ) -> impl Iterator<Item = ServiceEndpoint<'a>> {
         let pods = self.has_selector(service).then(|| self.pods.get(&service.key.namespace)).flatten();
-        let selected = pods.into_iter().flat_map(ObjectMap::iter);
-        selected.filter(|pod| !pod.gone && service.selector.selects(&pod.labels)).filter_map(move |pod| {
+        let selects_unready = LazyCell::new(|| self.selects_unready_pods(&service.key.namespace));
+        let is_selected = move |pod: &&Arc<Pod>| {
+            !pod.gone && service.selector.selects(&pod.labels) && (pod.ready || *selects_unready)
+        };
+        pods.into_iter().flat_map(ObjectMap::iter).filter(is_selected).filter_map(move |pod| {
             Some(ServiceEndpoint {
                 ip: pod.ips.first()?.to_canonical(),
                 port: port.at_selected_pod(pod),
                 pod: Some(pod),
                 labels: Some(&pod.labels),
                 ready: pod.ready,
+                terminating: false,
                 tls_mode_label: if pod.tls_mode_istio { TlsModeLabel::Yes } else { TlsModeLabel::No },
                 account: Some((&pod.key.namespace, &pod.template.service_account)),
                 name: EndpointName::Pod(&pod.key),
@@ -242,22 +249,22 @@ impl Index {
     }
 
     /// Returns whether a ServiceEntry has a `workloadSelector` that can select workloads. An empty selector counts only
-    /// before Istio 1.30.5, where it selects all workloads of the namespace.
+    /// in the releases of Istio in which it selects all workloads of the namespace.
     pub(super) fn has_selector(&self, entry: &RegistryService) -> bool {
-        !entry.selector.is_empty() || entry.has_empty_selector() && self.selects_all_if_empty(&entry.key.namespace)
+        !entry.selector.is_empty()
+            || entry.has_empty_selector() && self.release_in(&entry.key.namespace).selects_all_if_empty()
     }
 
-    /// Returns whether an empty selector selects all workloads in the running version of istiod. If istiod's version is
-    /// unknown, uses the version of a sidecar in the namespace.
-    fn selects_all_if_empty(&self, namespace: &Name) -> bool {
-        let of_sidecar = || {
-            self.pods_in(namespace).find_map(|pod| match &*pod.enrolment {
-                Enrolment::Sidecar(proxy) => proxy.version.as_ref(),
-                _ => None,
-            })
-        };
-        let version = self.control_plane("default").version.as_ref().or_else(of_sidecar);
-        IstioRelease::parse(version.map(|version| &**version)).selects_all_if_empty()
+    /// Returns whether a ServiceEntry of this namespace also selects pods that are not ready.
+    pub(super) fn selects_unready_pods(&self, namespace: &Name) -> bool {
+        self.release_in(namespace).selects_unready_pods(self.control_plane("default"))
+    }
+
+    /// Returns the release of the istiod that reads the objects of this namespace.
+    fn release_in(&self, namespace: &Name) -> IstioRelease {
+        // `flat_map` delays the call of `pods_in`. So the pods are requested only if istiod's version is unknown.
+        let pods = std::iter::once(namespace).flat_map(|namespace| self.pods_in(namespace));
+        IstioRelease::of(self.control_plane("default"), pods.map(AsRef::as_ref))
     }
 }
 
@@ -280,6 +287,7 @@ fn external_endpoint<'a>(namespace: &'a Name, entry: &'a WorkloadEntry, port: u1
         pod: None,
         labels: Some(&entry.labels),
         ready: true,
+        terminating: false,
         tls_mode_label: if entry.has_proxy() { TlsModeLabel::Yes } else { TlsModeLabel::No },
         account: entry.service_account.as_ref().map(|account| (namespace, account)),
         name: ip.map_or(EndpointName::Host(&entry.address), EndpointName::Address),
@@ -297,6 +305,7 @@ fn host_endpoint<'a>(service: &'a RegistryService, port: &RegistryPort) -> Optio
         pod: None,
         labels: None,
         ready: true,
+        terminating: false,
         tls_mode_label: TlsModeLabel::No,
         account: None,
         name: EndpointName::Host(&service.hostname),
@@ -488,7 +497,12 @@ mod tests {
     use super::*;
 
     fn slice(name: &str, addresses: &[&str]) -> EndpointSlice {
-        let endpoint = |ip: &&str| SliceEndpoint { address: ip.parse().expect("an address"), ready: true, pod: None };
+        let endpoint = |ip: &&str| SliceEndpoint {
+            address: ip.parse().expect("an address"),
+            ready: true,
+            terminating: false,
+            pod: None,
+        };
         EndpointSlice {
             key: ObjectKey { namespace: "shop".into(), name: name.into() },
             service: Some("web".into()),

@@ -16,7 +16,7 @@ use tracer_lab::{Call, CallResult, Mesh, MeshOptions, Pod, PodName};
 /// The choice of a mesh, and the settings of its Envoys.
 #[derive(Args)]
 pub(crate) struct MeshArgs {
-    /// Choose the mesh: ambient, basic, demo, registry-only, strict or unanswered
+    /// Choose the mesh: ambient, basic, demo, registry-only, strict, unanswered or waypoint
     mesh: String,
     /// Run this Envoy [default: the one of `cargo xtask setup`]
     #[arg(long, value_name = "PATH", env = "TRACER_LAB_ENVOY")]
@@ -96,7 +96,7 @@ impl RunArgs {
 }
 
 fn describe_call(call: &Call, result: &CallResult) -> String {
-    let Call { id, from, request, truth } = call;
+    let Call { id, from, request, scenario: _, network_policy: _, truth } = call;
     let from_to = format!("{from} -> {}", request.to);
     let receivers: Vec<_> = result.receivers.iter().map(PodName::to_string).collect();
     let received_by = if receivers.is_empty() { "no pod".to_owned() } else { receivers.join(", ") };
