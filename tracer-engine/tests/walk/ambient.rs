@@ -345,14 +345,14 @@ fn a_gateway_has_its_identity_at_ztunnel() {
     }
 }
 
-/// Behind a waypoint, ztunnel sees the waypoint's identity. The client's own identity must not decide.
+/// The client's ztunnel bypasses a waypoint that does not exist, so the destination sees the client's own identity.
 #[test]
-fn does_not_deny_the_client_behind_a_missing_waypoint() {
+fn checks_the_client_itself_if_the_waypoint_is_missing() {
     let from_amb = rule_from(&[condition(Attribute::SourceNamespace, "amb")]);
     let mut mesh = mesh_with(policy(AuthorizationAction::Deny, from_amb));
     mesh.pod_with("amb/b-0", "10.0.0.21", |pod| {
         pod.enrolment = Enrolment::Ambient(AmbientCapture::default()).into();
         pod.labels = [("istio.io/use-waypoint".into(), "way".into())].into_iter().collect();
     });
-    assert_eq!(mesh.reason("amb/a-0", TO_B, ClientBytes::Other), Reason::AmbientHbone);
+    assert_eq!(mesh.reason("amb/a-0", TO_B, ClientBytes::Other), Reason::AmbientPolicyDenied);
 }
