@@ -5,20 +5,21 @@
 //! (`tracer-lab/src/bin/guest-init.rs`).
 
 use std::fs::{self, File};
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, ErrorKind, Write};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 
 use crate::processes::{ChildProcess, command_with_death_signal};
 use crate::test_programs::{self, Tally, TestOutcome};
 
-/// The time limit of a guest in seconds. Even on a busy machine, a guest needs only a fraction of this time.
-const TIMEOUT_SECONDS: u32 = 900;
-
-/// The exit status with which the program `timeout` reports that the time limit was reached.
-const TIMED_OUT: i32 = 124;
+/// A guest hangs if it prints nothing for this time. The slowest test takes about a minute. The total time has no
+/// limit, because it depends too much on the machine.
+const MAX_SILENCE: Duration = Duration::from_mins(5);
 
 /// The command line of the guest's kernel. It turns off the stall detectors. They use the wall clock, so they would
 /// report false stalls when a busy host slows down the emulated processor.
@@ -44,17 +45,19 @@ impl Guest<'_> {
     pub(super) fn run(&self, initramfs: &[u8], programs: usize) -> Result<TestOutcome> {
         let archive = self.folder.join("initramfs.cpio");
         fs::write(&archive, initramfs).with_context(|| format!("cannot write {}", archive.display()))?;
-        self.run_machine(TIMEOUT_SECONDS, &self.qemu(&archive), programs)
+        self.run_machine(MAX_SILENCE, &self.qemu(&archive), programs)
     }
 
     /// Runs `machine`, which is QEMU or, in unit tests, a script. It must write the kernel's console to a file, and the
     /// report to stdout. `programs` is the number of programs that the guest must run.
-    fn run_machine(&self, seconds: u32, machine: &Command, programs: usize) -> Result<TestOutcome> {
-        let mut command = command_with_death_signal(Path::new("timeout"));
-        command.arg(seconds.to_string()).arg(machine.get_program()).args(machine.get_args());
-        command.stdin(Stdio::null()).stdout(Stdio::piped());
+    fn run_machine(&self, max_silence: Duration, machine: &Command, programs: usize) -> Result<TestOutcome> {
+        // Unlike a pipe, a socket can have a time limit for reading.
+        let (output, stdout) = UnixStream::pair().context("cannot create a socket for the output of the guest")?;
+        output.set_read_timeout(Some(max_silence)).context("cannot set a time limit for the guest")?;
+        let mut command = command_with_death_signal(Path::new(machine.get_program()));
+        command.args(machine.get_args()).stdin(Stdio::null()).stdout(OwnedFd::from(stdout));
         let mut report = GuestReport::new(self.are_tests);
-        let status = self.read_report(ChildProcess::start(command)?, &mut report)?;
+        let status = self.read_report(ChildProcess::start(command)?, output, &mut report)?;
 
         let console_file = self.console();
         let console_text =
@@ -63,9 +66,10 @@ impl Guest<'_> {
         if let Some(lines) = find_kernel_failure(&console_text) {
             bail!("its kernel crashed:\n  {}\nfull log: {}", lines.join("\n  "), console_file.display());
         }
-        if status.code() == Some(TIMED_OUT) {
-            bail!("it hung and was stopped after {seconds} s; its last line: {:?}", report.last_line());
-        }
+        let Some(status) = status else {
+            let seconds = max_silence.as_secs();
+            bail!("it printed nothing for {seconds} s and was stopped; its last line: {:?}", report.last_line());
+        };
         if report.kernel().is_none() {
             let lines: Vec<_> = console_text.lines().map(str::trim_end).collect();
             let last = lines[lines.len().saturating_sub(SHOWN_CONSOLE_LINES)..].join("\n  ");
@@ -91,23 +95,36 @@ impl Guest<'_> {
         self.folder.join("console.log")
     }
 
-    /// Parses the report and copies it to a file.
-    fn read_report(&self, mut machine: ChildProcess, report: &mut GuestReport) -> Result<ExitStatus> {
-        let stdout = machine.child.stdout.take().context("stdout is not a pipe")?;
+    /// Parses the report and copies it to a file. If the machine hangs, stops it and returns `None`.
+    fn read_report(
+        &self,
+        mut machine: ChildProcess,
+        output: UnixStream,
+        report: &mut GuestReport,
+    ) -> Result<Option<ExitStatus>> {
         let copy = self.folder.join("report.log");
         let mut copy = File::create(&copy).with_context(|| format!("cannot create {}", copy.display()))?;
         let mut line = Vec::new();
-        let mut stdout = BufReader::new(stdout);
-        while stdout.read_until(b'\n', &mut line).context("cannot read the output of the guest")? > 0 {
+        let mut output = BufReader::new(output);
+        loop {
+            let hangs = match output.read_until(b'\n', &mut line) {
+                Ok(0) => return machine.child.wait().map(Some).context("cannot read the exit status of the guest"),
+                Ok(_) => false,
+                // `line` has the unfinished line, which names the test that hangs.
+                Err(error) if error.kind() == ErrorKind::WouldBlock => true,
+                Err(error) => return Err(error).context("cannot read the output of the guest"),
+            };
             copy.write_all(&line).context("cannot write the guest's report")?;
             let text = String::from_utf8_lossy(&line);
             let text = text.trim_end_matches(['\r', '\n']);
             if report.parse_line(text) {
                 println!("{} | {text}", self.label);
             }
+            if hangs {
+                return Ok(None);
+            }
             line.clear();
         }
-        machine.child.wait().context("cannot read the exit status of the virtual machine")
     }
 }
 
@@ -243,7 +260,7 @@ mod tests {
         let guest = Guest { label: "x", image: Path::new("/"), folder: &folder, are_tests: true };
         let mut script = Command::new("sh");
         script.args(["-c", report]);
-        let outcome = guest.run_machine(1, &script, 1);
+        let outcome = guest.run_machine(Duration::from_secs(1), &script, 1);
         fs::remove_dir_all(&folder).unwrap();
         outcome.map_or_else(|error| error.to_string(), |outcome| format!("{outcome:?}"))
     }
@@ -253,7 +270,7 @@ mod tests {
         let report = "printf 'guest: up 6.1\\r\\nguest: begin t\\r\\ntest trap_02 ... '; exec tail -f /dev/null";
         assert_eq!(
             run_script("hangs", "", report),
-            "it hung and was stopped after 1 s; its last line: \"test trap_02 ...\""
+            "it printed nothing for 1 s and was stopped; its last line: \"test trap_02 ...\""
         );
     }
 
