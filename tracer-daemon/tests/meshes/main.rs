@@ -136,6 +136,7 @@ fn check_restarts(mesh: &str, calls: &[&str]) {
         }
     }
     println!("{} records of {} calls", checked.len(), run.calls.len());
+    assert!(!checked.is_empty(), "no daemon reported a call, so nothing was checked");
     assert!(invented.is_empty(), "records without a call, or of a call reported before:\n{}", invented.join("\n"));
     assert_none_wrong([score], &run);
 }

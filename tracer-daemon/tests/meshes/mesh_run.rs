@@ -8,6 +8,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{self, TryRecvError};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tracer_api::{Line, Record};
@@ -118,27 +119,34 @@ impl MeshRun {
 
     /// Starts and stops the daemon repeatedly. During each start, the lab makes a call every 4 ms.
     pub(crate) fn with_restarts(name: &str, calls: &[&str], times: usize) -> Self {
-        /// The number of calls for each start of the daemon. Together, these calls must last longer than the start. A
-        /// start takes about 0.3 s, and several times as long with a debug build on a busy machine.
-        const CALLS_PER_START: usize = 400;
+        /// The lab repeats a round of this many calls until the daemon has started.
+        const CALLS_PER_ROUND: usize = 300;
         let alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
         let mesh = Mesh::up(name, &MeshOptions::default()).unwrap_or_else(|error| panic!("{error:#}"));
         let calls: Vec<Call> = calls.iter().map(|id| crate::find_call(mesh.calls(), id)).collect();
-        let round: Vec<Call> = calls.into_iter().cycle().take(CALLS_PER_START).collect();
+        let round: Vec<Call> = calls.into_iter().cycle().take(CALLS_PER_ROUND).collect();
         let (mut calls, mut journal) = (Vec::new(), Vec::new());
         let mut tape = PathBuf::new();
         for time in 0..times {
-            let calling = |round: &[Call]| {
-                let results =
-                    mesh.call_all(round, Duration::from_millis(4)).unwrap_or_else(|error| panic!("{error:#}"));
-                round.iter().cloned().zip(results).map(|(call, result)| TestedCall { call, result }).collect::<Vec<_>>()
+            // The calls go on until `keep_calling` is dropped. This also happens if the start panics.
+            let (keep_calling, stop) = mpsc::sync_channel::<()>(0);
+            let (mesh, round) = (&mesh, &round);
+            let call_until_stopped = move || {
+                let mut called = Vec::new();
+                while stop.try_recv() == Err(TryRecvError::Empty) {
+                    let results =
+                        mesh.call_all(round, Duration::from_millis(4)).unwrap_or_else(|error| panic!("{error:#}"));
+                    called.extend(round.iter().cloned().zip(results).map(|(call, result)| TestedCall { call, result }));
+                }
+                called
             };
             let (called, written) = std::thread::scope(|threads| {
-                let calling = threads.spawn(|| calling(&round));
+                let calling = threads.spawn(call_until_stopped);
                 let start = || Daemon::start(&format!("start-{name}-{time}"), &mesh.facts(), &[]);
                 // In a pod without hostPID, the daemon cannot list the sockets that are open at its start. Half of the
                 // starts simulate such a pod: the kernel refuses to load the probe that lists these sockets.
                 let daemon = if time % 2 == 0 { start() } else { refuse_open_sockets().during(start) };
+                drop(keep_calling);
                 let called = calling.join().expect("every call was made");
                 let folder = daemon.stop();
                 tape = folder.join("tape");
