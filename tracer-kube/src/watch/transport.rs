@@ -27,6 +27,9 @@ pub(super) fn build_client(config: Config) -> kube::Result<Client> {
     let mut connector = HttpConnector::new();
     connector.enforce_http(false);
     connector.set_connect_timeout(config.connect_timeout);
+    // HTTP/2 sends many small frames. Without this option, the kernel holds a frame back until the server has
+    // acknowledged the previous one, which can take 40 ms.
+    connector.set_nodelay(true);
     let mut https = HttpsConnectorBuilder::new().with_tls_config(config.rustls_client_config()?).https_or_http();
     if let Some(name) = &config.tls_server_name {
         let name = name.clone().try_into().map_err(|error| kube::Error::Service(BoxError::from(error)))?;
