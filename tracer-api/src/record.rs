@@ -99,7 +99,7 @@ pub struct Client {
     /// `external`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_unknown: Option<Code>,
-    /// The pod no longer exists. Its address is unused, or belongs to another pod.
+    /// The pod had ended before the connection began.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pod_gone: bool,
     /// The client completed no handshake, so its address may be forged.

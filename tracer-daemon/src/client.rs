@@ -56,7 +56,8 @@ pub(crate) struct AllNodesClient {
     members: Vec<FleetMember>,
     /// Limits the number of parallel requests, because all their data passes through the API server.
     slots: Semaphore,
-    /// The newest list of the daemons, with its time. If many streams end at once, their nodes share one list.
+    /// The newest list of the daemons, with its time. If many daemons restart at once, all calls of `wait_for_daemon`
+    /// share this list, so that the API server gets only one request.
     latest_members: Mutex<(Ktime, Vec<FleetMember>)>,
 }
 
@@ -124,7 +125,8 @@ impl DaemonClient {
         self.stream_statuses().await.collect().await
     }
 
-    /// Returns the same results as [`statuses`](Self::statuses), but each one as soon as it is next in order.
+    /// Returns the same results as [`statuses`](Self::statuses), in the same order. Each result is available as soon as
+    /// it and all earlier ones have arrived.
     pub(crate) async fn stream_statuses(&self) -> BoxStream<'_, Result<String, CommandError>> {
         match self {
             Self::Local(socket) => stream::once(request_line(socket, &Request::Status)).boxed(),
@@ -258,8 +260,8 @@ impl AllNodesClient {
         &self.members
     }
 
-    /// Moves the nodes of a subject's pods to the front, so that they are asked first. The names of these pods begin with
-    /// `subject.name`.
+    /// Reorders the nodes, so that those with a pod of `subject` are asked first. A pod counts if it is in the
+    /// subject's namespace, and its name begins with `subject.name`.
     ///
     /// The other nodes must be asked too: if a call ends at the client's proxy or in the network, only the client's
     /// node has a record of it, and the client can be on any node.

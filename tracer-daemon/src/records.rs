@@ -126,8 +126,8 @@ impl RecordStream {
         Self::open_for(source, request, None).await
     }
 
-    /// Opens the source like [`open`](Self::open). A stream of all nodes begins with the nodes that run the pods of
-    /// `subject`, which can also name a workload or a Service.
+    /// Opens the source like [`open`](Self::open). With `--all-nodes`, the nodes that run the pods of `subject` are
+    /// asked first. Despite its type, `subject` can also name a workload or a Service.
     pub(crate) async fn open_for(
         source: &RecordSource,
         mut request: ObserveRequest,

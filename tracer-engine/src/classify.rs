@@ -15,12 +15,10 @@ pub use report::Classification;
 pub(crate) use report::{called_party, chosen_service, connect_outcome, unmatched_syn_record};
 
 use crate::evidence::{CollectContext, Evidence, EvidenceList, awaits_http_answer, collect};
-use crate::flow::{
-    FlowView, HBONE_PORT, LegSocket, SocketRole, TunnelledEnd, is_inbound_passthrough, is_nodes_own_client,
-};
-use crate::mesh::facts::{AmbientCapture, Enrolment, Pod};
-use crate::mesh::index::Index;
-use crate::net::Ktime;
+use crate::flow::{FlowView, LegSocket, SocketRole, TunnelledEnd, is_inbound_passthrough, is_nodes_own_client};
+use crate::mesh::facts::{AmbientCapture, Enrolment};
+use crate::mesh::index::{AddressOwner, Index};
+use crate::net::{HBONE_PORT, Ktime};
 use crate::record::Reporter;
 use crate::verdict::{Basis, CandidateReason, Cause, Causes, Class, Reason, Security, Verdict};
 use crate::walk::outcome::{Call, CallSource, Outcome};
@@ -142,8 +140,8 @@ impl Classifier {
         Decision::Report(Box::new(analysis.classification(&remaining)))
     }
 
-    /// Decides whether a new tunnel without a connection to the application gets a record. It gets one if it stays
-    /// unused until the deadline, and if a policy denies its client on at least one port.
+    /// Decides whether an unused tunnel gets a record ([`FlowView::is_unused_tunnel`]). The tunnel is reported as a
+    /// denied call if it is still unused at the deadline, and a policy denies its client on at least one port.
     fn classify_unused_tunnel(&mut self, index: &Index, flow: &FlowView<'_>, now: Ktime) -> Decision {
         let deadline = flow.root.started_at() + self.config.verdict_deadline;
         if now < deadline {
@@ -222,8 +220,8 @@ impl Classifier {
             let by_server = evidence.iter().any(|piece| matches!(piece, Evidence::EndedUnanswered { .. }));
             evidence.extend(tunnelled::find_end(index, flow, &outcomes, as_of, by_server).map(Evidence::Tunnelled));
         } else if tunnelled::is_failure_behind_waypoint(&evidence, &outcomes) {
-            // A waypoint also sends requests over connections that are already open. So the absence of a new connection
-            // does not show a denial, and only a refusal counts.
+            // A waypoint can send a request over a connection that is already open. So if ztunnel opened no new
+            // connection to the application, this does not show a denial. Only a refused connection is evidence.
             let end = tunnelled::find_end(index, flow, &outcomes, as_of, false);
             evidence.extend(end.filter(|end| *end == TunnelledEnd::Refused).map(Evidence::Tunnelled));
         }
@@ -295,9 +293,9 @@ impl FlowAnalysis<'_, '_> {
 
     /// Returns whether a node that sees only the destination can be sure of this cause.
     ///
-    /// Only one of the guessed calls is the real one, so all candidates must have the cause. Also, if the client's pod
-    /// has a proxy, the destination cannot see whether the application or the proxy wrote the bytes. So it cannot
-    /// confirm the two causes that blame the application.
+    /// The node has to guess the call, and it is unknown which guess is right. So all candidates must have the cause.
+    /// Also, if the client's pod has a proxy, the destination cannot see whether the application or the proxy wrote the
+    /// bytes. In that case, the causes that blame the application (`ProxyUid` and `AppTls`) are never certain.
     fn is_certain_at_destination(&self, cause: Cause, remaining: &Candidates<'_>) -> bool {
         // A guessed call has a user ID only if the client's pod has a proxy.
         let has_proxy = self.calls.iter().any(|call| call.uid.is_some());
@@ -308,7 +306,12 @@ impl FlowAnalysis<'_, '_> {
     fn classification(&self, remaining: &Candidates<'_>) -> Classification {
         let verdict = self.verdict_on(remaining);
         let classification = Classification::new(verdict, self.reporter, self.flow, &self.evidence, remaining);
-        Classification { calls: self.calls.clone(), ..classification }
+        let mut calls = self.calls.clone();
+        // The destination's node has guessed calls to several ports. The denial shows which port was really called.
+        if let (Some(port), Reporter::Destination) = (classification.denied_port, self.reporter) {
+            calls.retain(|call| call.to.port == port);
+        }
+        Classification { calls, ..classification }
     }
 }
 
@@ -359,11 +362,16 @@ fn reporter(index: &Index, flow: &FlowView<'_>) -> Option<Reporter> {
 /// Returns whether a waypoint has opened this socket as a tunnel to a pod of the mesh. A connect that fails is not a
 /// tunnel: it gets a record, because no other record shows why the waypoint cannot reach the pod.
 fn is_tunnel_of_waypoint(index: &Index, client: &LegSocket) -> bool {
-    let is_in_mesh = |pod: &Arc<Pod>| *pod.enrolment != Enrolment::None;
+    let may_be_in_mesh = || match index.address_owner(client.socket.remote.ip, client.started_at) {
+        AddressOwner::Pod(pod) => *pod.enrolment != Enrolment::None,
+        // With `--pods node`, the pods of other nodes are unknown.
+        AddressOwner::Unknown(_) => true,
+        _ => false,
+    };
     client.socket.remote.port == HBONE_PORT
         && (client.established_at.is_some() || client.adopted)
         && is_in_waypoint(index, client)
-        && index.pod_at(client.socket.remote.ip, client.started_at).is_some_and(is_in_mesh)
+        && may_be_in_mesh()
 }
 
 fn is_in_waypoint(index: &Index, socket: &LegSocket) -> bool {

@@ -13,9 +13,7 @@ mod tunnels;
 pub use drops::{ConnectionDrops, DropReasons};
 pub use leg::{ConnectFailure, FirstBytes, FlowView, Leg, LegKey, LegSocket, Side, SocketClosed};
 pub use reported::{EndReason, EndedFlow, ReportedVerdict};
-pub use role::{
-    HBONE_PORT, ProxyLookalike, ProxySettings, SocketRole, ZTUNNEL_MARK, is_inbound_passthrough, is_nodes_own_client,
-};
+pub use role::{ProxyLookalike, ProxySettings, SocketRole, ZTUNNEL_MARK, is_inbound_passthrough, is_nodes_own_client};
 use tunnels::AttemptEnd;
 pub use tunnels::{TunnelTable, TunnelledEnd};
 
@@ -116,8 +114,8 @@ pub(crate) const MAX_WAIT_FOR_FACTS: Duration = Duration::from_secs(5);
 const FACTS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How much longer a dropped SYN waits for its socket, if a pod with a proxy on this node sent the SYN. The probes
-/// report the socket when it sends the SYN again. This normally happens after one second, but it has taken more than
-/// two on a busy node.
+/// first report the socket when the kernel retransmits the SYN. The retransmission normally comes after one second, but
+/// on a busy node it has taken more than two seconds.
 const LATE_RETRANSMISSION: Duration = Duration::from_secs(3);
 
 /// The leg or flow that a socket belongs to.

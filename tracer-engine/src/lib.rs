@@ -349,7 +349,8 @@ impl Engine {
             flow = same_flow;
         }
         let (verdict, is_revisable) = match (decision, provisional) {
-            // The denied call has ended, but its tunnel stays open for other calls. So the flow ends now.
+            // This flow stands for a denied call, which has already ended. Its tunnel stays open for other calls, so
+            // the flow's end must not wait for the tunnel's socket to close.
             (Decision::Report(classification), _) if is_unused_tunnel => {
                 let record = classification.into_record(&self.index, &flow, now, None);
                 let end = FlowEnd::immediate(&record);

@@ -4,6 +4,9 @@ use std::fmt;
 use std::net::IpAddr;
 use std::time::Duration;
 
+/// The port on which ztunnel, waypoints and sidecars accept HBONE tunnels. One tunnel carries many connections.
+pub const HBONE_PORT: u16 = 15008;
+
 /// A shared, immutable string. Every record clones many names, so a clone must be cheap: it only increments a counter.
 pub type Name = arcstr::ArcStr;
 

@@ -17,7 +17,8 @@ const DAEMONS: &str = "app.kubernetes.io/name=mesh-tracer";
 const RELAY: [&str; 2] = ["/mesh-tracer", "relay"];
 /// The maximum number of bytes that are read from the error output. An error message has one or two lines.
 const MAX_ERROR_BYTES: u64 = 1024;
-/// The number of pods that `find_nodes` reads, and its time limit. Its result is only a hint, so it must be cheap.
+/// The limits of `find_nodes`: the number of pods that it reads, and its duration. The result only decides which nodes
+/// are asked first, so the request must be cheap.
 const MAX_HINT_PODS: u32 = 1000;
 const HINT_TIMEOUT: Duration = Duration::from_millis(400);
 
@@ -74,8 +75,8 @@ impl Fleet {
         Ok(Self { pods: Api::namespaced(client.clone(), &namespace), client, namespace })
     }
 
-    /// Returns the nodes of the pods in `namespace` whose names begin with `prefix`. Returns no nodes if the API server
-    /// is slow, or does not allow the user to list these pods.
+    /// Finds the pods in `namespace` whose names begin with `prefix`, and returns their nodes. Returns no nodes if the
+    /// API server is slow, or does not allow the user to list these pods.
     pub async fn find_nodes(&self, namespace: &str, prefix: &str) -> BTreeSet<String> {
         let pods: Api<Pod> = Api::namespaced(self.client.clone(), namespace);
         let listed = tokio::time::timeout(HINT_TIMEOUT, pods.list(&ListParams::default().limit(MAX_HINT_PODS))).await;

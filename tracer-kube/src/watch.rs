@@ -85,7 +85,7 @@ pub struct WatchedCollection {
 /// The part of a kind's objects that one watch covers.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum WatchScope {
-    /// The objects of the whole cluster. For pods, this can also be those of one node ([`PodScope`]).
+    /// The objects of the whole cluster. For pods, this can also mean all pods of one node ([`PodScope`]).
     All,
     /// The single object with this name.
     Object(String),

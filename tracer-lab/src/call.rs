@@ -17,7 +17,7 @@ pub struct Call {
     pub from: CallOrigin,
     #[serde(flatten)]
     pub request: CallRequest,
-    /// The name of a group of calls that need a run of the mesh for themselves. `None` for the mesh's usual calls.
+    /// The name of a group of calls that a test makes in a separate run of the mesh. `None` for the mesh's usual calls.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scenario: Option<String>,
     /// A NetworkPolicy that blocks the client's tunnels to the called pod, from this call until the mesh ends.
@@ -136,8 +136,8 @@ impl CallRequest {
 /// Parses `calls.jsonl`. An error names the line.
 ///
 /// A line with `repeat` stands for several calls, whose IDs get a number. If such lines follow each other and have the
-/// same ID, they take turns. For example, two lines with the ID `pool` and `"repeat": 3` become six calls: `pool-0`,
-/// `pool-2` and `pool-4` from the first line, and `pool-1`, `pool-3` and `pool-5` from the second.
+/// same ID and `repeat`, their calls alternate. For example, two lines with the ID `pool` and `"repeat": 3` become six
+/// calls: `pool-0`, `pool-2` and `pool-4` from the first line, and `pool-1`, `pool-3` and `pool-5` from the second.
 pub(crate) fn parse_calls(text: &str) -> Result<Vec<Call>> {
     let lines = text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty());
     let entries = lines.map(|(at, line)| serde_json::from_str(line).with_context(|| format!("line {}", at + 1)));

@@ -153,7 +153,7 @@ impl Mesh {
     }
 
     /// Creates the place for a process of the node itself: the node's network namespace, and a cgroup of no pod. The
-    /// node has an address only if a pod with `hostNetwork` has the same one.
+    /// lab takes the node's address from a pod with `hostNetwork`, so such a pod must have the address `ip`.
     fn create_kubelet(&self, ip: Ipv4Addr) -> Result<Pod> {
         let on_node = self.pods.iter().find(|pod| pod.ip == ip && pod.host_network);
         let on_node = on_node.with_context(|| format!("{ip} is not the address of the node"))?;

@@ -72,7 +72,7 @@ pub(crate) fn create_network(run: &Run, definition: &MeshDefinition) -> Result<(
     Ok((node, of_pods))
 }
 
-/// Blocks the tunnels from one pod to another, as a NetworkPolicy does that does not allow the port of HBONE.
+/// Blocks the tunnels from one pod to another, like a NetworkPolicy that forbids the port of HBONE.
 pub(crate) fn block_tunnels(node: &Netns, from: Ipv4Addr, to: IpAddr, action: BlockAction) -> Result<()> {
     let target = match action {
         BlockAction::Drop => "DROP",

@@ -81,7 +81,7 @@ pub(crate) struct PodPolicy {
     denied: BTreeMap<u16, BTreeSet<Ipv4Addr>>,
 }
 
-/// Starts the ztunnel process that serves an ambient pod, and returns when the process listens.
+/// Starts the ztunnel process that serves an ambient pod, and waits until the process is listening.
 ///
 /// The process runs in `cgroup`, the cgroup of ztunnel's own pod. Its sockets are in the ambient pod's network
 /// namespace.

@@ -65,7 +65,7 @@ spec:
         summary: >-
           {{ "{{" }} $labels.source_workload_namespace }}/{{ "{{" }} $labels.source_workload }} -> {{ "{{" }} $labels.destination_workload_namespace }}/{{ "{{" }} $labels.destination_workload }}: {{ "{{" }} $labels.reason }}
         description: >-
-          Connections between pods of the mesh use plaintext, and will fail once the destination is STRICT.
+          Connections to pods of the mesh use plaintext, and will fail once the destination is STRICT.
         runbook: >-
           docs/reasons.md#{{ "{{" }} $labels.reason }}
     - alert: MeshTracerFactsContradictEvidence

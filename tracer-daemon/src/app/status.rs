@@ -212,7 +212,8 @@ impl DaemonStatus {
 
     pub(super) fn set_watch_state(&self, watched: WatchedCollection, watch_state: WatchState) {
         let is_on_demand = matches!(watched.scope, WatchScope::Namespace(_) | WatchScope::Lookups);
-        // The status has one line for each kind. Requests on demand appear in this line only while they fail.
+        // The status has one line for each kind. This line shows the watch of a single namespace, or the look-ups of
+        // pods, only while they have a problem.
         self.with_state(|state| match watch_state.problem() {
             None if is_on_demand => state.watched.remove(&watched),
             _ => state.watched.insert(watched, watch_state),

@@ -31,7 +31,8 @@ pub struct RunArgs {
     #[command(flatten)]
     pub kube: KubeArgs,
     /// Watch these pods, with --kube. `node`: only the pods of this node; other pods are known only from
-    /// EndpointSlices. `on-demand`: also all pods in the namespaces that this node's connections use
+    /// EndpointSlices. `on-demand`: also all pods in the namespaces that this node's connections use. `all`: every
+    /// pod of the cluster
     #[arg(long, value_name = "PODS", default_value = "on-demand")]
     pub pods: WatchedPods,
     /// Write records as JSON lines to a file, or to stdout with - [default: no journal]

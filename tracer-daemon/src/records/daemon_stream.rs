@@ -337,7 +337,8 @@ async fn read_daemon(
         let next = if is_in_backlog {
             tokio::time::timeout(NODE_TIMEOUT, stream.next()).await.map_err(|_| describe_timeout())?
         } else {
-            // Waiting for new records is cheap and never ends, so it must not keep a slot.
+            // Slots limit the parallel requests. Free this slot after the backlog, because waiting for new records is
+            // cheap and may never end.
             drop(slot.take());
             stream.next().await
         };

@@ -19,6 +19,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tracer_api::{PublicCode, Record};
 use tracer_engine::impact::{DistinctConnection, Peer, SentBytes};
 use tracer_engine::mesh::facts::{ObjectKey, Pod};
+use tracer_engine::net::HBONE_PORT;
 use tracer_engine::record::{Attribution, FlowOutcome, FlowRecord, Reporter, Traffic};
 use tracer_engine::verdict::{Cause, Class, Reason, Security, Verdict};
 use tracer_engine::walk::outcome::Call;
@@ -333,7 +334,8 @@ fn evict_newest(clients: &mut [&mut InventoryClient], count: usize) {
     let rank = |stats: &ConnectionStats| (stats.last.saturating_sub(stats.first), Reverse(stats.first));
     let mut ranks: Vec<_> = clients.iter().flat_map(|client| client.connections.values().map(rank)).collect();
     let (lower, &mut limit, _) = ranks.select_nth_unstable(count - 1);
-    // Every connection below `limit` is evicted. Those at exactly `limit` make up the rest of `count`.
+    // Every connection with a rank below `limit` is evicted. Several connections may have exactly the rank `limit`.
+    // Only `at_limit` of them are evicted, so that the total is `count`.
     let mut at_limit = count - lower.iter().filter(|rank| **rank < limit).count();
     for client in clients {
         client.connections.retain(|_, stats| {
@@ -346,8 +348,11 @@ fn evict_newest(clients: &mut [&mut InventoryClient], count: usize) {
 
 /// Returns the `Call` that the engine simulated for a flow, or `None` if the inventory does not keep such flows.
 fn relevant_call(flow: &FlowRecord) -> Option<&Call> {
+    // The record of a denied call names the tunnel's port if the destination's node cannot infer the called port.
+    let has_unknown_port = flow.reporter == Reporter::Destination && flow.server.port == HBONE_PORT;
     // An unconfirmed client has not completed a handshake, so its address may be forged.
     let is_relevant = is_decided_by_istio(flow.verdict.reason)
+        && !has_unknown_port
         && flow.traffic != Traffic::ControlPlane
         && !flow.client_unconfirmed
         && flow.outcome != FlowOutcome::StillConnecting;

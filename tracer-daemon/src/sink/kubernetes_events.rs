@@ -21,8 +21,10 @@ const RESET_AFTER: Duration = Duration::from_mins(10);
 /// The shortest interval between two Events for the same rejection.
 const REPEAT_INTERVAL: Duration = Duration::from_mins(5);
 /// The rate limit for the Events of all pods together is a token bucket. `AT_ONCE` is its size, and `ONE_MORE` is the
-/// time in which it regains one token. If one pod has used nearly all tokens, another pod still gets one or two Events
-/// from an empty bucket.
+/// time in which it regains one token.
+///
+/// There is one exception, so that a noisy pod cannot silence the others. If the bucket is empty and one pod took most
+/// of the tokens, another pod still gets one or two Events.
 const AT_ONCE: usize = 25;
 const ONE_MORE: Duration = Duration::from_secs(10);
 /// The maximum number of counters. Each `RejectionKey` has its own counter. At this limit, the pod with the most
@@ -136,12 +138,13 @@ impl EventCorrelator {
         })
     }
 
-    /// Returns the key under which a record is counted. Only new rejections of an application's calls have a key.
+    /// Returns the key under which a record is counted. Only rejected calls of an application have a key.
     /// Returns `None` if the destination has no pod or Service for the Event, or if another node reports the rejection.
     fn rejection_key(&self, record: &FlowRecord) -> Option<RejectionKey> {
         let FlowRecord { client, server, verdict, traffic, revises, .. } = record;
         let reason = verdict.reason.filter(|_| verdict.class == Class::Rejected && *traffic == Traffic::App)?;
-        // If a revision has the same class and reason as the record before it, the rejection was already counted.
+        // A record can update an earlier record of the same flow. If it keeps the class and the reason, the rejection
+        // was already counted.
         if *revises == Some((verdict.class, verdict.reason)) || self.is_reported_by_other_node(record) {
             return None;
         }

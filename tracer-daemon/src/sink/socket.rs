@@ -1,7 +1,7 @@
 //! The daemon's unix socket. A reader sends one request as a line of JSON, and gets lines of JSON.
 //!
-//! Each reader receives records at its own pace. A slow reader misses records, and gets a notice with their number. A
-//! reader that stops reading is disconnected.
+//! Each reader receives records at its own pace. A slow reader misses records, and gets a notice that says how many.
+//! A reader that stops reading is disconnected.
 
 use super::inventory::SharedInventory;
 use super::inventory::file::InventoryLines;

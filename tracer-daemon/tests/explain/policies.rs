@@ -1,4 +1,4 @@
-//! What `explain` reports about policies, extensions and versions. The cluster is that of `odd_facts`.
+//! What `explain` reports about policies, extensions and versions. The tests use the cluster of `odd_facts.rs`.
 
 use crate::odd_facts::{answer, send_request};
 use crate::text_set;

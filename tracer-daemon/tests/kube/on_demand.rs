@@ -70,7 +70,8 @@ impl TestWatcher {
         self.demands.send(FactDemand::Needed { request, pod: ip(client) }).await.unwrap();
     }
 
-    /// Applies updates for five times the longest backoff. A request that is not paused starts within this time.
+    /// Keeps applying updates while five times the longest backoff passes. A request that is not paused starts within
+    /// this time.
     async fn outwait_backoff(&mut self) {
         let _timeout = tokio::time::timeout(timing().max_backoff * 5, self.wait_until("never", |_| false)).await;
     }
@@ -156,7 +157,7 @@ async fn finds_pods_by_the_node_whose_pod_cidr_has_the_address() {
     watcher.stop().await;
 }
 
-/// The shipped role has only the verbs `list` and `watch`. The Service in this test has no EndpointSlice.
+/// The RBAC role of mesh-tracer has only the verbs `list` and `watch`. The Service in this test has no EndpointSlice.
 #[tokio::test]
 async fn needs_neither_the_verb_get_nor_endpoint_slices() {
     let server = shared_server().await;

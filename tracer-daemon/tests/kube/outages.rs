@@ -153,7 +153,8 @@ async fn continues_after_a_connection_lost_within_an_object() {
     for after in [1, 100, 333, 1000] {
         proxy.set_fault(Fault::Cut { after });
         proxy.close_connections();
-        // The event of this pod must be longer than `after`, because the watch may get no other event.
+        // The proxy cuts the connection after `after` bytes. The watch may get no other event, so the event of this pod
+        // alone must be longer than that.
         let mut large = pod("trouble", &format!("cut-{after}"), "10.2.0.2");
         large["metadata"]["annotations"] = serde_json::json!({ "padding": "x".repeat(after) });
         server.etcd().put(&large).await.unwrap();

@@ -13,7 +13,7 @@ fn usual_calls() {
     check_run("ambient", &run);
     check_tunnelled_calls_at_destination(&run);
 
-    // 130 calls are open at the same time, and a tunnel carries at most 100.
+    // 130 calls are open at the same time, and a tunnel carries at most 100. So they need two tunnels.
     let many = run.calls.iter().filter(|tested| tested.call.id.starts_with("many-"));
     let legs = many.flat_map(|tested| &run.record_of(tested).expect("a record").legs);
     let tunnels: BTreeSet<&str> = legs.filter(|leg| leg.kind == "upstream").map(|leg| &*leg.client).collect();
@@ -58,8 +58,8 @@ fn source_cannot_distinguish_a_refusal_in_a_tunnel_from_a_close() {
 
 /// Checks the records of a daemon that sees only the destination of calls in tunnels.
 ///
-/// Such a record has neither the client's port nor the handshake of the call. So the function compares how often each
-/// client has each verdict.
+/// Such a record has neither the client's port nor the handshake of the call. So the function cannot match records to
+/// calls. Instead, it compares how often each client has each verdict.
 fn check_tunnelled_calls_at_destination(run: &MeshRun) {
     let mut expected: BTreeMap<String, usize> = BTreeMap::new();
     for tested in &run.calls {
@@ -67,7 +67,8 @@ fn check_tunnelled_calls_at_destination(run: &MeshRun) {
         let record = run.record_of(tested).expect("a record");
         // A pod can reach itself through a Service. Its node then sees the source too.
         let is_own_pod = result.receivers.iter().any(|pod| call.from == CallOrigin::Pod(pod.clone()));
-        // A denied call is visible only if its client opens a new tunnel, and sends no allowed call through the tunnel.
+        // A denied call is visible only if its client opens a new tunnel, and sends no allowed call through this
+        // tunnel.
         let is_visible =
             call.truth.reason == "ambient-hbone" || is_refused_in_tunnel(record) || call.id == "amb-denied-new-tunnel";
         if is_visible && !is_own_pod {

@@ -248,8 +248,8 @@ fn refuse_open_sockets() -> BpfRefusal {
 }
 
 impl TestedCall {
-    /// Returns whether the client runs in the network namespace of this pod. A client of the node itself shares its
-    /// namespace with a pod that has `hostNetwork`.
+    /// Returns whether the client runs in the network namespace of this pod. A client outside of all pods, such as the
+    /// kubelet, runs in the same namespace as a pod with `hostNetwork`.
     pub(crate) fn is_from(&self, pod: &PodNetns) -> bool {
         match &self.call.from {
             CallOrigin::Pod(name) => *name == pod.name,

@@ -1,5 +1,5 @@
-//! Calls through waypoints, which are real Envoys. A call passes up to three pods, so the test replays the tape for
-//! several ways to place these pods on nodes.
+//! Calls through waypoints, which are real Envoys. A call involves up to three pods: client, waypoint and destination.
+//! The test replays the tape several times, each time as a node that has other pods.
 
 use crate::assert_none_wrong;
 use crate::mesh_run::{MeshRun, PodNetns, replay_node};
@@ -9,10 +9,11 @@ use std::time::Duration;
 use tracer_api::Record;
 use tracer_lab::MeshOptions;
 
-/// The facts do not show whether a waypoint without a pod has ever had one. So the engine cannot tell whether ztunnel
-/// closed this call, or bypassed the waypoint and failed later.
+/// The ID of a call to a waypoint without a pod. The facts do not show whether this waypoint has ever had a pod. So two
+/// outcomes are possible: ztunnel closed the call, or ztunnel bypassed the waypoint and the call failed later.
 const WITHOUT_POD: &str = "idle";
-/// The source's node sees only that the waypoint got no answer for these calls.
+/// The IDs of the calls to ports on which no application listens. The source's node sees only that the waypoint got no
+/// answer.
 const NOT_LISTENING: [&str; 2] = ["http-off", "tcp-off"];
 
 const CLIENTS: [&str; 2] = ["client-0", "guest-0"];
@@ -83,8 +84,8 @@ fn replay(run: &MeshRun, pods: &[&[&str]]) -> Vec<Record> {
     records
 }
 
-/// Checks that each call has exactly one record, with the expected verdict. The calls in `hidden` fail where this node
-/// cannot see it, so for them the expected verdict only has to be among the candidates.
+/// Checks that each call has exactly one record, with the expected verdict. This node cannot see why the calls in
+/// `hidden` fail, so their expected verdict only has to be among the candidates.
 fn score(run: &MeshRun, perspective: &str, records: &[Record], hidden: &[&str]) -> Score {
     let mut score = Score::new("waypoint", perspective);
     for tested in &run.calls {

@@ -67,7 +67,7 @@ tests:
     - exp_labels: {severity: info, source_workload: web, source_workload_namespace: shop, destination_workload: es, destination_workload_namespace: search, reason: passthrough}
       exp_annotations:
         summary: "shop/web -> search/es: passthrough"
-        description: Connections between pods of the mesh use plaintext, and will fail once the destination is STRICT.
+        description: Connections to pods of the mesh use plaintext, and will fail once the destination is STRICT.
         runbook: "docs/reasons.md#passthrough"
   - alertname: MeshTracerFactsContradictEvidence
     eval_time: 20m

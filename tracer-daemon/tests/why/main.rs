@@ -542,14 +542,15 @@ fn asks_each_of_a_thousand_nodes_once_and_the_nodes_of_the_subject_first() {
     let observed = log.requests.iter().filter(|(_, request)| !request["observe"].is_null());
     let asked: Vec<&str> = observed.map(|(pod, _)| pod.as_str()).collect();
     assert_eq!((asked.len(), asked.iter().collect::<BTreeSet<_>>().len()), (1000, 1000));
-    // The last node by name runs a pod of the subject.
+    // This daemon's node is the last in alphabetical order. It must be asked early, because it runs a pod of `data/db`.
     assert!(asked[..500].contains(&"mesh-tracer-999"), "{asked:?}");
     let others = log.requests.len() - asked.len();
     assert!(others < 10, "{others} more requests, to find the fix");
     assert!(log.most_waiting <= 64, "{} parallel requests", log.most_waiting);
 }
 
-/// The simulated daemons end each stream after the backlog, so `observe` also waits for 1,000 new daemons.
+/// The simulated daemons end each stream after the backlog. `observe` treats this like a restart of all 1,000 daemons,
+/// and waits for their replacements.
 #[test]
 fn limits_the_requests_of_a_stream_that_follows_all_nodes() {
     let large = LargeFleet::start();

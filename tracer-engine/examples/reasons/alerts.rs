@@ -46,7 +46,7 @@ impl Alert {
             Alert::Unanswered => "connections between two workloads are refused or not answered",
             Alert::Dropped => "the kernel drops packets of connections between pods",
             Alert::Plaintext => {
-                "connections between pods of the mesh use plaintext, and will fail once the destination is STRICT"
+                "connections to pods of the mesh use plaintext, and will fail once the destination is STRICT"
             }
             Alert::Contradictions => {
                 "the evidence from the kernel fits no route of the configuration: the facts are stale, or mesh-tracer has a bug"

@@ -5,13 +5,13 @@
 
 use super::late_facts;
 use crate::evidence::{Evidence, EvidenceList, arrival_port};
-use crate::flow::{FirstBytes, FlowView, HBONE_PORT, LegSocket, SocketRole};
+use crate::flow::{FirstBytes, FlowView, LegSocket, SocketRole};
 use crate::mesh::authorization;
 use crate::mesh::facts::{Attribute, Enrolment, Pod, VirtualService};
 use crate::mesh::hosts::resolve_short_name;
 use crate::mesh::index::{AddressOwner, Index};
 use crate::mesh::xds::cluster::ClusterSni;
-use crate::net::{Endpoint, Ktime, Name};
+use crate::net::{Endpoint, HBONE_PORT, Ktime, Name};
 use crate::socket::{Payload, Socket};
 use crate::walk::outcome::{Call, CallSource, Circumstances, ClientBytes, MaybeKnown};
 use smallvec::SmallVec;
@@ -252,8 +252,8 @@ fn possible_destinations(index: &Index, arrived: ArrivedConnection<'_>) -> Small
             add_rerouted(index, virtual_service, ip, at, &mut destinations);
         }
     }
-    // ztunnel's decision depends on the ports that policies name, and not on Services. `UNDECLARED_PORT` stands for all
-    // other ports.
+    // The called port of an ambient pod is unknown. Whether ztunnel denies a call depends on the ports that policies
+    // name, and not on Services. So try each of these ports, and `UNDECLARED_PORT` in place of all others.
     if let (None, Some(pod)) = (port, index.pod_at(ip, at).filter(|pod| is_ambient(pod))) {
         for port in [UNDECLARED_PORT].into_iter().chain(ports_in_policies(index, pod)) {
             add_destination(&mut destinations, Endpoint::new(ip, port));
@@ -266,7 +266,7 @@ fn possible_destinations(index: &Index, arrived: ArrivedConnection<'_>) -> Small
 }
 
 /// Returns the ports that the AuthorizationPolicies and PeerAuthentications of an ambient pod name.
-fn ports_in_policies<'a>(index: &'a Index, pod: &'a Pod) -> impl Iterator<Item = u16> {
+pub(super) fn ports_in_policies<'a>(index: &'a Index, pod: &'a Pod) -> impl Iterator<Item = u16> {
     let policies = authorization::find_policies(index, index.mesh_config(None), &pod.key.namespace, &pod.labels);
     let rules = policies.flat_map(|policy| &policy.rules);
     let conditions = rules.flat_map(|rule| rule.to.iter().flatten().chain(&rule.when));

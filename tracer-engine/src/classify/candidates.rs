@@ -63,7 +63,8 @@ pub(super) struct DeviationHints {
     denied_by_message: bool,
     /// Whether the answer was 401.
     token_refused: bool,
-    /// Whether the client got no answer, or a proxy's 503. A waypoint gives these results if it cannot connect.
+    /// Whether the client got no answer, or a proxy's 503. A client sees one of the two if its waypoint cannot connect
+    /// to the destination.
     may_be_unreached: bool,
     app_mtls: bool,
     no_payload: bool,
@@ -78,7 +79,8 @@ pub(super) struct DeviationHints {
     destination_answered: bool,
     app_tls: AppTls,
     connect_failures: SmallVec<[Reason; 4]>,
-    /// Whether the source's ztunnel certainly opened no connection for this flow. It can only have used an open tunnel.
+    /// Whether the source's ztunnel certainly opened no connection for this flow. If the call went through a tunnel,
+    /// that tunnel was already open.
     used_open_tunnel: bool,
     /// Whether a RST answered the application's own SYN. If the pod's connections are redirected to its sidecar, such a
     /// RST means that the sidecar was not listening.
@@ -86,7 +88,7 @@ pub(super) struct DeviationHints {
     no_ready_endpoint: bool,
     /// Whether the source's proxy answered with its message `DNS resolution failure`.
     dns_failed: bool,
-    /// Whether the source's proxy answered 503 without a connection of its own, and the message was not seen.
+    /// Whether the source's proxy answered 503, and neither an upstream connection nor the body of the answer was seen.
     unread_proxy_error: bool,
     /// The cause of a failed connect. It is set for only two errors: the client had no free local port, or an ICMP
     /// error refused the connect.
@@ -236,14 +238,16 @@ impl DeviationHints {
         if self.invalid_request && (path.http_chain || path.reaches_envoy()) {
             deviations.push(Deviation::InvalidRequest);
         }
-        // A request has neither a known address nor a cluster of a Service only if the proxy forwards it by its Host.
+        // Under `ALLOW_ANY_DYNAMIC_DNS`, the proxy looks up the request's Host in DNS, and this can fail. The hop of
+        // such a request has neither a known address nor the cluster of a Service.
         let goes_by_host = |hop: &Hop| hop.to == HopTarget::Unknown && hop.cluster.is_none();
         let can_lack_address = |hop: &Hop| self.dns_failed || self.unread_proxy_error && goes_by_host(hop);
         if path.http_chain && path.hop.as_ref().is_some_and(can_lack_address) {
             deviations.push(Deviation::ConnectFailed(Reason::NoHealthyUpstream));
         }
-        // If a call in an open tunnel ends without an answer, the tunnel itself may have broken. But if ztunnel denies
-        // the call or a waypoint ends it, that decision explains the end, and the call would fail in any tunnel.
+        // If a call in an open tunnel ends without an answer, the tunnel itself may have broken. This possibility is
+        // left out if, according to the simulation, ztunnel denies the call or a waypoint ends it. Such a call fails
+        // even in a working tunnel.
         let is_rejected_in_tunnel =
             self.used_open_tunnel && (end == Some(ArrivalEnd::PolicyDenied) || path.ends_at_waypoint());
         if self.app_refused && path.captured {

@@ -44,7 +44,8 @@ pub(super) fn next_check(index: &Index, flow: &FlowView<'_>, now: Ktime, pods_of
     let remote = socket.remote.ip.to_canonical();
     let is_remote_expected = pods_of_all_nodes && may_be_reported(remote, index.address_owner(remote, as_of));
     if is_remote_expected && active.contains(&remote) {
-        // If facts are read on demand, no watch may cover the new pod. Only another request can find it.
+        // If facts are read on demand, the new pod may be in a namespace that is not watched. Only another request can
+        // find such a pod.
         index.need_pods_at(remote, now);
     }
     let is_expected = is_remote_expected || may_be_reported(socket.local.ip, index.socket_owner(socket, as_of));
@@ -52,7 +53,8 @@ pub(super) fn next_check(index: &Index, flow: &FlowView<'_>, now: Ktime, pods_of
 }
 
 /// Returns whether `ip` may be the address of a deleted pod that the index has never seen. This can happen only if
-/// facts are read on demand, because the API server lists no deleted pods.
+/// facts are read on demand: the pod may have been deleted before the daemon asked for it, and the API server lists no
+/// deleted pods.
 pub(super) fn may_be_unseen_pod(index: &Index, flow: &FlowView<'_>, ip: IpAddr, owner: AddressOwner<'_>) -> bool {
     let ip = ip.to_canonical();
     matches!(owner, AddressOwner::Unknown(UnknownReason::PodNotSeenYet) | AddressOwner::External)

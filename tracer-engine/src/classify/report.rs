@@ -1,6 +1,6 @@
 //! Turns a classified flow into its record.
 
-use super::calls::Calls;
+use super::calls::{Calls, ports_in_policies};
 use super::candidates::{CandidateOutcome, Candidates, NO_SOCKET, end_component};
 use super::{late_facts, tunnelled};
 use crate::evidence::{EvidenceList, arrival_port, has_non_http_answer};
@@ -49,7 +49,8 @@ pub struct Classification {
     pub(super) calls: Calls,
     /// The simulated outcomes behind the remaining candidates.
     pub(super) remaining: SmallVec<[CandidateReason; 2]>,
-    /// The only port on which the destination's ztunnel denies the client, if the call was denied.
+    /// The port of a call that the destination's ztunnel denied. It is set only if all remaining candidates are denials
+    /// on the same port.
     pub(super) denied_port: Option<u16>,
 }
 
@@ -318,20 +319,26 @@ pub(crate) fn chosen_service<'a>(outcomes: impl Iterator<Item = &'a Outcome>) ->
 /// to the application shows this port. If the proxy reuses an open connection, there is no such connect. The port can
 /// then be inferred only if all Services of the pod have the same single target port.
 ///
-/// ztunnel never reuses a connection to the application. For a call that ztunnel denied, the result is `denied_port`.
-/// The second value of the result is the reason for the inference.
+/// ztunnel never reuses a connection to the application, but it opens none for a call that it denies. So if a policy of
+/// an ambient pod names ports, the inferred port is `denied_port`.
+///
+/// Returns the port, and a text that explains the inference.
 fn inferred_port(index: &Index, flow: &FlowView<'_>, denied_port: Option<u16>) -> Option<(u16, &'static str)> {
     let server = flow.root.server.as_ref().filter(|server| server.role == SocketRole::Inbound)?;
     if flow.root.client.is_some() || arrival_port(flow).is_some() {
         return None;
     }
+    let mut why = "the proxy reused a connection, and Services declare no other port of this pod";
     if server.socket.owner.mark == ZTUNNEL_MARK {
-        return denied_port.map(|port| (port, "the policies deny this client on no other port"));
+        let pod = index.pod_at(server.socket.local.ip, server.started_at)?;
+        if flow.is_unused_tunnel || ports_in_policies(index, pod).next().is_some() {
+            return denied_port.map(|port| (port, "the policies deny this client on no other port"));
+        }
+        why = "Services declare no other port of this pod";
     }
     let ports = index.services_with_endpoint(server.socket.local.ip).filter(|(_, port, _)| !port.is_datagram());
     let mut target_ports = ports.map(|(_, _, target_port)| target_port);
     let first = target_ports.next()?;
-    let why = "the proxy reused a connection, and Services declare no other port of this pod";
     target_ports.all(|port| port == first).then_some((first, why))
 }
 

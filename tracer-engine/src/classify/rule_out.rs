@@ -76,7 +76,8 @@ fn by_upstream_connect(to: Endpoint, candidate: &CandidateOutcome<'_>) -> bool {
 /// address may belong to a Service for which kube-proxy chose this pod.
 fn by_arrival(ip: IpAddr, port: Option<u16>, candidate: &CandidateOutcome<'_>) -> bool {
     let path = &candidate.outcome.path;
-    // The connection arrived from the client's own address. A waypoint would have connected from its own address.
+    // The connection arrived from the address of the simulated client. This rules out a path through a waypoint,
+    // because such a connection would arrive from the waypoint's address.
     let Some(hop) = path.hop.as_ref().filter(|_| !path.by_waypoint) else { return true };
     let has_other_port = |to: &Endpoint| port.is_some_and(|port| to.port != port);
     match &hop.to {
@@ -181,8 +182,8 @@ fn by_response(from: Responder, head: HttpResponse, candidate: &CandidateOutcome
     }
 }
 
-/// Rules out candidates by the body of a waypoint's own response. A waypoint answers 503 both if it has no endpoint,
-/// and if its connection to an endpoint fails. Only the body distinguishes these cases.
+/// Rules out candidates by the body of a waypoint's own response. A waypoint answers 503 in two cases: it has no
+/// endpoint, or its connection to an endpoint fails. Only the body distinguishes these cases.
 fn by_waypoint_body(head: HttpResponse, candidate: &CandidateOutcome<'_>) -> bool {
     let has_no_endpoint = candidate.reason() == Reason::NoHealthyUpstream;
     match head.body {
@@ -293,7 +294,8 @@ fn by_local_leg(payload: Option<LocalPayload>, candidate: &CandidateOutcome<'_>)
 /// Rules out candidates by what ztunnel did with the connections in its tunnels. ztunnel connects to the application
 /// only if no policy denies the client.
 fn by_tunnelled_end(end: TunnelledEnd, candidate: &CandidateOutcome<'_>) -> bool {
-    // A waypoint has many clients. If it did not forward this call, ztunnel's connections were for another client.
+    // In these candidates, the waypoint does not forward the call. ztunnel's connections to the application do not
+    // contradict them, because these connections may be for another client of the waypoint.
     if candidate.outcome.path.ends_at_waypoint() || matches!(candidate.deviation, Deviation::RefusedByWaypoint(_)) {
         return false;
     }

@@ -52,8 +52,8 @@ pub(super) fn find_end(
     }
 }
 
-/// Returns the only port on which ztunnel denies the client, among the remaining candidates. ztunnel does not connect
-/// to the application for a denied call, so the destination's kernel does not show the called port.
+/// Returns the called port if all remaining candidates are denials by ztunnel on the same port. The destination's
+/// kernel does not show the port of a denied call, because ztunnel does not connect to the application.
 pub(super) fn find_denied_port(remaining: &Candidates<'_>) -> Option<u16> {
     let mut ports = remaining.iter().map(|candidate| {
         let hop = candidate.outcome.path.hop.as_ref().filter(|_| candidate.ends_with(ArrivalEnd::PolicyDenied))?;
@@ -67,14 +67,15 @@ pub(super) fn find_denied_port(remaining: &Candidates<'_>) -> Option<u16> {
     (first != UNDECLARED_PORT && ports.all(|port| port == Some(first))).then_some(first)
 }
 
-/// Returns the addresses from which the tunnel may reach the destination: that of `client`, or those of its waypoint.
+/// Returns the possible source addresses of the tunnel that arrives at the destination. This is `client`, unless the
+/// call passes a waypoint. In that case, the result has the addresses of the waypoint's pods.
 fn tunnel_clients(outcome: &Outcome, client: IpAddr) -> SmallVec<[IpAddr; 2]> {
     let Some(hop) = outcome.path.hop.as_ref().filter(|_| outcome.path.by_waypoint) else { return smallvec![client] };
     hop.via.iter().map(|waypoint| waypoint.ip).collect()
 }
 
-/// Returns whether a waypoint answered that its connection to an endpoint failed. A waypoint sends this same answer
-/// whether the application refused the connection, or a policy of the destination denied it.
+/// Returns whether a waypoint answered that its connection to an endpoint failed. The answer does not show why: the
+/// application may have refused the connection, or a policy of the destination may have denied it.
 pub(super) fn is_failure_behind_waypoint(evidence: &EvidenceList<'_>, outcomes: &[Arc<[Outcome]>]) -> bool {
     let is_connect_error = |piece: &Evidence<'_>| match piece {
         Evidence::Response { from: Responder::ProxyAfterZtunnel, head } => {

@@ -2,8 +2,8 @@
 //! lost.
 
 use super::{Evidence, EvidenceList, HopSecurity, LocalPayload, Responder};
-use crate::flow::{FirstBytes, FlowView, HBONE_PORT, Leg, LegSocket, Side, SocketRole, TunnelledEnd, ZTUNNEL_MARK};
-use crate::net::{Endpoint, Ktime};
+use crate::flow::{FirstBytes, FlowView, Leg, LegSocket, Side, SocketRole, TunnelledEnd, ZTUNNEL_MARK};
+use crate::net::{Endpoint, HBONE_PORT, Ktime};
 use crate::record::LegKind;
 use crate::socket::{FinSender, HttpResponse, Payload, Reset, ResponseBody};
 use std::net::IpAddr;
@@ -99,8 +99,9 @@ fn add_tunnelled_arrival<'a>(flow: &FlowView<'a>, evidence: &mut EvidenceList<'a
     }
 }
 
-/// Adds the evidence of a new tunnel that has not led to a connection to the application. The missing connection counts
-/// only if ztunnel has answered a TLS handshake. Without a handshake, the client may be a port scan.
+/// Adds the evidence of a new tunnel that has not led to a connection to the application. The missing connection is
+/// evidence of a denial only if ztunnel has answered a TLS handshake. Without a handshake, the client may be a port
+/// scanner.
 fn add_unused_tunnel<'a>(flow: &FlowView<'a>, evidence: &mut EvidenceList<'a>) {
     let Some(server) = &flow.root.server else { return };
     evidence.extend([Evidence::ArrivedAt { ip: server.socket.local.ip, port: None }, Evidence::Hbone]);
@@ -139,7 +140,8 @@ fn add_arrival<'a>(flow: &FlowView<'a>, is_complete: bool, evidence: &mut Eviden
     if let Some(server) = &hop.server {
         match server.role {
             SocketRole::Inbound => evidence.push(Evidence::InboundCaptured),
-            // A waypoint listens on the port of tunnels itself, so it needs no capture.
+            // A waypoint or a sidecar listens on the HBONE port itself. So this socket belongs to a proxy, although the
+            // connection was not redirected.
             SocketRole::Accepted if flow.is_captured() && server.socket.local.port == HBONE_PORT => {
                 evidence.push(Evidence::TunnelAccepted);
             }

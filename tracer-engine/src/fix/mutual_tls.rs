@@ -82,8 +82,10 @@ fn affected_ports<'a>(
     service.ports.iter().filter(|port| !port.is_datagram() && !has_port_settings(rule, port)).collect()
 }
 
-/// Returns two versions of the rule with the new TLS mode: one with its `subjectAltNames`, and one without them. The
-/// second version is needed if these names match only the certificates that the server uses in the old mode.
+/// Returns two versions of the rule with the new TLS mode: one with its `subjectAltNames`, and one without them.
+///
+/// In the new mode, the server may present another certificate, such as the sidecar's instead of the application's.
+/// The second version is needed if the names do not match this certificate.
 fn rules_with_mode(rule: &DestinationRule, port: &RegistryPort, mode: ClientTlsMode) -> [DestinationRule; 2] {
     let change = |keep_names: bool| {
         let mut rule = rule.clone();

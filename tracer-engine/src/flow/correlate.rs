@@ -11,7 +11,7 @@ use super::role::{self, SocketRole};
 use super::sharded_map::ShardedMap;
 use super::tunnels::AttemptEnd;
 use super::{FlowTable, RoutePredictor, SocketState};
-use crate::net::{CgroupId, Endpoint, Ktime, NetNs};
+use crate::net::{CgroupId, Endpoint, HBONE_PORT, Ktime, NetNs};
 use crate::socket::{Handshake, Payload, Socket};
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
@@ -249,7 +249,7 @@ impl FlowTable {
     pub(super) fn is_ztunnel_to_app(&self, socket: &Socket, at: Ktime, predictor: &mut impl RoutePredictor) -> bool {
         let netns = socket.owner.netns;
         let is_known = |netns| self.proxies.get(netns).is_some_and(|proxy| !proxy.ips.is_empty());
-        socket.remote.port != role::HBONE_PORT
+        socket.remote.port != HBONE_PORT
             && match self.pods.get(&socket.remote.ip) {
                 Some(of_pod) => *of_pod == netns,
                 None if is_known(&netns) => false,
@@ -260,8 +260,9 @@ impl FlowTable {
     /// Returns whether ztunnel opened this leg to the application for a client on another node. The connection came
     /// through a tunnel, so this leg is all that this node sees of the connection.
     ///
-    /// For a call through a waypoint, the leg has the waypoint's address instead of the client's. The client is
-    /// certainly on this node only if all tunnels into the waypoint come from pods of this node.
+    /// For a call through a waypoint, the leg has the waypoint's address instead of the client's. The client counts as
+    /// remote, with one exception: the waypoint is on this node, and all tunnels into the waypoint come from pods of
+    /// this node.
     pub(super) fn is_from_other_node(&self, leg: &Leg) -> bool {
         let is_on_this_node = |ip: &IpAddr| self.pods.contains_key(ip);
         leg.client.as_ref().is_some_and(|client| {
@@ -279,7 +280,7 @@ impl FlowTable {
     pub(super) fn is_unused_tunnel(&self, leg: &Leg) -> bool {
         let (None, Some(server)) = (&leg.client, &leg.server) else { return false };
         let Socket { local, remote, .. } = server.socket;
-        local.port == role::HBONE_PORT
+        local.port == HBONE_PORT
             && role::has_ztunnel_mark(&server.socket)
             && !server.adopted
             && !server.has_ended()
@@ -472,7 +473,7 @@ impl FlowTable {
 fn onward_role(accepted: &LegSocket) -> Option<SocketRole> {
     match accepted.role {
         SocketRole::Capture => Some(SocketRole::Proxy),
-        SocketRole::Inbound if accepted.socket.local.port != role::HBONE_PORT => Some(SocketRole::Local),
+        SocketRole::Inbound if accepted.socket.local.port != HBONE_PORT => Some(SocketRole::Local),
         _ => None,
     }
 }

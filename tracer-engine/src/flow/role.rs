@@ -50,8 +50,6 @@ pub struct ProxySettings {
 
 /// The mark of all sockets of ztunnel: listeners, accepted sockets and client sockets.
 pub const ZTUNNEL_MARK: u32 = 0x539;
-/// The port on which ztunnel, waypoints and sidecars accept HBONE tunnels. One tunnel carries many connections.
-pub const HBONE_PORT: u16 = 15008;
 /// The port of the DNS server in ztunnel, and in a sidecar's agent. DNS over TCP is redirected to it.
 const DNS_PROXY_PORT: u16 = 15053;
 /// The source addresses that istio-cni gives to a node's own connections to its ambient pods, such as the kubelet's

@@ -2,8 +2,7 @@
 //! connections. It shows only the tunnel itself, and the connections that ztunnel opens from the client's address to
 //! the application.
 
-use super::role::HBONE_PORT;
-use crate::net::{Endpoint, Ktime};
+use crate::net::{Endpoint, HBONE_PORT, Ktime};
 use crate::socket::{SocketChange, SocketEvent};
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
@@ -92,7 +91,7 @@ impl TunnelTable {
         }
     }
 
-    /// Returns whether `pod` has open tunnels, and `is_match` is true for the client of each.
+    /// Returns whether `pod` has open tunnels, and `is_match` is true for the client address of each tunnel.
     pub(super) fn has_only_clients(&self, pod: IpAddr, is_match: impl FnMut(&IpAddr) -> bool) -> bool {
         self.open.get(&pod).is_some_and(|clients| clients.keys().all(is_match))
     }
@@ -114,8 +113,8 @@ impl TunnelTable {
         }
     }
 
-    /// Returns whether a tunnel from `client` to `pod` is open, and ztunnel has not tried to connect to any port of the
-    /// pod for this client from `since` on.
+    /// Returns whether a tunnel from `client` to `pod` is open, and has been unused from `since` on. A tunnel is unused
+    /// if ztunnel has not tried to connect to any port of the pod for this client.
     pub(super) fn is_unused_since(&self, client: IpAddr, pod: IpAddr, since: Ktime) -> bool {
         self.find_open(client, pod).is_some_and(|tunnels| tunnels.last_attempt < since)
     }

@@ -91,7 +91,7 @@ pub enum AccessDoubt {
     WaitsForClient,
 }
 
-/// The kind of proxy that enforces policies. The same rule can match different calls in each kind.
+/// The kind of proxy that enforces policies. A rule can match a call in Envoy but not in ztunnel, or the reverse.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Enforcer {
     Envoy,
@@ -173,7 +173,7 @@ pub(crate) fn check_access<'a>(
     decide(Enforcer::Envoy, mesh, policies, request)
 }
 
-/// Applies the DENY policies first. If none matches and there are ALLOW policies, one of these must match.
+/// Applies the DENY policies first. If no DENY policy matches and ALLOW policies exist, one ALLOW policy must match.
 fn decide<'a>(
     enforcer: Enforcer,
     mesh: &'a MeshConfig,

@@ -37,8 +37,8 @@ impl EffectiveMtlsMode<'_> {
         modes.into_iter().map(|mode| Self { mode, ..self }).collect()
     }
 
-    /// Returns whether both modes can apply at the same time. For example, `possible_modes` turns one policy with an
-    /// unknown mode into STRICT, PERMISSIVE and DISABLE. These modes have the same `source`, and exclude each other.
+    /// Returns `false` if the two modes differ although they have the same `source`. This happens when `possible_modes`
+    /// makes several guesses for one unknown mode. Only one of these guesses can be true.
     pub(crate) fn is_consistent_with(self, other: EffectiveMtlsMode<'_>) -> bool {
         self.source != other.source || self.mode == other.mode
     }

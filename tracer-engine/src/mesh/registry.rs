@@ -36,7 +36,7 @@ pub struct RegistryService {
     pub waypoint: Option<Name>,
     /// `publishNotReadyAddresses` of a Service. Only `mesh::endpoint_controller` uses it.
     pub publish_not_ready: bool,
-    /// The Service has a `trafficDistribution`.
+    /// The Service has a `trafficDistribution`, or Istio's annotation with the same meaning.
     pub prefers_near_endpoints: bool,
     /// The host to which a Service of type ExternalName points.
     pub alias_of: Option<Name>,

@@ -4,13 +4,13 @@
 //! none of them tests the version of the proxy (`Proxy.VersionGreaterOrEqual`). For example, a proxy of version 1.30
 //! follows the rules of 1.31 as soon as istiod is upgraded to 1.31.
 //!
-//! A new setting, such as `ALLOW_ANY_DYNAMIC_DNS`, has no rule here. If a cluster has the setting, the simulation
-//! assumes that istiod knows it.
+//! This module has no rules for new settings, such as `ALLOW_ANY_DYNAMIC_DNS`. If a cluster has such a setting, the
+//! simulation assumes that istiod supports it.
 
 use super::facts::{ControlPlane, Enrolment, Pod};
 use crate::net::Name;
 
-/// The oldest and the newest minor release whose code decided the calls of our tests.
+/// The oldest and the newest minor release against which our tests check the simulation.
 pub(crate) const OLDEST_CHECKED: MinorRelease = MinorRelease(1, 30);
 pub(crate) const NEWEST_CHECKED: MinorRelease = MinorRelease(1, 32);
 
@@ -43,15 +43,16 @@ impl IstioRelease {
         MinorRelease(self.0[0], self.0[1])
     }
 
-    /// Returns whether this release has a fix that Istio published in several minor releases. `first` lists the first
-    /// version with the fix in each of them, the oldest first. All later minor releases have the fix too.
+    /// Returns whether this release has a fix that Istio published in several minor releases. For each of these minor
+    /// releases, `first` lists the first version with the fix, in ascending order. All later minor releases have the
+    /// fix too.
     fn has_fix(self, first: &[[u32; 3]]) -> bool {
         let is_in_own_minor = |version: &[u32; 3]| Self(*version).minor() == self.minor() && self.0 >= *version;
         first.iter().any(is_in_own_minor) || first.last().is_some_and(|newest| self.0 >= *newest)
     }
 
-    /// Returns whether an empty `workloadSelector` of a ServiceEntry selects all workloads of the namespace. After the
-    /// fix, it selects none (`serviceentry/conversion.go services`).
+    /// Returns whether an empty `workloadSelector` of a ServiceEntry selects all workloads of the namespace. In newer
+    /// releases, it selects none (`serviceentry/conversion.go services`).
     pub(crate) fn selects_all_if_empty(self) -> bool {
         !self.has_fix(&[[1, 30, 5], [1, 31, 1]])
     }
@@ -68,8 +69,8 @@ impl IstioRelease {
         self >= Self([1, 31, 0])
     }
 
-    /// Returns whether a detected port adds its TCP filter chains to a listener that already detects the protocol.
-    /// Older releases ignore such a port (`buildSidecarOutboundListener`).
+    /// Returns whether a port with protocol detection adds its TCP filter chains to a listener that already detects the
+    /// protocol. Older releases ignore such a port (`buildSidecarOutboundListener`).
     pub(crate) fn merges_detected_ports(self) -> bool {
         self >= Self([1, 32, 0])
     }
@@ -84,10 +85,12 @@ impl IstioRelease {
 /// `Sidecar` of `pod`.
 ///
 /// Exclusions exist since Istio 1.31 (`convertIstioListenerToWrapper`). Older releases accept an entry such as `~/*`
-/// and ignore it. They refuse an entry with a namespace, such as `~shop/*`, so such an entry proves a newer istiod.
+/// and ignore it. They refuse an entry with a namespace, such as `~shop/*`. So if such an entry exists, istiod is at
+/// least 1.31.
 pub(crate) fn excludes_egress_hosts(istiod: &ControlPlane, pod: &Pod, entries: &[Name]) -> bool {
     let exclusions = || entries.iter().filter_map(|entry| entry.strip_prefix('~'));
-    // An old sidecar does not prove an old istiod. With an old istiod, only `~/*` is of any use: it imports nothing.
+    // If istiod's version is unknown, istiod may be newer than the sidecar. Before 1.31, the only useful entry with a
+    // `~` was `~/*`, which imports nothing. So any other entry with a `~` suggests a newer istiod.
     let suggests_newer_istiod = || istiod.version.is_none() && exclusions().any(|rest| rest != "/*");
     IstioRelease::of(istiod, [pod]) >= IstioRelease([1, 31, 0])
         || exclusions().any(|rest| !rest.starts_with('/'))

@@ -46,8 +46,8 @@ pub(crate) fn find_policies<'a>(
 /// Checks the tokens of a request. A request without a token is accepted. A request with tokens is accepted if at least
 /// one rule accepts a token.
 ///
-/// If any rule has `presence: REQUIRED`, every rule counts: a required token must be present, and each token that is
-/// present must be valid (`convertToEnvoyJwtConfig`).
+/// The check is stricter if any rule has `presence: REQUIRED`: each required token must be present, and each token that
+/// is present must be valid (`convertToEnvoyJwtConfig`).
 pub(crate) fn check_tokens<'a>(
     policies: impl Iterator<Item = &'a RequestAuthentication>,
     request: &'a RequestHead,

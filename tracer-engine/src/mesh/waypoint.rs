@@ -2,8 +2,8 @@
 //! (`serviceregistry/ambient/waypoints.go`), and the routes and policies that the waypoint applies
 //! (`networking/core/listener_waypoint.go`).
 //!
-//! A waypoint is defined by a `Gateway`, a kind that mesh-tracer does not read. The waypoint's pods and its Service
-//! take the place of the `Gateway` here, because istiod creates them from it.
+//! A waypoint is defined by a `Gateway`, a kind that mesh-tracer does not read. istiod creates the waypoint's pods and
+//! its Service from the `Gateway`, so this module uses these objects instead.
 
 use super::facts::{L4Match, L4Route, Labels, ObjectKey, Pod, PolicyTarget, RouteDestination};
 use super::gateway_api::{HostRoutes, service_host};
@@ -16,7 +16,7 @@ use crate::net::Name;
 use smallvec::SmallVec;
 use std::sync::Arc;
 
-/// The kind of address that a client connects to. A waypoint serves one kind, both or neither.
+/// The kind of address that a client connects to. A waypoint can serve one of the two kinds, both or neither.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum TrafficType {
     Workload,
@@ -36,6 +36,9 @@ pub(crate) struct Waypoint<'a> {
 pub(crate) enum WaypointState<'a> {
     /// The ready pods, at least one. ztunnel chooses one of them.
     Ready(SmallVec<[&'a Arc<Pod>; 2]>),
+    /// The waypoint's Service has a ready endpoint, but its pod is not among the facts. This is normal for a waypoint on
+    /// another node if the daemon runs with `--pods node`.
+    PodUnknown,
     /// The waypoint exists, but has no ready pod.
     NotReady,
     /// The waypoint has neither a pod nor a Service. istiod ignores a label that names no waypoint
@@ -81,9 +84,13 @@ fn requested_by_service(index: &Index, service: &RegistryService) -> Option<Obje
         Some((namespace, name)) => ObjectKey { namespace: namespace.into(), name: name.into() },
         None => ObjectKey { namespace: namespace.clone(), name: waypoint.clone() },
     });
+    let key = own.or_else(|| requested_by_namespace(index, namespace)).filter(|key| &*key.name != "none")?;
     // A waypoint's own Service has the waypoint's name. The label of the namespace does not apply to this Service.
-    own.or_else(|| requested_by_namespace(index, namespace))
-        .filter(|key| &*key.name != "none" && (*key != service.key || service.selector.get(GATEWAY_NAME).is_none()))
+    let is_waypoint_itself = key == service.key && service.selector.get(GATEWAY_NAME).is_some();
+    // A ServiceEntry cannot use a waypoint in a namespace from which `serviceEntryVisibility` hides the ServiceEntry.
+    let visibility = index.mesh_config(None).service_entry_visibility.as_ref();
+    let is_visible = visibility.is_none_or(|visibility| visibility.shows(index, service, &key.namespace));
+    (is_visible && !is_waypoint_itself).then_some(key)
 }
 
 fn requested_by_namespace(index: &Index, namespace: &Name) -> Option<ObjectKey> {
@@ -96,7 +103,7 @@ fn requested_by_labels(labels: &Labels, namespace: &Name) -> Option<ObjectKey> {
     Some(ObjectKey { namespace: labels.get(USE_WAYPOINT_NAMESPACE).unwrap_or(namespace).clone(), name })
 }
 
-/// Returns the waypoint `key`, unless it is known not to serve this kind of traffic.
+/// Returns the waypoint `key`. Returns `None` if its pods show that it does not serve this kind of traffic.
 fn find_waypoint(index: &Index, key: ObjectKey, traffic: TrafficType) -> Option<Waypoint<'_>> {
     let pods: SmallVec<[_; 2]> = index.pods_in(&key.namespace).filter(|pod| is_pod_of(pod, &key)).collect();
     let is_ready = |pod: &&Arc<Pod>| pod.ready && !pod.gone && !pod.ips.is_empty();
@@ -105,13 +112,16 @@ fn find_waypoint(index: &Index, key: ObjectKey, traffic: TrafficType) -> Option<
     if ready.first().or(pods.first()).is_some_and(|pod| !serves(pod, traffic)) {
         return None;
     }
-    let has_service = || {
-        let services = index.services_named(&service_host(&key));
-        services.iter().any(|service| service.selector.get(GATEWAY_NAME) == Some(&key.name))
-    };
-    let state = if !ready.is_empty() {
-        WaypointState::Ready(ready)
-    } else if !pods.is_empty() || has_service() {
+    if !ready.is_empty() {
+        return Some(Waypoint { key, state: WaypointState::Ready(ready) });
+    }
+    let services = index.services_named(&service_host(&key));
+    let service = services.iter().find(|service| service.selector.get(GATEWAY_NAME) == Some(&key.name));
+    let slices = service.into_iter().flat_map(|service| index.endpoint_slices(&service.key));
+    let mut ready_endpoints = slices.flat_map(|slice| &slice.endpoints).filter(|endpoint| endpoint.ready);
+    let state = if ready_endpoints.any(|endpoint| pods.iter().all(|pod| !pod.ips.contains(&endpoint.address))) {
+        WaypointState::PodUnknown
+    } else if !pods.is_empty() || service.is_some() {
         WaypointState::NotReady
     } else {
         WaypointState::Missing
@@ -135,13 +145,13 @@ fn serves(pod: &Pod, traffic: TrafficType) -> bool {
 }
 
 impl<'w, 'a> WaypointScope<'w, 'a> {
-    /// Creates the scope of the waypoint `key`, to which `proxy.proxy` belongs. `Sidecar` objects do not apply to a
-    /// waypoint (`DefaultSidecarScopeForGateway`).
+    /// Creates the scope of the waypoint `key`. `proxy` is the scope of one of its pods. `Sidecar` objects do not apply
+    /// to a waypoint (`DefaultSidecarScopeForGateway`).
     pub(crate) fn new(key: &'w ObjectKey, proxy: ProxyScope<'a>) -> Self {
         Self { key, proxy: ProxyScope { sidecar: None, ..proxy } }
     }
 
-    /// Returns whether this is the waypoint of the Service.
+    /// Returns whether calls to the Service's address go through this waypoint.
     pub(crate) fn serves_service(&self, service: &RegistryService) -> bool {
         serves(self.proxy.proxy, TrafficType::Service)
             && requested_by_service(self.proxy.index, service).as_ref() == Some(self.key)
@@ -150,10 +160,12 @@ impl<'w, 'a> WaypointScope<'w, 'a> {
     /// Returns whether the waypoint waits for the client's first bytes on a TCP port with this number
     /// (`buildWaypointInternal`).
     ///
-    /// All Services of a waypoint share one listener. The listener inspects the first bytes by port number, whichever
-    /// Service was called. For example, if one Service names port 9000 `http`, the waypoint also waits on the port
-    /// `tcp` 9000 of another Service. If the waypoint serves any pod, it waits on all ports.
-    pub(crate) fn inspects_tcp_port(&self, number: u16) -> bool {
+    /// All Services of a waypoint share one listener. Only the port number decides whether this listener waits, and the
+    /// called Service does not matter. For example, suppose that one Service has HTTP on port 9000, and another Service
+    /// has TCP on port 9000. The waypoint then waits on calls to both Services. If the waypoint serves the address of
+    /// any pod, it waits on all ports. Only two namespaces are searched for such a pod: the waypoint's and
+    /// the namespace of the Service `called`.
+    pub(crate) fn inspects_tcp_port(&self, called: &RegistryService, number: u16) -> bool {
         let index = self.proxy.index;
         let needs_bytes = |port: &RegistryPort| {
             port.protocol == Protocol::Tls
@@ -162,8 +174,10 @@ impl<'w, 'a> WaypointScope<'w, 'a> {
         let on_port = index.services_on_port(number);
         let mut services = on_port.into_iter().flat_map(|on_port| on_port.by_namespace.values().flatten());
         let is_served = |pod: &Arc<Pod>| !pod.gone && requested_by_pod(index, pod).as_ref() == Some(self.key);
+        let namespaces = [&self.key.namespace, &called.key.namespace];
+        let serves_pod = || namespaces.iter().any(|namespace| index.pods_in(namespace).any(is_served));
         services.any(|service| service.port(number).is_some_and(needs_bytes) && self.serves_service(service))
-            || serves(self.proxy.proxy, TrafficType::Workload) && index.pods_in(&self.key.namespace).any(is_served)
+            || serves(self.proxy.proxy, TrafficType::Workload) && serves_pod()
     }
 
     /// Returns the namespaces whose policies can apply to a call (`ListAuthorizationPolicies`). `service` is the called
@@ -203,8 +217,9 @@ impl<'w, 'a> WaypointScope<'w, 'a> {
         })
     }
 
-    /// Returns the objects with routes for a Service, in order (`getVirtualServiceForWaypoint`). Only the namespaces of
-    /// the waypoint and of the Service count. So routes in the client's namespace have no effect.
+    /// Returns the objects with routes for a Service, in the order in which the waypoint tries them
+    /// (`getVirtualServiceForWaypoint`). Only objects in the namespace of the waypoint or of the Service count. The
+    /// client's namespace does not matter.
     fn find_routes(&self, service: &RegistryService) -> Vec<&'a HostRoutes> {
         let mut found = routes::find_matching_routes(&self.proxy, EgressScope { listener: None }, &service.hostname);
         found.retain(|routes| [&self.key.namespace, &service.key.namespace].contains(&&routes.key.namespace));
@@ -214,8 +229,8 @@ impl<'w, 'a> WaypointScope<'w, 'a> {
     /// Returns the routes that a request to a Service may take, each with its object. The result is empty if the
     /// Service has only the default route, which leads to its own endpoints.
     ///
-    /// A sidecar uses the routes of one object. A waypoint tries those of all objects, one object after the other
-    /// (`buildWaypointInboundHTTPRouteConfig`).
+    /// A sidecar uses the routes of only one object. A waypoint tries the routes of all objects, one object after the
+    /// other (`buildWaypointInboundHTTPRouteConfig`).
     pub(crate) fn find_http_routes(
         &self,
         service: &RegistryService,
@@ -241,8 +256,8 @@ impl<'w, 'a> WaypointScope<'w, 'a> {
 
     /// Returns the route of a TCP connection to a Service, if there is one (`getWaypointTCPRoutes`).
     ///
-    /// The waypoint does not compare the client's server name. A `tls` route takes all connections if the Service's
-    /// host is the route's only server name. Conditions on the source never match.
+    /// The waypoint ignores the SNI that the client sends. A `tls` route matches every connection if its `sniHosts` has
+    /// only the Service's host. Conditions on the source never match.
     pub(crate) fn find_tcp_route(
         &self,
         service: &RegistryService,

@@ -4,7 +4,7 @@
 use super::context::{CallContext, ChosenCluster, SourceCapture, SourcePath, Trace};
 use super::destination::ArrivalDecision;
 use super::first_bytes::sni_of;
-use super::hop::{HBONE_PORT, HopEndpoint};
+use super::hop::HopEndpoint;
 use super::outcome::{ArrivalEnd, CallSource, Caveat, ClientBytes, Component, DestinationArrival, MaybeKnown};
 use crate::mesh::authorization::{self, AccessDecision, AccessDoubt, AccessRequest, Denial, HttpAccess, Peer};
 use crate::mesh::facts::{AuthorizationPolicy, Enrolment, MeshConfig, MtlsMode, ObjectKey, Pod};
@@ -13,7 +13,7 @@ use crate::mesh::protocol::ListenerProtocol;
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::request_authentication::{self, TokenCheck};
 use crate::mesh::xds::client_tls::HopEncryption;
-use crate::net::{Endpoint, Name};
+use crate::net::{Endpoint, HBONE_PORT, Name};
 use std::fmt;
 use std::net::IpAddr;
 
@@ -52,12 +52,13 @@ pub(super) fn check<'a, T: Trace>(
     let scope = ProxyScope::new(context.index, pod, context.as_of);
     let mesh = scope.mesh;
     let policies: Vec<_> = authorization::find_policies(context.index, mesh, &pod.key.namespace, &pod.labels).collect();
-    // A gateway's observed connection to port 15008 is a whole tunnel, so the port of the call is unknown.
+    // ztunnel's policies need the port of the call. That port is unknown if a gateway was seen to connect to port
+    // 15008, because such a connection is a tunnel that can carry calls to any port.
     if arrival.arrival.by_ztunnel && endpoint.address.port != HBONE_PORT {
         return check_at_ztunnel(context, endpoint, mesh, &policies);
     }
     // In the remaining cases, policies are evaluated only for a sidecar, and only if the request is known. The request
-    // of an observed flow is unknown. Each policy becomes a caveat instead.
+    // of an observed flow is unknown. If the policies are not evaluated, each of them becomes a caveat.
     if context.call.request.is_none() || !has_sidecar {
         let doubts = policies.iter().map(|policy| (&policy.key, AccessDoubt::NotEvaluated)).collect();
         return AccessCheck { doubts, ..AccessCheck::default() };

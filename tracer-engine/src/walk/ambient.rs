@@ -44,6 +44,8 @@ pub(super) fn simulate_source<T: Trace>(context: &CallContext<'_>, mut trace: T,
     // pod's address does not pass the waypoint of the pod's Service.
     let waypoint = match service {
         Some(service) => find_service_waypoint(context.index, service),
+        // A ztunnel that does not know the pod yet does not know the pod's waypoint either.
+        None if context.call.circumstances.outdated_ztunnel => None,
         None => context.destination_pod().and_then(|pod| find_pod_waypoint(context.index, pod)),
     };
     let upstream = find_upstream(context, service);
@@ -92,7 +94,8 @@ fn find_upstream<'a>(context: &CallContext<'a>, service: Option<&'a Arc<Registry
 }
 
 /// Returns the Service that has the destination address, or else a ServiceEntry that has it. Among ServiceEntries, one
-/// in the client's namespace is preferred. ztunnel ignores those that `serviceEntryVisibility` hides from the client.
+/// in the client's namespace is preferred. ztunnel ignores a ServiceEntry that `serviceEntryVisibility` hides from the
+/// client.
 fn find_service<'a>(context: &CallContext<'a>) -> Option<&'a Arc<RegistryService>> {
     if let AddressOwner::Service(service) = context.destination {
         return Some(service);
@@ -106,8 +109,7 @@ fn find_service<'a>(context: &CallContext<'a>) -> Option<&'a Arc<RegistryService
     entries.filter(|service| service.registry == ServiceRegistry::ServiceEntry).min_by_key(is_elsewhere)
 }
 
-/// Connects to the endpoints. ztunnel uses HBONE if the endpoint accepts HBONE. It connects to all other
-/// endpoints in plaintext.
+/// Connects to the endpoints. ztunnel uses HBONE for each endpoint that accepts it, and plaintext for all others.
 fn connect<'a, T: Trace>(
     context: &CallContext<'a>,
     mut path: SourcePath<'a, T>,

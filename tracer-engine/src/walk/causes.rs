@@ -26,8 +26,8 @@ pub(super) fn find_causes<'a>(
             let mut causes = find_tls_causes(decisions, endpoint);
             causes.extend(find_source_causes(context, decisions, reason));
             let ambient = find_ambient_cause(decisions, endpoint);
-            // Pods in ambient mode never have the label `security.istio.io/tlsMode`. So for such a pod, a missing label
-            // is only a consequence of ambient mode, and no cause of its own.
+            // Pods in ambient mode never have the label `security.istio.io/tlsMode`. For such a pod, the missing label
+            // is only a consequence of ambient mode, so it is not listed as a separate cause.
             if ambient == Some(Cause::SidecarToAmbient) {
                 causes.retain(|cause| !matches!(cause, Cause::MixedHeadlessEndpoints | Cause::EndpointWithoutLabel));
             }

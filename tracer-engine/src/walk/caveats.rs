@@ -24,12 +24,15 @@ pub(super) fn add_caveats<'a, T: Trace>(
         let revision = context.index.missing_revision(pod);
         let missing_revision = revision.map(|revision| Caveat::missing_revision(&pod.key, revision));
         path.caveats.extend(missing_revision.filter(|caveat| !path.caveats.contains(caveat)));
-        if let Enrolment::Sidecar(proxy) = &*pod.enrolment {
-            let istiod = context.index.control_plane(proxy.revision.as_deref().unwrap_or("default"));
-            let unchecked = istiod.version.iter().chain(&proxy.version).find(|version| !release::is_checked(version));
-            let caveat = unchecked.cloned().map(Caveat::UncheckedVersion);
-            path.caveats.extend(caveat.filter(|caveat| !path.caveats.iter().any(|known| caveat.repeats(known))));
-        }
+        let (revision, sidecar_version) = match &*pod.enrolment {
+            Enrolment::Sidecar(proxy) => (proxy.revision.as_deref(), proxy.version.as_ref()),
+            Enrolment::Ambient(_) => (None, None),
+            _ => continue,
+        };
+        let istiod = context.index.control_plane(revision.unwrap_or("default"));
+        let unchecked = istiod.version.iter().chain(sidecar_version).find(|version| !release::is_checked(version));
+        let caveat = unchecked.cloned().map(Caveat::UncheckedVersion);
+        path.caveats.extend(caveat.filter(|caveat| !path.caveats.iter().any(|known| caveat.repeats(known))));
     }
 }
 

@@ -123,7 +123,7 @@ impl<'a> CallContext<'a> {
         self.index.pod_at(ip, self.as_of)
     }
 
-    /// Returns the owner of an address. The owner of the called address is already known.
+    /// Returns the owner of an address. For the called address, returns `destination` without another look-up.
     pub(super) fn owner_of(&self, ip: IpAddr) -> AddressOwner<'a> {
         if ip == self.to.ip { self.destination } else { self.index.address_owner(ip, self.as_of) }
     }

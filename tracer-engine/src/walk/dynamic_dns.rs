@@ -77,8 +77,9 @@ impl<'a, T: Trace> ForwardedRequest<'_, 'a, T> {
     /// Adds the outcomes for a Host whose address is unknown.
     ///
     /// If the client called an address outside the cluster, the client probably got that address from DNS for the same
-    /// Host. So the simulation assumes that the proxy gets such an address too. If the client called an address in the
-    /// cluster, the Host may also lead back to that address, or may not exist.
+    /// Host. So the simulation assumes that the proxy also gets an address outside the cluster. If the client called an
+    /// address in the cluster, there are two more possibilities: the Host resolves to the called address, or the Host
+    /// does not exist.
     fn connect_to_unknown(&self, host: &str, out: &mut Outcomes) {
         let mut path = self.path.clone();
         path.caveats.push(Caveat::Missing(format!(
@@ -124,8 +125,8 @@ fn resolve(scope: &ProxyScope<'_>, host: &str) -> DnsAnswer {
     answers.find(exists).unwrap_or_else(|| look_up(scope, host, MAX_ALIASES))
 }
 
-/// Returns the answer of the cluster's DNS for a full name. That DNS knows every Service, even one that `exportTo` or a
-/// `Sidecar` hides from the client.
+/// Returns the answer of the cluster's DNS for a fully qualified name. DNS has every Service, even one that `exportTo`
+/// or a `Sidecar` hides from the client.
 fn look_up(scope: &ProxyScope<'_>, name: &str, aliases_left: usize) -> DnsAnswer {
     if !name.ends_with(CLUSTER_SUFFIX) {
         return DnsAnswer::Unknown;
@@ -143,8 +144,9 @@ fn look_up(scope: &ProxyScope<'_>, name: &str, aliases_left: usize) -> DnsAnswer
     let Some((pod, service)) = name.split_once('.').and_then(|(pod, rest)| Some((pod, find(rest)?))) else {
         return DnsAnswer::Addresses(Vec::new());
     };
-    // A name such as `db-0.db` begins with the `hostname` of a pod. The facts lack this field. In a StatefulSet, it
-    // equals the name of the pod. If no pod has that name, another pod may still have that `hostname`.
+    // A name such as `db-0.db` begins with the `hostname` of a pod. The facts lack this field, so the pod's name is
+    // used instead. In a StatefulSet, the two are equal. If no pod has that name, the answer is unknown, because a pod
+    // with another name may have that `hostname`.
     let addresses = find_addresses(scope, service, Some(pod));
     if addresses.is_empty() { DnsAnswer::Unknown } else { DnsAnswer::Addresses(addresses) }
 }

@@ -5,14 +5,14 @@
 use super::ambient::is_ambient;
 use super::context::{CallContext, ChosenCluster, SourceCapture, SourcePath, Trace};
 use super::first_bytes::possible_payload_kinds;
-use super::hop::{self, HBONE_PORT, HopEndpoint, VisibleTarget};
+use super::hop::{self, HopEndpoint, VisibleTarget};
 use super::outcome::{ClientBytes, Component, MaybeKnown, Outcomes};
 use crate::mesh::facts::{ObjectKey, Pod};
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::registry::{RegistryPort, RegistryService};
 use crate::mesh::xds::client_tls::HopEncryption;
 use crate::mesh::xds::cluster::{ClusterSni, OutboundCluster};
-use crate::net::Name;
+use crate::net::{HBONE_PORT, Name};
 use crate::verdict::{Cause, Reason};
 use std::sync::Arc;
 

@@ -14,13 +14,10 @@ use crate::mesh::peer_authentication::{EffectiveMtlsMode, mode_name};
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::xds::client_tls::{ClientTlsChoice, HopEncryption};
 use crate::mesh::xds::cluster::OutboundCluster;
-use crate::net::Endpoint;
+use crate::net::{Endpoint, HBONE_PORT};
 use crate::verdict::{Cause, Causes, Reason, Security};
 use smallvec::{SmallVec, smallvec};
 use std::sync::Arc;
-
-/// The port on which ztunnel, waypoints and sidecars accept HBONE.
-pub(super) const HBONE_PORT: u16 = 15008;
 
 /// An endpoint that the hop may reach.
 #[derive(Clone)]
@@ -282,12 +279,13 @@ fn evaluate_endpoint<'a, T: Trace>(
         ArrivalEnd::PolicyDenied => Reason::AmbientPolicyDenied,
         ArrivalEnd::AccessDenied => Reason::AuthorizationDenied,
         ArrivalEnd::TokenRefused => Reason::TokenRefused,
-        // Only the module `waypoint` creates this end, and it sets the reason itself.
+        // This arm is never reached: only the module `waypoint` creates `NotForwarded`, and sets the reason itself.
         ArrivalEnd::NotForwarded => Reason::NoHealthyUpstream,
     };
     let causes = match (reason, payload) {
         (Reason::NotHttpOnHttpPort, PayloadKind::InvalidHttp) => Causes::from_slice(&[Cause::InvalidRequest]),
-        // The causes explain why a call is plaintext. They do not apply if the policy denies the client in any case.
+        // The causes explain why a call is plaintext. They do not apply if the policy would also deny the call with
+        // mutual TLS.
         _ if access.refusal.is_some() && !access.lacks_only_identity => Causes::new(),
         _ => causes::find_causes(context, &path.decisions, endpoint, &decision, reason),
     };
@@ -503,7 +501,7 @@ impl<'a> HopEndpoint<'a> {
         }
     }
 
-    /// Creates an endpoint that ztunnel may choose for a Service.
+    /// Creates an endpoint that ztunnel or a waypoint may choose for a Service.
     pub(super) fn of_service(context: &CallContext<'a>, endpoint: &ServiceEndpoint<'a>) -> Self {
         let pod = endpoint.pod.or_else(|| context.pod_at(endpoint.ip));
         Self::new(Endpoint { ip: endpoint.ip, port: endpoint.port }, pod, None, true)
@@ -532,7 +530,7 @@ impl<'a> HopEndpoint<'a> {
         Self { has_external_proxy, ..Self::new(address, pod, Some(choice), accepts) }
     }
 
-    /// Switches to a tunnel to the endpoint's pod.
+    /// Returns the same endpoint, reached through an HBONE tunnel to its pod.
     pub(super) fn over_hbone(self) -> Self {
         Self { encryption: HopEncryption::Hbone, via: hbone_address(self.address), ..self }
     }

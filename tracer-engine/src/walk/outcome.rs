@@ -21,16 +21,15 @@ pub struct Call {
     pub sends: ClientBytes,
     /// The user ID of the client's socket. `None`: any user except the proxy's.
     ///
-    /// If the client is a gateway, the number is ignored, and the field only marks where `sends` comes from. With
-    /// `Some`, `sends` was observed on the socket of the gateway's proxy, after the proxy added any encryption. With
-    /// `None`, `sends` is the request before the proxy encrypts it.
+    /// If the client is a gateway, the number itself is ignored. `Some` means that the field `sends` has the bytes as
+    /// they left the gateway, after any encryption. `None` means that the field has the request before encryption.
     pub uid: Option<u32>,
     /// The head of the request, for a call that was not observed, such as a question to `explain`. It is `None` for
     /// observed flows, because mesh-tracer reads only the Host of their requests.
     ///
-    /// Without the head, the simulation follows every route that the request may take, and evaluates no policies. For
-    /// an observed flow, the evidence shows whether a policy denied the call. The exception is a TCP port of a
-    /// waypoint, whose policies need no request.
+    /// Without the head, the simulation follows every route that the request may take. It evaluates only the policies
+    /// that need no request: those in ztunnel, and those for a TCP connection in a waypoint. For all other policies,
+    /// the evidence of an observed flow shows whether they denied the call.
     pub request: Option<Arc<RequestHead>>,
     pub circumstances: Circumstances,
 }
@@ -253,7 +252,8 @@ pub enum Caveat {
     UncheckedVersion(Name),
     /// The call passes this waypoint. Some of the objects that configure a waypoint are not among the facts.
     Waypoint(ObjectKey),
-    /// A caveat `AuthorizationPolicy` or `UnknownToken` about a policy of the waypoint, and not of the destination.
+    /// Wraps an `AuthorizationPolicy` or `UnknownToken` caveat whose policy applies to the waypoint, and not to the
+    /// destination.
     WaypointPolicy(Box<Caveat>),
     /// The answer depends on a value that cannot be read. Where it can, the simulation tries every valid value in its
     /// place, for example each mTLS mode.
@@ -319,8 +319,8 @@ impl DestinationArrival {
         Self { by_ztunnel: true, ..Self::at_proxy(end) }
     }
 
-    /// Returns whether the connection gets as far as the AuthorizationPolicies. ztunnel applies them even to a
-    /// sidecar's mutual TLS, which it would otherwise forward without terminating it.
+    /// Returns whether the destination applies its AuthorizationPolicies to the connection. ztunnel also applies them
+    /// to a sidecar's mutual TLS. If they allow such a connection, ztunnel forwards it still encrypted.
     pub(super) fn meets_policies(self) -> bool {
         self.end == ArrivalEnd::Delivered || self.by_ztunnel && self.end == ArrivalEnd::MtlsNotTerminated
     }

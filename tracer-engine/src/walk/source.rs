@@ -87,7 +87,8 @@ pub(super) fn simulate<T: Trace>(context: &CallContext<'_>, mut trace: T, out: &
     }
 }
 
-/// Simulates S5 and S6 for a proxy that has the clusters of a sidecar. `scope` is the proxy's configuration.
+/// Simulates S5 and S6 for another proxy that has the same Envoy clusters as a sidecar, such as a waypoint. `scope` is
+/// that proxy's configuration.
 pub(super) fn connect_to_cluster<'a, T: Trace>(
     context: &CallContext<'a>,
     scope: ProxyScope<'a>,
@@ -154,7 +155,7 @@ impl<'a> SourceProxy<'_, 'a> {
                 listener.map_or(ChosenChain::CatchAll, |listener| listener.choose_chain(&self.scope, to, &path.sends));
             let is_http = matches!(path.sends, ClientBytes::Http { .. });
             match chain {
-                // Istio sets no timeout for `virtualOutbound`, so Envoy's default applies.
+                // Istio sets no timeout for the inspection in `virtualOutbound`, so Envoy's default of 15 s applies.
                 _ if inspects_all && path.sends == ClientBytes::Nothing => {
                     path.trace.add_step(
                         Component::SourceProxy,
@@ -166,7 +167,8 @@ impl<'a> SourceProxy<'_, 'a> {
                     );
                     hop::end_at_source(self.context, path, SourceEnd::stalled_until_closed(), out);
                 }
-                // `virtualOutbound` then also has an HTTP filter chain, whose only virtual host is `*`.
+                // With ALLOW_ANY_DYNAMIC_DNS, `virtualOutbound` also has an HTTP filter chain, whose only virtual host
+                // is `*`.
                 ChosenChain::CatchAll if inspects_all && is_http && listener.is_none() && to.port != OUTBOUND_PORT => {
                     self.choose_virtual_host(path, None, out);
                 }

@@ -7,7 +7,7 @@
 use super::access::{self, AccessCheck, Refusal};
 use super::context::{CallContext, ChosenCluster, SourceCapture, SourcePath, Trace};
 use super::first_bytes::sni_of;
-use super::hop::{self, HBONE_PORT, HopEndpoint, SourceEnd, VisibleTarget};
+use super::hop::{self, HopEndpoint, SourceEnd, VisibleTarget};
 use super::outcome::{
     ArrivalEnd, Call, CallSource, Caveat, ClientBytes, Component, DestinationArrival, ExpectedPath, Hop, HopBytes,
     HopTarget, MaybeKnown, Outcome, Outcomes, Step,
@@ -25,7 +25,7 @@ use crate::mesh::waypoint::{self, Waypoint, WaypointScope, WaypointState};
 use crate::mesh::xds::client_tls::HopEncryption;
 use crate::mesh::xds::cluster::{ClusterEndpoints, OutboundCluster};
 use crate::mesh::xds::routes::{HttpRequest, RouteAction};
-use crate::net::Endpoint;
+use crate::net::{Endpoint, HBONE_PORT};
 use crate::verdict::{Cause, Causes, Reason, Security};
 use std::sync::Arc;
 
@@ -40,7 +40,8 @@ struct WaypointProxy<'c, 'a> {
     service: Option<&'a Arc<RegistryService>>,
 }
 
-/// Follows a connection to an address whose labels request `waypoint`. `service` is the Service with that address.
+/// Follows a connection to a Service or pod whose labels request `waypoint`. `service` is the called Service, or `None`
+/// if the client called the address of a pod.
 ///
 /// Returns whether the client's ztunnel may bypass the waypoint. If so, the caller continues `path` as if there were no
 /// waypoint.
@@ -61,9 +62,14 @@ pub(super) fn simulate<'a, T: Trace>(
             enter_waypoint(context, path.clone(), key, pods, service, out);
             return false;
         }
-        // istiod uses a waypoint as soon as its Gateway has an address. The Gateway gets this address with its first
-        // ready pod, and never loses it (`reportGatewayStatus`). The facts do not show whether the waypoint has ever
-        // had a ready pod, so both paths are possible.
+        WaypointState::PodUnknown => {
+            end_unsimulated(path.clone(), format!("no pod of waypoint {key} is among the facts"), out);
+            return false;
+        }
+        // istiod uses a waypoint as soon as its Gateway has an address. The Gateway gets this address when the first
+        // pod becomes ready, and keeps it from then on (`reportGatewayStatus`). So ztunnel closes the connection if the
+        // waypoint once had a ready pod, and bypasses the waypoint if it never had one. The facts do not show which is
+        // the case, so both paths are possible.
         WaypointState::NotReady => {
             path.caveats.push(Caveat::Missing(format!(
                 "waypoint {key} has no ready pod: ztunnel closes the connection if the waypoint's Gateway has an \
@@ -90,7 +96,8 @@ pub(super) fn simulate<'a, T: Trace>(
     true
 }
 
-/// Returns the former pod of the waypoint to which ztunnel was seen to connect, if there is one.
+/// If ztunnel was seen to connect to a pod of the waypoint that no longer exists, returns this pod and the address of
+/// the tunnel.
 fn find_gone_pod<'a>(context: &CallContext<'a>, waypoint: &ObjectKey) -> Option<(&'a ObjectKey, Endpoint)> {
     let ip = context.call.circumstances.tunnel_to_gone_pod?;
     match context.index.address_owner(ip, context.as_of) {
@@ -153,7 +160,7 @@ fn end_unsimulated<T: Trace>(mut path: SourcePath<'_, T>, why: String, out: &mut
     ));
 }
 
-/// Follows the tunnel to one of the waypoint's `pods`, and the call from there on.
+/// Follows the call through the tunnel to one of the waypoint's `pods`, and from the waypoint to the destination.
 fn enter_waypoint<'a, T: Trace>(
     context: &CallContext<'a>,
     mut tunnel: SourcePath<'a, T>,
@@ -162,7 +169,7 @@ fn enter_waypoint<'a, T: Trace>(
     service: Option<&'a Arc<RegistryService>>,
     out: &mut Outcomes,
 ) {
-    // All pods of a waypoint have the same identity and configuration, so one pod stands for all.
+    // All pods of a waypoint have the same identity and configuration, so simulating one pod is enough.
     let Some(pod) = pods.first().copied() else { return };
     let ips = pods.iter().flat_map(|pod| pod.ips.iter());
     let via: Vec<_> = ips.map(|ip| Endpoint::new(*ip, HBONE_PORT)).collect();
@@ -192,7 +199,8 @@ fn enter_waypoint<'a, T: Trace>(
 /// Joins the client's path to the waypoint with an outcome of the waypoint's own call. `via` has the addresses of the
 /// waypoint.
 ///
-/// In `onward`, the waypoint is the source's proxy. In the result, the client's ztunnel has this role.
+/// In `onward`, `Component::SourceProxy` means the waypoint. In the result, it means the client's ztunnel, and the
+/// waypoint is `Component::Waypoint`.
 fn join_parts<T: Trace>(tunnel: &SourcePath<'_, T>, via: &[Endpoint], onward: Outcome) -> Outcome {
     let Outcome { reason, causes, security, sends, path, steps: onward_steps, caveats: onward_caveats } = onward;
     let rename = |at| if at == Component::SourceProxy { Component::Waypoint } else { at };
@@ -235,7 +243,8 @@ impl<'a> WaypointProxy<'_, 'a> {
                 ("the HTTP codec waits for a request", SourceEnd::stalled(Cause::HttpCodec))
             }
             (Some(protocol), ClientBytes::Nothing)
-                if protocol == ListenerProtocol::Auto || self.scope.inspects_tcp_port(to.port) =>
+                if protocol == ListenerProtocol::Auto
+                    || self.service.is_some_and(|service| self.scope.inspects_tcp_port(service, to.port)) =>
             {
                 ("waits for the client's first bytes", SourceEnd::stalled(Cause::WaypointSniffs))
             }
@@ -327,8 +336,8 @@ impl<'a> WaypointProxy<'_, 'a> {
         access::combine(custom, token, decision, path.sends == ClientBytes::Nothing)
     }
 
-    /// W3: follows every route that a request to a Service may take. The Host does not select the Service, because the
-    /// called address has already done so.
+    /// W3: follows every route that a request to a Service may take. The called address selects the Service, whatever
+    /// the request's Host is.
     fn route_request<T: Trace>(
         &self,
         path: SourcePath<'a, T>,
@@ -432,15 +441,20 @@ impl<'a> WaypointProxy<'_, 'a> {
         };
         if cluster.keeps_destination() {
             let host = &cluster.service.hostname;
-            let why = format!("waypoint {key} chooses no endpoint for {host}; what happens instead is not simulated");
+            let why = format!("waypoint {key} forwards to {host} without load balancing, which is not simulated");
             return end_unsimulated(path, why, out);
         }
         if !self.scope.serves_service(cluster.service) {
-            // For the Services of other waypoints, or without a waypoint, the waypoint has the same clusters as a
-            // sidecar. It connects to their endpoints directly.
+            // The route leads to a Service with another waypoint or with none. For such a Service, this waypoint has
+            // the same Envoy clusters as a sidecar, and connects directly to the endpoints.
             return source::connect_to_cluster(context, self.scope.proxy, path, cluster, reason, out);
         }
-        let endpoints = cluster.endpoints(&self.scope.proxy, context.to);
+        let mut endpoints = cluster.endpoints(&self.scope.proxy, context.to);
+        // The clusters of a waypoint's own Services have no panic mode, because istiod does not apply the mesh's default
+        // traffic policy to them (`buildWaypointInboundVIPCluster`).
+        if let ClusterEndpoints::Balanced(all) = &mut endpoints {
+            all.retain(|endpoint| endpoint.ready);
+        }
         path.trace.add_step(
             Component::SourceProxy,
             || format!("{}, port {}: {}", cluster.service.hostname, cluster.port.number, endpoints.describe()),
@@ -454,8 +468,8 @@ impl<'a> WaypointProxy<'_, 'a> {
                 return hop::end_at_source(context, path, end, out);
             }
         };
-        // The waypoint never uses the mutual TLS of sidecars for its own Services. An endpoint that does not accept
-        // HBONE gets plaintext, unless a DestinationRule adds TLS (`buildWaypointTLSContext`).
+        // For the Services that it serves, the waypoint never uses the mesh mTLS of sidecars. An endpoint that does not
+        // accept HBONE gets plaintext, unless a DestinationRule adds TLS (`buildWaypointTLSContext`).
         let mode = cluster.policy.and_then(|policy| policy.tls).map(|tls| tls.mode);
         let adds_tls = matches!(mode, Some(ClientTlsMode::Simple | ClientTlsMode::Mutual));
         let secure = |endpoint: HopEndpoint<'a>| match endpoint {

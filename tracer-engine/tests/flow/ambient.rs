@@ -257,6 +257,7 @@ fn reports_a_denial_in_a_new_tunnel_at_the_destination() {
         assert_verdict(flow, Reason::AmbientPolicyDenied, None, Security::MutualTls);
         assert_eq!((flow.reporter, flow.client.ip), (Reporter::Destination, ip("10.244.1.80")));
         assert_eq!((flow.server.port, flow.outcome), (reported_port, FlowOutcome::Closed));
+        assert!(reported_port == 15008 || flow.simulation.calls[0].to.port == 9000, "`impact` uses the first call");
         assert!(records.iter().any(|record| matches!(record, Record::End(_))), "the flow ends before its tunnel");
         assert_eq!(only_flow(&lab.records_of_all()).reporter, Reporter::Source, "one node reports the call once");
     }
@@ -293,7 +294,8 @@ fn reports_no_denial_at_the_destination_without_proof() {
     });
 }
 
-/// The destination's kernel shows only ztunnel's port 15006, because ztunnel does not connect to the application.
+/// ztunnel does not connect to the application for a denied call. So the destination's kernel shows only ztunnel's port
+/// 15006, and the engine must infer the called port from the policy.
 #[test]
 fn finds_the_denied_port_of_plaintext_at_the_destination() {
     let mut lab = Lab::new(denying(&["9000"]));
@@ -305,6 +307,21 @@ fn finds_the_denied_port_of_plaintext_at_the_destination() {
         assert_verdict(only_flow(&records), Reason::AmbientPolicyDenied, None, Security::None);
         assert_eq!(only_flow(&records).server.port, 9000);
     }
+}
+
+#[test]
+fn infers_the_port_from_the_service_if_strict_denies_all_ports() {
+    let service = [("tcp", 80, 9000)];
+    let name = SERVER.trim_start_matches("amb/");
+    let mut lab =
+        Lab::new(cluster(MtlsMode::Strict).vip("amb/server", "10.96.0.10", &[(name, "10.244.1.81")], &service));
+    let mut app = lab.connect(PLAIN, TO_SERVER);
+    accept(&mut lab, &mut app, SERVER, 15006);
+    lab.wire.send(&mut app, Sender::Client, &payloads::OTHER);
+    lab.wire.reset(&app, Sender::Server);
+    let records = lab.records_of(&[SERVER]);
+    let flow = only_flow(&records);
+    assert_eq!((flow.verdict.reason, flow.server.port), (Some(Reason::AmbientPolicyDenied), 9000));
 }
 
 /// After a pod has joined ambient mode, the client's ztunnel needs some time to learn of the change. During this time,

@@ -100,8 +100,8 @@ fn reports_sockets_with_ztunnels_mark_on_pods_without_ztunnel() {
 }
 
 /// An application can set ztunnel's mark on its own socket. If the client or the server is in ambient mode, such a
-/// socket looks like a socket of ztunnel. Two things distinguish the real ztunnel: it has its own cgroup, and it
-/// connects only after it has accepted a connection.
+/// socket looks like a socket of ztunnel. Two things distinguish the real ztunnel: it has its own cgroup, and it opens
+/// an outgoing connection only to forward one that it has accepted.
 #[test]
 fn distinguishes_a_pods_own_socket_from_ztunnels_by_cgroup() {
     for (from, to, at) in [(PLAIN, TO_AMBIENT, AMBIENT), (AMBIENT, TO_PLAIN, PLAIN)] {

@@ -196,8 +196,8 @@ impl Lab {
         self.answer_requests(&mut self.engine_on_demand(pods), pods, |request, _| answer(request))
     }
 
-    /// Passes the events of these pods to `engine`, and returns its records. `answer` gets each request of the engine
-    /// with its time, and returns the facts.
+    /// Passes the events of these pods to `engine`, and returns its records. Whenever the engine requests facts, the
+    /// closure `answer` gets the request and its time, and returns these facts.
     pub(crate) fn answer_requests(
         &self,
         engine: &mut Engine,

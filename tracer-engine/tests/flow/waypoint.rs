@@ -1,4 +1,4 @@
-//! Calls through a waypoint that the lab's mesh `waypoint` does not have.
+//! Flows through a waypoint. These tests cover the cases that the lab's mesh `waypoint` lacks.
 
 use crate::ambient::{connect_captured, connect_ztunnel, only_flow};
 use crate::lab::{Cluster, Lab, endpoint, flows, key};
@@ -85,7 +85,8 @@ fn does_not_blame_the_application_if_the_waypoint_refuses_the_tunnel() {
 #[test]
 fn reports_a_waypoints_connections_unless_they_are_tunnels_into_the_mesh() {
     let mut lab = Lab::new(cluster());
-    for to in ["10.244.1.81:15008", "10.244.1.83:15008"] {
+    // The last address belongs to a pod that is not among the facts.
+    for to in ["10.244.1.81:15008", "10.244.1.83:15008", "10.244.1.99:15008"] {
         let mut conn = lab.wire.connect(lab.proxy_process(WAYPOINT, 0), endpoint(to));
         lab.wire.establish(&mut conn);
         lab.wire.send(&mut conn, Sender::Client, &payloads::tls(""));

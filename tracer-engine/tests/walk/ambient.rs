@@ -230,7 +230,8 @@ fn is_denied(mesh: &Mesh, from: &str) -> bool {
     outcome.reason == Reason::AmbientPolicyDenied
 }
 
-/// Each row has a rule, and whether it matches a GET request of `amb/a-0`: in an ALLOW policy, and in a DENY policy.
+/// Each row has a rule and two results: whether the rule matches a GET request of `amb/a-0` in an ALLOW policy, and
+/// whether it does in a DENY policy.
 #[test]
 fn matches_rules_as_ztunnel_does() {
     use Attribute as A;
@@ -250,11 +251,11 @@ fn matches_rules_as_ztunnel_does() {
         (rule_when(&[port(), namespace("app")]), false, false),
         // Envoy would accept a wildcard in the middle.
         (rule_from(&[namespace("a*b")]), false, false),
-        // An HTTP condition removes a whole ALLOW rule, but only itself from a DENY rule.
+        // istiod removes an ALLOW rule that has an HTTP condition. From a DENY rule, it removes only this condition.
         (rule_to(&[&[port(), condition(A::Method, "POST")]]), false, true),
         (rule_to(&[&[port()], &[get()]]), false, true),
         (rule_from(&[namespace("amb"), condition(A::RemoteIp, "192.0.2.0/24")]), false, true),
-        // An item without any other condition never matches.
+        // If istiod removes all conditions of an item, the item never matches.
         (rule_to(&[&[get()]]), false, false),
         (rule_from(&[negated(A::RequestPrincipal, "*")]), false, false),
         (rule_to(&[&[negated(A::DestinationPort, "no-number")]]), false, false),
@@ -310,7 +311,8 @@ fn names_the_rule_that_denies_a_call_in_a_tunnel() {
         mesh_with(policy(AuthorizationAction::Deny, rule_to(&[&[condition(Attribute::DestinationPort, "9000")]])));
     mesh.cluster_ip("amb/b", "10.96.0.7", &[("tcp", 80, 9000), ("tcp-other", 9000, 9001)], &["amb/b-0"]);
     for from in ["amb/a-0", "app/client"] {
-        // An observed call has no request, and this client sends nothing. ztunnel needs neither for its decision.
+        // An observed call has no request, and this client sends nothing. ztunnel decides without a request or first
+        // bytes.
         let observed = Call { request: None, ..call(from, "10.96.0.7:80", ClientBytes::Nothing) };
         let [outcome] = &explain(&mesh.index, &observed, Ktime(2))[..] else { panic!("several outcomes") };
         assert_eq!((outcome.reason, outcome.security), (Reason::AmbientPolicyDenied, Security::MutualTls), "{from}");

@@ -69,7 +69,7 @@ fn hides_services_that_a_sidecar_does_not_import() {
 }
 
 /// Since Istio 1.31, a `~` before the namespace excludes hosts. In older versions, `~` has a meaning only in `~/*`,
-/// which imports nothing. istiod's version decides: the client's sidecar has version 1.30.3 in all cases.
+/// which imports nothing. The cases vary istiod's version, while the client's sidecar stays at 1.30.3.
 #[test]
 fn hides_services_that_a_sidecar_excludes() {
     for (version, hosts, visible) in [
@@ -83,7 +83,7 @@ fn hides_services_that_a_sidecar_excludes() {
         ("1.30.3", &["~/*"], false),
         ("1.30.3", &["data/*", "~/*"], true),
         ("1.31.0", &["data/*", "~/*"], false),
-        // Istio 1.30 would have refused this object, so the tag cannot be istiod's real version.
+        // Istio 1.30 would have refused `~data/*`. So istiod is newer than it claims, and the exclusion applies.
         ("1.30.3", &["*/*", "~data/*"], false),
     ] {
         let mut mesh = mesh_with_export(None);

@@ -52,6 +52,10 @@ fn labels(pairs: &[(&str, &str)]) -> Labels {
     pairs.iter().map(|(key, value)| ((*key).into(), (*value).into())).collect()
 }
 
+fn istiod(version: &str) -> ControlPlane {
+    ControlPlane { version: Some(version.into()), ..ControlPlane::with_defaults("default".into()) }
+}
+
 fn via(outcome: &Outcome) -> Vec<String> {
     outcome.path.hop.iter().flat_map(|hop| &hop.via).map(ToString::to_string).collect()
 }
@@ -245,7 +249,7 @@ fn shows_its_own_identity_to_the_destination() {
     }
 }
 
-/// The destination's node simulates this call, because it sees only the waypoint's connection.
+/// The destination's node sees only the waypoint's connection, so it simulates a call with the waypoint as the client.
 #[test]
 fn opens_a_tunnel_to_an_ambient_pod_as_a_gateway_does() {
     assert_eq!(mesh().security("shop/way-0", POD, http("x")), (Reason::FromGateway, Security::MutualTls));
@@ -297,7 +301,7 @@ fn tries_the_routes_of_all_objects_in_its_namespace() {
     mesh.virtual_service("shop/second", &[WEB], |routes| {
         routes.http = vec![for_path("/a", 307), for_path("/b", 308), to_next];
     });
-    // A `Sidecar` would hide all these objects from a sidecar.
+    // This `Sidecar` would hide all these routes from a sidecar, but it does not apply to a waypoint.
     mesh.sidecar("shop/default", |sidecar| {
         sidecar.egress = vec![EgressListener { port: None, bind: None, hosts: Vec::new() }];
     });
@@ -335,4 +339,91 @@ fn cannot_reach_the_address_of_a_pod_outside_the_mesh() {
     mesh.plain_pod("shop/web-0", "10.0.0.21");
     let outcome = mesh.walk_one(CLIENT, POD, http("x"));
     assert_eq!((outcome.reason, outcome.path.proxy_answers), (Reason::Refused, Some(503)));
+}
+
+#[test]
+fn is_bypassed_by_a_ztunnel_that_does_not_know_the_pod_yet() {
+    let mut mesh = mesh();
+    set_waypoint(&mut mesh, &[("istio.io/waypoint-for", "all")], |_| {});
+    let circumstances = Circumstances { outdated_ztunnel: true, ..Circumstances::default() };
+    let outcomes = walk(&mesh.index, &Call { circumstances, ..call(CLIENT, POD, ClientBytes::Other) }, Ktime(2));
+    let [outcome] = &outcomes[..] else { panic!("{outcomes:#?}") };
+    assert_eq!((outcome.reason, &outcome.causes[..]), (Reason::AmbientPolicyDenied, &[Cause::EndpointTooNew][..]));
+}
+
+#[test]
+fn has_no_panic_mode() {
+    let mut mesh = mesh();
+    mesh.change_config(|config| config.min_health_percent = 50);
+    mesh.upsert(Fact::ControlPlane(ControlPlane { sends_unready_by_default: true, ..istiod("1.31.3") }));
+    let ports = [("http", 80, 8080)];
+    mesh.ambient_pod("shop/down-0", "10.0.0.23").cluster_ip("shop/down", "10.96.0.11", &ports, &[]);
+    let unready = SliceEndpoint { ready: false, ..mesh.endpoint("shop/down-0") };
+    mesh.endpoint_slice("shop/down", vec![unready], &ports.map(Into::into));
+    assert_ne!(mesh.reason("app/client", "10.96.0.11:80", http("down.shop")), Reason::NoHealthyUpstream, "a sidecar");
+    assert_eq!(mesh.reason(CLIENT, "10.96.0.11:80", http("down.shop")), Reason::NoHealthyUpstream);
+}
+
+#[test]
+fn serves_no_service_entry_that_is_hidden_from_its_namespace() {
+    for (default, by_waypoint) in [(Visibility::Public, true), (Visibility::Namespace, false)] {
+        let mut mesh = mesh();
+        let limit = ServiceEntryVisibility { default, policies: Vec::new(), applies_to_sidecars: false };
+        mesh.change_config(|config| config.service_entry_visibility = Some(limit));
+        mesh.service_entry("front/outside", (9100, "TCP"), |entry| {
+            entry.addresses = vec!["192.0.2.7/32".parse().expect("a network")];
+            entry.waypoint = Some("shop/way".into());
+        });
+        let outcome = mesh.walk_one(CLIENT, "192.0.2.7:9100", ClientBytes::Other);
+        assert_eq!(outcome.path.by_waypoint, by_waypoint, "{default:?}");
+    }
+}
+
+#[test]
+fn stalls_if_it_serves_a_pod_in_the_namespace_of_the_called_service() {
+    let mut mesh = mesh();
+    set_waypoint(&mut mesh, &[("istio.io/waypoint-for", "all")], |_| {});
+    mesh.upsert(Fact::Namespace(Namespace { name: "shop".into(), labels: Labels::default() }));
+    let uses_waypoint = labels(&[("istio.io/use-waypoint", "way"), ("istio.io/use-waypoint-namespace", "shop")]);
+    mesh.upsert(Fact::Namespace(Namespace { name: "mail".into(), labels: uses_waypoint }));
+    mesh.ambient_pod("mail/smtp-0", "10.0.0.24").cluster_ip(
+        "mail/smtp",
+        "10.96.0.12",
+        &[("tcp", 25)],
+        &["mail/smtp-0"],
+    );
+    assert_eq!(mesh.causes(CLIENT, "10.96.0.12:25", ClientBytes::Nothing).1, [Cause::WaypointSniffs]);
+}
+
+#[test]
+fn names_an_unchecked_istiod_without_any_sidecar() {
+    let mut mesh = mesh();
+    mesh.upsert(Fact::ControlPlane(istiod("1.24.0")));
+    let outcome = mesh.walk_one(CLIENT, TCP, ClientBytes::Other);
+    assert!(outcome.caveats.contains(&Caveat::UncheckedVersion("1.24.0".into())), "{:?}", outcome.caveats);
+}
+
+/// With `--pods node`, only the EndpointSlice shows a waypoint on another node.
+#[test]
+fn is_not_called_unready_if_only_its_pod_is_unknown() {
+    let mut mesh = mesh();
+    mesh.upsert(Fact::Namespace(Namespace {
+        name: "shop".into(),
+        labels: labels(&[("istio.io/use-waypoint", "far")]),
+    }));
+    let ports = [("mesh", 15008, 15008)];
+    mesh.service(
+        "shop/far",
+        ServiceKind::ClusterIp([addr("10.96.0.13")].into_iter().collect()),
+        &ports,
+        &[],
+        |service| {
+            service.selector = labels(&[(GATEWAY_NAME, "far")]);
+        },
+    );
+    let endpoint =
+        SliceEndpoint { address: addr("10.0.0.26"), ready: true, terminating: false, pod: Some("shop/far-0".into()) };
+    mesh.endpoint_slice("shop/far", vec![endpoint], &ports.map(Into::into));
+    let outcome = mesh.walk_one(CLIENT, TCP, ClientBytes::Other);
+    assert_eq!((outcome.reason, outcome.security), (Reason::AmbientHbone, Security::Unknown));
 }

@@ -5,8 +5,8 @@
 //! generates the kernel events itself: those of plaintext calls to pods that require mutual TLS.
 //!
 //! `cargo xtask bench fleet` runs this benchmark against an API server that has the lab's synthetic cluster. The
-//! arguments are the server's kubeconfig, and the process IDs of the server and its etcd. The last line of the output is
-//! a JSON object.
+//! arguments are the server's kubeconfig, and the process IDs of the server and its etcd. The last line of the output
+//! is a JSON object.
 
 mod requests;
 
@@ -264,8 +264,8 @@ impl FleetNode {
             if next < CONNECTIONS && next_at <= now {
                 let to = pod_address(called_pod(self.number, next));
                 let is_unknown = !self.knows(to);
-                // Every 20th call goes to a random pod (`called_pod`). The kinds swap after every 20 calls, so that the
-                // calls to random pods get both kinds.
+                // The two kinds alternate. But every 20th call goes to a random pod (`called_pod`), and all these calls
+                // would get the same kind. So the order of the kinds swaps after every 20 calls.
                 let kind = if (next + next / 20) % 2 == 0 { CallKind::Reset } else { CallKind::Silent };
                 open.insert(to, OpenConnection { opened: now, kind, is_unknown, known: None });
                 for event in self.call_events(kind, to, next, now) {
@@ -295,8 +295,8 @@ impl FleetNode {
         self.index().pod_at(ip, clock::ktime()).is_some()
     }
 
-    /// Returns the kernel events of a call in plaintext. No Service declares the port, so the client's proxy forwards the
-    /// bytes unchanged.
+    /// Returns the kernel events of a call in plaintext. No Service declares the port, so the client's proxy forwards
+    /// the bytes unchanged.
     fn call_events(&self, kind: CallKind, to: IpAddr, number: u32, at: Ktime) -> Vec<SocketEvent> {
         let to = Endpoint::new(to, UNDECLARED_PORT);
         let own_ip = pod_address(self.number);
@@ -410,8 +410,8 @@ fn pod_address(pod: u32) -> IpAddr {
 /// minutes.
 async fn wait_until_idle(servers: &[String]) -> Result<(), BenchError> {
     const INTERVAL: Duration = Duration::from_secs(5);
-    /// The server is idle if it needs less processor time than this in one interval. Without requests, it needs a tenth
-    /// of this.
+    /// The server is idle if it needs less processor time than this in one interval. A server without requests needs a
+    /// tenth of this limit.
     const IDLE_SECONDS: f64 = 0.5;
     let begin = clock::ktime();
     let mut before = server_seconds(servers)?;

@@ -21,7 +21,7 @@ const MESH_OUTBOUND_MODES: [(&str, OutboundPolicy); 4] = [
     ("ALLOW_ANY", OutboundPolicy::AllowAny),
     ("ALLOW_ANY_DYNAMIC_DNS", OutboundPolicy::AllowAnyDynamicDns),
 ];
-/// Istio refuses the last of these modes in a Sidecar (`validateSidecarOutboundTrafficPolicy`).
+/// The modes that a Sidecar may set: all except `ALLOW_ANY_DYNAMIC_DNS` (`validateSidecarOutboundTrafficPolicy`).
 const SIDECAR_OUTBOUND_MODES: &[(&str, OutboundPolicy)] = MESH_OUTBOUND_MODES.split_at(3).0;
 
 /// Lowers the mesh configuration of a revision, with Istio's defaults for missing settings.
@@ -90,7 +90,8 @@ fn lower_visibility(
     let object::ServiceEntryVisibility { default_visibility, apply_to_sidecars, policies } = setting;
     let policies = policies.iter().enumerate().filter_map(|(at, policy)| {
         let field = format!("serviceEntryVisibility.policies[{at}]");
-        // A rule without a selector never matches. Its policy then never matches either, and is left out.
+        // A policy matches only if all its rules match, and a rule without a selector never matches. So a policy with
+        // such a rule is left out.
         let selectors = policy.matching_rules.iter().map(|rule| {
             let field = format!("{field}.matchingRules[].namespaceSelector");
             Some(values.parse_selector(&field, rule.namespace_selector.as_ref()?))

@@ -63,7 +63,8 @@ pub(super) fn lower_waypoint_label(metadata: &object::Metadata) -> Option<Name> 
     Some(to_name(&namespace.map_or_else(|| waypoint.clone(), |namespace| format!("{namespace}/{waypoint}"))))
 }
 
-/// Returns whether the Service has a traffic distribution that istiod knows (`GetTrafficDistribution`).
+/// Returns whether the Service prefers endpoints near the client, by its field `trafficDistribution` or by Istio's
+/// annotation. Only the values that istiod knows count (`GetTrafficDistribution`).
 fn prefers_near_endpoints(service: &object::Service) -> bool {
     let annotation = service.metadata.annotations.get("networking.istio.io/traffic-distribution").unwrap_or_default();
     let is_set = |known: &&str| service.spec.traffic_distribution == *known || annotation.eq_ignore_ascii_case(known);

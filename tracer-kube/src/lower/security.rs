@@ -40,7 +40,8 @@ pub(super) fn lower_selector(selector: Option<&LabelSelector>) -> Option<Labels>
     selector.map(|selector| to_labels(&selector.match_labels))
 }
 
-/// Lowers `targetRefs`, or the older field `targetRef` if the list is empty (`GetTargetRefs`).
+/// Lowers the list `targetRefs`. If it is empty, lowers the older field `targetRef` instead (`GetTargetRefs` in
+/// istiod).
 fn lower_targets(
     single: Option<&object::PolicyTargetReference>,
     list: &[object::PolicyTargetReference],

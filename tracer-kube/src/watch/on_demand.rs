@@ -5,8 +5,9 @@
 //! whose pod CIDR contains the address. Some network plugins ignore the pod CIDRs, so the node can be unknown. In that
 //! case, the look-up lists by address alone. This is expensive, because the API server has to read every pod.
 //!
-//! Any pod can cause requests, for example with a port scan. Therefore, look-ups and new namespaces wait in queues in
-//! which the pods of this node take turns. Both queues have a rate limit, and pause while the API server fails.
+//! Any pod can cause requests, for example with a port scan. Therefore, look-ups and new namespaces wait in two queues.
+//! In each queue, the pods of this node take turns. Both queues have a rate limit, and pause while the API server
+//! fails.
 
 use super::collection::{ApiCollection, ApiDiscovery};
 use super::connection::{ApiConnection, ApiError, ApiErrorKind};
@@ -47,15 +48,16 @@ const UNUSED_LIFETIME: Duration = Duration::from_mins(30);
 const EXPIRY_INTERVAL: Duration = Duration::from_mins(1);
 /// The maximum number of followed namespaces. `choose_eviction` decides what happens at this limit.
 const MAX_NAMESPACES: usize = 256;
-/// A namespace that was not used for this time is evicted first.
+/// The time without use after which a namespace counts as idle. At `MAX_NAMESPACES`, idle namespaces are evicted first.
 const IDLE_TIME: Duration = Duration::from_mins(5);
-/// The number of namespaces whose initial lists may be read at once. A slow API server thus gets fewer requests.
+/// The number of namespaces whose initial lists may be read at once. With this limit, a slow API server gets fewer
+/// requests.
 const MAX_LOADING: usize = 8;
 /// The part of `MAX_LOADING` that a single pod may use.
 const MAX_LOADING_PER_POD: usize = 4;
 /// The number of look-ups that may run at once.
 const MAX_LOOKUPS: usize = 4;
-/// The number of addresses that may wait for the lists of their namespaces.
+/// The number of addresses whose pods were found, but whose namespaces may still be loading.
 const MAX_UNRESOLVED: usize = 4096;
 /// The largest list of pods that a look-up reads.
 const MAX_LIST_BYTES: usize = 16 << 20;
@@ -64,7 +66,7 @@ const MAX_LIST_BYTES: usize = 16 << 20;
 const NODE_LOOKUPS: Rate = Rate { burst: 50, interval: Duration::from_millis(100) };
 /// The rate limit of look-ups by address alone.
 const ADDRESS_LOOKUPS: Rate = Rate { burst: 20, interval: Duration::from_secs(5) };
-/// The rate limit of new namespaces. Each of them takes two lists and two watches.
+/// The rate limit of new namespaces. Each namespace needs a list and a watch for pods, and the same for EndpointSlices.
 const NEW_NAMESPACES: Rate = Rate { burst: 100, interval: Duration::from_millis(250) };
 
 /// Watches the pods and EndpointSlices of the namespaces that are in use.
@@ -79,7 +81,8 @@ pub(super) struct OnDemandWatch {
     lookups: JoinSet<(Lookup, Result<FoundPods, ApiError>)>,
     /// The addresses of all running look-ups.
     running_addresses: BTreeSet<IpAddr>,
-    /// The results of finished look-ups. An address stays here until the lists of its namespaces are complete.
+    /// The results of finished look-ups. An address stays here until the namespaces of its pods have completed their
+    /// initial lists.
     unresolved: FoundPods,
     waiting_namespaces: FairQueue<String>,
     followed: BTreeMap<String, FollowedNamespace>,
@@ -88,7 +91,7 @@ pub(super) struct OnDemandWatch {
     node_lookups: TokenBucket,
     address_lookups: TokenBucket,
     new_namespaces: TokenBucket,
-    /// The end of the pause after a failed look-up. `None` if the last look-up succeeded.
+    /// The end of the pause after a failed look-up. It is reset to `None` when a look-up succeeds after this time.
     paused_until: Option<Ktime>,
     backoff: Backoff,
     /// Whether the log has a recent warning that `MAX_NAMESPACES` is reached.
@@ -126,7 +129,7 @@ struct WaitingAddress {
 /// A search for the pods with the given addresses.
 #[derive(Debug)]
 struct Lookup {
-    /// The node of these pods. If it is `None`, `addresses` has only one address.
+    /// The node of these pods. If the node is unknown, `addresses` has only one address.
     node: Option<String>,
     /// The keys are the addresses to find. Each value is the pod on this node that needs the address.
     addresses: BTreeMap<IpAddr, IpAddr>,
@@ -231,7 +234,7 @@ impl OnDemandWatch {
     async fn follow_next(&mut self) {
         let loading = self.loading_pods();
         let Some((pod, namespace)) = self.waiting_namespaces.pop(|pod, _| can_load(&loading, pod)) else { return };
-        // Other pods may wait for the same namespace.
+        // The namespace is already followed if another pod has requested it too, and had its turn first.
         if self.followed.contains_key(&namespace) || !self.make_room(pod).await {
             return self.report_resolved().await;
         }
@@ -366,11 +369,12 @@ impl OnDemandWatch {
         self.report_lookup_state(WatchState::Failing { why: error.why }).await;
     }
 
-    /// Reports each address for which the engine now has all pods: the lists of their namespaces are complete.
+    /// Reports each address whose pods the engine now has. This is the case when the namespaces of these pods have
+    /// completed their initial lists.
     async fn report_resolved(&mut self) {
         let Self { followed, waiting_namespaces, unresolved, .. } = self;
-        // A namespace may have found no room in the queue or among the followed ones. Its addresses get no answer, and
-        // the engine requests them again.
+        // A requested namespace is dropped if the queue is full, or if `MAX_NAMESPACES` is reached. Remove the
+        // addresses that wait for such a namespace. They get no answer, so the engine requests them again.
         let waiting: BTreeSet<&String> = waiting_namespaces.iter().collect();
         let is_expected = |name: &String| followed.contains_key(name) || waiting.contains(name);
         unresolved.retain(|_, namespaces| namespaces.iter().all(is_expected));
@@ -399,9 +403,10 @@ fn can_load(loading: &[IpAddr], pod: IpAddr) -> bool {
 
 /// Chooses the namespace to evict, so that `pod` can have a new one. Returns `None` if all namespaces must stay.
 ///
-/// An idle namespace is evicted first. If all are in use, the pod with the most namespaces loses one, but only to a pod
-/// that has fewer. So a pod that scans the cluster cannot evict the namespaces of other pods. It cannot evict its own
-/// either, because the daemon would then list the same namespaces again and again.
+/// An idle namespace is evicted first. If all are in use, the pod with the most namespaces loses one, but only if it
+/// has at least two more than `pod`. A pod that scans the cluster soon has the most namespaces, so it cannot evict
+/// those that other pods use. The scanning pod cannot evict its own namespaces either, because the daemon would then
+/// list the same namespaces again and again.
 fn choose_eviction<'n>(usages: &[(&'n str, NamespaceUsage)], pod: IpAddr, now: Ktime) -> Option<&'n str> {
     let mut counts: BTreeMap<IpAddr, usize> = BTreeMap::new();
     for (_, usage) in usages {
@@ -496,7 +501,7 @@ async fn find_pods(client: &Client, lookup: &Lookup, idle_timeout: Duration) -> 
 /// Lists the pods that match a field selector.
 async fn list_pods(client: &Client, selector: &str, idle_timeout: Duration) -> Result<FoundPods, ApiError> {
     let selector_parameter = selector.replace('=', "%3D").replace(':', "%3A").replace(',', "%2C");
-    // With `resourceVersion=0`, the server answers from its cache. If that lacks a new pod, the engine asks again.
+    // With `resourceVersion=0`, the server answers from its cache. If the cache lacks a new pod, the engine asks again.
     let path = format!("/api/v1/pods?resourceVersion=0&fieldSelector={selector_parameter}");
     let request = Request::get(path).body(Vec::new()).map_err(kube::Error::HttpError)?;
     let response = ApiResponse::open(client, request, true, idle_timeout).await?;

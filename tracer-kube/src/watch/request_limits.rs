@@ -23,8 +23,8 @@ impl<T> Default for FairQueue<T> {
 }
 
 impl<T: PartialEq> FairQueue<T> {
-    /// Adds a request, unless the pod already waits for an equal one. If the queue is full, the request is dropped. The
-    /// engine repeats its requests while it needs the facts.
+    /// Adds a request, unless the pod already waits for an equal one. If the queue is full, the request is dropped.
+    /// This is safe, because the engine repeats its requests while it needs the facts.
     pub(super) fn push(&mut self, pod: IpAddr, request: T) {
         let has_room = self.pods.len() < MAX_PODS;
         match self.pods.iter_mut().find(|(known, _)| *known == pod) {
@@ -69,7 +69,7 @@ impl<T: PartialEq> FairQueue<T> {
     }
 }
 
-/// A rate limit: the number of requests that may start at once, and the time until one more request may start.
+/// A rate limit: `burst` requests may start at once. After that, one more request may start in each `interval`.
 #[derive(Clone, Copy)]
 pub(super) struct Rate {
     pub(super) burst: u32,
@@ -78,7 +78,7 @@ pub(super) struct Rate {
 
 pub(super) struct TokenBucket {
     rate: Rate,
-    /// When the bucket is full again.
+    /// The time at which a whole burst is allowed again, if no further request starts.
     full_at: Ktime,
 }
 

@@ -163,9 +163,9 @@ fn measure_packet_programs(
         totals.push(elapsed[0]);
         differences.push(elapsed[0] - elapsed[1]);
     }
-    let what = "run time of the program for first bytes, per later packet, minus that of an empty program";
+    let what = "run time of the first-bytes program on a later packet, minus that of an empty program";
     report.add_with_bound(what, "ns", Figure::new(differences), Bound::AtMost(60.0));
-    report.add("run time of the program for first bytes, per later packet", "ns", Figure::new(totals));
+    report.add("run time of the first-bytes program on a later packet", "ns", Figure::new(totals));
     Ok(())
 }
 

@@ -40,7 +40,7 @@ const FORBIDDEN: [Forbidden; 3] = [
         folders: &["tracer-kube/src", "tracer-probes/src"],
         texts: &["Name::from(", "ArcStr::from("],
         except: &[],
-        why: "a pod can choose this text, so use the functions of tracer-text",
+        why: "the string may come from a hostile pod, so clean it with the functions of tracer-text",
     },
     Forbidden {
         folders: &["tracer-api/src", "tracer-daemon/src", "tracer-kube/src", "tracer-probes/src"],

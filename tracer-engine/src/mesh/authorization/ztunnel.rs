@@ -39,7 +39,8 @@ impl RuleEvaluation<'_> {
         let needs_http = |condition: &AttributeMatch| {
             condition.attribute.is_http_only() || condition.attribute == Attribute::RemoteIp
         };
-        // istiod leaves out an ALLOW rule that ztunnel cannot check in full, because the rest would allow too much.
+        // istiod leaves out an ALLOW rule if ztunnel cannot check all its conditions. The remaining conditions alone
+        // would allow too much.
         if self.is_allow && from.iter().chain(to).flatten().any(needs_http) {
             return Some(false);
         }
@@ -70,8 +71,8 @@ impl RuleEvaluation<'_> {
     }
 
     /// Returns whether the client's namespace or principal has this value. Unlike Envoy, ztunnel allows `*` in a
-    /// namespace only at the start or the end (`stringToMatch`). It also knows no aliases of the trust domain, so
-    /// `cluster.local` does not stand for the mesh's own trust domain.
+    /// namespace only at the start or the end (`stringToMatch`). ztunnel also ignores aliases of the trust domain. So
+    /// `cluster.local` in a principal matches only if the client's trust domain has exactly this name.
     pub(super) fn matches_identity_in_ztunnel(&self, attribute: &Attribute, value: &str) -> bool {
         self.request.peer.is_some_and(|peer| match attribute {
             Attribute::SourceNamespace => matches_pattern(value, peer.namespace),

@@ -24,7 +24,7 @@ pub struct TrafficPolicy {
     pub tls: Option<ClientTls>,
     /// Whether `loadBalancer.simple` is PASSTHROUGH. `None`: there is no `loadBalancer`.
     pub passthrough: Option<bool>,
-    /// Whether there is an `outlierDetection`. It replaces the one in the mesh configuration.
+    /// Whether the policy has an `outlierDetection`, which replaces the `outlierDetection` of the mesh configuration.
     pub has_outlier_detection: bool,
     /// Policies for single ports. Each replaces the general policy completely: nothing is inherited.
     pub port_level: Vec<(u16, TrafficPolicy)>,
@@ -272,7 +272,7 @@ pub struct ServiceEntryVisibility {
     pub default: Visibility,
     /// The first policy that matches decides.
     pub policies: Vec<VisibilityPolicy>,
-    /// Whether sidecars obey the limit. ztunnel and waypoints always do.
+    /// Whether sidecars obey the limit. ztunnel always does.
     pub applies_to_sidecars: bool,
 }
 

@@ -251,8 +251,8 @@ pub struct Service {
     pub waypoint: Option<Name>,
     /// `publishNotReadyAddresses`: all endpoints count as ready.
     pub publish_not_ready: bool,
-    /// The Service prefers near endpoints, by `trafficDistribution` or by the annotation
-    /// `networking.istio.io/traffic-distribution`.
+    /// The Service prefers nearby endpoints, for example those in the client's zone. The field `trafficDistribution` or
+    /// the annotation `networking.istio.io/traffic-distribution` sets this.
     pub prefers_near_endpoints: bool,
 }
 

@@ -175,8 +175,9 @@ impl Index {
 
     /// Requests the pods at the address of an ended pod: a new pod in an unwatched namespace may have this address now.
     ///
-    /// Requests nothing if the API server would have to read all pods. A rollout ends many pods at once, and so many
-    /// expensive requests would exceed their rate limit. `classify::late_facts` still requests an address that answers.
+    /// Requests nothing if the node of the address is unknown, because the API server would then have to read all pods.
+    /// A rollout ends many pods at once, and that many expensive requests would exceed the rate limit. If a server
+    /// answers at the address, `classify::late_facts` still makes the request.
     pub(super) fn need_successor(&self, ip: IpAddr, at: Ktime) {
         if let Some(known) = &self.known_part
             && let Some(request @ FactRequest::Address { node: Some(_), .. }) = self.address_request(known, ip, at)

@@ -234,7 +234,8 @@ impl AddressHistory {
                 known.until = known.until.or(until);
                 known.pod = Arc::clone(pod);
             } else {
-                // A list does not show when a pod got its address. It was not before the deletion of the previous pod.
+                // `from` is 0 for a pod from a list, because a list does not show when the pod got its address. But the
+                // pod cannot have got the address before the previous owner was deleted.
                 let deleted = assignments.iter().filter(|previous| from == Ktime(0) && !previous.pod.gone);
                 let from = deleted.filter_map(|previous| previous.until).max().unwrap_or(from);
                 assignments.push(Assignment { pod: Arc::clone(pod), from, until });

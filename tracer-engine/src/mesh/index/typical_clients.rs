@@ -25,8 +25,8 @@ pub(crate) enum ClientKind {
 impl ClientKind {
     pub(crate) const ALL: [Self; 3] = [Self::Sidecar, Self::Ambient, Self::Plain];
 
-    /// Returns `None` for a gateway. A gateway calls only the destinations of its routes, which are not among the
-    /// facts.
+    /// Returns `None` for a gateway. A gateway calls only the destinations of its routes, and these routes are not
+    /// among the facts.
     fn of(pod: &Pod) -> Option<Self> {
         match *pod.enrolment {
             Enrolment::Sidecar(_) => Some(Self::Sidecar),

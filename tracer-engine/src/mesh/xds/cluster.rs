@@ -29,7 +29,8 @@ pub(crate) struct OutboundCluster<'a> {
 pub(crate) enum ClusterEndpoints<'a> {
     /// The client's destination address, for clusters of type ORIGINAL_DST.
     OriginalDst(Endpoint),
-    /// The endpoints among which the proxy chooses one. They are all ready, unless the cluster is in panic mode.
+    /// The endpoints among which the proxy chooses one. They are all ready, unless the cluster is in panic mode (see
+    /// `is_in_panic`).
     Balanced(Vec<ServiceEndpoint<'a>>),
 }
 
@@ -131,16 +132,17 @@ impl<'a> OutboundCluster<'a> {
     /// Returns the percentage of ready endpoints below which the proxy also uses the endpoints that are not ready. 0
     /// means that the proxy never uses them.
     ///
-    /// The proxy needs two things for this: istiod must send it these endpoints (`supportsUnhealthyEndpoints`), and the
-    /// cluster must have a `minHealthPercent` (`applyOutlierDetection`). If a DestinationRule sets `minHealthPercent`,
-    /// istiod holds the endpoints back. But istiod overlooks a `minHealthPercent` in the mesh configuration, so only
-    /// that one has this effect (`applyDefaultTrafficPolicy`).
+    /// The proxy uses endpoints that are not ready only if istiod sends them (`supportsUnhealthyEndpoints`), and if the
+    /// cluster has a `minHealthPercent` (`applyOutlierDetection`). If a DestinationRule sets `minHealthPercent`, istiod
+    /// does not send these endpoints. If the mesh configuration sets it, istiod still sends them
+    /// (`applyDefaultTrafficPolicy`). So only the value in the mesh configuration counts here.
     fn panic_threshold(&self, scope: &ProxyScope<'a>) -> u8 {
         if scope.mesh.min_health_percent == 0 || self.policy.is_some_and(|policy| policy.has_outlier_detection) {
             return 0;
         }
         let istiod = scope.control_plane();
-        // In these two cases, istiod sets the threshold to 0 (`ForcesSupportUnhealthyEndpoints`).
+        // istiod sets the threshold to 0 if one of these two settings forces it to send all endpoints
+        // (`ForcesSupportUnhealthyEndpoints`).
         let is_disabled = istiod.always_sends_unready || self.service.prefers_near_endpoints;
         if istiod.sends_unready_by_default && !is_disabled { scope.mesh.min_health_percent } else { 0 }
     }

@@ -80,8 +80,8 @@ pub(crate) fn find_listener_without_endpoint<'a>(scope: &ProxyScope<'a>, to: End
     build_listener(scope, to, ListenerBind::Wildcard, false)
 }
 
-/// Builds the listener for `to` with this kind of `bind`. Without `knows_endpoint`, the listener lacks the filter chain
-/// that exists only because `to` is an endpoint.
+/// Builds the listener for `to` with this kind of `bind`. If `knows_endpoint` is false, the listener lacks the filter
+/// chain that exists only because `to` is an endpoint.
 fn build_listener<'a>(
     scope: &ProxyScope<'a>,
     to: Endpoint,
@@ -174,7 +174,8 @@ fn find_candidates<'a>(
 }
 
 /// Returns whether each endpoint has a filter chain in the listener `0.0.0.0:port`, instead of a listener of its own.
-/// istiod does this only for TCP ports, and not for detected ports (`EnableHeadlessFilterChainListener`).
+/// istiod does this only for TCP ports, and not for ports with protocol detection
+/// (`EnableHeadlessFilterChainListener`).
 fn has_chain_per_endpoint(
     scope: &ProxyScope<'_>,
     egress: EgressScope<'_>,
@@ -193,10 +194,11 @@ fn has_chain_per_endpoint(
 /// The chain of another endpoint never gets the connection to `to`, but it can still matter:
 /// - Its protocol can keep other ports out of the listener.
 /// - Its routes can match other addresses, or make the listener wait for an SNI.
-/// - With `ALLOW_ANY_DYNAMIC_DNS`, the listener keeps requests from being forwarded by their Host. One chain is enough
-///   to create the listener.
+/// - With `ALLOW_ANY_DYNAMIC_DNS`, a TCP listener on the port prevents the proxy from forwarding requests by their
+///   Host. The chain of any endpoint is enough to create this listener.
 ///
-/// If none of this is possible, the Service is left out, so that its endpoints need not be read.
+/// If `to` is not an endpoint of a Service and none of these cases applies, the Service is left out. This avoids
+/// reading its endpoints.
 fn find_endpoint_chain_candidates<'a>(
     scope: &ProxyScope<'a>,
     egress: EgressScope<'a>,
