@@ -131,7 +131,7 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
         "Declare the port as `tcp-...` in a headless Service, so that the application's TLS runs inside the mesh's mutual TLS, or set `portLevelMtls` to PERMISSIVE for this port of the destination." Delivered,
     TlsWithoutMeshCertificate / DestinationRule:
         "A DestinationRule, or `outboundTrafficPolicy.tls` in the mesh configuration, makes the client's proxy use TLS without a mesh certificate, but the destination requires one."
-        "Set `trafficPolicy.tls.mode: ISTIO_MUTUAL` in that DestinationRule. If no DestinationRule applies, send a Host that has a route." MutualTls,
+        "Set `trafficPolicy.tls.mode: ISTIO_MUTUAL` in that DestinationRule; without one, send a Host that has a route." MutualTls,
     TlsToHttpPort:
         "The application sent TLS to a port that the Service declares as HTTP, so no filter chain of the destination's proxy matched."
         "Name the Service port `https-...` or `tls-...`, or let the client send plain HTTP." Delivered,
