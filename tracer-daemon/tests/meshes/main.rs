@@ -132,6 +132,8 @@ fn check_restarts(mesh: &str, calls: &[&str]) {
         let earlier = checked.insert(connection, record).filter(|_| record.revises.is_none());
         match earlier {
             Some(earlier) => invented.push(format!("the same call twice: {earlier:?}\nand {record:?}")),
+            // The facts do not show whether an application listens (`docs/classification.md#limits`).
+            None if is_predicted_at_start(record) && tested.call.truth.reason == "app-not-listening" => {}
             None => score.check_not_wrong(tested, record),
         }
     }
@@ -139,6 +141,11 @@ fn check_restarts(mesh: &str, calls: &[&str]) {
     assert!(!checked.is_empty(), "no daemon reported a call, so nothing was checked");
     assert!(invented.is_empty(), "records without a call, or of a call reported before:\n{}", invented.join("\n"));
     assert_none_wrong([score], &run);
+}
+
+/// Returns whether the connection was already open when the daemon started, so that only the facts decided its verdict.
+fn is_predicted_at_start(record: &Record) -> bool {
+    record.seen_from == "middle" && record.basis == "predicted" && record.evidence.is_empty()
 }
 
 /// Returns the part of a record's id that identifies the daemon: the node and the start time.
