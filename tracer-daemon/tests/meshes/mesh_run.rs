@@ -117,10 +117,13 @@ impl MeshRun {
         Self { calls, pods, tape, journal, _alone: alone }
     }
 
-    /// Starts and stops the daemon repeatedly. During each start, the lab makes a call every 4 ms.
+    /// Starts and stops the daemon repeatedly. During each start, the lab makes a call every 15 ms.
     pub(crate) fn with_restarts(name: &str, calls: &[&str], times: usize) -> Self {
         /// The lab repeats a round of this many calls until the daemon has started.
-        const CALLS_PER_ROUND: usize = 300;
+        const CALLS_PER_ROUND: usize = 80;
+        /// A shorter interval overloads the proxies on a slow machine. A start beside an overloaded proxy can give a
+        /// false record (`docs/classification.md#limits`).
+        const INTERVAL: Duration = Duration::from_millis(15);
         let alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
         let mesh = Mesh::up(name, &MeshOptions::default()).unwrap_or_else(|error| panic!("{error:#}"));
         let calls: Vec<Call> = calls.iter().map(|id| crate::find_call(mesh.calls(), id)).collect();
@@ -134,8 +137,7 @@ impl MeshRun {
             let call_until_stopped = move || {
                 let mut called = Vec::new();
                 while stop.try_recv() == Err(TryRecvError::Empty) {
-                    let results =
-                        mesh.call_all(round, Duration::from_millis(4)).unwrap_or_else(|error| panic!("{error:#}"));
+                    let results = mesh.call_all(round, INTERVAL).unwrap_or_else(|error| panic!("{error:#}"));
                     called.extend(round.iter().cloned().zip(results).map(|(call, result)| TestedCall { call, result }));
                 }
                 called
