@@ -22,6 +22,9 @@ fn connect_to(addresses: &'static [&'static str]) {
         let listener = TcpListener::bind(SocketAddr::new(address.parse().expect("an address"), 0)).expect("a listener");
         let mut client = TcpStream::connect(listener.local_addr().expect("an address")).expect("a connection");
         std::io::Write::write_all(&mut client, b"GET / HTTP/1.1\r\n\r\n").expect("a write");
+        // Wait until the bytes have arrived. On a busy machine, the server could otherwise close before it sees them.
+        let (server, _) = listener.accept().expect("a connection");
+        server.peek(&mut [0]).expect("the first bytes");
     }
 }
 
