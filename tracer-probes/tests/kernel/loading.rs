@@ -195,18 +195,17 @@ fn a_refused_hook_does_not_affect_the_others() {
             .into_iter()
             .filter_map(|(name, state)| (state == HookState::Attached).then_some(name))
             .collect();
-    let optional = attached.iter().filter(|hook| **hook != REQUIRED_HOOK);
-    // All hooks share the code that handles an error number. Loading is slow in a virtual machine, so each hook gets
-    // only one of the numbers.
-    for (hook, (errno, name)) in optional.zip(ERRNOS.into_iter().cycle()) {
-        let hooks = load_with(BpfRefusal { command: BpfCommand::LoadProgram(program_name(hook)), errno })
-            .unwrap_or_else(|error| panic!("{hook} refused with {name}: {error}"));
-        for (other, state) in hooks.iter().filter(|(other, _)| attached.contains(other)) {
-            match state {
-                HookState::Absent { why } if other == hook => {
-                    assert!(why.starts_with(name) && !why.contains('\n'), "{hook}: {why}");
+    for (hook, _) in FIRST_KERNELS.iter().filter(|(hook, _)| attached.contains(hook) && *hook != REQUIRED_HOOK) {
+        for (errno, name) in ERRNOS {
+            let hooks = load_with(BpfRefusal { command: BpfCommand::LoadProgram(program_name(hook)), errno })
+                .unwrap_or_else(|error| panic!("{hook} refused with {name}: {error}"));
+            for (other, state) in hooks.iter().filter(|(other, _)| attached.contains(other)) {
+                match state {
+                    HookState::Absent { why } if other == hook => {
+                        assert!(why.starts_with(name) && !why.contains('\n'), "{hook}: {why}");
+                    }
+                    state => assert!(other != hook && *state == HookState::Attached, "{hook}: {other}: {state:?}"),
                 }
-                state => assert!(other != hook && *state == HookState::Attached, "{hook}: {other}: {state:?}"),
             }
         }
     }
