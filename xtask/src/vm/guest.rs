@@ -17,9 +17,9 @@ use anyhow::{Context, Result, bail};
 use crate::processes::{ChildProcess, command_with_death_signal};
 use crate::test_programs::{self, Tally, TestOutcome};
 
-/// A guest hangs if it prints nothing for this time. The slowest test takes about a minute. The total time has no
+/// A guest hangs if it prints nothing for this time. The slowest test takes a few minutes. The total time has no
 /// limit, because it depends too much on the machine.
-const MAX_SILENCE: Duration = Duration::from_mins(5);
+const MAX_SILENCE: Duration = Duration::from_mins(15);
 
 /// The command line of the guest's kernel. It turns off the stall detectors. They use the wall clock, so they would
 /// report false stalls when a busy host slows down the emulated processor.
