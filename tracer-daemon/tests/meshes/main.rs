@@ -92,24 +92,34 @@ fn reports_stale_facts_that_contradict_the_kernel() {
     assert_eq!(counted, r#"meshtracer_contradictions_total{reason="plaintext-to-strict"} 1"#);
 }
 
+const SIDECAR_CALLS: [&str; 7] =
+    ["auto-http-podip", "tcp-tcp", "http-svc", "undeclared-http", "undeclared-tcp", "tcp-off", "n-tcp"];
+const ZTUNNEL_CALLS: [&str; 6] =
+    ["amb-http", "amb-tcp-pooled", "amb-to-permissive", "amb-off", "plain-to-permissive", "plain-to-strict"];
+
 #[test]
 fn starts_during_sidecar_traffic_without_false_records() {
-    let calls = ["auto-http-podip", "tcp-tcp", "http-svc", "undeclared-http", "undeclared-tcp", "tcp-off", "n-tcp"];
-    check_restarts("basic", &calls);
+    check_restarts("basic", &SIDECAR_CALLS, Duration::from_millis(15));
 }
 
 #[test]
 fn starts_during_ztunnel_traffic_without_false_records() {
-    let calls =
-        ["amb-http", "amb-tcp-pooled", "amb-to-permissive", "amb-off", "plain-to-permissive", "plain-to-strict"];
-    check_restarts("ambient", &calls);
+    check_restarts("ambient", &ZTUNNEL_CALLS, Duration::from_millis(4));
+}
+
+/// On a slow machine, this rate overloads the sidecars. The test can then fail, because of two errors of the engine
+/// that `docs/classification.md#limits` describes.
+#[test]
+#[ignore = "full: overloads the sidecars"]
+fn starts_during_heavy_sidecar_traffic_without_false_records() {
+    check_restarts("basic", &SIDECAR_CALLS, Duration::from_millis(4));
 }
 
 /// Starts the daemon twenty times. Each record must belong to one call, with a verdict that is right or undetermined.
 /// One daemon may report a call only once. A call that is open during a restart may still have two records: one from
 /// the old daemon, and one from the new daemon.
-fn check_restarts(mesh: &str, calls: &[&str]) {
-    let run = MeshRun::with_restarts(mesh, calls, 20);
+fn check_restarts(mesh: &str, calls: &[&str], interval: Duration) {
+    let run = MeshRun::with_restarts(mesh, calls, 20, interval);
     let mut score = Score::new(mesh, "twenty starts");
     let mut checked = BTreeMap::new();
     let mut invented = Vec::new();
@@ -132,8 +142,6 @@ fn check_restarts(mesh: &str, calls: &[&str]) {
         let earlier = checked.insert(connection, record).filter(|_| record.revises.is_none());
         match earlier {
             Some(earlier) => invented.push(format!("the same call twice: {earlier:?}\nand {record:?}")),
-            // The facts do not show whether an application listens (`docs/classification.md#limits`).
-            None if is_predicted_at_start(record) && tested.call.truth.reason == "app-not-listening" => {}
             None => score.check_not_wrong(tested, record),
         }
     }
@@ -141,11 +149,6 @@ fn check_restarts(mesh: &str, calls: &[&str]) {
     assert!(!checked.is_empty(), "no daemon reported a call, so nothing was checked");
     assert!(invented.is_empty(), "records without a call, or of a call reported before:\n{}", invented.join("\n"));
     assert_none_wrong([score], &run);
-}
-
-/// Returns whether the connection was already open when the daemon started, so that only the facts decided its verdict.
-fn is_predicted_at_start(record: &Record) -> bool {
-    record.seen_from == "middle" && record.basis == "predicted" && record.evidence.is_empty()
 }
 
 /// Returns the part of a record's id that identifies the daemon: the node and the start time.

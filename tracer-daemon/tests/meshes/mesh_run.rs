@@ -117,17 +117,14 @@ impl MeshRun {
         Self { calls, pods, tape, journal, _alone: alone }
     }
 
-    /// Starts and stops the daemon repeatedly. During each start, the lab makes a call every 15 ms.
-    pub(crate) fn with_restarts(name: &str, calls: &[&str], times: usize) -> Self {
-        /// The lab repeats a round of this many calls until the daemon has started.
-        const CALLS_PER_ROUND: usize = 80;
-        /// A shorter interval overloads the proxies on a slow machine. A start beside an overloaded proxy can give a
-        /// false record (`docs/classification.md#limits`).
-        const INTERVAL: Duration = Duration::from_millis(15);
+    /// Starts and stops the daemon repeatedly. During each start, the lab makes a call every `interval`.
+    pub(crate) fn with_restarts(name: &str, calls: &[&str], times: usize, interval: Duration) -> Self {
+        /// The lab repeats a round of calls of this duration until the daemon has started.
+        const ROUND: Duration = Duration::from_millis(1600);
         let alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
         let mesh = Mesh::up(name, &MeshOptions::default()).unwrap_or_else(|error| panic!("{error:#}"));
         let calls: Vec<Call> = calls.iter().map(|id| crate::find_call(mesh.calls(), id)).collect();
-        let round: Vec<Call> = calls.into_iter().cycle().take(CALLS_PER_ROUND).collect();
+        let round: Vec<Call> = calls.into_iter().cycle().take(ROUND.div_duration_f64(interval) as usize).collect();
         let (mut calls, mut journal) = (Vec::new(), Vec::new());
         let mut tape = PathBuf::new();
         for time in 0..times {
@@ -137,7 +134,7 @@ impl MeshRun {
             let call_until_stopped = move || {
                 let mut called = Vec::new();
                 while stop.try_recv() == Err(TryRecvError::Empty) {
-                    let results = mesh.call_all(round, INTERVAL).unwrap_or_else(|error| panic!("{error:#}"));
+                    let results = mesh.call_all(round, interval).unwrap_or_else(|error| panic!("{error:#}"));
                     called.extend(round.iter().cloned().zip(results).map(|(call, result)| TestedCall { call, result }));
                 }
                 called
