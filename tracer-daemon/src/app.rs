@@ -22,7 +22,7 @@ use crate::sink::metrics::{self, MetricsOptions};
 use crate::sink::otlp::{self, ExportTasks};
 use crate::sink::socket::{self, DaemonSocket, EngineQuestion, PendingAnswer, SocketFile, SocketState};
 use crate::sink::{OutputRecord, RecordHub};
-use crate::tape::{TapeHeader, TapeRecorder, to_kernel_time};
+use crate::tape::{TapeFile, TapeHeader, TapeRecorder};
 use cluster::{ClusterForwarder, ConnectResult, FactDemands, FileFactsForwarder, ToCluster, event_queue};
 use engine::{EngineMessage, EngineThread, RecordSinks};
 use probes::{ProbeForwarder, ScopeUpdater};
@@ -134,25 +134,8 @@ impl Daemon {
 
         let kernel = process::kernel_release();
         let epoch = Epoch::now();
-        let boot = epoch.at(Ktime(0));
-        let engine = EngineConfig { started: to_kernel_time(origin.started, boot), ..engine };
         let on_demand = facts.is_on_demand();
-        let (tape, tape_thread) = match tape {
-            Some(path) => {
-                let header = TapeHeader {
-                    kernel: kernel.clone(),
-                    node: origin.node.to_string(),
-                    boot,
-                    started: Some(origin.started),
-                    istio: istio.clone(),
-                    engine,
-                    on_demand,
-                };
-                let (tape, thread) = TapeRecorder::start(&path, &header).map_err(CommandError::unavailable)?;
-                (Some(tape), Some(thread))
-            }
-            None => (None, None),
-        };
+        let tape = tape.as_deref().map(TapeFile::create).transpose().map_err(CommandError::unavailable)?;
         let (flow_metrics, daemon_metrics, exposition) = metrics::register(&MetricsOptions {
             max_series: MetricsOptions::MAX_SERIES,
             started: origin.started,
@@ -170,7 +153,7 @@ impl Daemon {
         let (exporter, export) = export.unzip();
         let status = DaemonStatus::new(
             Arc::clone(&origin),
-            kernel,
+            kernel.clone(),
             daemon_metrics,
             ready.clone(),
             Arc::clone(&hub),
@@ -197,6 +180,18 @@ impl Daemon {
         };
         let traced = ScopeUpdater::initial(&scope, &origin.node, &facts.initial());
         let mut probes = Probes::load(&ProbeConfig { scope: traced, ..probes }).map_err(CommandError::unavailable)?;
+        let engine = EngineConfig { attached: Some(clock::ktime()), ..engine };
+        let header = TapeHeader {
+            kernel,
+            node: origin.node.to_string(),
+            boot: epoch.at(Ktime(0)),
+            started: Some(origin.started),
+            istio: istio.clone(),
+            engine,
+            on_demand,
+        };
+        let tape = tape.map(|file| TapeRecorder::start(file, &header)).transpose();
+        let (tape, tape_thread) = tape.map_err(CommandError::unavailable)?.unzip();
         let mut scope = ScopeUpdater::new(&scope, origin.node.clone());
         scope.attach(probes.take_scope());
         status.set_hooks(probes.hooks(), probes.missing_fields());

@@ -13,7 +13,7 @@ mod reader;
 mod writer;
 
 pub use reader::{TapeCut, TapeReader};
-pub use writer::{CreateTapeError, TapeRecorder, TapeWriter};
+pub use writer::{CreateTapeError, TapeFile, TapeRecorder, TapeWriter};
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -98,6 +98,9 @@ struct HeaderLine {
     boot: Timestamp,
     #[serde(default)]
     started: Option<Timestamp>,
+    /// When the probes were attached, on the kernel's monotonic clock. For older tapes, `started` is used instead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    attached_ns: Option<u64>,
     #[serde(default = "default_true")]
     first_bytes: bool,
     istio_namespace: String,
@@ -137,6 +140,7 @@ impl TapeHeader {
             node: node.clone(),
             boot: *boot,
             started: *started,
+            attached_ns: engine.attached.map(|attached| attached.0),
             first_bytes: engine.first_bytes,
             istio_namespace: namespace.clone(),
             revisions: revisions.clone(),
@@ -159,7 +163,7 @@ impl TapeHeader {
             stall_deadline: Duration::from_millis(line.stall_deadline_ms),
             first_bytes: line.first_bytes,
             pods_of_all_nodes: line.pods_of_all_nodes,
-            started: line.started.and_then(|started| to_kernel_time(started, line.boot)),
+            attached: line.attached_ns.map(Ktime).or_else(|| to_kernel_time(line.started?, line.boot)),
             ..EngineConfig::default()
         };
         Ok(Self {
@@ -175,7 +179,7 @@ impl TapeHeader {
 }
 
 /// Converts a wall time to the kernel's monotonic clock, which was zero at `boot`. Returns `None` for an earlier time.
-pub fn to_kernel_time(time: Timestamp, boot: Timestamp) -> Option<Ktime> {
+fn to_kernel_time(time: Timestamp, boot: Timestamp) -> Option<Ktime> {
     u64::try_from(time.as_nanosecond() - boot.as_nanosecond()).ok().map(Ktime)
 }
 

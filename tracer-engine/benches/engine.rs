@@ -208,6 +208,7 @@ fn classification_stages() -> [f64; 3] {
     }
     let EngineConfig { verdict_deadline, stall_deadline, settle, .. } = EngineConfig::default();
     let mut classifier = Classifier::new(ClassifierConfig {
+        attached: Ktime::default(),
         verdict_deadline,
         stall_deadline,
         first_bytes: true,

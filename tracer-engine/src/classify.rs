@@ -36,6 +36,9 @@ pub struct ClassifierConfig {
     /// The usual time limit for a verdict, counted from the moment at which the flow's last leg was established. A flow
     /// waits longer if it may be stalled, or if an expected upstream leg is still missing.
     pub verdict_deadline: Duration,
+    /// When the probes were attached. For an older flow, `verdict_deadline` is counted from this time, because its
+    /// events have earlier timestamps, and attaching can take seconds.
+    pub attached: Ktime,
     /// How long an established connection must be without any payload until it counts as stalled.
     pub stall_deadline: Duration,
     /// Whether the probes read first payloads.
@@ -111,7 +114,7 @@ impl Classifier {
         }
         let has_ended = flow.primary_socket().is_some_and(LegSocket::has_ended);
         let established_at = flow.established_at().unwrap_or(flow.root.started_at());
-        let deadline = established_at + self.config.verdict_deadline;
+        let deadline = established_at.max(self.config.attached) + self.config.verdict_deadline;
         let analysis = self.analyze_as(index, flow, reporter, now, has_ended || now >= deadline);
         let remaining = analysis.remaining();
         // Even if an HTTP request was not rejected, its answer may still show a symptom. So the flow waits for the

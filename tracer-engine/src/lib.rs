@@ -89,10 +89,10 @@ pub struct EngineConfig {
     pub first_bytes: bool,
     /// Whether mesh-tracer reads the pods of other nodes. If not, the engine does not wait for facts about them.
     pub pods_of_all_nodes: bool,
-    /// When the tracer started, if known. For a short time after the start, proxies still open connections for clients
+    /// When the probes were attached, if known. For a short time afterwards, proxies still open connections for clients
     /// that they accepted earlier. The engine has not seen these accepts. During this period, it therefore assumes that
     /// a proxy opened every socket that has a proxy's user ID or mark.
-    pub started: Option<Ktime>,
+    pub attached: Option<Ktime>,
     /// The largest number of flows that already have a record and are still open. Beyond this limit, flows are evicted.
     pub max_open_flows: usize,
     /// The largest number of connections without a verdict. Beyond this limit, new sockets count as lost events.
@@ -111,8 +111,7 @@ const OWNER_LIFETIME: Duration = Duration::from_hours(1);
 /// The largest number of objects with unreadable values that one record names.
 const MAX_UNREAD_EXAMPLES: usize = 20;
 
-/// The time after the tracer's start in which proxies may still open connections for clients that they accepted before
-/// the start. Attaching the probes takes up to one second of this time.
+/// The length of the period that [`EngineConfig::attached`] describes.
 const PROXY_DISCOVERY: Duration = Duration::from_secs(2);
 
 impl Default for EngineConfig {
@@ -123,7 +122,7 @@ impl Default for EngineConfig {
             settle: Duration::from_millis(50),
             first_bytes: true,
             pods_of_all_nodes: true,
-            started: None,
+            attached: None,
             max_open_flows: 2_000_000,
             max_undecided: 1_000_000,
         }
@@ -149,17 +148,18 @@ impl Engine {
             settle,
             first_bytes,
             pods_of_all_nodes,
-            started,
+            attached,
             max_open_flows: max_open,
             max_undecided,
         } = config;
-        let proxies_known_from = started.map_or(Ktime(0), |started| started + PROXY_DISCOVERY);
+        let proxies_known_from = attached.map_or(Ktime(0), |attached| attached + PROXY_DISCOVERY);
         Self {
             index: Index::new(),
             config_history: ConfigHistory::default(),
             flows: FlowTable::new(FlowLimits { settle, verdict_deadline, max_open, max_undecided, proxies_known_from }),
             classifier: Classifier::new(ClassifierConfig {
                 verdict_deadline,
+                attached: attached.unwrap_or_default(),
                 stall_deadline,
                 first_bytes,
                 pods_of_all_nodes,

@@ -3,7 +3,7 @@
 use super::line::TapeLine;
 use super::{TapeHeader, TapeInput};
 use serde::Serialize;
-use std::fs::{OpenOptions, Permissions};
+use std::fs::{File, OpenOptions, Permissions};
 use std::io::{self, BufWriter, Write};
 use std::mem;
 use std::os::unix::fs::PermissionsExt;
@@ -52,6 +52,14 @@ pub struct TapeRecorder {
     path: PathBuf,
 }
 
+/// The empty file of a tape. The daemon creates it before it attaches the probes, so that a wrong path is reported
+/// early. The header is written later, because it has the time at which the probes were attached.
+#[derive(Debug)]
+pub struct TapeFile {
+    file: File,
+    path: PathBuf,
+}
+
 #[derive(Debug, thiserror::Error)]
 #[error("cannot write the tape {}: {error}; try a file in a writable folder (--tape FILE)", path.display())]
 pub struct CreateTapeError {
@@ -97,9 +105,8 @@ impl<W: Write> TapeWriter<W> {
     }
 }
 
-impl TapeRecorder {
-    /// Creates the file and starts the thread. The thread ends when the recorder is finished or dropped.
-    pub fn start(path: &Path, header: &TapeHeader) -> Result<(Self, JoinHandle<()>), CreateTapeError> {
+impl TapeFile {
+    pub fn create(path: &Path) -> Result<Self, CreateTapeError> {
         let failed = |error| CreateTapeError { path: path.to_owned(), error };
         let options = &mut OpenOptions::new();
         let file = private_file::open(path, private_file::MODE, options.create(true).write(true).truncate(true))
@@ -108,16 +115,25 @@ impl TapeRecorder {
             // If the file already existed, its old mode may give other users access.
             file.set_permissions(Permissions::from_mode(private_file::MODE)).map_err(failed)?;
         }
+        Ok(Self { file, path: path.to_owned() })
+    }
+}
+
+impl TapeRecorder {
+    /// Writes the header and starts the thread. The thread ends when the recorder is finished or dropped.
+    pub fn start(file: TapeFile, header: &TapeHeader) -> Result<(Self, JoinHandle<()>), CreateTapeError> {
+        let TapeFile { file, path } = file;
+        let failed = |error| CreateTapeError { path: path.clone(), error };
         let writer = TapeWriter::new(BufWriter::new(file), header).map_err(failed)?;
         let (sender, receiver) = sync_channel(BATCHES);
         let is_complete = Arc::new(AtomicBool::new(false));
-        let (target, complete) = (path.to_owned(), Arc::clone(&is_complete));
+        let (target, complete) = (path.clone(), Arc::clone(&is_complete));
         let thread = thread::Builder::new().name("tape".to_owned()).spawn(move || {
             if let Err(error) = write_batches(writer, &receiver, &complete) {
                 warn!("cannot write the tape {}: {error}; it ends here, and tracing continues", target.display());
             }
         });
-        let tape = Self { batch: Vec::new(), sender: Some(sender), is_complete, path: path.to_owned() };
+        let tape = Self { batch: Vec::new(), sender: Some(sender), is_complete, path: path.clone() };
         Ok((tape, thread.map_err(failed)?))
     }
 

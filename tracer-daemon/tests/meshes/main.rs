@@ -99,27 +99,19 @@ const ZTUNNEL_CALLS: [&str; 6] =
 
 #[test]
 fn starts_during_sidecar_traffic_without_false_records() {
-    check_restarts("basic", &SIDECAR_CALLS, Duration::from_millis(15));
+    check_restarts("basic", &SIDECAR_CALLS);
 }
 
 #[test]
 fn starts_during_ztunnel_traffic_without_false_records() {
-    check_restarts("ambient", &ZTUNNEL_CALLS, Duration::from_millis(4));
-}
-
-/// On a slow machine, this rate overloads the sidecars. The test can then fail, because of two errors of the engine
-/// that `docs/classification.md#limits` describes.
-#[test]
-#[ignore = "full: overloads the sidecars"]
-fn starts_during_heavy_sidecar_traffic_without_false_records() {
-    check_restarts("basic", &SIDECAR_CALLS, Duration::from_millis(4));
+    check_restarts("ambient", &ZTUNNEL_CALLS);
 }
 
 /// Starts the daemon twenty times. Each record must belong to one call, with a verdict that is right or undetermined.
 /// One daemon may report a call only once. A call that is open during a restart may still have two records: one from
 /// the old daemon, and one from the new daemon.
-fn check_restarts(mesh: &str, calls: &[&str], interval: Duration) {
-    let run = MeshRun::with_restarts(mesh, calls, 20, interval);
+fn check_restarts(mesh: &str, calls: &[&str]) {
+    let run = MeshRun::with_restarts(mesh, calls, 20, Duration::from_millis(4));
     let mut score = Score::new(mesh, "twenty starts");
     let mut checked = BTreeMap::new();
     let mut invented = Vec::new();

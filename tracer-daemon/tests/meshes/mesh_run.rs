@@ -352,7 +352,7 @@ pub(crate) fn replay_node(tape: &Path, on_node: &[&PodNetns], pods: &[PodNetns])
 /// Replays the tape like `replay_pod`, as if the daemon had started long before the first call. In its first two
 /// seconds, a daemon reports no calls that arrive through tunnels.
 pub(crate) fn replay_pod_after_start(tape: &Path, pod: &PodNetns, pods: &[PodNetns]) -> Vec<Record> {
-    replay_filtered(tape, |header| header.engine.started = None, |input| is_visible_to(input, &[pod], pods))
+    replay_filtered(tape, |header| header.engine.attached = None, |input| is_visible_to(input, &[pod], pods))
 }
 
 fn is_visible_to(input: &TapeInput, on_node: &[&PodNetns], pods: &[PodNetns]) -> bool {

@@ -6,7 +6,7 @@ use events::{any_event, drops, one_of_each};
 use proptest::prelude::*;
 use std::sync::LazyLock;
 use std::time::Duration;
-use tracer_daemon::tape::{TapeCut, TapeError, TapeHeader, TapeInput, TapeReader, TapeRecorder, TapeWriter};
+use tracer_daemon::tape::{TapeCut, TapeError, TapeFile, TapeHeader, TapeInput, TapeReader, TapeRecorder, TapeWriter};
 use tracer_engine::mesh::facts::{Delta, Kind};
 use tracer_engine::net::Ktime;
 use tracer_engine::socket::KernelEvent;
@@ -25,8 +25,7 @@ fn header() -> TapeHeader {
             stall_deadline: Duration::from_millis(5500),
             first_bytes: false,
             pods_of_all_nodes: true,
-            // The time from `boot` to `started`.
-            started: Some(Ktime(3_599_876_543_211)),
+            attached: Some(Ktime(3_603_000_000_000)),
             ..EngineConfig::default()
         },
         on_demand: false,
@@ -102,7 +101,8 @@ fn a_tape_without_an_orderly_end_has_all_inputs_but_counts_as_cut() {
     let inputs = &RECORDED.1;
     let record = |finishes: bool| {
         let path = folder.path().join("tape");
-        let (mut tape, thread) = TapeRecorder::start(&path, &header()).expect("a new file");
+        let file = TapeFile::create(&path).expect("a new file");
+        let (mut tape, thread) = TapeRecorder::start(file, &header()).expect("the header is written");
         for input in inputs {
             tape.record(input.clone());
         }
@@ -208,7 +208,8 @@ fn the_first_line_describes_the_tape() {
     let first = tape.split(|byte| *byte == b'\n').next().expect("a first line");
     let expected = format!(
         "{{\"mesh_tracer_tape\":3,\"recorded_by\":\"mesh-tracer {}\",\"kernel\":\"6.18.0\",\"node\":\"n1\",\"boot\":\
-         \"2026-11-23T10:00:00.123456789Z\",\"started\":\"2026-11-23T11:00:00Z\",\"first_bytes\":false,\"istio_namespace\":\"mesh\",\"revisions\":[\"canary\"],\
+         \"2026-11-23T10:00:00.123456789Z\",\"started\":\"2026-11-23T11:00:00Z\",\"attached_ns\":3603000000000,\
+         \"first_bytes\":false,\"istio_namespace\":\"mesh\",\"revisions\":[\"canary\"],\
          \"verdict_deadline_ms\":2000,\"stall_deadline_ms\":5500,\"pods_of_all_nodes\":true}}",
         env!("CARGO_PKG_VERSION")
     );

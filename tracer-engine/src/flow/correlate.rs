@@ -23,6 +23,9 @@ use std::time::Duration;
 /// than a round trip.
 const MAX_SKEW: Duration = Duration::from_secs(5);
 
+/// The largest number of threads that are remembered for one proxy. Envoy has at most one worker thread per CPU.
+const MAX_WORKERS: usize = 256;
+
 /// Legs of which only one socket was seen.
 #[derive(Debug, Default)]
 pub(super) struct HalfLegs {
@@ -42,7 +45,8 @@ pub(super) struct ProxyNetns {
     /// Legs that the proxy accepted from other pods, and that have no open local leg. They are the possible parents of
     /// the proxy's next local leg.
     inbounds: Vec<LegKey>,
-    /// The IDs of the proxy's threads. A thread is added when it opens a connection with a known parent.
+    /// The IDs of the proxy's threads. A thread is added when it opens a connection that has a possible parent, or any
+    /// connection before `FlowLimits::proxies_known_from`.
     workers: SmallVec<[u32; 4]>,
     /// The proxy's cgroup, from the sockets that it accepted. `None` if it has accepted none.
     cgroup: Option<CgroupId>,
@@ -117,6 +121,9 @@ impl ProxyNetns {
 
     fn add_worker(&mut self, tid: u32) {
         if tid != 0 && !self.workers.contains(&tid) {
+            if self.workers.len() == MAX_WORKERS {
+                self.workers.remove(0);
+            }
             self.workers.push(tid);
         }
     }
@@ -336,17 +343,19 @@ impl FlowTable {
         let is_candidate = |parent: &LegKey| self.may_be_parent(*parent, key, predictor);
         let candidates: SmallVec<[LegKey; 4]> = waiting.iter().copied().filter(is_candidate).collect();
         let is_open = self.leg(key).is_some_and(Leg::is_open);
-        *self.proxies.entry(netns).or_default().waiting_legs(role) = waiting;
+        let proxy = self.proxies.entry(netns).or_default();
+        *proxy.waiting_legs(role) = waiting;
+        if !candidates.is_empty() || started_at < self.limits.proxies_known_from {
+            proxy.add_worker(tid);
+        }
         // An accepted leg that is marked as ambiguous does not become the parent, even if it is the only candidate. The
         // proxy may already have opened an onward leg for it, which the table could not assign. If so, the new leg
         // `key` belongs to another flow.
         let is_certain = |parent: LegKey| self.leg(parent).is_some_and(|leg| !leg.ambiguous);
         match candidates[..] {
             [parent] if is_certain(parent) => {
-                let proxy = self.proxies.entry(netns).or_default();
-                proxy.add_worker(tid);
                 if is_open {
-                    proxy.waiting_legs(role).retain(|waiting| *waiting != parent);
+                    self.proxies.entry(netns).or_default().waiting_legs(role).retain(|waiting| *waiting != parent);
                 }
                 if let Some(parent) = self.leg_mut(parent) {
                     parent.children.push(key);

@@ -78,7 +78,11 @@ impl FlowTable {
         let mut ended = SmallVec::new();
         let Some((reported, end, provisional)) = self.view(root).and_then(|view| {
             let socket = view.primary_socket()?;
-            Some((ReportedFlow::new(&view, socket, verdict), socket.end(), view.root.provisional))
+            // The two sockets of an older captured connection cannot be joined, because they show different addresses.
+            // So the flow counts as captured if a proxy has accepted any connection in the client's network namespace.
+            let may_be_captured = || socket.adopted && self.proxy_cgroup(socket.socket.owner.netns).is_some();
+            let reported = ReportedFlow::new(&view, socket, verdict, view.is_captured() || may_be_captured());
+            Some((reported, socket.end(), view.root.provisional))
         }) else {
             return ended;
         };
@@ -210,9 +214,9 @@ impl LegSocket {
 }
 
 impl ReportedFlow {
-    fn new(flow: &FlowView<'_>, socket: &LegSocket, verdict: ReportedVerdict) -> Self {
+    fn new(flow: &FlowView<'_>, socket: &LegSocket, verdict: ReportedVerdict, is_captured: bool) -> Self {
         let side = flow.primary_side();
-        let is_captured = flow.is_captured() && side == Side::Client;
+        let is_captured = is_captured && side == Side::Client;
         Self {
             serial: flow.root.key.serial,
             cookie: socket.socket.cookie,

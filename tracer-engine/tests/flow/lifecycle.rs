@@ -4,14 +4,14 @@
 //! In the tests `trap_20_...`, the kernel does not report the close of a socket (trap 20 in `docs/kernel.md`).
 //! `Wire::vanish` simulates such a missed close.
 
-use crate::lab::{Cluster, Lab, endpoint, flows, run};
+use crate::lab::{Cluster, Lab, endpoint, flows, run, run_with};
 use crate::wire::{Connection, Sender, payloads};
 use std::time::Duration;
 use tracer_engine::mesh::facts::MtlsMode;
 use tracer_engine::net::Ktime;
 use tracer_engine::record::{FlowOutcome, Record, Reporter, SeenFrom};
 use tracer_engine::socket::{ConnectError, SocketChange};
-use tracer_engine::verdict::{Basis, Class, Reason};
+use tracer_engine::verdict::{Basis, Cause, Class, Reason};
 use tracer_engine::walk::outcome::Component;
 use tracer_engine::{Engine, EngineConfig, Input};
 
@@ -338,6 +338,50 @@ fn ignores_later_connections_of_the_proxy() {
     assert_eq!(reasons(&lab.records_of_all()), [Some(Reason::HostMatched)]);
 }
 
+/// Changes the events so far as if the tracer had started after them, and had found their sockets open.
+fn start_tracer_now(lab: &mut Lab) {
+    let is_opening = |change: &_| matches!(change, SocketChange::Connected { .. } | SocketChange::Accepted { .. });
+    lab.wire.events.retain(|event| is_opening(&event.change));
+    lab.wire.events.iter_mut().for_each(|event| event.change = SocketChange::Found);
+}
+
+fn has_proxy_uid_record(records: &[Record]) -> bool {
+    flows(records).iter().any(|flow| flow.verdict.causes.contains(&Cause::ProxyUid))
+}
+
+#[test]
+fn ignores_a_connection_of_the_proxy_for_a_flow_older_than_the_tracer() {
+    for (to, is_for_older_flow) in [("10.244.1.30:8080", true), ("10.244.1.30:8081", false)] {
+        let mut lab = mesh();
+        lab.connect_captured(FROM, "10.244.1.30:8080");
+        start_tracer_now(&mut lab);
+        lab.wire.advance(Duration::from_mins(1));
+        let mut up = lab.connect_upstream(FROM, to, "search/old-0");
+        lab.wire.send(&mut up, Sender::Client, &payloads::http("10.244.1.30"));
+        lab.wire.send(&mut up, Sender::Server, &payloads::app_response(200));
+        assert_eq!(has_proxy_uid_record(&lab.records_of(&[FROM])), !is_for_older_flow, "to {to}");
+    }
+}
+
+/// An overloaded proxy can need many seconds for the connections that it accepted before the tracer started.
+#[test]
+fn ignores_late_connections_of_a_thread_that_was_busy_at_the_start() {
+    for (worker, is_same_thread) in [(0, true), (1, false)] {
+        let mut lab = mesh();
+        let forward = |lab: &mut Lab, worker| {
+            let mut up = lab.connect_upstream_by(FROM, "10.244.1.30:8080", "search/old-0", worker);
+            lab.wire.send(&mut up, Sender::Client, &payloads::http("10.244.1.30"));
+            lab.wire.send(&mut up, Sender::Server, &payloads::app_response(200));
+        };
+        forward(&mut lab, 0);
+        lab.wire.advance(Duration::from_secs(10));
+        forward(&mut lab, worker);
+        let engine = Engine::new(EngineConfig { attached: Some(lab.wire.events[0].at), ..EngineConfig::default() });
+        let records = run_with(engine, &lab.cluster, lab.wire.events);
+        assert_eq!(has_proxy_uid_record(&records), !is_same_thread, "worker {worker}");
+    }
+}
+
 #[test]
 fn ignores_loopback_connections() {
     let mut lab = mesh();
@@ -438,6 +482,22 @@ fn keeps_candidates_for_an_unanswered_connection_older_than_the_tracer() {
             assert!(may_be(Reason::HeadlessTcp) && may_be(Reason::AppNotListening), "{verdict:?}");
         }
     }
+}
+
+/// The events of older connections have the time at which the tracer began to load its probes.
+#[test]
+fn counts_the_deadline_of_an_older_connection_from_the_end_of_a_slow_start() {
+    let mut lab = cart_mesh();
+    let app = lab.connect_captured(CART, "10.244.1.20:9400");
+    start_tracer_now(&mut lab);
+    let attached = lab.wire.events[0].at + Duration::from_secs(3);
+    lab.wire.advance(Duration::from_secs(4));
+    lab.wire.close(&app, Sender::Server);
+    let engine = Engine::new(EngineConfig { attached: Some(attached), ..EngineConfig::default() });
+    let records = run_with(engine, &lab.cluster, lab.wire.events);
+    let [flow] = flows(&records)[..] else { panic!("not one flow: {records:#?}") };
+    let verdict = &flow.verdict;
+    assert!(verdict.candidates.iter().any(|candidate| candidate.reason == Reason::AppNotListening), "{verdict:?}");
 }
 
 /// When the tracer starts, the ring buffer can contain events that are older than the facts.
