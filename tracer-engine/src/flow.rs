@@ -98,9 +98,9 @@ pub struct FlowLimits {
     /// The largest number of legs without a verdict. At this limit, the table ignores the events of new sockets and
     /// counts them as lost.
     pub max_undecided: usize,
-    /// The end of a short period after the tracer's start. During this period, a proxy may still open connections for
-    /// clients that it accepted before the start, unseen by the table. Every client socket with a proxy's user ID or
-    /// mark therefore counts as the proxy's.
+    /// The end of a short period after the probes were attached. During this period, a proxy may still open
+    /// connections for clients that it accepted earlier, unseen by the table. Every client socket with a proxy's user
+    /// ID or mark therefore counts as the proxy's.
     ///
     /// After the period, the table assumes that a proxy has nothing to forward until it has accepted a connection. If a
     /// socket with ztunnel's mark appears before such an accept, the socket counts as an application's.

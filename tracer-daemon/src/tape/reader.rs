@@ -53,7 +53,10 @@ impl<R: BufRead> TapeReader<R> {
         let mut buffer = Vec::new();
         match read_line(&mut from, 1, &mut buffer) {
             Ok(true) => {}
-            Ok(false) => return Err(TapeError::NoTape("it is incomplete".to_owned())),
+            Ok(false) => {
+                let why = "it is incomplete; perhaps the daemon failed to start";
+                return Err(TapeError::NoTape(why.to_owned()));
+            }
             Err(TapeError::Damaged { line: _, why }) => return Err(TapeError::NoTape(why)),
             Err(error) => return Err(error),
         }

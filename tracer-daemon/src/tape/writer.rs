@@ -53,7 +53,7 @@ pub struct TapeRecorder {
 }
 
 /// The empty file of a tape. The daemon creates it before it attaches the probes, so that a wrong path is reported
-/// early. The header is written later, because it has the time at which the probes were attached.
+/// early. The header is written later, because it contains the time at which the probes were attached.
 #[derive(Debug)]
 pub struct TapeFile {
     file: File,
@@ -106,6 +106,7 @@ impl<W: Write> TapeWriter<W> {
 }
 
 impl TapeFile {
+    /// Creates or truncates the file, with access only for its owner.
     pub fn create(path: &Path) -> Result<Self, CreateTapeError> {
         let failed = |error| CreateTapeError { path: path.to_owned(), error };
         let options = &mut OpenOptions::new();

@@ -23,7 +23,7 @@ use std::time::Duration;
 /// than a round trip.
 const MAX_SKEW: Duration = Duration::from_secs(5);
 
-/// The largest number of threads that are remembered for one proxy. Envoy has at most one worker thread per CPU.
+/// The largest number of threads that are remembered for one proxy. By default, Envoy has at most one worker per CPU.
 const MAX_WORKERS: usize = 256;
 
 /// Legs of which only one socket was seen.
@@ -45,8 +45,8 @@ pub(super) struct ProxyNetns {
     /// Legs that the proxy accepted from other pods, and that have no open local leg. They are the possible parents of
     /// the proxy's next local leg.
     inbounds: Vec<LegKey>,
-    /// The IDs of the proxy's threads. A thread is added when it opens a connection that has a possible parent, or any
-    /// connection before `FlowLimits::proxies_known_from`.
+    /// The IDs of the proxy's threads. A thread is added when it opens a connection that has a possible parent. Before
+    /// `FlowLimits::proxies_known_from`, no parent is needed.
     workers: SmallVec<[u32; 4]>,
     /// The proxy's cgroup, from the sockets that it accepted. `None` if it has accepted none.
     cgroup: Option<CgroupId>,
@@ -316,9 +316,8 @@ impl FlowTable {
         let begins_mesh_tls = leg.first_from_client().is_some_and(is_mesh_tls);
         self.proxies.get(&client.socket.owner.netns).is_some_and(|proxy| {
             // `cgroup` is `None` until the proxy has accepted a connection. Until then, the proxy has nothing to
-            // forward, so mesh TLS on this leg must come from an application.
-            begins_mesh_tls && proxy.cgroup.is_some()
-                || proxy.workers.contains(&client.socket.owner.tid)
+            // forward, so the leg must come from an application.
+            proxy.cgroup.is_some() && (begins_mesh_tls || proxy.workers.contains(&client.socket.owner.tid))
                 || proxy.open_destinations.contains_key(&client.socket.remote)
         })
     }

@@ -338,7 +338,7 @@ fn ignores_later_connections_of_the_proxy() {
     assert_eq!(reasons(&lab.records_of_all()), [Some(Reason::HostMatched)]);
 }
 
-/// Changes the events so far as if the tracer had started after them, and had found their sockets open.
+/// Rewrites all earlier events, as if the tracer had started now and had found their sockets open.
 fn start_tracer_now(lab: &mut Lab) {
     let is_opening = |change: &_| matches!(change, SocketChange::Connected { .. } | SocketChange::Accepted { .. });
     lab.wire.events.retain(|event| is_opening(&event.change));
@@ -363,11 +363,16 @@ fn ignores_a_connection_of_the_proxy_for_a_flow_older_than_the_tracer() {
     }
 }
 
-/// An overloaded proxy can need many seconds for the connections that it accepted before the tracer started.
+/// An overloaded proxy can need many seconds for the connections that it accepted before the tracer started. But if the
+/// proxy has accepted nothing, the thread belongs to an application with the proxy's user ID.
 #[test]
 fn ignores_late_connections_of_a_thread_that_was_busy_at_the_start() {
-    for (worker, is_same_thread) in [(0, true), (1, false)] {
+    for (has_accepted, worker, is_of_proxy) in [(true, 0, true), (true, 1, false), (false, 0, false)] {
         let mut lab = mesh();
+        if has_accepted {
+            lab.connect_captured(FROM, "10.244.1.21:9400");
+            start_tracer_now(&mut lab);
+        }
         let forward = |lab: &mut Lab, worker| {
             let mut up = lab.connect_upstream_by(FROM, "10.244.1.30:8080", "search/old-0", worker);
             lab.wire.send(&mut up, Sender::Client, &payloads::http("10.244.1.30"));
@@ -378,7 +383,7 @@ fn ignores_late_connections_of_a_thread_that_was_busy_at_the_start() {
         forward(&mut lab, worker);
         let engine = Engine::new(EngineConfig { attached: Some(lab.wire.events[0].at), ..EngineConfig::default() });
         let records = run_with(engine, &lab.cluster, lab.wire.events);
-        assert_eq!(has_proxy_uid_record(&records), !is_same_thread, "worker {worker}");
+        assert_eq!(has_proxy_uid_record(&records), !is_of_proxy, "worker {worker}, has accepted: {has_accepted}");
     }
 }
 
