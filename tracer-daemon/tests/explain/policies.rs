@@ -82,6 +82,14 @@ fn names_a_wasm_plugin_only_if_it_sees_the_call() {
 }
 
 #[test]
+fn names_a_route_that_is_ignored() {
+    let spec = "parentRefs: [{group: '', kind: Service, name: db}], rules: [{filters: [{type: ExtensionRef}]}]";
+    let answer = send_request(&[&object("gateway.networking.k8s.io/v1", "HTTPRoute", spec)], "db.data");
+    assert_eq!(answer["reason"], "host-matched", "{answer}");
+    assert!(answer["caveats"].to_string().contains("HTTPRoute data/guard: spec.rules"), "{answer}");
+}
+
+#[test]
 fn names_an_unchecked_version_once() {
     // Without `send`, the answer has several outcomes. Each of them involves two sidecars.
     let caveats =

@@ -1,10 +1,10 @@
 //! Tests that Istio's objects and its mesh configuration become the right facts.
 
-use crate::{fact_as, facts, read, unread};
+use crate::{fact_as, facts, facts_and_unread, read, unread};
 use std::time::Duration;
 use tracer_engine::mesh::facts::{
-    ClientTls, ClientTlsMode, ControlPlane, Delta, ExportTo, Fact, HttpMatch, HttpRoute, IstioPort, Kind, L4Match,
-    LabelOperator, Labels, MeshConfig, MtlsMode, OutboundPolicy, RouteDestination, ServiceEntryLocation,
+    ClientTls, ClientTlsMode, ControlPlane, Delta, ExportTo, Fact, GatewayRouteRules, HttpMatch, HttpRoute, IstioPort,
+    Kind, L4Match, LabelOperator, Labels, MeshConfig, MtlsMode, OutboundPolicy, RouteDestination, ServiceEntryLocation,
     ServiceEntryResolution, StringMatch, TrafficPolicy,
 };
 use tracer_engine::net::Name;
@@ -183,10 +183,12 @@ fn ignores_routes_for_gateways_and_invalid_routes() {
     let to_service = "group: '', kind: Service, name: web";
     let valid = fact_as!(HTTPRoute, &route(to_service, "URLRewrite"));
     assert_eq!(valid.parents.len(), 1);
-    for invalid in [route("name: ingress", "URLRewrite"), route(to_service, "ExtensionRef")] {
-        let read = read(&invalid).expect("readable facts");
-        assert!(read.deltas.iter().any(|delta| matches!(delta, Delta::Remove(Kind::HTTPRoute, _))), "{invalid}");
-    }
+    let for_gateway = read(&route("name: ingress", "URLRewrite")).expect("readable facts");
+    assert!(for_gateway.deltas.iter().any(|delta| matches!(delta, Delta::Remove(Kind::HTTPRoute, _))));
+    let invalid = route(to_service, "ExtensionRef");
+    let (facts, unread) = facts_and_unread(&invalid);
+    assert!(matches!(&facts[..], [Fact::HTTPRoute(route)] if route.rules == GatewayRouteRules::Http(Vec::new())));
+    assert_eq!(unread.len(), 1, "{unread:?}");
 }
 
 /// The API server adds defaults to each HTTPRoute, for example the status 302 to a redirect. Manifests lack these

@@ -28,9 +28,10 @@ pub(crate) use typical_clients::ClientKind;
 use super::attribution::{Attribution, UnknownReason};
 use super::facts::{
     AuthorizationPolicy, ControlPlane, Delta, DestinationRule, EnvoyFilter, ExportTo, Kind, MeshConfig, Namespace,
-    Node, ObjectKey, OutboundPolicy, PeerAuthentication, Pod, RequestAuthentication, Sidecar, Timestamp, WasmPlugin,
+    Node, ObjectKey, OutboundPolicy, PeerAuthentication, Pod, RequestAuthentication, RouteParentKind, Sidecar,
+    Timestamp, WasmPlugin,
 };
-use super::gateway_api::HostRoutes;
+use super::gateway_api::{HostRoutes, RouteObject};
 use super::hosts::HostMap;
 use super::registry::{RegistryPort, RegistryService, ServiceRegistry};
 use crate::flow::ZTUNNEL_MARK;
@@ -399,6 +400,15 @@ impl Index {
 
     pub(crate) fn virtual_services_by_host(&self) -> &HostMap<HostRoutes> {
         &self.virtual_services.by_host
+    }
+
+    /// Returns the routes of the Gateway API whose parent is `service`, including those that have no effect.
+    pub(crate) fn gateway_routes_of(&self, service: &RegistryService) -> impl Iterator<Item = &RouteObject> + use<'_> {
+        let kind = match service.registry {
+            ServiceRegistry::Kubernetes => RouteParentKind::Service,
+            ServiceRegistry::ServiceEntry => RouteParentKind::ServiceEntry,
+        };
+        self.virtual_services.routes_of_parent(&(kind, service.key.clone()))
     }
 
     /// Returns the VirtualServices with a route to this host.

@@ -65,6 +65,7 @@ pub(super) fn add_unread_caveats<'a, T: Trace>(
     if let Some(cluster) = &decisions.cluster {
         caveats.add_service(cluster.service);
         caveats.add_object(Kind::DestinationRule, cluster.rule);
+        caveats.add_ignored_routes(cluster.service);
     }
     for (kind, key) in decisions.routes.into_iter().flat_map(HostRoutes::objects) {
         caveats.add(kind, key, |_| true);
@@ -153,6 +154,17 @@ impl UnreadCaveats<'_, '_> {
                 for slice in self.context.index.endpoint_slices(&service.key) {
                     self.add(Kind::EndpointSlice, &slice.key, |_| true);
                 }
+            }
+        }
+    }
+
+    /// Adds the routes of the Gateway API that would apply to this call if their rules were valid. Such a route is in
+    /// the namespace of the Service or of the client.
+    fn add_ignored_routes(&mut self, service: &RegistryService) {
+        let client_namespace = self.context.source.map(|pod| &pod.key.namespace);
+        for (kind, key) in self.context.index.gateway_routes_of(service) {
+            if key.namespace == service.key.namespace || client_namespace == Some(&key.namespace) {
+                self.add(*kind, key, |field| field == "spec.rules");
             }
         }
     }

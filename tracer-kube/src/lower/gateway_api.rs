@@ -59,7 +59,8 @@ pub(super) fn lower_tls_route(route: &object::TLSRoute, values: &mut ValueParser
     })
 }
 
-/// Returns `None` if the rules are invalid, or if none of the parents is a Service or ServiceEntry.
+/// Returns `None` if none of the parents is a Service or ServiceEntry. A route with invalid rules is kept without rules,
+/// so that answers can name it.
 fn lower_route(
     metadata: &Metadata,
     parents: &[ParentReference],
@@ -71,7 +72,11 @@ fn lower_route(
         return None;
     }
     let created = values.parse_creation_time(metadata);
-    Some(GatewayRoute { key: to_object_key(metadata), created, parents, rules: rules()? })
+    let rules = rules().unwrap_or_else(|| {
+        values.add_unread("spec.rules", "", "has an unsupported filter, match or backend, so the route is ignored");
+        GatewayRouteRules::Http(Vec::new())
+    });
+    Some(GatewayRoute { key: to_object_key(metadata), created, parents, rules })
 }
 
 fn lower_parent(parent: &ParentReference, route_namespace: &str) -> Option<RouteParent> {

@@ -103,6 +103,11 @@ impl VirtualServiceTable {
         true
     }
 
+    /// Returns all routes of the Gateway API with this parent.
+    pub(super) fn routes_of_parent(&self, parent: &ParentKey) -> impl Iterator<Item = &RouteObject> + use<'_> {
+        self.parents.get(parent).into_iter().flat_map(|routes| routes.objects.keys().take(MAX_ROUTES_PER_PARENT))
+    }
+
     /// Converts the routes of a parent again, for example because its hosts changed.
     pub(super) fn relink_parent(&mut self, parent: &ParentKey, entry_hosts: impl Fn(&ObjectKey) -> Vec<Name>) {
         let Some(mut routes) = self.parents.remove(parent) else { return };
