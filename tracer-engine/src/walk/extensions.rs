@@ -10,6 +10,8 @@ use super::outcome::{ArrivalEnd, Caveat};
 use crate::mesh::extensions::{self, UsedCluster, UsedConfiguration, UsedRoutes};
 use crate::mesh::facts::{Enrolment, Kind, PatchContext, Pod};
 use crate::mesh::proxy_scope::ProxyScope;
+use crate::mesh::registry::RegistryService;
+use crate::mesh::waypoint::WaypointScope;
 use crate::mesh::xds::inbound::DeclaringObject;
 use crate::mesh::xds::listener::ListenerBind;
 
@@ -39,17 +41,39 @@ pub(super) fn find_caveats<'a, T: Trace>(
     caveats
 }
 
+/// Returns a caveat for each EnvoyFilter and WasmPlugin whose `targetRefs` name the waypoint or the called Service.
+/// The conditions of their patches are not evaluated, because a waypoint's listeners differ from those of a sidecar.
+pub(super) fn find_waypoint_caveats<'a>(
+    scope: &WaypointScope<'_, 'a>,
+    service: Option<&'a RegistryService>,
+) -> Vec<Caveat> {
+    let index = scope.proxy.index;
+    let attached = scope.policy_namespaces(service).into_iter().flat_map(|namespace| {
+        let filters = index.envoy_filters(namespace).iter();
+        let filters = filters.map(|filter| (Kind::EnvoyFilter, &filter.key, &filter.targets));
+        let plugins = index.wasm_plugins(namespace).iter();
+        filters.chain(plugins.map(|plugin| (Kind::WasmPlugin, &plugin.key, &plugin.targets)))
+    });
+    attached
+        .filter(|(_, key, targets)| scope.is_target(key, targets, service))
+        .map(|(kind, key, _)| Caveat::WaypointExtension { kind, key: key.clone() })
+        .collect()
+}
+
 fn add_caveats(context: &CallContext<'_>, pod: &Pod, used: &UsedConfiguration<'_>, caveats: &mut Vec<Caveat>) {
     let index = context.index;
     let root = &ProxyScope::new(index, pod, context.as_of).mesh.root_namespace;
     let own = (*root != pod.key.namespace).then_some(&pod.key.namespace);
     for namespace in [Some(root), own].into_iter().flatten() {
         let filters = index.envoy_filters(namespace).iter().filter(|filter| {
-            extensions::selects(filter.selector.as_ref(), &pod.labels)
+            filter.targets.is_empty()
+                && extensions::selects(filter.selector.as_ref(), &pod.labels)
                 && extensions::changes_configuration(filter, used)
         });
         let plugins = index.wasm_plugins(namespace).iter().filter(|plugin| {
-            extensions::selects(plugin.selector.as_ref(), &pod.labels) && extensions::handles_traffic(plugin, used)
+            plugin.targets.is_empty()
+                && extensions::selects(plugin.selector.as_ref(), &pod.labels)
+                && extensions::handles_traffic(plugin, used)
         });
         let filters = filters.map(|filter| (Kind::EnvoyFilter, &filter.key));
         for (kind, key) in filters.chain(plugins.map(|plugin| (Kind::WasmPlugin, &plugin.key))) {

@@ -250,8 +250,10 @@ pub enum Caveat {
     /// The simulation's rules were not checked against this version of a sidecar or of its istiod. An answer has at
     /// most one such caveat.
     UncheckedVersion(Name),
-    /// The call passes this waypoint. Some of the objects that configure a waypoint are not among the facts.
+    /// The call passes this waypoint, whose Gateway is not among the facts.
     Waypoint(ObjectKey),
+    /// An EnvoyFilter or WasmPlugin is attached to the waypoint that the call passes.
+    WaypointExtension { kind: Kind, key: ObjectKey },
     /// Wraps an `AuthorizationPolicy` or `UnknownToken` caveat whose policy applies to the waypoint, and not to the
     /// destination.
     WaypointPolicy(Box<Caveat>),
@@ -387,8 +389,9 @@ impl fmt::Display for Caveat {
                 f,
                 "this call uses Istio {version}, but the rules were checked only with {OLDEST_CHECKED} to {NEWEST_CHECKED}"
             ),
-            Caveat::Waypoint(key) => {
-                write!(f, "the Gateway, EnvoyFilters and WasmPlugins of waypoint {key} are not simulated")
+            Caveat::Waypoint(key) => write!(f, "the Gateway of waypoint {key} is not read"),
+            Caveat::WaypointExtension { kind, key } => {
+                write!(f, "{} {key} changes the configuration of the waypoint and is not simulated", kind.name())
             }
             Caveat::WaypointPolicy(caveat) => caveat.fmt(f),
             Caveat::Unread { object, value } => {

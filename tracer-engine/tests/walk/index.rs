@@ -384,10 +384,16 @@ fn every_kind() -> Vec<Delta> {
             targets: Vec::new(),
             rules: Vec::new(),
         }),
-        Fact::EnvoyFilter(EnvoyFilter { key: key("app/filter"), selector: None, patches: Vec::new() }),
+        Fact::EnvoyFilter(EnvoyFilter {
+            key: key("app/filter"),
+            selector: None,
+            targets: Vec::new(),
+            patches: Vec::new(),
+        }),
         Fact::WasmPlugin(WasmPlugin {
             key: key("app/wasm"),
             selector: None,
+            targets: Vec::new(),
             is_network_filter: false,
             traffic: Vec::new(),
         }),

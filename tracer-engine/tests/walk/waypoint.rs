@@ -101,6 +101,30 @@ fn shows_the_waypoint_as_a_step() {
 }
 
 #[test]
+fn names_only_the_extensions_that_are_attached_to_the_waypoint() {
+    for (name, targets, is_named) in [
+        ("shop/own", vec![PolicyTarget::Gateway("way".into())], true),
+        ("shop/called", vec![PolicyTarget::Service("web".into())], true),
+        ("istio-system/all", vec![PolicyTarget::GatewayClass("istio-waypoint".into())], true),
+        ("shop/not-called", vec![PolicyTarget::Service("next".into())], false),
+        ("front/same-name", vec![PolicyTarget::Gateway("way".into())], false),
+        ("shop/for-sidecars", Vec::new(), false),
+    ] {
+        let key = key(name);
+        let filter = EnvoyFilter { key: key.clone(), selector: None, targets: targets.clone(), patches: Vec::new() };
+        let plugin =
+            WasmPlugin { key: key.clone(), selector: None, targets, is_network_filter: false, traffic: Vec::new() };
+        let mut mesh = mesh();
+        mesh.upsert(Fact::EnvoyFilter(filter));
+        mesh.upsert(Fact::WasmPlugin(plugin));
+        let named =
+            [Kind::EnvoyFilter, Kind::WasmPlugin].map(|kind| Caveat::WaypointExtension { kind, key: key.clone() });
+        let outcomes = walk(&mesh.index, &call(CLIENT, HTTP, http("x")), Ktime(2));
+        assert_eq!(outcomes[0].caveats[1..], *if is_named { &named[..] } else { &[] }, "{name}");
+    }
+}
+
+#[test]
 fn uses_a_waypoint_for_its_traffic_type() {
     for (traffic, for_pod_ip, for_service) in
         [(Some("workload"), true, false), (Some("all"), true, true), (Some("none"), false, false), (None, false, true)]

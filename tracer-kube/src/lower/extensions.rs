@@ -1,20 +1,20 @@
 //! Lowers EnvoyFilters and WasmPlugins.
 
-use super::security::lower_selector;
+use super::security::{lower_selector, lower_targets};
 use super::values::{to_labels, to_object_key, to_pattern};
 use crate::object;
 use tracer_engine::mesh::facts::{self, PatchContext, PatchTarget, TrafficSelector};
 use tracer_engine::net::Name;
 
-/// Returns `None` for a filter with `targetRefs`. Such a filter applies to a waypoint or a gateway, never to a sidecar.
-pub(super) fn lower_envoy_filter(filter: &object::EnvoyFilter) -> Option<facts::EnvoyFilter> {
+pub(super) fn lower_envoy_filter(filter: &object::EnvoyFilter) -> facts::EnvoyFilter {
     let object::EnvoyFilter { metadata, spec } = filter;
     let object::EnvoyFilterSpec { workload_selector, target_refs, config_patches } = spec;
-    target_refs.is_empty().then(|| facts::EnvoyFilter {
+    facts::EnvoyFilter {
         key: to_object_key(metadata),
         selector: workload_selector.as_ref().map(|selector| to_labels(&selector.labels)),
+        targets: lower_targets(None, target_refs),
         patches: config_patches.iter().map(lower_patch).collect(),
-    })
+    }
 }
 
 fn lower_patch(patch: &object::EnvoyPatch) -> facts::EnvoyPatch {
@@ -56,13 +56,9 @@ fn lower_patch(patch: &object::EnvoyPatch) -> facts::EnvoyPatch {
     }
 }
 
-/// Returns `None` for a plugin with `targetRefs`. Such a plugin applies to a waypoint or a gateway, never to a sidecar.
-pub(super) fn lower_wasm_plugin(plugin: &object::WasmPlugin) -> Option<facts::WasmPlugin> {
+pub(super) fn lower_wasm_plugin(plugin: &object::WasmPlugin) -> facts::WasmPlugin {
     let object::WasmPlugin { metadata, spec } = plugin;
     let object::WasmPluginSpec { selector, target_ref, target_refs, r#type, r#match } = spec;
-    if target_ref.is_some() || !target_refs.is_empty() {
-        return None;
-    }
     let traffic = r#match.iter().map(|traffic| TrafficSelector {
         context: match &*traffic.mode {
             "CLIENT" => PatchContext::SidecarOutbound,
@@ -71,12 +67,13 @@ pub(super) fn lower_wasm_plugin(plugin: &object::WasmPlugin) -> Option<facts::Wa
         },
         ports: traffic.ports.iter().filter_map(|port| to_optional_port(port.number)).collect(),
     });
-    Some(facts::WasmPlugin {
+    facts::WasmPlugin {
         key: to_object_key(metadata),
         selector: lower_selector(selector.as_ref()),
+        targets: lower_targets(target_ref.as_ref(), target_refs),
         is_network_filter: r#type == "NETWORK",
         traffic: traffic.collect(),
-    })
+    }
 }
 
 fn to_optional_pattern(text: &str) -> Option<Name> {

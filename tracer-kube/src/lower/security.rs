@@ -42,7 +42,7 @@ pub(super) fn lower_selector(selector: Option<&LabelSelector>) -> Option<Labels>
 
 /// Lowers the list `targetRefs`. If it is empty, lowers the older field `targetRef` instead (`GetTargetRefs` in
 /// istiod).
-fn lower_targets(
+pub(super) fn lower_targets(
     single: Option<&object::PolicyTargetReference>,
     list: &[object::PolicyTargetReference],
 ) -> Vec<PolicyTarget> {

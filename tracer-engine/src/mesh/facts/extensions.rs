@@ -1,7 +1,7 @@
 //! Istio's kinds that change the configuration of Envoy directly. Their effect is not simulated. If such an object may
 //! concern a call, `explain` names it as a caveat.
 
-use super::{Labels, ObjectKey};
+use super::{Labels, ObjectKey, PolicyTarget};
 use crate::net::Name;
 
 /// The Istio kind `EnvoyFilter`.
@@ -11,6 +11,8 @@ pub struct EnvoyFilter {
     /// If `None` or empty, the object applies to its whole namespace, or to the whole mesh if it is in the root
     /// namespace.
     pub selector: Option<Labels>,
+    /// `targetRefs`. If there are any, the object applies to waypoints or gateways, and never to a sidecar.
+    pub targets: Vec<PolicyTarget>,
     pub patches: Vec<EnvoyPatch>,
 }
 
@@ -68,6 +70,8 @@ pub struct WasmPlugin {
     /// If `None` or empty, the object applies to its whole namespace, or to the whole mesh if it is in the root
     /// namespace.
     pub selector: Option<Labels>,
+    /// `targetRefs`. If there are any, the object applies to waypoints or gateways, and never to a sidecar.
+    pub targets: Vec<PolicyTarget>,
     /// The plugin handles connections (`type: NETWORK`). Plugins of all other types handle HTTP requests.
     pub is_network_filter: bool,
     /// One of these must match. If empty, the plugin handles all traffic.
