@@ -103,7 +103,7 @@ impl VirtualServiceTable {
         true
     }
 
-    /// Returns all routes of the Gateway API with this parent.
+    /// Returns the routes of the Gateway API with this parent, up to `MAX_ROUTES_PER_PARENT`.
     pub(super) fn routes_of_parent(&self, parent: &ParentKey) -> impl Iterator<Item = &RouteObject> + use<'_> {
         self.parents.get(parent).into_iter().flat_map(|routes| routes.objects.keys().take(MAX_ROUTES_PER_PARENT))
     }
