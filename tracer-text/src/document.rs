@@ -89,7 +89,11 @@ pub fn lines<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Er
 /// texts that are usually discarded later, such as the arguments of containers. A long text is shortened. For
 /// `#[serde(deserialize_with)]`.
 pub fn uncounted_text<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
-    embedded_document(from).map(|text| shorten(&text, LIMITS.text).into_owned())
+    let text = embedded_document(from)?;
+    Ok(match shorten(&text, LIMITS.text) {
+        Cow::Borrowed(_) => text,
+        Cow::Owned(cleaned) => cleaned,
+    })
 }
 
 /// Deserializes a string that contains a JSON document, such as a record in a log message. For
@@ -98,7 +102,7 @@ pub fn uncounted_text<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::E
 /// The text is neither cleaned nor shortened, so that it remains valid JSON. Parse it with [`read_json`], which cleans
 /// the strings in it.
 pub fn embedded_document<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
-    read_lines(from, |line| Cow::Borrowed(line)).map(Option::unwrap_or_default)
+    read_unguarded(from).map(Option::unwrap_or_default)
 }
 
 /// Deserializes text and calls `clean_line` for each line.
@@ -106,9 +110,14 @@ fn read_lines<'de, D: Deserializer<'de>>(
     from: D,
     clean_line: fn(&str) -> Cow<'_, str>,
 ) -> Result<Option<String>, D::Error> {
-    struct LinesVisitor(fn(&str) -> Cow<'_, str>);
+    Ok(read_unguarded(from)?.map(|text| text.split('\n').map(clean_line).collect::<Vec<_>>().join("\n")))
+}
 
-    impl<'de> Visitor<'de> for LinesVisitor {
+/// Deserializes text without cleaning it.
+fn read_unguarded<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
+    struct TextVisitor;
+
+    impl<'de> Visitor<'de> for TextVisitor {
         type Value = Option<String>;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -116,13 +125,12 @@ fn read_lines<'de, D: Deserializer<'de>>(
         }
 
         fn visit_newtype_struct<D: Deserializer<'de>>(self, from: D) -> Result<Option<String>, D::Error> {
-            let text = Option::<String>::deserialize(from)?;
-            Ok(text.map(|text| text.split('\n').map(self.0).collect::<Vec<_>>().join("\n")))
+            Option::deserialize(from)
         }
     }
 
     // `InputGuard`, which cleans all other strings, recognizes the name `UNGUARDED` and leaves this text unchanged.
-    from.deserialize_newtype_struct(UNGUARDED, LinesVisitor(clean_line))
+    from.deserialize_newtype_struct(UNGUARDED, TextVisitor)
 }
 
 /// Describes an error in YAML without quoting the text. The user may have named the wrong file, and its content may be

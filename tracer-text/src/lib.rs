@@ -115,8 +115,9 @@ fn is_longer(text: &str, limit: usize) -> bool {
 
 /// Replaces each character that is not printable.
 fn clean(text: &str) -> Cow<'_, str> {
-    // The check for printable ASCII comes first, because the compiler vectorizes it and nearly all texts pass it.
-    if text.bytes().all(|byte| matches!(byte, b' '..=b'~')) || text.chars().all(is_printable) {
+    // Nearly all texts are printable ASCII. The compiler vectorizes `fold`, but not `all`, which can stop early.
+    let is_plain = text.bytes().fold(true, |is_plain, byte| is_plain & matches!(byte, b' '..=b'~'));
+    if is_plain || text.chars().all(is_printable) {
         return Cow::Borrowed(text);
     }
     Cow::Owned(text.chars().map(|c| if is_printable(c) { c } else { REPLACEMENT }).collect())

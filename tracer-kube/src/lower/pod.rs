@@ -3,7 +3,8 @@
 use super::values::{ValueParser, to_labels, to_name, to_object_key, to_optional_name};
 use crate::object::{self, Annotations, Container, Metadata, OwnerReference, PodSpec, PodStatus, TOO_LARGE};
 use smallvec::smallvec;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::Arc;
 use tracer_engine::mesh::facts::{
     AmbientCapture, CaptureRules, Enrolment, InterceptionMode, NamedPort, Pod, PodIps, PodTemplate, PodUid, Selection,
@@ -277,21 +278,28 @@ fn strip_schedule(job: &str) -> Option<&str> {
 /// arguments from annotations and from settings of the mesh.
 struct CaptureSettings<'t> {
     /// The values of all one-letter flags. mesh-tracer ignores `-k` and `-c`, which name network interfaces.
-    arguments: HashMap<char, &'t str>,
+    arguments: Vec<(char, &'t str)>,
     annotations: &'t Annotations,
 }
 
 /// The text of one setting, and the field that it was read from.
 struct CaptureSetting<'t> {
-    field: String,
+    field: CaptureField,
     text: &'t str,
+}
+
+/// The place of a setting in a pod. Its name is formatted only if the setting is unreadable.
+#[derive(Clone, Copy)]
+enum CaptureField {
+    Argument(char),
+    Annotation(&'static str),
 }
 
 fn lower_capture_rules(args: &[String], annotations: &Annotations, values: &mut ValueParser) -> CaptureRules {
     let settings = CaptureSettings { arguments: parse_arguments(args), annotations };
     let port = |flag, default, values: &mut ValueParser| {
         let setting = settings.get(flag, None);
-        setting.and_then(|CaptureSetting { field, text }| values.parse_port(&field, text)).unwrap_or(default)
+        setting.and_then(|CaptureSetting { field, text }| values.parse_port(field, text)).unwrap_or(default)
     };
     let mode = settings.get('m', Some("sidecar.istio.io/interceptionMode"));
     let mode = mode.and_then(|CaptureSetting { field, text }| {
@@ -300,19 +308,19 @@ fn lower_capture_rules(args: &[String], annotations: &Annotations, values: &mut 
             ("TPROXY", InterceptionMode::Tproxy),
             ("NONE", InterceptionMode::None),
         ];
-        values.parse_enum(&field, text, &known)
+        values.parse_enum(field, text, &known)
     });
     let uids = settings.get('u', None).map(|CaptureSetting { field, text }| {
-        let parse = |uid: &str| uid.parse().map_err(|_| values.add_unread(&field, uid, "is not a user ID")).ok();
+        let parse = |uid: &str| uid.parse().map_err(|_| values.add_unread(field, uid, "is not a user ID")).ok();
         list_items(text).filter_map(parse).collect()
     });
-    let setting = |flag, name: &str| settings.get(flag, Some(&format!("traffic.sidecar.istio.io/{name}")));
-    let include_ranges = setting('i', "includeOutboundIPRanges");
-    let exclude_ranges = setting('x', "excludeOutboundIPRanges");
-    let include_outbound = setting('q', "includeOutboundPorts");
-    let exclude_outbound = setting('o', "excludeOutboundPorts");
-    let include_inbound = setting('b', "includeInboundPorts");
-    let exclude_inbound = setting('d', "excludeInboundPorts");
+    let setting = |flag, annotation| settings.get(flag, Some(annotation));
+    let include_ranges = setting('i', "traffic.sidecar.istio.io/includeOutboundIPRanges");
+    let exclude_ranges = setting('x', "traffic.sidecar.istio.io/excludeOutboundIPRanges");
+    let include_outbound = setting('q', "traffic.sidecar.istio.io/includeOutboundPorts");
+    let exclude_outbound = setting('o', "traffic.sidecar.istio.io/excludeOutboundPorts");
+    let include_inbound = setting('b', "traffic.sidecar.istio.io/includeInboundPorts");
+    let exclude_inbound = setting('d', "traffic.sidecar.istio.io/excludeInboundPorts");
     CaptureRules {
         mode: mode.unwrap_or(InterceptionMode::Redirect),
         outbound_port: port('p', 15001, values),
@@ -327,18 +335,18 @@ fn lower_capture_rules(args: &[String], annotations: &Annotations, values: &mut 
     }
 }
 
-/// Maps each one-letter flag to the argument after it. For example, `-p 15001 -i *` maps `p` to `15001` and `i` to `*`.
+/// Pairs each one-letter flag with the argument after it: `-p 15001 -i *` gives `('p', "15001")` and `('i', "*")`.
 ///
 /// Long flags are ignored. The injector writes them as `--flag=value`, so there is no separate value to skip.
-fn parse_arguments(args: &[String]) -> HashMap<char, &str> {
-    let mut flags = HashMap::new();
+fn parse_arguments(args: &[String]) -> Vec<(char, &str)> {
+    let mut flags = Vec::with_capacity(args.len() / 2);
     let mut args = args.iter();
     while let Some(arg) = args.next() {
         let mut chars = arg.chars();
         if let (Some('-'), Some(flag), None) = (chars.next(), chars.next(), chars.next())
             && let Some(value) = args.next()
         {
-            flags.insert(flag, value.as_str());
+            flags.push((flag, value.as_str()));
         }
     }
     flags
@@ -348,14 +356,20 @@ fn list_items(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim).filter(|item| !item.is_empty())
 }
 
-fn parse_list<T>(setting: Option<CaptureSetting<'_>>, mut parse: impl FnMut(&str, &str) -> Option<T>) -> Vec<T> {
+fn parse_list<T>(
+    setting: Option<CaptureSetting<'_>>,
+    mut parse: impl FnMut(CaptureField, &str) -> Option<T>,
+) -> Vec<T> {
     let Some(CaptureSetting { field, text }) = setting else { return Vec::new() };
     // Like istio-iptables, we ignore `*` in these lists, as in `-o *`.
-    list_items(text).filter(|item| *item != "*").filter_map(|item| parse(&field, item)).collect()
+    list_items(text).filter(|item| *item != "*").filter_map(|item| parse(field, item)).collect()
 }
 
 /// Parses a list in which `*` selects everything. A missing setting means `*`, and an empty setting selects nothing.
-fn parse_selection<T>(setting: Option<CaptureSetting<'_>>, parse: impl FnMut(&str, &str) -> Option<T>) -> Selection<T> {
+fn parse_selection<T>(
+    setting: Option<CaptureSetting<'_>>,
+    parse: impl FnMut(CaptureField, &str) -> Option<T>,
+) -> Selection<T> {
     match &setting {
         None => Selection::All,
         Some(CaptureSetting { text, .. }) if list_items(text).any(|item| item == "*") => Selection::All,
@@ -364,13 +378,23 @@ fn parse_selection<T>(setting: Option<CaptureSetting<'_>>, parse: impl FnMut(&st
 }
 
 impl<'t> CaptureSettings<'t> {
-    fn get(&self, flag: char, annotation: Option<&str>) -> Option<CaptureSetting<'t>> {
-        if let Some(text) = self.arguments.get(&flag) {
-            return Some(CaptureSetting { field: format!("capture container: argument -{flag}"), text });
+    fn get(&self, flag: char, annotation: Option<&'static str>) -> Option<CaptureSetting<'t>> {
+        // If a flag is repeated, its last value counts.
+        if let Some((_, text)) = self.arguments.iter().rfind(|(known, _)| *known == flag) {
+            return Some(CaptureSetting { field: CaptureField::Argument(flag), text });
         }
         let annotation = annotation?;
         let text = self.annotations.get(annotation)?;
-        Some(CaptureSetting { field: format!("metadata.annotations[{annotation}]"), text })
+        Some(CaptureSetting { field: CaptureField::Annotation(annotation), text })
+    }
+}
+
+impl fmt::Display for CaptureField {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Argument(flag) => write!(f, "capture container: argument -{flag}"),
+            Self::Annotation(name) => write!(f, "metadata.annotations[{name}]"),
+        }
     }
 }
 

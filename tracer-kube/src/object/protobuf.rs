@@ -330,9 +330,14 @@ fn find_bytes(message: &[u8], number: u64) -> Result<&[u8], Error> {
 }
 
 fn find_text(message: &[u8], number: u64) -> Result<Cow<'_, str>, Error> {
-    // In protobuf, the API server may send texts that are not valid UTF-8. We replace the invalid bytes by U+FFFD, as
-    // the API server does when it sends JSON.
-    Ok(String::from_utf8_lossy(find_bytes(message, number)?))
+    find_bytes(message, number).map(to_text)
+}
+
+/// Replaces bytes that are not valid UTF-8 by U+FFFD. The API server does the same when it sends JSON, but not when it
+/// sends protobuf.
+fn to_text(bytes: &[u8]) -> Cow<'_, str> {
+    // For valid text, `from_utf8` is faster than `from_utf8_lossy`.
+    str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::Borrowed)
 }
 
 fn wrong_type() -> Error {
@@ -424,9 +429,7 @@ impl<'de> Deserializer<'de> for FieldValue<'de> {
             Message(fields) => ProtobufMessage { bytes, fields }.deserialize_any(visitor),
             List(element) => visitor.visit_seq(ListElements { rest: bytes, element: *element }),
             TextMap => visitor.visit_map(MapEntries { rest: bytes, value: Cow::default() }),
-            Text | Number | Bool | OptionalBool => {
-                CowStrDeserializer::new(String::from_utf8_lossy(bytes)).deserialize_any(visitor)
-            }
+            Text | Number | Bool | OptionalBool => CowStrDeserializer::new(to_text(bytes)).deserialize_any(visitor),
         }
     }
 
