@@ -14,26 +14,33 @@ use std::fmt;
 macro_rules! api_structs {
     ($($(#[$of_struct:meta])* $name:ident { $($(#[$of_field:meta])* $field:ident: $type:ty,)* })*) => {$(
         $(#[$of_struct])*
-        #[derive(Clone, PartialEq, Debug, Default, serde::Serialize, serde::Deserialize)]
+        #[derive(Clone, PartialEq, Debug, Default, serde::Serialize)]
         #[serde(rename_all = "camelCase")]
         pub struct $name {$(
             $(#[$of_field])*
-            #[serde(
-                default,
-                deserialize_with = "crate::object::kubernetes::null_as_default",
-                skip_serializing_if = "crate::object::kubernetes::is_default"
-            )]
+            #[serde(skip_serializing_if = "crate::object::kubernetes::is_default")]
             pub $field: $type,
         )*}
+
+        impl<'de> serde::Deserialize<'de> for $name {
+            fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+                // This copy of the struct accepts null for every field. The attribute `deserialize_with` could do the
+                // same, but it generates two types for each field, which makes the build much slower.
+                #[derive(serde::Deserialize)]
+                #[serde(rename_all = "camelCase")]
+                struct $name {$(
+                    $(#[$of_field])*
+                    #[serde(default)]
+                    $field: Option<$type>,
+                )*}
+
+                let $name { $($field),* } = serde::Deserialize::deserialize(from)?;
+                Ok(Self { $($field: $field.unwrap_or_default()),* })
+            }
+        }
     )*};
 }
 pub(super) use api_structs;
-
-pub(super) fn null_as_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
-    from: D,
-) -> Result<T, D::Error> {
-    Ok(Option::deserialize(from)?.unwrap_or_default())
-}
 
 pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
