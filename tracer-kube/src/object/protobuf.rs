@@ -44,12 +44,8 @@ const STATUS: Fields =
     &[(3, "message", Text), (4, "reason", Text), (5, "details", Message(STATUS_DETAILS)), (6, "code", Number)];
 const STATUS_DETAILS: Fields = &[(5, "retryAfterSeconds", Number)];
 
-/// The fields that identify an object and its version.
-const HEAD: Fields = &[(
-    1,
-    "metadata",
-    Message(&[(1, "name", Text), (3, "namespace", Text), (6, "resourceVersion", Text), (8, "creationTimestamp", Time)]),
-)];
+/// The fields that identify an object.
+const HEAD: Fields = &[(1, "metadata", Message(&[(1, "name", Text), (3, "namespace", Text)]))];
 const METADATA: (u64, &str, FieldType) = (
     1,
     "metadata",

@@ -29,6 +29,7 @@ const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
 
 /// The objects and changes of one collection.
 pub(super) struct ListWatch {
+    kind: ObjectKind,
     requests: CollectionRequests,
     streaming: bool,
     /// The form of a list that is not streamed: one response in protobuf (`true`), or pages in JSON (`false`). Pages
@@ -58,10 +59,10 @@ struct CollectionRequests {
 /// An event of a [`ListWatch`].
 pub(super) enum ListWatchEvent {
     ListStarted,
-    Listed(RawObject),
+    Listed(ReceivedObject),
     ListComplete,
-    Changed(RawObject),
-    Deleted(RawObject),
+    Changed(ReceivedObject),
+    Deleted(ClusterEvent),
     /// The watch works, although nothing has changed: the server sent a bookmark, or ended the watch normally after it
     /// had been open for a while.
     Alive,
@@ -113,20 +114,17 @@ struct ListMetadata {
     r#continue: String,
 }
 
-/// An object as the server sent it. Its name is known even if the rest cannot be decoded.
-#[derive(Clone)]
-pub(super) struct RawObject {
-    name: String,
-    namespace: String,
-    created: String,
-    version: String,
-    content: RawContent,
+/// An object of a list or a watch.
+pub(super) enum ReceivedObject {
+    Valid(Box<Object>),
+    Malformed { object: ObjectRef, why: String },
 }
 
+/// An object in JSON, as the server sent it. Its name is known even if the rest cannot be decoded.
 #[derive(Clone)]
-enum RawContent {
-    Json(Box<RawValue>),
-    Protobuf(Box<[u8]>),
+struct RawObject {
+    metadata: RawObjectMetadata,
+    text: Box<RawValue>,
 }
 
 #[derive(Deserialize, Default)]
@@ -135,7 +133,7 @@ struct RawObjectHead {
     metadata: RawObjectMetadata,
 }
 
-#[derive(Deserialize, Default)]
+#[derive(Clone, Deserialize, Default)]
 #[serde(default, rename_all = "camelCase")]
 struct RawObjectMetadata {
     name: String,
@@ -156,6 +154,7 @@ impl ListWatch {
         let requests = CollectionRequests { client, path, field_selector, timing };
         let protobuf = collection.kind.has_protobuf() && !collection.is_huge();
         Self {
+            kind: collection.kind,
             requests,
             streaming,
             protobuf,
@@ -222,8 +221,10 @@ impl ListWatch {
         let event = tokio::time::timeout(idle_timeout, events.next()).await.map_err(|_| timeout())?;
         let ended = || ApiError::new(ApiErrorKind::Server, "the stream ended before the list was complete");
         let event = match event.ok_or_else(ended)?? {
-            WatchEvent::Added(object) | WatchEvent::Modified(object) => ListWatchEvent::Listed(object),
-            WatchEvent::Deleted(object) => ListWatchEvent::Deleted(object),
+            WatchEvent::Added(object) | WatchEvent::Modified(object) => {
+                ListWatchEvent::Listed(object.decode(self.kind))
+            }
+            WatchEvent::Deleted(object) => ListWatchEvent::Deleted(object.into_deletion(self.kind)),
             WatchEvent::Bookmark(bookmark) => {
                 let version = bookmark.metadata.resource_version;
                 if !bookmark.metadata.annotations.contains_key(INITIAL_EVENTS_END) {
@@ -252,7 +253,8 @@ impl ListWatch {
     async fn read_list(&mut self, mut objects: ObjectStream) -> Result<Option<ListWatchEvent>, ApiError> {
         // The API server ends a response after a minute, which may be too short for the whole list. So after a failure,
         // the next list is requested in pages, because each page is a separate response with its own minute.
-        let object = objects.next(RawObject::from_protobuf).await.inspect_err(|_| {
+        let kind = self.kind;
+        let object = objects.next(|bytes| ReceivedObject::from_protobuf(kind, bytes)).await.inspect_err(|_| {
             self.retries_with_pages = true;
             self.failed_responses += 1;
         })?;
@@ -272,7 +274,7 @@ impl ListWatch {
     ) -> Result<Option<ListWatchEvent>, ApiError> {
         if let Some(object) = page.pop_front() {
             self.state = ListWatchState::Paging { page, next };
-            return Ok(Some(ListWatchEvent::Listed(object)));
+            return Ok(Some(ListWatchEvent::Listed(object.decode(self.kind))));
         }
         let token = match next {
             NextPage::Token(token) => token,
@@ -288,7 +290,7 @@ impl ListWatch {
             return Ok(None);
         };
         let ListPage { metadata, items } = serde_json::from_slice(&content).map_err(kube::Error::SerdeError)?;
-        let page = items.into_iter().flatten().map(|item| RawObject::from_json(item.to_owned())).collect();
+        let page = items.into_iter().flatten().map(|item| RawObject::new(item.to_owned())).collect();
         let ListMetadata { resource_version, r#continue: token } = metadata;
         let next = if token.is_empty() { NextPage::End(resource_version) } else { NextPage::Token(Some(token)) };
         self.state = ListWatchState::Paging { page, next };
@@ -352,9 +354,11 @@ impl ListWatch {
         };
         let (version, event) = match event {
             WatchEvent::Added(object) | WatchEvent::Modified(object) => {
-                (object.version.clone(), ListWatchEvent::Changed(object))
+                (object.metadata.resource_version.clone(), ListWatchEvent::Changed(object.decode(self.kind)))
             }
-            WatchEvent::Deleted(object) => (object.version.clone(), ListWatchEvent::Deleted(object)),
+            WatchEvent::Deleted(object) => {
+                (object.metadata.resource_version.clone(), ListWatchEvent::Deleted(object.into_deletion(self.kind)))
+            }
             WatchEvent::Bookmark(bookmark) => (bookmark.metadata.resource_version, ListWatchEvent::Alive),
             WatchEvent::Error(status) if status.code == 410 => {
                 return self.begin_again(ApiError::from_status(&status)).map(|()| None);
@@ -399,51 +403,60 @@ impl CollectionRequests {
 }
 
 impl RawObject {
-    fn from_json(text: Box<RawValue>) -> Self {
-        let head = serde_json::from_str(text.get());
-        Self::new(head.unwrap_or_default(), RawContent::Json(text))
-    }
-
-    fn from_protobuf(bytes: &[u8]) -> Self {
-        let head = RawObjectHead::deserialize(ProtobufMessage::object_head(bytes));
-        Self::new(head.unwrap_or_default(), RawContent::Protobuf(bytes.into()))
-    }
-
-    /// Creates the object. If the object's metadata could not be decoded, `head` is the default value, so the name is
-    /// empty.
-    fn new(head: RawObjectHead, content: RawContent) -> Self {
-        let RawObjectMetadata { name, namespace, creation_timestamp, resource_version } = head.metadata;
-        let created = creation_timestamp.unwrap_or_default();
-        Self { name, namespace, created, version: resource_version, content }
-    }
-
-    pub(super) fn reference(&self, kind: ObjectKind) -> ObjectRef {
-        ObjectRef { kind, namespace: self.namespace.clone(), name: self.name.clone() }
+    /// If the object's metadata cannot be decoded, its name is empty.
+    fn new(text: Box<RawValue>) -> Self {
+        let RawObjectHead { metadata } = serde_json::from_str(text.get()).unwrap_or_default();
+        Self { metadata, text }
     }
 
     /// Returns the event for the deletion of this object.
-    pub(super) fn deletion(&self, kind: ObjectKind) -> ClusterEvent {
-        ClusterEvent::Deleted { object: self.reference(kind), created: self.created.clone() }
+    fn into_deletion(self, kind: ObjectKind) -> ClusterEvent {
+        let RawObjectMetadata { name, namespace, creation_timestamp, .. } = self.metadata;
+        let created = creation_timestamp.unwrap_or_default();
+        ClusterEvent::Deleted { object: ObjectRef { kind, namespace, name }, created }
     }
 
-    /// Decodes the object, or returns the reason why it is invalid. In JSON, values of the wrong type are skipped if
-    /// the rest of the object is valid.
-    pub(super) fn decode(&self, kind: ObjectKind) -> Result<Object, String> {
-        let text = match &self.content {
-            RawContent::Json(text) => text.get(),
-            RawContent::Protobuf(bytes) => return kind.decode_protobuf(bytes).map_err(|error| error.to_string()),
-        };
-        let decoded = kind.decode(&mut serde_json::Deserializer::from_str(text));
+    /// Decodes the object. Values of the wrong type are skipped if the rest of the object is valid.
+    fn decode(self, kind: ObjectKind) -> ReceivedObject {
+        let text = self.text.get();
         let repair = |error: serde_json::Error| {
             let value = serde_json::from_str(text).map_err(|_| error.to_string())?;
             kind.decode_valid_values(value).map_err(|_| error.to_string())
         };
-        decoded.or_else(repair)
+        match kind.decode(&mut serde_json::Deserializer::from_str(text)).or_else(repair) {
+            Ok(object) => ReceivedObject::Valid(Box::new(object)),
+            Err(why) => ReceivedObject::malformed(kind, self.metadata, why),
+        }
+    }
+}
+
+impl ReceivedObject {
+    /// Decodes an object directly from the buffer of a response. A copy of its bytes would be expensive: before glibc
+    /// allocates a block of a kilobyte or more, it merges all small free blocks, which slows down later allocations.
+    fn from_protobuf(kind: ObjectKind, bytes: &[u8]) -> Self {
+        match kind.decode_protobuf(bytes) {
+            Ok(object) => Self::Valid(Box::new(object)),
+            Err(error) => {
+                let head = RawObjectHead::deserialize(ProtobufMessage::object_head(bytes)).unwrap_or_default();
+                Self::malformed(kind, head.metadata, error.to_string())
+            }
+        }
+    }
+
+    fn malformed(kind: ObjectKind, RawObjectMetadata { name, namespace, .. }: RawObjectMetadata, why: String) -> Self {
+        Self::Malformed { object: ObjectRef { kind, namespace, name }, why }
+    }
+
+    pub(super) fn reference(&self) -> ObjectRef {
+        match self {
+            Self::Valid(object) => object.reference(),
+            Self::Malformed { object, .. } => object.clone(),
+        }
     }
 }
 
 impl<'de> Deserialize<'de> for RawObject {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        Box::<RawValue>::deserialize(from).map(RawObject::from_json)
+        Box::<RawValue>::deserialize(from).map(RawObject::new)
     }
 }

@@ -2,7 +2,7 @@
 
 use super::collection::{ApiCollection, ApiDiscovery};
 use super::connection::{ApiError, ApiErrorKind};
-use super::list_watch::{ListWatch, ListWatchEvent, RawObject};
+use super::list_watch::{ListWatch, ListWatchEvent, ReceivedObject};
 use super::rbac::RbacRule;
 use super::timing::{ApiTiming, Backoff, add_jitter};
 use super::{WatchState, WatchUpdate};
@@ -141,10 +141,10 @@ impl CollectionWatcher {
                 }
                 Ok(ListWatchEvent::Listed(object)) => {
                     if let Some(keys) = &mut keys {
-                        let reference = object.reference(self.collection.kind);
+                        let reference = object.reference();
                         keys.insert(&reference.namespace, &reference.name);
                     }
-                    self.send_object(&object).await?;
+                    self.send_object(object).await?;
                 }
                 Ok(ListWatchEvent::ListComplete) => {
                     is_listing = false;
@@ -156,15 +156,15 @@ impl CollectionWatcher {
                 Ok(ListWatchEvent::Alive) => self.confirm_watch().await?,
                 Ok(ListWatchEvent::Changed(object)) => {
                     self.confirm_watch().await?;
-                    self.send_object(&object).await?;
+                    self.send_object(object).await?;
                 }
-                Ok(ListWatchEvent::Deleted(object)) => {
+                Ok(ListWatchEvent::Deleted(deletion)) => {
                     // A deletion can arrive in the middle of a streaming list. In that case, the state must remain
                     // `Listing`.
                     if !is_listing {
                         self.confirm_watch().await?;
                     }
-                    self.send(WatchUpdate::Event(object.deletion(self.collection.kind))).await?;
+                    self.send(WatchUpdate::Event(deletion)).await?;
                 }
                 Err(error) if error.kind == ApiErrorKind::NotFound && self.collection.is_custom() => {
                     // While a CRD is created or deleted, discovery may list a kind that the server does not serve.
@@ -177,11 +177,10 @@ impl CollectionWatcher {
         }
     }
 
-    async fn send_object(&mut self, object: &RawObject) -> Result<(), ReceiverDropped> {
-        let kind = self.collection.kind;
-        let update = match object.decode(kind) {
-            Ok(object) => WatchUpdate::Event(ClusterEvent::Applied(Box::new(object))),
-            Err(why) => WatchUpdate::Malformed { object: object.reference(kind), why },
+    async fn send_object(&mut self, object: ReceivedObject) -> Result<(), ReceiverDropped> {
+        let update = match object {
+            ReceivedObject::Valid(object) => WatchUpdate::Event(ClusterEvent::Applied(object)),
+            ReceivedObject::Malformed { object, why } => WatchUpdate::Malformed { object, why },
         };
         self.has_sent_objects = true;
         self.send(update).await
