@@ -137,7 +137,8 @@ fn predicts_calls_of_newer_releases() {
 fn predicts_every_call_of_the_lab() {
     let mut clusters: Vec<Cluster> =
         cluster_folders("../tracer-lab/meshes", 7).iter().map(|folder| read_cluster(folder)).collect();
-    // These two calls go to waypoints without a pod. They differ only in their Gateways, which are not among the facts.
+    // These two calls go to waypoints without a pod. Their verdicts depend on whether the waypoint ever had a ready
+    // pod. Only its Gateway shows this, and Gateways are not among the facts.
     for cluster in clusters.iter_mut().filter(|cluster| cluster.name == "waypoint") {
         cluster.calls.retain(|(call, _)| call.id != "idle" && call.id != "unborn");
     }

@@ -68,8 +68,8 @@ pub fn report_connect(cookie: u64, sk: Sock, tcp: TcpSock) {
     }
 }
 
-/// Reports that there was no room to track this socket. The probes do not report the first bytes of such a socket. So
-/// the engine must not take missing first bytes as a sign that the connection was silent.
+/// Reports that there was no room to track this socket. The probes do not report the first bytes of such a socket.
+/// The `OPEN` event makes the engine treat the socket as adopted, so that missing first bytes do not count as silence.
 #[inline(always)]
 fn report_untracked(context: &EventContext<'_>) {
     context.emit(kind::OPEN, OpenBody { state: ESTABLISHED as u32, padding: 0 });
@@ -79,8 +79,8 @@ fn report_untracked(context: &EventContext<'_>) {
 /// returns false. This happens if two sockets connect to each other at the same time, or if a socket connects to
 /// itself.
 ///
-/// `cookie` will not change any more. A new socket inherits the cookie of its connection request
-/// (`struct request_sock`), if the request had one, but the kernel has already copied it at this point.
+/// The kernel copies the cookie of a connection request (`struct request_sock`) to the new socket. This copy happens
+/// before the socket becomes ESTABLISHED, so `cookie` is final and can be the key of the socket's entry.
 #[inline(always)]
 pub fn report_accept(ctx: &impl EbpfContext, cookie: u64, sk: Sock, tcp: TcpSock) -> bool {
     let at = ring::now();

@@ -113,9 +113,9 @@ pub(crate) const MAX_WAIT_FOR_FACTS: Duration = Duration::from_secs(5);
 /// that are still missing. When the facts arrive, the flow is classified at once.
 const FACTS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How much longer a dropped SYN waits for its socket, if a pod with a proxy on this node sent the SYN. The probes
-/// first report the socket when the kernel retransmits the SYN. The retransmission normally comes after one second, but
-/// on a busy node it has taken more than two seconds.
+/// The extra time for which the table waits for the socket that sent a dropped SYN. It applies if the sender is a pod
+/// with a proxy on this node. The probes first report the socket when the kernel retransmits the SYN. The
+/// retransmission normally comes after one second, but on a busy node it has taken more than two seconds.
 const LATE_RETRANSMISSION: Duration = Duration::from_secs(3);
 
 /// The leg or flow that a socket belongs to.
@@ -390,8 +390,8 @@ impl FlowTable {
         self.older_listeners.contains_key(&socket.remote.port).then_some(Side::Client)
     }
 
-    /// Returns the time until a new leg is classified. The time is short for a connection that a proxy opened. Its
-    /// parent, the accepted leg that caused it, is searched only at its first event, so waiting longer would not help.
+    /// Returns the time until a new leg is classified. The time is short for a leg that a proxy opened. The table looks
+    /// for the parent of such a leg only once, at the leg's first event, so a longer wait would not find a parent.
     fn first_delay(&self, key: LegKey, side: Side) -> Duration {
         match self.leg(key).and_then(|leg| leg.role(side)) {
             Some(SocketRole::Proxy | SocketRole::Local) => self.limits.settle,

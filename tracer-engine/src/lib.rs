@@ -90,8 +90,8 @@ pub struct EngineConfig {
     /// Whether mesh-tracer reads the pods of other nodes. If not, the engine does not wait for facts about them.
     pub pods_of_all_nodes: bool,
     /// When the probes were attached, if known. For a short time afterwards, proxies still open connections for clients
-    /// that they accepted earlier. The engine has not seen these accepts. During this period, it therefore assumes that
-    /// a proxy opened every socket that has a proxy's user ID or mark.
+    /// that they accepted earlier. The engine has not seen these accepts. So for this time (`PROXY_DISCOVERY`), the
+    /// engine assumes that every socket with a proxy's user ID or mark belongs to a proxy.
     pub attached: Option<Ktime>,
     /// The largest number of flows that already have a record and are still open. Beyond this limit, flows are evicted.
     pub max_open_flows: usize,
@@ -111,7 +111,7 @@ const OWNER_LIFETIME: Duration = Duration::from_hours(1);
 /// The largest number of objects with unreadable values that one record names.
 const MAX_UNREAD_EXAMPLES: usize = 20;
 
-/// The length of the period that [`EngineConfig::attached`] describes.
+/// How long after [`EngineConfig::attached`] a proxy's user ID or mark is enough to count a socket as a proxy's.
 const PROXY_DISCOVERY: Duration = Duration::from_secs(2);
 
 impl Default for EngineConfig {
@@ -349,8 +349,8 @@ impl Engine {
             flow = same_flow;
         }
         let (verdict, is_revisable) = match (decision, provisional) {
-            // This flow stands for a denied call, which has already ended. Its tunnel stays open for other calls, so
-            // the flow's end must not wait for the tunnel's socket to close.
+            // An unused tunnel is reported as one denied call. That call has already ended, but the tunnel stays open
+            // for other calls. So the flow's end must not wait for the tunnel's socket to close.
             (Decision::Report(classification), _) if is_unused_tunnel => {
                 let record = classification.into_record(&self.index, &flow, now, None);
                 let end = FlowEnd::immediate(&record);

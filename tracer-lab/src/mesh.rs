@@ -152,8 +152,10 @@ impl Mesh {
         Ok(client)
     }
 
-    /// Creates the place for a process of the node itself: the node's network namespace, and a cgroup of no pod. The
-    /// lab takes the node's address from a pod with `hostNetwork`, so such a pod must have the address `ip`.
+    /// Returns a `Pod` that stands for the kubelet, so that a client can run on the node itself. It has the node's
+    /// network namespace, and a cgroup outside of all pods.
+    ///
+    /// The lab takes the node's address from a pod with `hostNetwork`, so such a pod must have the address `ip`.
     fn create_kubelet(&self, ip: Ipv4Addr) -> Result<Pod> {
         let on_node = self.pods.iter().find(|pod| pod.ip == ip && pod.host_network);
         let on_node = on_node.with_context(|| format!("{ip} is not the address of the node"))?;

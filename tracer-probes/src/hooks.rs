@@ -87,15 +87,15 @@ const SET_STATE: Hook = Hook {
     without: "everything",
 };
 
-/// `tcp_ca_openreq_child`, for every socket that a listener creates, before the socket opens.
+/// `tcp_ca_openreq_child`, for every socket that a listener creates, before the socket becomes ESTABLISHED.
 ///
 /// Since 6.1 the kernel skips a tracing program that would interrupt itself. For example, while the program of
 /// `inet_sock_set_state` runs for a connect, a softirq on the same CPU accepts another connection. The program does not
 /// run for that accept. On a busy CPU, about one in several thousand state changes is skipped.
 ///
-/// The hook `tcp_cong_state_set` starts to track each new socket before it opens. If the accept is skipped, a later
-/// hook finds a tracked socket that was never reported, and reports the accept. That happens at the socket's next
-/// packet with payload, or at its close. Since 5.19.
+/// The hook `tcp_cong_state_set` runs before the accept, and starts to track the new socket. If the accept is skipped,
+/// a later hook finds a tracked socket that was never reported, and reports the accept. That happens at the socket's
+/// next packet with payload, or at its close. Since 5.19.
 const CONG_STATE_SET: Hook = Hook {
     name: "tcp_cong_state_set",
     program: "tcp_cong_state_set",
@@ -134,8 +134,8 @@ const RECEIVE_RESET: Hook = Hook {
 ///
 /// The probes need this hook for resets that are sent before the socket goes to CLOSE. If the application closes a
 /// socket with unread data or with SO_LINGER 0, the reset comes after CLOSE. The probes derive such a reset from the
-/// state before CLOSE. Misses: resets that belong to no socket. The hook also misses a RST that answers late data, if
-/// the socket has left FIN_WAIT2 and its close was already reported. Since 4.15; with BTF since 5.5.
+/// state before CLOSE. Misses: resets that belong to no socket. Data can still arrive after a socket has gone from
+/// FIN_WAIT2 to CLOSE. The hook also misses the RST that answers this data. Since 4.15; with BTF since 5.5.
 const SEND_RESET: Hook = Hook {
     name: "tcp_send_reset",
     program: "tcp_send_reset",
@@ -207,8 +207,8 @@ const FIRST_BYTES_SENT: Hook = Hook {
 
 /// `sk_filter_trim_cap`, for every packet that is about to be delivered to a socket.
 ///
-/// For a server, the first received payload is the request. For a client, it is the response, which also shows which
-/// component answered. With TCP_DEFER_ACCEPT, or if the last ACK of the handshake was lost, the program sees the
+/// For a server, the first received payload is the request. For a client, it is the response, which also shows whether
+/// a proxy answered. With TCP_DEFER_ACCEPT, or if the last ACK of the handshake was lost, the program sees the
 /// request on the listener. The probes assign such a request to the accepted socket (trap 18). Misses: segments that
 /// the kernel merged into an earlier segment. The first bytes are never among them. Requirements and versions: as for
 /// `cgroup_skb/egress`.

@@ -212,8 +212,8 @@ impl DaemonStatus {
 
     pub(super) fn set_watch_state(&self, watched: WatchedCollection, watch_state: WatchState) {
         let is_on_demand = matches!(watched.scope, WatchScope::Namespace(_) | WatchScope::Lookups);
-        // The status has one line for each kind. This line shows the watch of a single namespace, or the look-ups of
-        // pods, only while they have a problem.
+        // The status has one line for each kind, which normally shows the state of the kind's main watch. Facts on
+        // demand add watches of single namespaces, and look-ups of pods. Keep their state only while it is a problem.
         self.with_state(|state| match watch_state.problem() {
             None if is_on_demand => state.watched.remove(&watched),
             _ => state.watched.insert(watched, watch_state),

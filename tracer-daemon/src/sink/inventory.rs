@@ -348,7 +348,8 @@ fn evict_newest(clients: &mut [&mut InventoryClient], count: usize) {
 
 /// Returns the `Call` that the engine simulated for a flow, or `None` if the inventory does not keep such flows.
 fn relevant_call(flow: &FlowRecord) -> Option<&Call> {
-    // The record of a denied call names the tunnel's port if the destination's node cannot infer the called port.
+    // If ztunnel denies a call in a tunnel, the destination's node cannot always infer which port the client called.
+    // The record then has the tunnel's port instead.
     let has_unknown_port = flow.reporter == Reporter::Destination && flow.server.port == HBONE_PORT;
     // An unconfirmed client has not completed a handshake, so its address may be forged.
     let is_relevant = is_decided_by_istio(flow.verdict.reason)

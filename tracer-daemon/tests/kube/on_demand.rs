@@ -70,8 +70,8 @@ impl TestWatcher {
         self.demands.send(FactDemand::Needed { request, pod: ip(client) }).await.unwrap();
     }
 
-    /// Keeps applying updates while five times the longest backoff passes. A request that is not paused starts within
-    /// this time.
+    /// Waits for five times the longest backoff, and applies updates meanwhile. If the watcher has not sent a request
+    /// by then, something other than the backoff holds it back, such as `Retry-After`.
     async fn outwait_backoff(&mut self) {
         let _timeout = tokio::time::timeout(timing().max_backoff * 5, self.wait_until("never", |_| false)).await;
     }

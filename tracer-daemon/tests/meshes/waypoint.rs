@@ -9,8 +9,8 @@ use std::time::Duration;
 use tracer_api::Record;
 use tracer_lab::MeshOptions;
 
-/// The ID of a call to a waypoint without a pod. The facts do not show whether this waypoint has ever had a pod. So two
-/// outcomes are possible: ztunnel closed the call, or ztunnel bypassed the waypoint and the call failed later.
+/// The ID of a call to a waypoint without a pod. If the waypoint once had a ready pod, ztunnel closes the call. If it
+/// never had one, ztunnel bypasses it, and the call may fail later. The facts do not show which case applies.
 const WITHOUT_POD: &str = "idle";
 /// The IDs of the calls to ports on which no application listens. The source's node sees only that the waypoint got no
 /// answer.

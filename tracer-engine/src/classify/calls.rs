@@ -232,7 +232,8 @@ fn possible_destinations(index: &Index, arrived: ArrivedConnection<'_>) -> Small
     let ArrivedConnection { ip, port, cluster, at } = arrived;
     let mut destinations = SmallVec::new();
     destinations.extend(port.map(|port| Endpoint::new(ip, port)));
-    // The cluster may be of type ORIGINAL_DST. The client then connected to the pod's own address.
+    // The chosen Envoy cluster may keep the called address (type ORIGINAL_DST). In that case, the client called the
+    // pod's own address, on the port that the cluster names.
     if let Some(cluster) = cluster {
         add_destination(&mut destinations, Endpoint::new(ip, cluster.port));
     }
@@ -252,8 +253,8 @@ fn possible_destinations(index: &Index, arrived: ArrivedConnection<'_>) -> Small
             add_rerouted(index, virtual_service, ip, at, &mut destinations);
         }
     }
-    // The called port of an ambient pod is unknown. Whether ztunnel denies a call depends on the ports that policies
-    // name, and not on Services. So try each of these ports, and `UNDECLARED_PORT` in place of all others.
+    // If the called port of an ambient pod is unknown, the ports of its Services are not enough. Whether ztunnel denies
+    // a call depends on the ports that policies name. So try each of these, and `UNDECLARED_PORT` for all other ports.
     if let (None, Some(pod)) = (port, index.pod_at(ip, at).filter(|pod| is_ambient(pod))) {
         for port in [UNDECLARED_PORT].into_iter().chain(ports_in_policies(index, pod)) {
             add_destination(&mut destinations, Endpoint::new(ip, port));

@@ -153,8 +153,8 @@ impl DeviationHints {
                     hints.denied_by_message |= head.body == Some(ResponseBody::AccessDenied);
                     hints.invalid_request |= is_invalid_request_status(head.status);
                 }
-                // The cause is unknown in two cases: the proxy's upstream connection (the hop) was not seen, or a
-                // tunnel hides how the connection ended. So keep all causes possible.
+                // The evidence does not show why the call ended if the hop was not seen or is a tunnel. The application
+                // may not listen, or a policy may deny the call. If the hop was not seen, its connect may have failed.
                 Evidence::EndedUnanswered { .. } if is_captured && (!hop_seen || is_tunnelled) => {
                     hints.not_listening = true;
                     hints.denied = true;

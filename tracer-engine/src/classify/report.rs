@@ -47,7 +47,7 @@ pub struct Classification {
     pub evidence: Vec<EvidenceLine>,
     /// The simulated calls.
     pub(super) calls: Calls,
-    /// The simulated outcomes behind the remaining candidates.
+    /// The reason and first cause of each remaining candidate's simulated outcome, ignoring any deviation from it.
     pub(super) remaining: SmallVec<[CandidateReason; 2]>,
     /// The port of a call that the destination's ztunnel denied. It is set only if all remaining candidates are denials
     /// on the same port.
@@ -162,7 +162,7 @@ impl Classification {
             legs_ambiguous: flow.is_ambiguous(),
             scope: self.scope,
             revises,
-            // The duration is zero if the beginning of the connect was not seen.
+            // A duration of zero means that the beginning of the connect was not seen, so the record omits it.
             connect: client_socket
                 .filter(|_| self.reporter == Reporter::Source)
                 .and_then(|socket| Some(socket.established_at?.since(socket.started_at)))
@@ -319,8 +319,8 @@ pub(crate) fn chosen_service<'a>(outcomes: impl Iterator<Item = &'a Outcome>) ->
 /// to the application shows this port. If the proxy reuses an open connection, there is no such connect. The port can
 /// then be inferred only if all Services of the pod have the same single target port.
 ///
-/// ztunnel never reuses a connection to the application, but it opens none for a call that it denies. So if a policy of
-/// an ambient pod names ports, the inferred port is `denied_port`.
+/// With ztunnel, the connect is missing for another reason: ztunnel opens no connection for a call that it denies. For
+/// an unused tunnel, or if the pod's policies name ports, the result is `denied_port` instead of the Services' port.
 ///
 /// Returns the port, and a text that explains the inference.
 fn inferred_port(index: &Index, flow: &FlowView<'_>, denied_port: Option<u16>) -> Option<(u16, &'static str)> {

@@ -353,7 +353,7 @@ fn by_app_mesh_tls(continued: Option<bool>, candidate: &CandidateOutcome<'_>) ->
     }
 }
 
-/// Returns whether this candidate excludes any answer from upstream.
+/// Returns whether, according to this candidate, the destination sends no HTTP response.
 fn is_surely_unanswered(candidate: &CandidateOutcome<'_>) -> bool {
     match candidate.deviation {
         Deviation::NoPayload

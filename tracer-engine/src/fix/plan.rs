@@ -62,8 +62,8 @@ struct RepairedCall {
     objects: Option<Vec<usize>>,
     /// The verdict after the repair.
     verdict: Verdict,
-    /// The number of changes in the facts when `verdict` was computed. If more changes follow, the verdict is computed
-    /// again.
+    /// The value of `Trial::change_count` when `verdict` was computed. If the plan changes more facts later, `finish`
+    /// computes the verdict again.
     changes: usize,
 }
 

@@ -58,7 +58,7 @@ pub(super) enum AttemptEnd {
 /// The largest number of tunnels to remember for each pair of pods.
 const MAX_TUNNELS: usize = 64;
 const MAX_ATTEMPTS: usize = 16_384;
-/// The age at which attempts are removed when the table is full, in nanoseconds: one minute.
+/// When the table is full, attempts older than this are removed. The value is one minute, in nanoseconds.
 const RETENTION: u64 = 60_000_000_000;
 
 impl TunnelTable {

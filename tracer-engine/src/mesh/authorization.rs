@@ -312,7 +312,7 @@ impl RuleEvaluation<'_> {
         match attribute {
             Attribute::SourceIp if *at_waypoint => Some(false),
             Attribute::SourceIp => source.map(in_range),
-            // Without `X-Forwarded-For`, the proxy uses the address of the connection.
+            // Without `X-Forwarded-For`, the proxy uses the connection's source address. With it, the match is unknown.
             Attribute::RemoteIp => {
                 let is_forwarded = |head: &RequestHead| head.header("x-forwarded-for").is_some();
                 source.filter(|_| http.is_none() || head.is_some_and(|head| !is_forwarded(head))).map(in_range)

@@ -55,8 +55,8 @@ impl<'a> ProxyScope<'a> {
     pub fn outbound_policy(&self) -> EffectiveOutboundPolicy<'a> {
         match self.sidecar.and_then(|sidecar| Some((sidecar.outbound?, &sidecar.key))) {
             Some((policy, key)) => EffectiveOutboundPolicy { policy, sidecar: Some(key) },
-            // `self.mesh` is only a fallback here, and the revisions of a mesh often differ in their outbound policy.
-            // With `Unknown`, both policies are simulated, and the evidence may rule one out.
+            // Here, `self.mesh` belongs to the default revision, whose outbound policy often differs from that of other
+            // revisions. `Unknown` simulates both ALLOW_ANY and REGISTRY_ONLY, and the evidence may rule one out.
             None if self.index.missing_revision(self.proxy).is_some() => {
                 EffectiveOutboundPolicy { policy: OutboundPolicy::Unknown, sidecar: None }
             }
@@ -195,7 +195,7 @@ impl<'a> ProxyScope<'a> {
         self.index.control_plane(&self.mesh.revision)
     }
 
-    /// Returns the export rank of the service for the proxy, as [`ExportTo::rank`] defines it
+    /// Returns how narrowly the service is exported to the proxy ([`ExportTo::rank`]), or `None` if it is hidden
     /// (`servicesExportedToNamespace`). Services in namespaces that istiod does not watch are hidden.
     ///
     /// `serviceEntryVisibility` can narrow the `exportTo` of a ServiceEntry, but never widen it (`serviceExportTo`).

@@ -43,9 +43,9 @@ impl IstioRelease {
         MinorRelease(self.0[0], self.0[1])
     }
 
-    /// Returns whether this release has a fix that Istio published in several minor releases. For each of these minor
-    /// releases, `first` lists the first version with the fix, in ascending order. All later minor releases have the
-    /// fix too.
+    /// Returns whether this release has a bug fix that Istio published in several minor releases. `first` lists the
+    /// first fixed version of each of them, in ascending order. For example, with `[1.30.5, 1.31.1]`, 1.30.6 has the
+    /// bug fix, but 1.31.0 lacks it. All later minor releases, such as 1.32, have it too.
     fn has_fix(self, first: &[[u32; 3]]) -> bool {
         let is_in_own_minor = |version: &[u32; 3]| Self(*version).minor() == self.minor() && self.0 >= *version;
         first.iter().any(is_in_own_minor) || first.last().is_some_and(|newest| self.0 >= *newest)

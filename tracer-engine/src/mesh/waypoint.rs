@@ -36,8 +36,8 @@ pub(crate) struct Waypoint<'a> {
 pub(crate) enum WaypointState<'a> {
     /// The ready pods, at least one. ztunnel chooses one of them.
     Ready(SmallVec<[&'a Arc<Pod>; 2]>),
-    /// The waypoint's Service has a ready endpoint, but its pod is not among the facts. This is normal for a waypoint on
-    /// another node if the daemon runs with `--pods node`.
+    /// The waypoint's Service has a ready endpoint, but that endpoint's pod is not among the facts. This is normal for
+    /// a waypoint on another node if the daemon runs with `--pods node`.
     PodUnknown,
     /// The waypoint exists, but has no ready pod.
     NotReady,

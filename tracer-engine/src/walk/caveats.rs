@@ -158,8 +158,8 @@ impl UnreadCaveats<'_, '_> {
         }
     }
 
-    /// Adds the routes of the Gateway API that would apply to this call if their rules were valid. Such a route is in
-    /// the namespace of the Service or of the client.
+    /// Adds a caveat for each route of the Gateway API that is ignored because its rules are not valid. Only the routes
+    /// for `service` count, and only if they are in the namespace of the Service or of the client.
     fn add_ignored_routes(&mut self, service: &RegistryService) {
         let client_namespace = self.context.source.map(|pod| &pod.key.namespace);
         for (kind, key) in self.context.index.gateway_routes_of(service) {

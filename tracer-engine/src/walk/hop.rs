@@ -284,8 +284,8 @@ fn evaluate_endpoint<'a, T: Trace>(
     };
     let causes = match (reason, payload) {
         (Reason::NotHttpOnHttpPort, PayloadKind::InvalidHttp) => Causes::from_slice(&[Cause::InvalidRequest]),
-        // The causes explain why a call is plaintext. They do not apply if the policy would also deny the call with
-        // mutual TLS.
+        // The causes explain why a call is plaintext. So a call that a policy refuses gets causes only if ztunnel would
+        // allow the same call in a tunnel.
         _ if access.refusal.is_some() && !access.lacks_only_identity => Causes::new(),
         _ => causes::find_causes(context, &path.decisions, endpoint, &decision, reason),
     };

@@ -21,8 +21,9 @@ pub struct Call {
     pub sends: ClientBytes,
     /// The user ID of the client's socket. `None`: any user except the proxy's.
     ///
-    /// If the client is a gateway, the number itself is ignored. `Some` means that the field `sends` has the bytes as
-    /// they left the gateway, after any encryption. `None` means that the field has the request before encryption.
+    /// If the client is a gateway, the number is ignored, and this field only marks what `sends` contains. With `Some`,
+    /// `sends` has the bytes as they left the gateway, after any encryption. With `None`, `sends` has the request
+    /// before encryption.
     pub uid: Option<u32>,
     /// The head of the request, for a call that was not observed, such as a question to `explain`. It is `None` for
     /// observed flows, because mesh-tracer reads only the Host of their requests.
@@ -93,7 +94,8 @@ pub type Outcomes = Vec<Outcome>;
 pub struct Outcome {
     pub reason: Reason,
     pub causes: Causes,
-    /// `Security::Unknown` if no connection reaches the destination.
+    /// `Security::Unknown` if no connection reaches the destination. Exception: if a waypoint ends the call, the value
+    /// is `MutualTls`, because of the tunnel to the waypoint.
     pub security: Security,
     /// The first bytes that this path assumes. Never `Unknown`.
     pub sends: ClientBytes,
@@ -123,7 +125,8 @@ pub struct ExpectedPath {
     /// The connection that leaves the source (S5, S6). `None` if the source's proxy opens no connection, for example
     /// because no route matches under REGISTRY_ONLY.
     pub hop: Option<Hop>,
-    /// The result at the destination. `None` if no connection reaches it.
+    /// The result at the destination, or at the waypoint if the waypoint ends the call. `None` if the call ends at the
+    /// source's proxy, or if the connect fails.
     pub arrival: Option<DestinationArrival>,
 }
 
@@ -204,9 +207,9 @@ pub enum ArrivalEnd {
     MtlsNotTerminated,
     /// The source does not accept the destination's certificate.
     IdentityMismatch,
-    /// A policy of ztunnel closes the connection.
+    /// ztunnel closes the connection, because of an AuthorizationPolicy or a STRICT PeerAuthentication.
     PolicyDenied,
-    /// An AuthorizationPolicy denies the call.
+    /// The destination's sidecar denies the call, because of an AuthorizationPolicy.
     AccessDenied,
     /// The proxy answers 401, because a token of the request is not valid.
     TokenRefused,

@@ -271,8 +271,8 @@ pub(crate) fn flows(records: &[Record]) -> Vec<&FlowRecord> {
     records.iter().filter_map(|record| if let Record::Flow(flow) = record { Some(&**flow) } else { None }).collect()
 }
 
-/// A pause that is long enough for the engine to classify a flow. The engine does so `EngineConfig::settle` after an
-/// event of the flow.
+/// A pause that is long enough for the engine to classify a flow. `EngineConfig::settle` is the delay from an event to
+/// this classification.
 pub(crate) const SHORT_WAIT: Duration = Duration::from_millis(400);
 
 #[derive(Clone, Copy, Debug)]

@@ -17,7 +17,8 @@ const NEW: &str = "search/new-0";
 const ADDRESS: &str = "10.244.1.30";
 const CLIENT: &str = "search/es-0";
 
-/// Returns a lab whose facts contain only the client. The tests add the other pods later.
+/// Returns a lab that can generate events for `CLIENT`, `OLD` and `NEW`. Its facts contain only the pod `CLIENT`. The
+/// tests pass the other two pods to the engine later, as changes.
 fn lab() -> Lab {
     let cluster = Cluster::new(&["search"]).plain(CLIENT, "10.244.1.20").plain(OLD, ADDRESS);
     let mut lab = Lab::new(cluster.plain(NEW, ADDRESS));
@@ -160,7 +161,8 @@ fn distinguishes_the_owners_of_a_reused_address() {
         let start = lab.wire.now;
         lab.wire.advance(Duration::from_secs(seconds));
         if answers {
-            // The engine knows the server only by its address, so `NEW` can also play the old pod.
+            // The engine identifies the server only by its address, and both pods have the same address. So the lab
+            // generates the server's events for `NEW`, even if the record must name `OLD`.
             play_answered_call(&mut lab, CLIENT, NEW);
         } else {
             let call = lab.connect(CLIENT, "10.244.1.30:80");

@@ -363,8 +363,10 @@ fn ignores_a_connection_of_the_proxy_for_a_flow_older_than_the_tracer() {
     }
 }
 
-/// An overloaded proxy can need many seconds for the connections that it accepted before the tracer started. But if the
-/// proxy has accepted nothing, the thread belongs to an application with the proxy's user ID.
+/// An overloaded proxy can need many seconds to forward the connections that it accepted before the tracer started. So
+/// if a thread with the proxy's user ID connects right after the start, its later connections count as the proxy's too.
+/// The exception is a proxy that has accepted no connection. It has nothing to forward, so the thread must belong to an
+/// application.
 #[test]
 fn ignores_late_connections_of_a_thread_that_was_busy_at_the_start() {
     for (has_accepted, worker, is_of_proxy) in [(true, 0, true), (true, 1, false), (false, 0, false)] {
@@ -489,7 +491,9 @@ fn keeps_candidates_for_an_unanswered_connection_older_than_the_tracer() {
     }
 }
 
-/// The events of older connections have the time at which the tracer began to load its probes.
+/// If a connection is older than the tracer, its events have the time at which the tracer began to load its probes.
+/// Here, loading takes 3 seconds, longer than `EngineConfig::verdict_deadline`. The deadline must count from the end of
+/// loading, so that the verdict includes the close after 4 seconds.
 #[test]
 fn counts_the_deadline_of_an_older_connection_from_the_end_of_a_slow_start() {
     let mut lab = cart_mesh();

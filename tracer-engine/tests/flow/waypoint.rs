@@ -33,7 +33,8 @@ fn cluster() -> Cluster {
     cluster
 }
 
-/// Generates the events of a request in an open tunnel.
+/// Generates the events of an HTTP request of `CLIENT` that gets `answer`. ztunnel reuses an open tunnel to the
+/// waypoint, so the events show no upstream connection.
 fn play_request(cluster: Cluster, answer: &Payload) -> Lab {
     let mut lab = Lab::new(cluster);
     let mut app = connect_captured(&mut lab, CLIENT, SERVICE);

@@ -311,8 +311,8 @@ fn names_the_rule_that_denies_a_call_in_a_tunnel() {
         mesh_with(policy(AuthorizationAction::Deny, rule_to(&[&[condition(Attribute::DestinationPort, "9000")]])));
     mesh.cluster_ip("amb/b", "10.96.0.7", &[("tcp", 80, 9000), ("tcp-other", 9000, 9001)], &["amb/b-0"]);
     for from in ["amb/a-0", "app/client"] {
-        // An observed call has no request, and this client sends nothing. ztunnel decides without a request or first
-        // bytes.
+        // `request: None` marks an observed call. This client also sends no bytes. The policy is still evaluated,
+        // because ztunnel decides before it reads any data.
         let observed = Call { request: None, ..call(from, "10.96.0.7:80", ClientBytes::Nothing) };
         let [outcome] = &explain(&mesh.index, &observed, Ktime(2))[..] else { panic!("several outcomes") };
         assert_eq!((outcome.reason, outcome.security), (Reason::AmbientPolicyDenied, Security::MutualTls), "{from}");

@@ -174,8 +174,8 @@ fn proposes_no_workload_policy_in_the_root_namespace() {
 fn does_not_accept_plaintext_for_a_gateway() {
     let mut mesh = Mesh::strict();
     mesh.pod_with("edge/ingress", "10.0.0.40", |pod| pod.enrolment = Enrolment::Gateway.into());
-    // For a gateway, a call with a `uid` has the first bytes that the gateway's proxy itself sent. Here, these bytes
-    // are an HTTP request, so the proxy sends plaintext.
+    // If a gateway's call has a `uid`, its first bytes are those that the gateway's proxy sent to the destination.
+    // Here, these bytes are an HTTP request, so the proxy sends plaintext.
     let call = Call { uid: Some(1337), ..call("edge/ingress", "10.0.0.2:9000", http("shop.example.com")) };
     let verdict = predict(&mesh.index, &call, Ktime(2));
     let rejected = RejectedCall::new(&call, &verdict, Ktime(2)).expect("STRICT rejects plaintext");
@@ -308,8 +308,9 @@ fn shares_objects_between_the_fixes_of_several_calls() {
 }
 
 /// The call stalls: the client waits for the server's first bytes, but the server's proxy waits for the client's first
-/// bytes, to detect mTLS. The fix disables mTLS on the port, so that the proxy no longer waits. But this fix would
-/// break the calls of clients with sidecars. So it is proposed only if there is no such client.
+/// bytes, to detect mTLS. The fix disables mTLS on the port, so that the proxy no longer waits. But the Service is
+/// headless, so clients with sidecars would still send mTLS, and their calls would break. So the fix is proposed only
+/// if there is no such client.
 #[test]
 fn does_not_break_calls_that_work() {
     let mut mesh = Mesh::new();

@@ -427,7 +427,8 @@ fn names_an_unchecked_istiod_without_any_sidecar() {
     assert!(outcome.caveats.contains(&Caveat::UncheckedVersion("1.24.0".into())), "{:?}", outcome.caveats);
 }
 
-/// With `--pods node`, only the EndpointSlice shows a waypoint on another node.
+/// With `--pods node`, the facts lack the pods of other nodes. If the waypoint runs on another node, only the
+/// EndpointSlice of its Service shows that the waypoint has a ready pod.
 #[test]
 fn is_not_called_unready_if_only_its_pod_is_unknown() {
     let mut mesh = mesh();

@@ -1,5 +1,6 @@
-//! Compares the requests with which a node can learn about a pod of another node: what each of them costs the API
-//! server, and how large its response is. `docs/performance.md` explains which ones the daemon uses.
+//! Compares the requests that a daemon could send to read a pod of another node. For each request, it measures the
+//! processor time of the API server and etcd, and the size of the response. `docs/performance.md` explains which
+//! requests the daemon uses.
 
 use crate::{BenchError, server_seconds, wait_until_idle};
 use http_body_util::BodyExt;
@@ -19,7 +20,7 @@ const PODS: &str = "/api/v1/pods?resourceVersion=0&fieldSelector=";
 const NAMESPACE_PODS: &str = "/api/v1/namespaces/team-7/pods?";
 const SLICES: &str = "/apis/discovery.k8s.io/v1";
 
-/// Each request is repeated for this time.
+/// How long the benchmark repeats each request.
 const DURATION: Duration = Duration::from_secs(2);
 
 /// Returns the cost of each request, as a JSON array.

@@ -111,7 +111,7 @@ pub(crate) enum ApiErrorKind {
     Gone,
     /// The server limits the rate of requests. The duration is its `Retry-After`, if it sent one.
     TooManyRequests(Option<Duration>),
-    /// The server does not support the request.
+    /// Any other status of 4xx. It usually means that the server does not support the request.
     Unsupported,
     /// A status of 5xx, or an invalid response.
     Server,

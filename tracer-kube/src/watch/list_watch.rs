@@ -180,8 +180,8 @@ impl ListWatch {
         }
     }
 
-    /// Takes one step of the state machine. Returns `None` if the step produces no event. The state falls back to
-    /// `Start` unless the step sets a new state.
+    /// Takes one step of the state machine. Returns `None` if the step produces no event. Each step must set the next
+    /// state. Otherwise the state is `Start`, and the next step begins a new list.
     async fn advance(&mut self) -> Result<Option<ListWatchEvent>, ApiError> {
         match std::mem::replace(&mut self.state, ListWatchState::Start) {
             ListWatchState::Start if self.streaming => self.open_streaming_list().await,

@@ -57,7 +57,7 @@ const MAX_LOADING: usize = 8;
 const MAX_LOADING_PER_POD: usize = 4;
 /// The number of look-ups that may run at once.
 const MAX_LOOKUPS: usize = 4;
-/// The number of addresses whose pods were found, but whose namespaces may still be loading.
+/// The maximum number of addresses in `OnDemandWatch::unresolved`.
 const MAX_UNRESOLVED: usize = 4096;
 /// The largest list of pods that a look-up reads.
 const MAX_LIST_BYTES: usize = 16 << 20;
@@ -91,7 +91,8 @@ pub(super) struct OnDemandWatch {
     node_lookups: TokenBucket,
     address_lookups: TokenBucket,
     new_namespaces: TokenBucket,
-    /// The end of the pause after a failed look-up. It is reset to `None` when a look-up succeeds after this time.
+    /// The end of the pause after a failed look-up. The field stays `Some` after the pause, until a look-up succeeds.
+    /// While it is `Some`, only one look-up may start at a time.
     paused_until: Option<Ktime>,
     backoff: Backoff,
     /// Whether the log has a recent warning that `MAX_NAMESPACES` is reached.
@@ -369,8 +370,8 @@ impl OnDemandWatch {
         self.report_lookup_state(WatchState::Failing { why: error.why }).await;
     }
 
-    /// Reports each address whose pods the engine now has. This is the case when the namespaces of these pods have
-    /// completed their initial lists.
+    /// Reports `AddressResolved` for each address in `unresolved` whose namespaces have completed their initial lists.
+    /// These lists contain the pods with this address.
     async fn report_resolved(&mut self) {
         let Self { followed, waiting_namespaces, unresolved, .. } = self;
         // A requested namespace is dropped if the queue is full, or if `MAX_NAMESPACES` is reached. Remove the

@@ -45,7 +45,8 @@ impl<T: PartialEq> FairQueue<T> {
         self.pods.iter().any(|(pod, waiting)| waiting.iter().any(|request| is_wanted(*pod, request)))
     }
 
-    /// Removes the next wanted request, and returns it with its pod. This pod moves to the end of the queue.
+    /// Removes the first request that `is_wanted` accepts, and returns it with its pod. This pod moves to the end of
+    /// the queue.
     pub(super) fn pop(&mut self, is_wanted: impl Fn(IpAddr, &T) -> bool) -> Option<(IpAddr, T)> {
         let (turn, position) = self.pods.iter().enumerate().find_map(|(turn, (pod, waiting))| {
             Some((turn, waiting.iter().position(|request| is_wanted(*pod, request))?))

@@ -339,8 +339,8 @@ struct CountedStream {
     stream: TcpStream,
     stats: Arc<StreamStats>,
     /// Whether reads wait for the first write. hyper's HTTP/1 client reads first, and sends no request if the server
-    /// has already closed the connection. But the client with which the calls were recorded always sent its request, so
-    /// this client must do so too.
+    /// has already closed the connection. But the verdicts in `calls.jsonl` were recorded with a client that always
+    /// sent its request, so this client must do so too.
     writes_first: bool,
     /// The task whose read waits for the first write.
     waiting_reader: Option<task::Waker>,

@@ -29,8 +29,8 @@ use tokio_tungstenite::tungstenite::{Bytes as MessageBytes, Message};
 #[derive(Clone, Debug)]
 pub struct SimulatedDaemons {
     pub nodes: u32,
-    /// The records that the last ten daemons have, as lines of JSON. The nodes of these daemons run the servers that
-    /// the records name. The other daemons have no records.
+    /// Records as lines of JSON. The daemons of the last ten nodes each have a copy, and the other daemons have none.
+    /// The API server lists the `server` pod of each record once on each of these ten nodes.
     pub records: Vec<String>,
     /// How long the start of a process in a pod takes.
     pub exec_time: Duration,

@@ -17,8 +17,8 @@ use anyhow::{Context, Result, bail};
 use crate::processes::{ChildProcess, command_with_death_signal};
 use crate::test_programs::{self, Tally, TestOutcome};
 
-/// A guest hangs if it prints nothing for this time. The slowest test takes a few minutes. The total time has no
-/// limit, because it depends too much on the machine.
+/// A guest that prints nothing for this time counts as hung. The slowest test takes a few minutes. The total time has
+/// no limit, because it depends too much on the machine.
 const MAX_SILENCE: Duration = Duration::from_mins(15);
 
 /// The command line of the guest's kernel. It turns off the stall detectors. They use the wall clock, so they would

@@ -491,7 +491,7 @@ impl ConfigHistory {
     }
 
     /// Returns the index with the configuration that proxies may still have had at the time `since`. All later changes
-    /// are taken back. Changes in the `MAX_PUSH_DELAY` before that time are taken back too, because istiod may not have
+    /// are taken back. So are changes made less than `MAX_PUSH_DELAY` before `since`, because istiod may not have
     /// pushed them yet. Returns `None` if there is nothing to take back.
     pub(crate) fn before<'i>(&self, index: &'i mut Index, since: Ktime) -> Option<Trial<'i>> {
         let is_recent = |changed: Ktime| changed >= since || since.since(changed) < MAX_PUSH_DELAY;

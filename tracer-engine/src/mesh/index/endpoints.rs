@@ -262,7 +262,8 @@ impl Index {
 
     /// Returns the release of the istiod that reads the objects of this namespace.
     fn release_in(&self, namespace: &Name) -> IstioRelease {
-        // `flat_map` delays the call of `pods_in`. So the pods are requested only if istiod's version is unknown.
+        // `pods_in` can cause a `FactRequest`, so `flat_map` delays that call until the pods are read.
+        // `IstioRelease::of` reads them only if istiod's version is unknown.
         let pods = std::iter::once(namespace).flat_map(|namespace| self.pods_in(namespace));
         IstioRelease::of(self.control_plane("default"), pods.map(AsRef::as_ref))
     }

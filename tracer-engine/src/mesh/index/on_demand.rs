@@ -112,8 +112,8 @@ impl Index {
         self.known_part.as_ref().is_none_or(|known| known.namespaces.contains(namespace))
     }
 
-    /// Returns whether the pods of this namespace or node are watched. If so, a pod that is added to the index was just
-    /// created.
+    /// Returns whether the pods of this namespace or node are already listed, and are now watched. If so, a pod that is
+    /// new to the index comes from a watch event, so it was just created.
     pub(super) fn is_watched(&self, namespace: &Name, node: &Name) -> bool {
         let is_own = self.known_part.as_ref().is_some_and(|known| known.own_node == *node);
         self.is_synced(Kind::Pod) && (is_own || self.is_namespace_known(namespace))
@@ -128,7 +128,8 @@ impl Index {
         }
     }
 
-    /// Requests the pods at `ip`, the client of a connection. Returns whether anything is missing.
+    /// Requests the pods at `ip`, the client address of a connection. The look-up in `address_owner` makes the request
+    /// if one is needed. Returns whether anything is missing.
     pub(crate) fn need_client(&self, ip: IpAddr, at: Ktime) -> bool {
         let misses = self.count_misses();
         if self.known_part.is_some() {
@@ -203,8 +204,8 @@ impl Index {
             return None;
         }
         let cidr_node = self.addresses.node_of_pod_cidr(ip);
-        // A pod can remain for a while after its node was deleted. Such a pod is not in the sample, because the node's
-        // pod CIDR is gone.
+        // Take a sample of pods to learn whether the network plugin uses the pod CIDRs. Skip pods whose node was
+        // deleted: that node's pod CIDR is gone, so their addresses would seem to ignore the pod CIDRs.
         let known_pods = self.pods.values().flat_map(ObjectMap::iter).take(MAX_EXAMINED_PODS);
         let known_pods = known_pods.filter(|pod| !pod.host_network && !pod.gone && self.nodes.contains_key(&pod.node));
         let sample: SmallVec<[(IpAddr, &Name); SAMPLED_PODS]> =
@@ -220,7 +221,8 @@ impl Index {
             return None;
         }
         let is_surely_no_pod = if follows_cidrs {
-            // An empty sample shows nothing about addresses outside of the pod CIDRs.
+            // The pods of this node are always known. An address outside of the pod CIDRs has no pod, but only a
+            // sample with at least one pod shows that the network plugin uses these CIDRs.
             cidr_node == Some(&known.own_node) || cidr_node.is_none() && !sample.is_empty()
         } else {
             is_public(ip) && !sample.iter().any(|(ip, _)| is_public(*ip))

@@ -20,8 +20,8 @@ use std::time::Duration;
 /// How long a pod that no longer exists still counts as the last owner of its address.
 const TOMBSTONE_LIFETIME: Duration = Duration::from_mins(5);
 
-/// The longest time from the start of a connection until the list of pods for its verdict arrives, in nanoseconds. This
-/// delay occurs if facts are read on demand.
+/// The longest expected time from the start of a connection until the pods that its verdict needs are listed, in
+/// nanoseconds. With facts on demand, the list is requested only after the connection has started.
 const LIST_DELAY: u64 = 10_000_000_000;
 
 /// The pods and nodes to which addresses and pod CIDRs belong.
@@ -52,7 +52,7 @@ impl AddressTable {
             } else {
                 // A pod from an initial list may be much older than the list, so its assignment starts at time 0. If
                 // the pod has already finished, the time of its end is unknown. Assume that it finished `LIST_DELAY`
-                // before the list arrived, so that it is not the live owner for the connection that waits for the list.
+                // before the list arrived. A connection that waits for the list then finds a tombstone, not a live pod.
                 let (from, until) = if synced { (at, at) } else { (Ktime(0), Ktime(at.0.saturating_sub(LIST_DELAY))) };
                 self.histories.or_default(*ip).assign(from, until, pod);
             }
@@ -224,8 +224,8 @@ struct AssignmentRef<'a> {
 
 impl AddressHistory {
     /// Records that `pod` has had the address since `from`. If the history already contains the pod, the start of its
-    /// assignment does not change. The argument `until` matters only if `pod.gone` is true, and is the end of the
-    /// assignment.
+    /// assignment does not change. If `pod.gone` is true, the assignment ends at `until`. In any case, tombstones that
+    /// are too old at `until` are removed.
     pub(super) fn assign(&mut self, from: Ktime, until: Ktime, pod: &Arc<Pod>) {
         self.update(|assignments| {
             assignments.retain(|assignment| !assignment.is_expired(until));

@@ -141,8 +141,8 @@ impl<'a> OutboundCluster<'a> {
             return 0;
         }
         let istiod = scope.control_plane();
-        // istiod sets the threshold to 0 if one of these two settings forces it to send all endpoints
-        // (`ForcesSupportUnhealthyEndpoints`).
+        // With `PILOT_SEND_UNHEALTHY_ENDPOINTS`, or for a Service with a traffic distribution, istiod always sends all
+        // endpoints. It then sets the threshold to 0 (`ForcesSupportUnhealthyEndpoints`).
         let is_disabled = istiod.always_sends_unready || self.service.prefers_near_endpoints;
         if istiod.sends_unready_by_default && !is_disabled { scope.mesh.min_health_percent } else { 0 }
     }

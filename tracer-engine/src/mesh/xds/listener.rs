@@ -192,7 +192,7 @@ fn has_chain_per_endpoint(
 /// for one endpoint: `to` if it is an endpoint of the Service, and otherwise any endpoint.
 ///
 /// The chain of another endpoint never gets the connection to `to`, but it can still matter:
-/// - Its protocol can keep other ports out of the listener.
+/// - Its protocol can conflict with that of another Service (see `is_exclusive`). The listener then keeps only one.
 /// - Its routes can match other addresses, or make the listener wait for an SNI.
 /// - With `ALLOW_ANY_DYNAMIC_DNS`, a TCP listener on the port prevents the proxy from forwarding requests by their
 ///   Host. The chain of any endpoint is enough to create this listener.

@@ -185,9 +185,9 @@ impl<'a> RouteConfiguration<'_, 'a> {
     /// Returns the VirtualService that creates a virtual host of its own for `host`. This is possible only if no
     /// Service has both this host and the listener's port (`separateVSHostsAndServices`).
     ///
-    /// On port 80, istiod needs no further condition to create such a virtual host. On any other port, the
-    /// VirtualService must also list another host that belongs to a Service with that port. Routes of the Gateway API
-    /// never create such a virtual host.
+    /// On port 80, every VirtualService with an `http` route for this proxy and port creates such a virtual host. On
+    /// any other port, the VirtualService must also list another host that belongs to a Service with that port. Routes
+    /// of the Gateway API never create such a virtual host.
     fn find_host_without_service(&self, host: &str, virtual_services: &'a [Arc<HostRoutes>]) -> Option<&'a HostRoutes> {
         if virtual_services.is_empty() || self.has_service(host, |_| true) {
             return None;
