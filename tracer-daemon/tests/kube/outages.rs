@@ -287,6 +287,18 @@ async fn requests_pages_if_the_server_has_no_streaming_lists() {
 }
 
 #[tokio::test]
+async fn requests_ordinary_lists_if_streaming_lists_end_with_an_error() {
+    let server = shared_server().await;
+    let proxy = FaultProxy::start(server.admin()).await.unwrap();
+    proxy.set_fault(Fault::FailingStreamingLists);
+    let connection = connect(write_kubeconfig(server, &account(), &proxy.url()).await).await;
+    let mut watcher = TestWatcher::start(cluster_watch(), connection);
+    watcher.wait_until_synced().await;
+    check_watch(server, &mut watcher, "after-error-event").await;
+    watcher.stop().await;
+}
+
+#[tokio::test]
 async fn restarts_a_list_if_its_next_page_has_expired() {
     let server = shared_server().await;
     // A page has at most 500 objects, so the list needs a second page.

@@ -32,6 +32,9 @@ pub(super) struct ListWatch {
     kind: ObjectKind,
     requests: CollectionRequests,
     streaming: bool,
+    /// Whether the next list is an ordinary one, because the server ended a streaming list with an error event. The
+    /// error may be temporary, so the flag is cleared as soon as a list is complete.
+    retries_without_streaming: bool,
     /// The form of a list that is not streamed: one response in protobuf (`true`), or pages in JSON (`false`). Pages
     /// are expensive, because the API server goes through all remaining objects for each page. For example, 20,000
     /// Services cost the server 0.3 s in one response, but 1.4 s in 40 pages.
@@ -157,6 +160,7 @@ impl ListWatch {
             kind: collection.kind,
             requests,
             streaming,
+            retries_without_streaming: false,
             protobuf,
             retries_with_pages: false,
             failed_responses: 0,
@@ -175,6 +179,9 @@ impl ListWatch {
     pub(super) async fn next(&mut self) -> Result<ListWatchEvent, ApiError> {
         loop {
             if let Some(event) = self.advance().await? {
+                if matches!(event, ListWatchEvent::ListComplete) {
+                    self.retries_without_streaming = false;
+                }
                 return Ok(event);
             }
         }
@@ -184,7 +191,9 @@ impl ListWatch {
     /// state. Otherwise the state is `Start`, and the next step begins a new list.
     async fn advance(&mut self) -> Result<Option<ListWatchEvent>, ApiError> {
         match std::mem::replace(&mut self.state, ListWatchState::Start) {
-            ListWatchState::Start if self.streaming => self.open_streaming_list().await,
+            ListWatchState::Start if self.streaming && !self.retries_without_streaming => {
+                self.open_streaming_list().await
+            }
             ListWatchState::Start if self.protobuf && !self.retries_with_pages => self.open_list().await,
             ListWatchState::Start => {
                 self.state = ListWatchState::Paging { page: VecDeque::new(), next: NextPage::Token(None) };
@@ -234,7 +243,17 @@ impl ListWatch {
                 self.state = ListWatchState::Watching { version, opened: clock::ktime(), events };
                 return Ok(Some(ListWatchEvent::ListComplete));
             }
-            WatchEvent::Error(status) => return Err(ApiError::from_status(&status)),
+            WatchEvent::Error(status) => {
+                let error = ApiError::from_status(&status);
+                if !matches!(error.kind, ApiErrorKind::Server | ApiErrorKind::Unsupported) {
+                    return Err(error);
+                }
+                // For example, a server with an old etcd refuses every streaming list with the status 500. Like
+                // client-go, we fall back to an ordinary list.
+                debug!("{} cannot be listed as a stream: {}", self.requests.path, error.why);
+                self.retries_without_streaming = true;
+                return Ok(None);
+            }
         };
         self.state = ListWatchState::Streaming(events);
         Ok(Some(event))

@@ -44,6 +44,8 @@ pub enum Fault {
     },
     /// Refuses streaming lists, like a server that does not support them.
     NoStreamingLists,
+    /// Accepts streaming lists, but sends only an error event with the status 500, like a server with an old etcd.
+    FailingStreamingLists,
     /// Answers with 404 when a client requests objects outside of the core API group. Discovery still lists the kinds
     /// of these objects.
     MissingKinds,
@@ -150,6 +152,7 @@ impl ProxyShared {
             Fault::Hang => std::future::pending().await,
             Fault::Status { code, retry_after } => status_response(code, retry_after),
             Fault::NoStreamingLists if path.contains("sendInitialEvents") => status_response(422, None),
+            Fault::FailingStreamingLists if path.contains("sendInitialEvents") => error_event_response(),
             Fault::ExpiredLists if path.contains("continue=") => status_response(410, None),
             Fault::FailingNamespaces if path.contains("/namespaces/") && !path.contains("fieldSelector") => {
                 status_response(500, None)
@@ -187,6 +190,17 @@ fn status_response(code: u16, retry_after: Option<u32>) -> Result<ProxyResponse>
         response = response.header("retry-after", seconds);
     }
     Ok(response.body(Full::new(Bytes::from(status)).map_err(|never| match never {}).boxed())?)
+}
+
+/// Returns a watch whose only event is an error with the status 500.
+fn error_event_response() -> Result<ProxyResponse> {
+    let event = concat!(
+        r#"{"type":"ERROR","object":{"kind":"Status","apiVersion":"v1","metadata":{},"status":"Failure","#,
+        r#""message":"by the proxy","reason":"InternalError","code":500}}"#,
+        "\n"
+    );
+    let response = Response::builder().header("content-type", "application/json");
+    Ok(response.body(Full::new(Bytes::from(event)).map_err(|never| match never {}).boxed())?)
 }
 
 fn forward_body(shared: Arc<ProxyShared>, mut server_body: Incoming, fault: Fault) -> BoxBody<Bytes, std::io::Error> {
