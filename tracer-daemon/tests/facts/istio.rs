@@ -330,6 +330,34 @@ fn reads_a_sidecar() {
 }
 
 #[test]
+fn keeps_the_port_of_an_egress_listener_on_a_unix_socket() {
+    let spec = "egress: [{port: {number: 0, protocol: HTTP, name: uds}, bind: 'unix:///run/a.sock', hosts: [./*]}, \
+                {hosts: ['*/*']}]";
+    let sidecar = fact_as!(Sidecar, &object("networking.istio.io", "Sidecar", spec));
+    let [socket, all] = &*sidecar.egress else { panic!("expected two egress listeners") };
+    assert_eq!((socket.port.as_ref().map(|port| port.number), all.port.as_ref()), (Some(0), None));
+}
+
+#[test]
+fn merges_the_labels_of_a_workload_entry() {
+    let text = "{apiVersion: networking.istio.io/v1, kind: WorkloadEntry, metadata: {name: x, namespace: shop, \
+                labels: {app: db, zone: a}}, spec: {address: 10.9.0.1, labels: {app: old, version: v1}}}";
+    let workload = fact_as!(WorkloadEntry, text);
+    assert_eq!(workload.entry.labels, labels(&[("app", "db"), ("version", "v1"), ("zone", "a")]));
+}
+
+#[test]
+fn reads_dry_run_as_istiod_does() {
+    for (value, expected) in [("true", true), ("True", true), ("1", true), ("t", true), ("0", false), ("yes", false)] {
+        let text = format!(
+            "{{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {{name: x, namespace: shop, \
+             annotations: {{istio.io/dry-run: '{value}'}}}}, spec: {{}}}}"
+        );
+        assert_eq!(fact_as!(AuthorizationPolicy, &text).dry_run, expected, "{value}");
+    }
+}
+
+#[test]
 fn reads_a_virtual_service() {
     let spec = "hosts: [web, 10.0.1.20], gateways: [mesh], exportTo: ['.'], \
                 http: [{name: r, match: [{uri: {prefix: /a}, authority: {exact: h}, port: 80, sourceLabels: {a: b}, sourceNamespace: \

@@ -101,7 +101,7 @@ impl<'a> ProxyScope<'a> {
     fn can_import(&self, egress: EgressScope<'_>, service: &RegistryService) -> bool {
         self.export_rank(service).is_some()
             && self.imports_host(egress, &service.key.namespace, &service.hostname, is_subset_of)
-            && egress.port().is_none_or(|port| egress.is_http_proxy() || service.port(port.number).is_some())
+            && egress.port().is_none_or(|port| egress.imports_all_ports() || service.port(port.number).is_some())
     }
 
     /// Returns the services that have this host and are imported by any egress listener.
@@ -290,9 +290,10 @@ impl<'a> EgressScope<'a> {
         (!named.clone().any(|namespace| namespace == "*")).then_some(named)
     }
 
-    /// Returns whether this listener is a generic HTTP proxy. Such a listener serves Services on all ports.
-    fn is_http_proxy(self) -> bool {
-        self.port().is_some_and(|port| port.protocol.eq_ignore_ascii_case("http_proxy"))
+    /// Returns whether this listener imports Services on all ports although it has a port. This is true for a Unix
+    /// socket (port 0) and for a generic HTTP proxy (`needsPortMatch`).
+    fn imports_all_ports(self) -> bool {
+        self.port().is_some_and(|port| port.number == 0 || port.protocol.eq_ignore_ascii_case("http_proxy"))
     }
 }
 

@@ -431,6 +431,20 @@ fn has_no_routes_if_the_egress_listener_of_the_port_does_not_import_the_service(
     assert_eq!(mesh.reason("app/client", "10.0.0.2:9300", ClientBytes::Other), Reason::HeadlessTcp);
 }
 
+#[test]
+fn skips_an_egress_listener_on_a_unix_socket() {
+    let mut mesh = Mesh::strict();
+    mesh.cluster_ip("app/web", "10.96.0.1", &[("http", 8080)], &["app/db-0"]);
+    mesh.sidecar("app/out", |sidecar| {
+        let socket = IstioPort { number: 0, protocol: "HTTP".into(), name: "uds".into(), target: None };
+        sidecar.egress = vec![
+            EgressListener { port: Some(socket), bind: None, hosts: vec!["other/*".into()] },
+            EgressListener { port: None, bind: None, hosts: vec!["*/*".into()] },
+        ];
+    });
+    assert_eq!(mesh.reason("app/client", "10.96.0.1:8080", http("web")), Reason::ServiceVip);
+}
+
 /// For a ServiceEntry with an address range, istiod creates the listener `0.0.0.0:port`, which accepts calls to all
 /// addresses. Only the filter chain is limited to the range (`buildSidecarOutboundListener`).
 #[test]

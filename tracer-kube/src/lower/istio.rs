@@ -273,7 +273,10 @@ pub(super) fn lower_external_workload(
     values: &mut ValueParser,
 ) -> facts::ExternalWorkload {
     let object::WorkloadEntry { metadata, spec } = workload;
-    facts::ExternalWorkload { key: to_object_key(metadata), entry: lower_workload_entry(spec, values) }
+    // istiod merges both sets of labels, and those of the metadata take precedence (`ConvertWorkloadEntry`).
+    let mut spec = spec.clone();
+    spec.labels.extend(metadata.labels.clone());
+    facts::ExternalWorkload { key: to_object_key(metadata), entry: lower_workload_entry(&spec, values) }
 }
 
 fn lower_workload_entry(entry: &object::WorkloadEntrySpec, values: &mut ValueParser) -> facts::WorkloadEntry {
@@ -311,7 +314,14 @@ pub(super) fn lower_sidecar(sidecar: &object::Sidecar, values: &mut ValueParser)
     let ingress = ingress.collect();
     let egress = egress.iter().enumerate().map(|(at, listener)| {
         let object::EgressListener { port, bind, hosts } = listener;
-        let port = port.as_ref().and_then(|port| lower_port(port, &format!("spec.egress[{at}].port"), values));
+        let port = port.as_ref().and_then(|port| {
+            // A listener on a Unix socket keeps its port 0. Without a port, it would apply to all ports.
+            if port.number == 0 && bind.starts_with("unix:") {
+                let (protocol, name) = (to_name(&port.protocol), to_name(&port.name));
+                return Some(IstioPort { number: 0, protocol, name, target: None });
+            }
+            lower_port(port, &format!("spec.egress[{at}].port"), values)
+        });
         let bind = parse_bind(&format!("spec.egress[{at}].bind"), bind, values);
         facts::EgressListener { port, bind, hosts: to_patterns(hosts) }
     });

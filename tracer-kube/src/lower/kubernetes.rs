@@ -1,7 +1,7 @@
 //! Lowers Kubernetes' own objects to facts. Pods have their own module, `pod`.
 
 use super::pod::image_tag;
-use super::values::{ValueParser, parse_export_to, to_labels, to_name, to_object_key, to_pattern};
+use super::values::{ValueParser, parse_export_to, parse_go_bool, to_labels, to_name, to_object_key, to_pattern};
 use crate::object::{self, IntOrString, IstiodContainer};
 use smallvec::SmallVec;
 use tracer_engine::mesh::facts::{
@@ -175,11 +175,7 @@ pub(super) fn lower_control_plane(deployment: &object::Deployment, revision: &Na
     let istiod = containers.iter().find(|container| container.name == IstiodContainer::NAME);
     let setting = |name: &str, default: bool| {
         let variable = istiod.and_then(|istiod| istiod.env.iter().find(|variable| variable.name == name));
-        match variable.map_or("", |variable| &variable.value) {
-            "1" | "t" | "T" | "TRUE" | "true" | "True" => true,
-            "0" | "f" | "F" | "FALSE" | "false" | "False" => false,
-            _ => default,
-        }
+        variable.and_then(|variable| parse_go_bool(&variable.value)).unwrap_or(default)
     };
     let defaults = ControlPlane::with_defaults(revision.clone());
     ControlPlane {

@@ -1,6 +1,6 @@
 //! Lowers Istio's security kinds.
 
-use super::values::{ValueParser, to_labels, to_name, to_object_key, to_pattern, to_patterns};
+use super::values::{ValueParser, parse_go_bool, to_labels, to_name, to_object_key, to_pattern, to_patterns};
 use crate::object::{self, LabelSelector};
 use tracer_engine::mesh::facts::{
     self, Attribute, AttributeMatch, AuthorizationAction, Labels, MtlsMode, PolicyTarget,
@@ -83,7 +83,7 @@ pub(super) fn lower_authorization_policy(
         selector: lower_selector(selector.as_ref()),
         targets: lower_targets(target_ref.as_ref(), target_refs),
         action,
-        dry_run: metadata.annotations.get("istio.io/dry-run") == Some("true"),
+        dry_run: metadata.annotations.get("istio.io/dry-run").and_then(parse_go_bool).unwrap_or(false),
         rules: rules.iter().map(lower_rule).collect(),
     }
 }

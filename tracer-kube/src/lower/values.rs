@@ -23,6 +23,15 @@ pub(super) struct ValueParser {
 /// of such values.
 const MAX_UNREAD: usize = 16;
 
+/// Parses a boolean as istiod does, with the spellings of Go's `strconv.ParseBool`.
+pub(super) fn parse_go_bool(text: &str) -> Option<bool> {
+    match text {
+        "1" | "t" | "T" | "TRUE" | "true" | "True" => Some(true),
+        "0" | "f" | "F" | "FALSE" | "false" | "False" => Some(false),
+        _ => None,
+    }
+}
+
 pub(super) fn parse_time(text: &str) -> Option<Timestamp> {
     let seconds = text.parse::<jiff::Timestamp>().ok()?.as_second();
     Some(Timestamp(seconds.clamp(0, u32::MAX.into()) as u32))

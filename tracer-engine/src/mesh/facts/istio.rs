@@ -139,6 +139,7 @@ pub struct IngressListener {
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct EgressListener {
+    /// `None` for a listener on all ports. A listener on a Unix socket has the number 0, so it matches no call.
     pub port: Option<IstioPort>,
     pub bind: Option<IpAddr>,
     /// Entries `namespace/dnsName`, as written.
