@@ -278,8 +278,10 @@ impl Inventory {
         // only by an address always share, so that a flood of new addresses cannot evict the connections of workloads.
         //
         // If the average client has fewer than two connections, the workloads share too. With so many small clients, a
-        // separate limit for each could come out as 0, which would evict everything.
-        let shares_limit = self.clients.len() > before / 2;
+        // separate limit for each could come out as 0, which would evict everything. Here too, all addresses count as
+        // one client.
+        let addresses = self.clients.keys().filter(|peer| matches!(peer, Peer::Address(_))).count();
+        let shares_limit = self.clients.len() - addresses.saturating_sub(1) > before / 2;
         let (mut clients, mut sharing) = (Vec::new(), Vec::new());
         for (peer, client) in &mut self.clients {
             if shares_limit || matches!(peer, Peer::Address(_)) {

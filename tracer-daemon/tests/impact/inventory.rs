@@ -114,6 +114,18 @@ fn evicts_the_newest_connection_although_all_others_have_the_same_age() {
 }
 
 #[test]
+fn keeps_a_new_connection_of_a_workload_in_a_flood_of_addresses() {
+    let (web, mut inventory) = (workload("shop", "web"), Inventory::new(1000, begin()));
+    let unknown = |number: u32| Peer::Address(std::net::Ipv4Addr::from_bits(0x0A10_0000 + number).into());
+    for number in 0..999 {
+        add(&mut inventory, &unknown(number), 9, "db.data", begin());
+    }
+    add(&mut inventory, &web, 1, "db.data", begin() + DAY);
+    add(&mut inventory, &unknown(999), 9, "db.data", begin() + DAY);
+    assert!(inventory.evicted() > 0 && find_port(&inventory, &web, 1).is_some());
+}
+
+#[test]
 fn limits_the_memory_of_long_names() {
     let mut inventory = Inventory::new(1000, begin());
     for port in 0..1000 {
