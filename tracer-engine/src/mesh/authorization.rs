@@ -464,39 +464,30 @@ fn matches_glob(pattern: &str, text: &str) -> bool {
 /// Returns whether a path matches a pattern. In the pattern, `{*}` stands for one segment that is not empty. `{**}`
 /// stands for one or more segments, which may be empty.
 fn matches_path(pattern: &str, path: &str) -> bool {
-    if !pattern.contains("{*}") && !pattern.contains("{**}") {
+    let has_placeholder = |text: &str| text.contains("{*}") || text.contains("{**}");
+    if !has_placeholder(pattern) {
         return matches_pattern(pattern, path);
     }
-    let mut segments = path.split('/');
-    let mut expected = pattern.split('/').peekable();
-    while let Some(part) = expected.next() {
-        match part {
-            "{**}" | "**" if expected.peek().is_none() => return segments.next().is_some(),
-            "{**}" | "**" => {
-                let rest = expected.collect::<Vec<_>>().join("/");
-                let remaining: Vec<&str> = segments.collect();
-                // Both slashes around the placeholder must be in the path.
-                return (1..remaining.len()).any(|skipped| matches_path_rest(&rest, &remaining[skipped..].join("/")));
-            }
-            "{*}" | "*" => {
-                if segments.next().is_none_or(str::is_empty) {
-                    return false;
-                }
-            }
-            part => {
-                if segments.next() != Some(part) {
-                    return false;
-                }
+    let parts: Vec<&str> = pattern.split('/').collect();
+    let segments: Vec<&str> = path.split('/').collect();
+    // Each number of segments that the parts so far can match, in ascending order. This avoids backtracking.
+    let mut ends = vec![0_usize];
+    let mut is_rest_literal = false;
+    for (position, &part) in parts.iter().enumerate() {
+        let Some(&shortest) = ends.first() else { return false };
+        if !is_rest_literal && matches!(part, "{**}" | "**") {
+            ends = (shortest + 1..=segments.len()).collect();
+            is_rest_literal = !parts[position + 1..].iter().copied().any(has_placeholder);
+        } else {
+            let is_wildcard = !is_rest_literal && matches!(part, "{*}" | "*");
+            let fits = |segment: &str| if is_wildcard { !segment.is_empty() } else { segment == part };
+            ends.retain(|&end| segments.get(end).copied().is_some_and(fits));
+            for end in &mut ends {
+                *end += 1;
             }
         }
     }
-    segments.next().is_none()
-}
-
-/// Returns whether the rest of a path matches the rest of a pattern. If the rest of the pattern has no placeholder, the
-/// two texts must be equal.
-fn matches_path_rest(pattern: &str, path: &str) -> bool {
-    if pattern.contains("{*}") || pattern.contains("{**}") { matches_path(pattern, path) } else { pattern == path }
+    ends.contains(&segments.len())
 }
 
 fn is_set_by_proxies(name: &str) -> bool {
@@ -591,6 +582,14 @@ mod tests {
         for (pattern, path, expected) in cases {
             assert_eq!(matches_path(pattern, path), expected, "{pattern} {path}");
         }
+    }
+
+    /// Istio's validation rejects a second `{**}`, but a file can contain it.
+    #[test]
+    fn compares_paths_with_many_placeholders_quickly() {
+        let (pattern, path) = (format!("{}/x", "/{**}".repeat(12)), "/a".repeat(60));
+        assert!(!matches_path(&pattern, &path));
+        assert!(matches_path(&pattern, &format!("{path}/x")));
     }
 
     #[test]
