@@ -3,7 +3,7 @@
 use super::interner::Interner;
 use super::maps::ObjectMap;
 use super::{Index, PodMap};
-use crate::mesh::facts::{EndpointSlice, Labels, ObjectKey, Pod, SliceEndpoint, WorkloadEntry};
+use crate::mesh::facts::{ControlPlane, EndpointSlice, Labels, ObjectKey, Pod, SliceEndpoint, WorkloadEntry};
 use crate::mesh::registry::{RegistryPort, RegistryService, ServiceRegistry, ServiceResolution};
 use crate::mesh::release::IstioRelease;
 use crate::net::{Ktime, Name};
@@ -231,7 +231,7 @@ impl Index {
         let can_select = match service.registry {
             ServiceRegistry::Kubernetes => {
                 let is_balanced = service.resolution == ServiceResolution::ClientSideLb;
-                is_balanced && self.control_plane("default").selects_workload_entries && !service.selector.is_empty()
+                is_balanced && self.main_control_plane().selects_workload_entries && !service.selector.is_empty()
             }
             ServiceRegistry::ServiceEntry => self.has_selector(service),
         };
@@ -257,7 +257,7 @@ impl Index {
 
     /// Returns whether a ServiceEntry of this namespace also selects pods that are not ready.
     pub(super) fn selects_unready_pods(&self, namespace: &Name) -> bool {
-        self.release_in(namespace).selects_unready_pods(self.control_plane("default"))
+        self.release_in(namespace).selects_unready_pods(self.main_control_plane())
     }
 
     /// Returns the release of the istiod that reads the objects of this namespace.
@@ -265,7 +265,14 @@ impl Index {
         // `pods_in` can cause a `FactRequest`, so `flat_map` delays that call until the pods are read.
         // `IstioRelease::of` reads them only if istiod's version is unknown.
         let pods = std::iter::once(namespace).flat_map(|namespace| self.pods_in(namespace));
-        IstioRelease::of(self.control_plane("default"), pods.map(AsRef::as_ref))
+        IstioRelease::of(self.main_control_plane(), pods.map(AsRef::as_ref))
+    }
+
+    /// Returns the istiod whose settings decide which workloads are endpoints. This is the only known istiod, or else
+    /// the istiod of the default revision.
+    fn main_control_plane(&self) -> &ControlPlane {
+        let only = self.control_planes.values().next().filter(|_| self.control_planes.len() == 1);
+        only.unwrap_or_else(|| self.control_plane("default"))
     }
 }
 
@@ -509,6 +516,16 @@ mod tests {
             service: Some("web".into()),
             endpoints: addresses.iter().map(endpoint).collect(),
             ports: [].into(),
+        }
+    }
+
+    #[test]
+    fn uses_the_only_istiod_or_else_the_default_revision() {
+        let mut index = Index::new();
+        for (revision, version, expected) in [("canary", "1.30.3", false), ("default", "1.32.0", true)] {
+            let istiod = ControlPlane { version: Some(version.into()), ..ControlPlane::with_defaults(revision.into()) };
+            index.upsert(Ktime(1), &crate::mesh::facts::Fact::ControlPlane(istiod));
+            assert_eq!(index.selects_unready_pods(&"shop".into()), expected, "{revision}");
         }
     }
 
