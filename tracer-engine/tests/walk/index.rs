@@ -3,6 +3,7 @@
 
 use crate::mesh::{Mesh, addr, app_label, authorization, call, destination, http, key, mesh_config, route, tls};
 use smallvec::smallvec;
+use std::net::IpAddr;
 use std::time::Duration;
 use tracer_engine::mesh::facts::*;
 use tracer_engine::mesh::index::{AddressOwner, FactRequest, Index};
@@ -90,6 +91,49 @@ fn the_engine_forgets_former_owners_after_an_hour() {
     assert_eq!(apply(20, Delta::Remove(Kind::Pod, key("app/a"))), "pod app/a");
     assert_eq!(apply(3000, Delta::Synced(Kind::Node)), "pod app/a");
     assert!(!apply(4500, Delta::Synced(Kind::Service)).contains("app/a"));
+}
+
+#[test]
+fn keeps_a_limited_number_of_former_owners_of_a_reused_address() {
+    for (successors, is_kept) in [(1, true), (16, false)] {
+        let mut index = synced();
+        upsert(&mut index, at(10), pod("first", 10, false));
+        index.apply(at(20), &Delta::Remove(Kind::Pod, key("app/a")));
+        for n in 0..successors {
+            upsert(&mut index, at(1000 + n), named("app/b", pod(&n.to_string(), 1000, false)));
+        }
+        assert_eq!(resolve_owner(&index, at(15)) == "pod app/a", is_kept, "{successors}");
+    }
+}
+
+/// The watches of the node and of the namespace both report a pod. One of them can lag behind.
+#[test]
+fn only_a_live_pod_gets_its_address_back() {
+    for (is_deleted, expected) in [(false, "pod app/a"), (true, "tombstone app/a")] {
+        let mut index = synced();
+        upsert(&mut index, at(10), pod("1", 10, false));
+        if is_deleted {
+            index.apply(at(11), &Delta::Remove(Kind::Pod, key("app/a")));
+        }
+        upsert(&mut index, at(12), Pod { ips: std::iter::empty::<IpAddr>().collect(), ..pod("1", 10, false) });
+        upsert(&mut index, at(13), pod("1", 10, false));
+        assert_eq!(resolve_owner(&index, at(14)), expected);
+    }
+}
+
+#[test]
+fn removes_the_unread_values_of_a_namespace_that_is_no_longer_watched() {
+    let mut index = synced();
+    index.read_on_demand("n1".into());
+    let slice = EndpointSlice { key: key("app/web-1"), service: None, endpoints: [].into(), ports: [].into() };
+    let own = Pod { node: "n1".into(), ..pod("1", 1, false) };
+    let foreign = Pod { node: "n2".into(), ..named("app/b", pod("2", 2, false)) };
+    for fact in [Fact::EndpointSlice(slice), Fact::Pod(own), Fact::Pod(foreign)] {
+        let unread = UnreadObject { object: "object".into(), values: Vec::new() };
+        index.apply(at(1), &Delta::UpsertPartly(Box::new(fact), unread));
+    }
+    index.apply(at(2), &Delta::OnDemand(OnDemandChange::NamespaceForgotten("app".into())));
+    assert_eq!([Kind::EndpointSlice, Kind::Pod].map(|kind| index.unread_objects(kind).len()), [0, 1]);
 }
 
 #[test]

@@ -498,6 +498,27 @@ fn an_http_route_follows_an_external_name_with_the_same_port() {
 /// A route of the Gateway API applies to a wildcard host of a ServiceEntry only if this ServiceEntry also has a host
 /// without a wildcard (`separateVSHostsAndServices`).
 #[test]
+fn ignored_routes_of_the_gateway_api_do_not_count_towards_the_limit() {
+    let mut mesh = Mesh::strict();
+    mesh.service_entry("app/api", (8080, "HTTP"), |_| {});
+    let http_route = |number: u32, rules| {
+        Fact::HTTPRoute(GatewayRoute {
+            key: key(&format!("app/route-{number}")),
+            created: Timestamp(number),
+            parents: vec![RouteParent { kind: RouteParentKind::ServiceEntry, key: key("app/api"), port: None }],
+            rules: GatewayRouteRules::Http(rules),
+        })
+    };
+    for number in 0..256 {
+        mesh.upsert(http_route(number, Vec::new()));
+    }
+    assert_eq!(mesh.reason("app/client", "192.0.2.7:8080", http("api.ext")), Reason::HostBalanced);
+    // This route has no backend, so the proxy answers the request itself.
+    mesh.upsert(http_route(256, vec![GatewayHttpRule::default()]));
+    assert_ne!(mesh.reason("app/client", "192.0.2.7:8080", http("api.ext")), Reason::HostBalanced);
+}
+
+#[test]
 fn routes_of_the_gateway_api_apply_to_exact_hosts() {
     for (hosts, applies) in
         [(&["api.ext"][..], true), (&["*.ext"], false), (&["*.ext", "other.com"], true), (&["*.ext", "*.com"], false)]

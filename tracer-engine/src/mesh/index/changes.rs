@@ -101,7 +101,7 @@ impl Index {
                 let Some(pod) = remove_pod(&mut self.pods, key) else { return false };
                 self.remove_revision_of(&pod);
                 self.typical_clients.forget();
-                self.addresses.release(at, &pod, &[]);
+                self.addresses.release(at, &pod, None);
                 true
             }
             Kind::Service => self.services.remove_service(key),
@@ -134,8 +134,7 @@ impl Index {
         if let Some(known) = known {
             // If the uid differs, `pod` is a new pod that reuses the name. The old pod no longer exists, and releases
             // all its addresses.
-            let kept = if known.uid == pod.uid { &pod.ips[..] } else { &[] };
-            self.addresses.release(at, &known, kept);
+            self.addresses.release(at, &known, (known.uid == pod.uid).then_some(pod));
             self.remove_revision_of(&known);
         }
         let synced = self.is_watched(&pod.key.namespace, &pod.node);

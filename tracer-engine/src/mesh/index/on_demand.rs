@@ -261,11 +261,13 @@ impl Index {
         let slices: Vec<_> = self.slices.keys().filter(|key| key.namespace == *namespace).cloned().collect();
         for key in &slices {
             self.slices.remove(key);
+            self.unread.clear(Kind::EndpointSlice, || key.clone());
         }
         let pods = self.pods.get(namespace).into_iter().flat_map(ObjectMap::iter);
         let foreign: Vec<_> = pods.filter(|pod| pod.node != *own_node).cloned().collect();
         for pod in foreign {
             remove_pod(&mut self.pods, &pod.key);
+            self.unread.clear(Kind::Pod, || pod.key.clone());
             self.remove_revision_of(&pod);
             self.typical_clients.forget();
             self.addresses.forget(&pod);

@@ -20,6 +20,9 @@ use std::time::Duration;
 /// How long a pod that no longer exists still counts as the last owner of its address.
 const TOMBSTONE_LIFETIME: Duration = Duration::from_mins(5);
 
+/// The number of owners of one address that are kept for earlier flows. Live pods and tombstones can exceed it.
+const MAX_OWNERS: usize = 16;
+
 /// The longest expected time from the start of a connection until the pods that its verdict needs are listed, in
 /// nanoseconds. With facts on demand, the list is requested only after the connection has started.
 const LIST_DELAY: u64 = 10_000_000_000;
@@ -59,11 +62,14 @@ impl AddressTable {
         }
     }
 
-    /// Ends the assignment of all addresses of the pod except for those in `kept`.
-    pub(super) fn release(&mut self, at: Ktime, pod: &Arc<Pod>, kept: &[IpAddr]) {
+    /// Ends the assignment of the pod's addresses, except for those that its next version keeps. `next` is `None` if
+    /// the pod was deleted.
+    pub(super) fn release(&mut self, at: Ktime, pod: &Arc<Pod>, next: Option<&Pod>) {
+        let kept = next.map_or(&[][..], |next| &next.ips[..]);
+        let can_resume = next.is_some_and(|next| !next.gone);
         for ip in pod.ips.iter().filter(|ip| !kept.contains(ip)) {
             if let Some(history) = self.histories.get_mut(*ip) {
-                history.release(at, pod.uid);
+                history.release(at, pod.uid, can_resume);
             }
         }
         self.forget_host_network(pod);
@@ -212,6 +218,8 @@ pub(super) struct Assignment {
     pod: Arc<Pod>,
     from: Ktime,
     until: Option<Ktime>,
+    /// Whether the pod was still live when it lost the address. A watch that lags behind can report such a loss.
+    can_resume: bool,
 }
 
 /// An [`Assignment`] by reference, for both variants of [`AddressHistory`].
@@ -224,29 +232,38 @@ struct AssignmentRef<'a> {
 
 impl AddressHistory {
     /// Records that `pod` has had the address since `from`. If the history already contains the pod, the start of its
-    /// assignment does not change. If `pod.gone` is true, the assignment ends at `until`. In any case, tombstones that
-    /// are too old at `until` are removed.
+    /// assignment does not change. If `pod.gone` is true, the assignment ends at `until`.
+    ///
+    /// A live pod can get a lost address back. A deleted or finished pod stays a tombstone, even after a late update.
     pub(super) fn assign(&mut self, from: Ktime, until: Ktime, pod: &Arc<Pod>) {
         self.update(|assignments| {
-            assignments.retain(|assignment| !assignment.is_expired(until));
+            // `explain` needs the previous owners for earlier flows, so only those beyond the limit are evicted here.
+            assignments.retain(|assignment| assignment.pod.uid != pod.uid || !assignment.is_expired(until));
+            while assignments.len() >= MAX_OWNERS
+                && let Some(oldest) = assignments.iter().position(|assignment| assignment.is_expired(until))
+            {
+                assignments.remove(oldest);
+            }
             let until = pod.gone.then_some(until);
             if let Some(known) = assignments.iter_mut().find(|assignment| assignment.pod.uid == pod.uid) {
-                known.until = known.until.or(until);
+                known.until = if known.can_resume { until } else { known.until.or(until) };
+                known.can_resume = false;
                 known.pod = Arc::clone(pod);
             } else {
                 // `from` is 0 for a pod from a list, because a list does not show when the pod got its address. But the
                 // pod cannot have got the address before the previous owner was deleted.
                 let deleted = assignments.iter().filter(|previous| from == Ktime(0) && !previous.pod.gone);
                 let from = deleted.filter_map(|previous| previous.until).max().unwrap_or(from);
-                assignments.push(Assignment { pod: Arc::clone(pod), from, until });
+                assignments.push(Assignment { pod: Arc::clone(pod), from, until, can_resume: false });
             }
         });
     }
 
     /// Ends the assignment to the pod with this uid.
-    pub(super) fn release(&mut self, at: Ktime, uid: PodUid) {
+    pub(super) fn release(&mut self, at: Ktime, uid: PodUid, can_resume: bool) {
         self.update(|assignments| {
             for assignment in assignments.iter_mut().filter(|assignment| assignment.pod.uid == uid) {
+                assignment.can_resume = can_resume && assignment.until.is_none();
                 assignment.until.get_or_insert(at);
             }
         });
@@ -337,18 +354,18 @@ impl AddressHistory {
             Self::Several(several) => (None, &several[..]),
         };
         let several =
-            several.iter().map(|Assignment { pod, from, until }| AssignmentRef { pod, from: *from, until: *until });
+            several.iter().map(|Assignment { pod, from, until, .. }| AssignmentRef { pod, from: *from, until: *until });
         single.into_iter().chain(several)
     }
 
     fn update(&mut self, edit: impl FnOnce(&mut Assignments)) {
         let mut assignments: Assignments = match std::mem::take(self) {
-            Self::Single { pod, from } => smallvec![Assignment { pod, from, until: None }],
+            Self::Single { pod, from } => smallvec![Assignment { pod, from, until: None, can_resume: false }],
             Self::Several(assignments) => *assignments,
         };
         edit(&mut assignments);
         *self = match &assignments[..] {
-            [Assignment { pod, from, until: None }] => Self::Single { pod: Arc::clone(pod), from: *from },
+            [Assignment { pod, from, until: None, .. }] => Self::Single { pod: Arc::clone(pod), from: *from },
             _ => Self::Several(Box::new(assignments)),
         };
     }

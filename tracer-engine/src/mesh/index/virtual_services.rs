@@ -4,7 +4,8 @@
 
 use super::maps::{HasCreationTime, NamespaceMap};
 use crate::mesh::facts::{
-    ExportTo, GatewayRoute, HttpMatch, HttpRoute, Kind, ObjectKey, RouteParentKind, StringMatch, VirtualService,
+    ExportTo, GatewayRoute, GatewayRouteRules, HttpMatch, HttpRoute, Kind, ObjectKey, RouteParentKind, StringMatch,
+    VirtualService,
 };
 use crate::mesh::gateway_api::{HostRoutes, ParentKey, RouteObject, convert_routes, service_host};
 use crate::mesh::hosts::{HostMap, resolve_short_name};
@@ -122,6 +123,8 @@ impl VirtualServiceTable {
             RouteParentKind::ServiceEntry => entry_hosts(&parent.1),
         };
         let mut objects: Vec<_> = routes.objects.iter().map(|((kind, _), route)| (*kind, Arc::clone(route))).collect();
+        // An ignored route has no rules, and must not take the place of a valid route.
+        objects.retain(|(_, route)| !matches!(&route.rules, GatewayRouteRules::Http(rules) if rules.is_empty()));
         objects.sort_by(|(_, a), (_, b)| (a.created, &a.key).cmp(&(b.created, &b.key)));
         objects.truncate(MAX_ROUTES_PER_PARENT);
         if !hosts.is_empty() {
