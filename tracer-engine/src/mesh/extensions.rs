@@ -21,6 +21,9 @@ pub(crate) struct UsedConfiguration<'a> {
     pub(crate) has_chain: bool,
     /// The server name that the client sends.
     pub(crate) sni: Option<Name>,
+    /// Whether the connection passes the HTTP filters.
+    pub(crate) has_http_filters: bool,
+    /// `None` if the connection uses no route configuration that a patch can change.
     pub(crate) routes: Option<UsedRoutes>,
     /// `None` if the proxy opens no connection.
     pub(crate) cluster: Option<UsedCluster<'a>>,
@@ -58,7 +61,7 @@ pub(crate) fn handles_traffic(plugin: &WasmPlugin, used: &UsedConfiguration<'_>)
         has_direction(selector.context, used)
             && (selector.ports.is_empty() || used.port.is_some_and(|port| selector.ports.contains(&port)))
     });
-    (plugin.is_network_filter && used.has_chain || used.routes.is_some()) && (plugin.traffic.is_empty() || is_handled)
+    (plugin.is_network_filter && used.has_chain || used.has_http_filters) && (plugin.traffic.is_empty() || is_handled)
 }
 
 fn has_direction(context: PatchContext, used: &UsedConfiguration<'_>) -> bool {
@@ -73,7 +76,7 @@ fn applies(patch: &EnvoyPatch, used: &UsedConfiguration<'_>) -> bool {
     match patch.target {
         PatchTarget::Listener => matches_listener(patch, used),
         PatchTarget::NetworkFilter => used.has_chain && matches_listener(patch, used),
-        PatchTarget::HttpFilter => used.routes.is_some() && matches_listener(patch, used),
+        PatchTarget::HttpFilter => used.has_http_filters && matches_listener(patch, used),
         PatchTarget::Route => used.routes.as_ref().is_some_and(|routes| matches_routes(patch, routes)),
         PatchTarget::Cluster => used.cluster.as_ref().is_some_and(|cluster| matches_cluster(patch, cluster)),
         PatchTarget::Other => true,

@@ -106,9 +106,11 @@ fn outbound_configuration<'p, T>(
             subset: cluster.subset.as_deref().unwrap_or_default(),
         }
     });
-    // The outbound policy leads to PassthroughCluster or BlackHoleCluster. If the proxy answers an HTTP request itself,
-    // there is no cluster.
+    // The outbound policy leads to one of three clusters. If the proxy answers an HTTP request itself, there is no
+    // cluster.
+    let uses_dynamic_dns = || ProxyScope::new(context.index, pod, context.as_of).uses_dynamic_dns();
     let by_policy = match (opens_connection, decisions.took_http_chain) {
+        (true, true) if uses_dynamic_dns() => Some("AllowAnyDynamicDNSCluster"),
         (true, _) => Some("PassthroughCluster"),
         (false, false) => Some("BlackHoleCluster"),
         (false, true) => None,
@@ -116,6 +118,9 @@ fn outbound_configuration<'p, T>(
     let by_policy = by_policy.filter(|_| decisions.by_outbound_policy);
     let cluster =
         cluster.or(by_policy.map(|name| UsedCluster { name: name.to_owned(), service: None, port: None, subset: "" }));
+    // With ALLOW_ANY_DYNAMIC_DNS, `virtualOutbound` has HTTP filters too. istiod does not patch its routes, so no route
+    // configuration is recorded (`buildAllowAnyDynamicDNSHTTPFilterChain`).
+    let is_catch_all_request = decisions.took_http_chain && decisions.by_outbound_policy;
     UsedConfiguration {
         direction: PatchContext::SidecarOutbound,
         proxy_version: proxy_version(pod),
@@ -123,6 +128,7 @@ fn outbound_configuration<'p, T>(
         port,
         has_chain: true,
         sni: sni_of(&path.sends),
+        has_http_filters: is_catch_all_request || decisions.route_configuration.is_some(),
         routes: decisions.route_configuration.clone(),
         cluster,
     }
@@ -150,6 +156,7 @@ fn inbound_configuration<'p, T>(
         port,
         has_chain,
         sni: None,
+        has_http_filters: is_http,
         routes: is_http.then(|| UsedRoutes {
             name: name.clone(),
             port,

@@ -50,6 +50,35 @@ fn resolves_the_host_of_an_external_name() {
 }
 
 #[test]
+fn names_the_patches_that_affect_dynamic_dns() {
+    for (target, name, is_named) in [
+        (PatchTarget::HttpFilter, None, true),
+        (PatchTarget::Route, None, false),
+        (PatchTarget::Cluster, Some("AllowAnyDynamicDNSCluster"), true),
+        (PatchTarget::Cluster, Some("PassthroughCluster"), false),
+    ] {
+        let patches = vec![EnvoyPatch {
+            target,
+            context: PatchContext::SidecarOutbound,
+            proxy_version: None,
+            port: None,
+            name: name.map(Into::into),
+            chain_port: None,
+            chain_sni: None,
+            virtual_host: None,
+            service: None,
+            subset: None,
+        }];
+        let mut mesh = Mesh::strict();
+        mesh.change_config(|config| config.outbound = OutboundPolicy::AllowAnyDynamicDns);
+        mesh.upsert(Fact::EnvoyFilter(EnvoyFilter { key: key("app/f"), selector: None, targets: Vec::new(), patches }));
+        let caveats = mesh.walk_one("app/client", "10.0.0.9:9000", http("10.0.0.9:9000")).caveats;
+        let has_caveat = caveats.iter().any(|caveat| caveat.to_string().starts_with("EnvoyFilter app/f"));
+        assert_eq!(has_caveat, is_named, "{target:?} {name:?}");
+    }
+}
+
+#[test]
 fn sends_the_sni_of_the_chosen_service() {
     let mut mesh = Mesh::strict();
     mesh.headless("app/db", &[("tcp", 9000), ("x", 9300)], &["app/db-0"]);
