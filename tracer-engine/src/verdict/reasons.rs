@@ -190,8 +190,8 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
         "The route for this request is a redirect or a fixed response, or has no destination with a weight, so the client's proxy or a waypoint answered the request itself."
         "If that is not intended, correct that route of the VirtualService or HTTPRoute.",
     NoHealthyUpstream:
-        "The Service that the proxy chose has no ready endpoint, so the client's proxy or a waypoint answered 503."
-        "Check the Service's EndpointSlices: whether its selector matches pods, and why they are not ready.",
+        "The Service that the proxy chose lacks this port or has no ready endpoint for it, so the client's proxy or a waypoint answered 503 or closed the connection."
+        "Check the Service's ports, and its EndpointSlices: whether its selector matches pods, and why they are not ready.",
     NoHealthyUpstream / HostUnknown:
         "The client's proxy had to look up the request's Host in DNS, as under ALLOW_ANY_DYNAMIC_DNS, and got no address, so it answered 503."
         "Send a Host that DNS can resolve in the client's pod, and check that the cluster's DNS works.",

@@ -414,6 +414,8 @@ fn add_hop_steps<T: Trace>(
     if let (true, Some(mode)) = (decision.arrival.captured, decision.mode) {
         let port = || match decision.port {
             Some(port) => format!("port {} ({})", endpoint.address.port, port.describe()),
+            // ztunnel treats declared and undeclared ports alike.
+            None if decision.arrival.by_ztunnel => format!("port {}", endpoint.address.port),
             None => format!("port {} (undeclared)", endpoint.address.port),
         };
         path.trace.add_step(
@@ -434,7 +436,11 @@ fn add_hop_steps<T: Trace>(
                 Some(pod) if matches!(*pod.enrolment, Enrolment::Sidecar(_)) => {
                     "excludeInboundPorts (istio-init -d, -b)"
                 }
-                Some(_) => "no sidecar",
+                Some(pod) => match &*pod.enrolment {
+                    Enrolment::Ambient(capture) if capture.inbound => "connections from its own node bypass ztunnel",
+                    Enrolment::Ambient(_) => "ambient.istio.io/bypass-inbound-capture: ztunnel does not capture it",
+                    _ => "no sidecar",
+                },
                 None => "not a pod of this cluster",
             },
         );

@@ -394,7 +394,7 @@ impl fmt::Display for Caveat {
             ),
             Caveat::Waypoint(key) => write!(f, "the Gateway of waypoint {key} is not read"),
             Caveat::WaypointExtension { kind, key } => {
-                write!(f, "{} {key} changes the configuration of the waypoint and is not simulated", kind.name())
+                write!(f, "{} {key} may change the configuration of the waypoint and is not simulated", kind.name())
             }
             Caveat::WaypointPolicy(caveat) => caveat.fmt(f),
             Caveat::Unread { object, value } => {

@@ -179,6 +179,25 @@ fn captures_dns_and_inbound_connections_by_default() {
     assert_eq!(mesh.reason("amb/b-0", "10.0.0.20:80", http("x")), Reason::AmbientHbone);
 }
 
+#[test]
+fn explains_whether_ztunnel_captures_a_call() {
+    let mut mesh = mesh();
+    mesh.cluster_ip("amb/b", "10.96.0.7", &[("http", 80, 8080)], &["amb/b-0"]);
+    mesh.pod_with("legacy/agent", "192.168.0.1", |pod| {
+        pod.enrolment = Enrolment::None.into();
+        pod.host_network = true;
+    });
+    let capture = AmbientCapture { inbound: false, dns: true };
+    mesh.pod_with("amb/c-0", "10.0.0.22", |pod| pod.enrolment = Enrolment::Ambient(capture).into());
+    let last_step = |from: &str, to: &str| {
+        explain(&mesh.index, &call(from, to, http("b")), Ktime(2))[0].steps.last().expect("a step").clone()
+    };
+    let captured = last_step("amb/a-0", "10.96.0.7:80");
+    assert_eq!(captured.decision, "amb/b-0, port 8080, STRICT: delivered to the application");
+    assert_eq!(last_step("legacy/agent", "10.0.0.21:8080").because, "connections from its own node bypass ztunnel");
+    assert!(last_step("legacy/plain", "10.0.0.22:8080").because.contains("bypass-inbound-capture"));
+}
+
 const TO_B: &str = "10.0.0.21:9000";
 
 fn condition(attribute: Attribute, value: &str) -> AttributeMatch {

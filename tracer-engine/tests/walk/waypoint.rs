@@ -121,6 +121,7 @@ fn names_only_the_extensions_that_are_attached_to_the_waypoint() {
             [Kind::EnvoyFilter, Kind::WasmPlugin].map(|kind| Caveat::WaypointExtension { kind, key: key.clone() });
         let outcomes = walk(&mesh.index, &call(CLIENT, HTTP, http("x")), Ktime(2));
         assert_eq!(outcomes[0].caveats[1..], *if is_named { &named[..] } else { &[] }, "{name}");
+        assert!(named[0].to_string().contains("may change the configuration of the waypoint"));
     }
 }
 
