@@ -13,6 +13,10 @@ use smallvec::SmallVec;
 use std::borrow::Cow;
 use std::net::IpAddr;
 
+/// The kernel's drop reason for a SYN to a port without a listener. The kernel also answers with a RST, so the flow
+/// counts as refused, and not as dropped.
+pub(crate) const NO_SOCKET: &str = "NO_SOCKET";
+
 /// One piece of evidence.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Evidence<'a> {
@@ -75,6 +79,8 @@ pub enum Evidence<'a> {
     },
     /// The application refused the last connection attempt of the destination's proxy.
     LocalRefused,
+    /// The last connection attempt of the destination's proxy failed, but no RST refused it.
+    LocalFailed(LocalFailure<'a>),
     /// The destination's proxy did not connect to the application. The proxy reset the client's connection, or closed
     /// that connection with unread bytes.
     RefusedByProxy {
@@ -165,6 +171,18 @@ pub enum LocalPayload {
     Nothing,
 }
 
+/// A failed connect of the destination's proxy to the application.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub struct LocalFailure<'a> {
+    pub error: ConnectError,
+    pub to: Endpoint,
+    /// Whether the kernel retransmitted the SYN. If the proxy abandons the connect before that, the likely cause is a
+    /// client that went away, and not a timeout.
+    pub has_waited: bool,
+    /// The kernel's reason, if it dropped the SYN or its answer.
+    pub drop_reason: Option<&'a Name>,
+}
+
 impl Responder {
     /// Returns whether the headers of the response suggest that a proxy wrote it.
     pub fn is_proxy(self) -> bool {
@@ -187,6 +205,7 @@ impl Evidence<'_> {
             | Evidence::DnsCaptured
             | Evidence::HopAnswer { tls: false }
             | Evidence::LocalRefused
+            | Evidence::LocalFailed(_)
             | Evidence::RefusedByProxy { .. }
             | Evidence::ConnectFailed { .. }
             | Evidence::Silent
@@ -275,13 +294,10 @@ impl Evidence<'_> {
             Evidence::LocalRefused => {
                 (K::LocalRefused, L::Local, "the application refused the connection of its proxy".into())
             }
+            Evidence::LocalFailed(failure) => describe_local_failure(failure),
             Evidence::RefusedByProxy { by_ztunnel } => {
-                let text = if *by_ztunnel {
-                    "reset before connecting to the application: refused by ztunnel"
-                } else {
-                    "reset before connecting to the application: no filter chain matched"
-                };
-                (K::ClosedUnread, L::Inbound, text.into())
+                let why = if *by_ztunnel { "refused by ztunnel" } else { "no filter chain matched" };
+                (K::ClosedUnread, L::Inbound, format!("reset before connecting to the application: {why}").into())
             }
             Evidence::HopReset { answered_tls } => {
                 let text =
@@ -393,6 +409,16 @@ fn describe_failure(error: ConnectError, by_proxy: bool) -> (EvidenceKind, Cow<'
         ConnectError::NoLocalPort => (K::Abandoned, "no free local port".into()),
         ConnectError::Other(errno) => (K::Unreachable, format!("failed with errno {errno}").into()),
     }
+}
+
+fn describe_local_failure(failure: &LocalFailure<'_>) -> (EvidenceKind, LegKind, Cow<'static, str>) {
+    let (kind, text) = match failure.error {
+        ConnectError::Abandoned if !failure.has_waited => {
+            (EvidenceKind::Abandoned, "the proxy closed its socket before the application answered".into())
+        }
+        error => describe_failure(error, true),
+    };
+    (kind, LegKind::Local, format!("{}: {text}", failure.to).into())
 }
 
 fn describe_unreachable(kind: Unreachable) -> &'static str {

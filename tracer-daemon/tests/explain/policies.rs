@@ -66,6 +66,19 @@ fn refuses_a_request_without_a_required_token() {
 }
 
 #[test]
+fn reports_that_the_token_of_a_rewritten_request_is_unknown() {
+    let rewrite = "hosts: [db], http: [{rewrite: {uri: /v2/}, route: [{destination: {host: db}}]}]";
+    let route = object("networking.istio.io/v1", "VirtualService", rewrite);
+    let expected = "RequestAuthentication data/guard selects db-0 and may reject the token";
+    for (spec, is_named) in
+        [("jwtRules: [{issuer: shop, jwksUri: 'https://shop.example/keys'}]", true), ("jwtRules: []", false)]
+    {
+        let answer = request_path(&[&object("security.istio.io/v1", "RequestAuthentication", spec), &route], "/shop");
+        assert_eq!(text_set(&answer["caveats"]), is_named.then_some(expected).into_iter().collect(), "{spec}");
+    }
+}
+
+#[test]
 fn names_a_wasm_plugin_only_if_it_sees_the_call() {
     let expected = "WasmPlugin data/guard changes the configuration of db-0 for this call and is not simulated";
     for (spec, is_named) in [

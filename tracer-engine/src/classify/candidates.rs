@@ -2,7 +2,7 @@
 //! listens and policies allow the call. A deviation from these assumptions becomes a candidate only if some evidence
 //! suggests it.
 
-use crate::evidence::{Evidence, EvidenceList, HopSecurity, LocalPayload, Responder};
+use crate::evidence::{Evidence, EvidenceList, HopSecurity, LocalFailure, LocalPayload, NO_SOCKET, Responder};
 use crate::flow::TunnelledEnd;
 use crate::mesh::facts::Kind;
 use crate::mesh::index::{AddressOwner, Index};
@@ -18,7 +18,11 @@ use std::net::IpAddr;
 pub(super) enum Deviation {
     None,
     AppNotListening,
+    /// The destination's proxy could not connect to the application, and no RST refused the connect.
+    AppNotReached(Reason),
     AuthorizationDenied,
+    /// The destination's sidecar answered 401, because of a RequestAuthentication.
+    TokenRefused,
     /// A policy of the waypoint refused the call. The reason is `AuthorizationDenied` or `TokenRefused`.
     RefusedByWaypoint(Reason),
     /// The application used its own mesh certificate, and the destination accepted it.
@@ -58,6 +62,7 @@ enum AppTls {
 #[derive(Clone, Debug, Default)]
 pub(super) struct DeviationHints {
     not_listening: bool,
+    local_failure: Option<Reason>,
     denied: bool,
     /// Whether the answer contained the proxy's message `RBAC: access denied`.
     denied_by_message: bool,
@@ -97,9 +102,6 @@ pub(super) struct DeviationHints {
     kernel_reason: Option<Name>,
 }
 
-/// The kernel's drop reason for a SYN to a port without a listener. The kernel also answers with a RST, so the flow
-/// counts as refused, and not as dropped.
-pub(super) const NO_SOCKET: &str = "NO_SOCKET";
 /// The drop reason of a firewall rule or NetworkPolicy. A `reject` rule both drops the packet and answers it. The drop
 /// and the answer count as one incident (trap 7 in `docs/kernel.md`).
 const NETFILTER_DROP: &str = "NETFILTER_DROP";
@@ -125,6 +127,12 @@ impl DeviationHints {
         for piece in evidence {
             match piece {
                 Evidence::LocalRefused | Evidence::Tunnelled(TunnelledEnd::Refused) => hints.not_listening = true,
+                Evidence::LocalFailed(LocalFailure { error, to, has_waited, drop_reason }) => {
+                    let is_dropped = is_caused_by_drop(*error, *drop_reason);
+                    let reason = connect_failure(index, *error, *has_waited, to.ip, at);
+                    hints.local_failure = Some(if is_dropped { Reason::Dropped } else { reason });
+                    hints.kernel_reason = drop_reason.cloned().or_else(|| errno_name(*error).map(Name::from));
+                }
                 Evidence::HopReset { .. } => {
                     hints.not_listening = true;
                     hints.denied = true;
@@ -218,6 +226,10 @@ impl DeviationHints {
         let may_be_proxy_answer = self.unread_answer && has_http_proxy;
         if is_delivered && (self.not_listening || may_be_proxy_answer) {
             deviations.push(Deviation::AppNotListening);
+        }
+        deviations.extend(self.local_failure.filter(|_| is_delivered).map(Deviation::AppNotReached));
+        if is_delivered && self.token_refused && may_refuse_token(outcome) {
+            deviations.push(Deviation::TokenRefused);
         }
         let has_policy = outcome.caveats.iter().any(|caveat| matches!(caveat, Caveat::AuthorizationPolicy { .. }));
         if is_delivered && (self.denied_by_message || (self.denied || may_be_proxy_answer) && has_policy) {
@@ -326,17 +338,24 @@ impl CandidateOutcome<'_> {
             Deviation::AppNotListening => Reason::AppNotListening,
             Deviation::AuthorizationDenied if self.outcome.path.reaches_ztunnel() => Reason::AmbientPolicyDenied,
             Deviation::AuthorizationDenied => Reason::AuthorizationDenied,
+            Deviation::TokenRefused => Reason::TokenRefused,
             Deviation::AppMtls => Reason::AppMtls,
             Deviation::NoCertificate => Reason::TlsWithoutMeshCertificate,
             Deviation::NoPayload => Reason::NoPayload,
             Deviation::InvalidRequest => Reason::NotHttpOnHttpPort,
-            Deviation::RefusedByWaypoint(reason) | Deviation::ConnectFailed(reason) => reason,
+            Deviation::AppNotReached(reason)
+            | Deviation::RefusedByWaypoint(reason)
+            | Deviation::ConnectFailed(reason) => reason,
         }
     }
 
     fn security(&self) -> Security {
         match self.deviation {
-            Deviation::None | Deviation::AppNotListening | Deviation::AuthorizationDenied => self.outcome.security,
+            Deviation::None
+            | Deviation::AppNotListening
+            | Deviation::AppNotReached(_)
+            | Deviation::AuthorizationDenied
+            | Deviation::TokenRefused => self.outcome.security,
             Deviation::AppMtls | Deviation::RefusedByWaypoint(_) => Security::MutualTls,
             Deviation::NoCertificate => Security::AppTls,
             Deviation::NoPayload | Deviation::InvalidRequest | Deviation::ConnectFailed(_) => Security::Unknown,
@@ -402,6 +421,11 @@ fn may_send_mesh_tls(outcome: &Outcome) -> bool {
     let path = &outcome.path;
     let is_unchanged = path.hop.as_ref().is_some_and(|hop| hop.begins == HopBytes::AsSent);
     is_unchanged && path.reaches_envoy() && matches!(outcome.sends, ClientBytes::Tls { .. })
+}
+
+/// Returns whether a RequestAuthentication applies to the request at the destination's sidecar.
+pub(super) fn may_refuse_token(outcome: &Outcome) -> bool {
+    outcome.caveats.iter().any(|caveat| matches!(caveat, Caveat::UnknownToken { .. }))
 }
 
 /// Returns whether this is one of the statuses with which Envoy's codec or connection manager rejects invalid requests.
@@ -520,13 +544,14 @@ fn component_of_candidate(candidate: &CandidateOutcome<'_>, evidence: &EvidenceL
     match candidate.deviation {
         Deviation::None => Some(candidate.outcome.ended_at()),
         Deviation::NoPayload => None,
-        Deviation::AppNotListening | Deviation::AppMtls => Some(Component::Application),
+        Deviation::AppNotListening | Deviation::AppNotReached(_) | Deviation::AppMtls => Some(Component::Application),
         Deviation::RefusedByWaypoint(_) => Some(Component::Waypoint),
         Deviation::InvalidRequest if path.http_chain && path.by_waypoint => Some(Component::Waypoint),
         Deviation::InvalidRequest if path.http_chain => Some(Component::SourceProxy),
-        Deviation::AuthorizationDenied | Deviation::NoCertificate | Deviation::InvalidRequest => {
-            Some(Component::DestinationProxy)
-        }
+        Deviation::AuthorizationDenied
+        | Deviation::TokenRefused
+        | Deviation::NoCertificate
+        | Deviation::InvalidRequest => Some(Component::DestinationProxy),
         Deviation::ConnectFailed(reason) => {
             match component_of_failed_connect(reason, evidence, path.captured, path.reaches_proxy()) {
                 Component::DestinationProxy if path.by_waypoint => Some(Component::Waypoint),

@@ -1,9 +1,9 @@
 //! Turns a classified flow into its record.
 
 use super::calls::{Calls, ports_in_policies};
-use super::candidates::{CandidateOutcome, Candidates, NO_SOCKET, end_component};
+use super::candidates::{CandidateOutcome, Candidates, end_component};
 use super::{late_facts, tunnelled};
-use crate::evidence::{EvidenceList, arrival_port, has_non_http_answer};
+use crate::evidence::{EvidenceList, NO_SOCKET, arrival_port, has_non_http_answer};
 use crate::flow::{ConnectionDrops, FlowView, Leg, LegSocket, Side, SocketRole, ZTUNNEL_MARK, is_inbound_passthrough};
 use crate::mesh::facts::{Enrolment, ObjectKey, Pod};
 use crate::mesh::index::{AddressOwner, Index};
@@ -389,7 +389,7 @@ fn flow_outcome(flow: &FlowView<'_>, verdict: &Verdict) -> FlowOutcome {
         return FlowOutcome::Closed;
     }
     let failed_hop = flow.hop().filter(|hop| hop.connect_error().is_some() || hop.is_unanswered());
-    leg_outcome(failed_hop.unwrap_or(flow.root), flow.is_captured())
+    leg_outcome(failed_hop.unwrap_or(flow.root), flow.is_captured() || flow.is_from_tunnel)
 }
 
 fn leg_outcome(leg: &Leg, by_proxy: bool) -> FlowOutcome {

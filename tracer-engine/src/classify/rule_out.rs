@@ -1,7 +1,9 @@
 //! Rules out the candidates that the evidence contradicts (`docs/classification.md#evidence`). Each function `by_...`
 //! returns whether a piece of evidence rules out the candidate.
 
-use super::candidates::{CandidateOutcome, Deviation, can_lead_to, is_invalid_request_status, sends_mesh_tls};
+use super::candidates::{
+    CandidateOutcome, Deviation, can_lead_to, is_invalid_request_status, may_refuse_token, sends_mesh_tls,
+};
 use crate::evidence::{Evidence, HopSecurity, LocalPayload, Responder};
 use crate::flow::TunnelledEnd;
 use crate::net::Endpoint;
@@ -13,6 +15,11 @@ use std::net::IpAddr;
 /// Returns whether this evidence contradicts the candidate.
 pub(super) fn rules_out(evidence: &Evidence<'_>, candidate: &CandidateOutcome<'_>) -> bool {
     let path = &candidate.outcome.path;
+    // Only the failed connect itself distinguishes an unreached application from one that does not listen.
+    if let Deviation::AppNotReached(_) = candidate.deviation {
+        let not_listening = CandidateOutcome { deviation: Deviation::AppNotListening, ..*candidate };
+        return !matches!(evidence, Evidence::LocalFailed(_)) && rules_out(evidence, &not_listening);
+    }
     match *evidence {
         Evidence::Captured => !path.captured,
         Evidence::Uncaptured => path.captured || candidate.outcome.reason == Reason::DnsProxy,
@@ -29,6 +36,10 @@ pub(super) fn rules_out(evidence: &Evidence<'_>, candidate: &CandidateOutcome<'_
         Evidence::LocalLeg { payload } => by_local_leg(payload, candidate),
         Evidence::LocalRefused => {
             !(candidate.deviation == Deviation::AppNotListening || candidate.ends_with(ArrivalEnd::HandshakeFails))
+        }
+        // The proxy also abandons its connect if the client's handshake fails, or if the client closes at once.
+        Evidence::LocalFailed(_) => {
+            !(candidate.deviation == Deviation::NoPayload || candidate.ends_with(ArrivalEnd::HandshakeFails))
         }
         Evidence::Tunnelled(end) => by_tunnelled_end(end, candidate),
         Evidence::RefusedByProxy { .. } => by_proxy_refusal(candidate),
@@ -171,8 +182,10 @@ fn by_response(from: Responder, head: HttpResponse, candidate: &CandidateOutcome
             (None, _) => true,
         },
         Responder::Upstream => by_upstream_response(head, candidate),
+        Responder::DestinationProxy if candidate.deviation == Deviation::TokenRefused => head.status != 401,
         Responder::DestinationProxy => {
-            let is_rejected = head.status == 403 || is_invalid_request_status(head.status);
+            let is_token_refused = head.status == 401 && may_refuse_token(candidate.outcome);
+            let is_rejected = head.status == 403 || is_token_refused || is_invalid_request_status(head.status);
             is_surely_unanswered(candidate)
                 || by_response_body(head, candidate)
                 || is_rejected && candidate.is_delivered()
@@ -226,6 +239,8 @@ fn by_response_body(head: HttpResponse, candidate: &CandidateOutcome<'_>) -> boo
     match candidate.deviation {
         Deviation::AppNotListening => !is_connection_error || by_app || head.body == Some(ResponseBody::AccessDenied),
         Deviation::AuthorizationDenied => head.status != 403 || by_app,
+        // The probes do not recognize the body of the sidecar's 401, so a forwarded 401 counts as the application's.
+        Deviation::TokenRefused => true,
         _ if candidate.ends_with(ArrivalEnd::CodecError) => head.status != 400,
         _ => {
             let is_refused = head.status == 503 && head.body == Some(ResponseBody::UpstreamConnectionFailure);
@@ -242,9 +257,12 @@ fn by_answer(tls: bool, http_status: Option<u16>, candidate: &CandidateOutcome<'
         return false;
     }
     match candidate.deviation {
-        Deviation::AppNotListening | Deviation::NoPayload | Deviation::InvalidRequest | Deviation::ConnectFailed(_) => {
-            true
-        }
+        Deviation::AppNotListening
+        | Deviation::AppNotReached(_)
+        | Deviation::TokenRefused
+        | Deviation::NoPayload
+        | Deviation::InvalidRequest
+        | Deviation::ConnectFailed(_) => true,
         Deviation::AuthorizationDenied => !tls,
         // On a TCP port, the server's greeting gets through before the waypoint denies the call.
         Deviation::RefusedByWaypoint(_) => candidate.outcome.sends != ClientBytes::Nothing,
@@ -318,7 +336,8 @@ fn by_proxy_refusal(candidate: &CandidateOutcome<'_>) -> bool {
 /// or application.
 fn by_hop_reset(answered_tls: bool, candidate: &CandidateOutcome<'_>) -> bool {
     match candidate.deviation {
-        Deviation::AppNotListening | Deviation::AuthorizationDenied | Deviation::RefusedByWaypoint(_) => false,
+        Deviation::AppNotListening | Deviation::AppNotReached(_) => is_accepted_directly(candidate),
+        Deviation::AuthorizationDenied | Deviation::TokenRefused | Deviation::RefusedByWaypoint(_) => false,
         Deviation::NoCertificate => !answered_tls,
         Deviation::NoPayload | Deviation::InvalidRequest | Deviation::ConnectFailed(_) | Deviation::AppMtls => true,
         Deviation::None => match candidate.outcome.path.arrival.map(|arrival| arrival.end) {
@@ -332,9 +351,18 @@ fn by_hop_reset(answered_tls: bool, candidate: &CandidateOutcome<'_>) -> bool {
                 | ArrivalEnd::IdentityMismatch,
             ) => false,
             Some(ArrivalEnd::HandshakeFails) => !answered_tls,
-            None | Some(ArrivalEnd::Delivered | ArrivalEnd::CodecError | ArrivalEnd::Stalls) => true,
+            Some(ArrivalEnd::Delivered) => !is_accepted_directly(candidate),
+            None | Some(ArrivalEnd::CodecError | ArrivalEnd::Stalls) => true,
         },
     }
+}
+
+/// Returns whether the application or a gateway accepts the leg between the pods itself. The established leg then
+/// proves that it listens. Mesh TLS and HBONE imply a proxy, even if the destination is not a known pod.
+fn is_accepted_directly(candidate: &CandidateOutcome<'_>) -> bool {
+    let path = &candidate.outcome.path;
+    let is_without_mesh = path.hop.as_ref().is_some_and(|hop| matches!(hop.begins, HopBytes::AsSent | HopBytes::Tls));
+    path.arrival.is_some() && !path.reaches_proxy() && is_without_mesh && !sends_mesh_tls(candidate.outcome)
 }
 
 /// Rules out candidates by the result of a TLS handshake that the client's application began like a mesh proxy. The
@@ -361,7 +389,11 @@ fn is_surely_unanswered(candidate: &CandidateOutcome<'_>) -> bool {
         | Deviation::ConnectFailed(_)
         | Deviation::NoCertificate
         | Deviation::RefusedByWaypoint(_) => true,
-        Deviation::AppNotListening | Deviation::AuthorizationDenied | Deviation::AppMtls => false,
+        Deviation::AppNotListening
+        | Deviation::AppNotReached(_)
+        | Deviation::AuthorizationDenied
+        | Deviation::TokenRefused
+        | Deviation::AppMtls => false,
         Deviation::None => {
             candidate.outcome.path.hop.is_none()
                 || !matches!(

@@ -1,11 +1,11 @@
 //! Collects the evidence from the legs of a flow. The absence of an event counts as evidence only if no events were
 //! lost.
 
-use super::{Evidence, EvidenceList, HopSecurity, LocalPayload, Responder};
+use super::{Evidence, EvidenceList, HopSecurity, LocalFailure, LocalPayload, NO_SOCKET, Responder};
 use crate::flow::{FirstBytes, FlowView, Leg, LegSocket, Side, SocketRole, TunnelledEnd, ZTUNNEL_MARK};
 use crate::net::{Endpoint, HBONE_PORT, Ktime};
 use crate::record::LegKind;
-use crate::socket::{FinSender, HttpResponse, Payload, Reset, ResponseBody};
+use crate::socket::{ConnectError, FinSender, HttpResponse, Payload, Reset, ResponseBody};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -92,8 +92,11 @@ fn add_tunnelled_arrival<'a>(flow: &FlowView<'a>, evidence: &mut EvidenceList<'a
     let Endpoint { ip, port } = client.socket.remote;
     evidence.extend([Evidence::ArrivedAt { ip, port: Some(port) }, Evidence::Hbone]);
     evidence.extend(flow.root.first_from_client().map(|first| Evidence::AppSent(&first.payload)));
-    if flow.root.connect_error().is_some() {
-        evidence.push(Evidence::LocalRefused);
+    if let Some(failure) = local_failure(flow, flow.root) {
+        evidence.push(failure);
+        if failure != Evidence::LocalRefused {
+            add_drops(flow, evidence);
+        }
     } else if flow.root.established_at().is_some() {
         evidence.push(Evidence::Tunnelled(TunnelledEnd::Accepted));
     }
@@ -157,8 +160,8 @@ fn add_arrival<'a>(flow: &FlowView<'a>, is_complete: bool, evidence: &mut Eviden
     if let Some(last) = established.clone().next_back() {
         let payload = payload.or_else(|| has_dropped_request(flow, last).then_some(LocalPayload::Nothing));
         evidence.push(Evidence::LocalLeg { payload });
-    } else if flow.local.last().is_some_and(|leg| leg.connect_error().is_some()) {
-        evidence.push(Evidence::LocalRefused);
+    } else if let Some(last) = flow.local.last() {
+        evidence.extend(local_failure(flow, last));
     }
     let is_reset = hop.reset_by() == Some(Side::Server);
     let inbound_seen = hop.server.as_ref().is_some_and(|server| server.role == SocketRole::Inbound && !server.adopted);
@@ -176,6 +179,20 @@ fn add_arrival<'a>(flow: &FlowView<'a>, is_complete: bool, evidence: &mut Eviden
             _ => {}
         }
     }
+}
+
+/// Returns the evidence of a failed connect from the destination's proxy to the application. Only a RST shows that the
+/// application does not listen.
+fn local_failure<'a>(flow: &FlowView<'a>, local: &Leg) -> Option<Evidence<'a>> {
+    let (error, client) = (local.connect_error()?, local.client.as_ref()?);
+    if error == ConnectError::Refused {
+        return Some(Evidence::LocalRefused);
+    }
+    let drops = flow.dropped.iter().copied().filter(|(leg, drops)| leg.key() == local.key() && drops.in_handshake);
+    let mut reasons = drops.flat_map(|(_, drops)| &drops.reasons).map(|(reason, _)| reason);
+    let drop_reason = reasons.find(|reason| &***reason != NO_SOCKET);
+    let (to, has_waited) = (client.socket.remote, client.retransmits > 0);
+    Some(Evidence::LocalFailed(LocalFailure { error, to, has_waited, drop_reason }))
 }
 
 /// Returns whether the destination's proxy closed its connections to the client and to the application without

@@ -59,16 +59,24 @@ pub(super) fn check<'a, T: Trace>(
     }
     // In the remaining cases, policies are evaluated only for a sidecar, and only if the request is known. The request
     // of an observed flow is unknown. If the policies are not evaluated, each of them becomes a caveat.
+    let is_http = reads_http(path, endpoint.encryption, arrival);
     if context.call.request.is_none() || !has_sidecar {
         let doubts = policies.iter().map(|policy| (&policy.key, AccessDoubt::NotEvaluated)).collect();
-        return AccessCheck { doubts, ..AccessCheck::default() };
+        let mut rules = request_authentication::find_policies(context.index, mesh, &pod.key.namespace, &pod.labels);
+        let unknown_token = rules.next().filter(|_| has_sidecar && is_http).map(|rule| &rule.key);
+        return AccessCheck { doubts, unknown_token, ..AccessCheck::default() };
     }
-    let is_http = reads_http(path, endpoint.encryption, arrival);
     let head = context.call.request.as_deref().filter(|_| !path.decisions.rewrites);
     let mut token = TokenCheck::None;
-    if let (true, Some(head)) = (is_http, head) {
-        let rules = request_authentication::find_policies(context.index, mesh, &pod.key.namespace, &pod.labels);
-        token = request_authentication::check_tokens(rules, head);
+    if is_http {
+        let mut found = request_authentication::find_policies(context.index, mesh, &pod.key.namespace, &pod.labels);
+        token = match head {
+            Some(head) => request_authentication::check_tokens(found, head),
+            // A route that rewrites the request may add, replace or remove a token.
+            None => found
+                .find(|policy| !policy.rules.is_empty())
+                .map_or(TokenCheck::None, |policy| TokenCheck::Unknown(&policy.key)),
+        };
     }
     let host = match &path.sends {
         ClientBytes::Http { host: MaybeKnown::Known(Some(host)), .. } if !path.decisions.rewrites => Some(&**host),

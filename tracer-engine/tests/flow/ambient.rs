@@ -183,6 +183,23 @@ fn finds_a_missing_listener_behind_a_tunnel() {
     assert!(open.contains(&Reason::AppNotListening) && open.contains(&Reason::AmbientHbone), "{open:?}");
 }
 
+/// ztunnel abandons its connect to the application: after a timeout, or at once because the client went away.
+#[test]
+fn does_not_count_an_unanswered_syn_of_ztunnel_as_refused() {
+    for (has_waited, reason) in [(true, Reason::TimedOut), (false, Reason::Abandoned)] {
+        let mut lab = lab(MtlsMode::Strict);
+        let _open = open_tunnel(&mut lab);
+        let local = connect_ztunnel(&mut lab, SERVER, CLIENT, endpoint(TO_SERVER));
+        if has_waited {
+            lab.wire.advance(Duration::from_secs(1));
+            lab.wire.retransmit(&local, 1);
+            lab.wire.advance(Duration::from_secs(9));
+        }
+        lab.wire.fail(&local, ConnectError::Abandoned);
+        assert_verdict(only_flow(&lab.records_of(&[SERVER])), reason, None, Security::MutualTls);
+    }
+}
+
 /// Returns a cluster whose policy denies all connections to these ports of the namespace `amb`.
 fn denying(ports: &[&str]) -> Cluster {
     let values = ports.iter().map(|port| (*port).into()).collect();

@@ -1,10 +1,11 @@
 //! Calls without an HTTP answer: either the application's answer is not HTTP, or the call fails. If the request reached
 //! the application, the verdict must still name the route that the request took.
 
-use crate::lab::{ExpectedVerdict, Lab, check, endpoint, flows};
+use crate::lab::{ExpectedVerdict, Lab, check, endpoint, flows, key};
 use crate::meshes::{CLIENT, DB, DB_HOST, NOMESH, basic, close_all, registry_only, strict};
 use crate::wire::{Sender, payloads};
 use std::time::Duration;
+use tracer_engine::mesh::facts::{Fact, RequestAuthentication};
 use tracer_engine::record::{EvidenceKind, FlowOutcome, LegKind, Record};
 use tracer_engine::socket::{ConnectError, HttpResponse, Payload, ResponseBody, Unreachable};
 use tracer_engine::verdict::{Reason, Symptom};
@@ -190,6 +191,48 @@ fn names_the_route_if_an_application_without_a_proxy_closes() {
     );
     close_all(&mut lab, &[&app]);
     check(&lab, CLIENT, NOMESH, ["unmeshed", "passthrough", "", "none"]);
+}
+
+/// The application has completed the handshake, so it listens.
+#[test]
+fn names_the_route_if_an_application_without_a_proxy_resets() {
+    let mut lab = basic();
+    let mut app = lab.connect(NOMESH, "10.244.1.41:9999");
+    lab.accept_at(&mut app, "data/mix-1");
+    lab.wire.send(&mut app, Sender::Client, &payloads::OTHER);
+    lab.wire.reset(&app, Sender::Server);
+    check(&lab, NOMESH, "data/mix-1", ["unmeshed", "not-in-mesh", "", "none"]);
+    assert_eq!(flows(&lab.records_of_all())[0].outcome, FlowOutcome::Reset);
+
+    let mut lab = basic();
+    let mut app = lab.connect_captured(CLIENT, "10.244.1.11:9999");
+    let mut up = lab.connect_upstream(CLIENT, "10.244.1.11:9999", NOMESH);
+    lab.relay(&mut [&mut app, &mut up], Sender::Client, &payloads::OTHER);
+    lab.wire.reset(&up, Sender::Server);
+    lab.wire.reset(&app, Sender::Server);
+    check(&lab, CLIENT, CLIENT, ["unmeshed", "passthrough", "", "none"]);
+}
+
+#[test]
+fn recognizes_a_token_that_the_sidecar_refuses() {
+    for (answer, reason, end) in [
+        (payloads::response(401, Some(false), None), Reason::TokenRefused, Component::DestinationProxy),
+        (payloads::app_response(401), Reason::SourceUncaptured, Component::Application),
+    ] {
+        let mut lab = basic();
+        let policy =
+            RequestAuthentication { key: key("data/jwt"), selector: None, targets: Vec::new(), rules: Vec::new() };
+        lab.cluster.facts.push(Fact::RequestAuthentication(policy));
+        let mut app = lab.connect(NOMESH, "10.244.1.20:9200");
+        lab.accept_at(&mut app, DB);
+        lab.wire.send(&mut app, Sender::Client, &payloads::http("10.244.1.20:9200"));
+        lab.wire.send(&mut app, Sender::Server, &answer);
+        close_all(&mut lab, &[&app]);
+        for records in [lab.records_of_all(), lab.records_of(&[NOMESH])] {
+            let [flow] = flows(&records)[..] else { panic!("{records:#?}") };
+            assert_eq!((flow.verdict.reason, flow.ended_at), (Some(reason), Some(end)), "{flow:#?}");
+        }
+    }
 }
 
 /// A mail server sends its greeting while the request is on its way.

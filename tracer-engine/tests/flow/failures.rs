@@ -209,6 +209,31 @@ fn trap_08_reports_a_full_accept_queue() {
 }
 
 #[test]
+fn reports_a_full_accept_queue_behind_a_sidecar() {
+    for (drop_reason, reason) in [(Some("TCP_LISTEN_OVERFLOW"), Reason::Dropped), (None, Reason::TimedOut)] {
+        let mut kernel = DroppingKernel::new();
+        let mut app = kernel.lab.connect_captured(WEB, "10.244.1.20:9400");
+        kernel.lab.wire.send(&mut app, Sender::Client, &payloads::OTHER);
+        let mut up = kernel.lab.connect_upstream(WEB, "10.244.1.20:9400", ES);
+        kernel.lab.wire.send(&mut up, Sender::Client, &payloads::mesh_tls("es.search.svc.cluster.local", 9400));
+        let proxy = Process { ip: ip("127.0.0.6"), ..kernel.lab.proxy_process(ES, 0) };
+        let local = kernel.lab.wire.connect(proxy, endpoint("10.244.1.20:9400"));
+        if let Some(drop_reason) = drop_reason {
+            kernel.drop_syn(&local, drop_reason, local.client.remote);
+        }
+        kernel.lab.wire.advance(Duration::from_secs(1));
+        kernel.lab.wire.retransmit(&local, 1);
+        kernel.lab.wire.advance(Duration::from_secs(9));
+        kernel.lab.wire.fail(&local, ConnectError::Abandoned);
+        kernel.lab.wire.reset(&up, Sender::Server);
+        kernel.lab.wire.close(&app, Sender::Server);
+        let records = kernel.records_of(&[WEB, ES]);
+        let flow = only(&records);
+        assert_eq!((flow.verdict.reason, cause(flow)), (Some(reason), drop_reason), "{flow:#?}");
+    }
+}
+
+#[test]
 fn reports_a_dropped_syn_ack() {
     let mut kernel = DroppingKernel::new();
     let app = kernel.lab.connect(OLD, DESTINATION);
