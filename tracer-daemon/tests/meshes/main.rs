@@ -111,7 +111,7 @@ fn starts_during_ztunnel_traffic_without_false_records() {
 /// One daemon may report a call only once. A call that is open during a restart may still have two records: one from
 /// the old daemon, and one from the new daemon.
 fn check_restarts(mesh: &str, calls: &[&str]) {
-    let run = MeshRun::with_restarts(mesh, calls, 20, Duration::from_millis(4));
+    let run = MeshRun::with_restarts(mesh, calls, 20);
     let mut score = Score::new(mesh, "twenty starts");
     let mut checked = BTreeMap::new();
     let mut invented = Vec::new();

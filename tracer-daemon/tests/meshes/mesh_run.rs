@@ -117,14 +117,15 @@ impl MeshRun {
         Self { calls, pods, tape, journal, _alone: alone }
     }
 
-    /// Starts and stops the daemon repeatedly. During each start, the lab makes a call every `interval`.
-    pub(crate) fn with_restarts(name: &str, calls: &[&str], times: usize, interval: Duration) -> Self {
+    /// Starts and stops the daemon repeatedly. During each start, the lab makes a call every `INTERVAL`.
+    pub(crate) fn with_restarts(name: &str, calls: &[&str], times: usize) -> Self {
+        const INTERVAL: Duration = Duration::from_millis(4);
         /// The lab repeats a round of calls of this duration until the daemon has started.
         const ROUND: Duration = Duration::from_millis(1600);
         let alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
         let mesh = Mesh::up(name, &MeshOptions::default()).unwrap_or_else(|error| panic!("{error:#}"));
         let calls: Vec<Call> = calls.iter().map(|id| crate::find_call(mesh.calls(), id)).collect();
-        let round: Vec<Call> = calls.into_iter().cycle().take(ROUND.div_duration_f64(interval) as usize).collect();
+        let round: Vec<Call> = calls.into_iter().cycle().take(ROUND.div_duration_f64(INTERVAL) as usize).collect();
         let (mut calls, mut journal) = (Vec::new(), Vec::new());
         let mut tape = PathBuf::new();
         for time in 0..times {
@@ -134,7 +135,7 @@ impl MeshRun {
             let call_until_stopped = move || {
                 let mut called = Vec::new();
                 while stop.try_recv() == Err(TryRecvError::Empty) {
-                    let results = mesh.call_all(round, interval).unwrap_or_else(|error| panic!("{error:#}"));
+                    let results = mesh.call_all(round, INTERVAL).unwrap_or_else(|error| panic!("{error:#}"));
                     called.extend(round.iter().cloned().zip(results).map(|(call, result)| TestedCall { call, result }));
                 }
                 called
