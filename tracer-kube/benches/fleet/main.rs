@@ -104,10 +104,9 @@ struct FleetNode {
 
 fn main() -> Result<(), BenchError> {
     #[expect(clippy::disallowed_methods, reason = "benchmarks have no command-line parser")]
-    let args: Vec<String> = std::env::args().skip(1).filter(|arg| !arg.starts_with("--")).collect();
+    let args: Vec<String> = std::env::args().skip(1).collect();
     let [kubeconfig, servers @ ..] = &args[..] else {
-        println!("this benchmark needs an API server: run `cargo xtask bench fleet`");
-        return Ok(());
+        return Err("this benchmark needs an API server: run `cargo xtask bench fleet`".into());
     };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     runtime.block_on(measure(kubeconfig.into(), servers))

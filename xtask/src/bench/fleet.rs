@@ -27,14 +27,14 @@ const MAX_DELAY_MS: f64 = 1000.0;
 pub(crate) fn run_fleet_bench(workspace: &Workspace, json: Option<&Path>) -> Result<bool> {
     setup::ensure(workspace, &Part::DEMO)?;
     setup::ensure(workspace, &Part::API)?;
-    let programs = workspace.build_programs(Profile::Release, &["mesh-tracer", "tracer-lab"])?;
+    let programs = workspace.build_programs(Profile::Release, &["mesh-tracer", "tracer-lab", "fleet-bench"])?;
     let mut report = BenchReport::default();
     let folder = workspace.target_folder()?.join("bench-fleet");
     fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
     measure_questions(workspace, &programs, &folder, &mut report)?;
     println!("Starting a Kubernetes API with 100,000 pods and 20,000 Services.");
     let mut server = ApiServerProcess::start(workspace, &programs, &["--pods", "100000"])?;
-    measure_api_server(workspace, &server, &mut report)?;
+    measure_api_server(&programs, &server, &mut report)?;
     measure_real_daemon(&programs, &folder, &mut server, &mut report)?;
     println!("\n{}", report.markdown());
     if let Some(file) = json {
@@ -45,8 +45,8 @@ pub(crate) fn run_fleet_bench(workspace: &Workspace, json: Option<&Path>) -> Res
 
 /// Measures what 100 simulated nodes cost the API server, first at their start and then while they connect to pods all
 /// over the cluster. For comparison, two other nodes watch all pods.
-fn measure_api_server(workspace: &Workspace, server: &ApiServerProcess, report: &mut BenchReport) -> Result<()> {
-    let mut bench = workspace.cargo(&["bench", "--locked", "--workspace", "--bench", "fleet", "--"]);
+fn measure_api_server(programs: &Path, server: &ApiServerProcess, report: &mut BenchReport) -> Result<()> {
+    let mut bench = Command::new(programs.join("fleet-bench"));
     bench.arg(&server.kubeconfig).args(server.pids.iter().map(u32::to_string));
     // The benchmark takes minutes, and reports its progress on stderr.
     let output = shell::read_output(bench.stderr(Stdio::inherit()))?;
