@@ -49,6 +49,10 @@ use tracer_engine::net::Ktime;
 use tracer_system::clock;
 use watcher::{CollectionWatcher, SyncCounter};
 
+/// The best size for the queue of [`WatchUpdate`]s. A decoded object consists of about a hundred small allocations. With
+/// a short queue, they are freed and reused while they are still in the processor's cache.
+pub const WAITING_UPDATES: usize = 16;
+
 /// The settings of the watches of a cluster.
 #[derive(Clone, Debug)]
 pub struct ClusterWatch {

@@ -20,15 +20,13 @@ use tracer_engine::net::{Ktime, Name};
 use tracer_engine::record::{Attribution, FlowRecord};
 use tracer_kube::event::{EventError, EventWriter, RegardingKind, WarningEvent};
 use tracer_kube::watch::{
-    ApiConnection, ApiTarget, ClusterWatch, ConnectError, FactDemand, WatchState, WatchUpdate, new_activity,
+    ApiConnection, ApiTarget, ClusterWatch, ConnectError, FactDemand, WAITING_UPDATES, WatchState, WatchUpdate,
+    new_activity,
 };
 use tracer_kube::{ClusterChange, ClusterEvent, FactFiles, FactsError, IstioInstallation, ObjectKind};
 use tracer_system::clock::Epoch;
 use tracing::{debug, info, warn};
 
-/// The maximum number of watch updates in the queue, and in one message to the engine. Each update contains an object
-/// of a few kB, so this number also limits the memory use.
-const BATCH: usize = 256;
 /// The update interval of the metrics that show when and how much the API server has sent.
 const RECEIVED_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of requests for facts in the queue.
@@ -214,7 +212,7 @@ impl ClusterForwarder {
         demands: Receiver<FactDemand>,
         stop: StopSignal,
     ) {
-        let (sender, mut updates) = channel(BATCH);
+        let (sender, mut updates) = channel(WAITING_UPDATES);
         let activity = new_activity();
         self.status.set_activity(activity.clone());
         // The `EventTask` ends with this thread's runtime, which stops before the engine does. Kubernetes Events that
@@ -233,11 +231,11 @@ impl ClusterForwarder {
     async fn forward_all(&mut self, updates: &mut Receiver<WatchUpdate>) {
         let mut interval = tokio::time::interval(RECEIVED_INTERVAL);
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut batch = Vec::with_capacity(BATCH);
+        let mut batch = Vec::with_capacity(WAITING_UPDATES);
         loop {
             tokio::select! {
                 _ = interval.tick() => self.status.update_received(Epoch::now()),
-                count = updates.recv_many(&mut batch, BATCH) => {
+                count = updates.recv_many(&mut batch, WAITING_UPDATES) => {
                     if count == 0 || !self.forward(&mut batch).await {
                         return;
                     }

@@ -29,7 +29,8 @@ use tracer_engine::socket::{
 };
 use tracer_engine::{Engine, EngineConfig, Input};
 use tracer_kube::watch::{
-    ActivityByKind, ApiConnection, ApiTarget, ApiTiming, ClusterWatch, FactDemand, PodScope, WatchUpdate, new_activity,
+    ActivityByKind, ApiConnection, ApiTarget, ApiTiming, ClusterWatch, FactDemand, PodScope, WAITING_UPDATES,
+    WatchUpdate, new_activity,
 };
 use tracer_kube::{ClusterChange, IstioInstallation, ObjectKind};
 use tracer_system::clock;
@@ -231,7 +232,7 @@ impl FleetNode {
         // As in the daemon, lists are streamed if all pods are watched, but not if facts are read on demand.
         let streaming = matches!(pods, PodScope::All);
         let watch = ClusterWatch { istio, pods, timing, streaming };
-        let (sender, updates) = channel(256);
+        let (sender, updates) = channel(WAITING_UPDATES);
         let (demands, demanded) = channel(1024);
         let activity = new_activity();
         let task_activity = activity.clone();

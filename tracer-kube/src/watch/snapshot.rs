@@ -2,7 +2,7 @@
 
 use super::collection::ApiCollection;
 use super::connection::{ApiConnection, ConnectError};
-use super::{ClusterWatch, WatchState, WatchUpdate, WatchedCollection, new_activity};
+use super::{ClusterWatch, WAITING_UPDATES, WatchState, WatchUpdate, WatchedCollection, new_activity};
 use crate::lower::ClusterChange;
 use crate::object::{ClusterEvent, ObjectKind, ObjectRef};
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,7 +46,7 @@ impl ClusterWatch {
         patience: Duration,
     ) -> Result<ClusterFacts, ClusterReadError> {
         connection.check_access().await?;
-        let (sender, mut updates) = channel(256);
+        let (sender, mut updates) = channel(WAITING_UPDATES);
         let activity = new_activity();
         let mut snapshot = Snapshot { incomplete: ObjectKind::ALL.into(), ..Snapshot::default() };
         let (_, no_demands) = channel(1);
