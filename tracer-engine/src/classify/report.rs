@@ -389,7 +389,8 @@ fn flow_outcome(flow: &FlowView<'_>, verdict: &Verdict) -> FlowOutcome {
         return FlowOutcome::Closed;
     }
     let failed_hop = flow.hop().filter(|hop| hop.connect_error().is_some() || hop.is_unanswered());
-    leg_outcome(failed_hop.unwrap_or(flow.root), flow.is_captured() || flow.is_from_tunnel)
+    let by_proxy = flow.is_captured() || flow.is_from_tunnel && verdict.reason != Some(Reason::Abandoned);
+    leg_outcome(failed_hop.unwrap_or(flow.root), by_proxy)
 }
 
 fn leg_outcome(leg: &Leg, by_proxy: bool) -> FlowOutcome {

@@ -191,7 +191,8 @@ fn by_response(from: Responder, head: HttpResponse, candidate: &CandidateOutcome
                 || is_rejected && candidate.is_delivered()
         }
         Responder::Application => !candidate.is_delivered(),
-        Responder::Unknown => false,
+        // The sidecar's own 401 is so short that the probes read all of its headers.
+        Responder::Unknown => candidate.deviation == Deviation::TokenRefused,
     }
 }
 

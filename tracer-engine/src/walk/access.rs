@@ -57,27 +57,24 @@ pub(super) fn check<'a, T: Trace>(
     if arrival.arrival.by_ztunnel && endpoint.address.port != HBONE_PORT {
         return check_at_ztunnel(context, endpoint, mesh, &policies);
     }
+    let is_http = reads_http(path, endpoint.encryption, arrival);
+    let authentications =
+        || request_authentication::find_policies(context.index, mesh, &pod.key.namespace, &pod.labels);
+    let first_with_rules = || authentications().find(|policy| !policy.rules.is_empty()).map(|policy| &policy.key);
     // In the remaining cases, policies are evaluated only for a sidecar, and only if the request is known. The request
     // of an observed flow is unknown. If the policies are not evaluated, each of them becomes a caveat.
-    let is_http = reads_http(path, endpoint.encryption, arrival);
     if context.call.request.is_none() || !has_sidecar {
         let doubts = policies.iter().map(|policy| (&policy.key, AccessDoubt::NotEvaluated)).collect();
-        let mut rules = request_authentication::find_policies(context.index, mesh, &pod.key.namespace, &pod.labels);
-        let unknown_token = rules.next().filter(|_| has_sidecar && is_http).map(|rule| &rule.key);
+        let unknown_token = if has_sidecar && is_http { first_with_rules() } else { None };
         return AccessCheck { doubts, unknown_token, ..AccessCheck::default() };
     }
     let head = context.call.request.as_deref().filter(|_| !path.decisions.rewrites);
-    let mut token = TokenCheck::None;
-    if is_http {
-        let mut found = request_authentication::find_policies(context.index, mesh, &pod.key.namespace, &pod.labels);
-        token = match head {
-            Some(head) => request_authentication::check_tokens(found, head),
-            // A route that rewrites the request may add, replace or remove a token.
-            None => found
-                .find(|policy| !policy.rules.is_empty())
-                .map_or(TokenCheck::None, |policy| TokenCheck::Unknown(&policy.key)),
-        };
-    }
+    let token = match head {
+        _ if !is_http => TokenCheck::None,
+        Some(head) => request_authentication::check_tokens(authentications(), head),
+        // A route that rewrites the request may add, replace or remove a token.
+        None => first_with_rules().map_or(TokenCheck::None, TokenCheck::Unknown),
+    };
     let host = match &path.sends {
         ClientBytes::Http { host: MaybeKnown::Known(Some(host)), .. } if !path.decisions.rewrites => Some(&**host),
         _ => None,

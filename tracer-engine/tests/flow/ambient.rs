@@ -186,7 +186,9 @@ fn finds_a_missing_listener_behind_a_tunnel() {
 /// ztunnel abandons its connect to the application: after a timeout, or at once because the client went away.
 #[test]
 fn does_not_count_an_unanswered_syn_of_ztunnel_as_refused() {
-    for (has_waited, reason) in [(true, Reason::TimedOut), (false, Reason::Abandoned)] {
+    for (has_waited, reason, outcome) in
+        [(true, Reason::TimedOut, FlowOutcome::TimedOut), (false, Reason::Abandoned, FlowOutcome::Abandoned)]
+    {
         let mut lab = lab(MtlsMode::Strict);
         let _open = open_tunnel(&mut lab);
         let local = connect_ztunnel(&mut lab, SERVER, CLIENT, endpoint(TO_SERVER));
@@ -196,7 +198,9 @@ fn does_not_count_an_unanswered_syn_of_ztunnel_as_refused() {
             lab.wire.advance(Duration::from_secs(9));
         }
         lab.wire.fail(&local, ConnectError::Abandoned);
-        assert_verdict(only_flow(&lab.records_of(&[SERVER])), reason, None, Security::MutualTls);
+        let records = lab.records_of(&[SERVER]);
+        assert_verdict(only_flow(&records), reason, None, Security::MutualTls);
+        assert_eq!(only_flow(&records).outcome, outcome);
     }
 }
 

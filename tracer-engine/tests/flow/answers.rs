@@ -5,7 +5,7 @@ use crate::lab::{ExpectedVerdict, Lab, check, endpoint, flows, key};
 use crate::meshes::{CLIENT, DB, DB_HOST, NOMESH, basic, close_all, registry_only, strict};
 use crate::wire::{Sender, payloads};
 use std::time::Duration;
-use tracer_engine::mesh::facts::{Fact, RequestAuthentication};
+use tracer_engine::mesh::facts::{Fact, JwtRule, RequestAuthentication};
 use tracer_engine::record::{EvidenceKind, FlowOutcome, LegKind, Record};
 use tracer_engine::socket::{ConnectError, HttpResponse, Payload, ResponseBody, Unreachable};
 use tracer_engine::verdict::{Reason, Symptom};
@@ -220,8 +220,8 @@ fn recognizes_a_token_that_the_sidecar_refuses() {
         (payloads::app_response(401), Reason::SourceUncaptured, Component::Application),
     ] {
         let mut lab = basic();
-        let policy =
-            RequestAuthentication { key: key("data/jwt"), selector: None, targets: Vec::new(), rules: Vec::new() };
+        let rules = vec![JwtRule::default()];
+        let policy = RequestAuthentication { key: key("data/jwt"), selector: None, targets: Vec::new(), rules };
         lab.cluster.facts.push(Fact::RequestAuthentication(policy));
         let mut app = lab.connect(NOMESH, "10.244.1.20:9200");
         lab.accept_at(&mut app, DB);

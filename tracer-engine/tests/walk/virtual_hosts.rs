@@ -495,8 +495,6 @@ fn an_http_route_follows_an_external_name_with_the_same_port() {
     }
 }
 
-/// A route of the Gateway API applies to a wildcard host of a ServiceEntry only if this ServiceEntry also has a host
-/// without a wildcard (`separateVSHostsAndServices`).
 #[test]
 fn ignored_routes_of_the_gateway_api_do_not_count_towards_the_limit() {
     let mut mesh = Mesh::strict();
@@ -518,6 +516,8 @@ fn ignored_routes_of_the_gateway_api_do_not_count_towards_the_limit() {
     assert_ne!(mesh.reason("app/client", "192.0.2.7:8080", http("api.ext")), Reason::HostBalanced);
 }
 
+/// A route of the Gateway API applies to a wildcard host of a ServiceEntry only if this ServiceEntry also has a host
+/// without a wildcard (`separateVSHostsAndServices`).
 #[test]
 fn routes_of_the_gateway_api_apply_to_exact_hosts() {
     for (hosts, applies) in

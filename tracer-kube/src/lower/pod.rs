@@ -283,6 +283,7 @@ struct CaptureSettings<'t> {
 }
 
 /// The text of one setting, and the field that it was read from.
+#[derive(Clone, Copy)]
 struct CaptureSetting<'t> {
     field: CaptureField,
     text: &'t str,

@@ -26,6 +26,7 @@ macro_rules! api_structs {
             fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
                 // This copy of the struct accepts null for every field. The attribute `deserialize_with` could do the
                 // same, but it generates two types for each field, which makes the build much slower.
+                #[allow(clippy::struct_field_names, reason = "the API defines the names")]
                 #[derive(serde::Deserialize)]
                 #[serde(rename_all = "camelCase")]
                 struct $name {$(

@@ -131,7 +131,7 @@ pub struct RequestAuthentication {
 }
 
 /// The tokens that a workload accepts.
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct JwtRule {
     /// Empty: any issuer.
     pub issuer: Name,
