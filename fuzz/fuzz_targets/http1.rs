@@ -1,4 +1,5 @@
-//! Parses the input as a whole HTTP/1 message, and as the part after the first line of a request or response.
+//! Parses the input three times: alone, after an HTTP/1 request line, and after an HTTP/1 status line. With a valid
+//! first line in front, the input reaches the parser of the headers.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

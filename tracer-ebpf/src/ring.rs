@@ -79,7 +79,8 @@ pub fn now() -> u64 {
     unsafe { bpf_ktime_get_ns() }
 }
 
-/// Counts a lost event: a change that happened, but can no longer be reported.
+/// Counts an event as lost without trying to submit it. Use this if the probes missed a socket's state change, and can
+/// no longer find out what happened.
 #[inline(always)]
 pub fn count_lost(kind: u32) {
     increment(counter::EMITTED + kind);

@@ -159,7 +159,11 @@ fn add_new(caveats: &mut Vec<Caveat>, more: impl IntoIterator<Item = Caveat>) {
 }
 
 /// Returns two lists: the steps that all outcomes of all calls share, and the possible outcomes. Outcomes with the same
-/// reason and causes are merged. If the verdict is certain, the returned steps are all steps of the first outcome.
+/// reason and causes are merged. If the verdict is certain, the first list has all steps of the first outcome instead.
+/// Also adds the caveats of the outcomes to `caveats`.
+///
+/// `calls` has several entries if only the destination of a flow was seen. Each is a call that the client may have
+/// made.
 fn merge_outcomes(
     index: &Index,
     verdict: &Verdict,
@@ -179,7 +183,7 @@ fn merge_outcomes(
         match merged.iter_mut().find(|known| known.reason == outcome.reason && known.causes == outcome.causes) {
             Some(known) => {
                 match when {
-                    // One of the calls always has this outcome, so the merged outcome needs no condition.
+                    // This is the only outcome of `call`, so the merged outcome needs no condition.
                     None => known.when.clear(),
                     Some(when) if known.when.is_empty() || known.when.contains(&when) => {}
                     Some(when) if known.when.len() < MAX_CONDITIONS => known.when.push(when),

@@ -44,7 +44,8 @@ pub struct WarningEvent {
     pub kind: RegardingKind,
     pub namespace: String,
     pub name: String,
-    /// The key of a series. All warnings with the same key update one Event, whose count rises.
+    /// The key that identifies repetitions of one warning, which Kubernetes calls a series. All warnings with the same
+    /// key update one Event, whose count rises.
     pub series: String,
     pub reason: String,
     pub note: String,

@@ -126,8 +126,8 @@ impl HookSet {
         &self.statuses
     }
 
-    /// Updates the run time and the missed runs of all hooks. Returns the sum of the missed runs of all hooks except
-    /// `hooks::DROPS`.
+    /// Updates the run time and the missed runs of all hooks. A run is missed if the kernel skipped it and no other
+    /// hook reports its event instead. Returns the sum of the missed runs of all hooks except `hooks::DROPS`.
     pub(super) fn update_run_stats(&mut self) -> u64 {
         let recovers_states = hooks::STATE_RECOVERY.iter().all(|name| self.is_attached(name));
         if let Some(object) = &self.object {
@@ -361,9 +361,10 @@ mod tests {
         OBJECT.windows(section.len()).any(|bytes| bytes == section.as_bytes())
     }
 
-    /// The verifier refuses variable indexes into the arguments of a classic tracepoint (trap 10 in `docs/kernel.md`).
-    /// So the probes use BTF tracepoints, and read their values from the socket instead of from the arguments. They use
-    /// neither kprobes nor fentry, which some kernels lack.
+    /// A classic tracepoint passes copies of values, such as addresses, as its arguments. The verifier refuses variable
+    /// indexes into these arguments (trap 10 in `docs/kernel.md`). So the probes use BTF tracepoints, which pass a
+    /// pointer to the socket, and read the values from the socket. The probes use neither kprobes nor fentry, which
+    /// some kernels lack.
     #[test]
     fn trap_10_no_program_uses_a_classic_tracepoint() {
         assert!(has_section("\0tp_btf/inet_sock_set_state\0"), "the search must find a section that exists");

@@ -32,8 +32,8 @@ pub struct ObserveOptions {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ObserveSummary {
     pub shown: u64,
-    /// The number of flows that the shown records count but do not describe. For example, a record that stands for 5
-    /// similar flows describes only one of them. It adds 1 to `shown` and 4 to `folded`.
+    /// The number of additional flows that the shown records stand for. For example, a record that stands for 5
+    /// similar flows adds 1 to `shown` and 4 to `folded`.
     pub folded: u64,
     /// The number of flows that were left out, because they are kubelet probes, metric scrapes or control plane
     /// traffic.

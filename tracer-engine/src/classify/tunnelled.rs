@@ -92,9 +92,10 @@ fn may_be_denied(outcome: &Outcome) -> bool {
     has_policy || outcome.path.arrival.is_some_and(|arrival| arrival.end == ArrivalEnd::PolicyDenied)
 }
 
-/// Returns one item for each endpoint that an outcome can reach through HBONE. The item is `None` if the endpoint is
-/// not a pod in ambient mode, because no ztunnel accepts the tunnel there. If the outcome has no HBONE hop to known
-/// endpoints, returns a single `None`.
+/// Returns the endpoints at which a ztunnel accepts the tunnel of this outcome.
+///
+/// An item `None` means that the call may end elsewhere, so `find_end` has no certain result. Each endpoint that is not
+/// a pod in ambient mode gives a `None`. So does an outcome without an HBONE hop to known endpoints.
 fn tunnelled_endpoints<'a>(
     index: &'a Index,
     outcome: &'a Outcome,

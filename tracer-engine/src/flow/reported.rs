@@ -78,8 +78,9 @@ impl FlowTable {
         let mut ended = SmallVec::new();
         let Some((reported, end, provisional)) = self.view(root).and_then(|view| {
             let socket = view.primary_socket()?;
-            // The two sockets of an older captured connection cannot be joined, because they show different addresses.
-            // So the flow counts as captured if a proxy has accepted any connection in the client's network namespace.
+            // The probes may have missed the handshake of an adopted socket. The table can then match it with the
+            // proxy's socket only by address, and that fails because the capture rewrites the destination. So assume
+            // that the flow is captured if a proxy has accepted any connection in the socket's network namespace.
             let may_be_captured = || socket.adopted && self.proxy_cgroup(socket.socket.owner.netns).is_some();
             let reported = ReportedFlow::new(&view, socket, verdict, view.is_captured() || may_be_captured());
             Some((reported, socket.end(), view.root.provisional))
@@ -161,9 +162,11 @@ impl FlowTable {
         Some(reported.end(reported.opened_at, EndReason::Evicted, None))
     }
 
-    /// Removes the legs of a flow, but keeps the cookies of their open sockets. If the flow is still open, the
-    /// parameter `reported` is its index in `FlowTable::reported`. The primary socket keeps this index, so that its
-    /// close event can end the flow.
+    /// Removes the legs of a flow. Their open sockets stay in `FlowTable::sockets` as `Ignored`, so that a later event
+    /// does not start a new flow.
+    ///
+    /// For an open flow with a record, pass its index in `FlowTable::reported` as `reported`. The primary socket then
+    /// becomes `Reported` instead, so that its close event ends the flow.
     fn remove_legs(&mut self, root: LegKey, reported: Option<u32>) {
         let mut keys: SmallVec<[LegKey; 8]> = SmallVec::from_slice(&[root]);
         let mut next = 0;

@@ -37,7 +37,7 @@ pub enum Peer {
     /// contain no Host or SNI.
     Address(IpAddr),
     /// Any client outside the cluster. Also used for a destination outside the cluster if the client's first bytes
-    /// contain a Host or SNI. This name, in [`SentBytes::name`], distinguishes one such destination from another.
+    /// contain a Host or SNI. In that case, [`SentBytes::name`] identifies the destination.
     Outside,
 }
 
@@ -276,8 +276,9 @@ fn show_ip(name: &Name, destination: IpAddr) -> Name {
     }
 }
 
-/// Adds a pod for each workload that no longer has one. The parameter `ended` has the pods to choose from: those that
-/// an inventory remembers.
+/// Adds pods that no longer exist to `index`, so that their connections can still be evaluated. `ended` has the client
+/// pods that an inventory remembers. A pod is added only if `index` had no pod of its workload. The added pod is marked
+/// as gone and has no address.
 pub fn restore_ended_pods<'p>(index: &mut Index, ended: impl IntoIterator<Item = &'p Arc<Pod>>, as_of: Ktime) {
     let known = WorkloadPods::new(index);
     for pod in ended {

@@ -21,16 +21,16 @@ pub struct Call {
     pub sends: ClientBytes,
     /// The user ID of the client's socket. `None`: any user except the proxy's.
     ///
-    /// If the client is a gateway, the number is ignored, and this field only marks what `sends` contains. With `Some`,
-    /// `sends` has the bytes as they left the gateway, after any encryption. With `None`, `sends` has the request
-    /// before encryption.
+    /// For a gateway, the field has another meaning, and the number is ignored:
+    /// - `Some`: `sends` has the bytes as they left the gateway, after any encryption.
+    /// - `None`: `sends` has the request before encryption, and the simulation decides how the gateway encrypts it.
     pub uid: Option<u32>,
     /// The head of the request, for a call that was not observed, such as a question to `explain`. It is `None` for
     /// observed flows, because mesh-tracer reads only the Host of their requests.
     ///
-    /// Without the head, the simulation follows every route that the request may take. It evaluates only the policies
-    /// that need no request: those in ztunnel, and those for a TCP connection in a waypoint. For all other policies,
-    /// the evidence of an observed flow shows whether they denied the call.
+    /// Without the head, the simulation follows every route that the request may take. It then evaluates
+    /// AuthorizationPolicies in only two places: in ztunnel, and in a waypoint that handles the call as TCP. All other
+    /// AuthorizationPolicies become caveats, and the evidence of the flow shows whether they denied the call.
     pub request: Option<Arc<RequestHead>>,
     pub circumstances: Circumstances,
 }
@@ -324,8 +324,10 @@ impl DestinationArrival {
         Self { by_ztunnel: true, ..Self::at_proxy(end) }
     }
 
-    /// Returns whether the destination applies its AuthorizationPolicies to the connection. ztunnel also applies them
-    /// to a sidecar's mutual TLS. If they allow such a connection, ztunnel forwards it still encrypted.
+    /// Returns whether the connection gets far enough to be checked against the destination's AuthorizationPolicies.
+    ///
+    /// At ztunnel, this includes mutual TLS from a client's sidecar. ztunnel cannot terminate this TLS, but it still
+    /// checks the policies. If they allow the connection, the application gets the encrypted bytes.
     pub(super) fn meets_policies(self) -> bool {
         self.end == ArrivalEnd::Delivered || self.by_ztunnel && self.end == ArrivalEnd::MtlsNotTerminated
     }

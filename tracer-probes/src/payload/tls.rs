@@ -30,8 +30,9 @@ pub(super) fn parse_tls(bytes: &[u8]) -> Option<Payload> {
     }
 }
 
-/// Parses a ClientHello. `message` is everything after the handshake type. Only the first record is read, because no
-/// common client splits a ClientHello over two records.
+/// Parses a ClientHello. `record` begins at the header of the TLS record. `message` is the same bytes without this
+/// header and without the byte for the handshake type. Only the first record is read, because no common client splits a
+/// ClientHello over two records.
 fn parse_client_hello(record: &[u8], message: &[u8]) -> ClientHello {
     let mut hello = ClientHello::default();
     let length = record.get(3..RECORD_HEADER).map_or(0, |l| usize::from(l[0]) << 8 | usize::from(l[1]));

@@ -19,8 +19,8 @@ use crate::workspace::{Profile, Workspace};
 /// The number of runs of `why`.
 const QUESTIONS: usize = 5;
 
-/// The longest acceptable time until a daemon knows a new pod. The verdict on a call to this pod may be delayed by at
-/// most this time.
+/// The bound for two 99th percentiles, both for calls to a pod that the daemon does not know yet. One is the time until
+/// the daemon knows the pod. The other is the extra time until the verdict, compared with the median for known pods.
 const MAX_DELAY_MS: f64 = 1000.0;
 
 /// Runs the benchmark. Returns whether every figure meets its bound.

@@ -222,8 +222,8 @@ impl SeenConnections {
         for (connection, stats) in by_destination {
             // Two nodes may report one connection with different servers. For example, the client's node names a
             // Service, and the server's node names the pod behind it. Such reports cannot be matched, so the connection
-            // would count twice. To avoid this, skip the report of the server's node if the client's node has reported
-            // any connection of this client.
+            // would count twice. To avoid this, skip the report of the server's node if any connection of this client
+            // was reported from the client's side. A client is a whole workload here, with its pods on all nodes.
             if (self.has_all_nodes || self.nodes.len() > 1) && traced_clients.contains(&connection.client) {
                 continue;
             }

@@ -12,7 +12,8 @@ use tracer_engine::verdict::Security;
 
 /// The value of a label for which the record has no value, such as the workload of an external client.
 pub(super) const UNKNOWN: &str = "unknown";
-/// The value of a label in a shared series. Such a series is used when the limit of series is reached.
+/// The value of a label in a shared series. When the number of series has reached its limit, a shared series counts the
+/// updates that get no series of their own.
 pub(super) const OTHER: &str = "other";
 
 static UNKNOWN_NAME: LabelValue = LabelValue(literal!("unknown"));
@@ -94,7 +95,7 @@ pub(super) struct ResetLabels {
 pub(super) struct AttributionLabels {
     /// `source` or `destination`.
     pub(super) end: &'static str,
-    /// The kind of owner that the address of the source or destination has, such as `pod` or `node`.
+    /// The kind of object that owns the address at this end, such as `pod` or `node`.
     pub(super) result: &'static str,
 }
 
