@@ -12,6 +12,7 @@ mod pod;
 mod security;
 mod values;
 
+pub(crate) use gateway_api::ROUTE_IGNORED;
 pub use pod::raise_ended_pod;
 
 use crate::IstioInstallation;

@@ -288,7 +288,8 @@ fn describe_gaps(objects: &[ChangedObject], manifests: &Manifests) -> Vec<String
             _ => None,
         }
     };
-    ignored.into_iter().chain(objects.iter().filter_map(describe)).collect()
+    let partly_read = manifests.partly_read.iter().map(ToString::to_string);
+    ignored.into_iter().chain(objects.iter().filter_map(describe)).chain(partly_read).collect()
 }
 
 /// Describes possible effects of the change that the evaluated connections cannot show.
@@ -300,7 +301,6 @@ fn describe_change(objects: &[ChangedObject], manifests: &Manifests) -> Vec<Limi
         add("a webhook of the API server may change the objects before it stores them".to_owned());
     }
     describe_gaps(objects, manifests).into_iter().for_each(&mut add);
-    manifests.partly_read.iter().map(ToString::to_string).for_each(&mut add);
     for object @ ChangedObject { kind, key, action } in objects {
         let name = to_public(object).object;
         match (action, kind) {

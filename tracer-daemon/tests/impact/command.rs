@@ -75,6 +75,22 @@ fn accepts_a_manifest_with_a_long_value() {
     }
 }
 
+/// The API server accepts a filter of the type `ExtensionRef`, and istiod ignores the route.
+#[test]
+fn accepts_a_route_that_istiod_ignores() {
+    let manifest = "
+apiVersion: gateway.networking.k8s.io/v1
+kind: HTTPRoute
+metadata: {name: web, namespace: data}
+spec:
+  parentRefs: [{group: '', kind: Service, name: web}]
+  rules: [{filters: [{type: ExtensionRef, extensionRef: {group: example.com, kind: Filter, name: a}}]}]
+";
+    let (status, answer, error) = run_basic(&["-f", "-", "-o", "json"], manifest);
+    assert_eq!(status, Some(0), "{answer}{error}");
+    assert!(answer.contains("so the route is ignored"), "{answer}");
+}
+
 #[test]
 fn names_broken_calls_and_exits_with_1() {
     let (status, text, _) = run_basic(&["-n", "data", "-f", "-"], STRICT);

@@ -93,8 +93,8 @@ impl DistinctConnection {
         Self { client, server, port: to.port, sends, uid }
     }
 
-    /// Returns the call as it would be made now. `last_address` is the destination of the last connection. If possible,
-    /// the call goes to the same address.
+    /// Returns the call as it would be made now. `last_address` is the destination of the last connection. The call
+    /// goes to this address if the Service or the chosen pod has it. The choice of the pod ignores the address.
     pub fn to_call(
         &self,
         index: &Index,
@@ -277,12 +277,13 @@ fn show_ip(name: &Name, destination: IpAddr) -> Name {
 }
 
 /// Adds pods that no longer exist to `index`, so that their connections can still be evaluated. `ended` has the client
-/// pods that an inventory remembers. A pod is added only if `index` had no pod of its workload. The added pod is marked
-/// as gone and has no address.
+/// pods that an inventory remembers. A pod is added only if `index` had no pod of its workload, and has no pod of the
+/// same name. The added pod is marked as gone and has no address.
 pub fn restore_ended_pods<'p>(index: &mut Index, ended: impl IntoIterator<Item = &'p Arc<Pod>>, as_of: Ktime) {
     let known = WorkloadPods::new(index);
     for pod in ended {
-        if !known.pods.contains_key(&(pod.key.namespace.clone(), pod.workload.clone())) {
+        let has_workload = known.pods.contains_key(&(pod.key.namespace.clone(), pod.workload.clone()));
+        if !has_workload && index.known_pod(&pod.key).is_none() {
             let ended = Pod { gone: true, ready: false, ips: PodIps::default(), ..Pod::clone(pod) };
             index.apply(as_of, &Delta::Upsert(Box::new(Fact::Pod(ended))));
         }

@@ -296,6 +296,17 @@ fn evaluates_a_job_whose_pods_are_gone() {
     assert_eq!(impact(&mut mesh, &strict, &call).0, Effect::Breaks);
 }
 
+#[test]
+fn keeps_a_running_pod_that_has_the_name_of_an_ended_pod() {
+    let mut mesh = mesh();
+    let ended = Pod::clone(mesh.index.pod(&key("data/db-0")).expect("a pod"));
+    let running = Pod { workload: Workload { kind: "StatefulSet".into(), name: "db".into() }, ..ended.clone() };
+    mesh.upsert(Fact::Pod(running.clone()));
+    restore_ended_pods(&mut mesh.index, [&std::sync::Arc::new(ended)], AT);
+    let pod = mesh.index.pod(&key("data/db-0")).expect("a pod");
+    assert_eq!((&pod.workload, pod.gone), (&running.workload, false));
+}
+
 /// The call works now, but its first bytes are unknown. The simulation finds several ways in which it can fail under
 /// STRICT. For example, the destination may reject its plaintext. Or the call may stall, because the client waits for
 /// the server to send first.

@@ -5,12 +5,12 @@ use super::document::{self, Document};
 use super::location::FactsLocations;
 use super::{FactsError, FactsLocation};
 use crate::IstioInstallation;
-use crate::lower::{LowerError, lower};
+use crate::lower::{LowerError, ROUTE_IGNORED, lower};
 use crate::object::{ClusterEvent, Object, ObjectKind, ObjectRef, TOO_LARGE};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
-use tracer_engine::mesh::facts::{Delta, UnreadObject};
+use tracer_engine::mesh::facts::{Delta, UnreadObject, UnreadValue};
 
 /// The objects of a change.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -19,7 +19,7 @@ pub struct Manifests {
     /// The number of objects that are not evaluated, by kind.
     pub ignored: BTreeMap<String, usize>,
     /// Objects with values that are too large to be read completely. Only the beginning of each such value is
-    /// evaluated.
+    /// evaluated. The list also has the routes that istiod ignores.
     pub partly_read: Vec<UnreadObject>,
 }
 
@@ -106,9 +106,7 @@ impl Manifests {
             namespace.clone_into(&mut metadata.namespace);
         }
         match lower(&ClusterEvent::Applied(Box::new(object)), istio) {
-            // An unreadable value is an error, because the API server would reject the object. The exception is a value
-            // that merely exceeds mesh-tracer's size limits, because the API server accepts such a value.
-            Ok(Some(Delta::UpsertPartly(_, object))) if object.values.iter().any(|value| *value.why != *TOO_LARGE) => {
+            Ok(Some(Delta::UpsertPartly(_, object))) if object.values.iter().any(is_rejected) => {
                 Err(ManifestError::Rejected { place: location.clone(), object })
             }
             Ok(Some(delta)) => {
@@ -140,6 +138,12 @@ impl Manifests {
             _ => *self.ignored.entry(known.name().to_owned()).or_default() += 1,
         }
     }
+}
+
+/// Returns whether an unreadable value makes the manifest an error. The API server accepts a value that merely exceeds
+/// mesh-tracer's size limits. It may also accept a route that istiod ignores, such as one with an `ExtensionRef`.
+fn is_rejected(value: &UnreadValue) -> bool {
+    *value.why != *TOO_LARGE && *value.why != *ROUTE_IGNORED
 }
 
 fn find_kind(text: &str) -> Option<ObjectKind> {

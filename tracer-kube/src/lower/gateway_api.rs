@@ -14,6 +14,9 @@ use tracer_engine::net::Name;
 
 const ISTIO_GROUP: &str = "networking.istio.io";
 
+/// The value of `UnreadValue::why` for the rules of a route that istiod ignores.
+pub(crate) const ROUTE_IGNORED: &str = "has an unsupported filter, match or backend, so the route is ignored";
+
 pub(super) fn lower_http_route(route: &object::HTTPRoute, values: &mut ValueParser) -> Option<GatewayRoute> {
     let object::HTTPRoute { metadata, spec } = route;
     lower_route(metadata, &spec.parent_refs, values, || {
@@ -73,7 +76,7 @@ fn lower_route(
     }
     let created = values.parse_creation_time(metadata);
     let rules = rules().unwrap_or_else(|| {
-        values.add_unread("spec.rules", "", "has an unsupported filter, match or backend, so the route is ignored");
+        values.add_unread("spec.rules", "", ROUTE_IGNORED);
         GatewayRouteRules::Http(Vec::new())
     });
     Some(GatewayRoute { key: to_object_key(metadata), created, parents, rules })

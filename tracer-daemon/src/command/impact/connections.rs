@@ -205,8 +205,9 @@ impl SeenConnections {
         self.limitations.push(Limitation { code: code.into(), says: text });
     }
 
-    /// Returns each connection once. If both the client's node and the server's node reported a connection, the report
-    /// of the client's node is used. Only that node knows which address the client connected to.
+    /// Returns the distinct connections. If both the client's node and the server's node reported a connection, the
+    /// report of the client's node is preferred. Only that node knows which address the client connected to. Such a
+    /// connection can count twice, unless all nodes were read.
     pub(super) fn merge_reports(&self) -> Vec<SeenConnection> {
         let mut traced_clients: HashSet<Peer> = HashSet::new();
         let mut merged: HashMap<DistinctConnection, (ConnectionStats, bool)> = HashMap::new();
@@ -224,7 +225,8 @@ impl SeenConnections {
             // Service, and the server's node names the pod behind it. Such reports cannot be matched, so the connection
             // would count twice. To avoid this, skip the report of the server's node if any connection of this client
             // was reported from the client's side. A client is a whole workload here, with its pods on all nodes.
-            if (self.has_all_nodes || self.nodes.len() > 1) && traced_clients.contains(&connection.client) {
+            // So keep the report if a node may be missing: it may be the only report of a pod on that node.
+            if self.has_all_nodes && traced_clients.contains(&connection.client) {
                 continue;
             }
             match merged.get_mut(&connection) {
@@ -273,5 +275,37 @@ impl SeenConnections {
             add("facts", format!("left out of the facts: {object}"));
         }
         limitations
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sink::inventory::LastVerdict;
+    use tracer_engine::mesh::facts::Workload;
+    use tracer_engine::net::Endpoint;
+    use tracer_engine::record::DataplaneMode;
+    use tracer_engine::verdict::{Class, Security};
+    use tracer_engine::walk::outcome::ClientBytes;
+
+    #[test]
+    fn keeps_reports_of_the_destination_unless_all_nodes_were_read() {
+        let peer = |name: &str| {
+            let workload = Workload { kind: "Deployment".into(), name: name.into() };
+            Peer::Workload { namespace: "shop".into(), workload, mesh: DataplaneMode::Sidecar }
+        };
+        let at: Timestamp = "2026-11-01T00:00:00Z".parse().expect("a time");
+        let verdict =
+            LastVerdict { class: Class::HeadlessFallback, reason: None, cause: None, security: Security::MutualTls };
+        let mut seen = SeenConnections::new();
+        for (node, server, reporter) in [("a", "cache", Reporter::Source), ("b", "db", Reporter::Destination)] {
+            let to = Endpoint::new([10, 0, 0, 2].into(), 9300);
+            let connection = DistinctConnection::new(peer("web"), peer(server), to, &ClientBytes::Other, None);
+            seen.inventory.lock().add(connection, reporter, ConnectionStats::new(to.ip, 1, at, at, verdict));
+            seen.nodes.insert(node.into());
+        }
+        assert_eq!(seen.merge_reports().len(), 2, "a pod of `web` may run on a third node");
+        seen.has_all_nodes = true;
+        assert_eq!(seen.merge_reports().len(), 1);
     }
 }
