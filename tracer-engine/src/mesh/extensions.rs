@@ -94,10 +94,21 @@ fn matches_listener(patch: &EnvoyPatch, used: &UsedConfiguration<'_>) -> bool {
     // The filter chains of outbound calls have no destination port, so a patch with a `chain_port` can match only
     // inbound calls.
     let is_inbound = used.direction == PatchContext::SidecarInbound;
+    // A patch of the listener itself can also name the listener's own port (`listenerMatch`).
+    let own_port = virtual_listener_port(&used.listener).filter(|_| patch.target == PatchTarget::Listener);
     patch.name.as_ref().is_none_or(|name| **name == *used.listener)
-        && patch.port.is_none_or(|port| used.port == Some(port))
+        && patch.port.is_none_or(|port| used.port == Some(port) || own_port == Some(port))
         && patch.chain_port.is_none_or(|port| is_inbound && used.port == Some(port))
         && patch.chain_sni.as_ref().is_none_or(|sni| used.sni.as_ref() == Some(sni))
+}
+
+/// Returns the default port of a virtual listener, or `None` for any other listener.
+fn virtual_listener_port(listener: &str) -> Option<u16> {
+    match listener {
+        "virtualOutbound" => Some(15001),
+        "virtualInbound" => Some(15006),
+        _ => None,
+    }
 }
 
 fn matches_routes(patch: &EnvoyPatch, routes: &UsedRoutes) -> bool {

@@ -142,7 +142,8 @@ fn inbound_configuration<'p, T>(
 ) -> UsedConfiguration<'p> {
     let number = endpoint.address.port;
     let port = arrival.port.map(|_| number);
-    let name = format!("inbound|{number}||");
+    // All undeclared ports share one cluster and one route configuration (`buildInboundPassthroughChains`).
+    let name = if port.is_some() { format!("inbound|{number}||") } else { "InboundPassthroughCluster".to_owned() };
     let has_chain = arrival.arrival.end != ArrivalEnd::NoFilterChain;
     let is_http = has_chain && access::reads_http(path, endpoint.encryption, arrival);
     let service = match arrival.port.map(|port| port.declared_by) {
@@ -160,7 +161,7 @@ fn inbound_configuration<'p, T>(
         routes: is_http.then(|| UsedRoutes {
             name: name.clone(),
             port,
-            virtual_host: format!("inbound|http|{number}"),
+            virtual_host: format!("inbound|http|{}", port.unwrap_or(0)),
         }),
         cluster: has_chain.then_some(UsedCluster { name, service, port, subset: "" }),
     }

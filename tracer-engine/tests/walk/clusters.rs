@@ -78,6 +78,42 @@ fn names_the_patches_that_affect_dynamic_dns() {
     }
 }
 
+/// Returns whether this patch is a caveat of a call to an undeclared port of a pod with a sidecar.
+fn is_patch_named(target: PatchTarget, context: PatchContext, port: Option<u16>, name: Option<&str>) -> bool {
+    let patches = vec![EnvoyPatch {
+        target,
+        context,
+        proxy_version: None,
+        port,
+        name: name.map(Into::into),
+        chain_port: None,
+        chain_sni: None,
+        virtual_host: None,
+        service: None,
+        subset: None,
+    }];
+    let mut mesh = Mesh::strict();
+    mesh.mtls_mode("istio-system", MtlsMode::Permissive);
+    mesh.upsert(Fact::EnvoyFilter(EnvoyFilter { key: key("app/f"), selector: None, targets: Vec::new(), patches }));
+    let caveats = mesh.walk_one("app/client", "10.0.0.2:9000", http("10.0.0.2:9000")).caveats;
+    caveats.iter().any(|caveat| caveat.to_string().starts_with("EnvoyFilter app/f"))
+}
+
+#[test]
+fn names_a_patch_for_the_port_of_a_virtual_listener() {
+    assert!(is_patch_named(PatchTarget::Listener, PatchContext::SidecarInbound, Some(15006), None));
+    assert!(is_patch_named(PatchTarget::Listener, PatchContext::SidecarOutbound, Some(15001), None));
+    assert!(!is_patch_named(PatchTarget::Listener, PatchContext::SidecarInbound, Some(15001), None));
+    assert!(!is_patch_named(PatchTarget::NetworkFilter, PatchContext::SidecarInbound, Some(15006), None));
+}
+
+#[test]
+fn names_a_patch_for_the_inbound_passthrough_cluster() {
+    let is_named = |name| is_patch_named(PatchTarget::Cluster, PatchContext::SidecarInbound, None, Some(name));
+    assert!(is_named("InboundPassthroughCluster"));
+    assert!(!is_named("inbound|9000||"));
+}
+
 #[test]
 fn sends_the_sni_of_the_chosen_service() {
     let mut mesh = Mesh::strict();
