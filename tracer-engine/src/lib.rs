@@ -380,7 +380,9 @@ impl Engine {
                 drop(flow);
                 return self.flows.schedule(key, at);
             }
-            (Decision::NotAFlow, _) => {
+            // A flow that already has a record needs an end record too, so its verdict becomes final.
+            (Decision::NotAFlow, Some(verdict)) => (verdict, false),
+            (Decision::NotAFlow, None) => {
                 drop(flow);
                 return self.flows.discard(key);
             }

@@ -145,6 +145,23 @@ fn keeps_a_stall_that_the_client_closes() {
     assert_eq!(records.iter().filter(|record| matches!(record, Record::End(_))).count(), 1);
 }
 
+/// The application has the proxy's user ID. Its connection looks like the proxy's own as soon as a captured flow has
+/// the same destination.
+#[test]
+fn ends_a_stall_that_later_looks_like_a_proxys_connection() {
+    let mut lab = mesh();
+    let process = crate::wire::Process { uid: 1337, ..lab.app_process(FROM) };
+    let mut app = lab.wire.connect(process, endpoint("10.244.1.21:9300"));
+    lab.accept_at(&mut app, AT);
+    lab.wire.advance(Duration::from_secs(30));
+    lab.connect_captured(FROM, "10.244.1.21:9300");
+    lab.wire.advance(Duration::from_secs(30));
+    lab.wire.close(&app, Sender::Client);
+    let records = run(&lab.cluster, lab.wire.events.clone());
+    let id = flows(&records)[0].id;
+    assert_eq!(records.iter().filter(|record| matches!(record, Record::End(end) if end.id == id)).count(), 1);
+}
+
 #[test]
 fn trap_20_ends_a_flow_with_a_missed_close() {
     let mut lab = mesh();
