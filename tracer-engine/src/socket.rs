@@ -252,7 +252,7 @@ pub struct ClientHello {
     pub sni: Option<Name>,
     pub alpn: SmallVec<[Name; MAX_PROTOCOLS]>,
     /// Whether the bytes contained all extensions. If so, an empty `sni` or `alpn` means that the client did not send
-    /// that extension.
+    /// that extension. Also false if the server name is unreadable.
     pub complete: bool,
 }
 

@@ -383,6 +383,12 @@ mod tests {
     }
 
     #[test]
+    fn an_unprintable_server_name_is_unknown() {
+        let found = hello(&client_hello(&[sni("web\u{1b}.shop"), alpn(&["h2"])]));
+        assert_eq!((found.sni, found.alpn.len(), found.complete), (None, 1, false));
+    }
+
+    #[test]
     fn distinguishes_the_answers_to_a_client_hello() {
         assert_eq!(parse(&[22, 3, 3, 0, 90, 2, 0, 0, 86]), Payload::TlsAnswer { alert: false, length: 9 });
         assert_eq!(parse(&[21, 3, 3, 0, 2, 2, 40]), Payload::TlsAnswer { alert: true, length: 7 });

@@ -38,15 +38,20 @@ fn parse_client_hello(record: &[u8], message: &[u8]) -> ClientHello {
     let length = record.get(3..RECORD_HEADER).map_or(0, |l| usize::from(l[0]) << 8 | usize::from(l[1]));
     let message = &message[..message.len().min(length.saturating_sub(1))];
     let Some((mut extensions, is_complete)) = find_extensions(message) else { return hello };
+    let mut has_server_name = false;
     loop {
         if extensions.0.is_empty() {
-            hello.complete = is_complete;
+            // An unreadable server name is unknown. It must not look as if the client sent none.
+            hello.complete = is_complete && (hello.sni.is_some() || !has_server_name);
             return hello;
         }
         let Some(kind) = extensions.u16() else { return hello };
         let Some((body, is_whole)) = extensions.vector16() else { return hello };
         match kind {
-            SERVER_NAME => hello.sni = parse_server_name(body),
+            SERVER_NAME => {
+                has_server_name = true;
+                hello.sni = parse_server_name(body);
+            }
             ALPN => hello.alpn = parse_protocols(body),
             _ => {}
         }
