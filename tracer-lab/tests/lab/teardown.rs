@@ -154,27 +154,34 @@ pub(crate) struct Remains {
     pub(crate) links: Vec<String>,
 }
 
-/// Finds everything whose name starts with `run`. This parameter is the name of one run, or the common prefix of all
+/// Finds everything that belongs to `run`. This parameter is the name of one run, or the common prefix of all
 /// runs of a process.
 pub(crate) fn find_remains(run: &str) -> Remains {
     let processes = list_folder("/proc").into_iter().filter(|pid| {
         let read = |file: &str| fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
         // Zombies count as ended, because the process that adopts the orphans of a killed run may reap them late.
         let is_dead = read("stat").rsplit(") ").next().is_none_or(|state| state.starts_with(['Z', 'X']));
-        !is_dead && read("cgroup").lines().any(|line| line.starts_with(&format!("0::/{run}")))
+        let is_in_run = |line: &str| line.strip_prefix("0::/").is_some_and(|path| belongs_to_run(path, run));
+        !is_dead && read("cgroup").lines().any(is_in_run)
     });
     let links = Command::new("ip").args(["-brief", "link"]).output().unwrap().stdout;
+    let names_run = |line: &&str| line.match_indices(run).any(|(start, _)| belongs_to_run(&line[start..], run));
     Remains {
         namespaces: names_starting_with(run, "/run/netns"),
         processes: processes.collect(),
         cgroups: names_starting_with(run, cgroup2_mount()),
         folders: names_starting_with(run, "/run/tracer-lab"),
-        links: String::from_utf8(links).unwrap().lines().filter(|line| line.contains(run)).map(str::to_owned).collect(),
+        links: String::from_utf8(links).unwrap().lines().filter(names_run).map(str::to_owned).collect(),
     }
 }
 
+/// Returns whether `name` starts with `run`. A longer number is another run: `mtab-10` does not belong to `mtab-1`.
+fn belongs_to_run(name: &str, run: &str) -> bool {
+    name.strip_prefix(run).is_some_and(|rest| run.ends_with('-') || !rest.starts_with(|c: char| c.is_ascii_digit()))
+}
+
 fn names_starting_with(run: &str, folder: impl AsRef<Path>) -> Vec<String> {
-    list_folder(folder).into_iter().filter(|name| name.starts_with(run)).collect()
+    list_folder(folder).into_iter().filter(|name| belongs_to_run(name, run)).collect()
 }
 
 fn list_folder(folder: impl AsRef<Path>) -> Vec<String> {
