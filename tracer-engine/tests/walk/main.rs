@@ -3,6 +3,7 @@
 mod ambient;
 mod clusters;
 mod destination;
+mod extensions;
 mod fix;
 mod impact;
 mod index;

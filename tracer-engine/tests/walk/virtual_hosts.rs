@@ -513,7 +513,7 @@ fn ignored_routes_of_the_gateway_api_do_not_count_towards_the_limit() {
     assert_eq!(mesh.reason("app/client", "192.0.2.7:8080", http("api.ext")), Reason::HostBalanced);
     // This route has no backend, so the proxy answers the request itself.
     mesh.upsert(http_route(256, vec![GatewayHttpRule::default()]));
-    assert_ne!(mesh.reason("app/client", "192.0.2.7:8080", http("api.ext")), Reason::HostBalanced);
+    assert_eq!(mesh.reason("app/client", "192.0.2.7:8080", http("api.ext")), Reason::AnsweredByRoute);
 }
 
 /// A route of the Gateway API applies to a wildcard host of a ServiceEntry only if this ServiceEntry also has a host
