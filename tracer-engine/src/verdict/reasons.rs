@@ -275,7 +275,7 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
         "Look for a NetworkPolicy or firewall rule with `reject` on the way to this address and port.",
     TimedOut:
         "The kernel or the proxy gave up, because no SYN was answered."
-        "Look for a NetworkPolicy, a firewall or a routing problem on the way, and check whether the address still exists.",
+        "Look for a NetworkPolicy, a firewall or a routing problem on the way, and check whether the address still exists; if the call ended at the application, check whether its accept queue is full.",
     Unreachable:
         "The network reported that the address is unreachable."
         "Check the route to this address: its node may be down, or the IP may be unused.",
