@@ -49,8 +49,8 @@ use tracer_engine::net::Ktime;
 use tracer_system::clock;
 use watcher::{CollectionWatcher, SyncCounter};
 
-/// The best size for the queue of [`WatchUpdate`]s. A decoded object consists of about a hundred small allocations. With
-/// a short queue, they are freed and reused while they are still in the processor's cache.
+/// The size of the queue of [`WatchUpdate`]s. Each decoded object holds many small allocations, and a short queue lets
+/// malloc reuse them sooner. With 256 instead of 16, `cargo xtask bench fleet` needs more processor time.
 pub const WAITING_UPDATES: usize = 16;
 
 /// The settings of the watches of a cluster.

@@ -450,8 +450,7 @@ impl RawObject {
 }
 
 impl ReceivedObject {
-    /// Decodes an object directly from the buffer of a response. A copy of its bytes would be expensive: before glibc
-    /// allocates a block of a kilobyte or more, it merges all small free blocks, which slows down later allocations.
+    /// Decodes one object of a list in protobuf.
     fn from_protobuf(kind: ObjectKind, bytes: &[u8]) -> Self {
         match kind.decode_protobuf(bytes) {
             Ok(object) => Self::Valid(Box::new(object)),
