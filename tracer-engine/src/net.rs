@@ -4,6 +4,12 @@ use std::fmt;
 use std::net::IpAddr;
 use std::time::Duration;
 
+/// The default port on which a proxy accepts the connections that its own pod opens (`proxyListenPort`).
+pub const OUTBOUND_PORT: u16 = 15001;
+
+/// The default port on which a proxy accepts the connections to its own pod (`proxyInboundListenPort`).
+pub const INBOUND_PORT: u16 = 15006;
+
 /// The port on which ztunnel, waypoints and sidecars accept HBONE tunnels. One tunnel carries many connections.
 pub const HBONE_PORT: u16 = 15008;
 

@@ -4,7 +4,7 @@
 //! user ID and the ALPN are not enough, because an application can use the same values as a proxy ([`ProxyLookalike`]).
 
 use super::leg::Side;
-use crate::net::CgroupId;
+use crate::net::{CgroupId, HBONE_PORT, INBOUND_PORT, OUTBOUND_PORT};
 use crate::socket::{Direction, Payload, Socket, SocketChange};
 use smallvec::SmallVec;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -69,8 +69,8 @@ impl Default for ProxySettings {
     /// Returns Istio's defaults, for pods that are not among the facts yet.
     fn default() -> Self {
         Self {
-            outbound_port: 15001,
-            inbound_ports: SmallVec::from_slice(&[15006, 15008]),
+            outbound_port: OUTBOUND_PORT,
+            inbound_ports: SmallVec::from_slice(&[INBOUND_PORT, HBONE_PORT]),
             uids: SmallVec::from_slice(&[1337]),
             transparent: false,
         }

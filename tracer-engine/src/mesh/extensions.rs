@@ -5,7 +5,7 @@
 
 use super::facts::{EnvoyFilter, EnvoyPatch, Labels, PatchContext, PatchTarget, WasmPlugin};
 use super::request::matches_regex;
-use crate::net::Name;
+use crate::net::{INBOUND_PORT, Name, OUTBOUND_PORT};
 
 /// The part of a proxy's configuration that one connection uses.
 #[derive(Clone, Debug)]
@@ -105,8 +105,8 @@ fn matches_listener(patch: &EnvoyPatch, used: &UsedConfiguration<'_>) -> bool {
 /// Returns the default port of a virtual listener, or `None` for any other listener.
 fn virtual_listener_port(listener: &str) -> Option<u16> {
     match listener {
-        "virtualOutbound" => Some(15001),
-        "virtualInbound" => Some(15006),
+        "virtualOutbound" => Some(OUTBOUND_PORT),
+        "virtualInbound" => Some(INBOUND_PORT),
         _ => None,
     }
 }

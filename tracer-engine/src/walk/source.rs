@@ -16,12 +16,8 @@ use crate::mesh::xds::client_tls;
 use crate::mesh::xds::cluster::{ClusterEndpoints, OutboundCluster};
 use crate::mesh::xds::listener::{self, HttpChain, ListenerBind, OutboundListener, TcpChain};
 use crate::mesh::xds::routes::{self, HttpRequest, RouteAction, VirtualHost};
-use crate::net::Endpoint;
+use crate::net::{Endpoint, OUTBOUND_PORT};
 use crate::verdict::{Cause, Reason};
-
-/// The port on which the proxy itself listens. The proxy closes connections to this port, because PassthroughCluster
-/// would lead them back to the proxy.
-const OUTBOUND_PORT: u16 = 15001;
 
 /// S1: decides whether a proxy captures the connection, and simulates the rest of the path.
 pub(super) fn simulate<T: Trace>(context: &CallContext<'_>, mut trace: T, out: &mut Outcomes) {
@@ -208,6 +204,7 @@ impl<'a> SourceProxy<'_, 'a> {
     fn apply_outbound_policy<T: Trace>(&self, mut path: SourcePath<'a, T>, out: &mut Outcomes) {
         let policy = self.scope.outbound_policy();
         path.decisions.by_outbound_policy = true;
+        // The proxy closes connections to its own port, because PassthroughCluster would lead them back to the proxy.
         let loops = self.context.to.port == OUTBOUND_PORT;
         for allows in if loops { &[false][..] } else { policy.possible_decisions() } {
             let mut path = path.clone();

@@ -10,7 +10,7 @@ use tracer_engine::mesh::facts::{
     AmbientCapture, CaptureRules, Enrolment, InterceptionMode, NamedPort, Pod, PodIps, PodTemplate, PodUid, Selection,
     SidecarProxy, Workload,
 };
-use tracer_engine::net::Name;
+use tracer_engine::net::{INBOUND_PORT, Name, OUTBOUND_PORT};
 
 /// The annotation that Istio's injector adds. Its value is JSON with containers, volumes and the revision.
 const INJECTION_STATUS: &str = "sidecar.istio.io/status";
@@ -324,8 +324,8 @@ fn lower_capture_rules(args: &[String], annotations: &Annotations, values: &mut 
     let exclude_inbound = setting('d', "traffic.sidecar.istio.io/excludeInboundPorts");
     CaptureRules {
         mode: mode.unwrap_or(InterceptionMode::Redirect),
-        outbound_port: port('p', 15001, values),
-        inbound_port: port('z', 15006, values),
+        outbound_port: port('p', OUTBOUND_PORT, values),
+        inbound_port: port('z', INBOUND_PORT, values),
         proxy_uids: uids.unwrap_or_else(|| smallvec![1337]),
         include_outbound_ranges: parse_selection(include_ranges, |field, text| values.parse_range(field, text)),
         exclude_outbound_ranges: parse_list(exclude_ranges, |field, text| values.parse_range(field, text)),

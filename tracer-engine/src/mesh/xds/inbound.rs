@@ -6,12 +6,13 @@ use crate::mesh::index::Index;
 use crate::mesh::protocol::{ListenerProtocol, Protocol};
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::registry::RegistryService;
+use crate::net::{INBOUND_PORT, OUTBOUND_PORT};
 use std::sync::Arc;
 
 /// The ports of the proxy's own listeners. istiod creates no inbound filter chains for a `targetPort` with one of these
 /// numbers. It also creates no outbound listener on `0.0.0.0` for a Service `port` with one of these numbers
 /// (`conflictWithReservedListener`).
-pub(crate) const RESERVED_PORTS: [u16; 4] = [15001, 15006, 15021, 15090];
+pub(crate) const RESERVED_PORTS: [u16; 4] = [OUTBOUND_PORT, INBOUND_PORT, 15021, 15090];
 
 /// A port for which the proxy of a pod has filter chains.
 #[derive(Clone, Copy, PartialEq, Debug)]
