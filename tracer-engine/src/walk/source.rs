@@ -394,10 +394,12 @@ impl<'a> SourceProxy<'_, 'a> {
         if self.scope.uses_dynamic_dns() {
             let decision = || format!("no virtual host for {host}: forwarded to the address and port of the Host");
             path.trace.add_step(Component::SourceProxy, decision, || policy);
+            name_catch_all(&mut path, "allow_any_dynamic_dns");
             return dynamic_dns::forward_by_host(self.context, &self.scope, &path, out);
         }
         for allows in policy.possible_decisions() {
             let mut path = path.clone();
+            name_catch_all(&mut path, if *allows { "allow_any" } else { "block_all" });
             let what = if *allows { "forwarded unchanged (PassthroughCluster)" } else { "the proxy answers 502" };
             path.trace.add_step(Component::SourceProxy, || format!("no virtual host for {host}: {what}"), || policy);
             if *allows {
@@ -504,7 +506,15 @@ fn describe_listener(listener: Option<&OutboundListener<'_>>, to: Endpoint) -> S
     }
 }
 
-/// Returns the names of the route configuration and virtual host in Envoy.
+/// Records the name that Envoy has for the virtual host `*`.
+fn name_catch_all<T>(path: &mut SourcePath<'_, T>, name: &str) {
+    if let Some(routes) = &mut path.decisions.route_configuration {
+        name.clone_into(&mut routes.virtual_host);
+    }
+}
+
+/// Returns the names of the route configuration and virtual host in Envoy. The name of the virtual host `*` depends on
+/// the outbound policy, so [`name_catch_all`] sets it later.
 fn describe_routes(port: u16, chain: &HttpChain<'_>, virtual_host: &VirtualHost<'_>, host: &str) -> UsedRoutes {
     UsedRoutes {
         name: match chain {

@@ -72,3 +72,23 @@ fn names_a_patch_for_the_inbound_passthrough_cluster() {
         assert_eq!(has_caveat(permissive_mesh(), POD, patch), is_named, "{name}");
     }
 }
+
+#[test]
+fn names_a_patch_for_the_catch_all_virtual_host() {
+    let names = [
+        (OutboundPolicy::AllowAny, "allow_any"),
+        (OutboundPolicy::RegistryOnly, "block_all"),
+        (OutboundPolicy::AllowAnyDynamicDns, "allow_any_dynamic_dns"),
+    ];
+    for (policy, used) in names {
+        for (_, name) in names {
+            let mut mesh = Mesh::strict();
+            mesh.change_config(|config| config.outbound = policy);
+            // This Service creates the route configuration of the port.
+            mesh.cluster_ip("app/web", "10.96.0.1", &[("http", 9000)], &["app/db-0"]);
+            let any_route = patch(PatchTarget::Route, PatchContext::SidecarOutbound, None, None);
+            let patch = EnvoyPatch { virtual_host: Some(name.into()), ..any_route };
+            assert_eq!(has_caveat(mesh, OUTSIDE, patch), name == used, "{policy:?} {name}");
+        }
+    }
+}
