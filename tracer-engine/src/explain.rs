@@ -7,7 +7,7 @@ use crate::mesh::index::{AddressOwner, Index};
 use crate::mesh::peer_authentication::pod_mtls_mode;
 use crate::net::{Endpoint, Ktime, Name};
 use crate::record::{Attribution, FlowRecord, Party, PodIdentity, Simulation, UnknownReason};
-use crate::verdict::{Causes, Reason, Security, Verdict};
+use crate::verdict::{CandidateReason, Causes, Reason, Security, Verdict};
 use crate::walk;
 use crate::walk::outcome::{
     Call, CallSource, Caveat, ClientBytes, Component, EnvoyCluster, Hop, HopBytes, HopTarget, MaybeKnown, Outcome, Step,
@@ -45,7 +45,8 @@ pub struct PossibleOutcome {
     pub reason: Reason,
     pub causes: Causes,
     pub security: Security,
-    /// The conditions for this outcome: any one is enough. Empty if the call has no other outcome.
+    /// The conditions for this outcome: any one is enough. Empty if the facts allow no other outcome, or if the
+    /// condition is unknown.
     pub when: Vec<String>,
     /// The steps that follow [`Explanation::steps`].
     pub steps: Vec<Step>,
@@ -115,7 +116,10 @@ pub fn explain_flow(index: &Index, flow: &FlowRecord) -> Explanation {
         add_new(&mut caveats, find_fact_caveats(index, call, *as_of));
     }
     let found: Vec<_> = found.iter().map(|(call, outcomes)| (*call, &outcomes[..])).collect();
-    let (steps, possible_outcomes) = merge_outcomes(index, verdict, &found, *as_of, &mut caveats);
+    let (steps, mut possible_outcomes) = merge_outcomes(index, verdict, &found, *as_of, &mut caveats);
+    if !verdict.candidates.is_empty() {
+        possible_outcomes = list_recorded_outcomes(verdict, &possible_outcomes);
+    }
     if is_outdated {
         let what =
             "the facts have changed since this flow: the steps below use the current facts, and lead to another result";
@@ -131,6 +135,59 @@ pub fn explain_flow(index: &Index, flow: &FlowRecord) -> Explanation {
         outcomes: possible_outcomes,
         caveats,
     }
+}
+
+/// Returns the outcomes for the candidates of an observed flow, in the order of its record. The simulation has no
+/// outcome for a deviation, such as an application that does not listen. So a deviation has no steps of its own.
+fn list_recorded_outcomes(verdict: &Verdict, simulated: &[PossibleOutcome]) -> Vec<PossibleOutcome> {
+    let first_hop = simulated.first().and_then(|outcome| outcome.hop.as_ref());
+    let shared_hop = first_hop.filter(|_| simulated.iter().all(|outcome| outcome.hop.as_ref() == first_hop));
+    // A single candidate stands for all outcomes with its reason, so its cause may differ from theirs.
+    let is_single = verdict.candidates.len() == 1;
+    let mut outcomes = Vec::new();
+    for &CandidateReason { reason, cause } in &verdict.candidates {
+        let causes = Causes::from_iter(cause);
+        let is_candidate = |outcome: &&PossibleOutcome| {
+            outcome.reason == reason && (is_single || outcome.causes.first() == causes.first())
+        };
+        let mut matching = simulated.iter().filter(is_candidate).peekable();
+        if matching.peek().is_some() {
+            outcomes.extend(matching.map(|outcome| PossibleOutcome { causes: causes.clone(), ..outcome.clone() }));
+        } else {
+            let when = describe_deviation(reason);
+            outcomes.push(PossibleOutcome {
+                reason,
+                causes,
+                security: verdict.security,
+                when: when.into_iter().map(str::to_owned).collect(),
+                steps: Vec::new(),
+                hop: shared_hop.filter(|_| when.is_some()).cloned(),
+            });
+        }
+    }
+    outcomes
+}
+
+/// Describes the condition under which a flow has the deviation with this reason. Returns `None` if no deviation has
+/// the reason.
+fn describe_deviation(reason: Reason) -> Option<&'static str> {
+    Some(match reason {
+        Reason::AppNotListening => "the application does not listen on the port",
+        Reason::AuthorizationDenied | Reason::AmbientPolicyDenied => "a policy denies the call",
+        Reason::TokenRefused => "a RequestAuthentication rejects the token",
+        Reason::AppMtls => "the client uses TLS with its own mesh certificate",
+        Reason::TlsWithoutMeshCertificate => "the client uses TLS without a mesh certificate",
+        Reason::NoPayload => "neither side sends a payload",
+        Reason::NotHttpOnHttpPort => "a proxy rejects the request as invalid",
+        Reason::NoHealthyUpstream => "the proxy finds no address to connect to",
+        Reason::Refused => "the connect is refused",
+        Reason::TimedOut => "the connect times out",
+        Reason::Unreachable => "the address is unreachable",
+        Reason::Abandoned => "the connect is abandoned",
+        Reason::Dropped => "the kernel drops packets of the connection",
+        Reason::StalePodIp => "the address belongs to a pod that no longer exists",
+        _ => return None,
+    })
 }
 
 /// Returns the caveats for an observed call, according to the current facts. `reason` is the reason in its record.

@@ -16,6 +16,7 @@ use tracer_engine::explain::explain_flow;
 use tracer_engine::mesh::facts::{Delta, Kind, ObjectKey};
 use tracer_engine::net::Ktime;
 use tracer_engine::record::{FlowRecord, Record};
+use tracer_engine::verdict::Cause;
 use tracer_engine::{Engine, EngineConfig, Input};
 
 const VALID: &str = r#"{"id":"good","from":"search/es-0","to":"10.244.1.21:9300","send":"tcp"}"#;
@@ -234,6 +235,26 @@ fn explains_observed_flows_with_the_same_verdict() {
             assert!(answer.evidence.len() == flow.evidence.len() && !answer.steps.is_empty(), "{mesh}: {answer:?}");
         }
     }
+}
+
+#[test]
+fn explains_observed_flows_with_the_candidates_of_their_records() {
+    let mut conditions = Vec::new();
+    for mesh in ["basic", "registry-only"] {
+        let (engine, flows) = replay_tape(mesh);
+        for flow in &flows {
+            let answer = ExplainAnswer::for_flow(&explain_flow(engine.index(), flow), flow, &origin());
+            let mut explained: Vec<_> =
+                answer.candidates.iter().map(|path| (&*path.reason, path.cause.as_deref())).collect();
+            // Several paths can lead to one candidate.
+            explained.dedup();
+            let recorded = flow.verdict.candidates.iter();
+            let recorded: Vec<_> = recorded.map(|open| (open.reason.code(), open.cause.map(Cause::code))).collect();
+            assert_eq!(explained, recorded, "{mesh}: {flow:#?}");
+            conditions.extend(answer.candidates.iter().flat_map(|path| path.when.clone()));
+        }
+    }
+    assert!(conditions.iter().any(|when| when == "the application does not listen on the port"), "{conditions:?}");
 }
 
 #[test]
