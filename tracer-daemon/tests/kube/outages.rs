@@ -298,6 +298,27 @@ async fn requests_ordinary_lists_if_streaming_lists_end_with_an_error() {
     watcher.stop().await;
 }
 
+/// The error of a streaming list may be temporary, so only one ordinary list follows it.
+#[tokio::test]
+async fn returns_to_streaming_lists_after_an_ordinary_list() {
+    let server = shared_server().await;
+    let proxy = FaultProxy::start(server.admin()).await.unwrap();
+    proxy.set_fault(Fault::FailingStreamingLists);
+    let connection = connect(write_kubeconfig(server, &account(), &proxy.url()).await).await;
+    let mut watcher = TestWatcher::start(cluster_watch(), connection);
+    watcher.wait_until_synced().await;
+    let before = proxy.requests().len();
+    // The status 410 for a watch forces a relist. The relist gets the same status, and only this error is reported.
+    proxy.set_fault(Fault::Status { code: 410, retry_after: None });
+    proxy.close_connections();
+    watcher.wait_until("the relist fails", |w| w.states["Pod"].to_string().contains("410 by the proxy")).await;
+    proxy.set_fault(Fault::None);
+    watcher.wait_until("the relist is complete", |w| w.states["Pod"] == WatchState::Watching).await;
+    let after = proxy.requests().split_off(before);
+    assert!(after.iter().any(|path| path.contains("/pods?") && path.contains("sendInitialEvents")), "{after:?}");
+    watcher.stop().await;
+}
+
 #[tokio::test]
 async fn restarts_a_list_if_its_next_page_has_expired() {
     let server = shared_server().await;

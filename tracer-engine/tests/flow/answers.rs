@@ -218,6 +218,8 @@ fn recognizes_a_token_that_the_sidecar_refuses() {
     for (answer, reason, end) in [
         (payloads::response(401, Some(false), None), Reason::TokenRefused, Component::DestinationProxy),
         (payloads::app_response(401), Reason::SourceUncaptured, Component::Application),
+        // The head of this answer is cut off. The sidecar's own 401 is too short for that, so the flow keeps its route.
+        (payloads::response(401, None, None), Reason::SourceUncaptured, Component::Application),
     ] {
         let mut lab = basic();
         let rules = vec![JwtRule::default()];

@@ -3,8 +3,10 @@
 //! In `Mesh::strict`, `app/client` (10.0.0.1) and `app/db-0` (10.0.0.2) have sidecars, and `legacy/plain` (10.0.0.9)
 //! has none.
 
-use crate::mesh::{Mesh, call, client_hello, destination, http, key};
+use crate::mesh::{Mesh, addr, call, client_hello, destination, http, key};
 use tracer_engine::mesh::facts::*;
+use tracer_engine::mesh::index::AddressOwner;
+use tracer_engine::mesh::proxy_scope::ProxyScope;
 use tracer_engine::net::Ktime;
 use tracer_engine::verdict::{Cause, Reason};
 use tracer_engine::walk::outcome::{Call, ClientBytes, HopBytes, HopTarget};
@@ -443,6 +445,24 @@ fn skips_an_egress_listener_on_a_unix_socket() {
         ];
     });
     assert_eq!(mesh.reason("app/client", "10.96.0.1:8080", http("web")), Reason::ServiceVip);
+}
+
+/// A listener with a port imports only the Services that have this port. A Unix socket has the port 0, and istiod
+/// skips the comparison for it (`needsPortMatch`).
+#[test]
+fn an_egress_listener_on_a_unix_socket_imports_all_ports() {
+    for (number, is_imported) in [(0, true), (9000, false)] {
+        let mut mesh = Mesh::strict();
+        mesh.cluster_ip("app/web", "10.96.0.1", &[("http", 8080)], &["app/db-0"]);
+        mesh.sidecar("app/out", |sidecar| {
+            let port = IstioPort { number, protocol: "HTTP".into(), name: "p".into(), target: None };
+            sidecar.egress = vec![EgressListener { port: Some(port), bind: None, hosts: vec!["./*".into()] }];
+        });
+        let (index, now) = (&mesh.index, Ktime(2));
+        let client = index.pod(&key("app/client")).expect("a pod");
+        let AddressOwner::Service(web) = index.address_owner(addr("10.96.0.1"), now) else { panic!("no Service") };
+        assert_eq!(ProxyScope::new(index, client, now).can_see(web), is_imported, "port {number}");
+    }
 }
 
 /// For a ServiceEntry with an address range, istiod creates the listener `0.0.0.0:port`, which accepts calls to all
