@@ -164,6 +164,21 @@ fn names_the_place_of_an_error() {
     assert!(status == Some(2) && error.contains("--filename"), "{error}");
 }
 
+/// The API server does not check the text in a ConfigMap, so the error must not predict a rejection.
+#[test]
+fn names_an_invalid_value_that_the_api_server_accepts() {
+    let manifest = "
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: istio, namespace: istio-system}
+data: {mesh: 'protocolDetectionTimeout: soon'}
+";
+    let (status, _, error) = run_basic(&["-f", "-"], manifest);
+    assert_eq!(status, Some(2), "{error}");
+    assert!(error.contains("cannot evaluate ConfigMap istio-system/istio: protocolDetectionTimeout"), "{error}");
+    assert!(!error.contains("API server"), "{error}");
+}
+
 #[test]
 fn evaluates_calls_without_a_daemon() {
     let changes = "tracer-daemon/tests/impact/changes/mesh-strict";

@@ -38,8 +38,8 @@ pub enum ManifestError {
     Malformed { place: FactsLocation, document: usize, line: usize, column: usize, why: String },
     #[error("-f - is given twice: standard input can be read only once")]
     StdinTwice,
-    #[error("{place}: {object}; the API server would reject it")]
-    Rejected { place: FactsLocation, object: UnreadObject },
+    #[error("{place}: cannot evaluate {object}; correct the manifest")]
+    InvalidValue { place: FactsLocation, object: UnreadObject },
     #[error("{place}: {error}")]
     Unnamed { place: FactsLocation, error: LowerError },
 }
@@ -106,8 +106,8 @@ impl Manifests {
             namespace.clone_into(&mut metadata.namespace);
         }
         match lower(&ClusterEvent::Applied(Box::new(object)), istio) {
-            Ok(Some(Delta::UpsertPartly(_, object))) if object.values.iter().any(is_rejected) => {
-                Err(ManifestError::Rejected { place: location.clone(), object })
+            Ok(Some(Delta::UpsertPartly(_, object))) if object.values.iter().any(is_invalid) => {
+                Err(ManifestError::InvalidValue { place: location.clone(), object })
             }
             Ok(Some(delta)) => {
                 self.partly_read.extend(delta.unread().cloned());
@@ -142,7 +142,7 @@ impl Manifests {
 
 /// Returns whether an unreadable value makes the manifest an error. The API server accepts a value that merely exceeds
 /// mesh-tracer's size limits. It may also accept a route that istiod ignores, such as one with an `ExtensionRef`.
-fn is_rejected(value: &UnreadValue) -> bool {
+fn is_invalid(value: &UnreadValue) -> bool {
     *value.why != *TOO_LARGE && *value.why != *ROUTE_IGNORED
 }
 
