@@ -190,3 +190,38 @@ fn evaluates_calls_without_a_daemon() {
     let broken = impacts.iter().find(|impact| impact["effect"] == "breaks").expect("a call that breaks");
     assert!(broken["before"]["class"] != "rejected" && broken["after"]["class"] == "rejected", "{broken}");
 }
+
+/// The answers of `--calls` have no field for these parts, so the warnings go to the error output.
+#[test]
+fn warns_about_the_parts_of_a_change_that_calls_do_not_cover() {
+    let manifests = "
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: web, namespace: data}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: new, namespace: data}
+---
+apiVersion: gateway.networking.k8s.io/v1
+kind: HTTPRoute
+metadata: {name: web, namespace: data}
+spec:
+  parentRefs: [{group: '', kind: Service, name: web}]
+  rules: [{filters: [{type: ExtensionRef, extensionRef: {group: example.com, kind: Filter, name: a}}]}]
+";
+    let changes = "tracer-daemon/tests/impact/changes/mesh-strict";
+    let [facts, calls] = ["cluster.yaml", "calls.jsonl"].map(|file| format!("{changes}/{file}"));
+    let args = ["--facts", &facts, "--calls", &calls, "-f", "-", "--delete", "Sidecar", "data/none", "-o", "json"];
+    let Output { status, stdout, stderr } = run(&args, manifests);
+    let [answers, log] = [stdout, stderr].map(|bytes| String::from_utf8(bytes).expect("text"));
+    assert_eq!((status.code(), answers.lines().count()), (Some(0), 60), "{answers}{log}");
+    for warning in [
+        "WARN these objects are not evaluated, and neither are the pods that they create: Deployment (1)\n",
+        "WARN Sidecar data/none does not exist, so nothing is deleted\n",
+        "WARN Pod data/new is not evaluated, because a new pod has no address yet\n",
+        "WARN HTTPRoute data/web: spec.rules has an unsupported filter, match or backend, so the route is ignored\n",
+    ] {
+        assert!(log.contains(warning), "{warning:?} is not in {log}");
+    }
+}
