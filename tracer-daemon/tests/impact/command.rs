@@ -112,6 +112,17 @@ fn names_broken_calls_and_exits_with_1() {
 
 /// The answer for a change that breaks calls contains a fix. The test adds the fix to the manifests of the change, and
 /// evaluates them again.
+/// The connections are read into a hash map, which has a different order in each process.
+#[test]
+fn gives_the_same_answer_in_every_run() {
+    let answer = || run_basic(&["-n", "data", "-f", "-", "-o", "json"], STRICT).1;
+    let first = answer();
+    assert!(first.contains("breaks"), "{first}");
+    for _ in 0..8 {
+        assert_eq!(answer(), first);
+    }
+}
+
 #[test]
 fn repairs_a_change_with_a_fix() {
     let evaluate = |manifests: &str| -> Value {

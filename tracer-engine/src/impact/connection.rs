@@ -12,7 +12,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 /// All connections of one client to one destination port with the same first bytes. Istio treats them alike.
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub struct DistinctConnection {
     pub client: Peer,
     pub server: Peer,
@@ -23,7 +23,7 @@ pub struct DistinctConnection {
 }
 
 /// The client or the server of connections.
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub enum Peer {
     Workload {
         namespace: Name,
@@ -42,7 +42,7 @@ pub enum Peer {
 }
 
 /// The first bytes of a client. This has the same content as [`ClientBytes`], but needs less memory.
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub struct SentBytes {
     pub kind: SentKind,
     /// The Host or the SNI. If the name is the destination's IP address, the placeholder [`DESTINATION_IP`] replaces
@@ -55,7 +55,7 @@ pub struct SentBytes {
     pub alpn: Option<Name>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub enum SentKind {
     Unknown,
     Nothing,

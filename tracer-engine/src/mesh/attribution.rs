@@ -38,7 +38,7 @@ pub struct PodIdentity {
 }
 
 /// The way in which a pod takes part in the mesh.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub enum DataplaneMode {
     Sidecar,
     Ambient,

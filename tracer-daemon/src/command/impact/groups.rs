@@ -49,8 +49,11 @@ impl EvaluatedConnection {
         let pods = WorkloadPods::new(index);
         let mut connections: Vec<Self> =
             seen.merge_reports().into_iter().map(|seen| Self::predict(index, &pods, seen, as_of)).collect();
+        // The order decides which connection a fix is made for. The last key breaks ties, so that every run prints
+        // the same fix.
         connections.sort_by_cached_key(|known| {
-            (Reverse(known.count), known.describe_server(), known.connection.client.to_string())
+            let connection = known.connection.clone();
+            (Reverse(known.count), known.describe_server(), connection.client.to_string(), connection)
         });
         connections
     }

@@ -69,7 +69,7 @@ pub struct NamedPort {
 pub struct PodUid([u8; 16]);
 
 /// The workload that a pod belongs to.
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub struct Workload {
     /// The kind in Kubernetes, such as `Deployment`, `StatefulSet` or `CronJob`. For a pod without an owner, it is
     /// `Pod`.
