@@ -80,6 +80,8 @@ pub struct WorkloadPods {
 pub enum UnresolvedPeer {
     Client(Peer),
     Server(Peer),
+    /// The connection was between two pods of this workload, but the workload has only one pod now.
+    Replica(Peer),
 }
 
 impl DistinctConnection {
@@ -94,7 +96,9 @@ impl DistinctConnection {
     }
 
     /// Returns the call as it would be made now. `last_address` is the destination of the last connection. The call
-    /// goes to this address if the Service or the chosen pod has it. The choice of the pod ignores the address.
+    /// goes to this address if the Service or a pod of the workload still has it.
+    ///
+    /// A call within one workload gets two different pods, because the inventory omits a pod's calls to itself.
     pub fn to_call(
         &self,
         index: &Index,
@@ -103,8 +107,9 @@ impl DistinctConnection {
     ) -> Result<Call, UnresolvedPeer> {
         let no_client = || UnresolvedPeer::Client(self.client.clone());
         let no_server = || UnresolvedPeer::Server(self.server.clone());
+        let server_pod = pods.find_server(&self.server, last_address);
         let from = match &self.client {
-            Peer::Workload { .. } => CallSource::Pod(pods.find(&self.client, false).ok_or_else(no_client)?.key.clone()),
+            Peer::Workload { .. } => CallSource::Pod(pods.find_client(&self.client, server_pod)?.key.clone()),
             Peer::Service(_) | Peer::Outside => CallSource::Ip(OUTSIDE),
             Peer::Node(name) => CallSource::Ip(index.node_address(name).ok_or_else(no_client)?),
             Peer::Address(ip) => CallSource::Ip(*ip),
@@ -112,7 +117,7 @@ impl DistinctConnection {
         let is_last = |ip: &IpAddr| Some(*ip) == last_address;
         let ip = match &self.server {
             Peer::Workload { .. } => {
-                let pod = pods.find(&self.server, true).ok_or_else(no_server)?;
+                let pod = server_pod.ok_or_else(no_server)?;
                 pod.ips.iter().copied().find(is_last).or(pod.ips.first().copied()).ok_or_else(no_server)?
             }
             Peer::Service(key) => {
@@ -186,6 +191,7 @@ impl fmt::Display for UnresolvedPeer {
         match self {
             UnresolvedPeer::Client(peer) => write!(f, "{peer}, the client, is not among the facts"),
             UnresolvedPeer::Server(peer) => write!(f, "{peer}, the destination, does not exist any more"),
+            UnresolvedPeer::Replica(peer) => write!(f, "the call was between replicas, but {peer} has only one pod"),
         }
     }
 }
@@ -302,14 +308,29 @@ impl WorkloadPods {
         Self { pods }
     }
 
-    /// Returns a pod of the workload `peer`. Prefers a pod with the same data plane mode as `peer`, such as sidecar or
-    /// ambient. If `must_run` is set, the pod must still exist and have an address.
-    fn find(&self, peer: &Peer, must_run: bool) -> Option<&Arc<Pod>> {
+    /// Returns a pod of the workload `peer` that still exists and has an address. Prefers the pod with `last_address`.
+    fn find_server(&self, peer: &Peer, last_address: Option<IpAddr>) -> Option<&Arc<Pod>> {
+        let called = last_address.and_then(|ip| self.find(peer, |pod| !pod.gone && pod.ips.contains(&ip)));
+        called.or_else(|| self.find(peer, |pod| !pod.gone && !pod.ips.is_empty()))
+    }
+
+    /// Returns a pod of the workload `peer` other than `server`. The pod may be gone.
+    fn find_client(&self, peer: &Peer, server: Option<&Arc<Pod>>) -> Result<&Arc<Pod>, UnresolvedPeer> {
+        let is_server = |pod: &Pod| server.is_some_and(|server| server.key == pod.key);
+        match self.find(peer, |pod| !is_server(pod)) {
+            Some(pod) => Ok(pod),
+            None if self.find(peer, is_server).is_some() => Err(UnresolvedPeer::Replica(peer.clone())),
+            None => Err(UnresolvedPeer::Client(peer.clone())),
+        }
+    }
+
+    /// Returns a suitable pod of the workload `peer`. Prefers a pod with the same data plane mode as `peer`, such as
+    /// sidecar or ambient.
+    fn find(&self, peer: &Peer, is_suitable: impl Fn(&Pod) -> bool) -> Option<&Arc<Pod>> {
         let Peer::Workload { namespace, workload, mesh } = peer else { return None };
         let pods = self.pods.get(&(namespace.clone(), workload.clone()))?;
-        let can_stand_for = |pod: &&Arc<Pod>| !must_run || (!pod.gone && !pod.ips.is_empty());
-        let is_same = |pod: &&Arc<Pod>| PodIdentity::of(pod).mesh == *mesh;
-        pods.iter().filter(can_stand_for).find(is_same).or_else(|| pods.iter().find(can_stand_for))
+        let suitable = || pods.iter().filter(|pod| is_suitable(pod));
+        suitable().find(|pod| PodIdentity::of(pod).mesh == *mesh).or_else(|| suitable().next())
     }
 }
 

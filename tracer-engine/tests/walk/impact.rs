@@ -2,8 +2,8 @@
 
 use crate::mesh::{Mesh, TestPort, addr, app_label, call, http, key};
 use tracer_engine::impact::{
-    CallPrediction, ChangedFacts, DistinctConnection, Effect, ObjectAction, Peer, WorkloadPods, find_strict_plan,
-    restore_ended_pods,
+    CallPrediction, ChangedFacts, DistinctConnection, Effect, ObjectAction, Peer, UnresolvedPeer, WorkloadPods,
+    find_strict_plan, restore_ended_pods,
 };
 use tracer_engine::mesh::facts::*;
 use tracer_engine::net::{Ktime, Name};
@@ -294,6 +294,31 @@ fn evaluates_a_job_whose_pods_are_gone() {
     );
     let strict = [apply(policy("data/default", MtlsMode::Strict))];
     assert_eq!(impact(&mut mesh, &strict, &call).0, Effect::Breaks);
+}
+
+#[test]
+fn evaluates_a_call_between_replicas_with_two_pods() {
+    let workload = Workload { kind: "StatefulSet".into(), name: "db".into() };
+    let db = Peer::Workload { namespace: "data".into(), workload: workload.clone(), mesh: DataplaneMode::Sidecar };
+    let to = |ip: &str| tracer_engine::net::Endpoint::new(addr(ip), 9300);
+    let connection = DistinctConnection::new(db.clone(), db.clone(), to("10.0.0.2"), &ClientBytes::Other, None);
+    let find_call = |mesh: &Mesh, last_address: &str| {
+        let call = connection.to_call(&mesh.index, &WorkloadPods::new(&mesh.index), Some(addr(last_address)));
+        call.map(|call| (call.from, call.to))
+    };
+    let mut mesh = Mesh::new();
+    mesh.pod_with("data/db-0", "10.0.0.1", |pod| pod.workload = workload.clone());
+    assert_eq!(find_call(&mesh, "10.0.0.1"), Err(UnresolvedPeer::Replica(db)));
+    mesh.pod_with("data/db-1", "10.0.0.2", |pod| pod.workload = workload.clone());
+    mesh.pod("data/cache-0", "10.0.0.3");
+    for (last_address, client, server) in [
+        ("10.0.0.1", "data/db-1", "10.0.0.1"),
+        ("10.0.0.2", "data/db-0", "10.0.0.2"),
+        // A pod of another workload has this address now.
+        ("10.0.0.3", "data/db-1", "10.0.0.1"),
+    ] {
+        assert_eq!(find_call(&mesh, last_address), Ok((CallSource::Pod(key(client)), to(server))), "{last_address}");
+    }
 }
 
 #[test]

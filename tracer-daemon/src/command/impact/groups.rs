@@ -93,7 +93,7 @@ impl EvaluatedConnection {
     fn effect_of(&self, after: Option<&CallPrediction>) -> Effect {
         let (Some(before), Some(after)) = (&self.before, after) else {
             return match &self.call {
-                Err(UnresolvedPeer::Client(_)) => Effect::Unknown,
+                Err(UnresolvedPeer::Client(_) | UnresolvedPeer::Replica(_)) => Effect::Unknown,
                 _ => Effect::None,
             };
         };
