@@ -39,8 +39,9 @@ impl CitedDocuments {
 
 /// Returns the documents and anchors that a comment cites.
 ///
-/// A citation has one of three forms. A path in backticks cites a document directly. The words "trap 7" cite a row of
-/// the table in `docs/kernel.md`. A name such as "S1" cites a decision in `docs/classification.md`.
+/// A citation has one of three forms. A path in backticks cites a document directly. The words "trap 7" or "Trap 7"
+/// cite a row of the table in `docs/kernel.md`. A name such as "S1", "D1" or "W1" cites a decision in
+/// `docs/classification.md`.
 fn citations_in(comment: &str) -> Vec<(String, String)> {
     let mut citations = Vec::new();
     for quoted in comment.split('`').skip(1).step_by(2).filter(|quoted| quoted.starts_with("docs/")) {
@@ -50,11 +51,11 @@ fn citations_in(comment: &str) -> Vec<(String, String)> {
     let words: Vec<&str> =
         comment.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect();
     for pair in words.windows(2) {
-        if pair[0] == "trap" && pair[1].bytes().all(|byte| byte.is_ascii_digit()) {
+        if matches!(pair[0], "trap" | "Trap") && pair[1].bytes().all(|byte| byte.is_ascii_digit()) {
             citations.push((TRAPS_DOCUMENT.to_owned(), format!("trap-{}", pair[1])));
         }
     }
-    let is_step = |word: &&&str| word.len() == 2 && matches!(word.as_bytes(), [b'S' | b'D', b'0'..=b'9']);
+    let is_step = |word: &&&str| word.len() == 2 && matches!(word.as_bytes(), [b'S' | b'D' | b'W', b'0'..=b'9']);
     citations.extend(words.iter().filter(is_step).map(|step| (STEPS_DOCUMENT.to_owned(), step.to_lowercase())));
     citations
 }
@@ -146,6 +147,17 @@ mod tests {
         for wrong in ["/// S9", "// trap 8", "/// `docs/gone.md`", "/// `docs/kernel.md#gone`"] {
             assert_eq!(found(wrong), 1, "{wrong}");
         }
+    }
+
+    #[test]
+    fn checks_capitalized_traps_and_the_steps_of_a_waypoint() {
+        let documents = [
+            (Path::new("docs/classification.md"), "- <a id=\"w1\"></a>**W1: Which filter chain matches?**"),
+            (Path::new("docs/kernel.md"), "| <a id=\"trap-7\"></a>7 |"),
+        ];
+        let references = CitedDocuments::new(documents.into_iter());
+        let findings = references.findings(Path::new("a.rs"), "// Trap 7\n// Trap 8\n// W1\n// W9\n");
+        assert_eq!(findings.iter().map(|finding| finding.line).collect::<Vec<_>>(), [2, 4]);
     }
 
     #[test]
