@@ -1,7 +1,9 @@
 //! `cargo xtask image`: the container image of mesh-tracer, which contains only one static program.
 //!
-//! The image is reproducible: the same program always gives the same bytes, and the program does not contain the path
-//! of the checkout. The archives are in the OCI format, which `ctr images import`, `podman load` and `skopeo` accept.
+//! The same program always gives an image with the same bytes. To reproduce the program, build it in a checkout with
+//! the same path: the debug information of the eBPF programs contains the paths of their sources.
+//!
+//! The archives are in the OCI format, which `ctr images import`, `podman load` and `skopeo` accept.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -113,12 +115,11 @@ pub(crate) fn build_program(workspace: &Workspace, architecture: Architecture, l
     let target = architecture.rust_target();
     let variable = |name: &str| format!("CARGO_TARGET_{}_{name}", target.to_uppercase().replace('-', "_"));
     let home = shell::cargo_home().context("cannot find cargo's sources: set CARGO_HOME or HOME")?;
-    let root = workspace.root().display();
-    let flags = format!("--remap-path-prefix={root}=/mesh-tracer --remap-path-prefix={}=/cargo", home.display());
     let build_folder = workspace.target_folder()?.join("image/build");
     let mut cargo = workspace.cargo(&["auditable", "rustc", "--release", "--locked", "--package", "tracer-daemon"]);
     cargo.args(["--bin", "mesh-tracer"]);
-    cargo.args(["--target", target]).arg("--target-dir").arg(&build_folder).env(variable("RUSTFLAGS"), flags);
+    cargo.args(["--target", target]).arg("--target-dir").arg(&build_folder);
+    remap_paths(&mut cargo, workspace.root(), &home);
     cargo.env("CARGO_PROFILE_RELEASE_STRIP", "symbols").env("CARGO_PROFILE_RELEASE_DEBUG", "false");
     if architecture == Architecture::Arm64 && architecture != Architecture::HERE {
         cargo.env(variable("LINKER"), "aarch64-linux-gnu-gcc");
@@ -135,6 +136,16 @@ pub(crate) fn build_program(workspace: &Workspace, architecture: Architecture, l
         check_static(&program)?;
     }
     Ok(program)
+}
+
+/// Makes the compiler replace the paths of the checkout and of cargo's sources with fixed paths.
+///
+/// Cargo takes the compiler's flags from only one source. `CARGO_ENCODED_RUSTFLAGS` has precedence over all others,
+/// such as the user's `RUSTFLAGS`.
+fn remap_paths(cargo: &mut Command, checkout: &Path, cargo_home: &Path) {
+    let flags = [(checkout, "/mesh-tracer"), (cargo_home, "/cargo")]
+        .map(|(from, to)| format!("--remap-path-prefix={}={to}", from.display()));
+    cargo.env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"));
 }
 
 /// Fails if the program needs a dynamic loader, which the image does not contain.
@@ -168,13 +179,27 @@ pub(crate) enum LayerFormat {
 pub(crate) const REPRODUCIBLE: [&str; 6] =
     ["--sort=name", "--mtime=@0", "--owner=0", "--group=0", "--numeric-owner", "--format=gnu"];
 
+/// Modes for `chmod` and `tar --mode` that are independent of the umask: 755 for folders and programs, 644 for other
+/// files. `a-s` clears the setgid bit, which a folder inherits from its parent.
+pub(crate) const NORMAL_MODES: &str = "u=rwX,go=rX,a-s";
+
+/// Applies `NORMAL_MODES` to `root` and everything in it.
+///
+/// Entries with the sticky bit or the setuid bit keep their mode, because it was set on purpose. An example is an
+/// image's `/tmp`, which `tar --mode` would make read-only for most users.
+fn normalize_modes(root: &Path) -> Result<()> {
+    let mut find = Command::new("find");
+    find.arg(root).args(["!", "-type", "l", "!", "-perm", "/5000"]);
+    shell::run(find.args(["-exec", "chmod", NORMAL_MODES, "{}", "+"]))
+}
+
 /// A file in the folder `blobs` of an image archive.
 struct Blob {
     digest: String,
     size: u64,
 }
 
-/// Packs the folder `root` into an image archive. Returns the digest of the manifest.
+/// Normalizes the modes in the folder `root`, and packs it into an image archive. Returns the digest of the manifest.
 pub(crate) fn pack_image(root: &Path, config: &ImageConfig, archive: &Path) -> Result<String> {
     let work = archive.with_extension("oci");
     if work.exists() {
@@ -182,6 +207,7 @@ pub(crate) fn pack_image(root: &Path, config: &ImageConfig, archive: &Path) -> R
     }
     fs::create_dir_all(work.join("blobs/sha256")).with_context(|| format!("cannot create {}", work.display()))?;
     let layer = work.join("layer.tar");
+    normalize_modes(root)?;
     shell::run(Command::new("tar").arg("-C").arg(root).args(REPRODUCIBLE).arg("-cf").arg(&layer).arg("."))?;
     let layer_digest = sha256_of(&layer)?;
     let (layer, media_type) = match config.layer {
@@ -215,6 +241,7 @@ pub(crate) fn pack_image(root: &Path, config: &ImageConfig, archive: &Path) -> R
     write_json(&work.join("index.json"), &json!({ "schemaVersion": 2, "manifests": [index] }))?;
     write_json(&work.join("oci-layout"), &json!({ "imageLayoutVersion": "1.0.0" }))?;
     let parts = ["oci-layout", "index.json", "blobs"];
+    normalize_modes(&work)?;
     shell::run(Command::new("tar").arg("-C").arg(&work).args(REPRODUCIBLE).arg("-cf").arg(archive).args(parts))?;
     fs::remove_dir_all(&work).with_context(|| format!("cannot remove {}", work.display()))?;
     Ok(format!("sha256:{}", manifest.digest))
@@ -269,7 +296,40 @@ fn write_json(file: &Path, value: &Value) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
     use super::*;
+
+    fn set_mode(path: &Path, mode: u32) {
+        fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+    }
+
+    #[test]
+    fn remaps_paths_with_the_variable_that_overrides_rustflags() {
+        let mut cargo = Command::new("cargo");
+        remap_paths(&mut cargo, Path::new("/my mesh"), Path::new("/crates"));
+        let (_, flags) = cargo.get_envs().find(|(name, _)| *name == "CARGO_ENCODED_RUSTFLAGS").unwrap();
+        assert_eq!(flags.unwrap(), "--remap-path-prefix=/my mesh=/mesh-tracer\x1f--remap-path-prefix=/crates=/cargo");
+    }
+
+    #[test]
+    fn programs_stay_executable_and_tmp_stays_writable() {
+        let root = std::env::temp_dir().join(format!("xtask-modes-{}", std::process::id()));
+        fs::create_dir_all(root.join("tmp")).unwrap();
+        fs::create_dir_all(root.join("etc")).unwrap();
+        fs::write(root.join("program"), "").unwrap();
+        fs::write(root.join("text"), "").unwrap();
+        let modes =
+            [("tmp", 0o1777, 0o1777), ("etc", 0o2775, 0o755), ("program", 0o700, 0o755), ("text", 0o600, 0o644)];
+        for (name, before, _) in modes {
+            set_mode(&root.join(name), before);
+        }
+        normalize_modes(&root).unwrap();
+        for (name, _, after) in modes {
+            assert_eq!(fs::metadata(root.join(name)).unwrap().permissions().mode() & 0o7777, after, "{name}");
+        }
+        fs::remove_dir_all(root).unwrap();
+    }
 
     #[test]
     fn same_files_give_the_same_image() {
@@ -285,8 +345,11 @@ mod tests {
             fs::create_dir_all(&root).unwrap();
             // The files are written in a different order, so their times and inodes differ.
             let files = if name == "first" { ["a", "b"] } else { ["b", "a"] };
+            let umask = if name == "first" { 0o002 } else { 0o077 };
+            set_mode(&root, 0o777 & !umask);
             for file in files {
                 fs::write(root.join(file), file).unwrap();
+                set_mode(&root.join(file), 0o666 & !umask);
             }
             let archive = folder.join(format!("{name}.tar"));
             (pack_image(&root, &config, &archive).unwrap(), fs::read(&archive).unwrap())

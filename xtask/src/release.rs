@@ -125,7 +125,8 @@ const RUNBOOK_PLACEHOLDER: &str = "https://github.com/OWNER/mesh-tracer/blob/mai
 fn pack_plugin(workspace: &Workspace, program: &Path, archive: &Path) -> Result<()> {
     let folder = program.parent().context("the program's path has no folder")?;
     let mut tar = Command::new("tar");
-    tar.args(image::REPRODUCIBLE).args(["--use-compress-program", "gzip -9 --no-name", "-cf"]).arg(archive);
+    tar.args(image::REPRODUCIBLE).args(["--mode", image::NORMAL_MODES]);
+    tar.args(["--use-compress-program", "gzip -9 --no-name", "-cf"]).arg(archive);
     tar.arg("-C").arg(folder).arg("mesh-tracer").arg("-C").arg(workspace.root()).arg("LICENSE");
     shell::run(&mut tar)
 }
