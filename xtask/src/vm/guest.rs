@@ -182,6 +182,11 @@ impl GuestReport {
 
     /// Parses a line. Returns whether it is output of a program, which should be printed.
     fn parse_line(&mut self, line: &str) -> bool {
+        if let Some((output, end)) = self.split_unfinished_line(line) {
+            self.parse_line(output);
+            self.parse_line(end);
+            return true;
+        }
         let Some(message) = line.strip_prefix(GUEST_PREFIX) else {
             if let (Some((_, outcome)), Some(result)) = (&mut self.running, test_programs::parse_result_line(line)) {
                 *outcome = Some(result);
@@ -200,6 +205,14 @@ impl GuestReport {
             _ => self.fail(message.strip_prefix("failed ").unwrap_or(message)),
         }
         false
+    }
+
+    /// Splits a line into the running program's last output and its `guest: end`. Both share a line if the output lacks
+    /// the final newline, for example after a crash.
+    fn split_unfinished_line<'l>(&self, line: &'l str) -> Option<(&'l str, &'l str)> {
+        let (name, _) = self.running.as_ref()?;
+        let at = line.rfind(&format!("{GUEST_PREFIX}end {name}: "))?;
+        (at > 0).then(|| line.split_at(at))
     }
 
     /// Handles the end of a program. An example of `text` is `NAME: exit status: 0`.
@@ -337,6 +350,16 @@ mod tests {
         let outcome = report.into_outcome(1).unwrap();
         assert_eq!((outcome.tally, outcome.ignored), (Tally { passed: 35, failed: 2 }, 1));
         assert!(failure_of(&lines).contains("ended before"), "a report must end with `guest: done`");
+    }
+
+    #[test]
+    fn finds_the_end_of_a_program_after_an_unfinished_line() {
+        let crash = "test trap_02 ... guest: end t: signal: 11 (SIGSEGV)";
+        assert_eq!(
+            failure_of(&["guest: begin t", crash, "guest: done"]),
+            "t ended with signal: 11 (SIGSEGV) and no result"
+        );
+        assert!(parse_lines(&["guest: begin t"]).parse_line(crash), "the line names the test, so it must be printed");
     }
 
     #[test]
