@@ -51,21 +51,27 @@ struct CallReply {
     result: CallResult,
 }
 
-/// The channel for the result of each call in progress, by the call's token.
-type PendingResults = Arc<Mutex<HashMap<u64, SyncSender<CallResult>>>>;
+/// The calls that wait for a reply of one client.
+#[derive(Default)]
+struct PendingResults {
+    /// The channel for the result of each call in progress, by the call's token.
+    senders: HashMap<u64, SyncSender<Result<CallResult>>>,
+    /// The reason why no more replies will arrive. It is the error of every later call.
+    failure: Option<String>,
+}
 
 /// The mesh's handle on a client process.
 pub(crate) struct ClientHandle {
     pod: PodName,
     stdin: Mutex<ChildStdin>,
-    pending: PendingResults,
+    pending: Arc<Mutex<PendingResults>>,
 }
 
 /// A call in progress.
 pub(crate) struct PendingCall {
     pub(crate) token: u64,
     pod: PodName,
-    result: Receiver<CallResult>,
+    result: Receiver<Result<CallResult>>,
 }
 
 impl ClientHandle {
@@ -77,10 +83,17 @@ impl ClientHandle {
         let (Some(stdin), Some(stdout)) = (child.stdin.take(), child.stdout.take()) else {
             bail!("the client of {} has no pipes", pod.name());
         };
-        let pending = PendingResults::default();
-        let pending_results = Arc::clone(&pending);
-        thread::spawn(move || deliver_results(stdout, &pending_results));
-        Ok(ClientHandle { pod: pod.name().clone(), stdin: Mutex::new(stdin), pending })
+        Ok(ClientHandle::from_pipes(pod.name().clone(), stdin, stdout))
+    }
+
+    fn from_pipes(pod: PodName, stdin: ChildStdin, stdout: ChildStdout) -> ClientHandle {
+        let pending = Arc::new(Mutex::new(PendingResults::default()));
+        let (name, pending_results) = (pod.clone(), Arc::clone(&pending));
+        thread::spawn(move || {
+            let failure = deliver_results(&name, stdout, &pending_results);
+            pending_results.lock().unwrap_or_else(PoisonError::into_inner).fail_all(failure);
+        });
+        ClientHandle { pod, stdin: Mutex::new(stdin), pending }
     }
 
     pub(crate) fn start_call(
@@ -90,7 +103,7 @@ impl ClientHandle {
         certificates: Option<PathBuf>,
     ) -> Result<PendingCall> {
         let (sender, result) = sync_channel(1);
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner).insert(token, sender);
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner).add_call(token, sender)?;
         let command = serde_json::to_string(&CallCommand { token, request, certificates })?;
         let mut stdin = self.stdin.lock().unwrap_or_else(PoisonError::into_inner);
         writeln!(stdin, "{command}").with_context(|| format!("the client of {} has ended", self.pod))?;
@@ -100,26 +113,46 @@ impl ClientHandle {
 
 impl PendingCall {
     pub(crate) fn wait(self) -> Result<CallResult> {
-        self.result.recv().map_err(|_| anyhow!("the client of {} has ended; its output is above", self.pod))
+        self.result.recv().map_err(|_| anyhow!("the client of {} has ended; its output is above", self.pod))?
     }
 }
 
-/// Reads the client's replies, and sends each result to the `PendingCall` with the same token. When the client process
-/// ends, every call that has no result yet gets an error.
-fn deliver_results(stdout: ChildStdout, pending: &PendingResults) {
+impl PendingResults {
+    fn add_call(&mut self, token: u64, sender: SyncSender<Result<CallResult>>) -> Result<()> {
+        if let Some(failure) = &self.failure {
+            bail!("{failure}");
+        }
+        self.senders.insert(token, sender);
+        Ok(())
+    }
+
+    /// Fails the calls in progress and all later calls.
+    fn fail_all(&mut self, failure: String) {
+        for (_, sender) in self.senders.drain() {
+            let _given_up = sender.send(Err(anyhow!("{failure}")));
+        }
+        self.failure = Some(failure);
+    }
+}
+
+/// Reads the client's replies, and sends each result to the `PendingCall` with the same token. Stops when the client
+/// ends or prints an unreadable line, and returns the reason.
+fn deliver_results(pod: &PodName, stdout: ChildStdout, pending: &Mutex<PendingResults>) -> String {
     for line in io::BufRead::lines(io::BufReader::new(stdout)) {
-        let Ok(line) = line else { break };
-        let Ok(CallReply { token, result }) = serde_json::from_str(&line) else {
-            eprintln!("warning: unexpected output of a client: {line:?}; is the program tracer-lab up to date?");
-            break;
+        let line = match line {
+            Ok(line) => line,
+            Err(error) => return format!("cannot read from the client of {pod}: {error}"),
         };
-        let sender = pending.lock().unwrap_or_else(PoisonError::into_inner).remove(&token);
+        let Ok(CallReply { token, result }) = serde_json::from_str(&line) else {
+            return format!("cannot parse the reply of the client of {pod}: {line:?}; try rebuilding tracer-lab");
+        };
+        let sender = pending.lock().unwrap_or_else(PoisonError::into_inner).senders.remove(&token);
         if let Some(sender) = sender {
             // Sending fails if the `PendingCall` was dropped. In that case, the result is no longer needed.
-            let _given_up = sender.send(result);
+            let _given_up = sender.send(Ok(result));
         }
     }
-    pending.lock().unwrap_or_else(PoisonError::into_inner).clear();
+    format!("the client of {pod} has ended; its output is above")
 }
 
 /// Runs `tracer-lab pod-client` until stdin ends. Each line of stdin is a call, which runs in a task of its own.
@@ -398,5 +431,33 @@ impl AsyncWrite for CountedStream {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut task::Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn unreadable_reply_fails_current_and_later_calls() {
+        // The script keeps reading commands after its unreadable reply, as a real client does.
+        let mut script = Command::new("sh");
+        script.args(["-c", "read call; echo nonsense; cat >/dev/null"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut child = script.spawn().unwrap();
+        let (stdin, stdout) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
+        let client = ClientHandle::from_pipes(PodName::new("shop", "cart-0"), stdin, stdout);
+        let request: CallRequest = serde_json::from_str(r#"{"to": "10.0.0.1:80", "send": "tcp"}"#).unwrap();
+
+        let current = client.start_call(1, request.clone(), None).unwrap().wait().err();
+        let later = client.start_call(2, request, None).err();
+        drop(client);
+        child.wait().unwrap();
+
+        let expected = r#"cannot parse the reply of the client of shop/cart-0: "nonsense"; try rebuilding tracer-lab"#;
+        for error in [current, later] {
+            assert_eq!(error.expect("the call must fail").to_string(), expected);
+        }
     }
 }
