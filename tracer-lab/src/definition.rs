@@ -67,6 +67,10 @@ pub(crate) enum PortBehavior {
     Silent,
     /// Closes each connection as soon as it is accepted.
     Close,
+    /// Resets each connection as soon as its first bytes arrive.
+    Reset,
+    /// Listens with a full accept queue, and never accepts.
+    Full,
 }
 
 /// What the network does with packets to an address that no pod has.
@@ -98,12 +102,9 @@ struct AppsFile {
 }
 
 impl MeshDefinition {
-    pub(crate) fn read(name: &str) -> Result<MeshDefinition> {
-        let existing = mesh_names()?;
-        if !existing.iter().any(|existing| existing == name) {
-            bail!("unknown mesh {name:?}; the meshes are {}", existing.join(", "));
-        }
-        let folder = meshes_folder().join(name);
+    /// Reads the files in `folder`, or by default those in `meshes/NAME`.
+    pub(crate) fn read(name: &str, folder: Option<PathBuf>) -> Result<MeshDefinition> {
+        let folder = folder.map_or_else(|| find_mesh(name), Ok)?;
         let AppsFile { apps, routes, ambient } = serde_saphyr::from_str(&read_file(&folder, "apps.yaml")?)
             .with_context(|| format!("cannot read apps.yaml of mesh {name}"))?;
         let calls = call::parse_calls(&read_file(&folder, "calls.jsonl")?)
@@ -129,6 +130,15 @@ pub fn mesh_names() -> Result<Vec<String>> {
     }
     names.sort();
     Ok(names)
+}
+
+/// Returns the folder of the mesh with this name.
+fn find_mesh(name: &str) -> Result<PathBuf> {
+    let existing = mesh_names()?;
+    if !existing.iter().any(|existing| existing == name) {
+        bail!("unknown mesh {name:?}; the meshes are {}", existing.join(", "));
+    }
+    Ok(meshes_folder().join(name))
 }
 
 fn meshes_folder() -> PathBuf {

@@ -32,11 +32,13 @@ pub struct MeshOptions {
     /// The `tracer-lab` program, which runs inside the pods. By default, it is searched in the folder of the current
     /// executable and in the folder above.
     pub program: Option<PathBuf>,
+    /// The folder with the files of the mesh. The default is `meshes/NAME`.
+    pub folder: Option<PathBuf>,
 }
 
 impl Default for MeshOptions {
     fn default() -> MeshOptions {
-        MeshOptions { envoy: None, concurrency: 1, program: None }
+        MeshOptions { envoy: None, concurrency: 1, program: None, folder: None }
     }
 }
 
@@ -182,7 +184,7 @@ fn bring_up(name: &str, options: &MeshOptions) -> Result<Mesh> {
     programs::check_requirements()?;
     let envoy = Envoy { program: programs::locate_envoy(options.envoy.as_deref())?, concurrency: options.concurrency };
     let program = options.program.clone().map_or_else(programs::locate_tracer_lab, Ok)?;
-    let definition = MeshDefinition::read(name)?;
+    let definition = MeshDefinition::read(name, options.folder.clone())?;
     cleanup::remove_dead_runs().context("cannot remove what a killed run left behind")?;
 
     // From here on, dropping `run` removes everything that was created.

@@ -9,6 +9,7 @@
 //! `MESH_TRACER_KEEP_TAPES=1`, the new tapes replace the golden tapes in `tests/tapes`.
 
 mod ambient;
+mod destination;
 mod score;
 #[expect(dead_code, reason = "the tests of `explain` use the rest")]
 #[path = "../explain/kubectl_simulator.rs"]

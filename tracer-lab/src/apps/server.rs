@@ -8,6 +8,7 @@ use std::net::Ipv4Addr;
 use std::os::unix::process::CommandExt;
 use std::process::{ChildStdin, ChildStdout, Stdio};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
@@ -18,6 +19,7 @@ use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use serde::{Deserialize, Serialize};
+use socket2::SockRef;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
@@ -123,16 +125,36 @@ impl ServerArgs {
 async fn serve(pod: PodName, ports: BTreeMap<u16, PortBehavior>) -> Result<()> {
     let tls = TlsAcceptor::from(Arc::new(tls::app_server_config()?));
     let app = Arc::new(ServerApp { pod, tls, received: Mutex::default() });
+    // These listeners stay open until the server ends.
+    let mut full_listeners = Vec::new();
     for (port, behavior) in ports {
         let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await;
         let listener = listener.with_context(|| format!("cannot listen on port {port}"))?;
-        tokio::spawn(accept_connections(Arc::clone(&app), listener, behavior));
+        if behavior == PortBehavior::Full {
+            fill_accept_queue(&listener, port).with_context(|| format!("cannot fill the queue of port {port}"))?;
+            full_listeners.push(listener);
+        } else {
+            tokio::spawn(accept_connections(Arc::clone(&app), listener, behavior));
+        }
     }
     println!("{}", serde_json::to_string(&ReceivedTokens { tokens: Vec::new() })?);
     let mut queries = BufReader::new(tokio::io::stdin()).lines();
     while let Some(query) = queries.next_line().await? {
         let ReceivedQuery { tokens } = serde_json::from_str(&query).context("not a query")?;
         println!("{}", serde_json::to_string(&ReceivedTokens { tokens: app.filter_received(tokens) })?);
+    }
+    Ok(())
+}
+
+/// Shortens the listener's accept queue, and fills it. The kernel then drops every further SYN.
+fn fill_accept_queue(listener: &TcpListener, port: u16) -> io::Result<()> {
+    const BACKLOG: i32 = 1;
+    SockRef::from(listener).listen(BACKLOG)?;
+    // The queue holds one connection more than its configured length.
+    for _ in 0..=BACKLOG {
+        let stream = std::net::TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
+        // A reset connection keeps its place in the queue, but leaves no open socket that a tracer could adopt.
+        SockRef::from(&stream).set_linger(Some(Duration::ZERO))?;
     }
     Ok(())
 }
@@ -184,7 +206,14 @@ impl ServerApp {
                 read_to_end(stream).await
             }
             PortBehavior::Silent => read_to_end(stream).await,
-            PortBehavior::Close => Ok(()),
+            PortBehavior::Reset => {
+                // The kernel sends a RST if a socket closes with unread bytes.
+                let mut first = [0; MAX_REQUEST];
+                let length = stream.peek(&mut first).await?;
+                self.record_token(find_token(&first[..length]));
+                Ok(())
+            }
+            PortBehavior::Close | PortBehavior::Full => Ok(()),
         }
     }
 

@@ -29,7 +29,7 @@ pub(crate) struct MeshArgs {
 impl MeshArgs {
     pub(crate) fn up(self) -> Result<Mesh> {
         let MeshArgs { mesh, envoy, concurrency } = self;
-        Mesh::up(&mesh, &MeshOptions { envoy, concurrency, program: None })
+        Mesh::up(&mesh, &MeshOptions { envoy, concurrency, program: None, folder: None })
     }
 }
 
