@@ -40,8 +40,9 @@ pub(crate) fn check_files(workspace: &Workspace) -> Result<String> {
 /// `tracer-engine` is not one of its dependencies.
 fn generate_text(workspace: &Workspace, args: &[&str]) -> Result<String> {
     // Select the whole workspace, as every build does. Otherwise cargo would compile the dependencies again with other
-    // features.
-    shell::run(&mut workspace.cargo(&["build", "--quiet", "--workspace", "--locked", "--example", "reasons"]))?;
+    // features. With the profile of the tests, cargo can also reuse their build of the engine.
+    let mut cargo = workspace.cargo(&["build", "--quiet", "--workspace", "--locked", "--profile", "test"]);
+    shell::run(cargo.args(["--example", "reasons"]))?;
     shell::read_output(Command::new(workspace.target_folder()?.join("debug/examples/reasons")).args(args))
 }
 
