@@ -281,7 +281,7 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
         "Check the route to this address: its node may be down, or the IP may be unused.",
     Abandoned:
         "The client gave up before its SYN was answered."
-        "Look for a NetworkPolicy or a routing problem on the way; the client's connect timeout is shorter than the kernel's.",
+        "Look for a NetworkPolicy or a routing problem on the way, or for a full accept queue if the call ended at the application.",
     Abandoned / NoLocalPort:
         "The client's pod had no free local port for another connection to this address."
         "Reuse connections instead of opening one per request, or widen `net.ipv4.ip_local_port_range` in the pod.",
