@@ -7,7 +7,6 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Instant;
-use tracer_engine::mesh::attribution::Attribution;
 use tracer_engine::mesh::facts::{
     CaptureRules, Delta, EndpointSlice, Enrolment, Fact, InterceptionMode, Kind, Labels, Namespace, Node, ObjectKey,
     Pod, PodTemplate, PodUid, Selection, Service, ServiceKind, ServicePort, SidecarProxy, SliceEndpoint, SlicePort,
@@ -15,6 +14,7 @@ use tracer_engine::mesh::facts::{
 };
 use tracer_engine::mesh::index::Index;
 use tracer_engine::net::{Ktime, Name};
+use tracer_engine::record::Attribution;
 
 const PODS: u32 = 100_000;
 const SERVICES: u32 = 20_000;

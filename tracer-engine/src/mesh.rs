@@ -6,7 +6,6 @@
 //! | module | rule |
 //! |---|---|
 //! | `facts`, `index` | the cluster's objects as plain values, and an index of them |
-//! | `attribution` | the owner of an address |
 //! | `hosts` | host names with wildcards |
 //! | `capture` | S1 and D1: iptables rules that redirect connections to a sidecar |
 //! | `protocol` | the protocol of a port, from `appProtocol` or its name |
@@ -26,7 +25,6 @@
 //! Many comments end with a name in parentheses, such as `buildDestination`. This is the function or file in Istio's
 //! source code that implements the described rule.
 
-pub mod attribution;
 pub(crate) mod authorization;
 pub mod capture;
 pub(crate) mod destination_rule;

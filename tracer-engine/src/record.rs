@@ -1,6 +1,6 @@
 //! Records: the engine's output. `tracer-api` converts them to the public JSON, `tracer-daemon` to metrics.
 
-pub use crate::mesh::attribution::{Attribution, DataplaneMode, PodIdentity, UnknownReason};
+pub use crate::mesh::index::{Attribution, DataplaneMode, PodIdentity, UnknownReason};
 
 use crate::mesh::facts::{Kind, ObjectKey, UnreadObject};
 use crate::mesh::index::FactRequest;

@@ -36,7 +36,6 @@ mod destination;
 mod access;
 mod causes;
 mod caveats;
-mod extensions;
 
 use crate::mesh::index::Index;
 use crate::net::Ktime;

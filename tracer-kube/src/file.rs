@@ -7,28 +7,30 @@
 //! file system, and needs none of the node's few inotify instances.
 
 mod document;
-mod location;
 mod manifest;
 
-pub use location::FactsLocation;
 pub use manifest::{ManifestError, Manifests};
 
 use crate::IstioInstallation;
 use crate::lower::{LowerError, lower};
 use crate::object::{ClusterEvent, Object, ObjectKind, ObjectRef, Pod};
 use document::Document;
-use location::{FactsLocations, FileStamp};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::fmt;
-use std::io;
-use std::path::PathBuf;
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tracer_engine::mesh::facts::Delta;
 
 /// The time between two checks for changes. A change is reported only after the files have stayed the same for one such
 /// interval.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Maximum size of one file. A limit is needed because a device file such as `/dev/zero` is endless. The dump of a
+/// whole cluster fits within this limit.
+const MAX_BYTES: u64 = 1 << 30;
 
 /// The reason why the files cannot be read. After such an error, the facts that were read earlier stay in use.
 #[derive(Debug, thiserror::Error)]
@@ -59,6 +61,28 @@ pub struct FactFiles {
     objects: BTreeMap<ObjectRef, Object>,
     synced: bool,
     report: FactsReport,
+}
+
+/// Standard input, a file or a directory.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum FactsLocation {
+    Stdin,
+    Path(PathBuf),
+}
+
+/// The path of a file or directory, with its device, inode, size and modification time. `None` instead of these values
+/// means that the path does not exist.
+type FileStamp = (PathBuf, Option<(u64, u64, u64, i64, i64)>);
+
+/// All locations of `--facts` or `-f`.
+struct FactsLocations {
+    inputs: Vec<FactsInput>,
+}
+
+struct FactsInput {
+    location: FactsLocation,
+    /// The text of an input that can be read only once: standard input or a pipe.
+    text: Option<String>,
 }
 
 /// The facts of all files, for a command that reads them once.
@@ -250,6 +274,118 @@ fn is_alive(pod: &Pod) -> bool {
     !matches!(&*pod.status.phase, "Failed" | "Succeeded")
 }
 
+impl FactsLocations {
+    fn new(paths: &[PathBuf]) -> Result<Self, FactsError> {
+        if paths.iter().filter(|path| is_stdin(path)).count() > 1 {
+            return Err(FactsError::StdinTwice);
+        }
+        let location =
+            |path: &PathBuf| if is_stdin(path) { FactsLocation::Stdin } else { FactsLocation::Path(path.clone()) };
+        Ok(Self { inputs: paths.iter().map(|path| FactsInput { location: location(path), text: None }).collect() })
+    }
+
+    fn can_change(&self) -> bool {
+        self.inputs.iter().any(|input| input.text.is_none() && input.location != FactsLocation::Stdin)
+    }
+
+    /// Returns the stamps of all files that can change.
+    fn stamps(&self) -> Vec<FileStamp> {
+        let mut stamps = Vec::new();
+        for FactsInput { location, text } in &self.inputs {
+            if let (FactsLocation::Path(path), None) = (location, text) {
+                stamps.push(file_stamp(path.clone()));
+                stamps.extend(files_in(path).unwrap_or_default().into_iter().map(file_stamp));
+            }
+        }
+        stamps
+    }
+
+    /// Calls `handle` with the text of each file or of standard input, in the order of the locations. The files of a
+    /// directory are sorted by name.
+    fn read(
+        &mut self,
+        mut handle: impl FnMut(&FactsLocation, &str) -> Result<(), FactsError>,
+    ) -> Result<(), FactsError> {
+        for FactsInput { location, text: stored } in &mut self.inputs {
+            if let Some(text) = stored {
+                handle(location, text)?;
+                continue;
+            }
+            let path = match &*location {
+                FactsLocation::Stdin => {
+                    let text = read_text(location, io::stdin().lock())?;
+                    handle(location, stored.insert(text))?;
+                    continue;
+                }
+                FactsLocation::Path(path) => path,
+            };
+            let unreadable = |error| FactsError::Unreadable { place: location.clone(), error };
+            let metadata = fs::metadata(path).map_err(unreadable)?;
+            if metadata.is_dir() {
+                let files = files_in(path).map_err(unreadable)?;
+                if files.is_empty() {
+                    return Err(FactsError::EmptyDirectory(path.clone()));
+                }
+                for file in files {
+                    let location = FactsLocation::Path(file.clone());
+                    handle(&location, &read_file(&location, &file)?)?;
+                }
+                continue;
+            }
+            let text = read_file(location, path)?;
+            handle(location, &text)?;
+            if !metadata.is_file() {
+                *stored = Some(text);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn is_stdin(path: &Path) -> bool {
+    path.as_os_str() == "-"
+}
+
+/// Returns the YAML and JSON files of a directory, sorted by name.
+///
+/// Hidden files are ignored, because they may be temporary files of an editor.
+fn files_in(path: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(path)? {
+        let file = entry?.path();
+        let is_hidden = file.file_name().is_none_or(|name| name.as_encoded_bytes().starts_with(b"."));
+        let has_facts =
+            file.extension().is_some_and(|extension| ["yaml", "yml", "json"].iter().any(|e| extension == *e));
+        if has_facts && !is_hidden && !file.is_dir() {
+            files.push(file);
+        }
+    }
+    files.sort();
+    Ok(files)
+}
+
+fn file_stamp(path: PathBuf) -> FileStamp {
+    let stamp =
+        fs::metadata(&path).ok().map(|file| (file.dev(), file.ino(), file.len(), file.mtime(), file.mtime_nsec()));
+    (path, stamp)
+}
+
+fn read_file(location: &FactsLocation, path: &Path) -> Result<String, FactsError> {
+    let file = File::open(path).map_err(|error| FactsError::Unreadable { place: location.clone(), error })?;
+    read_text(location, file)
+}
+
+fn read_text(location: &FactsLocation, from: impl Read) -> Result<String, FactsError> {
+    let mut bytes = Vec::new();
+    let read = from.take(MAX_BYTES + 1).read_to_end(&mut bytes);
+    read.map_err(|error| FactsError::Unreadable { place: location.clone(), error })?;
+    if bytes.len() as u64 > MAX_BYTES {
+        return Err(FactsError::TooLarge { place: location.clone(), limit: MAX_BYTES });
+    }
+    String::from_utf8(bytes)
+        .map_err(|error| FactsError::NotText { place: location.clone(), offset: error.utf8_error().valid_up_to() })
+}
+
 impl FactsReport {
     /// Logs probable mistakes as warnings, and the other remarks at lower levels.
     pub fn log(&self) {
@@ -264,6 +400,15 @@ impl FactsReport {
         if !self.unknown_kinds.is_empty() {
             let kinds: Vec<_> = self.unknown_kinds.iter().map(|(kind, count)| format!("{kind} ({count})")).collect();
             tracing::info!("facts: ignored kinds: {}", kinds.join(", "));
+        }
+    }
+}
+
+impl fmt::Display for FactsLocation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            FactsLocation::Stdin => f.write_str("standard input"),
+            FactsLocation::Path(path) => path.display().fmt(f),
         }
     }
 }

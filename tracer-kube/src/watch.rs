@@ -22,7 +22,6 @@ mod request_limits;
 mod response;
 mod snapshot;
 mod timing;
-mod transport;
 mod watcher;
 
 pub use collection::PodScope;

@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use crate::isolation::{self, Netns, run_with_input};
 use crate::kubernetes::{ApiClient, TempFolder, wait_until};
 use crate::programs::{self, NodePrograms};
-use crate::run::{self, ChildProcess, Run, RunGuard, cleanup};
+use crate::run::{self, ChildProcess, Run, RunGuard};
 use config::{ADMIN, NodeSettings};
 pub use node::{NodeArgs, RuncArgs};
 
@@ -50,7 +50,7 @@ impl Cluster {
         programs::check_requirements()?;
         let programs = NodePrograms::locate()?;
         let tracer_lab = programs::locate_tracer_lab()?;
-        cleanup::remove_dead_runs().context("cannot remove what a killed run left behind")?;
+        run::remove_dead_runs().context("cannot remove what a killed run left behind")?;
         let folder = TempFolder::create()?;
         // From here on, dropping `run` removes everything that was created.
         let run = run::guard(Run::begin()?)?;

@@ -1,19 +1,17 @@
 //! The definition of a mesh: the files in `meshes/NAME`, which `meshes/README.md` describes.
 
-pub(crate) mod manifests;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 
 use crate::call::{self, Call};
+use crate::capture::CaptureSettings;
 use crate::pod::PodName;
 use crate::sidecar::ProxyConfigs;
-use manifests::ClusterManifests;
 
 /// A mesh as its files define it.
 pub(crate) struct MeshDefinition {
@@ -148,4 +146,263 @@ fn meshes_folder() -> PathBuf {
 fn read_file(folder: &Path, file: &str) -> Result<String> {
     let path = folder.join(file);
     fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))
+}
+
+/// What a mesh needs from `cluster.yaml`: the pods that need network namespaces, and the Services that the node's
+/// iptables rules implement.
+#[derive(Debug)]
+pub(crate) struct ClusterManifests {
+    /// The running pods. A pod in phase Failed has no network namespace.
+    pub(crate) pods: Vec<PodSpec>,
+    pub(crate) virtual_ips: Vec<VirtualIp>,
+}
+
+/// A running pod of the mesh.
+#[derive(Debug)]
+pub(crate) struct PodSpec {
+    pub(crate) name: PodName,
+    pub(crate) uid: String,
+    pub(crate) ip: Ipv4Addr,
+    pub(crate) service_account: String,
+    /// The capture settings of the container `istio-init`, if the pod has one.
+    pub(crate) capture: Option<CaptureSettings>,
+    /// Whether the pod has a container `istio-proxy`.
+    pub(crate) sidecar: bool,
+    /// Whether istio-cni redirects the pod's traffic to ztunnel.
+    pub(crate) ambient: bool,
+    /// Whether this is the pod of ztunnel itself.
+    pub(crate) ztunnel: bool,
+    /// Whether the pod uses the network of its node.
+    pub(crate) host_network: bool,
+    pub(crate) sysctls: Vec<Sysctl>,
+}
+
+/// A kernel setting of the pod, such as `net.ipv4.tcp_syn_retries`.
+#[derive(Debug, Deserialize)]
+pub(crate) struct Sysctl {
+    pub(crate) name: String,
+    pub(crate) value: String,
+}
+
+/// A port of a Service with a cluster IP, and its ready endpoints.
+#[derive(PartialEq, Eq, Debug)]
+pub(crate) struct VirtualIp {
+    pub(crate) address: SocketAddrV4,
+    pub(crate) endpoints: Vec<SocketAddrV4>,
+}
+
+impl ClusterManifests {
+    fn read(text: &str) -> Result<ClusterManifests> {
+        let documents: Vec<ManifestDocument> = serde_saphyr::from_multiple(text)?;
+        let mut pods = Vec::new();
+        let mut services = BTreeMap::new();
+        let mut slices = Vec::new();
+        for document in documents {
+            match document.kind.as_str() {
+                "Pod" => pods.extend(document.into_pod()?),
+                "Service" => {
+                    services.insert((document.metadata.namespace, document.metadata.name), document.spec);
+                }
+                "EndpointSlice" => slices.push((document.metadata, document.ports, document.endpoints)),
+                _ => {}
+            }
+        }
+        let mut virtual_ips = Vec::new();
+        for (metadata, ports, endpoints) in slices {
+            let service = metadata.labels.get("kubernetes.io/service-name").cloned().unwrap_or_default();
+            let Some(spec) = services.get(&(metadata.namespace, service)) else { continue };
+            virtual_ips.extend(virtual_ips_of(spec, &ports, &endpoints));
+        }
+        Ok(ClusterManifests { pods, virtual_ips })
+    }
+}
+
+/// Returns the virtual addresses of a Service. The target of each Service port is the port with the same name in
+/// `ports`, which come from the Service's `EndpointSlice`.
+fn virtual_ips_of(spec: &ObjectSpec, ports: &[ServicePort], endpoints: &[SliceEndpoint]) -> Vec<VirtualIp> {
+    let Some(ip) = spec.cluster_ip.as_deref().and_then(|ip| ip.parse().ok()) else { return Vec::new() };
+    let ready = endpoints.iter().filter(|endpoint| endpoint.conditions.ready);
+    let ips: Vec<Ipv4Addr> = ready.flat_map(|endpoint| &endpoint.addresses).filter_map(|ip| ip.parse().ok()).collect();
+    let tcp_ports = spec.ports.iter().filter(|port| port.protocol == "TCP");
+    tcp_ports
+        .filter_map(|port| {
+            let target = ports.iter().find(|target| target.name == port.name)?.number;
+            let endpoints = ips.iter().map(|ip| SocketAddrV4::new(*ip, target)).collect();
+            Some(VirtualIp { address: SocketAddrV4::new(ip, port.number), endpoints })
+        })
+        .collect()
+}
+
+/// The fields that the lab reads from the objects of `cluster.yaml`. All other fields are ignored.
+#[derive(Deserialize)]
+struct ManifestDocument {
+    kind: String,
+    #[serde(default)]
+    metadata: ObjectMetadata,
+    #[serde(default)]
+    spec: ObjectSpec,
+    #[serde(default)]
+    status: PodStatus,
+    #[serde(default)]
+    ports: Vec<ServicePort>,
+    #[serde(default)]
+    endpoints: Vec<SliceEndpoint>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ObjectMetadata {
+    name: String,
+    namespace: String,
+    uid: String,
+    labels: BTreeMap<String, String>,
+    annotations: BTreeMap<String, String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct ObjectSpec {
+    service_account_name: String,
+    containers: Vec<Container>,
+    init_containers: Vec<Container>,
+    security_context: SecurityContext,
+    host_network: bool,
+    #[serde(rename = "clusterIP")]
+    cluster_ip: Option<String>,
+    ports: Vec<ServicePort>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct SecurityContext {
+    sysctls: Vec<Sysctl>,
+}
+
+#[derive(Deserialize)]
+struct Container {
+    name: String,
+    #[serde(default)]
+    args: Vec<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct PodStatus {
+    phase: String,
+    #[serde(rename = "podIP")]
+    pod_ip: Option<IpAddr>,
+}
+
+#[derive(Deserialize)]
+struct ServicePort {
+    #[serde(default)]
+    name: String,
+    #[serde(rename = "port")]
+    number: u16,
+    #[serde(default = "default_protocol")]
+    protocol: String,
+}
+
+#[derive(Deserialize)]
+struct SliceEndpoint {
+    addresses: Vec<String>,
+    #[serde(default)]
+    conditions: EndpointConditions,
+}
+
+#[derive(Deserialize)]
+#[serde(default)]
+struct EndpointConditions {
+    ready: bool,
+}
+
+/// An endpoint without the condition `ready` counts as ready (`discovery.k8s.io/v1`).
+impl Default for EndpointConditions {
+    fn default() -> EndpointConditions {
+        EndpointConditions { ready: true }
+    }
+}
+
+fn default_protocol() -> String {
+    "TCP".to_owned()
+}
+
+impl ManifestDocument {
+    /// Returns the pod if it is running.
+    fn into_pod(self) -> Result<Option<PodSpec>> {
+        let name = PodName::new(&self.metadata.namespace, &self.metadata.name);
+        if self.status.phase != "Running" {
+            return Ok(None);
+        }
+        let Some(IpAddr::V4(ip)) = self.status.pod_ip else {
+            bail!("pod {name}: no IPv4 address in status.podIP: the lab's network routes IPv4 only");
+        };
+        let init = self.spec.init_containers.iter().find(|container| container.name == "istio-init");
+        let capture = init.map(|container| CaptureSettings::from_args(&container.args)).transpose();
+        let capture = capture.with_context(|| format!("pod {name}: cannot read the arguments of istio-init"))?;
+        let mut containers = self.spec.containers.iter().chain(&self.spec.init_containers);
+        let sidecar = containers.any(|container| container.name == "istio-proxy");
+        let service_account = self.spec.service_account_name;
+        let redirection = self.metadata.annotations.get("ambient.istio.io/redirection");
+        let ambient = redirection.is_some_and(|state| state == "enabled");
+        let ztunnel = self.metadata.labels.get("app").is_some_and(|app| app == "ztunnel");
+        let (uid, sysctls, host_network) =
+            (self.metadata.uid, self.spec.security_context.sysctls, self.spec.host_network);
+        Ok(Some(PodSpec { name, uid, ip, service_account, capture, sidecar, ambient, ztunnel, host_network, sysctls }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CLUSTER: &str = "
+kind: Pod
+metadata: {name: web-old, namespace: shop}
+status: {phase: Failed, podIP: 10.244.1.98}
+---
+kind: Pod
+metadata: {name: web-0, namespace: shop, uid: 4b480083}
+spec:
+  serviceAccountName: web
+  containers: [{name: app}]
+  initContainers: [{name: istio-init, args: [istio-iptables, -p, '15001']}, {name: istio-proxy}]
+status: {phase: Running, podIP: 10.244.1.70}
+---
+kind: Service
+metadata: {name: web, namespace: shop}
+spec: {clusterIP: 10.96.0.70, ports: [{name: http, port: 80}, {name: dns, port: 53, protocol: UDP}]}
+---
+kind: Service
+metadata: {name: db, namespace: shop}
+spec: {clusterIP: None, ports: [{port: 5432}]}
+---
+kind: EndpointSlice
+metadata: {name: web-1, namespace: shop, labels: {kubernetes.io/service-name: web}}
+ports: [{name: http, port: 8080}, {name: dns, port: 53}]
+endpoints:
+- {addresses: [10.244.1.70]}
+- {addresses: [10.244.1.71], conditions: {ready: false}}
+---
+kind: EndpointSlice
+metadata: {name: db-1, namespace: shop, labels: {kubernetes.io/service-name: db}}
+ports: [{port: 5432}]
+endpoints: [{addresses: [10.244.1.72]}]
+";
+
+    #[test]
+    fn skips_failed_pods_and_finds_native_sidecars() {
+        let cluster = ClusterManifests::read(CLUSTER).unwrap();
+        let pods: Vec<_> = cluster.pods.iter().map(|pod| (pod.name.to_string(), pod.sidecar)).collect();
+        assert_eq!(pods, [("shop/web-0".to_owned(), true)]);
+        assert!(cluster.pods[0].capture.is_some());
+    }
+
+    #[test]
+    fn virtual_ip_leads_to_ready_endpoints_at_the_target_port() {
+        let cluster = ClusterManifests::read(CLUSTER).unwrap();
+        let address = "10.96.0.70:80".parse().unwrap();
+        let endpoints = vec!["10.244.1.70:8080".parse().unwrap()];
+        assert_eq!(cluster.virtual_ips, [VirtualIp { address, endpoints }]);
+    }
 }

@@ -29,4 +29,4 @@ pub use call::{BlockAction, Call, CallEnding, CallOrigin, CallRequest, CallResul
 pub use definition::mesh_names;
 pub use mesh::{Mesh, MeshOptions};
 pub use pod::{Pod, PodExecArgs, PodName};
-pub use run::cleanup::{RemovedRun, remove_dead_runs};
+pub use run::{RemovedRun, remove_dead_runs};

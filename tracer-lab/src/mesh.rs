@@ -13,11 +13,10 @@ use anyhow::{Context, Result, bail};
 use crate::apps::client::{ClientHandle, PendingCall};
 use crate::apps::server::ServerHandle;
 use crate::call::{Call, CallOrigin, CallResult};
-use crate::definition::MeshDefinition;
-use crate::definition::manifests::PodSpec;
+use crate::definition::{MeshDefinition, PodSpec};
 use crate::isolation::{self, Netns};
 use crate::pod::{POD_FILE, Pod, PodName};
-use crate::run::{self, Run, RunGuard, cleanup};
+use crate::run::{self, Run, RunGuard};
 use crate::sidecar::{Envoy, Sidecar};
 use crate::tls::CertificateAuthority;
 use crate::{clock, network, programs, ztunnel};
@@ -185,7 +184,7 @@ fn bring_up(name: &str, options: &MeshOptions) -> Result<Mesh> {
     let envoy = Envoy { program: programs::locate_envoy(options.envoy.as_deref())?, concurrency: options.concurrency };
     let program = options.program.clone().map_or_else(programs::locate_tracer_lab, Ok)?;
     let definition = MeshDefinition::read(name, options.folder.clone())?;
-    cleanup::remove_dead_runs().context("cannot remove what a killed run left behind")?;
+    run::remove_dead_runs().context("cannot remove what a killed run left behind")?;
 
     // From here on, dropping `run` removes everything that was created.
     let run = run::guard(Run::begin()?)?;

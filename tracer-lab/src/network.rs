@@ -14,8 +14,7 @@ use anyhow::{Context, Result, anyhow};
 
 use crate::call::BlockAction;
 use crate::capture;
-use crate::definition::manifests::{PodSpec, Sysctl, VirtualIp};
-use crate::definition::{MeshDefinition, PodlessRoute};
+use crate::definition::{MeshDefinition, PodSpec, PodlessRoute, Sysctl, VirtualIp};
 use crate::isolation::{Netns, run_with_input};
 use crate::run::Run;
 use crate::ztunnel::HBONE_PORT;

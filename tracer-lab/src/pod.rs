@@ -19,7 +19,7 @@ use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 use serde::{Deserialize, Serialize};
 
 use crate::isolation::{self, Netns};
-use crate::run::{RUNS_FOLDER, cleanup};
+use crate::run::{RUNS_FOLDER, is_run_alive, list_folder};
 
 /// The name of a pod with its namespace, written as `namespace/pod`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -166,9 +166,9 @@ impl Pod {
     /// this name.
     pub fn find(name: &PodName, run: Option<&str>) -> Result<Pod> {
         let mut matches = Vec::new();
-        for candidate in cleanup::list_folder(Path::new(RUNS_FOLDER))? {
+        for candidate in list_folder(Path::new(RUNS_FOLDER))? {
             let path = Path::new(RUNS_FOLDER).join(&candidate).join(name.dotted()).join(POD_FILE);
-            if run.is_none_or(|run| run == candidate) && path.is_file() && cleanup::is_run_alive(&candidate)? {
+            if run.is_none_or(|run| run == candidate) && path.is_file() && is_run_alive(&candidate)? {
                 matches.push((candidate, path));
             }
         }

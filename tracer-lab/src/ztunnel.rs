@@ -38,8 +38,7 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use crate::definition::manifests::PodSpec;
-use crate::definition::{MeshDefinition, OutdatedState};
+use crate::definition::{MeshDefinition, OutdatedState, PodSpec};
 use crate::pod::{Pod, PodName};
 use crate::run::Run;
 use crate::tls::{self, CertificateAuthority};

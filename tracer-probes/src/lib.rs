@@ -7,7 +7,6 @@ mod cgroups;
 pub mod decode;
 mod drops;
 mod hooks;
-mod kernel_layout;
 mod loader;
 pub mod payload;
 mod requirements;

@@ -1,8 +1,9 @@
 //! Loads the eBPF object into the kernel and attaches its programs. If the kernel refuses the program of an optional
 //! hook, the other hooks still work.
 
+use std::collections::BTreeMap;
 use std::error::Error;
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::fd::{AsFd, AsRawFd};
 use std::time::Duration;
@@ -12,16 +13,16 @@ use aya::programs::iter::Iter;
 use aya::programs::{
     BtfTracePoint, CgroupAttachMode, CgroupSkb, CgroupSkbAttachType, Program, ProgramError, RawTracePoint,
 };
-use aya::{Btf, Ebpf, EbpfLoader, RawTracePointRunOptions, TestRun, include_bytes_aligned};
+use aya::{Btf, Ebpf, EbpfLoader, Endianness, RawTracePointRunOptions, TestRun, include_bytes_aligned};
 use aya_log::EbpfLogger;
-use tracer_common::NO_SOCKET_ARRAY;
+use tracer_common::{ABSENT, KERNEL_FIELDS, KernelField, NO_SOCKET_ARRAY};
 
-use super::drops::DropMaps;
+use super::btf::KernelTypes;
+use super::drops::{DropMaps, DropReasons};
 use super::hooks::{self, AttachPoint, HOOKS, Hook};
-use super::kernel_layout::KernelLayout;
 use super::ring::RingMaps;
 use super::scope::TraceScope;
-use super::{HookState, HookStatus, ProbeConfig, ProbeError, cgroups, requirements};
+use super::{FieldStatus, HookState, HookStatus, ProbeConfig, ProbeError, cgroups, requirements};
 
 /// The object of `tracer-ebpf`, compiled by build.rs.
 static OBJECT: &[u8] = include_bytes_aligned!(concat!(env!("OUT_DIR"), "/tracer-ebpf.o"));
@@ -34,6 +35,29 @@ const SLICES: u32 = 16;
 /// The arguments are a number and a mask. The scan checks the sockets with `cookie & mask == number`, and `cookie & 0`
 /// is never 1.
 const EMPTY_SLICE: [u64; 2] = [1, 0];
+
+const VMLINUX: &str = "/sys/kernel/btf/vmlinux";
+
+const KFREE_SKB: &str = "kfree_skb";
+/// The global of `tracer-ebpf` with the number of arguments that `kfree_skb` has.
+const KFREE_SKB_ARGUMENTS: &str = "KFREE_SKB__ARGUMENTS";
+/// The smallest number of arguments with which `kfree_skb` passes a drop reason: buffer, location, reason.
+const KFREE_SKB_WITH_REASON: u32 = 3;
+
+/// Everything that the loader needs from the kernel's BTF.
+///
+/// The offsets are written into the probes' read-only globals, so the probes need no CO-RE relocations. If the kernel
+/// lacks an optional field, the probes run without the features that need this field. `Probes::missing_fields` lists
+/// such fields.
+pub(super) struct KernelLayout {
+    /// Values of the probes' globals, by name.
+    offsets: Vec<(&'static str, u32)>,
+    /// Optional fields that this kernel lacks.
+    pub missing: Vec<FieldStatus>,
+    /// A BTF that contains only the types of the hooks, under their original ids.
+    hook_types: Btf,
+    pub reasons: DropReasons,
+}
 
 /// The loaded programs and the status of their hooks.
 pub(super) struct HookSet {
@@ -59,6 +83,42 @@ pub(super) fn read_kernel_layout() -> Result<KernelLayout, ProbeError> {
     let tracepoints = names(|point| if let AttachPoint::Tracepoint(name) = point { Some(name) } else { None });
     let iterators = names(|point| if let AttachPoint::Iterator(name) = point { Some(name) } else { None });
     KernelLayout::read(&tracepoints, &iterators)
+}
+
+impl KernelLayout {
+    /// Reads the running kernel's BTF. `tracepoints` and `iterators` are the names of the hooks.
+    fn read(tracepoints: &[&str], iterators: &[&str]) -> Result<Self, ProbeError> {
+        let no_btf = |why: String| ProbeError::NoBtf(why);
+        let types = KernelTypes::parse(fs::read(VMLINUX).map_err(|error| no_btf(error.to_string()))?)
+            .map_err(|error| no_btf(error.to_string()))?;
+        let mut offsets = Vec::with_capacity(KERNEL_FIELDS.len());
+        let mut missing = Vec::new();
+        let mut structures = BTreeMap::new();
+        for &KernelField { global, structure, path, without } in KERNEL_FIELDS {
+            let found = structures.entry(structure).or_insert_with(|| types.find_structure(structure));
+            let offset = found.and_then(|found| types.field_offset(found, path));
+            offsets.push((global, offset.unwrap_or(ABSENT)));
+            match (offset, without) {
+                (Some(_), _) => {}
+                (None, Some(without)) => missing.push(FieldStatus { structure, path, without }),
+                (None, None) => return Err(ProbeError::RequiredField { structure, path }),
+            }
+        }
+        let reasons = DropReasons::read(&types);
+        offsets.push((KFREE_SKB_ARGUMENTS, types.tracepoint_arguments(KFREE_SKB).unwrap_or(ABSENT)));
+        let typedefs: Vec<String> = tracepoints.iter().map(|name| format!("btf_trace_{name}")).collect();
+        let functions: Vec<String> = iterators.iter().map(|name| format!("bpf_iter_{name}")).collect();
+        let reduced = types.reduce_to(&typedefs, &functions);
+        let hook_types = Btf::parse(&reduced, Endianness::default()).map_err(|error| no_btf(error.to_string()))?;
+        Ok(Self { offsets, missing, hook_types, reasons })
+    }
+
+    /// Returns why a tracepoint would be useless on this kernel, although it exists.
+    fn why_useless(&self, tracepoint: &str) -> Option<&'static str> {
+        let arguments = self.offsets.iter().find(|(global, _)| *global == KFREE_SKB_ARGUMENTS)?.1;
+        let lacks_reason = tracepoint == KFREE_SKB && arguments != ABSENT && arguments < KFREE_SKB_WITH_REASON;
+        lacks_reason.then_some("this kernel has no drop reasons (Linux 5.17 and later have them)")
+    }
 }
 
 impl HookSet {

@@ -1,10 +1,8 @@
 //! `cargo xtask demo`: starts a real mesh that makes calls of all kinds. mesh-tracer must reach the right verdict on
 //! each call.
 
-mod cluster_changes;
-mod verdicts;
-
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
@@ -14,13 +12,12 @@ use std::{fs, thread};
 use anyhow::{Context, Result, bail};
 use comfy_table::presets::UTF8_HORIZONTAL_ONLY;
 use comfy_table::{ColumnConstraint, ContentArrangement, Table, Width};
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use crate::processes::{self, ApiServerProcess, ChildProcess, Daemon, FactsSource};
+use crate::processes::{self, ApiServerProcess, ChildProcess, Daemon, FactsSource, pause};
 use crate::setup::{self, Part};
 use crate::shell;
 use crate::workspace::{Profile, Workspace};
-use verdicts::{CallVerdicts, LabCall, pod_name};
 
 /// The longest time to wait for the next record. It must exceed 5 s, because the daemon reports a stalled connection
 /// only after 5 s without payload.
@@ -62,7 +59,7 @@ pub(crate) fn run_demo(workspace: &Workspace, keep: bool, kube: bool) -> Result<
     let correct = verdicts.len() - problems.len();
     println!("{correct} of {} verdicts are right, after {:.0} s.", verdicts.len(), elapsed());
     if let Some(server) = &mut server {
-        let new_problems = cluster_changes::run_changes(&daemon, server, &records)?;
+        let new_problems = run_changes(&daemon, server, &records)?;
         let result = if new_problems.is_empty() {
             "and each verdict changed as expected"
         } else {
@@ -224,6 +221,266 @@ fn story_of(id: &str) -> &str {
     STORIES.iter().find(|(call, _)| *call == id).map_or(id, |(_, story)| story)
 }
 
+/// A call that the lab has made, with its correct verdict.
+#[derive(Debug)]
+struct LabCall {
+    id: String,
+    from: String,
+    to: SocketAddr,
+    /// The client's address and port.
+    local: Option<SocketAddr>,
+    truth: Value,
+}
+
+/// All calls, each with its latest record. It matches records to calls, and compares their verdicts with the correct
+/// ones.
+#[derive(Debug)]
+struct CallVerdicts {
+    pairs: Vec<(LabCall, Option<Value>)>,
+}
+
+impl LabCall {
+    /// Parses a line that `tracer-lab run --json` printed.
+    fn parse(line: &str) -> Result<Self> {
+        let value: Value =
+            serde_json::from_str(line).with_context(|| format!("the output of the lab is not JSON: {line}"))?;
+        let text = |value: &Value| value.as_str().map(str::to_owned);
+        let parse_address = |value: &Value| value.as_str().and_then(|text| text.parse().ok());
+        let missing = || format!("a call of the lab has no id, from, to or truth: {line}");
+        Ok(Self {
+            id: text(&value["id"]).with_context(missing)?,
+            from: text(&value["from"]).with_context(missing)?,
+            to: parse_address(&value["to"]).with_context(missing)?,
+            local: parse_address(&value["result"]["local"]),
+            truth: value.get("truth").cloned().with_context(missing)?,
+        })
+    }
+
+    /// Returns whether the record belongs to this call.
+    ///
+    /// The addresses and ports of both sides must match. If connect(2) fails at once, for example without a route, the
+    /// client's port is unknown. For such a call, the client's pod and the destination must match.
+    fn matches_record(&self, record: &Value) -> bool {
+        let to = address_of(&record["server"]) == Some(self.to);
+        match self.local {
+            Some(local) => to && address_of(&record["client"]) == Some(local),
+            None => to && pod_name(&record["client"]) == self.from,
+        }
+    }
+
+    /// Returns the first difference between the record and the correct verdict.
+    fn find_mismatch(&self, record: &Value) -> Option<String> {
+        let truth = &self.truth;
+        for field in ["class", "reason"] {
+            if record[field] != truth[field] {
+                return Some(format!("{field} is {}, expected {}", record[field], truth[field]));
+            }
+        }
+        let causes = truth["causes"].as_array().map_or(&[][..], Vec::as_slice);
+        if !causes.is_empty() && !causes.contains(&record["cause"]) {
+            return Some(format!("cause is {}, expected one of {}", record["cause"], truth["causes"]));
+        }
+        if !truth["security"].is_null() && record["security"] != truth["security"] {
+            return Some(format!("security is {}, expected {}", record["security"], truth["security"]));
+        }
+        None
+    }
+}
+
+impl CallVerdicts {
+    fn new(calls: Vec<LabCall>) -> Self {
+        Self { pairs: calls.into_iter().map(|call| (call, None)).collect() }
+    }
+
+    fn len(&self) -> usize {
+        self.pairs.len()
+    }
+
+    fn iter(&self) -> impl Iterator<Item = &(LabCall, Option<Value>)> {
+        self.pairs.iter()
+    }
+
+    /// Adds a record. It replaces the earlier record of the same call, with one exception: if the source reported the
+    /// earlier record, a record from the destination is ignored.
+    fn add_record(&mut self, record: Value) {
+        let Some((_, latest)) = self.pairs.iter_mut().find(|(call, _)| call.matches_record(&record)) else { return };
+        let from_source = |record: &Value| record["reporter"] == "source";
+        if !latest.as_ref().is_some_and(|latest| from_source(latest) && !from_source(&record)) {
+            *latest = Some(record);
+        }
+    }
+
+    /// Returns whether every call has a record with the correct verdict.
+    fn all_correct(&self) -> bool {
+        self.mismatches().is_empty()
+    }
+
+    /// Describes every call whose record is missing or has a wrong verdict.
+    fn mismatches(&self) -> Vec<String> {
+        let describe_mismatch = |(call, record): &(LabCall, Option<Value>)| {
+            let mismatch = match record {
+                Some(record) => call.find_mismatch(record)?,
+                None => "no record".to_owned(),
+            };
+            Some(format!("{} ({} -> {}): {mismatch}", call.id, call.from, call.to))
+        };
+        self.pairs.iter().filter_map(describe_mismatch).collect()
+    }
+}
+
+/// Returns `namespace/pod` for one endpoint of a record, or its IP address.
+fn pod_name(endpoint: &Value) -> String {
+    match (endpoint["namespace"].as_str(), endpoint["pod"].as_str()) {
+        (Some(namespace), Some(pod)) => format!("{namespace}/{pod}"),
+        _ => endpoint["ip"].as_str().unwrap_or("?").to_owned(),
+    }
+}
+
+fn address_of(endpoint: &Value) -> Option<SocketAddr> {
+    let ip = endpoint["ip"].as_str()?.parse().ok()?;
+    let port = endpoint["port"].as_u64()?.try_into().ok()?;
+    Some(SocketAddr::new(ip, port))
+}
+
+/// An object that is created and deleted, and a call whose verdict depends on it.
+struct ClusterChange {
+    story: &'static str,
+    /// The object's kind, as `mesh-tracer status` names it.
+    kind: &'static str,
+    object: &'static str,
+    from: &'static str,
+    request: fn() -> Value,
+    /// The expected class and reason without the object, and with it.
+    without: (&'static str, &'static str),
+    with: (&'static str, &'static str),
+}
+
+fn cluster_changes() -> [ClusterChange; 3] {
+    [
+        ClusterChange {
+            story: "A headless Service declares the legacy pod's port",
+            kind: "Service",
+            object: include_str!("demo/objects/service.yaml"),
+            from: "shop/cart-0",
+            request: || json!({ "to": "10.244.1.61:7000", "send": "tcp" }),
+            without: ("unmeshed", "passthrough"),
+            with: ("opaque-tcp", "headless-tcp"),
+        },
+        ClusterChange {
+            story: "A policy allows plaintext, but has not reached the proxies yet",
+            kind: "PeerAuthentication",
+            object: include_str!("demo/objects/policy.yaml"),
+            from: "monitoring/prometheus-0",
+            request: || json!({ "to": "10.244.1.20:9114", "send": "http", "host": "10.244.1.20:9114" }),
+            without: ("rejected", "plaintext-to-strict"),
+            // The policy changes only the verdict's cause, to `configuration-too-new`. `check_call` ignores the cause.
+            with: ("rejected", "plaintext-to-strict"),
+        },
+        ClusterChange {
+            story: "A new pod gets the address of a deleted one, and does not answer yet",
+            kind: "Pod",
+            object: include_str!("demo/objects/pod.yaml"),
+            from: "monitoring/prometheus-0",
+            request: || {
+                let to = "10.244.1.99:8080";
+                json!({ "to": to, "send": "http", "host": to, "connect_timeout_ms": 1500 })
+            },
+            without: ("rejected", "stale-pod-ip"),
+            with: ("rejected", "abandoned"),
+        },
+    ]
+}
+
+/// Runs the second part of `cargo xtask demo --kube`. Returns a description of every wrong verdict.
+///
+/// It creates and deletes a Service, a policy and a pod while mesh-tracer runs. Before and after each change, it makes
+/// a call and checks mesh-tracer's verdict. Only mesh-tracer sees these changes. The lab's proxies keep their
+/// configuration, and handle each call as before.
+fn run_changes(daemon: &Daemon, server: &mut ApiServerProcess, records: &Receiver<String>) -> Result<Vec<String>> {
+    let mut mismatches = Vec::new();
+    println!("\nChanging the cluster three times, and back:");
+    for (number, change) in cluster_changes().iter().enumerate() {
+        println!("\n{}", change.story);
+        let file = daemon.folder.join(format!("live-{number}.yaml"));
+        fs::write(&file, change.object).with_context(|| format!("cannot write {}", file.display()))?;
+        let file = file.display();
+        let count_before = count_objects(daemon, change.kind)?;
+        let steps = [
+            (None, 0, "before the change", change.without),
+            (Some(format!("put {file}")), 1, "after the change", change.with),
+            (Some(format!("delete {file}")), 0, "after undoing the change", change.without),
+        ];
+        for (command, difference, when, expected) in steps {
+            if let Some(command) = command {
+                server.send_command(&command)?;
+                wait_for_count(daemon, change.kind, count_before + difference)?;
+            }
+            mismatches.extend(check_call(daemon, change, when, expected, records)?);
+        }
+    }
+    Ok(mismatches)
+}
+
+/// Makes the call and returns what is wrong with its verdict.
+fn check_call(
+    daemon: &Daemon,
+    change: &ClusterChange,
+    when: &str,
+    (class, reason): (&str, &str),
+    records: &Receiver<String>,
+) -> Result<Vec<String>> {
+    let mut line = (change.request)();
+    let result = run_client(daemon, change.from, &line)?;
+    line["id"] = json!(format!("{}, {when}", change.story));
+    line["from"] = json!(change.from);
+    line["result"] = result;
+    line["truth"] = json!({ "class": class, "reason": reason, "causes": [], "security": null, "accepted": false });
+    let mut verdicts = CallVerdicts::new(vec![LabCall::parse(&line.to_string())?]);
+    collect_records(records, &mut verdicts);
+    Ok(verdicts.mismatches())
+}
+
+/// Makes a call from the pod `from` and returns the client's result.
+fn run_client(daemon: &Daemon, from: &str, request: &Value) -> Result<Value> {
+    let program = daemon.programs.join("tracer-lab");
+    let mut command = Command::new(&program);
+    command.args(["exec", "--uid", "2000", from, "--"]).arg(&program).arg("pod-client");
+    command.stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut child = command.spawn().context("cannot start a client in a pod")?;
+    let order = json!({ "token": 0, "request": request, "certificates": null });
+    writeln!(child.stdin.as_ref().context("a client without a pipe")?, "{order}").context("the client has ended")?;
+    // The client ends when its stdin closes, so stdin must stay open until the reply.
+    let mut answer = String::new();
+    let stdout = child.stdout.take().context("a client without a pipe")?;
+    BufReader::new(stdout).read_line(&mut answer)?;
+    drop(child.stdin.take());
+    child.wait().context("cannot read the exit status of the client")?;
+    let mut reply: Value =
+        serde_json::from_str(&answer).with_context(|| format!("the client of {from}: {answer:?}"))?;
+    Ok(reply["result"].take())
+}
+
+/// Returns how many objects of this kind mesh-tracer knows.
+fn count_objects(daemon: &Daemon, kind: &str) -> Result<u64> {
+    let status = daemon.status()?;
+    let mut kinds = status["facts"].as_array().into_iter().flatten();
+    let facts = kinds.find(|facts| facts["kind"] == kind).with_context(|| format!("no {kind} in the status"))?;
+    facts["objects"].as_u64().with_context(|| format!("no number of {kind} objects in the status"))
+}
+
+fn wait_for_count(daemon: &Daemon, kind: &str, count: u64) -> Result<()> {
+    for _ in 0..20 {
+        if count_objects(daemon, kind)? == count {
+            return Ok(());
+        }
+        pause();
+    }
+    bail!(
+        "mesh-tracer did not notice the change of a {kind} within 10 s; see {}",
+        daemon.folder.join("mesh-tracer.log").display()
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -235,5 +492,51 @@ mod tests {
         let calls = text.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
         let ids: Vec<_> = calls.map(|call| call["id"].as_str().unwrap().to_owned()).collect();
         assert_eq!(ids, STORIES.map(|(id, _)| id));
+    }
+
+    fn call(local: &str) -> LabCall {
+        let line = json!({
+            "id": "a", "from": "shop/cart-0", "to": "10.0.0.2:80", "result": { "local": local },
+            "truth": { "class": "rejected", "reason": "r", "causes": ["c", "d"], "security": null, "accepted": false },
+        });
+        LabCall::parse(&line.to_string()).unwrap()
+    }
+
+    fn record(client_port: u16, reporter: &str, cause: &str) -> Value {
+        json!({
+            "reporter": reporter, "class": "rejected", "reason": "r", "cause": cause, "security": "none",
+            "client": { "ip": "10.0.0.1", "port": client_port, "namespace": "shop", "pod": "cart-0" },
+            "server": { "ip": "10.0.0.2", "port": 80 },
+        })
+    }
+
+    #[test]
+    fn matches_records_by_connection_and_accepts_any_listed_cause() {
+        let mut verdicts = CallVerdicts::new(vec![call("10.0.0.1:4000")]);
+        verdicts.add_record(record(4001, "source", "c"));
+        assert_eq!(verdicts.mismatches(), ["a (shop/cart-0 -> 10.0.0.2:80): no record"]);
+        verdicts.add_record(record(4000, "source", "d"));
+        assert!(verdicts.all_correct());
+    }
+
+    #[test]
+    fn keeps_the_latest_record_of_the_source() {
+        let mut verdicts = CallVerdicts::new(vec![call("10.0.0.1:4000")]);
+        verdicts.add_record(record(4000, "source", "x"));
+        assert!(
+            verdicts.mismatches()[0].contains("cause is \"x\", expected one of [\"c\",\"d\"]"),
+            "{:?}",
+            verdicts.mismatches()
+        );
+        verdicts.add_record(record(4000, "source", "c"));
+        verdicts.add_record(record(4000, "destination", "x"));
+        assert!(verdicts.all_correct());
+    }
+
+    #[test]
+    fn matches_a_call_without_connection_by_its_pod() {
+        let mut verdicts = CallVerdicts::new(vec![call("")]);
+        verdicts.add_record(record(4000, "source", "c"));
+        assert!(verdicts.all_correct());
     }
 }

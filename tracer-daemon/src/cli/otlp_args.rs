@@ -1,4 +1,4 @@
-//! The flags and environment variables of the export by OpenTelemetry. `config::otlp` combines their values.
+//! The flags and environment variables of the export by OpenTelemetry. `OtlpConfig::new` combines their values.
 
 use super::args::{SizeArg, parse_duration};
 use clap::Args;

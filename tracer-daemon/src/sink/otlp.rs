@@ -8,16 +8,14 @@
 
 mod delivery;
 mod log_record;
-mod queue;
 mod summary;
 
 use super::OutputRecord;
 use crate::config::OtlpConfig;
 use crate::http_client::HttpClient;
-use delivery::Delivery;
+use delivery::{BatchContent, BatchQueue, Delivery};
 use log_record::{BatchEncoder, to_log_record};
 use opentelemetry_proto::tonic::logs::v1::LogRecord;
-use queue::{BatchContent, BatchQueue};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};

@@ -8,7 +8,6 @@
 
 mod changes;
 mod endpoints;
-mod external_workloads;
 mod interner;
 mod maps;
 mod on_demand;
@@ -18,14 +17,13 @@ mod typical_clients;
 mod unread;
 mod virtual_services;
 
-pub use crate::mesh::attribution::AddressOwner;
 pub(crate) use changes::{ConfigHistory, Trial};
 pub(crate) use endpoints::{EndpointName, ServiceEndpoint, TlsModeLabel};
 pub(crate) use maps::HasCreationTime;
 pub use on_demand::FactRequest;
+pub use owners::{AddressOwner, Attribution, DataplaneMode, PodIdentity, UnknownReason};
 pub(crate) use typical_clients::ClientKind;
 
-use super::attribution::{Attribution, UnknownReason};
 use super::facts::{
     AuthorizationPolicy, ControlPlane, Delta, DestinationRule, EnvoyFilter, ExportTo, Kind, MeshConfig, Namespace,
     Node, ObjectKey, OutboundPolicy, PeerAuthentication, Pod, RequestAuthentication, RouteParentKind, Sidecar,
@@ -37,8 +35,7 @@ use super::registry::{RegistryPort, RegistryService, ServiceRegistry};
 use crate::flow::ZTUNNEL_MARK;
 use crate::net::{CgroupId, Ktime, Name};
 use crate::socket::{CgroupOwner, Socket};
-use endpoints::{EndpointSlices, FoundSlices};
-use external_workloads::ExternalWorkloads;
+use endpoints::{EndpointSlices, ExternalWorkloads, FoundSlices};
 use interner::Interner;
 use maps::{NamespaceMap, ObjectMap};
 use on_demand::KnownPart;

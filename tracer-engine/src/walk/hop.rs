@@ -7,7 +7,7 @@ use super::destination::{self, ArrivalDecision, PayloadKind};
 use super::outcome::{
     ArrivalEnd, Component, DestinationArrival, ExpectedPath, Hop, HopBytes, HopTarget, Outcome, Outcomes,
 };
-use super::{causes, caveats, extensions};
+use super::{causes, caveats};
 use crate::mesh::facts::{Enrolment, Pod};
 use crate::mesh::index::{AddressOwner, ServiceEndpoint, TlsModeLabel};
 use crate::mesh::peer_authentication::{EffectiveMtlsMode, mode_name};
@@ -83,7 +83,7 @@ pub(super) fn end_at_source<'a, T: Trace>(
         |cause| Causes::from_slice(&[cause]),
     );
     caveats::add_caveats(context, &mut path, std::iter::empty());
-    let extensions = extensions::find_caveats(context, &path, &[], None);
+    let extensions = caveats::find_extension_caveats(context, &path, &[], None);
     path.caveats.extend(extensions);
     caveats::add_unread_caveats(context, &mut path, &[], None);
     let expected = ExpectedPath {
@@ -338,7 +338,7 @@ fn build_outcome<'a, T: Trace>(
     access.add_step(Component::DestinationProxy, &mut path.trace);
     caveats::add_caveats(context, &mut path, group.iter().filter_map(|endpoint| endpoint.pod));
     path.caveats.extend(group.iter().filter_map(|endpoint| endpoint.pod).flat_map(|pod| access.caveats(pod)));
-    let extensions = extensions::find_caveats(context, &path, group, decision.as_ref());
+    let extensions = caveats::find_extension_caveats(context, &path, group, decision.as_ref());
     path.caveats.extend(extensions);
     caveats::add_unread_caveats(context, &mut path, group, decision.as_ref());
     let expected = ExpectedPath {

@@ -12,7 +12,7 @@ use super::outcome::{
     ArrivalEnd, Call, CallSource, Caveat, ClientBytes, Component, DestinationArrival, ExpectedPath, Hop, HopBytes,
     HopTarget, MaybeKnown, Outcome, Outcomes, Step,
 };
-use super::{ambient, caveats, extensions, source};
+use super::{ambient, caveats, source};
 use crate::mesh::authorization::{self, AccessDoubt, AccessRequest, HttpAccess};
 use crate::mesh::facts::{ClientTlsMode, ObjectKey, Pod, RouteDestination};
 use crate::mesh::gateway_api::HostRoutes;
@@ -188,7 +188,7 @@ fn enter_waypoint<'a, T: Trace>(
     if pod.is_waypoint() {
         tunnel.caveats.push(Caveat::Waypoint(key.clone()));
         let scope = WaypointScope::new(key, ProxyScope::new(context.index, pod, context.as_of));
-        tunnel.caveats.extend(extensions::find_waypoint_caveats(&scope, service.map(AsRef::as_ref)));
+        tunnel.caveats.extend(caveats::find_waypoint_extension_caveats(&scope, service.map(AsRef::as_ref)));
         WaypointProxy { client: context, onward: &onward, scope, service }.choose_filter_chain(path, &mut outcomes);
     } else {
         let why = format!("waypoint {key} is not Istio's own proxy: its routes and policies are not simulated");

@@ -2,8 +2,7 @@
 //! `kubectl delete`.
 
 use super::document::{self, Document};
-use super::location::FactsLocations;
-use super::{FactsError, FactsLocation};
+use super::{FactsError, FactsLocation, FactsLocations};
 use crate::IstioInstallation;
 use crate::lower::{LowerError, ROUTE_IGNORED, lower};
 use crate::object::{ClusterEvent, Object, ObjectKind, ObjectRef, TOO_LARGE};

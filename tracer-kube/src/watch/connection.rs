@@ -1,20 +1,24 @@
-//! The connection to the API server, which all watches share: its address, credentials and errors.
+//! The connection to the API server, which all watches share: its address, credentials, HTTP client and errors.
 
 use super::WatchActivity;
 use super::timing::{ApiTiming, add_jitter};
-use super::transport::build_client;
 use http_body_util::BodyExt;
 use hyper::body::Buf;
 use hyper::{Request, Response};
-use kube::client::Body;
+use hyper_rustls::{FixedServerNameResolver, HttpsConnectorBuilder};
+use hyper_util::client::legacy;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::{TokioExecutor, TokioTimer};
+use kube::client::{Body, ConfigExt};
 use kube::config::{InClusterError, KubeConfigOptions, Kubeconfig, KubeconfigError};
 use kube::core::Status;
 use kube::{Client, Config};
 use std::fmt::Display;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
-use tower::ServiceExt;
+use tower::{BoxError, ServiceBuilder, ServiceExt};
 use tracer_engine::net::Ktime;
 use tracer_system::clock;
 use tracer_text::{describe_yaml_error, message};
@@ -22,6 +26,11 @@ use tracing::{info, warn};
 
 /// The longest `Retry-After` that is obeyed. A faulty proxy could otherwise stop a watch for days.
 const MAX_RETRY_AFTER: Duration = Duration::from_mins(5);
+/// The number of connections with HTTP/2. One is not enough: an API server accepts 100 concurrent requests on a
+/// connection, and a daemon has up to 550 watches.
+const CONNECTIONS: usize = 8;
+/// The interval of pings on a connection. If the server does not answer a ping, all requests of the connection fail.
+const PING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The source of the API server's address and of the credentials.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -187,6 +196,44 @@ async fn create_client_with(
     })
 }
 
+/// Returns a client with the credentials of `config`.
+///
+/// With HTTP/2, many watches share a connection. With HTTP/1, each watch needs a connection of its own, which costs the
+/// API server memory and a TLS handshake.
+fn build_client(config: Config) -> kube::Result<Client> {
+    if config.proxy_url.is_some() {
+        return Client::try_from(config);
+    }
+    let mut connector = HttpConnector::new();
+    connector.enforce_http(false);
+    connector.set_connect_timeout(config.connect_timeout);
+    // HTTP/2 sends many small frames. Without this option, the kernel holds a frame back until the server has
+    // acknowledged the previous one, which can take 40 ms.
+    connector.set_nodelay(true);
+    let mut https = HttpsConnectorBuilder::new().with_tls_config(config.rustls_client_config()?).https_or_http();
+    if let Some(name) = &config.tls_server_name {
+        let name = name.clone().try_into().map_err(|error| kube::Error::Service(BoxError::from(error)))?;
+        https = https.with_server_name_resolver(FixedServerNameResolver::new(name));
+    }
+    let connector = https.enable_all_versions().wrap_connector(connector);
+    let mut builder = legacy::Client::builder(TokioExecutor::new());
+    builder.timer(TokioTimer::new()).http2_keep_alive_interval(PING_INTERVAL);
+    // The pool counts a connection as idle if it gets no new requests, even if watches still use it. With an idle
+    // timeout, the pool would drop such a connection.
+    builder.pool_idle_timeout(None);
+    let clients: [legacy::Client<_, Body>; CONNECTIONS] = std::array::from_fn(|_| builder.build(connector.clone()));
+    let request_count = Arc::new(AtomicUsize::new(0));
+    let service = ServiceBuilder::new()
+        .layer(config.base_uri_layer())
+        .option_layer(config.auth_layer()?)
+        .layer(config.extra_headers_layer()?)
+        .map_err(BoxError::from)
+        .service_fn(move |request: Request<Body>| {
+            clients[request_count.fetch_add(1, Relaxed) % CONNECTIONS].request(request)
+        });
+    Ok(Client::new(service, config.default_namespace))
+}
+
 impl ApiConnection {
     /// Reads the credentials, but sends no request yet.
     pub async fn open(target: ApiTarget, timing: ApiTiming) -> Result<Arc<Self>, ConnectError> {
@@ -223,7 +270,7 @@ impl ApiConnection {
             let (connection, activity) = (Arc::clone(&connection), Arc::clone(&activity));
             async move {
                 let response = connection.send(request).await?;
-                Ok::<_, tower::BoxError>(response.map(|body| {
+                Ok::<_, BoxError>(response.map(|body| {
                     body.map_frame(move |frame| {
                         activity.add(frame.data_ref().map_or(0, Buf::remaining));
                         frame

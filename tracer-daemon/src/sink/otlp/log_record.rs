@@ -3,7 +3,7 @@
 //! The body of each log is the record's line of JSON, exactly as in the journal, so no field is lost. The attributes
 //! are for searching. Their names are from OpenTelemetry's semantic conventions, or begin with `mesh_tracer`.
 
-use super::queue::{Batch, BatchContent};
+use super::delivery::{Batch, BatchContent};
 use crate::sink::OutputRecord;
 use flate2::Compression;
 use flate2::write::GzEncoder;

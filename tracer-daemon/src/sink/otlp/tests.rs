@@ -77,7 +77,7 @@ fn the_queue_has_room_for_ten_minutes_of_rejected_flows() {
 fn a_full_queue_evicts_summaries_first_and_then_the_oldest_records() {
     let batches = builder(100);
     let add = |content, records| {
-        batches.queue.push(queue::Batch { content, body: vec![0; 30].into(), records, reported_loss: 0 });
+        batches.queue.push(delivery::Batch { content, body: vec![0; 30].into(), records, reported_loss: 0 });
     };
     add(BatchContent::Records, 1);
     add(BatchContent::Summaries, 10);

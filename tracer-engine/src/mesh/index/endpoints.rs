@@ -1,9 +1,12 @@
-//! The endpoints of Services, from EndpointSlices and ServiceEntries (`model.IstioEndpoint`).
+//! The endpoints of Services, from EndpointSlices, ServiceEntries and WorkloadEntries (`model.IstioEndpoint`).
 
 use super::interner::Interner;
-use super::maps::ObjectMap;
+use super::maps::{IpMap, NamespaceMap, ObjectMap};
 use super::{Index, PodMap};
-use crate::mesh::facts::{ControlPlane, EndpointSlice, Labels, ObjectKey, Pod, SliceEndpoint, WorkloadEntry};
+use crate::mesh::facts::{
+    ControlPlane, EndpointSlice, ExternalWorkload, Labels, ObjectKey, Pod, SliceEndpoint, WorkloadEntry,
+};
+use crate::mesh::hosts::SharedObjects;
 use crate::mesh::registry::{RegistryPort, RegistryService, ServiceRegistry, ServiceResolution};
 use crate::mesh::release::IstioRelease;
 use crate::net::{Ktime, Name};
@@ -498,6 +501,73 @@ fn hash_service(namespace: &Name, service: &Name) -> u64 {
 /// Hashes the Service of a slice. Slices without a Service have no entry in `EndpointSlices::services`.
 fn hash_slice_service(slice: &EndpointSlice) -> u64 {
     slice.service.as_ref().map_or(0, |service| hash_service(&slice.key.namespace, service))
+}
+
+/// All WorkloadEntries, by namespace and address.
+#[derive(Debug, Default)]
+pub(super) struct ExternalWorkloads {
+    objects: NamespaceMap<ExternalWorkload>,
+    by_address: IpMap<SharedObjects<ExternalWorkload>>,
+}
+
+impl ExternalWorkloads {
+    /// Adds or replaces a WorkloadEntry. Returns whether anything changed.
+    pub(super) fn upsert(&mut self, workload: &ExternalWorkload) -> bool {
+        let Some((workload, replaced)) = self.objects.upsert(workload) else { return false };
+        if let Some(replaced) = replaced {
+            self.unlink(&replaced);
+        }
+        if let Some(ip) = workload.ip() {
+            self.by_address.or_default(ip).push(workload);
+        }
+        true
+    }
+
+    /// Removes a WorkloadEntry. Returns whether it existed.
+    pub(super) fn remove(&mut self, key: &ObjectKey) -> bool {
+        self.objects.remove(key).inspect(|workload| self.unlink(workload)).is_some()
+    }
+
+    pub(super) fn get(&self, key: &ObjectKey) -> Option<&Arc<ExternalWorkload>> {
+        self.objects.get(key)
+    }
+
+    pub(super) fn contains(&self, workload: &ExternalWorkload) -> bool {
+        self.objects.contains(workload)
+    }
+
+    pub(super) fn keys(&self) -> impl Iterator<Item = &ObjectKey> {
+        self.objects.keys()
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.objects.len()
+    }
+
+    pub(super) fn in_namespace(&self, namespace: &str) -> &[Arc<ExternalWorkload>] {
+        self.objects.in_namespace(namespace)
+    }
+
+    pub(super) fn at(&self, ip: IpAddr) -> &[Arc<ExternalWorkload>] {
+        self.by_address.get(ip).map_or(&[], |workloads| workloads)
+    }
+
+    fn unlink(&mut self, workload: &Arc<ExternalWorkload>) {
+        let Some(ip) = workload.ip() else { return };
+        if let Some(workloads) = self.by_address.get_mut(ip) {
+            workloads.retain(|known| !Arc::ptr_eq(known, workload));
+            if workloads.is_empty() {
+                self.by_address.remove(ip);
+            }
+        }
+    }
+}
+
+impl ExternalWorkload {
+    /// Returns the IP address, or `None` if the address is a DNS name.
+    fn ip(&self) -> Option<IpAddr> {
+        self.entry.address.parse().ok()
+    }
 }
 
 #[cfg(test)]

@@ -5,8 +5,8 @@
 //! are always known. If a look-up needs facts that are missing, the index records a [`FactRequest`].
 
 use super::maps::ObjectMap;
+use super::owners::AddressOwner;
 use super::{Index, PodMap};
-use crate::mesh::attribution::AddressOwner;
 use crate::mesh::facts::{Kind, ObjectKey, OnDemandChange, Pod};
 use crate::net::{Ktime, Name};
 use rustc_hash::{FxHashMap as HashMap, FxHashSet as HashSet};
