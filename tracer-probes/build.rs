@@ -1,4 +1,4 @@
-//! Compiles `tracer-ebpf` and copies the object into OUT_DIR, from which `src/loader.rs` includes it.
+//! Compiles `tracer-ebpf` and copies the object file into OUT_DIR. `src/loader.rs` embeds that file.
 //!
 //! This script calls cargo and does not use aya-build. aya-build works only if `tracer-ebpf` belongs to this workspace.
 //! But `tracer-ebpf` needs a workspace of its own, because a stable cargo cannot build a different standard library for
@@ -48,7 +48,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     ];
     let mut cargo = toolchain_command("cargo", &ebpf);
     // Variables such as CARGO_PROFILE_RELEASE_OPT_LEVEL would override the profile in `tracer-ebpf/Cargo.toml`. The
-    // verifier accepts only probes that are built with that profile.
+    // kernel's eBPF verifier accepts the probes only if they are built with that profile.
     for (name, _) in env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("CARGO_PROFILE_")) {
         cargo.env_remove(name);
     }

@@ -1,4 +1,4 @@
-//! Parses the input twice: as a TLS record without its first three bytes (type and version), and as the body of a
+//! Parses the input twice: after the first three bytes of a TLS record (type and version), and as the body of a
 //! ClientHello.
 #![no_main]
 

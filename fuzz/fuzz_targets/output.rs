@@ -1,5 +1,5 @@
-//! Reads the input as a journal, and prints it with `observe`. No output format may print control characters that a
-//! terminal obeys.
+//! Reads the input as a journal, and prints it with `observe`. In every format, the output must not contain control
+//! characters, apart from line breaks and ANSI colour sequences.
 #![no_main]
 
 use std::path::PathBuf;

@@ -32,8 +32,8 @@ pub struct BatchQuestion {
     /// The names and values of the HTTP headers. A name may occur several times.
     pub headers: Vec<(String, String)>,
     pub uid: Option<u32>,
-    /// The names of unknown fields in the line. They are not an error, because a line may have more fields than
-    /// `explain` needs. The answer lists these names.
+    /// The names of unknown fields in the line. Unknown fields are allowed, so a line may also carry data that
+    /// `explain` does not need. The answer lists these names.
     pub ignored: Vec<String>,
 }
 

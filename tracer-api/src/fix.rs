@@ -71,7 +71,7 @@ pub struct Calls {
 #[serde(rename_all = "kebab-case")]
 pub enum CallLookup {
     Call(FailedCall),
-    /// The flow fits several possible calls, or the reason for its failure is undetermined. So no fix can be tried.
+    /// No fix can be tried, because it is undetermined which call the client made, or why the call failed.
     Open,
     /// The daemon cannot find the flow. The text says why.
     Unknown(String),
@@ -87,8 +87,8 @@ pub struct FixReport {
     pub unknown: Option<String>,
 }
 
-/// A call that failed, with its reason. With these fields, any daemon can compute a fix, even a daemon that has not
-/// seen the flow.
+/// A failed call and the reason for its failure. With these fields, any daemon can compute a fix, even a daemon that
+/// has not seen the flow.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct FailedCall {
     from: ClientRef,
@@ -121,8 +121,8 @@ enum ClientPayload {
     Other,
 }
 
-/// An HTTP Host or a TLS server name. `Unseen`: the probes did not read the part of the payload that may contain it.
-/// `Absent`: the payload has none.
+/// An HTTP Host or a TLS server name. `Unseen`: the probes did not read the part of the payload that may contain the
+/// name. `Absent`: the payload has none.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 enum ObservedName {
@@ -301,7 +301,7 @@ impl From<&Verdict> for PatchedVerdict {
 }
 
 impl FailedCall {
-    /// Returns `None` if the flow fits several possible calls, or if the reason for its failure is undetermined.
+    /// Returns `None` if it is undetermined which call the client made, or why the call failed.
     pub fn from_flow(flow: &FlowRecord) -> Option<Self> {
         let [Call { from, to, sends, uid, request: _, circumstances }] = &flow.simulation.calls[..] else {
             return None;

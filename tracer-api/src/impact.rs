@@ -1,4 +1,4 @@
-//! Answers of `impact`. The commands `impact` and `page` compute these answers themselves, not in a daemon.
+//! Answers of `impact`. The commands `impact` and `page` compute these answers in their own process, not in a daemon.
 
 use crate::record::json_line;
 use crate::{Code, Fix, JsonLine, Limitation};
@@ -39,7 +39,7 @@ pub struct ImpactAnswer {
     /// The answer in one line, such as `3 of 72 connections would break`.
     pub summary: String,
     pub change: Vec<ObjectImpact>,
-    /// Kinds that are not evaluated, with the number of their objects.
+    /// The kinds of objects in the change that `impact` does not evaluate, with the number of objects of each kind.
     pub ignored: BTreeMap<String, usize>,
     pub basis: ImpactBasis,
     /// The number of connections with each effect.
@@ -63,8 +63,8 @@ pub struct ImpactFixes {
     pub fix: Fix,
 }
 
-/// The connections between two namespaces that have the same effect and class. For a client or server without a
-/// namespace, the field `from` or `to` has the value `external`, `node` or `unknown`.
+/// A group of connections from one namespace to another, all with the same effect and class. For a client or server
+/// without a namespace, the field `from` or `to` has the value `external`, `node` or `unknown`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct NamespaceImpact {
     pub effect: Code,

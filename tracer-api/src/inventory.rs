@@ -1,7 +1,7 @@
 //! The lines of an inventory, which lists the connections of the last 30 days. `run --inventory` writes these lines to
 //! a file, and the daemon sends them as the answer to `Request::Connections`.
 //!
-//! The first line is the header. Each line in the middle has connections of one client. The last line has the total
+//! The first line is the header. Each line in the middle lists connections of one client. The last line has the total
 //! number of connections, so that a reader notices if a part is missing.
 
 use crate::record::{Client, json_line};
@@ -113,10 +113,10 @@ pub struct SentPayload {
     pub name_unseen: bool,
 }
 
-/// A stand-in for the user ID of a gateway's proxy, because records do not contain the real ID. For a call from a
-/// gateway, the simulation checks only whether the call has any user ID. If it has one, the simulation treats the first
-/// bytes as already secured by the proxy, which is true for a record. Without a user ID, it would treat them as a
-/// request that the proxy still has to secure.
+/// A stand-in for the user ID of a gateway's proxy, because records do not contain the real ID. The value does not
+/// matter: for a call from a gateway, the simulation checks only whether a user ID is set. If an ID is set, the
+/// simulation takes the first bytes as what the proxy sent, including any mutual TLS. A record has exactly these bytes.
+/// Without an ID, the simulation would take them as a request that the proxy has yet to encrypt.
 const GATEWAY_UID: u32 = 1337;
 
 impl InventoryLine {
@@ -193,8 +193,8 @@ impl From<SentPayload> for SentBytes {
 }
 
 impl SentPayload {
-    /// Returns the payload for a record. Unlike an inventory, a record keeps a Host that is the destination's IP
-    /// address.
+    /// Returns the payload for a record. If the Host is the destination's IP address, a record keeps the address,
+    /// whereas an inventory replaces it with the text `destination ip`.
     pub(crate) fn new(sends: &ClientBytes) -> Self {
         (&SentBytes::new(sends, None)).into()
     }

@@ -136,8 +136,8 @@ pub struct Candidate {
     pub cause: Option<Code>,
 }
 
-/// The flows that one record stands for. Flows are combined into one record if a pod opens very many similar
-/// connections, and in the summaries that are exported to an OpenTelemetry collector.
+/// The flows that one record stands for. Several flows share a record in two cases: a pod opens very many similar
+/// connections, or the record is a summary for an OpenTelemetry collector.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RepeatedFlows {
     /// The number of flows, including the one that the record's other fields describe.
@@ -149,7 +149,7 @@ pub struct RepeatedFlows {
     pub various: Vec<Code>,
 }
 
-/// A problem of a call that got through.
+/// A problem that a call has although its route worked.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Symptom {
     /// `answer-not-http`
@@ -193,9 +193,9 @@ pub struct DroppedPackets {
 
 /// The content of a notice of loss: how many events and records are missing from a stream since the previous notice.
 ///
-/// On the daemon's socket, a notice in which both counts are 0 is a marker. The first marker ends the backlog, and the
-/// second marker ends the stream. If the reader requested only the backlog, a single marker ends both. A journal has no
-/// markers: it has a notice only where something was lost.
+/// On the daemon's socket, a notice in which both counts are 0 is a marker. The first marker follows the last record of
+/// the backlog, and the second marker ends the stream. If the reader requested only the backlog, the stream ends with
+/// the first marker. A journal has no markers: it has a notice only where something was lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Loss {
     /// Kernel events that never reached the daemon. Flows may be missing, or have less certain verdicts.

@@ -80,8 +80,8 @@ pub struct Status {
     pub events: Vec<EventCount>,
     /// Sockets that the probes do not track, because the socket maps were full.
     pub untracked_sockets: u64,
-    /// Socket events that a later probe reported, because the kernel had skipped the probe that normally reports them.
-    /// These events do not count as lost.
+    /// Socket events that were reported late: the kernel skipped the probe that normally reports them, and another
+    /// probe reported them afterwards. These events do not count as lost.
     #[serde(default)]
     pub late_events: u64,
     /// Dropped packets that the probes counted but did not report as events, because of the rate limit.
@@ -95,7 +95,7 @@ pub struct Status {
     #[serde(default)]
     pub istio: Vec<IstioVersion>,
     pub records: RecordCounts,
-    /// Null without `--events`, and before the first Event.
+    /// Null if `--events` is off, or if there has been no Kubernetes Event yet.
     #[serde(default)]
     pub kubernetes_events: Option<KubernetesEventCounts>,
     /// Null without a collector.
@@ -153,8 +153,8 @@ pub struct FactsStatus {
     /// The number of objects with values that this version cannot read.
     #[serde(default)]
     pub partly_read: u64,
-    /// Examples of the objects that `partly_read` counts, each with the values that could not be read. If an answer of
-    /// a command depends on a partly read object, the answer names the object.
+    /// Examples of the objects that `partly_read` counts, each with the values that could not be read. If a command's
+    /// answer depends on a partly read object, the answer names that object.
     #[serde(default)]
     pub unread: Vec<String>,
 }
@@ -193,7 +193,7 @@ pub struct RecordCounts {
     pub readers_dropped: u64,
     /// Records that slow readers missed, summed over all readers.
     pub readers_skipped: u64,
-    /// The time since which the backlog is complete. Null if no record was evicted.
+    /// The backlog has all records after this time. Null if no record was evicted.
     #[serde(default)]
     pub complete_since: Option<Timestamp>,
     /// The time of the oldest record in the backlog.
@@ -205,7 +205,7 @@ pub struct RecordCounts {
 pub struct KubernetesEventCounts {
     pub written: u64,
     pub failed: u64,
-    /// Why the last Event was not written, and what to do. Null if it was written.
+    /// Why the last Kubernetes Event was not written, and what to do. Null if it was written.
     pub why: Option<String>,
 }
 

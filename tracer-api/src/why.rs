@@ -21,8 +21,8 @@ pub struct WhyAnswer {
     pub nodes: Vec<Name>,
     /// The number of all flows of the subject between `since` and `until`, including those without a problem.
     pub flows: u64,
-    /// The number of flows that have a problem but are left out of `troubles`, because they belong to health checks,
-    /// metric scrapes or the control plane. Zero with `--all`, which includes such flows.
+    /// The number of flows with a problem that are not listed in the field `troubles`. These flows belong to health
+    /// checks, metric scrapes or the control plane. Zero with `--all`, which includes such flows.
     pub hidden: u64,
     /// The problems, sorted: rejected flows before others, then application traffic before other traffic, then by
     /// descending `count`.
@@ -31,7 +31,7 @@ pub struct WhyAnswer {
     pub unknown: Vec<Limitation>,
 }
 
-/// Flows with the same reason and cause to one destination.
+/// Flows to one destination that have the same reason and cause.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct Problem {
     pub class: Code,

@@ -104,7 +104,7 @@ pub struct CloseBody {
     pub padding: u32,
 }
 
-/// Body of [`kind::DROP`]: the kernel discarded a TCP segment.
+/// Body of [`kind::DROP`]: the kernel dropped a TCP segment.
 ///
 /// `EventHeader::socket` has the addresses of the segment: `local` is its source, and `remote` its destination.
 /// REDIRECT and DNAT may already have changed them. The cookie is 0 if the segment's socket is unknown. An unknown
@@ -174,7 +174,7 @@ pub mod connect_flags {
     /// The connect failed: the socket went from SYN_SENT to CLOSE.
     pub const FAILED: u32 = 2;
     /// A RST answered the SYN. A connect can also be refused by an ICMP error, and then this flag is not set. If the
-    /// probes did not see the start of the connect, they cannot distinguish the two cases, and assume a RST.
+    /// probes did not see the start of the connect, they cannot distinguish a RST from an ICMP error, and assume a RST.
     pub const RESET_RECEIVED: u32 = 4;
 }
 
@@ -182,8 +182,8 @@ pub mod connect_flags {
 pub mod direction {
     pub const SENT: u32 = 0;
     pub const RECEIVED: u32 = 1;
-    /// Bit that is added to `SENT` or `RECEIVED` for a segment that follows the first payload of an HTTP/2 connection.
-    /// Such a segment may contain the HEADERS frame.
+    /// Bit that is set together with `SENT` or `RECEIVED`. It marks a segment that follows the first payload of an
+    /// HTTP/2 connection. Such a segment may contain the HEADERS frame.
     pub const CONTINUED: u32 = 2;
 }
 
@@ -197,9 +197,9 @@ pub mod close_flags {
     pub const FIRST_FIN_SENT: u32 = 8;
     /// This side received a FIN before it sent one.
     pub const FIRST_FIN_RECEIVED: u32 = 16;
-    /// The probes noticed the close only later, so they know neither how the socket ended nor whether its connect
-    /// succeeded (`docs/kernel.md#trap-20`). All other fields of the body are then meaningless, including `sent` and
-    /// `received`.
+    /// The probes missed the close, and noticed later that the socket was gone (`docs/kernel.md#trap-20`). They do not
+    /// know how the socket ended, or whether its connect succeeded. All other fields of the body are then meaningless,
+    /// including `sent` and `received`.
     pub const UNSEEN: u32 = 32;
 }
 
@@ -245,15 +245,17 @@ pub mod counter {
     pub const LOST: u32 = EMITTED + kind::COUNT;
     /// Sockets that are not tracked because the socket maps were full.
     pub const UNTRACKED: u32 = LOST + kind::COUNT;
-    /// State changes that a later hook reported, because the kernel had skipped the program that normally reports them.
+    /// State changes that were reported late: the kernel skipped the probe that normally reports them, and another
+    /// probe reported them afterwards.
     pub const RECOVERED: u32 = UNTRACKED + 1;
     /// Drops that were counted but not emitted as events, because of the rate limit.
     pub const RATE_LIMITED: u32 = RECOVERED + 1;
     pub const COUNT: u32 = RATE_LIMITED + 1;
 }
 
-/// Bit that marks a cookie that the probes assigned. They assign one if a socket was opened before they started and has
-/// no cookie from the kernel. The kernel's own cookies never grow large enough to have this bit.
+/// Bit that is set in a socket cookie if the probes assigned the cookie themselves. They assign cookies to sockets that
+/// were opened before the probes started and have no cookie from the kernel. The kernel's own cookies never grow large
+/// enough to have this bit.
 pub const ASSIGNED_COOKIE: u64 = 1 << 62;
 
 /// Placeholder for the offset of a structure field that the running kernel does not have.

@@ -60,7 +60,7 @@ fn run_why(path: &Path, since: Duration) -> Duration {
 fn write_journal(path: &Path) -> u64 {
     let tape = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/tapes/basic/expected.jsonl");
     let records = fs::read_to_string(tape).expect("the records of a tape");
-    // The bench asks `why` about the workload `db`. The records in `others` must not match this question, so `db` is
+    // The bench asks `why` about the workload `db`. The records in `others` must belong to other workloads, so `db` is
     // renamed to `xy` in them.
     let others: Vec<String> =
         records.lines().map(|line| line.replace("\"db\"", "\"xy\"").replace("/db\"", "/xy\"")).collect();

@@ -1,7 +1,8 @@
 //! The daemon: it starts all parts, and connects them with bounded channels.
 //!
-//! The probes and the cluster send their data to the engine's thread, and the engine sends records to the sinks. On
-//! shutdown, the probes and the cluster stop first, then the engine, then the sinks, so that nothing is lost.
+//! Events from the probes and facts about the cluster go to the engine's thread, and the engine sends records to the
+//! sinks. On shutdown, the sources of events and facts stop first, then the engine, then the sinks, so that nothing is
+//! lost.
 //!
 //! These parts have threads of their own: the engine, the watches of the API server, the journal, the tape, the writer
 //! of the inventory file, and the compression of exported records. All other parts are tokio tasks.
@@ -195,8 +196,8 @@ impl Daemon {
         let mut scope = ScopeUpdater::new(&scope, origin.node.clone());
         scope.attach(probes.take_scope());
         status.set_hooks(probes.hooks(), probes.missing_fields());
-        // Set the event counts now, because `mesh-tracer status` may ask for them before the `ProbeForwarder` has read
-        // them for the first time.
+        // Set the event counts now. The `ProbeForwarder` updates them regularly, but `mesh-tracer status` may ask for
+        // them before the first update.
         status.set_events(&probes.read_counts().map_err(CommandError::unavailable)?);
         let mut open_sockets = Vec::new();
         probes.read_open_sockets(&mut open_sockets).map_err(CommandError::unavailable)?;
@@ -309,8 +310,8 @@ impl Daemon {
         }
     }
 
-    /// Waits until all parts have ended. Must be called after the `StopSignal` is set. A part ends only after all its
-    /// senders have ended, so that none of their messages is lost.
+    /// Waits until all parts have ended. Must be called after the `StopSignal` is set. A part keeps running until all
+    /// parts that send to it have ended, so that no message is lost.
     pub async fn finish(self) {
         let Self {
             publishing,
@@ -374,7 +375,7 @@ fn open_inventory(path: Option<PathBuf>, origin: &Origin) -> io::Result<(SharedI
 }
 
 /// Returns a function that sends questions to the engine. The engine runs until all senders of its channel are dropped.
-/// The function holds only a weak sender, so that a connected reader cannot keep the engine running during the
+/// The returned function holds only a weak sender, so that a connected reader cannot keep the engine running during the
 /// shutdown.
 fn engine_asker(engine: &mpsc::Sender<EngineMessage>) -> Arc<dyn Fn(EngineQuestion) -> PendingAnswer + Send + Sync> {
     let engine = engine.downgrade();

@@ -56,8 +56,8 @@ pub(crate) struct AllNodesClient {
     members: Vec<FleetMember>,
     /// Limits the number of parallel requests, because all their data passes through the API server.
     slots: Semaphore,
-    /// The newest list of the daemons, with its time. If many daemons restart at once, all calls of `wait_for_daemon`
-    /// share this list, so that the API server gets only one request.
+    /// The newest list of the daemons, and the time at which it was fetched. If many daemons restart at once, all calls
+    /// of `wait_for_daemon` share this list, so that the API server gets only one request.
     latest_members: Mutex<(Ktime, Vec<FleetMember>)>,
 }
 
@@ -125,8 +125,8 @@ impl DaemonClient {
         self.stream_statuses().await.collect().await
     }
 
-    /// Returns the same results as [`statuses`](Self::statuses), in the same order. Each result is available as soon as
-    /// it and all earlier ones have arrived.
+    /// Returns the same results as [`statuses`](Self::statuses), in the same order, but as a stream. The stream yields
+    /// a result as soon as that result and all earlier ones have arrived.
     pub(crate) async fn stream_statuses(&self) -> BoxStream<'_, Result<String, CommandError>> {
         match self {
             Self::Local(socket) => stream::once(request_line(socket, &Request::Status)).boxed(),
@@ -288,7 +288,8 @@ impl AllNodesClient {
         }
     }
 
-    /// Sends a request to one daemon. The answer ends when the returned [`ExecProcess`] is dropped.
+    /// Sends a request to one daemon. Keep the returned [`ExecProcess`] while reading the answer: dropping it closes
+    /// the connection.
     pub(crate) async fn send_request(
         &self,
         member: &FleetMember,
@@ -308,8 +309,8 @@ impl AllNodesClient {
         let (mut lines, mut process) =
             self.send_request(member, request).await.map_err(|why| missing_node(member, &why))?;
         let next = tokio::time::timeout(NODE_TIMEOUT, lines.next()).await;
-        // The first `?` handles a timeout, which is reported as a missing node. The second `?` returns other errors
-        // unchanged, such as a refusal by the daemon.
+        // The first `?` handles a timeout, which becomes the error "node ... is missing". The second `?` returns other
+        // errors unchanged, such as a refusal by the daemon.
         match next.map_err(|_| missing_node(member, &describe_timeout()))?? {
             Some(line) => Ok(line),
             None => match process.read_errors().await {

@@ -50,7 +50,7 @@ pub enum FactsSource {
     Cluster(ApiTarget),
 }
 
-/// The source of the daemon's facts, with the settings of the watch.
+/// The source of the daemon's facts. For a cluster, it includes the settings for watching the API server.
 #[derive(Clone, Debug)]
 pub enum FactsConfig {
     Files(Vec<PathBuf>),
@@ -148,9 +148,9 @@ impl TryFrom<RunArgs> for DaemonConfig {
                     WatchedPods::OnDemand => PodScope::OnDemand(node.clone()),
                     WatchedPods::Node => PodScope::Node(node.clone()),
                 };
-                // With facts on demand, most data from the API server arrives in list responses, so compressing them
-                // pays off. The API server compresses ordinary lists but not streaming lists, so this mode turns
-                // streaming off.
+                // With facts on demand, most data from the API server arrives in list responses, so compression pays
+                // off. The API server compresses ordinary lists but not streaming lists, so turn streaming off in this
+                // mode.
                 let streaming = !matches!(pods, PodScope::OnDemand(_));
                 let watch = ClusterWatch { istio: istio.clone(), pods, timing: ApiTiming::default(), streaming };
                 FactsConfig::Cluster { target, watch: Box::new(watch) }
@@ -205,8 +205,8 @@ pub fn has_no_daemon(socket: &Path) -> bool {
     socket == Path::new(DEFAULT_SOCKET) && !socket.exists()
 }
 
-/// Returns the API server through which a command reaches the daemons. If `--kube` is not given, behaves as if it were
-/// given without a context name.
+/// Returns the API server through which a command reaches the daemons. A missing `--kube` is treated like `--kube`
+/// without a context name (see `kube_target`).
 pub fn api_server(mut kube: KubeArgs) -> ApiTarget {
     kube.kube.get_or_insert_default();
     kube_target(kube, true).unwrap_or(ApiTarget::InCluster)
@@ -238,7 +238,7 @@ fn journal_target(path: &Path) -> JournalTarget {
     if path.as_os_str() == "-" { JournalTarget::Stdout } else { JournalTarget::File(path.to_owned()) }
 }
 
-/// The default time limit for a collector's answer, from the specification.
+/// The default time limit for a collector's answer, from the OpenTelemetry specification.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The path for logs, relative to the address of a collector.
 const LOGS_PATH: &str = "v1/logs";
@@ -349,9 +349,9 @@ impl OtlpConfig {
     }
 }
 
-/// Returns the URL for logs. `--otlp-endpoint` has priority over the environment variables.
-/// `OTEL_EXPORTER_OTLP_LOGS_ENDPOINT` is already the complete URL. The other two settings are base URLs, to which
-/// `LOGS_PATH` is appended.
+/// Returns the URL for logs. It comes from the first of these that is set: `--otlp-endpoint`,
+/// `OTEL_EXPORTER_OTLP_LOGS_ENDPOINT`, `OTEL_EXPORTER_OTLP_ENDPOINT`. The second is already the complete URL. The other
+/// two are base URLs, to which `LOGS_PATH` is appended.
 fn find_endpoint(flag: Option<String>, variables: &OtelVariables) -> Result<Option<Uri>, OtlpConfigError> {
     let OtelVariables { endpoint, logs_endpoint, .. } = variables;
     let below = |base: &str| format!("{}/{LOGS_PATH}", base.trim_end_matches('/'));

@@ -4,7 +4,8 @@ use std::fmt;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read};
 use zstd::Decoder;
 
-/// The first byte of a zstd frame (RFC 8878, 3.1.1). A line with a JSON object starts with another byte.
+/// The first byte of a zstd frame (RFC 8878, 3.1.1). It identifies a compressed file, because a plain file of JSON
+/// objects starts with `{`.
 const FRAME: u8 = 0x28;
 
 /// A reader of plain or compressed lines. Truncated compressed data is not an error: the reader returns everything that

@@ -38,7 +38,7 @@ pub enum RecordSource {
     AllNodes(ApiTarget, String),
 }
 
-/// The lines of a source. Lines of several nodes are merged by time.
+/// The lines that a `RecordSource` provides. Lines of several nodes are merged by time.
 #[derive(Debug)]
 pub(crate) enum RecordStream {
     Socket(DaemonStream),
@@ -52,7 +52,7 @@ pub(crate) enum RecordStream {
 /// The next item of a stream.
 #[derive(Debug)]
 pub(crate) enum StreamItem {
-    /// The status of a daemon, if the request asks for it. `None` for an older daemon, which sends no status.
+    /// The status of a daemon, if the `ObserveRequest` asks for it. `None` for an older daemon, which sends no status.
     Status(Option<Box<Status>>),
     Line(SourceLine),
     /// The end of the backlog. If the request has `follow`, new lines come next.
@@ -72,8 +72,8 @@ pub(crate) struct SourceLine {
 pub enum StreamEnd {
     #[default]
     Complete,
-    /// The daemon closed the stream without an end mark, either because the daemon died or because this program read
-    /// too slowly.
+    /// The connection closed before the daemon had marked the end of the stream. Either the daemon died, or this
+    /// program read too slowly.
     Disconnected,
     /// Some nodes did not answer, or sent only a part of their answer. The list has one message for each such node.
     MissingNodes(Vec<String>),
@@ -90,7 +90,7 @@ pub(crate) struct RecordEndpoint<'r> {
     port: Option<u16>,
     pub(crate) namespace: Option<&'r str>,
     pub(crate) pod: Option<&'r str>,
-    /// The code of the reason why no pod is named, such as `service` or `node`.
+    /// A code that explains why `pod` is `None`, such as `service` or `node`.
     pod_unknown: Option<&'r str>,
     pod_gone: bool,
     unconfirmed: bool,
@@ -134,7 +134,8 @@ impl RecordStream {
         subject: Option<PodName>,
     ) -> Result<Self, CommandError> {
         if request.texts.len() > SearchTexts::MAX_TEXTS && !source.is_recording() {
-            // A daemon accepts only a limited number of texts, so request all records. The caller filters them anyway.
+            // These are more texts than a daemon accepts, so send none. The daemon then returns all records, and the
+            // caller's own filter removes the unwanted ones.
             request.texts = SearchTexts::default();
         }
         match source {

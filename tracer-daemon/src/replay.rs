@@ -14,7 +14,8 @@ use tracer_engine::record::Record;
 use tracer_kube::{IstioInstallation, LowerError};
 use tracer_system::clock::Epoch;
 
-/// An iterator over the records and the notices of loss that the inputs produce.
+/// An iterator over the records that the inputs of a tape produce. It also returns a notice wherever the daemon lost
+/// kernel events.
 ///
 /// The engine gets only the inputs of the tape. The inputs include the timer ticks, so the engine needs no clock. After
 /// the last input, each undecided flow gets a verdict from the evidence so far.

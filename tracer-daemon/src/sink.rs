@@ -1,4 +1,4 @@
-//! Sinks: the journal, the readers of the socket, the metrics and, on request, Kubernetes Events and an OpenTelemetry
+//! Sinks: the journal, the readers of the socket, the metrics and, if enabled, Kubernetes Events and an OpenTelemetry
 //! collector.
 //!
 //! A sink cannot slow down the engine. Records that a sink cannot take are counted and reported as lost.
@@ -38,6 +38,7 @@ pub struct OutputRecord {
 #[derive(Debug)]
 enum OutputContent {
     Flow(Box<FlowRecord>, Option<Repetition>),
+    /// A notice of loss: a line with the number of kernel events and records that were lost.
     Lost(Ktime, Loss),
     /// A line that an earlier daemon on this node wrote to the journal.
     FromJournal(Timestamp),

@@ -1,12 +1,12 @@
 //! Writes and reads tapes: the recorded inputs of the engine, from which `replay` produces the same records again.
 //!
 //! A tape is a zstd frame with lines of JSON, and the first line is its header (`zstdcat TAPE | head -1`). Tapes of the
-//! first version are not compressed. The last line is an end mark with the number of inputs. A reader therefore notices
-//! a truncated tape, even if the cut falls exactly between two lines.
+//! first version are not compressed. The last line is an end mark with the number of inputs. A truncated tape lacks
+//! this mark, so `TapeReader` notices the cut even if it falls exactly between two lines.
 //!
 //! The engine is deterministic, so a bug report needs only a tape. The tape contains Kubernetes objects, reduced to the
-//! fields that mesh-tracer reads. It does not contain the first bytes of connections, but only what was parsed from
-//! them.
+//! fields that mesh-tracer reads. It contains what was parsed from the first bytes of connections, but not the bytes
+//! themselves.
 
 mod line;
 
@@ -37,15 +37,16 @@ use zstd::Encoder;
 /// The version of the format that is written. All older versions can be read.
 ///
 /// 1. Plain lines.
-/// 2. Compressed. The header also has `started` and `first_bytes`. The wall clock is an input.
-/// 3. There is an input for a socket that is gone without a close event.
+/// 2. Compressed. The header also has `started` and `first_bytes`. Adjustments of the wall clock are inputs.
+/// 3. A new kind of input reports a socket that disappeared without a close event.
 pub const VERSION: u32 = 3;
 
 /// One input of the engine, as its source delivered it.
 #[derive(Clone, PartialEq, Debug)]
 pub enum TapeInput {
     Kernel(KernelEvent),
-    /// The Kubernetes object, not the facts that were derived from it: a newer mesh-tracer may derive more facts.
+    /// An event about a Kubernetes object. The tape stores the object instead of its facts, because a newer mesh-tracer
+    /// may derive more facts from the same object.
     Cluster {
         at: Ktime,
         event: ClusterEvent,
@@ -55,8 +56,8 @@ pub enum TapeInput {
         at: Ktime,
         count: u64,
     },
-    /// The system's wall clock was adjusted. The value is the wall time at which the kernel's clock was zero. The dates
-    /// of all later records are calculated from it.
+    /// The system's wall clock was adjusted. The value is the wall time at which the kernel's clock was zero. The
+    /// timestamps of all later records are calculated from this value.
     Clock(Timestamp),
 }
 
@@ -80,7 +81,8 @@ pub struct TapeHeader {
     /// `uname -r`
     pub kernel: String,
     pub node: String,
-    /// The wall time at which the kernel's monotonic clock was zero. The dates of records are calculated from it.
+    /// The wall time at which the kernel's monotonic clock was zero. The timestamps of records are calculated from this
+    /// value.
     pub boot: Timestamp,
     /// The start time of the daemon, which is part of the flows' ids. Tapes of the first version do not have it.
     pub started: Option<Timestamp>,
@@ -344,7 +346,7 @@ const LEVEL: i32 = 1;
 
 /// The number of batches that may wait for the disk.
 const BATCHES: usize = 64;
-/// The limit for the inputs that the recorder holds back while the queue of batches is full. At this limit, the
+/// The maximum number of inputs that `TapeRecorder` holds back while the queue of batches is full. At this limit, the
 /// recording stops.
 const WAITING: usize = 65_536;
 /// The minimum interval between flushes. A daemon that is killed loses about this much of its tape.
@@ -367,13 +369,13 @@ pub struct TapeRecorder {
     batch: Vec<TapeInput>,
     /// `None` once the tape has ended.
     sender: Option<SyncSender<Vec<TapeInput>>>,
-    /// Whether the tape has all inputs. Only a complete tape gets the last line that marks its end. A tape is
-    /// incomplete after a panic of the engine, for example.
+    /// Whether the tape has all inputs. Only a complete tape gets the end mark. A tape is incomplete after a panic of
+    /// the engine, for example.
     is_complete: Arc<AtomicBool>,
     path: PathBuf,
 }
 
-/// The empty file of a tape. The daemon creates it before it attaches the probes, so that a wrong path is reported
+/// The empty file of a tape. The daemon creates the file before attaching the probes, so that a wrong path is reported
 /// early. The header is written later, because it contains the time at which the probes were attached.
 #[derive(Debug)]
 pub struct TapeFile {
@@ -392,7 +394,7 @@ impl<W: Write> TapeWriter<W> {
     /// Starts a tape, and flushes its header.
     pub fn new(to: W, header: &TapeHeader) -> io::Result<Self> {
         let mut encoder = Encoder::new(to, LEVEL)?;
-        // With a checksum, a reader notices damaged data.
+        // With a checksum, `TapeReader` notices damaged data.
         encoder.include_checksum(true)?;
         let mut tape = Self { to: encoder, inputs: 0, line: Vec::new() };
         tape.write_line(&header.to_line())?;
@@ -410,7 +412,7 @@ impl<W: Write> TapeWriter<W> {
         self.to.flush()
     }
 
-    /// Writes the end mark. Without this mark, readers report that the tape is cut off.
+    /// Writes the end mark. Without this mark, `TapeReader` reports that the tape is cut off.
     pub fn finish(mut self) -> io::Result<W> {
         self.write_line(&TapeLine::End { inputs: self.inputs })?;
         let mut to = self.to.finish()?;
@@ -481,7 +483,7 @@ impl TapeRecorder {
         }
     }
 
-    /// Sends the last batch to the thread, and waits if its queue is full.
+    /// Sends the last batch to the thread, and waits if the thread's queue is full.
     pub fn finish(mut self) {
         if let Some(sender) = self.sender.take() {
             // If the thread has ended, it has logged the reason.
@@ -519,6 +521,6 @@ fn write_batches(
             flushed = now;
         }
     }
-    // Only a complete tape gets the end mark. If it is missing, a reader knows that inputs are missing too.
+    // Only a complete tape gets the end mark. If the mark is missing, `TapeReader` reports that the tape is cut off.
     if is_complete.load(Ordering::Acquire) { writer.finish().map(drop) } else { writer.flush() }
 }

@@ -4,8 +4,8 @@
 //! If you change the records on purpose, regenerate `expected.jsonl` with this command and review the diff:
 //! `MESH_TRACER_KEEP_RECORDS=1 cargo test -p tracer-daemon --test golden`.
 //!
-//! To record new tapes, run `--test meshes` with `MESH_TRACER_KEEP_TAPES=1`. The tapes are stored uncompressed, so that
-//! git can show their changes.
+//! To record new tapes, run `MESH_TRACER_KEEP_TAPES=1 cargo test -p tracer-daemon --test meshes`. The tapes are stored
+//! uncompressed, so that git can show their changes.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

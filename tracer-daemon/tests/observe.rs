@@ -16,8 +16,8 @@ fn record(second: u32, class: &str, traffic: &str, port: u16) -> String {
     )
 }
 
-/// Returns a notice of loss. A notice in which both numbers are 0 is an end mark: the daemon sends it at the end of the
-/// backlog, and at the end of the whole stream.
+/// Returns the line with which a daemon reports lost events and records. If both numbers are 0, the line is an end
+/// mark. The daemon sends an end mark at the end of the backlog, and at the end of the whole stream.
 fn lost(events: u64, records: u64) -> String {
     format!(
         r#"{{"version":"v1","time":"2026-11-23T10:00:00.000000000Z","node":"n1","lost":{{"events":{events},"records":{records}}}}}"#
@@ -283,8 +283,8 @@ fn requests_what_the_flags_need_and_detects_a_missing_end_mark() {
     let one = record(1, "rejected", "app", 9300);
     let two = record(2, "rejected", "app", 9300);
     // Each row has the flags, the expected request, the daemon's answer, the exit status and the summary. The exit
-    // status is 3 if the stream has no end mark (`lost(0, 0)`). If a request asks for the backlog and also follows, the
-    // first mark ends only the backlog. Such a stream needs a second mark at its end.
+    // status is 3 if the stream has no end mark (`lost(0, 0)`). If `observe` requests both the backlog and new records
+    // (`follow`), the first mark ends only the backlog. Such a stream needs a second mark at its end.
     let table = [
         (
             &[][..],

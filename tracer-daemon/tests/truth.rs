@@ -1,8 +1,8 @@
 //! Compares the engine's predictions with Istio's own decisions. The largest data set has 4,484 calls in 40 clusters.
 //! Its expected verdicts come from the code of Istio 1.30.3 (`truth/README.md`).
 //!
-//! Every prediction must be right. One test hides from the engine what the client sends. There, the right outcome only
-//! has to be among the candidates.
+//! Every prediction must be right. In one test, the engine does not know what the client sends, so the right outcome
+//! only has to be among the candidates.
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -138,7 +138,7 @@ fn predicts_every_call_of_the_lab() {
     let mut clusters: Vec<Cluster> =
         cluster_folders("../tracer-lab/meshes", 7).iter().map(|folder| read_cluster(folder)).collect();
     // These two calls go to waypoints without a pod. Their verdicts depend on whether the waypoint ever had a ready
-    // pod. Only its Gateway shows this, and Gateways are not among the facts.
+    // pod. Only the waypoint's Gateway object shows this, and Gateways are not among the facts.
     for cluster in clusters.iter_mut().filter(|cluster| cluster.name == "waypoint") {
         cluster.calls.retain(|(call, _)| call.id != "idle" && call.id != "unborn");
     }

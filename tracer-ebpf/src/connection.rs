@@ -5,8 +5,12 @@
 //! the program and closes another connection: the program does not run for that close. The entry of the closed socket
 //! in `live_sockets` then lacks this state change. The next hook that sees the socket reports the change.
 //!
-//! If the opening was missed, a cgroup program calls `recover_opening` when it sees a packet of the socket. If the
-//! close was missed, the program on `tcp_destroy_sock` calls `report_close`.
+//! If the opening (the change to ESTABLISHED) was missed, a cgroup program in the module `first_bytes` calls
+//! `recover_opening` when it sees a packet of the socket. If the close was missed, the program on `tcp_destroy_sock`
+//! calls `report_close`.
+//!
+//! A *cookie* is the kernel's unique ID of a socket. A *child* is a socket that a listener creates for a new
+//! connection.
 
 use core::ffi::c_void;
 use core::mem::MaybeUninit;
@@ -68,8 +72,9 @@ pub fn report_connect(cookie: u64, sk: Sock, tcp: TcpSock) {
     }
 }
 
-/// Reports that there was no room to track this socket. The probes do not report the first bytes of such a socket.
-/// The `OPEN` event makes the engine treat the socket as adopted, so that missing first bytes do not count as silence.
+/// Reports that there was no room to track this socket. The probes do not report the first bytes of such a socket. The
+/// `OPEN` event makes the engine treat the socket as adopted. Otherwise, the engine would conclude from the missing
+/// first bytes that nothing was sent.
 #[inline(always)]
 fn report_untracked(context: &EventContext<'_>) {
     context.emit(kind::OPEN, OpenBody { state: ESTABLISHED as u32, padding: 0 });
@@ -138,8 +143,8 @@ pub enum TriggerPacket {
 
 /// Reports the missed `connect` or `accept` if the socket is open, but its entry still shows it as opening.
 ///
-/// The kernel runs the tracepoint before it changes the state. So if the socket is already open, but its entry does not
-/// show it, the kernel has skipped the program on the tracepoint.
+/// The program on `inet_sock_set_state` normally updates the entry before the kernel changes the socket's state. So an
+/// open socket with an outdated entry means that the kernel skipped this program.
 ///
 /// The socket's state must be read before the entry. In the other order, the socket could open between the two reads,
 /// and it would seem that the program was skipped.
@@ -247,9 +252,9 @@ pub fn report_close(mut cookie: u64, sk: Sock, tcp: TcpSock, from: i32) {
     };
     let has_own_cookie = cookie & ASSIGNED_COOKIE == 0;
     if !is_reported && has_own_cookie {
-        // The ring is full. The socket stays in the maps, so that `tcp_destroy_sock` or the next scan reports the
-        // close. A socket without a cookie from the kernel cannot stay: the key of its entry is the address of its
-        // `struct sock`, and the kernel may reuse this memory for another socket.
+        // The ring is full. The socket stays in the maps, so that `tcp_destroy_sock` or the next scan (in the module
+        // `socket_scan`) reports the close. A socket without a cookie from the kernel cannot stay: the key of its entry
+        // is the address of its `struct sock`, and the kernel may reuse this memory for another socket.
         socket.missing = 1;
         return;
     }
@@ -299,8 +304,8 @@ pub fn emit_unseen_close(context: &EventContext<'_>, is_opening: bool) -> bool {
 fn close_body(socket: &TrackedSocket, sk: Sock, tcp: TcpSock, from: i32) -> CloseBody {
     // A received FIN counts as one byte in `bytes_received` and in `rcv_nxt`.
     let fin = u32::from(sk.has_received_fin());
-    // A socket that sends the first FIN enters FIN_WAIT1, and one that receives it enters CLOSE_WAIT. The state before
-    // CLOSE still shows which side sent the first FIN.
+    // A socket that sends the first FIN enters FIN_WAIT1, and one that receives it enters CLOSE_WAIT. From there, the
+    // two paths to CLOSE have no state in common. So `from` shows which side sent the first FIN.
     let mut flags = match from {
         FIN_WAIT1 | FIN_WAIT2 | CLOSING => close_flags::FIRST_FIN_SENT,
         CLOSE_WAIT | LAST_ACK => close_flags::FIRST_FIN_RECEIVED,

@@ -29,7 +29,7 @@ static NO_SOCKET_REASON: Global<u32> = Global::new(0);
 #[unsafe(no_mangle)]
 static KFREE_SKB__ARGUMENTS: Global<u32> = Global::new(ABSENT);
 
-/// Runs for every discarded buffer of any protocol. For most buffers, this costs only two comparisons.
+/// Runs for every discarded packet of any protocol. For most packets, this costs only two comparisons.
 #[btf_tracepoint(function = "kfree_skb")]
 pub fn kfree_skb(ctx: BtfTracePointContext) -> i32 {
     let reason: u32 = ctx.arg(2);
@@ -74,8 +74,8 @@ fn has_receiver_argument() -> bool {
 /// Reports a SYN that arrives while the listener's accept queue is full (trap 8).
 ///
 /// The kernel reports no drop for such a SYN: `tcp_conn_request` only counts it, and the kernel then frees it like a
-/// processed packet. But the cgroup program sees the SYN before TCP does, and can read the length of the listener's
-/// queue.
+/// processed packet. But the cgroup program `first_bytes_received` sees the SYN before TCP does, and can read the
+/// length of the listener's queue.
 #[inline(always)]
 pub fn report_listen_overflow(ctx: &SkBuffContext, sk: *mut c_void) {
     let Some(listener) = Sock::from_cgroup_context(sk) else { return };
@@ -113,7 +113,8 @@ struct DropAllowance {
     emitted: u64,
 }
 
-/// The largest number of drop events per second and network namespace. A person would not look at more flows than that.
+/// The largest number of drop events per second and network namespace. Further drops are only counted, because no user
+/// would inspect so many flows.
 const MAX_EVENTS_PER_SECOND: u64 = 200;
 const SECOND_NS: u64 = 1_000_000_000;
 
@@ -166,8 +167,8 @@ fn count_drop(header: &SegmentHeader, reason: u32) {
     }
 }
 
-/// Counts one event against this second's limit, and returns whether the event may be emitted. If two CPUs race at the
-/// start of a second, a few more events pass.
+/// Counts one event against the limit for the current second, and returns whether the event may be emitted. If two CPUs
+/// race at the start of a second, a few more events pass.
 #[inline(always)]
 fn take_allowance(netns: u32, now: u64) -> bool {
     let second = now / SECOND_NS;

@@ -24,16 +24,17 @@ use crate::ring::{self, EventContext};
 
 const PASS: i32 = 1;
 
-/// The highest value of `TrackedSocket::payload_state`: only one more segment of the HTTP/2 connection is reported.
+/// The highest value of `TrackedSocket::payload_state`. At this value, only one more segment of the HTTP/2 connection
+/// is reported.
 ///
-/// The probes report four segments after the preface, in order to capture the first HEADERS frame. Up to three segments
-/// can come before this frame: SETTINGS, the acknowledgement of the peer's SETTINGS, and the PING by which a gRPC
-/// server measures the bandwidth.
+/// The probes report four segments after HTTP/2's connection preface, in order to capture the first HEADERS frame. Up
+/// to three segments can come before this frame: SETTINGS, the acknowledgement of the peer's SETTINGS, and the PING by
+/// which a gRPC server measures the bandwidth.
 const HTTP2_LAST_SEGMENT: u8 = HTTP2_PREFACE_READ + 3;
 
-/// Ring records come in three payload sizes: `SMALL`, `MEDIUM` and `MAX_FIRST_BYTES`. The sizes are fixed, because the
-/// verifier needs constants. The two smaller sizes save space in the ring: a ClientHello is large, but nearly every
-/// HTTP head and plaintext greeting is small.
+/// In the ring, a `first bytes` event has one of three payload sizes: `SMALL`, `MEDIUM` and `MAX_FIRST_BYTES`. The
+/// sizes are fixed, because the verifier needs constants. The two smaller sizes save space in the ring: a ClientHello
+/// is large, but nearly every HTTP head and plaintext greeting is small.
 const SMALL: usize = 128;
 const MEDIUM: usize = 640;
 
@@ -157,7 +158,7 @@ fn report_payload(ctx: &SkBuffContext, cookie: u64, socket: &mut TrackedSocket, 
         return;
     }
     let Some(segment) = SegmentPayload::parse(ctx) else { return };
-    // Skip keep-alive probes, and segments that are repeated or out of order.
+    // Skip TCP keep-alives, and segments that are repeated or out of order.
     if segment.sequence != socket.next_sequence[index] {
         return;
     }

@@ -1,8 +1,11 @@
 //! Reads fields of kernel structures whose layout is known only at load time.
 //!
-//! Before the daemon loads the programs, it finds the offset of every field in the running kernel's BTF. It writes the
-//! offsets into the read-only globals below. This replaces CO-RE relocations. The verifier sees constants, checks each
-//! load against BTF as it would for a C program, and removes the code for fields that this kernel lacks.
+//! Before the daemon loads the programs, it finds the offset of every field in the running kernel's type information
+//! (BTF). The daemon writes the offsets into the read-only globals below. (An eBPF program in C would get its offsets
+//! from CO-RE relocations instead.)
+//!
+//! For the kernel's verifier, these offsets are constants. So it can check each read of a field against BTF, and it
+//! removes the code for fields that this kernel lacks.
 
 use core::ffi::c_void;
 use core::ptr::read_volatile;
@@ -220,7 +223,8 @@ impl SkBuff {
 }
 
 impl ReadPacket for SkBuff {
-    /// Reads only the linear part of the buffer. The memory after this part does not belong to the packet.
+    /// Reads only the linear part of the packet: the first, contiguous piece of its memory. The memory after this part
+    /// does not belong to the packet.
     #[inline(always)]
     fn read_bytes<const N: usize>(&self, at: u32) -> Option<[u8; N]> {
         let begins = u32::from(read_field::<u16>(self.0, &SK_BUFF__NETWORK_HEADER)) + at;
@@ -279,9 +283,9 @@ impl TcpSock {
 /// Returns whether the socket with this cookie still exists at `address` and is not closed. Also returns true if the
 /// memory cannot be read.
 ///
-/// The kernel allocates sockets from a slab of their own, and gives every new socket a new cookie. So if the memory
-/// still contains this cookie, it still contains this socket. The kernel frees a socket only in CLOSE, and the memory
-/// keeps this state until the kernel reuses it. So a freed socket never looks alive.
+/// The kernel allocates sockets from a memory pool (slab) that holds only sockets, and gives every new socket a new
+/// cookie. So if the memory still contains this cookie, it still contains this socket. The kernel frees a socket only
+/// in CLOSE, and the memory keeps this state until the kernel reuses it. So a freed socket never looks alive.
 #[inline(always)]
 pub fn is_socket_alive(address: u64, cookie: u64) -> bool {
     match (read_at_address::<u64>(address, &SOCK__COOKIE), read_at_address::<u8>(address, &SOCK__STATE)) {

@@ -47,8 +47,9 @@ static MAX_OVERFLOW: Global<u32> = Global::new(0);
 
 /// Number of entries in `OVERFLOW` per network namespace.
 ///
-/// A namespace gets another entry only while its number of entries is below the number of free places in `OVERFLOW`. So
-/// one namespace can fill only half of `OVERFLOW`, and there is always room for another namespace.
+/// A namespace gets another entry only while its number of entries is below the number of free places in `OVERFLOW`.
+/// For example, the first namespace can fill half of `OVERFLOW`, and the next namespace can fill half of the rest. This
+/// leaves room for further namespaces.
 #[map]
 static OVERFLOW_BY_NS: LruHashMap<u32, u64> = LruHashMap::with_max_entries(4096, 0);
 
@@ -57,8 +58,8 @@ static OVERFLOW_COUNT: SharedWord = SharedWord::new(0);
 
 /// State of a tracked socket.
 ///
-/// Programs in different contexts write the flags at the same time. Each flag is a byte of its own, so that plain
-/// stores do not overwrite each other.
+/// Several programs may write flags such as `reset_sent` at the same time. Each flag is a byte of its own, so that
+/// plain stores do not overwrite each other.
 #[derive(Clone, Copy)]
 #[repr(C)]
 pub struct TrackedSocket {
@@ -162,7 +163,7 @@ impl TrackedSocket {
     }
 
     /// Records that the socket is ESTABLISHED, and where its payload begins. Returns whether both initial sequence
-    /// numbers can be derived from the current ones. This is impossible if the SYN carried data.
+    /// numbers can be derived from the current sequence numbers. This is impossible if the SYN carried data.
     #[inline(always)]
     pub fn mark_open(&mut self, now: u64, tcp: TcpSock) -> bool {
         self.opened = now;
@@ -291,10 +292,11 @@ fn add_to_overflow_counts(by: u64, netns: u32) {
 /// Sockets that are older than the probes and had no cookie when they were found. The key is the address of the `struct
 /// sock`.
 ///
-/// The kernel assigns a cookie when a program first requests it by a helper. On some kernels, the iterator that finds
-/// these sockets must not pass them to a helper (trap 22). So the probes assign cookies of their own. The address
-/// cannot serve as the cookie, because events would then reveal kernel addresses. The probes report only the close of
-/// such a socket, and whether it was reset.
+/// The kernel assigns a cookie only on request, for example when a program passes the socket to the helper
+/// `bpf_get_socket_cookie`. But on some kernels, `socket_scan::open_sockets` must not pass the sockets that it finds to
+/// a helper (trap 22). So the probes assign cookies of their own. The address cannot serve as the cookie, because
+/// events would then reveal kernel addresses. The probes report only the close of such a socket, and whether it was
+/// reset.
 ///
 /// The daemon sets the size to `ProbeConfig::max_sockets`. The map allocates memory only for existing entries.
 #[map]

@@ -44,8 +44,8 @@ fn is_idle() -> bool {
     IDLE.load() != 0
 }
 
-/// The kernel allows two things only to GPL-compatible programs: the ring buffer, and `bpf_get_socket_cookie` in
-/// tracing programs.
+/// The license must be GPL-compatible. Otherwise, the kernel would not let the programs call helper functions such as
+/// `bpf_probe_read_kernel`.
 #[unsafe(link_section = "license")]
 #[unsafe(no_mangle)]
 static LICENSE: [u8; 13] = *b"Dual MIT/GPL\0";

@@ -129,10 +129,11 @@ pub fn starts_http2(payload: &[u8]) -> bool {
     matches!(payload, [b'P', b'R', b'I', b' ', ..] | [0, 0, _, 4, 0, 0, 0, 0, 0, ..])
 }
 
-/// Returns the TCP flags of a segment that has no payload. Returns `None` if the segment may have payload, or if the
-/// packet is anything but TCP over IP without IP options or extension headers.
+/// Returns the TCP flags of a segment that has no payload. Returns `None` if the segment may have payload. Also returns
+/// `None` for protocols other than TCP, and for packets with IP options or extension headers.
 ///
-/// This reads only the packet's linear part, without a helper call. The headers of almost all packets are there.
+/// This needs no helper call, because it reads only the packet's linear part: the first, contiguous piece of its
+/// memory. The headers of almost all packets are in this part.
 #[inline(always)]
 pub fn flags_without_payload(ctx: &SkBuffContext) -> Option<u32> {
     const V4: usize = 20;
@@ -175,7 +176,7 @@ fn ipv4_mapped(a: u8, b: u8, c: u8, d: u8) -> [u8; 16] {
     [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff, a, b, c, d]
 }
 
-/// A ring record of a `first bytes` event, with room for N bytes of payload.
+/// A `first bytes` event as it is stored in the ring, with room for N bytes of payload.
 #[repr(C)]
 pub struct FirstBytesRecord<const N: usize> {
     pub event: Event<FirstBytesBody>,

@@ -18,7 +18,7 @@ static EVENTS: RingBuf = RingBuf::with_byte_size(1 << 22, 0);
 #[map]
 static COUNTERS: PerCpuArray<u64> = PerCpuArray::with_max_entries(counter::COUNT, 0);
 
-/// Time of the last wakeup, shared by all CPUs. A race costs one extra wakeup.
+/// Time at which a program last woke the daemon. A race between two CPUs is harmless: it causes one extra wakeup.
 static LAST_WAKEUP: SharedWord = SharedWord::new(0);
 
 /// Minimum time between two wakeups. A wakeup costs more than an event, so not every event wakes the daemon.
@@ -48,8 +48,8 @@ impl EventContext<'_> {
         })
     }
 
-    /// Reserves a record, lets `fill` write it and submits it. If the ring is full or `fill` returns false, counts the
-    /// event as lost and returns false.
+    /// Reserves room for an event of type `R` in the ring, lets `fill` write the event, and submits it. If the ring is
+    /// full or `fill` returns false, counts the event as lost and returns false.
     #[inline(always)]
     pub fn emit_with<R: 'static>(&self, kind: u32, fill: impl FnOnce(*mut R) -> bool) -> bool {
         increment(counter::EMITTED + kind);
@@ -90,7 +90,7 @@ pub fn count_lost(kind: u32) {
 /// Adds one to a slot of `tracer_common::counter`.
 ///
 /// The counters are per CPU, but the addition must still be atomic: a softirq may interrupt a program that runs in
-/// process context, and change the same counter. With plain additions, the equation
+/// process context, and change the same counter. A plain addition could then be lost, and the equation
 /// `emitted = decoded + malformed + lost` would not hold exactly.
 #[inline(always)]
 pub fn increment(slot: u32) {

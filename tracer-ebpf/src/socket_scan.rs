@@ -33,8 +33,9 @@ pub struct TaskFileContext {
 
 /// Iterates over the open files of all processes and reports their TCP sockets (trap 19 in `docs/kernel.md`).
 ///
-/// The events go to a file that the daemon reads, because the ring would not hold 100,000 of them. Some kernels do not
-/// let a program pass the socket of a file to a helper (trap 22), so this program never does that.
+/// A node may have 100,000 open sockets, and the ring cannot hold so many events. So the events go to a file that the
+/// daemon reads. Some kernels do not let a program pass the socket of a file to a helper (trap 22), so this program
+/// never does that.
 #[unsafe(no_mangle)]
 #[unsafe(link_section = "iter/task_file")]
 pub extern "C" fn open_sockets(ctx: *const TaskFileContext) -> i32 {
@@ -180,8 +181,8 @@ extern "C" fn check_socket(
         // while its entry is incomplete. So the close is reported only if the socket looks gone in the next scan too.
         socket.missing = 1;
     } else if socket.from_listener != 0 && socket.opened == 0 {
-        // This child of a listener never opened, so it was never reported. The kernel discarded it, because the
-        // handshake already had another child socket.
+        // A listener created this socket, but the socket never opened, so it was never reported. The kernel discarded
+        // it, because the listener had already created another socket for the same handshake.
         live_sockets::remove(cookie);
     } else if report_gone(cookie, socket) {
         if is_older {

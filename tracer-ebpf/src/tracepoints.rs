@@ -148,7 +148,7 @@ pub fn tcp_receive_reset(ctx: BtfTracePointContext) -> i32 {
     0
 }
 
-/// The socket argument is NULL if the reset answers a segment without a socket.
+/// Runs when the kernel sends a RST. The socket argument is NULL if the RST answers a segment that matches no socket.
 #[btf_tracepoint(function = "tcp_send_reset")]
 pub fn tcp_send_reset(ctx: BtfTracePointContext) -> i32 {
     mark_reset(&ctx, |socket| socket.reset_sent = 1);

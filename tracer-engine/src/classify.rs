@@ -36,10 +36,11 @@ pub struct ClassifierConfig {
     /// The usual time limit for a verdict, counted from the moment at which the flow's last leg was established. A flow
     /// waits longer if it may be stalled, or if an expected upstream leg is still missing.
     pub verdict_deadline: Duration,
-    /// When the probes were attached. For an older flow, `verdict_deadline` is counted from this time, because its
-    /// events have earlier timestamps, and attaching can take seconds.
+    /// When the probes were attached. For a flow that was established earlier, `verdict_deadline` is counted from this
+    /// time. Attaching can take seconds, so the deadline could otherwise pass before the engine reads the flow's
+    /// events.
     pub attached: Ktime,
-    /// How long an established connection must be without any payload until it counts as stalled.
+    /// How long an established connection must be without any payload before it counts as stalled.
     pub stall_deadline: Duration,
     /// Whether the probes read first payloads.
     pub first_bytes: bool,
@@ -90,7 +91,7 @@ impl Classifier {
         Self { cache: OutcomeCache::default(), ..*self }
     }
 
-    /// Returns a predictor that answers the questions of the flow table from the facts.
+    /// Returns a predictor, which uses the facts to answer the questions of `FlowTable` about proxies and their routes.
     pub fn predictor<'a>(&'a mut self, index: &'a Index) -> FactsPredictor<'a> {
         FactsPredictor { index, cache: &mut self.cache, first_bytes: self.config.first_bytes }
     }
@@ -176,8 +177,8 @@ impl Classifier {
         Some(Box::new(Classification { verdict, ended_at: None, ..analysis.classification(&remaining) }))
     }
 
-    /// Classifies a flow that still has no record when the engine stops. No more events will come, so the evidence so
-    /// far must be enough.
+    /// Classifies a flow that still has no record when the engine stops. No more events will come, so the verdict is
+    /// based on the evidence so far.
     pub fn classify_last(&mut self, index: &Index, flow: &FlowView<'_>, now: Ktime) -> Option<Box<Classification>> {
         let reporter = reporter(index, flow)?;
         if flow.has_provisional_verdict || flow.is_connecting() {
@@ -223,8 +224,9 @@ impl Classifier {
             let by_server = evidence.iter().any(|piece| matches!(piece, Evidence::EndedUnanswered { .. }));
             evidence.extend(tunnelled::find_end(index, flow, &outcomes, as_of, by_server).map(Evidence::Tunnelled));
         } else if tunnelled::is_failure_behind_waypoint(&evidence, &outcomes) {
-            // A waypoint can send a request over a connection that is already open. So if ztunnel opened no new
-            // connection to the application, this does not show a denial. Only a refused connection is evidence.
+            // If the destination's ztunnel opens no connection to the application, it has normally denied the call. But
+            // a waypoint can send a request over a connection that is already open. So here, only a refused connection
+            // counts as evidence.
             let end = tunnelled::find_end(index, flow, &outcomes, as_of, false);
             evidence.extend(end.filter(|end| *end == TunnelledEnd::Refused).map(Evidence::Tunnelled));
         }
@@ -310,7 +312,8 @@ impl FlowAnalysis<'_, '_> {
         let verdict = self.verdict_on(remaining);
         let classification = Classification::new(verdict, self.reporter, self.flow, &self.evidence, remaining);
         let mut calls = self.calls.clone();
-        // The destination's node has guessed calls to several ports. The denial shows which port was really called.
+        // The destination's node cannot see the port of a call that ztunnel denied, so it has simulated calls to
+        // several ports. If ztunnel denies the client on only one of these ports, keep only the calls to that port.
         if let (Some(port), Reporter::Destination) = (classification.denied_port, self.reporter) {
             calls.retain(|call| call.to.port == port);
         }
@@ -476,7 +479,7 @@ fn undetermined(remaining: &Candidates<'_>, hints: &DeviationHints) -> Verdict {
 }
 
 /// Returns the causes of all candidates without duplicates, the most specific first. The causes of each candidate are
-/// already in this order, so they are sorted only after a merge.
+/// already in this order, so sorting is needed only if two candidates have different causes.
 fn merged_causes(candidates: &Candidates<'_>, hints: &DeviationHints) -> Causes {
     let mut causes_of_each = candidates.iter().map(|candidate| hints.causes(candidate));
     let mut merged = causes_of_each.next().unwrap_or_default();

@@ -26,7 +26,7 @@ pub enum Evidence<'a> {
     DnsCaptured,
     /// The client's proxy did not accept the connection: a different socket completed the handshake.
     Uncaptured,
-    /// The client's proxy connected to this address.
+    /// The client's proxy tried to connect to this address. The attempt may have failed.
     UpstreamConnect {
         to: Endpoint,
     },
@@ -35,9 +35,9 @@ pub enum Evidence<'a> {
     NoUpstream {
         by_ztunnel: bool,
     },
-    /// The client's first payload. The simulation uses it as an input.
+    /// The first payload of the client's application. The simulation uses it as an input.
     AppSent(&'a Payload),
-    /// The client's first payload on the leg between the pods.
+    /// What the first payload on the leg between the pods shows: mesh TLS, other TLS or plaintext.
     HopSecurity(HopSecurity<'a>),
     /// The server's first payload on the leg between the pods, in answer to a ClientHello.
     HopAnswer {
@@ -60,8 +60,8 @@ pub enum Evidence<'a> {
     AnswerNotHttp {
         leg: LegKind,
     },
-    /// The pod's address and port at which the connection arrived, if only the destination was seen. Behind a proxy,
-    /// the port is unknown until the proxy connects to the application.
+    /// The pod's address and port at which the connection arrived, if only the destination was seen. If the pod's proxy
+    /// accepted the connection, the port is unknown until the proxy connects to the application.
     ArrivedAt {
         ip: IpAddr,
         port: Option<u16>,
@@ -79,7 +79,7 @@ pub enum Evidence<'a> {
     },
     /// The application refused the last connection attempt of the destination's proxy.
     LocalRefused,
-    /// The last connection attempt of the destination's proxy failed, but no RST refused it.
+    /// The last connection attempt of the destination's proxy failed without a RST, for example by a timeout.
     LocalFailed(LocalFailure<'a>),
     /// The destination's proxy did not connect to the application. The proxy reset the client's connection, or closed
     /// that connection with unread bytes.
@@ -117,11 +117,11 @@ pub enum Evidence<'a> {
     Hbone,
     /// What ztunnel at the destination did with the connections that came from the client's pod through tunnels.
     Tunnelled(TunnelledEnd),
-    /// The connection was established, and neither side sent any payload before the stall deadline.
+    /// The connection was established, and neither side sent any payload within [`CollectContext::stall_deadline`].
     Silent,
     /// The client closed the connection before the stall deadline, without any payload.
     NoPayload,
-    /// The application's socket has the mark or the user ID of a proxy.
+    /// The application's socket looks like a proxy's: it has ztunnel's socket mark (`SO_MARK`), or the proxy's user ID.
     Lookalike(ProxyLookalike),
     /// The application itself sent a ClientHello with ALPN `istio*`, as a mesh proxy does. `continued` shows whether
     /// the server sent data after the handshake, and is `None` if the evidence is unclear.
@@ -145,15 +145,16 @@ pub enum HopSecurity<'a> {
 /// The component that wrote an HTTP response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Responder {
-    /// The source's proxy. The response has Envoy's `server` header and no `x-envoy-upstream-service-time`, and the
-    /// flow was captured.
+    /// The source's proxy. This proxy captured the flow, and the response header `server` names Envoy. The response
+    /// lacks the header `x-envoy-upstream-service-time`, which Envoy adds to responses that it only forwards.
     SourceProxy,
     /// A waypoint, or the destination's proxy. The headers are the same as for `SourceProxy`, but ztunnel captured the
     /// flow, and ztunnel writes no responses.
     ProxyAfterZtunnel,
     /// The destination: the application, or the proxy beside it.
     Upstream,
-    /// The destination's proxy. The headers are the same as for `SourceProxy`, but the flow was not captured.
+    /// The destination's proxy. The headers are the same as for `SourceProxy`, but no proxy was seen to capture the
+    /// flow at the source.
     DestinationProxy,
     /// The application: no proxy on the path handled the response as HTTP.
     Application,
@@ -176,8 +177,8 @@ pub enum LocalPayload {
 pub struct LocalFailure<'a> {
     pub error: ConnectError,
     pub to: Endpoint,
-    /// Whether the kernel retransmitted the SYN. If the proxy abandons the connect before that, the likely cause is a
-    /// client that went away, and not a timeout.
+    /// Whether the kernel retransmitted the SYN. If the proxy abandons the connect before the first retransmission, it
+    /// has probably not timed out. More likely, its client went away.
     pub has_waited: bool,
     /// The kernel's reason, if it dropped the SYN or its answer.
     pub drop_reason: Option<&'a Name>,
@@ -193,8 +194,8 @@ impl Responder {
 pub type EvidenceList<'a> = SmallVec<[Evidence<'a>; 8]>;
 
 impl Evidence<'_> {
-    /// Returns whether a verdict can rest on this evidence. Without such evidence, the engine waits for more until the
-    /// deadline, and then reports a predicted verdict.
+    /// Returns whether a verdict can rest on this evidence. If a flow has no decisive evidence, the engine waits for
+    /// more evidence until the flow's deadline, and then reports a predicted verdict.
     pub fn is_decisive(&self) -> bool {
         match self {
             Evidence::Response { from, .. } => *from != Responder::Unknown,
@@ -233,8 +234,8 @@ impl Evidence<'_> {
         }
     }
 
-    /// Returns this evidence as the record shows it. `root` is the kind of the flow's first leg. This kind is normally
-    /// `App`. It is `Inbound` or `Local` if no socket before the destination's proxy was seen.
+    /// Returns this evidence as the record shows it. `root` is the kind of the flow's first leg: normally `App`, but
+    /// `Inbound` or `Local` if the flow was seen only at its destination.
     pub fn to_line(&self, root: LegKind) -> EvidenceLine {
         use EvidenceKind as K;
         use LegKind as L;

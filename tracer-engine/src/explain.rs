@@ -45,8 +45,8 @@ pub struct PossibleOutcome {
     pub reason: Reason,
     pub causes: Causes,
     pub security: Security,
-    /// The conditions for this outcome: any one is enough. Empty if the facts allow no other outcome, or if the
-    /// condition is unknown.
+    /// The conditions that lead to this outcome, such as `the client sends TLS`. Any one of them is enough. Empty if
+    /// the facts allow no other outcome, or if the condition is unknown.
     pub when: Vec<String>,
     /// The steps that follow [`Explanation::steps`].
     pub steps: Vec<Step>,
@@ -137,12 +137,14 @@ pub fn explain_flow(index: &Index, flow: &FlowRecord) -> Explanation {
     }
 }
 
-/// Returns the outcomes for the candidates of an observed flow, in the order of its record. The simulation has no
-/// outcome for a deviation, such as an application that does not listen. So a deviation has no steps of its own.
+/// Returns the outcomes for the candidates of an observed flow, in the order of its record. A candidate can be a
+/// deviation, such as an application that does not listen. `simulated` has no outcome for a deviation, so this function
+/// creates an outcome without steps.
 fn list_recorded_outcomes(verdict: &Verdict, simulated: &[PossibleOutcome]) -> Vec<PossibleOutcome> {
     let first_hop = simulated.first().and_then(|outcome| outcome.hop.as_ref());
     let shared_hop = first_hop.filter(|_| simulated.iter().all(|outcome| outcome.hop.as_ref() == first_hop));
-    // A single candidate stands for all outcomes with its reason, so its cause may differ from theirs.
+    // If the verdict has only one candidate, this candidate stands for all outcomes with its reason, whatever their
+    // causes are. So in that case, only the reasons are compared.
     let is_single = verdict.candidates.len() == 1;
     let mut outcomes = Vec::new();
     for &CandidateReason { reason, cause } in &verdict.candidates {
@@ -168,8 +170,8 @@ fn list_recorded_outcomes(verdict: &Verdict, simulated: &[PossibleOutcome]) -> V
     outcomes
 }
 
-/// Describes the condition under which a flow has the deviation with this reason. Returns `None` if no deviation has
-/// the reason.
+/// Describes the deviation that leads to this reason, as a condition for [`PossibleOutcome::when`]. Returns `None` if
+/// no deviation leads to the reason.
 fn describe_deviation(reason: Reason) -> Option<&'static str> {
     Some(match reason {
         Reason::AppNotListening => "the application does not listen on the port",
@@ -370,7 +372,7 @@ fn destination_mtls_mode(index: &Index, to: Endpoint, as_of: Ktime) -> Option<Mt
     }
 }
 
-/// Returns the mTLS mode of a port, if it is known. A caveat reports unknown modes.
+/// Returns the mTLS mode of a port, if it is known.
 fn known_mode(index: &Index, pod: &Pod, port: u16) -> Option<MtlsMode> {
     pod_mtls_mode(index, pod, port).map(|effective| effective.mode).filter(|mode| *mode != MtlsMode::Unknown)
 }

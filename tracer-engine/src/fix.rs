@@ -1,8 +1,9 @@
 //! Finds the changes of Kubernetes objects that repair rejected calls.
 //!
-//! 1. From the reason and cause of a call, `proposals` chooses the changes that may repair it. `routes` and
-//!    `mutual_tls` make the objects.
-//! 2. `FixPlan` tries each proposal on the facts. It accepts a proposal that repairs the call and breaks no other call.
+//! 1. The module `proposals` uses the reason and cause of a call to choose proposals: sets of changes that may repair
+//!    the call. The modules `routes` and `mutual_tls` build the objects of each proposal.
+//! 2. `FixPlan` temporarily applies each proposal to the facts, and simulates the call again. It accepts a proposal
+//!    that repairs the call and breaks no other call.
 
 mod mutual_tls;
 mod proposals;
@@ -65,17 +66,17 @@ pub struct Repair {
 /// A way in which a change weakens security.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Weakening {
-    /// A port accepts plaintext as well. If `mode` is `Disable`, it accepts only plaintext.
+    /// A port accepts plaintext in addition to mutual TLS. If `mode` is `Disable`, the port accepts only plaintext.
     AcceptsPlaintext {
         port: u16,
         workload: ObjectKey,
-        /// Whether the policy also selects pods of other workloads.
+        /// Whether the PeerAuthentication also selects pods of other workloads.
         others: bool,
         mode: MtlsMode,
     },
     /// Clients no longer encrypt the traffic to this Service or pod.
     SendsPlaintext { to: String },
-    /// The namespace may call an address that `REGISTRY_ONLY` blocked.
+    /// The pods of the namespace are allowed to call an address that `REGISTRY_ONLY` blocked.
     AllowsOutbound { namespace: Name, to: Endpoint },
 }
 
@@ -111,8 +112,8 @@ pub(crate) fn find_fix_in(trial: Trial<'_>, calls: &[RejectedCall<'_>]) -> Fix {
 pub(crate) fn accept_plaintext(trial: &mut Trial<'_>, call: &Call, as_of: Ktime) -> Vec<Fact> {
     let outcomes = walk(trial, call, as_of);
     let mut tried = Vec::new();
-    // If the first bytes are unknown, the call can be rejected for several reasons. A policy may remove only one of
-    // these reasons, so each reason is tried.
+    // If the first bytes are unknown, the call can be rejected for several reasons. A policy might remove one of these
+    // reasons but not the others, so each reason is tried.
     for outcome in outcomes.iter().filter(|outcome| outcome.reason.class() == Class::Rejected) {
         if tried.contains(&outcome.reason) {
             continue;
@@ -182,8 +183,8 @@ impl fmt::Display for Weakening {
     }
 }
 
-/// The search for a fix, with the changes that were accepted so far for all calls together. Each proposal is tried on
-/// the facts, and calls that work today must still work.
+/// The state of the search for a fix. It has the changes that were accepted so far, for any of the rejected calls. A
+/// proposal is accepted only if the calls that work without it still work with it.
 #[derive(Debug)]
 struct FixPlan<'i> {
     /// The facts with all accepted objects.
@@ -241,9 +242,9 @@ struct Requirement {
     goal: FixGoal,
 }
 
-/// Returns the simulated outcomes of the call. Returns `None` if the call's reason has no fix. Also returns `None` if
-/// the simulation finds another reason than the verdict, because a simulation must reproduce the failure to check a
-/// repair.
+/// Returns the simulated outcomes of the call. Returns `None` if the call's reason has no fix, or if the simulation
+/// ends with a reason other than `rejected.reason`. A repair can be checked only if the simulation reproduces the
+/// failure.
 fn explain_failure(index: &Index, rejected: &RejectedCall<'_>) -> Option<Outcomes> {
     if rejected.goal() == FixGoal::Nothing {
         return None;
@@ -308,8 +309,8 @@ impl<'i> FixPlan<'i> {
         Fix { changes, repairs }
     }
 
-    /// Applies the proposal if it repairs its call and meets all requirements. Returns the indexes of its objects
-    /// and the call's new verdict.
+    /// Applies the proposal if it repairs the rejected call and meets all requirements. Returns the indexes of the
+    /// proposal's objects in `self.objects`, and the call's new verdict.
     fn try_proposal(
         &mut self,
         proposal: Proposal,
@@ -320,7 +321,7 @@ impl<'i> FixPlan<'i> {
         let context = FixContext::new(&self.trial, call, outcome, as_of);
         let objects: Vec<AcceptedObject> =
             proposal.into_iter().map(|object| AcceptedObject::new(&self.trial, object)).collect();
-        // The calls that the proposal could break.
+        // Typical calls are examples of other calls that the proposal could break.
         let typical_calls = find_typical_calls(&context, &objects);
         let before = self.trial.change_count();
         self.apply(&objects, as_of);
@@ -335,9 +336,9 @@ impl<'i> FixPlan<'i> {
             return None;
         }
         let verdicts = typical_calls.into_iter().map(|call| (predict(&self.trial, &call, as_of), call));
-        // Next, `find_working_calls` checks that no typical call gets worse. A call that has mutual TLS with the
-        // proposal cannot have got worse, so it can be skipped. If the plan repairs several calls, no typical call is
-        // skipped: the check also turns each working call into a requirement for later proposals.
+        // Next, `find_working_calls` checks that no typical call gets worse. Mutual TLS is the best result, so a call
+        // that uses it after the change can be skipped. But if the plan repairs several calls, no typical call is
+        // skipped, because the check also turns each working call into a requirement for later proposals.
         let verdicts = verdicts.filter(|(verdict, _)| self.repairs_several || !FixGoal::MutualTls.is_met_by(verdict));
         let verdicts: Vec<(Verdict, Call)> = verdicts.collect();
         if !verdicts.is_empty() {
@@ -376,9 +377,9 @@ impl<'i> FixPlan<'i> {
         index
     }
 
-    /// Finds the objects that a call needs if it was repaired as a side effect of other repairs. Each of `groups` lists
-    /// the objects that were accepted for one other call. Returns the first group that alone repairs `rejected`, or all
-    /// accepted objects if no group does.
+    /// Finds the objects that a call needs if it was repaired as a side effect of other repairs. Each entry of `groups`
+    /// has the objects that were accepted for one other call. Returns the first group that is enough to repair
+    /// `rejected`. If there is no such group, returns all accepted objects.
     fn find_sufficient_objects(&mut self, groups: &[Vec<usize>], rejected: &RejectedCall<'_>) -> Vec<usize> {
         let is_sufficient = |group: &&Vec<usize>| {
             self.trial.revert_to(0);
@@ -393,13 +394,13 @@ impl<'i> FixPlan<'i> {
     }
 }
 
-/// The number of typical calls after which no further pod is checked.
+/// `find_typical_calls` skips the remaining pods once it has this many calls.
 const MAX_TYPICAL_CALLS: usize = 256;
-/// The largest number of other workloads to check, each by one of its pods.
+/// The largest number of workloads that `affected_pods` adds to the called pods. One pod stands for each workload.
 const MAX_OTHER_WORKLOADS: usize = 8;
 
-/// Returns calls that the proposal could break. For each affected pod, the list has the rejected request and typical
-/// requests to each of the pod's Services. Each request is repeated from several clients.
+/// Returns calls that the proposal could break. For each affected pod, the result has a call like the rejected one, and
+/// calls with typical first bytes to the pod's Services. Each of these calls is made from several clients.
 fn find_typical_calls(context: &FixContext<'_>, proposal: &[AcceptedObject]) -> Vec<Call> {
     let changes_pods = proposal.iter().any(|object| matches!(object.fact, Fact::Pod(_)));
     let mut typical: Vec<Call> = Vec::new();
@@ -434,9 +435,9 @@ fn find_typical_calls(context: &FixContext<'_>, proposal: &[AcceptedObject]) -> 
     typical
 }
 
-/// Returns the calls that work without the proposal, with the result that each must keep. Returns `None` if the
-/// proposal breaks one of them. `index` has the facts without the proposal. `verdicts` has the verdict that each call
-/// gets if the proposal is applied.
+/// Returns the calls that work without the proposal, each with its `Requirement`. Returns `None` if the proposal breaks
+/// one of these calls. `index` has the facts without the proposal. `verdicts` has the verdict that each call gets if
+/// the proposal is applied.
 fn find_working_calls(index: &Index, verdicts: Vec<(Verdict, Call)>, as_of: Ktime) -> Option<Vec<(Call, Requirement)>> {
     let mut working = Vec::new();
     for (changed, call) in verdicts {
@@ -486,8 +487,8 @@ fn selected_pods<'a>(context: &FixContext<'a>, fact: &Fact) -> Vec<&'a Arc<Pod>>
     }
 }
 
-/// Returns the client of the rejected call, and one pod of each [`ClientKind`]. These pods are searched first in the
-/// destination's namespace, then in the client's namespace, then in all others.
+/// Returns the client of the rejected call, and one pod of each [`ClientKind`]. For each kind, the function looks first
+/// in the destination's namespace, then in the client's namespace, then in all others.
 fn likely_clients<'a>(context: &FixContext<'a>, destination: &Pod) -> Vec<&'a Arc<Pod>> {
     let client_namespace = context.source.map(|pod| &pod.key.namespace);
     let nearest = || [Some(&destination.key.namespace), client_namespace].into_iter().flatten();

@@ -31,16 +31,16 @@ use std::collections::BinaryHeap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// Answers questions about proxies and their routes that depend on the facts.
+/// Uses the facts to answer questions about proxies and their routes.
 pub trait RoutePredictor {
     /// Returns how to recognize the proxy of the pod with this address, or `None` if there is no proxy.
     fn proxy_settings(&mut self, ip: IpAddr, at: Ktime) -> Option<ProxySettings>;
-    /// Returns whether ztunnel can have opened this socket. Called only for sockets with ztunnel's mark, which an
-    /// application can set too.
+    /// Returns whether ztunnel may have opened this socket. Called only for sockets with ztunnel's socket mark
+    /// ([`ZTUNNEL_MARK`]). The mark alone is no proof, because an application can set it too.
     fn may_be_ztunnel(&mut self, socket: &Socket, at: Ktime) -> bool;
     /// Returns whether these cgroups are known to belong to different pods.
     fn are_of_different_pods(&mut self, one: CgroupId, other: CgroupId) -> bool;
-    /// Returns whether the proxy that accepted this flow can have connected to `to` at `time`, according to its routes.
+    /// Returns whether the proxy that accepted this flow has a route that explains a connection to `to` at `time`.
     fn expects_connection(&mut self, flow: &FlowView<'_>, to: Endpoint, time: Ktime) -> bool;
     /// Returns whether the proxy may send this SNI when it connects to `to` for this flow, according to its routes.
     fn expects_sni(&mut self, flow: &FlowView<'_>, to: Endpoint, sni: &str) -> bool;
@@ -49,7 +49,7 @@ pub trait RoutePredictor {
     fn forwards_to_app(&mut self, flow: &FlowView<'_>, payload: Option<&Payload>, port: u16) -> bool;
 }
 
-/// A change that needs a record.
+/// A change of a flow for which the engine may emit a record.
 #[derive(Debug)]
 pub enum FlowChange {
     /// The end of a flow that already has a record.
@@ -67,7 +67,7 @@ pub struct FlowTable {
     reported: Slab<ReportedFlow>,
     half_legs: HalfLegs,
     proxies: FxHashMap<NetNs, ProxyNetns>,
-    /// The network namespaces in `proxies` by the addresses of their pods.
+    /// Maps the address of a pod to its network namespace, which is the key in `proxies`.
     pods: FxHashMap<IpAddr, NetNs>,
     /// The cgroup of ztunnel, which is one process for all ambient pods of the node.
     ztunnel: Option<CgroupId>,
@@ -76,13 +76,13 @@ pub struct FlowTable {
     drops: DropTable,
     /// Legs whose SYN was sent again or whose connect failed, by the client's initial sequence number.
     connecting: FxHashMap<u32, LegKey>,
-    /// The serial number that was assigned last, to a leg or to an unmatched SYN.
+    /// The last serial number that was assigned. Each leg gets one, and so does each result of `pop_unmatched_syn`.
     last_serial: u64,
     /// The number of kernel events that were lost so far.
     events_lost: u64,
     /// The ports of listeners that were open before the tracer started, with the listeners' network namespaces.
     older_listeners: FxHashMap<u16, SmallVec<[NetNs; 2]>>,
-    /// The index in `reported` at which the search for the next flow to evict begins.
+    /// An index into `reported`. The search for the next flow to evict begins there.
     eviction_cursor: usize,
 }
 
@@ -98,32 +98,34 @@ pub struct FlowLimits {
     /// The largest number of legs without a verdict. At this limit, the table ignores the events of new sockets and
     /// counts them as lost.
     pub max_undecided: usize,
-    /// The end of a short period after the probes were attached. During this period, a proxy may still open
-    /// connections for clients that it accepted earlier, unseen by the table. Every client socket with a proxy's user
-    /// ID or mark therefore counts as the proxy's.
+    /// The end of a short period after the probes were attached. During this period, a proxy may still forward
+    /// connections that it accepted before the probes could see them. So every client socket with a proxy's user ID or
+    /// with ztunnel's mark counts as a socket of the proxy.
     ///
-    /// After the period, the table assumes that a proxy has nothing to forward until it has accepted a connection. If a
-    /// socket with ztunnel's mark appears before such an accept, the socket counts as an application's.
+    /// After the period, the table assumes that a proxy opens connections only after it was seen to accept one. So if a
+    /// socket with ztunnel's mark appears before ztunnel has accepted a connection, the socket counts as an
+    /// application's.
     pub proxies_known_from: Ktime,
 }
 
-/// How long a flow waits for requested facts. A healthy API server needs a fraction of a second.
+/// How long a flow waits for facts on demand. A healthy API server answers in a fraction of a second.
 pub(crate) const MAX_WAIT_FOR_FACTS: Duration = Duration::from_secs(5);
 /// How often a flow that waits for facts is classified again. Each time, the engine can repeat its request for facts
 /// that are still missing. When the facts arrive, the flow is classified at once.
 const FACTS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The extra time for which the table waits for the socket that sent a dropped SYN. It applies if the sender is a pod
-/// with a proxy on this node. The probes first report the socket when the kernel retransmits the SYN. The
-/// retransmission normally comes after one second, but on a busy node it has taken more than two seconds.
+/// After a SYN was dropped, the table waits `verdict_deadline` for an event of the socket that sent it. If the sender
+/// is a pod with a proxy on this node, the table waits this much longer. The probes first report the socket when the
+/// kernel retransmits the SYN. The retransmission normally comes after one second, but on a busy node it has taken more
+/// than two seconds.
 const LATE_RETRANSMISSION: Duration = Duration::from_secs(3);
 
 /// The leg or flow that a socket belongs to.
 #[derive(Clone, Copy, Debug)]
 enum SocketState {
     Leg(LegKey, Side),
-    /// The [primary socket](FlowView::primary_socket) of the reported flow with this index. The flow ends when the
-    /// socket ends.
+    /// The [primary socket](FlowView::primary_socket) of a flow that has a record. The number is the flow's index in
+    /// `FlowTable::reported`. The flow ends when the socket ends.
     Reported(u32),
     /// An open socket whose events no longer matter: its flow already has a record, or it belongs to no flow.
     Ignored,
@@ -208,8 +210,9 @@ impl FlowTable {
         self.drops.add(dropped, self.limits.verdict_deadline + extra);
     }
 
-    /// Returns the next connection attempt that has no socket on this node and is known only by its dropped SYN. The
-    /// result contains the time at which the wait for a socket ended, a new serial number and the drops.
+    /// Returns the next connection attempt that is known only by its dropped SYN: the table waited for the socket that
+    /// sent the SYN, but none appeared on this node. The result has the time at which the table stopped waiting, a new
+    /// serial number, and the dropped segments.
     pub fn pop_unmatched_syn(&mut self, now: Ktime) -> Option<(Ktime, u64, ConnectionDrops)> {
         while let Some((at, client_isn)) = self.drops.pop_unmatched_syn(now) {
             let Some(drops) = self.drops.of_handshake(client_isn).cloned() else { continue };
@@ -232,7 +235,8 @@ impl FlowTable {
         self.due.next().into_iter().chain(self.drops.next_due()).min()
     }
 
-    /// Returns the next flow to classify by `now`, and the time for which it was scheduled.
+    /// Returns the next flow that is due for classification at `now` or earlier, and the time for which it was
+    /// scheduled.
     pub fn pop_due(&mut self, now: Ktime) -> Option<(LegKey, Ktime)> {
         while let Some((at, key)) = self.due.pop(now) {
             let Some(leg) = self.leg_mut(key).filter(|leg| leg.due == Some(at)) else { continue };
@@ -266,7 +270,7 @@ impl FlowTable {
         may_wait
     }
 
-    /// Returns the flow with this root leg.
+    /// Returns the flow whose first leg is `root`.
     pub fn view(&self, root: LegKey) -> Option<FlowView<'_>> {
         self.leg(root).map(|leg| FlowView::new(self, leg))
     }
@@ -327,8 +331,8 @@ impl FlowTable {
         if let Some(proxy_cgroup) = self.proxy_cgroup(netns).filter(|_| has_sidecar)
             && predictor.are_of_different_pods(proxy_cgroup, socket.owner.cgroup)
         {
-            // The kernel has reused the number of this network namespace. The known proxy belongs to a pod that has
-            // ended.
+            // The kernel has reused the number of this network namespace for a new pod. The proxy that the table
+            // remembers for this number belongs to a pod that has ended.
             self.forget_proxy(netns);
         }
         let is_marked = side == Side::Client && role::has_ztunnel_mark(&socket);
@@ -390,8 +394,9 @@ impl FlowTable {
         self.older_listeners.contains_key(&socket.remote.port).then_some(Side::Client)
     }
 
-    /// Returns the time until a new leg is classified. The time is short for a leg that a proxy opened. The table looks
-    /// for the parent of such a leg only once, at the leg's first event, so a longer wait would not find a parent.
+    /// Returns the time until a new leg is classified. The time is short for a leg that a proxy opened. Such a leg is
+    /// classified on its own only if it has no parent. Waiting longer would not help, because the table looks for the
+    /// parent only once, at the leg's first event.
     fn first_delay(&self, key: LegKey, side: Side) -> Duration {
         match self.leg(key).and_then(|leg| leg.role(side)) {
             Some(SocketRole::Proxy | SocketRole::Local) => self.limits.settle,
@@ -456,8 +461,9 @@ impl FlowTable {
                 socket.established_at = Some(event.at);
                 self.add_tunnelled_attempt(key, event.at, AttemptEnd::Accepted);
                 self.join_sockets(key, side, *handshake, predictor);
-                // Schedule the flow again: if the answer to the SYN came late, the flow's first deadline has already
-                // passed. Look up the key again, because `join_sockets` may have moved the socket to another leg.
+                // Schedule the flow again: if the answer to the SYN came late, the originally scheduled time has
+                // already passed. Look up the key again, because `join_sockets` may have moved the socket to another
+                // leg.
                 if let Some(SocketState::Leg(key, _)) = self.sockets.get(&event.socket.cookie).copied() {
                     self.schedule(key, event.at + self.limits.verdict_deadline);
                 }
@@ -491,8 +497,8 @@ impl FlowTable {
                     Some(_) => {}
                 }
                 self.verify_parent(key, predictor);
-                // A provisional verdict means that the flow was reported as stalled: the proxy was waiting for these
-                // bytes. Only now does the proxy open its own connection for the flow.
+                // A provisional verdict means that the flow was reported as stalled, because the proxy was waiting for
+                // these bytes. Now that they have arrived, expect the proxy to open its own connection for the flow.
                 if self.leg(key).is_some_and(|leg| leg.provisional.is_some()) {
                     self.expect_onward_leg(key);
                 }

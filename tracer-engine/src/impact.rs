@@ -36,7 +36,7 @@ pub struct ChangedFacts<'i> {
     released: HashSet<IpAddr>,
 }
 
-/// The verdict on a call, with the values that a comparison of two predictions needs.
+/// The predicted verdict on a call, with the values that [`Effect::between`] needs to compare two predictions.
 #[derive(Clone, PartialEq, Debug)]
 pub struct CallPrediction {
     pub verdict: Verdict,
@@ -51,13 +51,13 @@ pub struct CallPrediction {
 /// The difference that a change makes to a call.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub enum Effect {
-    /// The call got through and is rejected after the change.
+    /// The call gets through before the change, and is rejected after it.
     Breaks,
     /// The call loses mutual TLS.
     Decrypts,
     /// The facts are not enough to predict what happens.
     Unknown,
-    /// The call was rejected and gets through after the change.
+    /// The call is rejected before the change, and gets through after it.
     Mends,
     /// The call gets mutual TLS.
     Encrypts,
@@ -131,7 +131,8 @@ impl CallPrediction {
         }
     }
 
-    /// Returns the prediction for an address that no longer exists. The network decides how the connection fails.
+    /// Returns the prediction for an address that no longer exists. Depending on the network, the connection times out
+    /// or the address is reported as unreachable.
     fn unanswered(outcomes: &[Outcome]) -> Self {
         let candidate = |reason| CandidateReason { reason, cause: None };
         let verdict = Verdict {
@@ -200,7 +201,7 @@ impl Effect {
         if has_other_verdict || before.destinations != after.destinations { Effect::Reroutes } else { Effect::None }
     }
 
-    /// Returns the public code.
+    /// Returns the name of the effect in the output, such as `breaks`.
     pub const fn code(self) -> &'static str {
         match self {
             Effect::Breaks => "breaks",
@@ -214,7 +215,7 @@ impl Effect {
     }
 }
 
-/// Returns the namespaces whose policies decide about these outcomes.
+/// Returns the namespaces of the pods and Services to which these outcomes lead.
 fn find_namespaces(index: &Index, outcomes: &[Outcome], as_of: Ktime) -> SmallVec<[Name; 1]> {
     let mut namespaces = SmallVec::new();
     let mut add = |namespace: &Name| {

@@ -50,7 +50,7 @@ pub struct Engine {
     /// The engine's current time: the latest timestamp among its inputs. Timestamps of facts do not count, because a
     /// fact can arrive before kernel events that are older than the fact.
     now: Ktime,
-    /// When outdated owners of addresses were last removed from `index`.
+    /// When `index` was last cleared of pods that gave up their address more than `OWNER_LIFETIME` ago.
     expired: Ktime,
 }
 
@@ -82,8 +82,8 @@ pub struct EngineConfig {
     pub verdict_deadline: Duration,
     /// How long an established connection must be without any payload until it counts as stalled.
     pub stall_deadline: Duration,
-    /// The delay from an event to the classification of its flow. Events of other CPUs and of the connection's other
-    /// socket arrive meanwhile.
+    /// The delay from an event to the classification of its flow. The delay leaves time for events from other CPUs and
+    /// from the connection's other socket to arrive.
     pub settle: Duration,
     /// Whether the probes read first payloads.
     pub first_bytes: bool,
@@ -91,7 +91,7 @@ pub struct EngineConfig {
     pub pods_of_all_nodes: bool,
     /// When the probes were attached, if known. For a short time afterwards, proxies still open connections for clients
     /// that they accepted earlier. The engine has not seen these accepts. So for this time (`PROXY_DISCOVERY`), the
-    /// engine assumes that every socket with a proxy's user ID or mark belongs to a proxy.
+    /// engine assumes that every socket with a proxy's user ID or with ztunnel's socket mark belongs to a proxy.
     pub attached: Option<Ktime>,
     /// The largest number of flows that already have a record and are still open. Beyond this limit, flows are evicted.
     pub max_open_flows: usize,
@@ -111,7 +111,8 @@ const OWNER_LIFETIME: Duration = Duration::from_hours(1);
 /// The largest number of objects with unreadable values that one record names.
 const MAX_UNREAD_EXAMPLES: usize = 20;
 
-/// How long after [`EngineConfig::attached`] a proxy's user ID or mark is enough to count a socket as a proxy's.
+/// The length of the period that begins at [`EngineConfig::attached`]. In this period, every socket with a proxy's user
+/// ID or with ztunnel's socket mark counts as a proxy's socket.
 const PROXY_DISCOVERY: Duration = Duration::from_secs(2);
 
 impl Default for EngineConfig {
@@ -337,7 +338,7 @@ impl Engine {
             let pod = flow.primary_socket().map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |socket| socket.socket.local.ip);
             drop(flow);
             let missing = self.request_facts(pod, now, emit);
-            // When the facts arrive, the flow is classified again at once, even if it also waits for evidence.
+            // When the missing facts arrive, the flow is classified again at once, even if it also waits for evidence.
             self.missing_facts.add_waiting(key, &missing, now);
             decision = match decision {
                 Decision::NotAFlow if is_unused_tunnel && self.flows.wait_for_facts(key, now) => return,
@@ -349,8 +350,9 @@ impl Engine {
             flow = same_flow;
         }
         let (verdict, is_revisable) = match (decision, provisional) {
-            // An unused tunnel is reported as one denied call. That call has already ended, but the tunnel stays open
-            // for other calls. So the flow's end must not wait for the tunnel's socket to close.
+            // A proxy opens a tunnel only for a call, so an unused tunnel is reported as one call that ztunnel denied.
+            // That call has already ended, but the tunnel stays open for other calls. So the flow's end must not wait
+            // for the tunnel's socket to close.
             (Decision::Report(classification), _) if is_unused_tunnel => {
                 let record = classification.into_record(&self.index, &flow, now, None);
                 let end = FlowEnd::immediate(&record);
@@ -380,7 +382,8 @@ impl Engine {
                 drop(flow);
                 return self.flows.schedule(key, at);
             }
-            // A flow that already has a record needs an end record too, so its verdict becomes final.
+            // This flow already has a record, so an end record must follow. Do not discard the flow, but make its
+            // provisional verdict final.
             (Decision::NotAFlow, Some(verdict)) => (verdict, false),
             (Decision::NotAFlow, None) => {
                 drop(flow);

@@ -22,8 +22,8 @@
 //! | `waypoint` | the waypoint in front of a pod or Service in ambient mode, and its routes and policies |
 //! | `xds` | listeners, routes and clusters that istiod pushes to a proxy (S2 to S6, D2) |
 //!
-//! Many comments end with a name in parentheses, such as `buildDestination`. This is the function or file in Istio's
-//! source code that implements the described rule.
+//! Many comments in these modules end with a name in parentheses, such as `buildDestination`. This is the function or
+//! file in Istio's source code that implements the described rule.
 
 pub(crate) mod authorization;
 pub mod capture;

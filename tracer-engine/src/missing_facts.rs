@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// The shortest time between two requests for the same fact. One request may not be enough, because the API server
-/// learns the address of a new pod late.
+/// The shortest time between two requests for the same fact. A request may have to be repeated, because the API server
+/// may not know the address of a new pod yet.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(2);
 /// The limit for the number of stored requests. Above it, the requests older than `MAX_WAIT_FOR_FACTS` are evicted. If
 /// the table is still more than half full after that, it is cleared.
@@ -70,8 +70,8 @@ impl MissingFacts {
 
     /// Removes and returns the flows that wait for a fact that `change` delivers.
     ///
-    /// A change that makes all pods of a namespace known also answers requests for the addresses of these pods.
-    /// `has_pod` returns whether an address has a pod now.
+    /// `OnDemandChange::NamespaceKnown` delivers all pods of a namespace, so it also answers requests for the addresses
+    /// of these pods. `has_pod` returns whether a known pod has a given address now.
     pub(crate) fn take_waiting(&mut self, change: &OnDemandChange, has_pod: impl Fn(IpAddr) -> bool) -> Vec<LegKey> {
         let is_answered = |request: &FactRequest| match (change, request) {
             (OnDemandChange::NamespaceKnown(known), FactRequest::Namespace(namespace)) => known == namespace,

@@ -56,8 +56,8 @@ impl fmt::Display for Endpoint {
 }
 
 impl Ktime {
-    /// Returns the time from `earlier` to `self`, or zero if `self` is before `earlier`. The order can be reversed
-    /// because the clocks of two CPUs differ slightly.
+    /// Returns the time from `earlier` to `self`, or zero if `self` is before `earlier`. That can happen because the
+    /// clocks of two CPUs differ slightly.
     pub fn since(self, earlier: Ktime) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }

@@ -39,7 +39,8 @@ pub struct FlowRecord {
     pub id: FlowId,
     pub reporter: Reporter,
     pub client: Party,
-    /// Whether the client's address may be forged. This is possible for a SYN without a completed handshake.
+    /// Whether the client's address may be forged. This is the case if only a SYN was seen: the sender of a SYN can use
+    /// any source address, and only a completed handshake confirms it.
     pub client_unconfirmed: bool,
     /// The address that the application connected to.
     pub server: Party,
@@ -101,8 +102,8 @@ pub struct FlowEnd {
 }
 
 impl FlowEnd {
-    /// Returns the end record for a connection attempt whose SYN came from another node and was dropped on this node.
-    /// The attempt never had a socket here, so its byte counts are 0.
+    /// Returns the end record for a flow that ends as soon as it is reported, with a duration and byte counts of 0.
+    /// Such a flow is either an unused tunnel, or a connection attempt from another node whose SYN this node dropped.
     pub(crate) fn immediate(record: &FlowRecord) -> Self {
         Self {
             at: record.at,
@@ -125,8 +126,8 @@ impl Party {
     }
 }
 
-/// A count of dropped packets with the same reason, source and destination. It is exact, and includes packets that no
-/// flow record mentions.
+/// A count of dropped packets with the same reason, source and destination. The count is exact, and includes packets
+/// that no flow record mentions.
 #[derive(Clone, PartialEq, Debug)]
 pub struct DropsRecord {
     pub at: Ktime,
@@ -249,7 +250,7 @@ pub enum ResetBy {
 pub struct EvidenceLine {
     pub kind: EvidenceKind,
     pub leg: LegKind,
-    /// Most texts are constants, which a record borrows instead of copying them.
+    /// The key `says` of the JSON. Most texts are constants, so a record can borrow them instead of copying them.
     pub text: Cow<'static, str>,
 }
 

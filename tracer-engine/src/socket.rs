@@ -13,8 +13,9 @@ pub enum KernelEvent {
     CgroupOwner(CgroupOwner),
 }
 
-/// One change of one socket. Every event has the socket's addresses and owner. So the engine can *adopt* a socket whose
-/// connect or accept was not reported, for example because the tracer started later (trap 19 in `docs/kernel.md`).
+/// One change of one socket. Every event has the socket's addresses and owner, so the engine can *adopt* a socket: it
+/// can start to follow the socket at any event. This is necessary if the socket's connect or accept was not reported,
+/// for example because the tracer started later (trap 19 in `docs/kernel.md`).
 #[derive(Clone, PartialEq, Debug)]
 pub struct SocketEvent {
     pub at: Ktime,
@@ -85,8 +86,8 @@ pub enum SocketChange {
     Closed(Close),
     /// The socket was open before the tracer started, or the probes have no room to track it.
     Found,
-    /// A listening socket that the tracer found at its start. For a connection that was open before the tracer started,
-    /// the listening port shows which side is the server.
+    /// A listening socket that the tracer found at its start. For a connection that was already open at that time, the
+    /// side whose port has a listening socket is the server.
     Listening,
     /// The socket no longer exists and its close was not reported (trap 20 in `docs/kernel.md`). When and how it ended
     /// is unknown.
@@ -122,8 +123,8 @@ pub enum Segment {
     Other,
 }
 
-/// The number of dropped segments since the last report, for one reason and between two addresses. It is exact, even if
-/// there were too many drops to report each as a [`DroppedSegment`].
+/// The number of dropped segments since the last report, for one reason and between two addresses. The number is exact,
+/// even if there were too many drops to report each as a [`DroppedSegment`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DropCount {
     pub at: Ktime,
@@ -134,8 +135,8 @@ pub struct DropCount {
 }
 
 /// The pod that a cgroup belongs to. The kubelet names a pod's cgroup after the pod's UID. Usually, this event precedes
-/// all events of the cgroup's sockets. But it can also follow them, because the daemon searches for new cgroups only a
-/// few times per second.
+/// all events of the cgroup's sockets. But it can also arrive after them, because the daemon searches for new cgroups
+/// only a few times per second.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CgroupOwner {
     pub at: Ktime,
@@ -251,8 +252,8 @@ pub const MAX_PROTOCOLS: usize = 4;
 pub struct ClientHello {
     pub sni: Option<Name>,
     pub alpn: SmallVec<[Name; MAX_PROTOCOLS]>,
-    /// Whether the bytes contained all extensions. If so, an empty `sni` or `alpn` means that the client did not send
-    /// that extension. Also false if the server name is unreadable.
+    /// Whether the bytes that the probes read contained all extensions, and the server name (if any) was readable. If
+    /// `true`, an empty `sni` or `alpn` means that the client did not send that extension.
     pub complete: bool,
 }
 

@@ -1,8 +1,9 @@
 //! Simulates one connection through Istio: from the client's application, through the proxies, up to the server's
 //! application.
 //!
-//! The simulation follows the steps of `docs/classification.md`. Each step applies a rule of `crate::mesh`. Where an
-//! input is unknown, the path forks, and every path ends in one [`Outcome`](outcome::Outcome).
+//! The simulation follows the steps of `docs/classification.md`. Each step applies a rule of `crate::mesh`. If an input
+//! is unknown, such as the client's first bytes, the simulation follows one path for each possibility. Every path ends
+//! in one [`Outcome`](outcome::Outcome).
 //!
 //! | step | decision | simulated by | rule |
 //! |---|---|---|---|
@@ -20,7 +21,8 @@
 //! S2 to S6 describe sources with a sidecar. The modules `ambient` and `gateway` simulate sources that are in ambient
 //! mode or are gateways. The module `waypoint` simulates a waypoint between ztunnel and the destination (W1 to W4). The
 //! module `hop` turns the end of a path into an outcome. It uses the modules `causes` and `caveats` for the details.
-//! The module `dynamic_dns` replaces S5 and S6 for a request that a sidecar forwards by its Host.
+//! The module `dynamic_dns` replaces S5 and S6 if a sidecar looks up the request's Host in DNS and connects to the
+//! result.
 
 pub mod outcome;
 

@@ -14,7 +14,7 @@ use sha2::{Digest, Sha256};
 use std::fmt::Write;
 use std::time::Duration;
 
-/// The longest wait for the API server. A failed write is not repeated: if the rejections continue, the next write
+/// The time limit for writing one Event. A failed write is not repeated: if more calls are rejected, the next write
 /// brings the Event's count up to date.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The API server's limit for `reportingInstance` (`validateEvent` in pkg/apis/core/validation/events.go).
@@ -31,7 +31,7 @@ const ACTION: &str = "Reject";
 pub struct EventWriter {
     target: ApiTarget,
     client: Option<Client>,
-    /// The name of the node, which becomes the reporting instance.
+    /// The name of the node. It is written into the field `reportingInstance` of each Event.
     node: String,
     /// The time at which the daemon started. A restarted daemon counts rejections from zero, so it must create new
     /// Events instead of updating the old ones. For this reason, the names of the Events depend on this time.
@@ -147,8 +147,8 @@ impl EventWriter {
     }
 }
 
-/// Returns a reference to the object of a warning. The reference contains the uid, because `kubectl describe` finds
-/// Events by uid.
+/// Returns a reference to the Pod or Service that a warning is about. The reference contains the uid, because
+/// `kubectl describe` finds Events by uid.
 async fn find_object(client: &Client, warning: &WarningEvent) -> Result<ObjectReference, EventError> {
     let WarningEvent { kind, namespace, name, .. } = warning;
     let by_name = ListParams::default().fields(&format!("metadata.name={name}"));

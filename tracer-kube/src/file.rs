@@ -1,10 +1,10 @@
 //! Facts from YAML or JSON files, such as the output of `kubectl get -o yaml`. The files are read again when they
 //! change.
 //!
-//! To find changes, the time, size and inode of each file are compared twice a second. This comparison notices when a
-//! file is replaced, which an inotify watch on the file would miss. For example, Kubernetes replaces a symlink to
-//! update a mounted ConfigMap, and many editors save by renaming a new file. In addition, the comparison works on every
-//! file system, and needs none of the node's few inotify instances.
+//! To find changes, we check the modification time, size and inode of each file twice a second. Unlike an inotify watch
+//! on the file, this polling notices when the file is replaced. For example, Kubernetes replaces a symlink to update a
+//! mounted ConfigMap, and many editors save by renaming a new file. Polling also works on every file system, and needs
+//! none of the node's few inotify instances.
 
 mod document;
 mod manifest;
@@ -70,11 +70,11 @@ pub enum FactsLocation {
     Path(PathBuf),
 }
 
-/// The path of a file or directory, with its device, inode, size and modification time. `None` instead of these values
-/// means that the path does not exist.
+/// The path of a file or directory, with its device, inode, size and modification time (seconds and nanoseconds). The
+/// second element is `None` if the path does not exist.
 type FileStamp = (PathBuf, Option<(u64, u64, u64, i64, i64)>);
 
-/// All locations of `--facts` or `-f`.
+/// The locations that the user passed with `--facts`, or with the option `-f` of `impact`.
 struct FactsLocations {
     inputs: Vec<FactsInput>,
 }
@@ -103,7 +103,7 @@ pub struct FactsReport {
     pub remarks: Vec<FactsRemark>,
 }
 
-/// A property of the files that may be a mistake.
+/// Something in the files that may be a mistake.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum FactsRemark {
     /// The file contains no object.

@@ -1,4 +1,4 @@
-//! Connections to the daemons of all nodes, each through an exec into the daemon's pod.
+//! Connections to the daemons of all nodes. Each connection runs a command in the daemon's pod, as `kubectl exec` does.
 //!
 //! The API server carries the data, so no daemon has to open a port.
 
@@ -15,10 +15,10 @@ use tracer_text::message;
 const DAEMONS: &str = "app.kubernetes.io/name=mesh-tracer";
 /// The command that connects its standard input and output to the socket of the daemon.
 const RELAY: [&str; 2] = ["/mesh-tracer", "relay"];
-/// The maximum number of bytes that are read from the error output. An error message has one or two lines.
+/// The maximum number of bytes that are read from the error output of `RELAY`. An error message has one or two lines.
 const MAX_ERROR_BYTES: u64 = 1024;
-/// The limits of `find_nodes`: the number of pods that it reads, and its duration. The result only decides which nodes
-/// are asked first, so the request must be cheap.
+/// The maximum number of pods that `Fleet::find_nodes` lists, and its timeout. Both are small, because the result is
+/// only a hint: it decides which daemons are asked first.
 const MAX_HINT_PODS: u32 = 1000;
 const HINT_TIMEOUT: Duration = Duration::from_millis(400);
 
@@ -127,7 +127,7 @@ impl ExecProcess {
     }
 }
 
-/// Returns one member for each node: a running pod if there is one.
+/// Returns one member for each node. If a node has several pods, a running pod is preferred.
 fn select_members(pods: Vec<Pod>) -> Vec<FleetMember> {
     let mut members: Vec<FleetMember> = pods.into_iter().filter_map(member_of).collect();
     members.sort_by(|a, b| (&a.node, &a.not_running, &a.pod).cmp(&(&b.node, &b.not_running, &b.pod)));
@@ -139,7 +139,8 @@ fn member_of(pod: Pod) -> Option<FleetMember> {
     let phase = pod.status.and_then(|status| status.phase).unwrap_or_default();
     let state = if pod.metadata.deletion_timestamp.is_some() { "Terminating".to_owned() } else { phase };
     let spec = pod.spec?;
-    // Before a pod is scheduled, only its affinity names its node. The DaemonSet's controller sets this affinity.
+    // A pod has no `nodeName` until it is scheduled. But the DaemonSet's controller also writes the name of the node
+    // into the pod's node affinity.
     let wanted_node = || {
         let required = spec.affinity?.node_affinity?.required_during_scheduling_ignored_during_execution?;
         let field = required.node_selector_terms.into_iter().filter_map(|term| term.match_fields).flatten().next()?;

@@ -1,9 +1,9 @@
 //! Reads the cluster's objects and turns them into the engine's facts. The objects come from YAML files or from the API
 //! server.
 //!
-//! The decoder keeps only the fields that the engine needs. For example, it drops most annotations, and the environment
-//! variables and arguments of applications. Dropped values do not stay in memory, and `run --tape` does not record
-//! them.
+//! When an object is decoded, only the fields that the engine needs are kept. For example, most annotations are
+//! dropped, and so are the environment variables and arguments of applications. Dropped values do not stay in memory,
+//! and `run --tape` does not record them.
 
 pub mod event;
 pub mod fleet;
@@ -24,8 +24,8 @@ pub use object::{ClusterEvent, Object, ObjectKind, ObjectRef};
 pub struct IstioInstallation {
     /// Namespace of istiod and of its ConfigMaps.
     pub namespace: String,
-    /// Revisions whose ConfigMap is read. An empty list means all revisions if the objects come from files. It means
-    /// only `default` if they come from the API server.
+    /// The revisions whose ConfigMap is read. If the list is empty, all revisions are read from files, but only the
+    /// revision `default` is read from the API server.
     pub revisions: Vec<String>,
 }
 

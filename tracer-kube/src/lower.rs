@@ -39,8 +39,10 @@ pub struct ClusterChange {
     pub delta: Delta,
 }
 
-/// The objects that a watch listed again after an interruption. If the engine's `Index` has an object that the list
-/// should contain but `keys` lacks, the object was deleted during the interruption.
+/// The objects that a watch listed again after an interruption.
+///
+/// The list shows which objects were deleted in the meantime. For example, if the pods of node `n1` were listed,
+/// then a pod of `n1` that is in the engine's `Index` but not in `keys` was deleted.
 #[derive(Debug)]
 pub struct Relist {
     pub kind: ObjectKind,
@@ -54,8 +56,8 @@ pub struct Relist {
 
 /// The names of many objects, as hashes.
 ///
-/// For 100,000 pods, the hashes take one megabyte, while the names would take ten. If the name of a deleted object has
-/// the same hash as a name in the set, the deletion is missed. The probability of such a collision is 1 in 10^14.
+/// For 100,000 pods, the hashes take 1 MB, while the names would take 10 MB. If the name of a deleted object has the
+/// same hash as a name in the set, the deletion is missed. The probability of such a collision is 1 in 10^14.
 #[derive(Default, Debug)]
 pub struct KeySet {
     hasher: RandomState,
@@ -121,8 +123,8 @@ fn lower_object(object: &Object, installation: &IstioInstallation) -> Result<Opt
         Some(fact) => {
             Delta::UpsertPartly(Box::new(fact), UnreadObject { object: reference.to_string().into(), values: unread })
         }
-        // This version of the object gives no fact, for example because it applies only to a gateway. An earlier
-        // version may have given a fact, which must now be removed.
+        // This version of the object gives no fact, for example because it is a route whose only parent is a Gateway.
+        // An earlier version may have given a fact, which must now be removed.
         None => Delta::Remove(reference.kind.fact_kind(), key),
     }))
 }

@@ -1,7 +1,7 @@
 //! The Kubernetes and Istio objects that are read, reduced to the fields that the engine needs.
 //!
-//! `declare_kinds!` has one row for each kind. A new kind also needs its struct in one of the modules below, a row in
-//! the `declare_kinds!` of `tracer_engine::mesh::facts`, and a match arm in `lower.rs`.
+//! To add a kind, add a row to `declare_kinds!` in this file and a struct to one of the modules below. Also add a row
+//! to the macro of the same name in `tracer_engine::mesh::facts`, and a match arm to `lower.rs`.
 
 mod gateway_api;
 mod istio;
@@ -71,19 +71,20 @@ struct KindSchema {
     plural: &'static str,
     namespaced: bool,
     /// Fields that cannot be skipped without changing the meaning of the object. For example, a policy without its
-    /// selector applies to the whole namespace. So if one of these fields is unreadable, the object is rejected. An
-    /// entry also stands for all fields that begin with it: `spec.targetRef` includes `spec.targetRefs`.
+    /// selector applies to the whole namespace. So if one of these fields is unreadable, the object is rejected. Each
+    /// entry is a prefix: `spec.targetRef` also covers `spec.targetRefs`.
     required: &'static [&'static str],
-    /// Memory limit of each field such as `metadata.labels` or `spec.ports`, in KiB.
+    /// The memory limit in KiB. It applies separately to each second-level field, such as `metadata.labels` or
+    /// `spec.ports`.
     ///
     /// The daemon on every node may keep a copy of each object. Without a limit, a user could fill the daemons' memory
-    /// by creating very large objects. Normal objects, which controllers write or Istio's validation accepts, stay
-    /// several times below the limit.
+    /// by creating very large objects. The limit is several times the size of a normal object, such as one written by a
+    /// controller or accepted by Istio's validation.
     field_kib: usize,
 }
 
-/// Declares [`ObjectKind`] and [`Object`] from one row for each kind: `Kind -> Fact { schema }`. The struct of an
-/// object has the name of its kind.
+/// Declares [`ObjectKind`] and [`Object`] from one row for each kind: `Kind -> Fact { schema }`. `Kind` is also the
+/// name of the struct that holds an object of that kind.
 macro_rules! declare_kinds {
     ($($kind:ident -> $fact:ident { $($field:ident: $value:expr),+ $(,)? })+) => {
         /// A kind of object that is read.
@@ -153,7 +154,7 @@ const NETWORKING: &str = "networking.istio.io";
 const SECURITY: &str = "security.istio.io";
 const GATEWAY_API: &str = "gateway.networking.k8s.io";
 
-// Watches start in the order of these rows, and the objects of files are reported in the same order. Kinds with few
+// Watches start in the order of these rows, and objects read from files are reported in the same order. Kinds with few
 // objects come first, and pods come last. Pods, namespaces and nodes have the lowest `field_kib`, because a user with
 // permission to create such objects can create very many.
 declare_kinds! {
@@ -252,7 +253,7 @@ impl ObjectKind {
     /// Parts that exceed the limits of the kind are skipped, and listed in `metadata.unread`.
     pub(crate) fn decode<'de, D: Deserializer<'de>>(self, from: D) -> Result<Object, D::Error> {
         // A cluster has many pods, so their decoder must be fast. It is compiled separately for each format, such as
-        // JSON and protobuf. This makes it twice as fast as the type-erased decoder below.
+        // JSON and protobuf. As a result, it is twice as fast as the type-erased decoder below.
         if self == Self::Pod {
             return self.decode_with(PhantomData::<Pod>, from);
         }
@@ -316,7 +317,7 @@ fn summarize_error(text: &str) -> String {
 pub(crate) const POSITION: &str = " at line ";
 
 impl ClusterEvent {
-    /// Returns the deletion of the object with this name, whatever its creation time.
+    /// Returns an event that deletes the object with this name, regardless of its creation time.
     pub fn deleted(object: ObjectRef) -> Self {
         Self::Deleted { object, created: String::new() }
     }

@@ -1,11 +1,12 @@
-//! Facts from a Kubernetes API server, as they change.
+//! Reads facts from a Kubernetes API server, and keeps them up to date.
 //!
 //! Each kind has a watch of its own, so a kind that is forbidden or missing does not affect the others. Known facts
 //! stay in use until the API server reports a change, so they may be stale during an outage.
 //!
 //! We use our own list-and-watch loop instead of kube-runtime's watcher, for three reasons:
 //!
-//! - kube-runtime hides bookmarks. While no object changes, bookmarks are the only sign that a watch still works.
+//! - kube-runtime hides bookmarks, the watch events that carry only the current resource version. While no object
+//!   changes, bookmarks are the only sign that a watch still works.
 //! - kube-runtime needs the full metadata of each object. After a list of 100,000 pods, it uses 11 MB of memory, and
 //!   our loop uses 6 MB.
 //! - If the server answers with errors or closes each response at once, kube-runtime sends 19 requests in 20 seconds.
@@ -49,7 +50,7 @@ use tracer_system::clock;
 use watcher::{CollectionWatcher, SyncCounter};
 
 /// The size of the queue of [`WatchUpdate`]s. Each decoded object holds many small allocations, and a short queue lets
-/// malloc reuse them sooner. With 256 instead of 16, `cargo xtask bench fleet` needs more processor time.
+/// malloc reuse them sooner. With a size of 256, `cargo xtask bench fleet` needs more processor time.
 pub const WAITING_UPDATES: usize = 16;
 
 /// The settings of the watches of a cluster.
@@ -67,8 +68,8 @@ pub struct ClusterWatch {
 #[derive(Debug)]
 pub enum WatchUpdate {
     Event(ClusterEvent),
-    /// A collection was listed again. Each object of the new list was sent before this update. All other objects of the
-    /// collection no longer exist.
+    /// A [`WatchedCollection`] was listed again. Each object of the new list was sent before this update. Any known
+    /// object of the collection that is missing from the new list was deleted.
     Relisted(Relist),
     /// An object that cannot be decoded. Its previous facts remain valid.
     Malformed {
@@ -92,7 +93,7 @@ pub enum WatchScope {
     All,
     /// The single object with this name.
     Object(String),
-    /// The objects of a namespace that was requested on demand.
+    /// The objects of one namespace, whose facts are read on demand.
     Namespace(String),
     /// Not a watch, but the requests that find a pod by its address.
     Lookups,
@@ -105,7 +106,8 @@ pub enum WatchState {
     Watching,
     /// The server has no such kind, because its CRD is not installed.
     NotServed,
-    /// The account lacks a permission. The field `rule` has the RBAC rule that would grant the permission.
+    /// The account that mesh-tracer uses lacks a permission. The field `rule` has the RBAC rule that would grant the
+    /// permission.
     Forbidden {
         rule: String,
         why: String,
@@ -125,7 +127,7 @@ pub struct WatchActivity {
     last_received: AtomicU64,
 }
 
-/// The activity of each kind. The watches update it, and the daemon's status shows it.
+/// The [`WatchActivity`] of each kind. The watches update the values, and `mesh-tracer status` shows them.
 pub type ActivityByKind = BTreeMap<ObjectKind, Arc<WatchActivity>>;
 
 /// Returns an empty `WatchActivity` for each kind.
@@ -182,7 +184,7 @@ impl ClusterWatch {
 }
 
 impl WatchState {
-    /// Returns the code that `status` shows.
+    /// Returns the name of the state, as `mesh-tracer status` shows it.
     pub fn code(&self) -> &'static str {
         match self {
             WatchState::Listing => "listing",

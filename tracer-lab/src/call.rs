@@ -20,7 +20,8 @@ pub struct Call {
     /// The name of a group of calls that a test makes in a separate run of the mesh. `None` for the mesh's usual calls.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scenario: Option<String>,
-    /// A NetworkPolicy that blocks the client's tunnels to the called pod, from this call until the mesh ends.
+    /// If set, the lab simulates a NetworkPolicy that blocks the client's tunnels to the called pod. The policy applies
+    /// to this call and to all later calls.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network_policy: Option<BlockAction>,
     pub truth: ExpectedVerdict,
@@ -31,7 +32,7 @@ pub struct Call {
 struct CallEntry {
     #[serde(flatten)]
     call: Call,
-    /// How often the call is made. See [`parse_calls`].
+    /// How many times the call is made. See [`parse_calls`].
     repeat: Option<usize>,
 }
 

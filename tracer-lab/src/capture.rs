@@ -145,8 +145,9 @@ fn outbound_rules(capture: &CaptureSettings) -> Vec<String> {
 /// The source address of connections from a node to its own ambient pods, such as the kubelet's probes. istio-cni gives
 /// them this address, so that the rules inside the pod can recognize them and let them bypass ztunnel.
 const PROBE_ADDRESS: &str = "169.254.7.127";
-/// The mark of connections that ztunnel opens. ztunnel connects to the application from the client's address, so the
-/// answers are addressed to the client. With this mark, the kernel delivers them to ztunnel instead.
+/// The netfilter mark of connections that ztunnel opens. When ztunnel connects to the application, it uses the client's
+/// IP as the source address. So the application's answers are addressed to the client. With this mark, the kernel
+/// delivers the answers to ztunnel instead.
 const CONNECTION_MARK: &str = "0x111/0xfff";
 
 /// Returns the arguments of the `ip` commands that route the application's answers to ztunnel (see

@@ -24,8 +24,8 @@ pub(crate) fn sleep(duration: Duration) {
     sleep_until(now() + duration.as_nanos() as u64);
 }
 
-/// Sleeps until `moment` of this clock. Use this function to start calls at a fixed rate. Every sleep ends slightly
-/// late, and with `sleep` these errors would add up.
+/// Sleeps until `now()` reaches `moment`. Use this function to start calls at a fixed rate. Every sleep ends slightly
+/// late, and with repeated calls of `sleep` these delays would add up.
 pub(crate) fn sleep_until(moment: u64) {
     let (seconds, rest) = (moment / 1_000_000_000, moment % 1_000_000_000);
     let moment = Timespec { tv_sec: seconds.cast_signed(), tv_nsec: rest.cast_signed() };

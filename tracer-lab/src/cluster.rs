@@ -2,8 +2,8 @@
 //! containerd, runc and kube-proxy.
 //!
 //! A node is a set of Linux namespaces and a cgroup, in which the same programs run as on a real node. Nodes have the
-//! addresses 10.88.0.2 and up, pods 10.244.NODE.0/24, and Services 10.96.0.0/16. The machine has routes to all of them.
-//! These addresses are the same for every cluster, so only one cluster can run at a time.
+//! addresses 10.88.0.2 and up. The pods of node N are in 10.244.N.0/24, and Services are in 10.96.0.0/16. The machine
+//! has routes to all these addresses. They are the same for every cluster, so only one cluster can run at a time.
 
 mod config;
 mod node;
@@ -167,7 +167,7 @@ const fn pod_range(number: u8) -> Ipv4Net {
 
 /// Creates the network namespaces of the nodes and returns them in order.
 ///
-/// A switch in a namespace of its own connects the nodes and the machine.
+/// A Linux bridge named `switch` connects the nodes and the machine. The bridge has its own network namespace.
 fn create_network(run: &Run, nodes: u8) -> Result<Vec<Netns>> {
     let mut names = vec![run.netns_name("switch")];
     names.extend((1..=nodes).map(|number| run.netns_name(&format!("node{number}"))));

@@ -152,7 +152,7 @@ fn read_file(folder: &Path, file: &str) -> Result<String> {
 /// iptables rules implement.
 #[derive(Debug)]
 pub(crate) struct ClusterManifests {
-    /// The running pods. A pod in phase Failed has no network namespace.
+    /// The running pods. Pods in other phases, such as Failed, are left out, because they need no network namespace.
     pub(crate) pods: Vec<PodSpec>,
     pub(crate) virtual_ips: Vec<VirtualIp>,
 }
@@ -217,8 +217,8 @@ impl ClusterManifests {
     }
 }
 
-/// Returns the virtual addresses of a Service. The target of each Service port is the port with the same name in
-/// `ports`, which come from the Service's `EndpointSlice`.
+/// Returns the virtual IPs of a Service. `ports` and `endpoints` come from the Service's `EndpointSlice`. The target of
+/// each Service port is the entry of `ports` with the same name.
 fn virtual_ips_of(spec: &ObjectSpec, ports: &[ServicePort], endpoints: &[SliceEndpoint]) -> Vec<VirtualIp> {
     let Some(ip) = spec.cluster_ip.as_deref().and_then(|ip| ip.parse().ok()) else { return Vec::new() };
     let ready = endpoints.iter().filter(|endpoint| endpoint.conditions.ready);

@@ -28,8 +28,8 @@ pub struct MeshOptions {
     pub envoy: Option<PathBuf>,
     /// The number of worker threads of each Envoy.
     pub concurrency: u32,
-    /// The `tracer-lab` program, which runs inside the pods. By default, it is searched in the folder of the current
-    /// executable and in the folder above.
+    /// The `tracer-lab` program, which runs inside the pods. By default, the lab looks for it in the folder of the
+    /// current executable and in the folder above.
     pub program: Option<PathBuf>,
     /// The folder with the files of the mesh. The default is `meshes/NAME`.
     pub folder: Option<PathBuf>,
@@ -75,12 +75,12 @@ impl Mesh {
         self.folder.join("cluster.yaml")
     }
 
-    /// Returns the calls in the mesh's `calls.jsonl` that belong to no scenario, in the same order.
+    /// Returns the calls in the mesh's `calls.jsonl` that belong to no scenario, in the order of the file.
     pub fn calls(&self) -> &[Call] {
         &self.calls
     }
 
-    /// Returns the calls in the mesh's `calls.jsonl` that belong to this scenario, in the same order.
+    /// Returns the calls in the mesh's `calls.jsonl` that belong to this scenario, in the order of the file.
     pub fn calls_of_scenario(&self, name: &str) -> Vec<Call> {
         self.scenario_calls.iter().filter(|call| call.scenario.as_deref() == Some(name)).cloned().collect()
     }

@@ -153,7 +153,7 @@ fn configure_pod(pod: &PodSpec) -> Result<()> {
     pod.capture.as_ref().map_or(Ok(()), |settings| load_iptables(&capture::sidecar_rules(settings)))
 }
 
-/// Loads iptables rules, a whole table in one transaction.
+/// Loads iptables rules. Each table is replaced in one transaction.
 fn load_iptables(rules: &[String]) -> Result<()> {
     run_with_input(&mut Command::new("iptables-restore"), rules)
 }

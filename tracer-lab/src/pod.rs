@@ -162,8 +162,8 @@ pub(crate) const POD_FILE: &str = "pod.json";
 impl Pod {
     /// Finds a pod of a running mesh, which another process may have started.
     ///
-    /// `run` selects the mesh by the name of its run. If `run` is `None`, exactly one running mesh must have a pod with
-    /// this name.
+    /// `run` selects the mesh by the name that `Mesh::run` returns, such as `mt1f3a-0`. If `run` is `None`, exactly one
+    /// running mesh must have a pod with this name.
     pub fn find(name: &PodName, run: Option<&str>) -> Result<Pod> {
         let mut matches = Vec::new();
         for candidate in list_folder(Path::new(RUNS_FOLDER))? {

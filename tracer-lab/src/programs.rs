@@ -63,7 +63,8 @@ pub(crate) fn locate_envoy(given: Option<&Path>) -> Result<PathBuf> {
     })
 }
 
-/// The programs of Kubernetes and etcd, with the names that envtest uses.
+/// The folder with the programs of Kubernetes and etcd. They have the same file names as in envtest, the test library
+/// of controller-runtime.
 const KUBERNETES: &str = "../.setup/kubernetes/bin";
 /// Istio's CustomResourceDefinitions.
 const CRDS: &str = "../.setup/kubernetes/istio-crds.yaml";
@@ -93,7 +94,7 @@ impl ApiServerPrograms {
     }
 }
 
-/// Returns the folder in which `cargo xtask setup` installs single programs, such as helm.
+/// Returns the folder in which `cargo xtask setup` installs stand-alone programs, such as helm.
 pub(crate) fn tools_folder() -> PathBuf {
     checkout_path("../.setup/bin")
 }

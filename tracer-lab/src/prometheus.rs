@@ -43,8 +43,8 @@ impl Prometheus {
             .stderr(Stdio::piped())
             .spawn()
             .context("cannot start Prometheus")?;
-        // Prometheus logs the address on which it listens. A thread reads the later log lines, because Prometheus would
-        // block if the pipe were full.
+        // Prometheus chooses its own port, so read its log until it prints its address. A thread then reads the rest of
+        // the log, because Prometheus would block if the pipe were full.
         let mut lines =
             child.stderr.take().into_iter().flat_map(|stderr| BufReader::new(stderr).lines().map_while(Result::ok));
         let mut log = String::new();

@@ -18,7 +18,8 @@ pub struct BpfRefusal {
 /// A command of bpf(2).
 #[derive(Clone, Copy, Debug)]
 pub enum BpfCommand {
-    /// `BPF_PROG_LOAD` of programs whose name starts with this text. The kernel gets only the first 15 bytes of a name.
+    /// `BPF_PROG_LOAD` of programs whose name starts with this text. Use at most 15 bytes, because the kernel gets only
+    /// the first 15 bytes of a program's name.
     LoadProgram(&'static str),
     /// Every `BPF_LINK_CREATE`.
     CreateLink,

@@ -235,9 +235,10 @@ type SpawnRequest = (Command, SyncSender<io::Result<Child>>);
 
 /// Starts a child process from a thread that lives as long as the calling process.
 ///
-/// The kernel sends a parent-death signal when the *thread* that started the child ends, even if its process lives on.
-/// A test may start a mesh on a short-lived thread and use it on another. If the short-lived thread started the
-/// children itself, they would be killed when it ends.
+/// Many of the lab's children ask the kernel to kill them when their parent ends (the parent-death signal). The kernel
+/// sends this signal when the *thread* that started the child ends, even if the thread's process lives on. A test may
+/// start a mesh on a short-lived thread and use it on another. If the short-lived thread started the children itself,
+/// they would be killed when it ends.
 pub(crate) fn spawn_child(command: Command) -> io::Result<Child> {
     static SPAWNER: OnceLock<SyncSender<SpawnRequest>> = OnceLock::new();
     let spawner = SPAWNER.get_or_init(|| {
@@ -315,8 +316,8 @@ fn run_prefix(name: &str) -> Option<&str> {
     Some(&name[.."mt".len() + pid.len() + "-".len() + number.len()])
 }
 
-/// Returns whether the owner of a run is alive. A living owner holds the lock. If the lock file is gone, the owner
-/// counts as alive if a process with the ID in the run's name exists.
+/// Returns whether the owner of a run is alive. A living owner holds the lock. If the lock file is gone, this function
+/// takes the process ID from the run's name, and checks whether that process exists.
 pub(crate) fn is_run_alive(run: &str) -> Result<bool> {
     let path = Path::new(RUNS_FOLDER).join(run).join(LOCK);
     match File::open(&path) {

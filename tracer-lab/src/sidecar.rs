@@ -83,8 +83,8 @@ fn select_resources<'a>(table: &'a BTreeMap<String, Value>, keys: &[String]) -> 
     keys.iter().map(|key| table.get(key).with_context(|| format!("no resource {key} in envoy.json"))).collect()
 }
 
-/// The uid and gid of every proxy. Istio's iptables rules recognize a proxy by this ID, and do not redirect the proxy's
-/// connections to other pods.
+/// The uid and gid of every proxy. Istio's iptables rules recognize a proxy by this ID. When a proxy connects to
+/// another pod, the rules do not redirect the connection.
 const PROXY_UID: u32 = 1337;
 
 /// The time that a proxy gets to become ready. On two idle cores, thirteen proxies start within a second. A busy

@@ -19,8 +19,8 @@ use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, ServerConfig, SignatureScheme,
 };
 
-/// The certificate authority of one run of the lab. In a mesh, it signs the certificates of the workloads, as istiod
-/// would. In a cluster, it signs the certificates of the API server.
+/// The certificate authority of one run of the lab. If the lab runs a mesh, the authority signs the certificates of the
+/// workloads, as istiod would. If the lab runs a Kubernetes cluster, it signs the certificates of the API server.
 pub(crate) struct CertificateAuthority {
     certificate: String,
     issuer: Issuer<'static, KeyPair>,

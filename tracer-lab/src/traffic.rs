@@ -1,5 +1,6 @@
-//! Traffic on loopback for `cargo xtask bench`: many connections, or one connection with much data. The cost of a
-//! tracer is the difference between a run with the tracer and a run without it.
+//! Traffic on loopback for `cargo xtask bench`: either a connect storm (many short connections) or a stream (one
+//! connection with much data). The cost of a tracer is the difference between a run with the tracer and a run without
+//! it.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener, TcpStream};
@@ -18,11 +19,12 @@ use crate::clock;
 /// single destination the client would run out of ports after that many connections.
 const DESTINATIONS: u32 = 64;
 
-/// The interval at which the client sleeps to keep to a given rate. Between two sleeps, it opens a batch of
+/// How often the client sleeps to limit its connections per second. Between two sleeps, it opens a batch of
 /// connections. A sleep before every connection would add so many system calls that they would distort the result.
 const PACING_INTERVAL_MS: u32 = 1;
 
-/// The maximum number of connections that wait for `accept`. The client pauses while this number is reached.
+/// The maximum number of connections that wait for `accept`. At this limit, the client pauses until the server accepts
+/// one of them.
 const MAX_UNACCEPTED: usize = 1024;
 /// The length of the accept queue. It is greater than `MAX_UNACCEPTED`, so that the queue is never full.
 ///

@@ -1,15 +1,16 @@
 //! A stand-in for ztunnel, in the network namespace of a pod in ambient mode.
 //!
 //! The stand-in imitates everything that the kernel sees of the real ztunnel:
-//! - the ports and the socket mark
+//! - the ports that it listens on, and the mark (`SO_MARK`) on its sockets
 //! - connections to the application that have the client's IP as their source address
 //! - pooled HBONE tunnels (HTTP/2 CONNECT over mutual TLS)
 //! - the refusal of plaintext: ztunnel accepts the connection, and closes it without reading
 //! - DNS over TCP
 //! - tunnels to waypoints
 //!
-//! The stand-in differs from the real ztunnel in its certificates and metrics, and in the source of its workload data.
-//! Also, the lab runs one stand-in for each pod, whereas the real ztunnel runs once on each node.
+//! The stand-in differs from the real ztunnel in its certificates and metrics, and gets its workload data from the lab
+//! instead of from istiod. Also, the lab runs one stand-in for each pod, whereas a real node has one ztunnel for all
+//! its pods.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -306,7 +307,7 @@ async fn open_stream(client_ip: Ipv4Addr, policy: &PodPolicy, request: Request<I
 }
 
 /// Answers each DNS query with the error "not implemented". The real ztunnel forwards the query to a DNS server. The
-/// stand-in need not do that, because mesh-tracer ignores ztunnel's own sockets to the DNS server.
+/// stand-in can skip that step, because mesh-tracer ignores the connections from ztunnel to the DNS server.
 async fn answer_dns(mut from: TcpStream) -> Result<()> {
     loop {
         let length = from.read_u16().await?;
@@ -328,8 +329,8 @@ fn client_ip(from: &TcpStream) -> Result<Ipv4Addr> {
 
 type HboneTunnel = SendRequest<Empty<Bytes>>;
 
-/// The proxy for the application's connections. Connections to ambient pods use HBONE, whatever their port. All others
-/// are forwarded unchanged.
+/// The proxy for the application's outbound connections. Connections to a waypoint or to an ambient pod use HBONE, on
+/// every destination port. All other connections are forwarded unchanged.
 struct OutboundProxy {
     workloads: ZtunnelWorkloads,
     tls: TlsConnector,
@@ -338,8 +339,8 @@ struct OutboundProxy {
 }
 
 /// The tunnels to one pod. Each forwarded connection holds an `Arc` of its tunnel, so the reference count shows whether
-/// the tunnel has room for another connection. The mutex is held while a tunnel opens, so new connections to this pod
-/// wait for that tunnel.
+/// the tunnel has room for another connection. A task holds the mutex while it opens a tunnel, so other new connections
+/// to this pod wait until that tunnel is open.
 type TunnelPool = Mutex<Vec<Arc<HboneTunnel>>>;
 
 impl OutboundProxy {
@@ -391,7 +392,8 @@ impl OutboundProxy {
         let stream = connect_to_pod(SocketAddrV4::new(pod, HBONE_PORT)).await?;
         let stream = self.tls.connect(ServerName::from(IpAddr::V4(pod)), stream).await?;
         let (tunnel, connection) = handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
-        // The result of this task is not needed, because each request on the connection returns the error too.
+        // The result of this task is not needed: if the HTTP/2 connection fails, each request on it returns an error
+        // too.
         tokio::spawn(connection);
         let tunnel = Arc::new(tunnel);
         tunnels.push(Arc::clone(&tunnel));

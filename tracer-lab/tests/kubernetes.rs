@@ -1,4 +1,4 @@
-//! Tests of the lab's API server: it is a real one, stores exactly what a test writes, and leaves nothing behind.
+//! Tests that the lab's API server is a real one, stores exactly what a test writes, and leaves nothing behind.
 
 use std::path::Path;
 use std::time::Duration;

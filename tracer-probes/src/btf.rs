@@ -1,5 +1,6 @@
-//! A minimal reader of BTF, the kernel's own type information. It finds field offsets and the names of enumerators. It
-//! also writes a reduced BTF for aya, with only the types that aya needs to load a probe for its hook.
+//! A minimal reader of BTF, the kernel's own type information. It finds the offsets of fields and the names of enum
+//! values. It also writes a reduced BTF for aya, the library that loads the probes. The reduced BTF has only the types
+//! that describe the probes' hooks.
 //!
 //! The reader parses the BTF in one pass. It keeps the raw bytes, plus an index of about five bytes per type. We do not
 //! use aya's reader, because it gives no access to the members of structures. aya's reader also allocates memory for
@@ -72,14 +73,14 @@ const ENUM64: u32 = 19;
 const NAMED_KINDS: [u32; 3] = [STRUCT, ENUM, TYPEDEF];
 /// Size of `struct btf_type`, and by coincidence of `struct btf_member`.
 const TYPE_SIZE: usize = 12;
-/// A forward declaration without a name. It replaces each type that `reduce_to` leaves out, so that the remaining types
-/// keep their ids. (A type's id is its position in the BTF.)
+/// A forward declaration without a name. `reduce_to` writes it in place of each type that is left out. A type's id is
+/// its position in the BTF, so the placeholders preserve the ids of the remaining types.
 const PLACEHOLDER: [u8; TYPE_SIZE] = {
     let [a, b, c, d] = (FWD << 24).to_ne_bytes();
     [0, 0, 0, 0, a, b, c, d, 0, 0, 0, 0]
 };
-/// The maximum depth of nested types, more than any kernel has. This limit prevents an endless search if a type refers
-/// to itself.
+/// The maximum depth of nested types. No kernel nests its types this deeply. The limit prevents an endless search if a
+/// type refers to itself.
 const MAX_DEPTH: usize = 32;
 
 impl KernelTypes {
@@ -106,7 +107,7 @@ impl KernelTypes {
         Ok(Self { bytes, strings, starts, named_starts })
     }
 
-    /// Finds a structure by name. This walks all structures, so call it once for each structure, not for each field.
+    /// Finds a structure by name. The search is linear, so keep the result to look up several fields of one structure.
     pub(super) fn find_structure(&self, name: &str) -> Option<Structure> {
         self.find(STRUCT, name).map(Structure)
     }
@@ -142,11 +143,11 @@ impl KernelTypes {
         let typedef = self.find(TYPEDEF, &format!("btf_trace_{name}"))?;
         let pointer = self.resolve(typedef.size_or_type).filter(|ty| ty.kind == PTR)?;
         let prototype = self.resolve(pointer.size_or_type).filter(|ty| ty.kind == FUNC_PROTO)?;
-        // The prototype's first argument is the tracepoint's own data, which does not count.
+        // The prototype's first argument is a pointer for the kernel's internal use. A probe does not receive it.
         (prototype.members as u32).checked_sub(1)
     }
 
-    /// Returns a copy of this BTF that contains only the named typedefs and functions, under their original ids.
+    /// Returns a copy of this BTF that contains only the given `typedefs` and `functions`, with their original ids.
     ///
     /// Every other type becomes a `PLACEHOLDER`. That is enough for aya, which only looks up the id of the typedef or
     /// function that describes a hook.

@@ -1,8 +1,8 @@
 //! Finds the mount point of cgroup2, and the pod of each cgroup.
 //!
-//! The kubelet names a pod's cgroup after the pod's UID, and the kernel identifies a cgroup by the inode of its
-//! directory. So the directory's path shows the pod of a cgroup, and of every socket in that cgroup. This works even if
-//! several pods share the node's network namespace and its address (trap 16 in `docs/kernel.md`).
+//! The kubelet names a pod's cgroup directory after the pod's UID. The probes report each socket's cgroup id, which is
+//! the inode of a cgroup directory. So a scan of these directories shows which pod a socket belongs to. This works even
+//! if several pods share the node's network namespace and IP address (trap 16 in `docs/kernel.md`).
 
 use std::collections::{HashMap, HashSet};
 use std::fs::{self, File};
@@ -14,7 +14,7 @@ use tracer_engine::net::{CgroupId, Ktime, Name};
 use tracer_engine::socket::{CgroupOwner, KernelEvent};
 use tracer_system::clock;
 
-/// The known owners of cgroups.
+/// A cache of the pod that owns each cgroup. A scan of the cgroup directories fills it.
 #[derive(Debug, Default)]
 pub(super) struct CgroupOwners {
     /// Mount point of cgroup2.
@@ -43,7 +43,8 @@ impl CgroupOwners {
         Self { root, ..Self::default() }
     }
 
-    /// Prepends `CgroupOwner` events for newly found cgroups.
+    /// Scans the cgroup directories if `events` has a socket of an unknown cgroup and `next_scan` has been reached.
+    /// Inserts `CgroupOwner` events for the newly found cgroups at the start of `events`.
     pub(super) fn add_owner_events(&mut self, events: &mut Vec<KernelEvent>) {
         let Some(root) = &self.root else { return };
         let Some(at) = events.first().map(KernelEvent::at) else { return };
@@ -56,8 +57,8 @@ impl CgroupOwners {
         if self.known.len() >= MAX_KNOWN {
             self.known.clear();
         }
-        // A node has many cgroups outside of pods, such as one for each systemd service. They are reported only if they
-        // have an event in this batch.
+        // A node has many cgroups outside of pods, such as one for each systemd service. Such a cgroup is reported only
+        // if one of its sockets appears in `events`.
         let active: HashSet<CgroupId> = cgroups_of(events).collect();
         let mut owners = Vec::new();
         for (cgroup, pod) in found {
@@ -130,8 +131,8 @@ fn parse_pod_uid(name: &str) -> Option<Name> {
 
 const MOUNTINFO: &str = "/proc/self/mountinfo";
 
-/// Opens the root of cgroup2, to which cgroup programs are attached. The error gives the cause, and the fix if it is
-/// known.
+/// Opens the root of cgroup2, to which the probes for cgroup hooks are attached. The error message gives the cause and,
+/// if possible, what to do about it.
 pub(super) fn open_cgroup2(configured: Option<&Path>) -> Result<File, String> {
     let path = find_cgroup2(configured)?;
     File::open(&path).map_err(|error| format!("{}: {error}", path.display()))
@@ -156,8 +157,7 @@ fn find_mount() -> Result<PathBuf, String> {
         .ok_or_else(|| "no cgroup2 file system is mounted; mount one, or set --cgroup PATH".to_owned())
 }
 
-/// Returns the first mount point of type cgroup2. In mountinfo a dash ends the optional fields, and the type follows
-/// it.
+/// Returns the first mount point of type cgroup2. In each line of mountinfo, the file system's type follows ` - `.
 fn parse_mountinfo(mountinfo: &str) -> Option<PathBuf> {
     mountinfo.lines().find_map(|line| {
         let (mount, source) = line.split_once(" - ")?;
@@ -238,7 +238,7 @@ mod tests {
         let mut cgroups = CgroupOwners::new(Some(root.path().to_owned()));
         cgroups.add_owner_events(&mut vec![event(CgroupId(7), 1)]);
         assert!(cgroups.next_scan >= Ktime(1) + SCAN_INTERVAL, "{cgroups:?}");
-        // After a slow scan, the pause would be longer. The test must not depend on the speed of the machine.
+        // If the scan was slow, `next_scan` is later than this. Set it, so that the machine's speed does not matter.
         cgroups.next_scan = Ktime(1) + SCAN_INTERVAL;
         let pod = root.path().join(format!("pod{UID}"));
         fs::create_dir(&pod).expect("a folder");

@@ -1,5 +1,5 @@
-//! Decodes the records that the probes write into the ring buffer. Each record becomes an event of
-//! `tracer_engine::socket`. A malformed record gives an error and never a panic.
+//! Decodes the entries that the probes write into the ring buffer. In this file, a *record* is such an entry, not a
+//! line of the journal. Each record becomes a `KernelEvent`. A malformed record gives an error and never a panic.
 //!
 //! This is the only module that reads the event structures of `tracer_common`. Payload bytes are parsed here and not
 //! passed on.
@@ -39,13 +39,13 @@ pub enum DecodeError {
 #[derive(Clone, Debug, Default)]
 pub struct Decoder {
     pub reasons: DropReasons,
-    /// Whether the probes see received resets. If true, and a connect fails with ECONNREFUSED although no RST was seen,
-    /// an ICMP error must have refused the connect.
+    /// Whether the hook for received resets is attached. Both a RST and an ICMP error can make a connect fail with
+    /// ECONNREFUSED. If the hook is attached and saw no RST, the cause must have been an ICMP error.
     pub sees_resets: bool,
 }
 
-/// The bytes of a wire structure, read by field offset. A read beyond the end returns zeros, so the caller must check
-/// the length.
+/// The bytes of a structure from `tracer_common`, whose fields are read by their offsets. A read beyond the end returns
+/// zeros, so the caller must check the length.
 struct WireBytes<'a>(&'a [u8]);
 
 // Errnos of failed connects. Most of them come from an ICMP error (`icmp_err_convert`, `icmpv6_err_convert`).
@@ -137,7 +137,7 @@ impl Decoder {
     }
 }
 
-/// Returns the kind in the header of a malformed record. The record is then counted under this kind.
+/// Returns the kind in the header of a malformed record, so that the caller can count malformed records by kind.
 pub(super) fn claimed_kind(bytes: &[u8]) -> Option<EventKind> {
     parse_kind(WireBytes(bytes).u32(offset_of!(EventHeader, kind)))
         .ok()
@@ -190,8 +190,10 @@ fn decode_socket(header: &WireBytes<'_>) -> Socket {
     }
 }
 
-/// Converts an errno. The errno 0 has two meanings. If the local port is 0 too, the kernel found no free port (trap 17
-/// in `docs/kernel.md`). If the socket has a port, the application abandoned the connect (trap 3).
+/// Converts the errno of a failed connect.
+///
+/// The errno 0 has two meanings. If the local port is 0 too, the kernel found no free port (trap 17 in
+/// `docs/kernel.md`). If the socket has a port, the application abandoned the connect (trap 3).
 fn connect_error(errno: u32, local_port: u16) -> ConnectError {
     match errno {
         0 if local_port == 0 => ConnectError::NoLocalPort,
@@ -325,7 +327,7 @@ mod tests {
         }
     }
 
-    /// Decodes a record of a kernel with one drop reason and all hooks attached.
+    /// Decodes a record as if the kernel had only one drop reason and all hooks were attached.
     fn decode(bytes: &[u8]) -> Result<KernelEvent, DecodeError> {
         let reasons = DropReasons::new(vec![(12, "NETFILTER_DROP".into())]);
         Decoder { reasons, sees_resets: true }.decode(bytes)

@@ -1,4 +1,4 @@
-//! Exact counts of dropped segments, and the kernel's reasons for them.
+//! Exact counts of the TCP segments that the kernel dropped, and the kernel's reasons for dropping them.
 
 use std::collections::HashMap as StdHashMap;
 use std::mem;
@@ -24,10 +24,10 @@ unsafe impl Pod for DropMapKey {}
 
 /// The probes' maps of dropped segments.
 pub(super) struct DropMaps {
-    /// Counts by pair: one count for each combination of reason, source address and destination address. A new entry
-    /// may evict an old one.
+    /// Counts by pair of addresses: one count for each combination of reason, source address and destination address. A
+    /// new entry may evict an old one.
     pub pairs: HashMap<MapData, DropMapKey, u64>,
-    /// Counts by reason alone.
+    /// Counts by reason alone, also called totals. They include the drops of evicted pairs.
     pub reasons: PerCpuArray<MapData, u64>,
 }
 
@@ -38,12 +38,12 @@ type PerReason<T> = [T; drop_reason::SLOTS as usize];
 /// A reader of the probes' drop counts. `take_counts` returns only the drops since its previous call.
 pub(super) struct DropCounter {
     maps: DropMaps,
-    /// Counts by pair at the last call of `take_counts`.
+    /// A copy of `DropMaps::pairs` from the last call of `take_counts`.
     pairs: StdHashMap<DropMapKey, u64>,
-    /// The totals: counts by reason at the last call of `take_counts`.
+    /// A copy of `DropMaps::reasons` from the last call of `take_counts`, summed over all CPUs.
     totals: PerReason<u64>,
-    /// Drops that are in the counts by reason, but not yet in the counts by pair. The value can be negative: the counts
-    /// by pair are read after the counts by reason, so they can include newer drops.
+    /// For each reason, the number of drops that are in the totals but have not been found in any pair yet. The number
+    /// can be negative: the pairs are read after the totals, so the pairs can include newer drops.
     unassigned: PerReason<i64>,
 }
 
@@ -77,10 +77,10 @@ impl DropCounter {
         let mut found = [0; drop_reason::SLOTS as usize];
         let mut pairs = StdHashMap::with_capacity(self.pairs.len());
         for entry in &self.maps.pairs {
-            // An entry that was evicted during this loop is still part of the totals.
+            // Skip an entry that was evicted during this loop. The totals still include its drops.
             let Ok((key, count)) = entry else { continue };
-            // If an entry is evicted while it is read, the kernel begins again with the first entry. So some entries
-            // appear twice.
+            // If an entry is evicted while it is read, the kernel restarts the iteration at the first entry. So some
+            // entries appear twice.
             if pairs.contains_key(&key) {
                 continue;
             }
@@ -98,11 +98,11 @@ impl DropCounter {
         Ok(counts)
     }
 
-    /// Appends to `counts` the drops that are missing from the counts by pair, because the entry of their pair was
-    /// evicted. `found` has the new drops that the counts by pair do contain.
+    /// Appends to `counts` the drops whose pair was evicted before it could be read. These drops appear only in the
+    /// totals. `found` has, for each reason, the number of new drops that `take_counts` did find in the pairs.
     ///
-    /// The kernel continues to count while the maps are read, so a missing drop may still appear in the counts by pair
-    /// next time. Therefore, a drop is appended only if it was already unassigned after the previous call.
+    /// The probes continue to count while the maps are read, so a drop that is missing from the pairs now may appear
+    /// there in the next call. Therefore, a drop is appended only if it is missing in two calls in a row.
     fn count_unassigned(
         &mut self,
         totals: &PerReason<u64>,
@@ -139,7 +139,7 @@ impl DropCounter {
     }
 }
 
-/// The names of the running kernel's drop reasons, indexed by number. The numbers differ between kernels (trap 4 in
+/// The names of the running kernel's drop reasons, by their numbers. The numbers differ between kernels (trap 4 in
 /// `docs/kernel.md`), but the names do not.
 #[derive(Clone, Debug, Default)]
 pub struct DropReasons(Arc<[(u32, Name)]>);
@@ -160,7 +160,7 @@ const PREFIXES: [&str; 2] = ["SKB_DROP_REASON_", "SKB_"];
 ///
 /// The reasons stand for:
 /// - buffers that are freed without a reason, such as the last ACK of a close (trap 5)
-/// - bytes that were received before: keep-alive probes and unnecessary retransmissions
+/// - segments that repeat bytes already received: TCP keep-alives and unnecessary retransmissions
 /// - leftovers in the queue of a closed socket
 /// - segments for a socket that its application has closed
 /// - copies that a bridge sends to every port
@@ -230,7 +230,7 @@ impl DropReasons {
     }
 }
 
-/// Returns `NO_SOCKET` for `SKB_DROP_REASON_NO_SOCKET`.
+/// Removes the prefix from the name of a reason. For example, `SKB_DROP_REASON_NO_SOCKET` becomes `NO_SOCKET`.
 fn strip_prefix(name: &str) -> &str {
     PREFIXES.iter().find_map(|prefix| name.strip_prefix(prefix)).unwrap_or(name)
 }

@@ -1,6 +1,8 @@
-//! The table of hooks: the places in the kernel at which the probes run. The comment of each hook first names the
-//! kernel function in which the hook runs. The rest of the comment explains why the probes use the hook, what the hook
-//! misses, and since which kernel version the hook exists. The numbers of traps refer to `docs/kernel.md#traps`.
+//! The table of hooks: the places in the kernel at which the probes run.
+//!
+//! The comment of each hook first names the kernel function in which the hook runs. Then it explains why the probes use
+//! the hook. "Misses:" lists what the hook cannot see, and "Since" gives the first Linux version that has the hook. The
+//! numbers of traps refer to `docs/kernel.md#traps`.
 //!
 //! A new hook needs its program in `tracer-ebpf/src`, a row in `HOOKS`, and its first kernel version in
 //! `tests/kernel/loading.rs`. If the hook reports a new kind of event, add the event's format to
@@ -31,7 +33,7 @@ pub(super) struct Hook {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum AttachPoint {
     Tracepoint(&'static str),
-    /// Runs once, when its file is read.
+    /// An iterator over kernel objects. It runs once, when the daemon reads the iterator's file descriptor.
     Iterator(&'static str),
     /// Attached to nothing. The daemon runs it by a system call.
     OnDemand,
@@ -40,8 +42,9 @@ pub(super) enum AttachPoint {
 
 /// All hooks, in the order in which they are attached.
 ///
-/// `inet_sock_set_state` reports new sockets. The hooks that add details to these sockets are attached before it, so
-/// that no detail is missing. `kfree_skb` comes after it, so that the client of a dropped SYN is already known.
+/// `SET_STATE` reports new sockets. The hooks that add details to these sockets are attached before `SET_STATE`, so
+/// that no detail is missing. `KFREE_SKB` is attached after `SET_STATE`, so that the client of a dropped SYN is already
+/// known.
 pub(super) const HOOKS: [Hook; 12] = [
     DESTROY_SOCK,
     RECEIVE_RESET,
@@ -59,26 +62,27 @@ pub(super) const HOOKS: [Hook; 12] = [
 
 /// The hook for state changes.
 pub(super) const STATE_CHANGES: &str = "inet_sock_set_state";
-/// The kernel sometimes skips the program of `inet_sock_set_state`. If all hooks in this list are attached, they report
-/// every state change that is missing for this reason.
+/// The hooks that recover missed state changes. The kernel sometimes skips the program of `inet_sock_set_state` (see
+/// `CONG_STATE_SET`). If all hooks in this list are attached, they report every state change that was skipped.
 pub(super) const STATE_RECOVERY: [&str; 4] =
     ["tcp_cong_state_set", "tcp_destroy_sock", "cgroup_skb/egress", "cgroup_skb/ingress"];
-/// The hook for drops. Its skipped runs do not count as missed events, because the engine never draws conclusions from
-/// the absence of a drop.
+/// The hook for dropped packets. If the kernel skips its program, that does not count as a missed event, because the
+/// engine never draws conclusions from the absence of a drop.
 pub(super) const DROPS: &str = "kfree_skb";
 /// The scan for sockets whose close was not reported.
 pub(super) const GONE_SOCKET_SCAN: &str = "gone_sockets";
-/// The hook for received resets. Without it, the probes cannot distinguish whether a RST or an ICMP error refused a
-/// connect.
+/// The hook for received resets. Without it, the probes cannot know whether a connect was refused by a RST or by an
+/// ICMP error.
 pub(super) const RECEIVED_RESETS: &str = "tcp_receive_reset";
 
 /// `inet_sk_state_store`, through which every state change of a TCP socket goes: connect, accept, failure, close.
 ///
 /// The change to SYN_SENT always happens in the thread that calls connect(2), so the probes record the thread's id at
-/// that moment. Later changes often happen in softirq, where the current thread is unrelated to the socket. A
-/// connection counts as accepted when its handshake is complete, and not when the application calls accept(2). Misses:
-/// SYNs that a listener drops, and connects that fail before SYN_SENT, for example because there is no route (trap 17).
-/// Since 4.16; with BTF since 5.5.
+/// that moment. Later changes often happen in a softirq, where the current thread is unrelated to the socket. A
+/// connection counts as accepted when its handshake is complete, and not when the application calls accept(2).
+///
+/// Misses: SYNs that a listener drops, and connects that fail before SYN_SENT, for example because there is no route
+/// (trap 17). Since 4.16; with BTF since 5.5.
 const SET_STATE: Hook = Hook {
     name: STATE_CHANGES,
     program: STATE_CHANGES,
@@ -89,9 +93,9 @@ const SET_STATE: Hook = Hook {
 
 /// `tcp_ca_openreq_child`, for every socket that a listener creates, before the socket becomes ESTABLISHED.
 ///
-/// Since 6.1 the kernel skips a tracing program that would interrupt itself. For example, while the program of
-/// `inet_sock_set_state` runs for a connect, a softirq on the same CPU accepts another connection. The program does not
-/// run for that accept. On a busy CPU, about one in several thousand state changes is skipped.
+/// Since 6.1, the kernel skips a tracing program that is already running on the same CPU. For example, the program of
+/// `inet_sock_set_state` is handling a connect when a softirq interrupts it and accepts another connection. The program
+/// does not run for that accept. On a busy CPU, about one in several thousand state changes is skipped.
 ///
 /// The hook `tcp_cong_state_set` runs before the accept, and starts to track the new socket. If the accept is skipped,
 /// a later hook finds a tracked socket that was never reported, and reports the accept. That happens at the socket's
@@ -107,8 +111,8 @@ const CONG_STATE_SET: Hook = Hook {
 /// `tcp_v4_destroy_sock`, for every TCP socket that is destroyed.
 ///
 /// If the socket is still tracked, its close was not reported: the kernel skipped the program of `inet_sock_set_state`,
-/// or the ring was full. The program of `tcp_destroy_sock` then reports the close. Misses: the state before the close,
-/// which would show which side closed first. Since 4.15; with BTF since 5.5.
+/// or the ring buffer was full. The program of `tcp_destroy_sock` then reports the close. Misses: the socket's last TCP
+/// state before CLOSE, which would show which side closed first. Since 4.15; with BTF since 5.5.
 const DESTROY_SOCK: Hook = Hook {
     name: "tcp_destroy_sock",
     program: "tcp_destroy_sock",
@@ -133,9 +137,11 @@ const RECEIVE_RESET: Hook = Hook {
 /// `tcp_v4_send_reset`, `tcp_v6_send_reset` and `tcp_send_active_reset`.
 ///
 /// The probes need this hook for resets that are sent before the socket goes to CLOSE. If the application closes a
-/// socket with unread data or with SO_LINGER 0, the reset comes after CLOSE. The probes derive such a reset from the
-/// state before CLOSE. Misses: resets that belong to no socket. Data can still arrive after a socket has gone from
-/// FIN_WAIT2 to CLOSE. The hook also misses the RST that answers this data. Since 4.15; with BTF since 5.5.
+/// socket with unread data or with SO_LINGER 0, the reset comes after CLOSE. The probes infer such a reset from the
+/// socket's last TCP state before CLOSE.
+///
+/// Misses: resets that belong to no socket, and resets that answer late data, after the socket has gone from FIN_WAIT2
+/// to CLOSE. Since 4.15; with BTF since 5.5.
 const SEND_RESET: Hook = Hook {
     name: "tcp_send_reset",
     program: "tcp_send_reset",
@@ -144,7 +150,7 @@ const SEND_RESET: Hook = Hook {
     without: "resets that this node sends before it closes the socket",
 };
 
-/// `__tcp_retransmit_skb`. Only SYNs are reported: the first retransmission, after one second, and the third.
+/// `__tcp_retransmit_skb`. The program reports only a SYN's first retransmission (after one second) and its third.
 ///
 /// A retransmitted SYN shows early that a connect gets no answer. The connect itself times out only after two minutes.
 /// Misses: retransmitted SYN-ACKs, which have their own tracepoint. Since 4.15; with BTF since 5.5.
@@ -171,16 +177,16 @@ const ERROR_REPORT: Hook = Hook {
 
 /// `kfree_skb_reason`, for every discarded packet buffer, with the kernel's reason.
 ///
-/// No other place sees drops from all of these causes: netfilter, routing, missing sockets, full receive queues. Most
-/// discarded buffers are harmless, for example the last ACK of a healthy close (trap 5). The program needs only two
-/// comparisons to ignore such a buffer.
+/// This is the only place that sees drops by netfilter, by routing, for a missing socket and for a full receive queue.
+/// Most discarded buffers are harmless, for example the last ACK of a healthy close (trap 5). The program needs only
+/// two comparisons to ignore such a buffer.
 ///
 /// A packet that is dropped on arrival usually has no socket yet, so its connection is identified by the packet's
 /// addresses (trap 6). Since 6.11, the kernel also passes the receiving socket.
 ///
-/// Misses: packets that XDP or tc drops, and SYNs that a full accept queue rejects. The kernel frees these SYNs as if
-/// it had processed them, so the hook `cgroup_skb/ingress` detects them instead (trap 8). The kernel passes a drop
-/// reason since 5.17.
+/// Misses: packets that are dropped by XDP or tc, and SYNs that a full accept queue rejects. The kernel frees these
+/// SYNs as if it had processed them, so the hook `cgroup_skb/ingress` detects them instead (trap 8). The kernel passes
+/// a drop reason since 5.17.
 const KFREE_SKB: Hook = Hook {
     name: DROPS,
     program: "kfree_skb",
@@ -208,10 +214,14 @@ const FIRST_BYTES_SENT: Hook = Hook {
 /// `sk_filter_trim_cap`, for every packet that is about to be delivered to a socket.
 ///
 /// For a server, the first received payload is the request. For a client, it is the response, which also shows whether
-/// a proxy answered. With TCP_DEFER_ACCEPT, or if the last ACK of the handshake was lost, the program sees the
-/// request on the listener. The probes assign such a request to the accepted socket (trap 18). Misses: segments that
-/// the kernel merged into an earlier segment. The first bytes are never among them. Requirements and versions: as for
-/// `cgroup_skb/egress`.
+/// a proxy answered.
+///
+/// A request can arrive before the server's socket for the connection exists: with TCP_DEFER_ACCEPT, or if the last ACK
+/// of the handshake was lost. The program then sees the request on the listening socket. The probes assign this request
+/// to the new socket when the connection is accepted (trap 18).
+///
+/// Misses: segments that the kernel merged into an earlier segment. This never affects the first bytes, because no
+/// payload comes before them. Requirements and versions: as for `cgroup_skb/egress`.
 const FIRST_BYTES_RECEIVED: Hook = Hook {
     name: "cgroup_skb/ingress",
     program: "first_bytes_received",
@@ -240,9 +250,10 @@ const OPEN_SOCKETS: Hook = Hook {
 /// On 6.18, in some test runs, the kernel did not report the close of one or two of 100,000 sockets. `tcp_destroy_sock`
 /// and perf did not see these closes either. The kernel had not skipped any program, so the cause is unknown.
 ///
-/// The scan checks whether each socket is still at its address in memory. This works in every network namespace, and a
-/// live socket is never reported as closed, even after a long idle time. Misses: how and when the socket ended, and
-/// sockets that were not tracked because the maps were full.
+/// Each tracked socket has an entry with the address of its `struct sock` in kernel memory. The scan checks whether the
+/// socket is still at that address. This works in every network namespace, and a live socket is never reported as
+/// closed, even after a long idle time. Misses: how and when the socket ended, and sockets that were not tracked
+/// because the maps were full.
 ///
 /// The program is a raw tracepoint program that is attached to nothing. The daemon runs it by BPF_PROG_RUN. An iterator
 /// over map elements would do the same, but hardened kernels refuse such iterators (trap 21). Since 5.13.

@@ -153,7 +153,8 @@ impl Probes {
                 missing_fields: layout.missing,
             }
         };
-        // Loading briefly took memory that the allocator does not return by itself (trap 9 in `docs/kernel.md`).
+        // Loading needed a lot of memory for a short time. The allocator does not return this memory to the operating
+        // system by itself (trap 9 in `docs/kernel.md`).
         memory::release_free();
         Ok(probes)
     }
@@ -172,8 +173,8 @@ impl Probes {
         self.scope.take()
     }
 
-    /// Appends the sockets that were open before the probes were attached, listeners first. Does nothing after the
-    /// first call.
+    /// Appends events for the sockets that were open before the probes were attached, listeners first. Does nothing
+    /// after the first call.
     ///
     /// This takes a few milliseconds for 10,000 open files. The comment of `hooks::OPEN_SOCKETS` lists the sockets that
     /// this scan misses.
@@ -198,9 +199,9 @@ impl Probes {
     /// Scans for tracked sockets that are gone, although no close was reported (trap 20 in `docs/kernel.md`). The
     /// tracked sockets are split into slices, numbered from 0, and each call scans one slice.
     ///
-    /// A socket counts as gone if two scans in a row do not find it in the kernel's memory. Returns the number of such
-    /// sockets. Their events arrive through `Probes::read`. Returns `None` if there is no such slice, or if the program
-    /// for this scan is not available.
+    /// A socket counts as gone if two scans in a row do not find it in the kernel's memory. Returns the number of gone
+    /// sockets. Their events arrive through `Probes::read`. Returns `None` if `slice` is past the last slice, or if the
+    /// program for this scan is not available.
     pub fn find_gone_sockets(&self, slice: u32) -> Result<Option<u32>, ProbeError> {
         let gone = self.hooks.find_gone_sockets(slice).transpose();
         gone.map_err(|error| ProbeError::failed("look for closed sockets")(error.to_string()))

@@ -24,7 +24,7 @@ use super::ring::RingMaps;
 use super::scope::TraceScope;
 use super::{FieldStatus, HookState, HookStatus, ProbeConfig, ProbeError, cgroups, requirements};
 
-/// The object of `tracer-ebpf`, compiled by build.rs.
+/// The object file with the eBPF programs. build.rs compiles it from `tracer-ebpf`.
 static OBJECT: &[u8] = include_bytes_aligned!(concat!(env!("OUT_DIR"), "/tracer-ebpf.o"));
 
 /// The number of slices into which the scan for closed sockets is split. Must be a power of two. While 65,536 sockets
@@ -46,9 +46,10 @@ const KFREE_SKB_WITH_REASON: u32 = 3;
 
 /// Everything that the loader needs from the kernel's BTF.
 ///
-/// The offsets are written into the probes' read-only globals, so the probes need no CO-RE relocations. If the kernel
-/// lacks an optional field, the probes run without the features that need this field. `Probes::missing_fields` lists
-/// such fields.
+/// The probes read fields of kernel structures, and the offsets of these fields differ between kernels. The loader
+/// writes the offsets into the probes' read-only globals, so the probes need no CO-RE relocations. If the kernel lacks
+/// an optional field, the probes run without the features that need this field. `Probes::missing_fields` lists such
+/// fields.
 pub(super) struct KernelLayout {
     /// Values of the probes' globals, by name.
     offsets: Vec<(&'static str, u32)>,
@@ -218,16 +219,16 @@ impl std::fmt::Debug for HookSet {
     }
 }
 
-/// Sets map sizes and globals, and creates the maps. Each name, such as `EVENTS`, refers to a static in `tracer-ebpf`.
-/// Loading fails if the object lacks one of the globals.
+/// Sets map sizes and globals, and creates the maps. The names of maps and globals, such as `EVENTS`, refer to statics
+/// in `tracer-ebpf`. Loading fails if the object lacks one of the globals.
 fn load_object(config: &ProbeConfig, layout: &KernelLayout) -> Result<Ebpf, ProbeError> {
     let mut loader = EbpfLoader::new();
     // The object has no CO-RE relocations, because field offsets are globals. So aya does not need the kernel's BTF.
     loader.btf(None);
     let sockets = config.max_sockets.max(1);
-    // The probes keep each socket in an array. If its slot is taken, the socket goes to the overflow map. One network
-    // namespace can use only half of this map (`live_sockets.rs` in tracer-ebpf). The map gets room for twice
-    // `max_sockets`, so that `max_sockets` sockets fit even if they are all in one namespace.
+    // The probes keep the tracked sockets in the array `LIVE`. If a socket's slot is taken, the socket goes to the map
+    // `OVERFLOW`. One network namespace can use only half of this map (`live_sockets.rs` in tracer-ebpf). The map gets
+    // room for twice `max_sockets`, so that `max_sockets` sockets fit even if they are all in one namespace.
     let overflow = sockets.saturating_mul(2);
     // The low bits of a socket's cookie are the index into the array. So the length of the array must be a power of
     // two.

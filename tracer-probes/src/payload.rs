@@ -281,7 +281,7 @@ mod tests {
         assert_eq!(parse(&frame(4, 0, 0, &[1, 2, 3, 4, 5])), Payload::Other);
     }
 
-    /// A server writes its SETTINGS at once and the response later.
+    /// A server writes its SETTINGS as soon as the connection opens, and writes the response later.
     #[test]
     fn reads_an_http2_response_in_a_later_segment() {
         let served = header_block(&[(":status", "200"), ("x-envoy-upstream-service-time", "3")]);
@@ -433,7 +433,7 @@ mod tests {
             }
         }
 
-        /// Other fields in the block do not change the result.
+        /// Header fields before `:authority` do not change the result.
         #[test]
         fn reads_back_the_authority_from_any_headers(
             before in prop::collection::vec(("[a-z-]{1,12}", ".{0,40}"), 0..6),

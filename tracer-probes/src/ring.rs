@@ -1,4 +1,6 @@
-//! Reads the event ring, and counts the decoded, malformed and lost events.
+//! Reads the probes' ring buffer (the ring), and counts the decoded, malformed and lost events.
+//!
+//! In this module, a record is one entry of the ring: the bytes of an event before they are decoded.
 
 use std::io;
 use std::pin::Pin;
@@ -126,10 +128,10 @@ pub(super) struct EventRing {
     counters: PerCpuArray<MapData, u64>,
     logger: Option<EbpfLogger<&'static dyn Log>>,
     decoder: Decoder,
-    /// Whether the timer `recheck` must be started again, with the delay `SETTLE`. This is true if the reader was woken
-    /// or took events since the timer was last started.
+    /// Whether the timer `recheck` must be started again, with the delay `SETTLE`. This is true if `EventRing` got a
+    /// wakeup, or took events from the ring, since the timer was last started.
     needs_recheck: bool,
-    /// A timer that makes the reader check the ring without a wakeup from the probes.
+    /// A timer that makes `read` check the ring without a wakeup from the probes.
     recheck: Option<Pin<Box<Sleep>>>,
     decoded: [u64; EventKind::ALL.len()],
     malformed: [u64; EventKind::ALL.len()],
@@ -144,14 +146,14 @@ pub(super) struct EventRing {
 /// freed vectors would leave gaps between the long-lived facts: 2 MB in total in a large cluster.
 const BATCH: usize = 1024;
 
-/// Time after which the ring is checked once more.
+/// Delay after which `EventRing` checks the ring again, even without a wakeup.
 ///
-/// The probes wake the reader at most once in 10 ms (`WAKEUP_INTERVAL_NS` in `ring.rs` of tracer-ebpf). Events within
-/// that time arrive without a wakeup, so the reader checks the ring again afterwards.
+/// The probes send at most one wakeup in 10 ms (`WAKEUP_INTERVAL_NS` in `ring.rs` of tracer-ebpf). Further events
+/// within these 10 ms arrive without a wakeup, so `EventRing` checks the ring again afterwards.
 ///
-/// The reader also checks again after every read, even if it was not woken. A read can take an event before the wakeup
-/// for this event arrives. epoll then finds the ring empty and discards the wakeup. The events of the next 10 ms cause
-/// no new wakeup, so without the check they would remain in the ring.
+/// This check also follows every read that found events, even if no wakeup came. A read can take an event before the
+/// wakeup for this event arrives. epoll then finds the ring empty and discards the wakeup. The events of the next 10 ms
+/// cause no new wakeup, so without the check they would remain in the ring.
 const SETTLE: Duration = Duration::from_millis(15);
 
 impl EventRing {

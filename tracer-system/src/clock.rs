@@ -1,12 +1,11 @@
-//! The wall clock and the monotonic clock. The engine reads no clock. Its inputs contain kernel times, which are
-//! readings of the monotonic clock. [`Epoch`] converts the times of records into dates.
+//! The wall clock and the monotonic clock. The engine reads no clock. The times of its events and its records are
+//! kernel times, which are readings of the monotonic clock. [`Epoch`] converts kernel times into dates.
 
 use jiff::Timestamp;
 use rustix::time::{ClockId, Timespec, clock_gettime};
 use tracer_engine::net::Ktime;
 
-/// The wall time at which the kernel's monotonic clock was zero. With this value, kernel times are converted into
-/// dates.
+/// The wall time at which the kernel's monotonic clock was zero. Adding a kernel time to this value gives a date.
 ///
 /// The value changes when the wall clock is set, so the daemon reads it again before each batch of events.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -12,13 +12,13 @@ mod glibc {
 
     /// Limits the memory that malloc keeps.
     ///
-    /// All threads use one arena, so that each thread can reuse memory that another thread has freed. Contention is
-    /// rare, because most of the heap holds the facts of the cluster, and only one thread writes these facts.
+    /// All threads use one arena, so that each thread can reuse memory that another thread has freed. Threads rarely
+    /// wait for the arena's lock, because most of the heap holds the facts of the cluster, and only one thread writes
+    /// these facts.
     ///
-    /// Every large block gets a mapping of its own, so its memory returns to the kernel as soon as the block is freed.
-    /// This function fixes the threshold for a large block at 128 KiB. By default, glibc raises the threshold whenever
-    /// it frees a larger block. With a higher threshold, large tables would lie in the heap, and leave a hole there
-    /// each time they grow.
+    /// A block of 128 KiB or more gets its own mapping from mmap(2), so its memory returns to the kernel as soon as the
+    /// block is freed. This function keeps that threshold constant. By default, glibc raises it whenever a larger block
+    /// is freed. Large tables would then be allocated in the heap, and leave a hole there each time they grow.
     pub fn tune_malloc() {
         const LARGE: c_int = 128 << 10;
         // SAFETY: this function of glibc takes two numbers and no pointer.
@@ -28,7 +28,7 @@ mod glibc {
         }
     }
 
-    /// Returns all freed memory to the kernel. Useful after a peak that will not repeat.
+    /// Returns all freed memory to the kernel. Useful after a one-time peak in memory use.
     pub fn release_free() {
         // SAFETY: this function of glibc works on its own heap and takes no pointer.
         unsafe { malloc_trim(0) };

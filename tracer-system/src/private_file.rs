@@ -1,5 +1,5 @@
-//! Files with flows, such as journals and tapes. They show which workloads call each other, so only their owner may
-//! read them.
+//! Opens files that contain flows, such as journals and tapes. These files show which workloads call each other, so
+//! only their owner may read them.
 
 use rustix::fs::OFlags;
 use rustix::io::Errno;
@@ -13,9 +13,9 @@ pub const MODE: u32 = 0o600;
 
 /// Opens a file with `options`. A new file gets the permissions `mode`.
 ///
-/// Symbolic links are refused, because another user could create one to choose which file is opened. The exception is
-/// paths below `/dev` and `/proc`, because shells pass pipes as links, such as `/dev/fd/63`. This exception leaves one
-/// risk: it includes `/dev/shm`, where other users can create links.
+/// Symbolic links are refused, because another user could create one to choose which file is opened. As an exception,
+/// links below `/dev` and `/proc` are allowed, because shells pass pipes as links, such as `/dev/fd/63`. One risk
+/// remains: `/dev/shm` is below `/dev` too, and other users can create links there.
 pub fn open(path: &Path, mode: u32, options: &mut OpenOptions) -> io::Result<File> {
     let follow_links = ["/dev", "/proc"].iter().any(|folder| path.starts_with(folder));
     let flags = if follow_links { OFlags::empty() } else { OFlags::NOFOLLOW };

@@ -8,9 +8,9 @@ use std::borrow::Cow;
 use std::fmt::{self, Write};
 use std::marker::PhantomData;
 
-/// The limits for a line of JSON. The limit for one string (`text`) is higher than any name or sentence that
-/// mesh-tracer writes. The memory of a field (`field`) is unlimited, because the callers already limit the length of
-/// the line.
+/// The limits for a line of JSON. `text`, the maximum length of one string, is enough for any name or sentence that
+/// mesh-tracer writes. `field`, the maximum memory of one field, is unlimited, because the callers already limit the
+/// length of the line.
 const LIMITS: InputLimits = InputLimits { text: 4 * MESSAGE, field: usize::MAX };
 
 /// Parses JSON and cleans all of its strings.
@@ -19,7 +19,7 @@ pub fn read_json<'de, T: Deserialize<'de>>(text: &'de [u8]) -> serde_json::Resul
 }
 
 /// Parses a question for `explain --batch` and cleans all of its strings. The strings may be longer than `read_json`
-/// allows, because the question may contain a request with long tokens.
+/// allows, because the question may contain a request with long access tokens.
 pub fn read_question<'de, T: Deserialize<'de>>(text: &'de [u8]) -> serde_json::Result<T> {
     read_limited(text, InputLimits { text: REQUEST_TEXT, ..LIMITS })
 }
@@ -86,8 +86,8 @@ pub fn lines<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Er
 }
 
 /// Deserializes a text that does not count towards the memory limit of its field ([`InputLimits::field`]). This is for
-/// texts that are usually discarded later, such as the arguments of containers. A long text is shortened. For
-/// `#[serde(deserialize_with)]`.
+/// texts that are usually discarded later, such as the arguments of containers. The text is still cleaned, and
+/// shortened if it is too long. For `#[serde(deserialize_with)]`.
 pub fn uncounted_text<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
     let text = embedded_document(from)?;
     Ok(match shorten(&text, LIMITS.text) {
@@ -161,7 +161,7 @@ impl MessageFormatter for ExpectationFormatter {
             Error::NonFiniteFloat { .. } => "expected a finite number".into(),
             Error::TaggedEnumMismatch { target, .. } => format!("expected the tag {target}").into(),
             Error::UnsupportedTag { .. } => "unsupported tag".into(),
-            // The rest of the message quotes the character.
+            // Omit the rest of the message, because it quotes the character.
             Error::ExternalMessage { msg, .. } if msg.starts_with("unexpected character") => {
                 "unexpected character".into()
             }

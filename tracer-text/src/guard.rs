@@ -15,8 +15,8 @@ use std::fmt;
 /// text must clean it itself.
 pub const UNGUARDED: &str = "mesh_tracer::text::WHOLE";
 
-/// The depth down to which each field has its own memory limit. For example, `metadata` has depth 1, and
-/// `metadata.labels` has depth 2. Everything nested in `metadata.labels` shares the limit of that field.
+/// Each field at this depth or less has its own memory limit. For example, `metadata` has depth 1, and
+/// `metadata.labels` has depth 2. Everything nested in `metadata.labels` counts towards the limit of `metadata.labels`.
 const FIELD_DEPTH: usize = 2;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -27,7 +27,7 @@ pub struct InputLimits {
     pub field: usize,
 }
 
-/// The limits and the used memory while one document is deserialized.
+/// A guard that applies [`InputLimits`] to one document. It counts the used memory while the document is deserialized.
 #[derive(Debug)]
 pub struct InputGuard {
     limits: InputLimits,
@@ -35,7 +35,7 @@ pub struct InputGuard {
     depth: Cell<usize>,
     /// Bytes that the current field uses.
     used: Cell<usize>,
-    /// The path of the current field.
+    /// The path of the current field, such as `["metadata", "labels"]`.
     path: RefCell<[String; FIELD_DEPTH]>,
     truncated: RefCell<Vec<String>>,
 }
@@ -96,7 +96,7 @@ impl InputGuard {
         self.used.get() > self.limits.field
     }
 
-    /// Adds the current field to the truncated ones.
+    /// Adds the path of the current field to `truncated`.
     fn mark_truncated(&self) {
         let path = self.path.borrow();
         let field = path.iter().filter(|key| !key.is_empty()).map(|key| clean(key)).collect::<Vec<_>>().join(".");
@@ -168,7 +168,8 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Guarded<'_, D> {
         inner.deserialize_newtype_struct(name, Guarded { inner: visitor, guard })
     }
 
-    /// Does not limit the names of fields, because they are only compared with the declared names.
+    /// Neither cleans nor shortens the name of a field, because serde only compares it with the names that the type
+    /// declares.
     fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
         let Self { inner, guard } = self;
         if guard.depth.get() < FIELD_DEPTH {
@@ -308,8 +309,8 @@ impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Guarded<'_, S> {
 impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Guarded<'_, A> {
     type Error = A::Error;
 
-    /// Returns the next item if it fits into the memory limit. If the item does not fit, it is discarded with the rest
-    /// of the list, so that no returned item is incomplete.
+    /// Returns the next item if it fits into the memory limit. Otherwise, discards the item and the rest of the list.
+    /// An item that reached the limit may be incomplete, so it must not be returned.
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
         let Self { inner, guard } = self;
         if !guard.is_full() {
@@ -355,7 +356,8 @@ impl<'de, 'g, A: EnumAccess<'de>> EnumAccess<'de> for Guarded<'g, A> {
     type Error = A::Error;
     type Variant = Guarded<'g, A::Variant>;
 
-    /// Does not limit the name of the variant, because it is only compared with the declared names.
+    /// Neither cleans nor shortens the name of the variant, because serde only compares it with the names that the enum
+    /// declares.
     fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self::Variant), A::Error> {
         let Self { inner, guard } = self;
         let (name, content) = inner.variant_seed(seed)?;

@@ -35,10 +35,10 @@ const MESSAGE: usize = 1024;
 /// text with a replaced character never equals a valid name.
 const REPLACEMENT: char = '\u{fffd}';
 
-/// Cleans a `Host` header, an `:authority` or a server name of TLS.
+/// Cleans a `Host` header, an `:authority` or a TLS server name (SNI).
 ///
-/// If the text is too long, only its end is kept. Wildcards such as `*.shop` compare the end of a host, and no valid
-/// wildcard is longer than the kept part. So Envoy would route the shortened text like the original.
+/// If the text is too long, only its end is kept. A wildcard such as `*.shop` matches the end of a host, and the kept
+/// part is longer than any valid wildcard. So the shortened text matches the same wildcards as the original.
 pub fn host(text: &str) -> Name {
     const LIMIT: usize = DNS_NAME + PORT;
     const MARK: &str = "...";
@@ -51,7 +51,7 @@ pub fn host(text: &str) -> Name {
     }
 }
 
-/// Cleans the name of an object or a namespace, or a host in an object.
+/// Cleans the name of an object or of a namespace, or a host name that an object contains.
 pub fn object_name(text: &str) -> Name {
     shorten(text, OBJECT_NAME).into()
 }
@@ -66,13 +66,14 @@ pub fn label_value(text: &str) -> Name {
     shorten(text, LABEL_VALUE).into()
 }
 
-/// Cleans a pattern of a route or a policy, or a value that is matched against such a pattern, such as a path or an
-/// identity.
+/// Cleans a pattern in a route or a policy. Also for values that are matched against patterns, such as paths and
+/// identities.
 pub fn pattern(text: &str) -> Name {
     shorten(text, PATTERN).into()
 }
 
-/// Cleans the path or a header of a request that `explain` simulates. Such text may contain long tokens.
+/// Cleans the path or a header of a request that `explain` simulates. The length limit is high, because such text may
+/// contain long access tokens.
 pub fn request_text(text: &str) -> Name {
     shorten(text, REQUEST_TEXT).into()
 }
@@ -87,7 +88,7 @@ pub fn message(text: &str) -> Cow<'_, str> {
     shorten(text, MESSAGE)
 }
 
-/// Cleans a word of a command, and quotes it if necessary. Users may paste the command into a shell.
+/// Cleans one word of a shell command. Quotes the word if necessary, because users may paste the command into a shell.
 pub fn shell_word(text: &str) -> Cow<'_, str> {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:@%+=,".contains(&byte);
     if !text.is_empty() && text.bytes().all(plain) {
@@ -115,7 +116,8 @@ fn is_longer(text: &str, limit: usize) -> bool {
 
 /// Replaces each character that is not printable.
 fn clean(text: &str) -> Cow<'_, str> {
-    // Nearly all texts are printable ASCII. The compiler vectorizes `fold`, but not `all`, which can stop early.
+    // Nearly all texts are printable ASCII, so check for that first. The check uses `fold`, which the compiler
+    // vectorizes. It does not vectorize `all`, because `all` can stop early.
     let is_plain = text.bytes().fold(true, |is_plain, byte| is_plain & matches!(byte, b' '..=b'~'));
     if is_plain || text.chars().all(is_printable) {
         return Cow::Borrowed(text);
@@ -125,12 +127,12 @@ fn clean(text: &str) -> Cow<'_, str> {
 
 /// Returns whether a terminal shows the character as itself, without an effect on other text.
 ///
-/// This excludes control, format (bidirectional, zero-width), private-use and unassigned characters, combining marks,
-/// and all separators except the space.
+/// These kinds of characters are not printable: control characters, format characters (bidirectional, zero-width),
+/// private-use and unassigned characters, combining marks, and all separators except the space.
 fn is_printable(c: char) -> bool {
     match c {
         ' '..='~' => true,
-        // The fillers of Hangul are blank, although Unicode classifies them as letters.
+        // The Hangul filler characters are blank, although Unicode classifies them as letters.
         '\u{115f}' | '\u{1160}' | '\u{3164}' | '\u{ffa0}' => false,
         // For all other characters, the standard library decides: `escape_debug` escapes those that are not printable.
         _ => c.escape_debug().len() == 1,

@@ -1,8 +1,8 @@
 //! `cargo xtask bench`: measures the speed and the cost of mesh-tracer. For comparison, some benchmarks repeat the same
 //! work without mesh-tracer or with another tracer.
 //!
-//! The compared runs take turns (with mesh-tracer, without it, with it), because the speed of a machine changes over
-//! time. This module has the code that the benchmarks share, such as the calculation of confidence intervals.
+//! The speed of a machine changes over time. To keep a comparison fair, runs with and without mesh-tracer alternate.
+//! This module has the code that the benchmarks share, such as the calculation of confidence intervals.
 
 pub(crate) mod build;
 pub(crate) mod cluster;
@@ -67,12 +67,12 @@ impl Figure {
         }
     }
 
-    /// Returns the interval that contains the true median with a probability of at least 95 %, for any distribution
-    /// (the sign test).
+    /// Returns the interval that contains the true median with a probability of at least 95 %. The method is the sign
+    /// test, which works for any distribution of the values.
     ///
     /// The interval goes from the k-th smallest to the k-th largest value, with the largest k that still gives 95 %.
-    /// For ten values, k is 2, so the interval goes from the second value to the ninth. Fewer than six values have no
-    /// such interval.
+    /// For ten values, k is 2, so the interval goes from the second value to the ninth. Returns `None` for fewer than
+    /// six values, because then no k gives 95 %.
     fn interval(&self) -> Option<(f64, f64)> {
         let n = self.values.len();
         let mut tail = 0.0;
@@ -167,7 +167,8 @@ fn format_short(value: f64) -> String {
     }
 }
 
-/// The built programs, a folder for the daemon, and two files with facts: those of the demo, and an empty list.
+/// The built programs, a folder for the daemon, and two files of facts. `facts` describes the demo's cluster, and
+/// `no_facts` is an empty list.
 struct BenchEnvironment {
     programs: PathBuf,
     folder: PathBuf,
@@ -214,7 +215,7 @@ fn read_seconds(output: &Value, field: &str) -> Result<f64> {
     Ok(part("secs")? + part("nanos")? / 1e9)
 }
 
-/// Waits until the daemon has read all events, so that its counts of events no longer change. Returns the daemon's
+/// Waits until the daemon's event counters stop changing, which shows that it has read all events. Returns the daemon's
 /// status.
 fn wait_until_settled(daemon: &Daemon) -> Result<Value> {
     let mut previous = Value::Null;
@@ -229,7 +230,8 @@ fn wait_until_settled(daemon: &Daemon) -> Result<Value> {
     anyhow::bail!("mesh-tracer still reads events 25 s after the workload has ended")
 }
 
-/// A guard that makes the kernel measure the run time of eBPF programs (`kernel.bpf_stats_enabled`).
+/// A guard that makes the kernel measure the run time of eBPF programs (`kernel.bpf_stats_enabled`). It holds the
+/// previous setting, and restores it when dropped.
 struct ProgramStatistics(String);
 
 impl ProgramStatistics {
@@ -262,7 +264,7 @@ fn read_packet_runs(pid: u32) -> Result<PacketRuns> {
     for file in fs::read_dir(format!("/proc/{pid}/fdinfo")).context("the tracer has ended")?.flatten() {
         let Ok(info) = fs::read_to_string(file.path()) else { continue };
         let number = |key: &str| info.lines().find_map(|line| line.strip_prefix(key)?.trim().parse::<f64>().ok());
-        // The tracer also has open files for eBPF links and maps, which have no counts of runs.
+        // Skip all other descriptors, such as those of eBPF links and maps.
         if number("prog_type:") == Some(CGROUP_SKB)
             && let (Some(nanoseconds), Some(runs)) = (number("run_time_ns:"), number("run_cnt:"))
         {

@@ -173,7 +173,7 @@ fn generate_templates(workspace: &Workspace) -> Result<Vec<(String, String)>> {
 
 impl Template {
     fn render(&self, manifest: &str) -> Result<String> {
-        // The alerts contain Prometheus templates, which Helm must not evaluate.
+        // The alert rules use `{{ ... }}` for Prometheus's own templates. Escape `{{`, so that Helm leaves them alone.
         let mut text = manifest.replace("{{", "{{ \"{{\" }}");
         for (from, to) in self.replacements {
             if !text.contains(from) {

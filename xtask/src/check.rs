@@ -13,7 +13,7 @@ use crate::test_programs::Tally;
 use crate::workspace::{EBPF_TARGET, Workspace, ebpf_cargo};
 use crate::{chart, reasons, release};
 
-/// Runs every check and counts each as one item. The caller must install `Part::CHECK` first.
+/// Runs every check, and returns how many passed and failed. The caller must first install the tools in `Part::CHECK`.
 pub(crate) fn all(workspace: &Workspace) -> Tally {
     let mut tally = Tally::default();
     let silent = |()| String::new();
@@ -190,7 +190,7 @@ impl fmt::Display for Finding {
     }
 }
 
-/// Returns what is wrong with one Rust file: how it begins, its name, its length, and text that its folder forbids.
+/// Checks one Rust file: its opening `//!` comment, its name, its length, and the rules in `FORBIDDEN`.
 fn file_findings(file: &Path, text: &str) -> Vec<Finding> {
     let mut findings = Vec::new();
     if !text.starts_with("//!") {

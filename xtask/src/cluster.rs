@@ -69,8 +69,8 @@ pub(crate) fn start_cluster(workspace: &Workspace, nodes: u8, with_istio: bool) 
     bail!("the cluster did not start within {} s; see {}", MAX_POLLS / 2, folder.join(LOG_FILE).display())
 }
 
-/// Stops the process that runs the cluster. Before this process ends, it removes everything that belongs to the
-/// cluster.
+/// Stops the `tracer-lab` process that runs the cluster. Before `tracer-lab` exits, it removes everything that belongs
+/// to the cluster.
 pub(crate) fn stop_cluster(workspace: &Workspace) -> Result<()> {
     let folder = workspace.target_folder()?;
     let Some(pid) = running_pid(&folder) else {
@@ -103,8 +103,9 @@ pub(crate) fn run_istio_tests(workspace: &Workspace) -> Result<Tally> {
 /// Tests the manifests and the image on real nodes.
 pub(crate) fn run_cluster_tests(workspace: &Workspace) -> Result<bool> {
     prepare_tests(workspace)?;
-    // The nodes need the program `tracer-lab` as their first process. `--test lab` is here only to get this program:
-    // when cargo builds an integration test, it also builds the programs of the test's package.
+    // The nodes need the program `tracer-lab` as their first process. `--test lab` is here only to get this program.
+    // `lab` is an integration test of the package `tracer-lab`, and cargo builds a package's programs along with its
+    // integration tests.
     let built = test_programs::build_tests(workspace, &["--test", "cluster", "--test", "lab"])?;
     let outcome = built.test_program(CLUSTER_TESTS)?.run(workspace, true)?;
     let Tally { passed, failed } = outcome.tally;

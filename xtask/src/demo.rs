@@ -105,8 +105,8 @@ fn create_demo_folder(workspace: &Workspace) -> Result<PathBuf> {
     Ok(folder)
 }
 
-/// Reads the results of the calls, one line for each. Stops after `expected` lines instead of waiting for the end of
-/// the output, because the lab may keep running.
+/// Reads the lab's output, which has one line for each call. Stops after `expected` lines instead of waiting for the
+/// end of the output, because the lab may keep running.
 fn read_calls(output: &Receiver<String>, expected: usize) -> Result<Vec<LabCall>> {
     let calls = output.iter().take(expected).map(|line| LabCall::parse(&line)).collect::<Result<Vec<_>>>()?;
     if calls.len() < expected {
@@ -232,8 +232,8 @@ struct LabCall {
     truth: Value,
 }
 
-/// All calls, each with its latest record. It matches records to calls, and compares their verdicts with the correct
-/// ones.
+/// All calls, each with its latest record. This type matches records to calls, and compares each record's verdict with
+/// the correct verdict.
 #[derive(Debug)]
 struct CallVerdicts {
     pairs: Vec<(LabCall, Option<Value>)>,
@@ -342,7 +342,7 @@ fn address_of(endpoint: &Value) -> Option<SocketAddr> {
     Some(SocketAddr::new(ip, port))
 }
 
-/// An object that is created and deleted, and a call whose verdict depends on it.
+/// An object that `cargo xtask demo --kube` creates and then deletes, and a call whose verdict depends on the object.
 struct ClusterChange {
     story: &'static str,
     /// The object's kind, as `mesh-tracer status` names it.
@@ -373,7 +373,8 @@ fn cluster_changes() -> [ClusterChange; 3] {
             from: "monitoring/prometheus-0",
             request: || json!({ "to": "10.244.1.20:9114", "send": "http", "host": "10.244.1.20:9114" }),
             without: ("rejected", "plaintext-to-strict"),
-            // The policy changes only the verdict's cause, to `configuration-too-new`. `check_call` ignores the cause.
+            // The policy changes only the verdict's cause, to `configuration-too-new`. `check_call` ignores the cause,
+            // so `with` is the same as `without`.
             with: ("rejected", "plaintext-to-strict"),
         },
         ClusterChange {
@@ -393,8 +394,8 @@ fn cluster_changes() -> [ClusterChange; 3] {
 
 /// Runs the second part of `cargo xtask demo --kube`. Returns a description of every wrong verdict.
 ///
-/// It creates and deletes a Service, a policy and a pod while mesh-tracer runs. Before and after each change, it makes
-/// a call and checks mesh-tracer's verdict. Only mesh-tracer sees these changes. The lab's proxies keep their
+/// This part creates and deletes a Service, a policy and a pod while mesh-tracer runs. Before and after each change, it
+/// makes a call and checks mesh-tracer's verdict. Only mesh-tracer sees these changes. The lab's proxies keep their
 /// configuration, and handle each call as before.
 fn run_changes(daemon: &Daemon, server: &mut ApiServerProcess, records: &Receiver<String>) -> Result<Vec<String>> {
     let mut mismatches = Vec::new();
@@ -421,7 +422,7 @@ fn run_changes(daemon: &Daemon, server: &mut ApiServerProcess, records: &Receive
     Ok(mismatches)
 }
 
-/// Makes the call and returns what is wrong with its verdict.
+/// Makes the call that belongs to `change`, and returns what is wrong with its verdict.
 fn check_call(
     daemon: &Daemon,
     change: &ClusterChange,

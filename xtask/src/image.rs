@@ -3,7 +3,8 @@
 //! The same program always gives an image with the same bytes. To reproduce the program, build it in a checkout with
 //! the same path: the debug information of the eBPF programs contains the paths of their sources.
 //!
-//! The archives are in the OCI format, which `ctr images import`, `podman load` and `skopeo` accept.
+//! The image is written as a tar archive in the OCI format, which `ctr images import`, `podman load` and `skopeo`
+//! accept.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -100,7 +101,7 @@ pub(crate) fn build_image(workspace: &Workspace, architecture: Architecture) -> 
 /// How a program is linked with glibc.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Linking {
-    /// For the image, which has no other files.
+    /// For the image, which contains no shared libraries.
     Static,
     /// For kubectl's plugin, which runs on the user's machine and must resolve the name of the API server there. That
     /// machine's `nsswitch.conf` may require shared libraries for name lookups, and a static program cannot load them
@@ -108,8 +109,8 @@ pub(crate) enum Linking {
     Dynamic,
 }
 
-/// Builds the program, without symbols and without paths of this machine. `cargo auditable` embeds a list of the
-/// program's crates, for vulnerability scanners.
+/// Builds `mesh-tracer` without symbols. Outside its eBPF programs, the result contains no paths of this machine.
+/// `cargo auditable` embeds a list of the program's crates, for vulnerability scanners.
 pub(crate) fn build_program(workspace: &Workspace, architecture: Architecture, linking: Linking) -> Result<PathBuf> {
     setup::ensure(workspace, &architecture.required_parts())?;
     let target = architecture.rust_target();
@@ -140,8 +141,8 @@ pub(crate) fn build_program(workspace: &Workspace, architecture: Architecture, l
 
 /// Makes the compiler replace the paths of the checkout and of cargo's sources with fixed paths.
 ///
-/// Cargo takes the compiler's flags from only one source. `CARGO_ENCODED_RUSTFLAGS` has precedence over all others,
-/// such as the user's `RUSTFLAGS`.
+/// Cargo takes the compiler's flags from only one source, and ignores the others. This function therefore sets
+/// `CARGO_ENCODED_RUSTFLAGS`, which has precedence over all other sources, such as the user's `RUSTFLAGS`.
 fn remap_paths(cargo: &mut Command, checkout: &Path, cargo_home: &Path) {
     let flags = [(checkout, "/mesh-tracer"), (cargo_home, "/cargo")]
         .map(|(from, to)| format!("--remap-path-prefix={}={to}", from.display()));
@@ -185,8 +186,9 @@ pub(crate) const NORMAL_MODES: &str = "u=rwX,go=rX,a-s";
 
 /// Applies `NORMAL_MODES` to `root` and everything in it.
 ///
-/// Entries with the sticky bit or the setuid bit keep their mode, because it was set on purpose. An example is an
-/// image's `/tmp`, which `tar --mode` would make read-only for most users.
+/// Entries with the sticky bit or the setuid bit keep their mode, because that mode was set on purpose. For example, an
+/// image's `/tmp` must stay writable for all users. `tar --mode` cannot make such exceptions, so this function uses
+/// `chmod`.
 fn normalize_modes(root: &Path) -> Result<()> {
     let mut find = Command::new("find");
     find.arg(root).args(["!", "-type", "l", "!", "-perm", "/5000"]);

@@ -1,8 +1,8 @@
 //! A real Istio on the cluster of `cargo xtask cluster up`: istiod, injected sidecars, and the calls of
 //! `tracer-lab/istio/calls.txt`.
 //!
-//! The test compares three descriptions of each call, which must agree: the client's result, mesh-tracer's record, and
-//! the access log of the client's proxy, if it has one.
+//! `cargo xtask cluster test-istio` makes these calls. For each call, three descriptions must agree: the client's
+//! result, mesh-tracer's record, and the access log of the client's proxy (if the client has a proxy).
 
 mod fixes;
 mod strict;
@@ -124,7 +124,8 @@ struct ExpectedCall {
     to: String,
     sends: String,
     client_gets: String,
-    /// The class, reason and cause, separated by spaces. Parts that the line omits at the end are not compared.
+    /// The class, reason and cause, separated by spaces. If the line omits the cause, as in `rejected no-route`, any
+    /// cause is accepted.
     expected_verdict: String,
 }
 
@@ -222,8 +223,8 @@ impl ExpectedCall {
         Some(Self { id, from, to, sends: next()?, client_gets: next()?, expected_verdict: next()? })
     }
 
-    /// Checks a `FORWARDED` line: some record from the gateway to the destination must have the expected verdict.
-    /// Returns `None` if such a record exists, and otherwise a description of the mismatch.
+    /// Checks a `FORWARDED` line: at least one connection from the gateway to the destination must have a record with
+    /// the expected verdict. Returns `None` if such a record exists, and otherwise a description of the mismatch.
     fn find_forwarded(&self, records: &Records) -> Option<String> {
         let (to, port) = self.to.rsplit_once(':')?;
         let is_app = |end: &Value, app: &str| {

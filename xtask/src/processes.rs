@@ -15,8 +15,8 @@ use crate::workspace::Workspace;
 
 const LOG_FILE: &str = "mesh-tracer.log";
 const SOCKET_FILE: &str = "flows.sock";
-/// The maximum number of polls, ten a second, until the daemon is ready. The limit is high, because a daemon needs some
-/// time to read 100,000 pods.
+/// The maximum number of polls until the daemon is ready. There are ten polls a second. The limit is high, because in
+/// `cargo xtask bench cluster` the daemon must first read 100,000 pods.
 const MAX_POLLS: u32 = 600;
 
 /// A child process. Dropping this value sends SIGTERM to the process. If xtask dies before the drop, the kernel sends
@@ -180,8 +180,8 @@ pub(crate) struct ApiServerProcess {
 }
 
 impl ApiServerProcess {
-    /// Starts an API server with the roles of `manifests/base/rbac.yaml`. `extra_args` define what else the cluster
-    /// contains.
+    /// Starts an API server with the roles of `manifests/base/rbac.yaml`. `extra_args` are additional flags of
+    /// `tracer-lab api-server`, such as `--seed FILE`, which adds the objects in a file.
     pub(crate) fn start(workspace: &Workspace, programs: &Path, extra_args: &[&str]) -> Result<Self> {
         let mut command = command_with_death_signal(&programs.join("tracer-lab"));
         command.args(["api-server", "--account", SERVICE_ACCOUNT]);

@@ -9,8 +9,8 @@ use crate::chart;
 use crate::shell;
 use crate::workspace::Workspace;
 
-/// The generated files. The program `reasons`, an example of the crate `tracer-engine`, prints their text. Each entry
-/// has the path of a file and the program's arguments for that file.
+/// The generated files. The program `reasons` (in `tracer-engine/examples/`) prints their text. Each entry has the path
+/// of a file and the program's arguments for that file.
 const GENERATED_FILES: [(&str, &[&str]); 2] =
     [("docs/reasons.md", &[]), ("manifests/components/prometheus-operator/rules.yaml", &["rules"])];
 
@@ -39,8 +39,9 @@ pub(crate) fn check_files(workspace: &Workspace) -> Result<String> {
 /// Runs the program `reasons` and returns its output. xtask cannot read the engine's tables itself, because
 /// `tracer-engine` is not one of its dependencies.
 fn generate_text(workspace: &Workspace, args: &[&str]) -> Result<String> {
-    // Select the whole workspace, as every build does. Otherwise cargo would compile the dependencies again with other
-    // features. With the profile of the tests, cargo can also reuse their build of the engine.
+    // Pass `--workspace`, as `Workspace::build_programs` does. Otherwise cargo would select other features for the
+    // dependencies, and compile them again. `--profile test` lets cargo reuse the engine that it has already compiled
+    // for the tests.
     let mut cargo = workspace.cargo(&["build", "--quiet", "--workspace", "--locked", "--profile", "test"]);
     shell::run(cargo.args(["--example", "reasons"]))?;
     shell::read_output(Command::new(workspace.target_folder()?.join("debug/examples/reasons")).args(args))

@@ -117,8 +117,8 @@ pub(crate) fn build_release(
     Ok(())
 }
 
-/// The link to the runbook, as `manifests/dashboard/mesh-tracer.json` contains it. In the released dashboard, this link
-/// is replaced by one to the runbook of the released version.
+/// The link to the runbook (`docs/reasons.md`) in `manifests/dashboard/mesh-tracer.json`. `build_release` replaces it
+/// with a link to the runbook of the released version.
 const RUNBOOK_PLACEHOLDER: &str = "https://github.com/OWNER/mesh-tracer/blob/main/docs/reasons.md";
 
 /// Packs `mesh-tracer` and its licence into the archive that krew installs as a plugin of kubectl.
@@ -131,7 +131,7 @@ fn pack_plugin(workspace: &Workspace, program: &Path, archive: &Path) -> Result<
     shell::run(&mut tar)
 }
 
-/// Writes a list of the crates in a program, in the format SPDX.
+/// Writes an SPDX file that lists the crates of `program`.
 fn list_contents(workspace: &Workspace, program: &Path, file: &Path) -> Result<()> {
     let mut syft = tool(workspace, "syft");
     syft.env("SYFT_CHECK_FOR_APP_UPDATE", "false").args(["scan", "--quiet", "--source-name", "mesh-tracer"]);
@@ -139,7 +139,7 @@ fn list_contents(workspace: &Workspace, program: &Path, file: &Path) -> Result<(
     shell::run(syft.arg(format!("file:{}", program.display())))
 }
 
-/// Packs the chart, with the published image as the default.
+/// Packs the Helm chart. In the packed chart, `image.repository` defaults to the published image.
 fn pack_chart(workspace: &Workspace, target: &ReleaseTarget, files: &ReleaseFiles) -> Result<()> {
     let chart = files.folder.join("chart");
     shell::run(Command::new("cp").arg("-r").arg(workspace.root().join("manifests/chart")).arg(&chart))?;
@@ -191,7 +191,7 @@ fn write_checksums(files: &ReleaseFiles) -> Result<()> {
     write(&files.checksums(), &sums)
 }
 
-/// Uploads and signs the image and the chart. Also signs the file with the checksums of the downloads.
+/// Uploads and signs the image and the chart. Also signs `SHA256SUMS`, which lists the checksums of the downloads.
 ///
 /// Without `key`, cosign signs with the identity of the GitHub workflow that runs xtask, and adds the signatures to a
 /// public log.
@@ -305,8 +305,8 @@ fn check_downloads(workspace: &Workspace, target: &ReleaseTarget, files: &Releas
 
     let contents: Value = serde_json::from_str(&read(&files.contents(Architecture::HERE))?)?;
     let packages = contents["packages"].as_array().map_or(&[][..], Vec::as_slice);
-    // Check two crates that the program always contains: `aya` loads the probes, and `kube-client` connects to the API
-    // server.
+    // The SPDX file must list two crates that the program always contains: `aya` loads the probes, and `kube-client`
+    // connects to the API server.
     for name in ["aya", "kube-client"] {
         ensure!(packages.iter().any(|package| package["name"] == name), "the list of contents has no {name}");
     }

@@ -45,8 +45,8 @@ pub(crate) enum Part {
     /// A compiler for arm64.
     Cross,
     IstioCrds,
-    /// The programs and images of Istio for a real cluster. They are built from a pinned commit of Istio. This commit
-    /// may become unavailable, so `cargo xtask setup` omits this part (see `Part::ALL`).
+    /// The programs and images of Istio for a real cluster. This part is not in `ALL`, because it is built from a
+    /// pinned commit of Istio, which may become unavailable.
     Istio,
     /// An OpenTelemetry Collector and VictoriaLogs, for the export tests of `cargo xtask test --full`. This part is not
     /// in `ALL`, because it needs a Go compiler.
@@ -56,7 +56,7 @@ pub(crate) enum Part {
     Actionlint,
     /// The programs that publish a release. They are not in `ALL`, because only a release needs them.
     ReleasePrograms,
-    /// A cargo command that records the crates of a program in the program itself.
+    /// A cargo command that builds a program and embeds the list of the program's dependencies in the executable.
     CargoAuditable,
     /// Prometheus and promtool, which test the metrics and alerts.
     Prometheus,
@@ -69,6 +69,7 @@ pub(crate) enum Part {
 }
 
 impl Part {
+    /// The parts that `cargo xtask setup` installs.
     pub(crate) const ALL: [Part; 19] = [
         Part::MeshPrograms,
         Part::RustSrc,
@@ -91,7 +92,7 @@ impl Part {
         Part::Kernel(KernelSeries::V7),
     ];
     pub(crate) const FUZZ: [Part; 3] = [Part::RustSrc, Part::BpfLinker, Part::CargoFuzz];
-    /// The parts that compile mesh-tracer and its probes.
+    /// The parts that are needed to compile mesh-tracer and its probes.
     pub(crate) const BUILD: [Part; 2] = [Part::RustSrc, Part::BpfLinker];
 
     pub(crate) const CHECK: [Part; 4] = [Part::RustSrc, Part::BpfLinker, Part::CargoDeny, Part::Actionlint];
@@ -187,8 +188,8 @@ pub(crate) fn ensure(workspace: &Workspace, parts: &[Part]) -> Result<()> {
     Ok(())
 }
 
-/// Builds a program from crates.io and moves it to `.setup/bin`. After an interruption, the next build reuses the
-/// results in `.setup/build`.
+/// Builds a program from crates.io and moves it to `.setup/bin`. If the build is interrupted, the next attempt reuses
+/// the crates that are already compiled in `.setup/build`.
 fn cargo_install(
     workspace: &Workspace,
     program: &str,

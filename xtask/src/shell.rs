@@ -7,8 +7,8 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
 
-/// Runs `command`, which prints to the stdout and stderr of this process. An error contains the command line and the
-/// exit status.
+/// Runs `command`, which prints to the stdout and stderr of this process. If the command fails, the returned error
+/// contains the command line and the exit status.
 pub(crate) fn run(command: &mut Command) -> Result<()> {
     let status = command.status().with_context(|| format!("cannot start {}", command_line(command)))?;
     if !status.success() {
@@ -17,7 +17,7 @@ pub(crate) fn run(command: &mut Command) -> Result<()> {
     Ok(())
 }
 
-/// Runs `command` and returns its stdout. An error also contains its stderr.
+/// Runs `command` and returns its stdout. If the command fails, the returned error contains its stderr.
 pub(crate) fn read_output(command: &mut Command) -> Result<String> {
     let output =
         command.stdin(Stdio::null()).output().with_context(|| format!("cannot start {}", command_line(command)))?;
@@ -41,8 +41,8 @@ pub(crate) fn search_path() -> Vec<PathBuf> {
     std::env::split_paths(&path).chain(["/usr/sbin", "/sbin"].map(PathBuf::from)).collect()
 }
 
-/// Returns the folder that `KUBEBUILDER_ASSETS` names, if the variable is set. As for Kubebuilder's envtest, this
-/// folder contains etcd, kube-apiserver and kubectl.
+/// Returns the folder that `KUBEBUILDER_ASSETS` names, if the variable is set. The variable comes from Kubebuilder's
+/// envtest, and its folder contains etcd, kube-apiserver and kubectl.
 pub(crate) fn kubebuilder_assets() -> Option<PathBuf> {
     #[expect(clippy::disallowed_methods, reason = "only this file of xtask reads the environment")]
     let assets = std::env::var_os("KUBEBUILDER_ASSETS");
@@ -58,8 +58,9 @@ pub(crate) fn cargo_home() -> Option<PathBuf> {
 
 /// Returns the names of the environment variables that `cargo run` sets for the package xtask.
 ///
-/// A cargo that xtask starts must not inherit these variables. Cargo runs a build script again if a variable that the
-/// script watches has changed. That would happen at every switch between `cargo xtask` and plain `cargo`.
+/// When xtask starts cargo, it must remove these variables from cargo's environment. Some build scripts watch them, and
+/// cargo reruns a build script whenever a watched variable changes. A plain `cargo` from a shell lacks the variables,
+/// so every switch between `cargo xtask` and plain `cargo` would rerun these scripts.
 pub(crate) fn xtask_variables() -> Vec<OsString> {
     #[expect(clippy::disallowed_methods, reason = "only this file of xtask reads the environment")]
     let names = std::env::vars_os().map(|(name, _)| name);
@@ -83,7 +84,7 @@ pub(crate) fn free_disk_space_gb(folder: &Path) -> Result<u64> {
     free.map(|kib| kib >> 20).with_context(|| format!("df printed {table:?}"))
 }
 
-/// Starts a stopwatch. The returned function reads the seconds since then.
+/// Starts a stopwatch. Returns a function that gives the elapsed seconds.
 pub(crate) fn start_stopwatch() -> impl Fn() -> f64 {
     #[expect(clippy::disallowed_methods, reason = "only this function of xtask reads a clock, to time a step")]
     let start = Instant::now();

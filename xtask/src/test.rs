@@ -1,4 +1,5 @@
-//! `cargo xtask test`: everything that a change must pass. Also `cargo xtask fuzz`, which runs the fuzz targets.
+//! `cargo xtask test`, which runs the checks and tests that a code change must pass, and `cargo xtask fuzz`, which runs
+//! the fuzz targets.
 
 use std::fs;
 use std::process::Command;
@@ -14,7 +15,7 @@ use crate::{check, cluster, demo, release, shell, vm};
 /// Seconds for each fuzz target in `cargo xtask test --full`. By default, `cargo xtask fuzz` runs each target longer.
 const FUZZ_SECONDS: u32 = 15;
 
-/// Disk space that a run needs on a clean clone, in GB: without and with `--full`.
+/// The disk space in GB that a test run needs on a clean clone: first without `--full`, then with it.
 const DISK_SPACE_GB: [u64; 2] = [8, 30];
 
 /// Runs the checks and the fast tests. With `full`, it also runs the slow tests, such as those marked
@@ -67,7 +68,7 @@ fn warn_about_disk_space(workspace: &Workspace, full: bool) {
     }
 }
 
-/// Runs a test program and counts its tests. Returns how many were ignored.
+/// Runs a test program and adds its results to `tally`. Returns the number of ignored tests.
 fn run_test_program(workspace: &Workspace, test_program: &TestProgram, full: bool, tally: &mut Tally) -> usize {
     println!("\n-- {}", test_program.name);
     let elapsed = shell::start_stopwatch();
@@ -86,8 +87,8 @@ fn run_test_program(workspace: &Workspace, test_program: &TestProgram, full: boo
     }
 }
 
-/// Repeats the kernel tests in virtual machines, with the oldest and the newest supported kernel. With `full`, it also
-/// uses the kernels in between.
+/// Runs the kernel tests (`tracer-probes/tests/kernel`) again in virtual machines, with the oldest and the newest
+/// supported kernel. With `full`, it also uses the kernels in between. Returns the number of ignored tests.
 fn run_kernel_tests(workspace: &Workspace, built: &BuiltTests, full: bool, tally: &mut Tally) -> usize {
     println!("\n-- kernel tests in virtual machines");
     let kernels = if full { &KernelSeries::SUPPORTED[..] } else { &KernelSeries::OLDEST_AND_NEWEST[..] };
@@ -202,15 +203,16 @@ fn run_fuzz_target(workspace: &Workspace, target: &str, seconds: u32) -> Result<
     Ok(String::new())
 }
 
-/// Builds a `cargo fuzz` command. The callers pass `--sanitizer none`, because the decoders have no unsafe code.
-/// Without a sanitizer, the fuzzer still detects panics, excessive memory use and timeouts.
+/// Returns a `cargo fuzz` command. The callers pass `--sanitizer none`, because a sanitizer looks for memory errors,
+/// and the fuzzed decoders have no unsafe code that could cause them. Without a sanitizer, the fuzzer still detects
+/// panics, excessive memory use and timeouts.
 fn cargo_fuzz(workspace: &Workspace, args: &[&str]) -> Command {
     let mut cargo = workspace.cargo(&[&format!("+{FUZZ_TOOLCHAIN}"), "fuzz"]);
     cargo.args(args);
     cargo
 }
 
-/// Returns the names of the fuzz targets. Each is one file.
+/// Returns the names of the fuzz targets: one for each `.rs` file in `fuzz/fuzz_targets`.
 fn list_fuzz_targets(workspace: &Workspace) -> Result<Vec<String>> {
     let folder = workspace.root().join("fuzz/fuzz_targets");
     let entries = fs::read_dir(&folder).with_context(|| format!("cannot read {}", folder.display()))?;

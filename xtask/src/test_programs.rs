@@ -55,7 +55,7 @@ impl AddAssign for Tally {
 pub(crate) struct TestProgram {
     pub(crate) name: String,
     pub(crate) program: PathBuf,
-    /// The crate's folder, in which the tests run, as under `cargo test`.
+    /// The crate's folder. It is the working directory of the tests, as with `cargo test`.
     folder: PathBuf,
 }
 
@@ -73,7 +73,7 @@ pub(crate) struct BuiltTests {
     pub(crate) programs: BTreeMap<String, PathBuf>,
 }
 
-/// Builds the test programs. `targets` selects some of them with cargo's arguments, such as `--test kernel`. If
+/// Builds the test programs. `targets` contains cargo arguments that select test programs, such as `--test kernel`. If
 /// `targets` is empty, cargo builds all test programs.
 pub(crate) fn build_tests(workspace: &Workspace, targets: &[&str]) -> Result<BuiltTests> {
     let mut cargo = workspace.cargo(&["test", "--locked", "--workspace", "--no-run"]);
@@ -127,7 +127,7 @@ impl TestProgram {
         Ok(outcome)
     }
 
-    /// Returns the parts of `setup` that only the tests of `--full` need.
+    /// Returns the parts of the setup that this test program needs only with `--full`.
     fn full_test_parts(&self) -> &'static [Part] {
         match self.name.as_str() {
             "tracer-daemon tests/page" => &[Part::Chromium],
@@ -167,7 +167,7 @@ fn parse_cargo_messages(messages: &str) -> Result<BuiltTests> {
     Ok(BuiltTests { test_programs, programs })
 }
 
-/// Parses the last line of a test program: `test result: ok. 3 passed; 0 failed; 1 ignored; ..`.
+/// Parses the last line that a test program prints: `test result: ok. 3 passed; 0 failed; 1 ignored; ..`.
 pub(crate) fn parse_result_line(line: &str) -> Option<TestOutcome> {
     let counts = line.trim_start().strip_prefix("test result: ")?.split_once(". ")?.1;
     let count = |what: &str| counts.split("; ").find_map(|part| part.strip_suffix(what)?.trim().parse().ok());

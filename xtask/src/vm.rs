@@ -1,6 +1,8 @@
-//! `cargo xtask vm`: the kernel tests on other kernels, each in a virtual machine of its own.
+//! `cargo xtask vm`: runs the kernel tests (`tracer-probes/tests/kernel`) on other kernels, each in its own virtual
+//! machine.
 //!
-//! The kernels are real Debian kernels on an emulated processor. The guests run the same test program as this machine.
+//! These virtual machines are called guests. Each guest boots a real Debian kernel on an emulated processor, and runs
+//! the same test program as this machine.
 
 mod guest;
 mod initramfs;
@@ -25,12 +27,12 @@ struct GuestKernel {
     /// The prefix of the guest's output lines.
     label: String,
     kernel: KernelPackage,
-    /// Arguments of the program. Without any, the test program runs all tests.
+    /// The arguments of the program that the guest runs. Without arguments, the test program runs all tests.
     args: Vec<String>,
 }
 
-/// The arguments that select the only test for Linux 5.10. This test checks that mesh-tracer refuses such an old
-/// kernel.
+/// The test program's arguments on Linux 5.10. They select a single test, which checks that mesh-tracer refuses such an
+/// old kernel.
 const REFUSAL_TEST: [&str; 2] = ["--exact", "loading::a_kernel_below_5_12_is_refused_with_the_verifiers_reason"];
 
 /// Returns a kernel of each series, and installs the missing ones.
@@ -70,7 +72,7 @@ pub(crate) struct VmRequest {
     pub(crate) debs: Vec<PathBuf>,
     /// Whether to run `mesh-tracer check` instead of the tests.
     pub(crate) check: bool,
-    /// Arguments of the test program. Without any, it runs all tests.
+    /// The arguments of the test program. Without arguments, it runs all tests.
     pub(crate) args: Vec<String>,
 }
 
@@ -86,7 +88,7 @@ struct GuestJob<'a> {
     name: &'a str,
     program: &'a Path,
     userland: Userland,
-    /// Whether it is a test program, whose results are counted.
+    /// Whether `program` is a test program, whose results are counted.
     is_test: bool,
     folder: PathBuf,
 }
@@ -96,8 +98,8 @@ const KERNEL_TESTS: &str = "tracer-probes tests/kernel";
 /// Runs the tests or `mesh-tracer check` on the requested kernels. Returns whether everything succeeded.
 pub(crate) fn run_in_guests(workspace: &Workspace, request: &VmRequest) -> Result<bool> {
     setup::ensure(workspace, &Part::VM)?;
-    // When cargo builds an integration test, it also builds the programs of the test's package. The test `lab` is built
-    // only to get the program `guest-init`, and the test `cli` only to get `mesh-tracer`.
+    // When cargo builds an integration test, it also builds the programs of the test's package. So we select the test
+    // `lab` to get the program `guest-init`, and the test `cli` to get `mesh-tracer`. We do not run these two tests.
     let test_target = if request.check { "cli" } else { "kernel" };
     let built = test_programs::build_tests(workspace, &["--test", test_target, "--test", "lab"])?;
     let mut kernels = fetch_kernels(workspace, &request.kernels)?;
@@ -129,7 +131,7 @@ pub(crate) fn run_in_guests(workspace: &Workspace, request: &VmRequest) -> Resul
     Ok(tally.failed == 0)
 }
 
-/// Runs the kernel tests on each kernel and counts them. Returns how many tests were ignored.
+/// Runs the kernel tests on each kernel and adds the results to `tally`. Returns how many tests were ignored.
 pub(crate) fn run_kernel_tests(
     workspace: &Workspace,
     built: &BuiltTests,
@@ -159,8 +161,8 @@ impl<'a> GuestJob<'a> {
         Ok(Self { name, program, userland, is_test, folder })
     }
 
-    /// Runs the program on each kernel. The guests run in parallel, with at most one guest for each processor. Returns
-    /// the results in the order of `kernels`.
+    /// Runs the program on each kernel. The guests run in parallel, with at most one guest for each processor of this
+    /// machine. Returns the results in the order of `kernels`.
     fn run_on_kernels(&self, kernels: &[GuestKernel]) -> Vec<KernelRun> {
         let parallel = thread::available_parallelism().map_or(1, usize::from).min(kernels.len());
         let waiting = Mutex::new(kernels.iter().enumerate());

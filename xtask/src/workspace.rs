@@ -48,8 +48,8 @@ impl Workspace {
 
     /// Builds programs of the workspace and returns their folder.
     ///
-    /// The features of a dependency depend on the selected packages, and cargo compiles the dependency again for each
-    /// set of features. To avoid this, every build selects the whole workspace.
+    /// Always passes `--workspace`, even for one program. Cargo derives the features of a dependency from the selected
+    /// packages, so selecting different packages each time would compile the dependency again with other features.
     pub(crate) fn build_programs(&self, profile: Profile, programs: &[&str]) -> Result<PathBuf> {
         let (flags, folder): (&[&str], _) = match profile {
             Profile::Dev => (&[], "debug"),
@@ -79,11 +79,12 @@ impl Workspace {
     }
 }
 
-/// Arguments for the eBPF target, for which cargo must build `core`. A stable cargo accepts `-Z` only if
-/// `RUSTC_BOOTSTRAP` is set, as in `ebpf_cargo`.
+/// The cargo arguments that select the eBPF target and compile `core` for it. A stable cargo accepts `-Z` only if
+/// `RUSTC_BOOTSTRAP` is set. `ebpf_cargo` sets this variable.
 pub(crate) const EBPF_TARGET: [&str; 4] = ["--target", "bpfel-unknown-none", "-Z", "build-std=core"];
 
-/// Returns a cargo command for `tracer-ebpf`, which is a workspace of its own with another target.
+/// Returns a cargo command for `tracer-ebpf`. That crate is a separate workspace, because it is compiled for the eBPF
+/// target.
 pub(crate) fn ebpf_cargo(workspace: &Workspace, subcommand: &str) -> Command {
     let mut cargo = workspace.cargo(&[subcommand]);
     cargo.current_dir(workspace.root().join("tracer-ebpf")).env("RUSTC_BOOTSTRAP", "1");

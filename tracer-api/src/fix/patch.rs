@@ -16,9 +16,9 @@ pub(super) struct ObjectPatch {
     pub(super) fields: Value,
     /// The fields of a merge patch. Null if there are none.
     pub(super) merge: Value,
-    /// The operations of a JSON patch. A JSON patch can change single items of a list. A merge patch of an Istio object
-    /// would replace the whole list. The `test` operations make the JSON patch fail if an item has moved to another
-    /// index since mesh-tracer read the object.
+    /// The operations of a JSON patch. A JSON patch can change single items of a list, whereas a merge patch of an
+    /// Istio object would replace the whole list. The `test` operations make the JSON patch fail if an item has moved
+    /// to another index since mesh-tracer read the object.
     pub(super) operations: Vec<Value>,
 }
 
@@ -132,8 +132,8 @@ fn diff_destination_rules(before: &DestinationRule, after: &DestinationRule) -> 
     patch
 }
 
-/// Returns the changed TLS fields. If the fix drops `subjectAltNames`, this field has the value null, so that the patch
-/// removes the field.
+/// Returns the changed TLS fields. If the fix removes `subjectAltNames`, the result sets that field to null, which
+/// deletes it when the patch is applied.
 fn changed_tls_fields(before: Option<&ClientTls>, after: &ClientTls) -> Value {
     let mut tls = json!({"mode": tls_mode(after.mode)});
     if before.is_some_and(|before| before.subject_alt_names != after.subject_alt_names) {

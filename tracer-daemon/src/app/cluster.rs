@@ -31,11 +31,11 @@ use tracing::{debug, info, warn};
 const RECEIVED_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of requests for facts in the queue.
 const WAITING_DEMANDS: usize = 1024;
-/// With facts on demand, a namespace is watched only as long as the engine's thread keeps reporting that flows use it.
-/// This is the shortest time between two such reports for one namespace.
+/// The shortest time between two reports that flows still use a namespace. With facts on demand, the engine's thread
+/// sends these reports, and the daemon stops watching a namespace when the reports for it stop.
 const USE_INTERVAL: Duration = Duration::from_mins(1);
-/// The number of Kubernetes Events that may wait to be written. `EventCorrelator` limits their rate and never returns
-/// that many in a burst, so the queue is full only if the API server is slow.
+/// The number of Kubernetes Events that may wait to be written. `EventCorrelator` limits Events to smaller bursts than
+/// this number, so the queue fills up only if the API server is slow.
 const WAITING_EVENTS: usize = 64;
 
 /// Reads facts from files, at the start and whenever the files change.
@@ -311,7 +311,7 @@ impl ConnectResult {
     }
 }
 
-/// Opens the connection. An unreachable server is not an error, because it may come back.
+/// Opens the connection to the API server. An unreachable server is not an error, because it may come back.
 async fn connect(target: ApiTarget, watch: &ClusterWatch) -> Result<Arc<ApiConnection>, ConnectError> {
     let connection = ApiConnection::open(target, watch.timing.clone()).await?;
     match connection.check_access().await {
@@ -339,8 +339,8 @@ impl EventSender {
 }
 
 impl EventTask {
-    /// Writes Events until the thread's runtime ends. A failed write is not repeated: if the rejection continues, there
-    /// will be another Event with the new count.
+    /// Writes Events until the thread's runtime ends. A failed write is not repeated: if the same call keeps being
+    /// rejected, a later Event reports the new number of rejections.
     async fn run(mut self) {
         let mut last_error = None;
         while let Some(event) = self.queue.recv().await {

@@ -69,15 +69,16 @@ pub(super) struct EngineThread {
     latest: Ktime,
     /// Asks the `ProbeForwarder` to send all events that are still in the ring buffer, followed by `CaughtUp`.
     ///
-    /// This thread asks when a deadline has passed, such as the deadline for a flow's verdict. It acts on the deadline
-    /// only after `CaughtUp`, because events from before the deadline may still be in the ring buffer.
+    /// The engine's thread makes this request after a deadline has passed, such as the deadline for a flow's verdict.
+    /// Events from before the deadline may still be in the ring buffer, so the thread waits for `CaughtUp` before it
+    /// acts on the deadline.
     catch_up: Arc<Notify>,
     /// Whether the engine waits for `CaughtUp`.
     is_catching_up: bool,
     postponed: Vec<PostponedQuestion>,
 }
 
-/// A question from the daemon's socket that needs facts on demand, and waits until they have been read.
+/// A question that arrived on the daemon's socket and needs facts on demand. It waits here until these facts are read.
 #[derive(Debug)]
 struct PostponedQuestion {
     question: EngineQuestion,
@@ -86,11 +87,12 @@ struct PostponedQuestion {
     deadline: Ktime,
 }
 
-/// How long a question waits for requested facts. The answer must arrive within the client's `SOCKET_TIMEOUT`.
+/// How long a question waits for requested facts. This must be shorter than `SOCKET_TIMEOUT`, after which the client
+/// stops waiting for the answer.
 const MAX_WAIT_FOR_FACTS: Duration = Duration::from_secs(3);
 
-/// The time in which an event usually reaches this thread. After a deadline has passed, the thread waits this long
-/// before it acts, so that the events from before the deadline can arrive.
+/// The time that an event usually needs to get from the kernel to the engine's thread. After a deadline has passed, the
+/// thread waits this long before it acts, so that the events from before the deadline can arrive.
 const EVENT_DELAY: Duration = Duration::from_millis(20);
 /// The maximum number of calls in one `EngineQuestion::Fix`. The engine ignores further calls, because kernel events
 /// have to wait while it looks for fixes.
@@ -169,8 +171,9 @@ impl EngineThread {
                 memory::release_free();
             }
             EngineMessage::Lost(count) => {
-                // Give the loss the time of the latest input, not the current time. The current time could make
-                // deadlines expire first, and the engine would make those verdicts without knowing of the loss.
+                // Give the loss the time of the latest input, not the current time. With the current time, deadlines
+                // could expire before the engine handles the loss. The engine would then make verdicts without knowing
+                // that events are missing.
                 let at = self.latest;
                 self.sinks.report_loss(at, count);
                 self.record(|| TapeInput::Lost { at, count });
@@ -336,7 +339,7 @@ impl EngineThread {
 }
 
 /// All sinks, as the engine's thread uses them. Metrics are updated immediately, and count every record. The journal
-/// and the readers get batches from queues, and a full queue never delays the engine.
+/// and the readers get records in batches, through queues. A full queue never delays the engine.
 #[derive(Debug)]
 pub(super) struct RecordSinks {
     metrics: FlowMetrics,
@@ -422,8 +425,8 @@ impl RecordSinks {
         }
     }
 
-    /// Copies one pod of each new client into the inventory. `impact` needs a pod to simulate the client's calls, and
-    /// by the time it runs, the cluster may have no pod of this client any more.
+    /// Copies one pod of each new client into the inventory. `impact` needs a pod to simulate the client's calls, but
+    /// all of the client's pods may be gone by the time `impact` runs.
     fn remember_clients(&mut self, index: &Index) {
         for (client, pod) in self.new_clients.drain(..) {
             if let Some(pod) = index.pod(&pod) {
@@ -436,8 +439,8 @@ impl RecordSinks {
         self.aggregator.next_tick()
     }
 
-    /// Emits aggregated records that are due. `now` is the time of a tick that the tape records too, so a replay emits
-    /// the same lines as the daemon.
+    /// Emits aggregated records that are due. The caller also writes `now` to the tape, as `TapeInput::Tick`. A replay
+    /// therefore ticks at the same times, and emits the same lines as the daemon.
     fn tick(&mut self, now: Ktime) {
         self.aggregate(|aggregator, emit| aggregator.tick(now, emit));
     }

@@ -33,8 +33,8 @@ pub(super) struct ProbeForwarder {
     is_busy: bool,
 }
 
-/// The interval at which the event counts are read. The engine must know of lost events before it makes a verdict, so
-/// the interval is much shorter than the verdict deadline (2 s by default).
+/// The interval at which the probes' counts of emitted and lost events are read. The engine must know of lost events
+/// before it makes a verdict, so the interval is much shorter than the verdict deadline (2 s by default).
 const COUNTS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The interval at which the event counts are read while there are no events. In an idle daemon, reading the counts is
@@ -50,9 +50,9 @@ const DROPS_INTERVAL: Duration = Duration::from_secs(1);
 /// close event.
 const SWEEP_INTERVAL: Duration = Duration::from_mins(5);
 
-/// After a loss of events, the next sweep starts this soon, because some of the lost events may be close events. If the
-/// ring buffer has no room for a close event, the probes usually mark its socket as missing. For a marked socket, one
-/// sweep is enough to end the flow.
+/// The time from a loss of events to the next sweep. It is short, because some of the lost events may be close events.
+/// If the ring buffer has no room for a close event, the probes usually mark the socket as if one sweep had already
+/// failed to find it. The next sweep then ends the socket's flow.
 const SWEEP_AFTER_LOSS: Duration = Duration::from_secs(1);
 
 impl ProbeForwarder {
@@ -116,8 +116,9 @@ impl ProbeForwarder {
         Ok(())
     }
 
-    /// Looks for sockets that closed without a close event. It checks the tracked sockets in slices, and reads the ring
-    /// buffer after each slice. An error ends the sweep early, and leaves the remaining sockets to the next sweep.
+    /// Looks for sockets that closed without a close event. The tracked sockets are split into slices. This method
+    /// checks one slice at a time, and reads the ring buffer after each slice. An error ends the sweep early, and
+    /// leaves the remaining sockets to the next sweep.
     async fn find_gone_sockets(&mut self) {
         let mut gone = 0;
         for slice in 0.. {
@@ -209,8 +210,8 @@ struct UncoveredPods {
     gone: VecDeque<(Ktime, Vec<IpNet>)>,
 }
 
-/// How long the addresses of deleted pods are traced. The engine attributes such an address to the deleted pod for
-/// equally long.
+/// How long the addresses of deleted pods are traced. For the same time, the engine keeps a tombstone that attributes
+/// such an address to the deleted pod.
 const TRACE_DELETED: Duration = Duration::from_mins(5);
 
 impl ScopeUpdater {

@@ -53,7 +53,8 @@ struct StatusData {
     events: Vec<EventCount>,
     /// The number of sockets that the probes had no room to track.
     untracked: u64,
-    /// The number of events that a later hook reported, because the kernel had skipped the usual hook.
+    /// The number of events that were reported late, because the kernel had skipped the probe that normally reports
+    /// them.
     late: u64,
     /// The number of dropped segments that were counted, but not reported one by one.
     limited_drops: u64,
@@ -133,8 +134,8 @@ impl DaemonStatus {
     }
 
     fn describe_hook(&self, HookStatus { name, required, state, without, missed, run_time: _ }: &HookStatus) -> Hook {
-        // Leave a probe out of the metric if the user has disabled it. Its value would be 0, which would trigger an
-        // alert.
+        // `set_probe` sets the metric that shows whether a probe is attached. Skip probes that the user has disabled:
+        // the metric would be 0 for them, which would trigger an alert.
         if *state != HookState::Off {
             self.metrics.set_probe(name, *state == HookState::Attached, without);
         }
@@ -212,15 +213,16 @@ impl DaemonStatus {
 
     pub(super) fn set_watch_state(&self, watched: WatchedCollection, watch_state: WatchState) {
         let is_on_demand = matches!(watched.scope, WatchScope::Namespace(_) | WatchScope::Lookups);
-        // The status has one line for each kind, which normally shows the state of the kind's main watch. Facts on
-        // demand add watches of single namespaces, and look-ups of pods. Keep their state only while it is a problem.
+        // `mesh-tracer status` prints one line for each kind, which normally shows the state of the kind's main watch.
+        // With facts on demand, a kind can also have watches of single namespaces, and look-ups of pods. Store the
+        // state of these only while they have a problem, so that a healthy one does not hide the main watch.
         self.with_state(|state| match watch_state.problem() {
             None if is_on_demand => state.watched.remove(&watched),
             _ => state.watched.insert(watched, watch_state),
         });
     }
 
-    /// Removes the problems of a namespace that is no longer watched.
+    /// Removes the states of a namespace's watches, after the daemon has stopped watching the namespace.
     pub(super) fn forget_namespace(&self, namespace: &str) {
         let scope = WatchScope::Namespace(namespace.to_owned());
         self.with_state(|state| state.watched.retain(|watched, _| watched.scope != scope));

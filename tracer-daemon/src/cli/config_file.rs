@@ -1,10 +1,10 @@
 //! Reads the file of `--config`. Its keys have the names of the flags of `run`.
 //!
-//! The keys are converted to flags, and the parser of the command line checks them. A flag on the command line and an
-//! environment variable have priority over a key.
+//! The keys are converted to flags, and the parser of the command line checks them. Flags on the command line and
+//! environment variables override the file.
 //!
-//! Error messages give the line and column, and what is expected there. They never quote the file. If they did, every
-//! user with access to `kubectl exec` could read a secret of the pod with `--config SECRET_FILE`.
+//! Error messages give the line and column, and what is expected there. They never quote the file. Otherwise, any user
+//! who may run `kubectl exec` could pass `--config SECRET_FILE`, and read a secret of the pod from the error message.
 
 use super::{Cli, run_matches};
 use clap::error::{ContextKind, ContextValue};

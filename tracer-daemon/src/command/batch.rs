@@ -8,8 +8,8 @@ use tracer_api::{BatchError, BatchQuestion, InvalidQuestion};
 /// The maximum length of a question in bytes.
 const MAX_QUESTION: u64 = 1 << 20;
 
-/// An iterator over the questions of a batch. An invalid line yields an error item, so that its error is printed at the
-/// right position among the answers.
+/// An iterator over the questions of a batch. For an invalid line, it yields a `BatchError` and continues, so that the
+/// caller can print the error in place of that line's answer.
 pub(super) struct QuestionReader<R> {
     lines: BufReader<R>,
     line: Vec<u8>,
@@ -93,7 +93,7 @@ impl<R: Read> Iterator for QuestionReader<R> {
     }
 }
 
-/// Returns the beginning of an answer's line: the id of the question, if it has one.
+/// Returns the text to print before an answer: the id of the question, or an empty string if the question has no id.
 pub(super) fn id_prefix(id: &impl ToString) -> String {
     match id.to_string().as_str() {
         "null" => String::new(),

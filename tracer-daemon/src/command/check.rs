@@ -25,7 +25,7 @@ const SYS_ADMIN: u32 = 21;
 
 #[derive(Clone, Debug, Default)]
 pub struct CheckOptions {
-    /// The mount point of the host's cgroup2. `None` means the one in /proc/self/mountinfo.
+    /// The mount point of the host's cgroup2 file system. If it is `None`, `check` looks it up in /proc/self/mountinfo.
     pub cgroup2: Option<PathBuf>,
     /// The name of this node in the facts.
     pub node: String,

@@ -164,8 +164,8 @@ impl Explainer {
 }
 
 impl CallQuestion {
-    /// Converts the question to a call. The RequestAuthentications in `index` define where a request has its JSON Web
-    /// Tokens.
+    /// Converts the question to a call. `index` is needed for its RequestAuthentications, which define where to look
+    /// for JSON Web Tokens in the request.
     pub fn to_call(&self, index: &Index) -> Result<Call, String> {
         let mut request = RequestHead {
             method: tracer_text::pattern(self.method.as_deref().unwrap_or("GET")),

@@ -57,8 +57,8 @@ pub struct ImpactSource {
     /// If `None`, the facts come from the same place as the connections: from the tape, or from the cluster or files
     /// that the daemons read.
     pub facts: Option<FactsSource>,
-    /// The cluster in which this program runs, if it runs in a pod. By default, `impact` reads the facts from this
-    /// cluster if the connections come from this node's daemon and that daemon uses an API server.
+    /// The cluster in which this program runs, if it runs in a pod. `impact` reads the facts from this cluster if
+    /// `facts` is `None`, the connections come from this node's daemon, and that daemon uses an API server.
     pub own_cluster: Option<ApiTarget>,
     pub istio: IstioInstallation,
 }
@@ -423,8 +423,8 @@ fn find_mesh_namespaces(index: &Index) -> BTreeSet<Name> {
     in_mesh.map(|pod| pod.key.namespace.clone()).collect()
 }
 
-/// Evaluates STRICT for the namespace `name`, or for the whole mesh if `name` is `None`. `policy_namespace` is the
-/// namespace for the new policy.
+/// Finds out whether the namespace `name` can be STRICT. If `name` is `None`, checks the whole mesh. The proposed
+/// STRICT PeerAuthentication is placed in `policy_namespace`.
 fn find_strict_scope(
     index: &mut Index,
     name: Option<&Name>,

@@ -195,7 +195,7 @@ const MAX_ENDPOINTS_WIDTH: usize = 72;
 const MIN_ENDPOINTS_WIDTH: usize = 30;
 /// In a terminal with fewer columns than this, the reason has a line of its own.
 const MIN_ONE_LINE_WIDTH: usize = 72;
-/// The width of the column with the class. Only `HEADLESS-FALLBACK` and `UNDETERMINED` do not fit into it.
+/// The width of the column with the class. All classes fit into it, except `HEADLESS-FALLBACK` and `UNDETERMINED`.
 const CLASS_WIDTH: usize = 11;
 
 /// Returns one line with the time, the endpoints, the class and the reason. In a narrow terminal it returns two lines.

@@ -76,7 +76,7 @@ const MAX_MANIFESTS: usize = 16 << 20;
 #[derive(Debug)]
 pub struct PageOptions {
     pub source: RecordSource,
-    /// The source of the connections and facts that the view `impact` needs to evaluate manifests.
+    /// The places to read connections and facts from, when the user evaluates manifests in the page's Impact tab.
     pub impact: ImpactSource,
     /// Port 0 means any free port.
     pub listen: SocketAddr,
@@ -260,7 +260,7 @@ fn response(status: StatusCode, media_type: &'static str, body: PageBody) -> Res
 /// Returns a body with the backlog and all new lines.
 ///
 /// If the browser stops reading, the channel to the browser fills up, and `mesh-tracer page` stops reading from the
-/// daemon. The daemon treats it like any slow reader: it skips records, reports their number, and finally disconnects.
+/// daemon. As with any slow reader, the daemon then skips records, reports their number, and finally disconnects.
 async fn stream_records(source: &RecordSource) -> Result<RecordBody, CommandError> {
     let request = ObserveRequest { backlog: Backlog::All, follow: true, ..ObserveRequest::default() };
     let stream = RecordStream::open(source, request).await?;
@@ -347,7 +347,7 @@ struct PageGuard {
 impl PageGuard {
     fn new() -> Result<Self, Errno> {
         let mut bytes = [0; SECRET_BYTES];
-        // For so few bytes, one call always fills the whole buffer.
+        // For up to 256 bytes, `getrandom` always fills the whole buffer.
         getrandom(&mut bytes, GetRandomFlags::empty())?;
         let secret = bytes.iter().fold(String::new(), |mut text, byte| {
             // Writing into a String cannot fail.

@@ -26,9 +26,9 @@ pub fn relay(
         Ok((daemon.try_clone()?, daemon))
     };
     let (connection, mut daemon) = connect().map_err(|error| socket_error(socket, &error))?;
-    // The remote command closes `input` when it needs no more lines. The thread below waits for the end of `input` and
-    // closes the connection to the daemon, which makes `io::copy` return. If the answer ends first, the thread keeps
-    // waiting until the process exits.
+    // The command that started `relay` closes `input` when it needs no more lines. The thread below waits for the end
+    // of `input` and closes the connection to the daemon, which makes `io::copy` return. If the answer ends first, the
+    // thread keeps waiting until the process exits.
     thread::spawn(move || {
         while input.fill_buf().is_ok_and(|rest| !rest.is_empty()) {
             let length = input.fill_buf().map_or(0, <[u8]>::len);

@@ -134,7 +134,7 @@ async fn read_records(
 }
 
 /// Adds a fix to each problem. The daemons compute the fixes, because that requires the facts of the cluster. `daemons`
-/// is `None` for recordings.
+/// is `None` if the records come from a recording (a journal, a tape or a store).
 async fn add_fixes(daemons: Option<&DaemonClient>, problems: &mut [Problem]) {
     // A flow with a symptom, such as an answer that is not HTTP, has reached the application. Its route needs no fix.
     let mut fixable: Vec<_> = problems.iter_mut().filter(|problem| problem.symptom.is_none()).collect();
@@ -153,7 +153,7 @@ async fn add_fixes(daemons: Option<&DaemonClient>, problems: &mut [Problem]) {
     }
 }
 
-/// Returns the flow ids of the examples, the newest first.
+/// Returns the ids of the problem's example flows, the newest first.
 fn newest_first(problem: &Problem) -> Vec<String> {
     let mut examples: Vec<_> = problem.examples.iter().collect();
     examples.sort_by_key(|example| Reverse(example.last));
@@ -161,8 +161,8 @@ fn newest_first(problem: &Problem) -> Vec<String> {
 }
 
 impl Subject {
-    /// Returns the namespaces in which the record shows the subject. The result is empty if neither the client nor the
-    /// server of the record is the subject.
+    /// Returns the namespaces of the subject according to the record. For example, if the subject is `web`, a call from
+    /// `shop/web` to `blog/web` gives `blog` and `shop`. The result is empty if the record is not about the subject.
     ///
     /// The item `""` means that the record is about the subject, but does not show the subject's namespace. This
     /// happens in two cases. Either the subject is every pod, or the subject is a Service and the record names only a
@@ -205,8 +205,8 @@ impl Subject {
         self.name.is_empty()
     }
 
-    /// Returns substrings that select lines before they are parsed. Every record of the subject contains at least one
-    /// of these substrings in its JSON.
+    /// Returns substrings for skipping irrelevant lines without parsing them. Every record of the subject contains at
+    /// least one of these substrings in its JSON.
     fn search_texts(&self) -> SearchTexts {
         if self.is_all_pods() {
             return SearchTexts(vec![vec![r#""reporter":"#.to_owned()]]);

@@ -21,11 +21,12 @@ use tracing::{info, warn};
 /// The capacity of the channel between the nodes and the merged stream. A line has one or two kilobytes, so a full
 /// channel takes a few megabytes.
 const CHANNEL_LINES: usize = 1024;
-/// The length of a round of the `ReportMerger`. Both nodes of a connection report it, but not at the same time. So the
-/// merger holds a new report for one to two rounds, and returns only the better of the two reports.
+/// The time between two calls of `ReportMerger::end_round`. The client's node and the server's node both report a
+/// connection, but not at the same time. The merger therefore holds each new report for one to two rounds. If the other
+/// node's report arrives in that time, the merger keeps only the better of the two.
 const ROUND: Duration = Duration::from_millis(1500);
-/// The number of records to remember for each node, to recognize them if the node sends them again. This is twice the
-/// backlog of a daemon.
+/// The number of records to remember for each node, in order to skip duplicates after a reconnect. This is twice the
+/// size of a daemon's backlog.
 const MAX_SENT: usize = 4096;
 /// The interval between progress messages while some nodes have not answered.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
@@ -40,7 +41,7 @@ pub(crate) struct DaemonStream {
     /// The first line, if it was not a status. Older versions of the daemon do not send a status.
     first_line: Option<String>,
     is_backlog_read: bool,
-    /// Whether the latest line was the end mark of the stream.
+    /// Whether the latest line marked the end of the stream (see `next`).
     has_end_mark: bool,
 }
 
@@ -52,7 +53,7 @@ pub(crate) struct AllNodesStream {
     merger: ReportMerger,
     ready: VecDeque<SourceLine>,
     nodes: usize,
-    /// Nodes whose backlog is not read to its end.
+    /// The nodes that have not sent their whole backlog yet.
     pending_backlogs: BTreeSet<String>,
     missing: Vec<String>,
     statuses: Vec<Option<Box<Status>>>,
@@ -94,7 +95,7 @@ impl DaemonStream {
     }
 
     /// Returns whether the next line is the status. The daemon sends the status at once, so the caller can set a time
-    /// limit for it. A new record may take any time.
+    /// limit for it. In contrast, the wait for a new record can be arbitrarily long.
     pub(super) fn is_status_next(&self) -> bool {
         self.is_status_next
     }
@@ -216,7 +217,8 @@ impl AllNodesStream {
             NodeMessage::Failed(why) => {
                 self.pending_backlogs.remove(node);
                 let missing = format!("node {node} is missing: {why}");
-                // A stream that is followed has no end, so report the missing node now.
+                // Missing nodes are normally reported at the end of the stream. With `follow`, the stream never ends,
+                // so warn now.
                 if self.follow {
                     warn!("{missing}");
                 } else {
@@ -249,8 +251,8 @@ fn new_interval(period: Duration) -> Interval {
     interval
 }
 
-/// Sends the records of one node to `sender`. If the request follows new records and the daemon ends, continues with
-/// the next daemon of the node.
+/// Sends the records of one node to `sender`. With `request.follow`, reconnects whenever the node's stream ends, for
+/// example because its daemon was restarted.
 async fn read_node(
     nodes: &AllNodesClient,
     mut member: FleetMember,
@@ -265,7 +267,8 @@ async fn read_node(
             return;
         }
         member = nodes.wait_for_daemon(&member.node).await;
-        // The backlog has the records from the time without a connection. If there were very many, some are missing.
+        // Ask for the backlog, to get the records that the daemon emitted while this program was disconnected. If there
+        // were very many, some of them have already been evicted.
         request.backlog = Backlog::All;
         sent.is_backlog_repeated = true;
         info!("node {}: now reading from {}", member.node, member.pod);
@@ -282,7 +285,7 @@ struct SentRecords {
     /// The same hashes in the order of arrival, with the times of the records.
     order: VecDeque<(u64, Timestamp)>,
     hasher: RandomState,
-    /// Whether the client has connected again, so that the backlog has known records.
+    /// Whether this program has reconnected to the node. If so, the backlog can contain records that were already sent.
     is_backlog_repeated: bool,
 }
 
@@ -302,7 +305,8 @@ impl SentRecords {
     fn add(&mut self, line: &SourceLine) -> bool {
         let Some(record) = line.record() else { return false };
         if self.order.is_empty() && !self.is_backlog_repeated {
-            // `since` is from the clock of this machine, which may be ahead of the node's clock.
+            // `since` is from the clock of this machine, which may be ahead of the node's clock. New records would then
+            // look too old, so move `since` back to the time of the first record.
             self.since = self.since.min(record.time);
         }
         let hash = self.hasher.hash_one(&line.text);
@@ -320,7 +324,7 @@ impl SentRecords {
     }
 }
 
-/// Passes on the new lines of one daemon.
+/// Sends the lines of one daemon to `sender`. After a reconnect, skips the records of the backlog that are not new.
 async fn read_daemon(
     nodes: &AllNodesClient,
     member: &FleetMember,
@@ -333,7 +337,8 @@ async fn read_daemon(
     let mut stream = DaemonStream::new(lines, request);
     let mut is_in_backlog = request.backlog == Backlog::All;
     loop {
-        // The lines of the backlog arrive at once. A new record may take any time.
+        // Only the backlog has a timeout, because the daemon sends it immediately. The wait for a new record can be
+        // arbitrarily long.
         let next = if is_in_backlog {
             tokio::time::timeout(NODE_TIMEOUT, stream.next()).await.map_err(|_| describe_timeout())?
         } else {

@@ -17,7 +17,7 @@ use std::thread;
 use std::time::{Duration, SystemTime};
 use tokio::sync::mpsc::{Receiver, channel};
 
-/// The interval at which a followed journal is checked for new lines.
+/// The interval at which a stream with `follow` checks the journal for new lines.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of lines after which a stream yields to other tasks, such as the one that waits for signals. Reading a
 /// file does not yield by itself.
@@ -69,7 +69,7 @@ pub struct StdinCopy {
     _file: File,
 }
 
-/// The records that the daemon wrote while it recorded the tape.
+/// The records from the replay of a tape.
 #[derive(Debug)]
 pub(crate) struct TapeStream {
     path: PathBuf,

@@ -1,5 +1,6 @@
-//! Filters for records. Filters of the same kind are combined with "or", different kinds with "and", as in Hubble. A
-//! negated filter excludes the records that match it.
+//! Filters for records. Filters of the same kind are combined with "or", different kinds with "and", as in Hubble. For
+//! example, `--port 80 --port 443 -n shop` means (port 80 or port 443) and namespace `shop`. A negated filter excludes
+//! the records that match it.
 
 use super::RecordEndpoint;
 use ipnet::IpNet;
@@ -65,8 +66,8 @@ impl Filters {
     /// Returns groups of texts (substrings) that let a daemon or a store preselect records without parsing them. The
     /// JSON of each record that passes the filters contains at least one text of every group.
     ///
-    /// The client's node and the server's node each report a connection. Set `of_both_reports` if the two reports will
-    /// be merged, which keeps the better one. The merge needs both reports, but a filter on the verdict or the reporter
+    /// The client's node and the server's node each report a connection. Set `of_both_reports` if a `ReportMerger` will
+    /// choose the better of the two reports. The merger must receive both, but a filter on the verdict or the reporter
     /// might match only one of them. With `of_both_reports`, such filters therefore add no texts.
     pub(crate) fn search_texts(&self, of_both_reports: bool) -> SearchTexts {
         let is_used =

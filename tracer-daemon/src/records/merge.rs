@@ -9,7 +9,8 @@ use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use tracer_api::{PublicCode, Record};
 use tracer_engine::record::FlowOutcome;
 
-/// The number of lines that may wait for the reports of other nodes. If there are more, the earliest are returned.
+/// The number of lines that may wait for the reports of other nodes. If there are more, the merger returns the earliest
+/// lines immediately.
 const MAX_WAITING: usize = 100_000;
 /// The number of connections to remember after the merger has returned their report. If the other node's report of such
 /// a connection arrives later, it is dropped.
@@ -21,8 +22,8 @@ type SortKey = (i128, u64);
 #[derive(Debug, Default)]
 pub(super) struct ReportMerger {
     waiting: BTreeMap<SortKey, SourceLine>,
-    /// The keys of waiting records, by their `Record::handshake`. This field identifies a connection: it has the same
-    /// value in both reports.
+    /// The keys of waiting records, by their `Record::handshake`. The handshake identifies a connection, because both
+    /// nodes report the same value.
     waiting_by_handshake: HashMap<String, SortKey>,
     /// Handshakes of the returned records.
     returned: HashSet<String>,
@@ -54,7 +55,7 @@ impl ReportMerger {
         self.waiting.insert(key, line);
     }
 
-    /// Describes the rejected flows among the waiting lines, for a user who waits for all nodes.
+    /// Describes the rejected flows among the waiting lines, for the progress message of `--all-nodes`.
     pub(super) fn describe_rejected(&self, is_wanted: impl Fn(&Record) -> bool) -> String {
         let records = self.waiting.values().filter_map(SourceLine::record);
         let mut rejected = records.filter(|record| record.class == "rejected" && is_wanted(record));
@@ -73,7 +74,7 @@ impl ReportMerger {
         if self.waiting.len() > MAX_WAITING { self.pop_first() } else { None }
     }
 
-    /// Returns all lines before this time, the earliest first.
+    /// Returns all lines that are older than `time`, the earliest first.
     pub(super) fn pop_before(&mut self, time: Timestamp) -> Vec<SourceLine> {
         let end = (time.as_nanosecond(), 0);
         let mut lines = Vec::new();
@@ -123,7 +124,7 @@ fn sort_time(line: &SourceLine) -> i128 {
 /// Returns the handshake that both reports of a connection have, or `None` for a line that must never be dropped as a
 /// duplicate:
 ///
-/// - a revision, because it corrects a record that may have been returned already,
+/// - a record with a revised verdict, because it corrects an earlier record that may have been returned already,
 /// - a record for many flows, because its handshake identifies only the last of these flows,
 /// - a `still-connecting` record (an unanswered SYN), because the same node later reports the result with the same
 ///   handshake.

@@ -1,7 +1,7 @@
 //! Reads records from a VictoriaLogs database, in which an OpenTelemetry collector has stored them.
 //!
-//! The query contains the time range and the command's search texts, so the store sends only the matching records. The
-//! store may also return log messages of other programs. These are skipped and counted as invalid lines.
+//! The query contains a time range and `SearchTexts` (substrings of the wanted records), and the store sends only the
+//! lines that match. Log messages of other programs can match too. They are skipped and counted as invalid lines.
 
 use super::merge::ReportMerger;
 use super::{SourceLine, StreamEnd, StreamItem};
@@ -173,7 +173,7 @@ impl StoreStream {
         };
         let line = SourceLine::new(text);
         // The lines are sorted by time, and the second report of a connection is at most `REPORT_DELAY` later than the
-        // first. Records older than `complete` can therefore get no second report any more, and can leave the merger.
+        // first. A record that is older than `complete` therefore need not wait in the merger any longer.
         let complete = line.record().and_then(|record| record.time.checked_sub(REPORT_DELAY).ok());
         if line.record().is_some() {
             self.merger.add(line);

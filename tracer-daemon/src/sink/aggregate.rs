@@ -1,5 +1,5 @@
-//! Limits the records of a pod that opens very many connections: similar flows become one record with a count. A port
-//! scan therefore takes only a bounded share of the journal and of the backlog.
+//! Limits the number of records for a pod that opens very many connections: similar flows become one record with a
+//! count. A port scan therefore takes only a bounded share of the journal and of the backlog.
 //!
 //! A full record describes one flow. Each pod has an allowance of full records, which works like a token bucket: it
 //! holds up to `AT_ONCE` records, and gains one each second. When the allowance is used up, the pod's further flows are
@@ -29,7 +29,7 @@ const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_mins(10);
 /// The shortest interval between two scans of all groups in `FlowAggregator::tick`.
 const STEP: Duration = Duration::from_millis(100);
-/// A group is removed if its pause is over and no flow has arrived for this much additional time.
+/// The time that a group waits for another flow after its pause is over. If no flow arrives, the group is removed.
 const IDLE: Duration = Duration::from_mins(10);
 
 /// The flows that a record stands for.
@@ -50,7 +50,8 @@ pub struct DifferingFields {
     pub port: bool,
 }
 
-/// Receives the records. The second argument is present if a record stands for several flows.
+/// A callback for the records that the aggregator emits. The second argument is present if a record stands for several
+/// flows.
 pub type Emit<'e> = dyn FnMut(Box<FlowRecord>, Option<Repetition>) + 'e;
 
 /// Emits each flow as a record of its own, or as a part of a group.
@@ -65,10 +66,11 @@ pub struct FlowAggregator {
     due: Option<Ktime>,
 }
 
-/// Flows with the same key.
+/// A group of similar flows. Its key is a hash of `CoarseKey` and usually also of `FineKey`.
 #[derive(Debug)]
 struct FlowGroup {
     key: u64,
+    /// The record that waits for the end of the pause: the latest flow, and the count of all flows not reported yet.
     held: Option<(Box<FlowRecord>, Repetition)>,
     /// The earliest time for the next record.
     next: Ktime,
@@ -181,7 +183,8 @@ impl FlowAggregator {
     /// Takes one full record from the allowance of a pod. Returns `false` if the allowance is used up.
     fn charge(&mut self, owner: &RecordOwner, at: Ktime) -> bool {
         let Some(refilled) = self.refilled.get_mut(owner) else {
-            // Before the table grows, remove the pods whose allowance is back at `AT_ONCE`. They need no entry.
+            // Before the table grows, remove the pods whose allowance is back at `AT_ONCE`. This changes nothing for
+            // them, because a pod without an entry also starts at `AT_ONCE`.
             if self.refilled.len() == self.refilled.capacity() {
                 self.refilled.retain(|_, refilled| *refilled > at);
             }

@@ -1,4 +1,4 @@
-//! A bounded store that many pods share. Each value has an owner: the pod whose share of the store it uses.
+//! `FairStore`, a bounded collection that many pods share. Each value has an owner, such as the pod that caused it.
 //!
 //! A full store evicts a value of the pod with the most values. A pod that adds many values therefore evicts its own
 //! values, and not those of pods that have fewer.
@@ -21,8 +21,8 @@ pub(super) struct FairStore<O, T> {
     next: u64,
     values: BTreeMap<Ticket, (O, T)>,
     owners: HashMap<O, BTreeSet<Ticket>>,
-    /// One entry for each owner: the number of its values, and the ticket of its oldest value. The set is sorted, so
-    /// the ticket in its last entry is the next to be evicted.
+    /// One entry for each owner: the number of its values, and the ticket of its oldest value. The last entry belongs
+    /// to the owner with the most values, so its ticket identifies the next value to evict.
     sizes: BTreeSet<(usize, Reverse<Ticket>)>,
 }
 
@@ -111,7 +111,7 @@ impl<O: Clone + Eq + Hash, T> FairStore<O, T> {
 
 /// The pod or node that a record is charged to, in every store and rate limit that pods share.
 ///
-/// A pod cannot forge this identity. For the local endpoint of a flow, the socket's cgroup proves the identity. For the
+/// A pod cannot forge this identity. For an endpoint on this node, the socket's cgroup proves the identity. For a
 /// remote endpoint, a completed handshake proves it. Other values of a record, such as ports and payloads, do not
 /// identify an owner, because a hostile pod could vary them to appear as many owners.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]

@@ -211,11 +211,11 @@ fn new_reply(status: StatusCode, content_type: &'static str, body: Either<Full<B
     response
 }
 
-/// The maximum number of open connections whose clients are not authenticated. Prometheus and the two probes of the
-/// kubelet need only three.
+/// The maximum number of open connections of a listener. Prometheus and the kubelet's liveness and readiness probes
+/// need only three. The command `page` also uses an `HttpListener`, and exempts authenticated clients from this limit.
 const CONNECTIONS: usize = 256;
 
-/// Dropping this value ends the connection.
+/// A handle that closes a connection when the handle is dropped.
 type EvictionHandle = Sender<Infallible>;
 
 /// The open connections of a listener. Their number is limited, because any pod may connect. At the limit, the listener
@@ -287,8 +287,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The processor time that rendering may use in one burst. When this budget is used up, rendering is limited to
-/// 1/`SHARE` of one processor.
+/// The processor time that may be spent in one burst on rendering the metrics as text. When this budget is used up,
+/// rendering is limited to 1/`SHARE` of one processor.
 const AT_ONCE: Duration = Duration::from_secs(2);
 const SHARE: u32 = 20;
 /// The number of bytes that are compressed or decompressed at once.
@@ -343,8 +343,8 @@ impl ScrapeRenderer {
         tokio::time::sleep(state.refilled.since(clock::ktime()).saturating_sub(AT_ONCE * SHARE)).await;
         let started = clock::ktime();
         let metrics = Arc::clone(&self.metrics);
-        // Render on a blocking thread. Tokio's worker threads also read the probes' ring buffer, and rendering ten
-        // thousand series would keep them from reading it for too long.
+        // Use `spawn_blocking`, because rendering ten thousand series would occupy a worker thread for too long. The
+        // worker threads must stay free to read the probes' ring buffer.
         let rendering = tokio::task::spawn_blocking(move || compress(|text| metrics.write(format, text)));
         let text = rendering.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
         let ended = clock::ktime();
@@ -441,9 +441,9 @@ fn accepts_gzip<'a>(accept: impl Iterator<Item = &'a str>) -> bool {
     })
 }
 
-/// Returns the format that an `Accept` header asks for (RFC 9110, section 12.5.1). Returns OpenMetrics only if the
-/// header lists it and does not give plain text a higher quality (`q`). In all other cases returns the classic
-/// Prometheus text format, which every client understands.
+/// Returns the format that an `Accept` header asks for (RFC 9110, section 12.5.1). Returns OpenMetrics if the header
+/// accepts it with at least the same quality (`q`) as plain text. In all other cases returns the classic Prometheus
+/// text format, which every client understands.
 fn preferred_format<'a>(accept: impl Iterator<Item = &'a str>) -> ExpositionFormat {
     let mut open = 0.0_f32;
     let mut classic = 0.0_f32;
@@ -487,8 +487,8 @@ mod tests {
     async fn slows_down_clients_that_ask_all_the_time() {
         let renderer = renderer();
         renderer.state.lock().await.refilled = clock::ktime() + AT_ONCE * SHARE + Duration::from_secs(3);
-        // Rendering must wait three seconds. The first client gives up after two seconds, but the wait goes on, so the
-        // second client waits only one second.
+        // Rendering must wait three seconds. The first client gives up after two seconds, but the task that renders for
+        // it keeps waiting. The second client therefore waits only one second.
         let two_seconds = Duration::from_secs(2);
         assert!(tokio::time::timeout(two_seconds, renderer.render(ExpositionFormat::Classic)).await.is_err());
         assert!(tokio::time::timeout(two_seconds, renderer.render(ExpositionFormat::Classic)).await.is_ok());

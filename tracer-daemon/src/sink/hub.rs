@@ -75,7 +75,7 @@ impl RecordHub {
         self.lock().sender = None;
     }
 
-    /// Returns the latest record of a flow in the backlog.
+    /// Searches the backlog for the flow with this `id`, and returns its latest record.
     pub(super) fn find(&self, id: &str) -> Result<Arc<OutputRecord>, Refusal> {
         let refused = |error: String| Refusal { error };
         let Some(flow) = self.origin.parse_record_id(id) else {

@@ -26,8 +26,8 @@ use tracer_engine::walk::outcome::Call;
 
 /// The number of distinct connections that a daemon keeps. They take up to 10 MB.
 pub const MAX_CONNECTIONS: usize = 50_000;
-/// The memory budget for first bytes, in bytes per connection. Only the total is limited, to this number times the
-/// capacity of the inventory. Connections with equal first bytes share one copy.
+/// The average memory that the first bytes of a connection may take, in bytes. The inventory limits only the total,
+/// which is `capacity * SENT_BYTES_SIZE`. Connections with equal first bytes share one copy.
 const SENT_BYTES_SIZE: usize = 64;
 /// A connection leaves the inventory if it had no flow for this long.
 const LIFETIME: SignedDuration = SignedDuration::from_hours(30 * 24);
@@ -103,7 +103,7 @@ struct Shared<T>(Arc<T>);
 #[derive(Clone, Debug, Default)]
 struct InventoryClient {
     connections: HashMap<ConnectionKey, ConnectionStats>,
-    /// One of the pods of the client's workload. `impact` uses it if the workload has no pod any more.
+    /// The example pod: one of the pods of the client's workload. `impact` uses it if the workload has no pods left.
     pod: Option<Arc<Pod>>,
 }
 
@@ -200,7 +200,7 @@ impl Inventory {
         let DistinctConnection { client, server, port, sends, uid } = connection;
         let (server, sends) = (Shared::new(server, &mut self.servers), Shared::new(sends, &mut self.sends));
         let key = ConnectionKey { server, sends, uid, port, reporter };
-        // Only the daemon on the client's node keeps the client's pod.
+        // Only the daemon on the client's node keeps an example pod.
         let needs_pod = |client: &InventoryClient| reporter == Reporter::Source && client.pod.is_none();
         if let Some(client) = self.clients.get_mut(&client)
             && let Some(known) = client.connections.get_mut(&key)
@@ -212,8 +212,8 @@ impl Inventory {
             inventory.len >= inventory.capacity
                 || inventory.sends_size > inventory.capacity.saturating_mul(SENT_BYTES_SIZE)
         };
-        // A count of 2 means that only `key` and `self.sends` refer to these first bytes. No other connection uses
-        // them, so `sends_size` does not include them yet.
+        // A reference count of 2 means that only `key` and `self.sends` refer to these first bytes. No other connection
+        // uses them, so `sends_size` does not include them yet.
         if Arc::strong_count(&key.sends.0) == 2 {
             self.sends_size += memory_size(&key.sends.0);
         }
@@ -262,7 +262,7 @@ impl Inventory {
         })
     }
 
-    /// Returns the known pod of each client.
+    /// Returns the example pod of each client that has one.
     pub fn client_pods(&self) -> impl Iterator<Item = &Arc<Pod>> {
         self.clients.values().filter_map(|client| client.pod.as_ref())
     }
@@ -270,16 +270,18 @@ impl Inventory {
     /// Evicts one or more connections, and returns their number. Computes one limit for the number of connections per
     /// client. Only the clients above this limit lose connections.
     ///
-    /// Choosing the connections takes a scan of all clients, so this function evicts a batch of about 1/64 of the
-    /// inventory.
+    /// Choosing the connections requires a scan of all clients. To keep these scans rare, each call evicts about 1/64
+    /// of the inventory.
     fn evict_some(&mut self) -> u64 {
         let before = self.len;
         // The clients in `sharing` count as one client, with one limit for all of them together. Clients that are known
-        // only by an address always share, so that a flood of new addresses cannot evict the connections of workloads.
+        // only by an address are always in `sharing`, so that a flood of new addresses cannot evict the connections of
+        // workloads.
         //
-        // If the average client has fewer than two connections, the workloads share too. With so many small clients, a
-        // separate limit for each could come out as 0, which would evict everything. Here too, all addresses count as
-        // one client.
+        // If the average client has fewer than two connections, the workloads go into `sharing` too. (This average
+        // counts all addresses as one client.) A separate limit for each small client could be 0, which would evict
+        // everything. For example, if every client has one connection, a limit of 1 evicts nothing, so `find_limit`
+        // would return 0.
         let addresses = self.clients.keys().filter(|peer| matches!(peer, Peer::Address(_))).count();
         let shares_limit = self.clients.len() - addresses.saturating_sub(1) > before / 2;
         let (mut clients, mut sharing) = (Vec::new(), Vec::new());
@@ -327,8 +329,8 @@ fn find_limit(mut sizes: Vec<usize>, total: usize) -> usize {
 }
 
 /// Evicts `count` connections: those with the shortest time between their first and their last flow. In a tie, the
-/// newest connection is evicted first. Each entry of a port scan spans almost no time, so these entries replace each
-/// other, while a weekly connection stays. The number of flows does not matter.
+/// newest connection is evicted first. For the connections of a port scan, this time is almost zero. They therefore
+/// evict each other, while a connection that recurs every week stays. The number of flows does not matter.
 fn evict_newest(clients: &mut [&mut InventoryClient], count: usize) {
     if count == 0 {
         return;
@@ -504,7 +506,7 @@ impl ConnectionKey {
     }
 }
 
-/// Returns the number of bytes that the value and its names take in memory.
+/// Returns the number of bytes that `sends` takes in memory, including the strings in `name` and `alpn`.
 fn memory_size(sends: &SentBytes) -> usize {
     const ALLOCATION: usize = 2 * size_of::<usize>();
     let names = sends.name.iter().chain(&sends.alpn);

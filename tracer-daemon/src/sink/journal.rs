@@ -2,7 +2,7 @@
 //!
 //! A separate thread writes the journal, so a slow or full disk never delays the engine. Records that cannot be written
 //! are counted, and a notice with their number precedes the next record. If a failed write leaves an incomplete line in
-//! a file, this line is removed. If it cannot be removed, a newline separates it from the next record.
+//! a file, this line is removed. If the line cannot be removed, a newline separates it from the next record.
 
 use super::OutputRecord;
 use jiff::{SignedDuration, Timestamp};
@@ -23,7 +23,7 @@ use tracing::{info, warn};
 /// The destination of a journal.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum JournalTarget {
-    /// `-`
+    /// Written as `-` on the command line.
     Stdout,
     File(PathBuf),
 }
@@ -35,7 +35,7 @@ pub struct Journal {
     target: JournalTarget,
     /// The number of lines that were lost since writes began to fail. `None` while writing works.
     failing: Option<u64>,
-    /// The losses that no notice in the journal has reported yet.
+    /// The losses that the next notice in the journal will report.
     unreported: Loss,
     counts: Arc<JournalCounts>,
 }
@@ -117,7 +117,7 @@ impl Journal {
     }
 
     /// Adds a line that could not be written to `self.unreported`. A record counts as one lost record. If the line is
-    /// itself a notice of a loss, its numbers are added instead, so that the next notice includes them.
+    /// itself a notice of a loss, the numbers in that notice are added instead, so that the next notice includes them.
     fn add_unreported(&mut self, line: &JsonLine) {
         let notice = line.contains(LOSS_TEXT).then(|| tracer_api::read_line(line));
         let Loss { events, records } = match notice {
@@ -247,16 +247,16 @@ fn write_batches(mut journal: Journal, receiver: &Receiver<Arc<OutputRecord>>) -
     Ok(())
 }
 
-/// The maximum age of the records that a new daemon reads back from the journal. By default, `mesh-tracer why` also
-/// looks back this far.
+/// The maximum age of the records that the daemon reads back from the journal when it starts. By default,
+/// `mesh-tracer why` also looks back this far.
 const RECENT: SignedDuration = SignedDuration::from_mins(15);
-/// The maximum number of bytes that a new daemon reads from the end of each file.
+/// The maximum number of bytes that are read back from the end of each journal file.
 const LATEST_BYTES: u64 = 4 << 20;
-/// The maximum number of records that a new daemon takes from the journal.
+/// The maximum number of records that are read back from the journal.
 const LATEST_RECORDS: usize = 1024;
 
-/// Returns the latest records of an earlier daemon, in the order in which they were written. A file that cannot be read
-/// counts as empty.
+/// Returns the latest records from before the daemon's restart, in the order in which they were written. A file that
+/// cannot be read counts as empty.
 fn read_latest_records(path: &Path, now: Timestamp) -> Vec<(Timestamp, JsonLine)> {
     let mut lines = Vec::new();
     for file in [predecessor(path), path.to_owned()] {

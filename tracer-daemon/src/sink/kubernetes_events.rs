@@ -14,7 +14,8 @@ use tracer_engine::record::{Attribution, FlowOutcome, FlowRecord, LegKind, Party
 use tracer_engine::verdict::{Class, VerdictText};
 use tracer_system::clock::Epoch;
 
-/// How often a rejection must happen before its first Event is written. Fewer rejections may be a temporary problem.
+/// How many times the same rejection (the same `RejectionKey`) must happen before its first Event is written. Fewer
+/// rejections may be a temporary problem.
 const MIN_REJECTIONS: u64 = 3;
 /// After this time without a rejection, the count starts again.
 const RESET_AFTER: Duration = Duration::from_mins(10);
@@ -27,8 +28,8 @@ const REPEAT_INTERVAL: Duration = Duration::from_mins(5);
 /// of the tokens, another pod still gets one or two Events.
 const AT_ONCE: usize = 25;
 const ONE_MORE: Duration = Duration::from_secs(10);
-/// The maximum number of counters. Each `RejectionKey` has its own counter. At this limit, the pod with the most
-/// counters loses its oldest counter to make room.
+/// The maximum number of rejection counters. Each `RejectionKey` has its own counter. At this limit, the pod with the
+/// most counters loses its oldest counter to make room.
 const COUNTED: usize = 1024;
 /// The length of the longest Event note that the Kubernetes API accepts (`NoteLengthLimit`,
 /// pkg/apis/core/validation/events.go).
@@ -40,7 +41,8 @@ pub struct EventCorrelator {
     node: Name,
     rejections: FairStore<RecordOwner, (RejectionKey, RejectionCount)>,
     tickets: HashMap<RejectionKey, Ticket>,
-    /// The used tokens of the rate limit: one entry for each recent Event, charged to the owner of the rejected flow.
+    /// The tokens that were taken from the bucket (see `AT_ONCE`), one for each recent Event. Each token is charged to
+    /// a `RecordOwner`, usually the rejected client's pod.
     recent: FairStore<RecordOwner, ()>,
     refilled: Ktime,
 }
@@ -49,7 +51,7 @@ pub struct EventCorrelator {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RejectionEvent {
     pub regarding: InvolvedObject,
-    /// The key of a series. Rejections with the same key are one Event with a rising count.
+    /// The key of an Event series. Rejections with the same key update one Event, and its count rises.
     pub series: String,
     /// In CamelCase, as in Kubernetes: `PlaintextToStrict`.
     pub reason: String,
@@ -138,12 +140,12 @@ impl EventCorrelator {
         })
     }
 
-    /// Returns the key under which a record is counted. Only rejected calls of an application have a key.
-    /// Returns `None` if the destination has no pod or Service for the Event, or if another node reports the rejection.
+    /// Returns the key under which a record is counted. Only rejected calls of an application have a key, and only if
+    /// their destination is a pod or a Service. Returns `None` if another node reports the rejection.
     fn rejection_key(&self, record: &FlowRecord) -> Option<RejectionKey> {
         let FlowRecord { client, server, verdict, traffic, revises, .. } = record;
         let reason = verdict.reason.filter(|_| verdict.class == Class::Rejected && *traffic == Traffic::App)?;
-        // A record can update an earlier record of the same flow. If it keeps the class and the reason, the rejection
+        // A record can update an earlier record of the same flow. If both have the same class and reason, the rejection
         // was already counted.
         if *revises == Some((verdict.class, verdict.reason)) || self.is_reported_by_other_node(record) {
             return None;
@@ -163,8 +165,8 @@ impl EventCorrelator {
         Some(RejectionKey { regarding, port: server.port, client, reason_and_cause: (reason.code(), cause) })
     }
 
-    /// Returns whether this daemon leaves the Event to the daemon on the destination's node. That daemon also sees the
-    /// rejection if the connection reached the pod.
+    /// Returns whether this daemon leaves the Event to the daemon on the destination's node. This is the case if the
+    /// connection reached a pod on another node, because the daemon there sees the rejection too.
     ///
     /// Returns `false` for every call to a Service address. Such a call can therefore cause two Events: this daemon
     /// writes an Event about the Service, and the daemon on the destination's node may write another about the pod.

@@ -29,7 +29,7 @@ use tracer_system::process::ProcessUsage;
 
 #[derive(Clone, Debug)]
 pub struct MetricsOptions {
-    /// The largest number of series that all metrics with workload names may have together.
+    /// The limit for the total number of series that have workload names in their labels.
     pub max_series: usize,
     pub started: Timestamp,
     pub kernel: String,
@@ -56,8 +56,7 @@ pub fn register(options: &MetricsOptions) -> (FlowMetrics, DaemonMetrics, Arc<Ex
 #[derive(Debug)]
 pub struct Exposition {
     registry: Registry,
-    /// Time of the last scrape. `FlowMetrics` uses it to recognize series that were created later, and that no scrape
-    /// has read yet.
+    /// Time of the last scrape. `FlowMetrics` uses it to find the series that no scrape has read yet.
     scraped: Arc<AtomicU64>,
 }
 
@@ -106,8 +105,8 @@ struct ClassicWriter<'o> {
     out: &'o mut dyn Write,
     /// The text of an incomplete line.
     line: String,
-    /// The name and the text of the last `# HELP` line. This line is held back until the `# TYPE` line arrives, because
-    /// the type decides whether the name gets `_total`.
+    /// The metric name and the text of the last `# HELP` line. `# HELP` is held back until the `# TYPE` line arrives,
+    /// because the type decides whether the name gets `_total`.
     help: Option<(String, String)>,
 }
 

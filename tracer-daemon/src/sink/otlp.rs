@@ -30,8 +30,8 @@ use tracer_engine::verdict::Class;
 use tracer_system::clock::Epoch;
 use tracing::warn;
 
-/// The number of records that may wait for the thread "export". All summaries of an interval enter the queue at once,
-/// and this number is large enough for them.
+/// The number of records that may wait in the queue of the thread "export". The queue must be this large because the
+/// summaries of an interval (by default a minute) all enter it at once.
 const WAITING: usize = 4096;
 /// The number of records in a batch.
 const BATCH: usize = 256;
@@ -68,7 +68,7 @@ pub struct ExportCounts {
     lost: AtomicU64,
     /// Records that wait in batches.
     waiting: AtomicU64,
-    /// Lost records that no notice has reported.
+    /// Lost records that the next notice will report.
     unreported: AtomicU64,
     /// Why the last delivery failed.
     error: Mutex<Option<String>>,
@@ -125,7 +125,7 @@ impl RecordExporter {
         }
     }
 
-    /// Exports the summaries that are due, and the records that wait for the rest of their batch.
+    /// Exports the summaries that are due, and the batches that are not full yet.
     pub fn flush(&mut self, now: Ktime, origin: &Arc<Origin>, epoch: Epoch) {
         if now < self.next_flush {
             return;
@@ -146,8 +146,8 @@ impl RecordExporter {
 
     /// Returns whether a flow is exported as a record of its own.
     ///
-    /// This is the case if its class is in `self.full`, or if the class of its previous record was. The second rule
-    /// ensures that the collector also gets the correction of a record that it already has.
+    /// This is the case if `self.full` contains the flow's class, or the class of the flow's previous record. In the
+    /// second case, the collector already has the previous record, and so it must also get the correction.
     ///
     /// A flow has a previous record in two cases: its verdict was revised, or its client had to repeat the SYN. After a
     /// repeated SYN, the previous record reported an unanswered connect with the class `undetermined`.
@@ -210,7 +210,7 @@ impl ExportCounts {
         self.unreported.fetch_add(records, Relaxed);
     }
 
-    /// Sets the result of the last delivery. Returns the previous error.
+    /// Stores the error of the last delivery, or `None` if it succeeded. Returns the previous error.
     fn set_error(&self, error: Option<String>) -> Option<String> {
         std::mem::replace(&mut *self.error.lock().unwrap_or_else(PoisonError::into_inner), error)
     }

@@ -52,7 +52,7 @@ pub struct SocketState {
 /// A question of a reader that only the engine can answer.
 #[derive(Debug)]
 pub enum EngineQuestion {
-    /// Asks for Istio's decisions about a flow.
+    /// Asks which decisions Istio made for a flow.
     Explain(Arc<OutputRecord>),
     /// Asks for changes that repair all of these calls together.
     Fix(Vec<FailedCall>),
@@ -61,8 +61,8 @@ pub enum EngineQuestion {
 /// The answer of the engine, or `None` if the engine has ended.
 pub type PendingAnswer = Pin<Box<dyn Future<Output = Option<JsonLine>> + Send>>;
 
-/// The listening socket. At first it has a private path, `PATH.PID`. `SocketFile::publish` renames it to `PATH`, where
-/// readers look for it.
+/// The listening socket. At first it has a private path, `PATH.PID`. When the daemon is ready, `SocketFile::publish`
+/// renames the socket to `PATH`, where readers look for it.
 #[derive(Debug)]
 pub struct DaemonSocket {
     listener: UnixListener,
@@ -90,7 +90,7 @@ pub enum BindError {
     Io { path: PathBuf, error: io::Error },
 }
 
-/// Serves readers until `stop` is set. Then waits until all readers have the rest of their records.
+/// Serves readers until `stop` is set. Then waits until all readers have received their remaining records.
 pub async fn serve(socket: DaemonSocket, state: SocketState, stop: StopSignal) {
     let mut readers = JoinSet::new();
     loop {
@@ -193,9 +193,9 @@ async fn answer(
         }
         Request::Observe(ObserveRequest { backlog, follow: is_following, texts, status }) => {
             let (records, receiver) = state.hub.subscribe();
-            // `subscribe` has copied the backlog, and the status must be read after that. If it were read first,
-            // records could be evicted between the two steps. The copy would lack them, and the status would not report
-            // their eviction.
+            // The status shows whether records were evicted from the backlog, so read it after `subscribe` has copied
+            // the backlog. In the opposite order, a record could be evicted between the two steps. The copy would lack
+            // this record, and the status would not report its eviction.
             if status {
                 send(write, (state.status)().to_line().as_bytes()).await?;
             }
@@ -237,7 +237,7 @@ fn refuse_while_stopping() -> JsonLine {
     Refusal { error: "the daemon is stopping".to_owned() }.to_line()
 }
 
-/// Sends new records until the hub is closed or the reader leaves.
+/// Sends new records until the `RecordHub` is closed or the reader leaves.
 async fn follow(
     mut receiver: Receiver<Arc<OutputRecord>>,
     texts: &SearchTexts,
@@ -367,7 +367,8 @@ fn check_path(path: &Path) -> Result<(), BindError> {
     }
 }
 
-/// Binds the socket and sets its mode before it gets its public path, so other users can never connect.
+/// Binds the socket and makes it accessible only to its owner. This happens at the private path, so the public path is
+/// never open to other users.
 fn bind_private(path: &Path) -> io::Result<(UnixListener, u64)> {
     let listener = UnixListener::bind(path)?;
     chmod(path, Mode::RUSR | Mode::WUSR)?;

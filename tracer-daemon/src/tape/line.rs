@@ -61,7 +61,7 @@ impl<'a> From<&'a TapeInput> for TapeLine<'a> {
 }
 
 impl TapeLine<'_> {
-    /// Returns the input of the line. For the end mark, returns `Err` with the number of inputs on the tape.
+    /// Returns the input of the line. For `TapeLine::End`, returns `Err` with the number of inputs on the tape.
     pub(super) fn into_input(self) -> Result<TapeInput, u64> {
         Ok(match self {
             TapeLine::Socket(event) => TapeInput::Kernel(KernelEvent::Socket(event.into())),

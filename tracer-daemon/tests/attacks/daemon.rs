@@ -11,8 +11,8 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 use tracer_api::{Line, Record, Status};
 
-/// The size limit of the journal. The journal is rotated when it reaches half of this limit. No attack should cause a
-/// rotation, because the daemon combines similar flows of a pod into one record.
+/// The size limit of the journal. The journal is rotated when it reaches half of this limit. The daemon combines
+/// similar flows of a pod into one record, so even an attack must produce too few records for a rotation.
 const JOURNAL: &str = "16MiB";
 /// The interval between two requests to `/livez`.
 const PROBE_INTERVAL: Duration = Duration::from_millis(20);
@@ -84,7 +84,7 @@ impl Daemon {
         durations
     }
 
-    /// Returns the anonymous memory in bytes.
+    /// Returns the size of the daemon's anonymous memory in bytes.
     pub(crate) fn memory(&self) -> u64 {
         let status = fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap();
         let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();

@@ -21,7 +21,7 @@ use tracer_lab::{Call, CallOrigin, CallRequest, CallResult, Mesh, MeshOptions, P
 
 const SCRAPE: &[u8] = b"GET /metrics HTTP/1.1\r\nhost: n1\r\nconnection: close\r\n\r\n";
 
-/// The good pod listens on none of the scanned ports.
+/// The hostile pod scans ports of the good pod. Nothing listens on these ports.
 #[test]
 fn a_port_scan() {
     AttackedMesh::run(|lab| {
@@ -142,7 +142,7 @@ impl AttackedMesh {
         self.mesh.pod(&client).unwrap()
     }
 
-    /// Lets the hostile pod send a request for each number. Each request starts as a copy of the good pod's request.
+    /// Makes the hostile pod send one request for each number. Each request starts as a copy of the good pod's request.
     /// The closure `change` gets this copy and the number, and modifies the copy.
     fn attack(&self, numbers: impl Iterator<Item = u16>, change: impl Fn(&mut CallRequest, u16)) {
         self.attack_from(HOSTILE_POD, numbers, change);

@@ -1,5 +1,5 @@
 //! Runs the real kubectl, and looks at the processes and probes of all nodes. The nodes share the kernel of this
-//! machine.
+//! machine, so the test can see their processes and probes directly.
 
 use aya::programs::loaded_programs;
 use rustix::process::Pid;
@@ -214,7 +214,7 @@ impl<'k> Installation<'k> {
         Self { kubectl }
     }
 
-    /// Waits for a record in the journal of this node. Returns the first that matches.
+    /// Waits until the journal of this node has a record that `matches` accepts. Returns the first such record.
     pub(crate) fn wait_for_record(&self, node: u8, matches: impl Fn(&Value) -> bool) -> Value {
         let pod = self.kubectl.pod("mesh-tracer", "mesh-tracer", node);
         let mut output = String::new();

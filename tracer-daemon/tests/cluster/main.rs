@@ -32,7 +32,7 @@ fn crate_path(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
 }
 
-/// The steps share one cluster, and later steps depend on earlier ones.
+/// The parts of this test share one cluster, and later parts depend on earlier ones.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: a Kubernetes of two nodes, a minute"]
 async fn installs_traces_upgrades_and_uninstalls() {
@@ -129,7 +129,7 @@ async fn explains_flows_of_a_destroyed_node(cluster: &Cluster, kubectl: &Kubectl
     let page = fs::read_to_string(crate_path("../docs/export.md")).unwrap();
     let documented = page.split("```yaml\n").nth(1).unwrap().split("\n```").next().unwrap();
     let store = LogStore::start(documented, folder.path(), MACHINE_ADDRESS.into()).unwrap();
-    // The nodes share a kernel, so a second daemon would report the same flows.
+    // Run a daemon only on node 2. The nodes share a kernel, so a daemon on node 1 would report the same flows.
     let only_second_node = r"nodeSelector.kubernetes\.io/hostname=node2";
     let endpoint = format!("extraEnv[0].name=OTEL_EXPORTER_OTLP_ENDPOINT,extraEnv[0].value=http://{}", store.collector);
     let install = &documented_commands("docs/install.md", "Helm")[0];
@@ -233,7 +233,7 @@ fn serves_only_metrics_at_the_address_of_the_pod(kubectl: &Kubectl<'_>) {
     }
 }
 
-/// Both nodes report the connection, but only one report is shown.
+/// Both nodes have a record of the call from `first` to `second`, but `observe` must show only one of these records.
 fn observe_shows_all_nodes(kubectl: &Kubectl<'_>, first: &Pod, second: &Pod) {
     let between = ["--from-pod", &format!("demo/{}", first.name), "--to-pod", &format!("demo/{}", second.name)];
     let observe = |more: &[&str]| kubectl.run_plugin(&[&["observe", "--all-nodes"], &between[..], more].concat());
@@ -246,7 +246,7 @@ fn observe_shows_all_nodes(kubectl: &Kubectl<'_>, first: &Pod, second: &Pod) {
     assert!(compact.lines().count() == 1 && compact.lines().all(|line| line.chars().count() <= 120), "{compact}");
 }
 
-/// Only new flows are shown.
+/// `observe -f` shows only new flows, so the test repeats a call until a flow appears.
 fn observe_follows_all_nodes(kubectl: &Kubectl<'_>, first: &Pod, second: &Pod) {
     let calls = kubectl.call_repeatedly(first, &format!("http://{}:8080/", second.ip));
     let line = kubectl.spawn_plugin(&["observe", "-A", "-f", "--output=json", "--ip", &second.ip]).first_line();
@@ -255,7 +255,8 @@ fn observe_follows_all_nodes(kubectl: &Kubectl<'_>, first: &Pod, second: &Pod) {
     drop(calls);
 }
 
-/// The daemon of node 2 is paused. The commands name this node as missing, and still show the flows of node 1.
+/// Pauses the daemon of node 2. `observe` and `why` must name this node as missing, and `observe` must still show the
+/// flows of node 1.
 fn names_a_node_that_does_not_answer(kubectl: &Kubectl<'_>, first: &Pod) {
     let daemon = daemon_pid("node2");
     kill_process(daemon, Signal::STOP).unwrap();
@@ -302,7 +303,7 @@ fn why_and_explain_work_for_flows_of_all_nodes(
     assert!(status == Some(2) && error.contains("no daemon is running on the node of flow"), "{error}");
 }
 
-/// The page has the flows and the status of both nodes.
+/// The browser page of `mesh-tracer page` must have the flows and the status of both nodes.
 fn page_shows_all_nodes(kubectl: &Kubectl<'_>) {
     let mut page = kubectl.spawn_plugin(&["page", "-A"]);
     let url = page.read_line();
@@ -395,7 +396,7 @@ fn documented_commands_work(kubectl: &Kubectl<'_>, first: &Pod, second: &Pod) {
     let on_call = ["Start here", "More detail"].into_iter().flat_map(|heading| commands("docs/oncall.md", heading));
     let mut script = PRELUDE.to_owned();
     for daemon in &daemons {
-        // Delete the log of the previous daemon, because it contains `INFO ready` too.
+        // Delete the log of the previous daemon. Otherwise, `wait_for` could find `INFO ready` in the old log.
         write!(
             script,
             "step '{daemon}'\nrm -f log\n{daemon} >out 2>log & P=$!\nwait_for 'INFO ready' log\nkill $P\nwait $P\n"
@@ -415,8 +416,8 @@ fn documented_commands_work(kubectl: &Kubectl<'_>, first: &Pod, second: &Pod) {
     fs::create_dir_all(&folder).unwrap();
     let facts = crate_path("../tracer-lab/meshes/demo/cluster.yaml");
     fs::copy(facts, folder.join("cluster.yaml")).unwrap();
-    // The input for the documented `impact` command. The pods in `demo` are not in a mesh, so this change breaks
-    // nothing.
+    // The input for the documented `impact` command. The pods in the namespace `demo` are not in a mesh, so this change
+    // breaks nothing.
     let change = "apiVersion: security.istio.io/v1\nkind: PeerAuthentication\nmetadata: {name: default, namespace: demo}\n\
                   spec: {mtls: {mode: STRICT}}\n";
     fs::write(folder.join("change.yaml"), change).unwrap();

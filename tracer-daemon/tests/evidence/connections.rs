@@ -71,7 +71,7 @@ impl Simulation<'_> {
         let SourcePath { listener, chain_kind, outcome } = source;
         let http = chain_kind.as_deref() == Some("http");
         let mut app = self.wire.connect(self.app, self.destination());
-        // REDIRECT can change the source port (trap 13 in `docs/kernel.md`).
+        // The iptables target REDIRECT can change the source port (trap 13 in `docs/kernel.md`).
         let seen_as = Endpoint::new(self.app.ip, app.client.local.port ^ 1);
         let capture = Endpoint::new(Ipv4Addr::LOCALHOST.into(), 15001);
         let proxy = Self::proxy(self.app.ip);
@@ -211,9 +211,9 @@ impl Simulation<'_> {
         match outcome {
             HopOutcome::Reset => self.wire.reset(up, Sender::Server),
             HopOutcome::AlertAfterHello => {
-                // `truth.jsonl` does not contain the kind of this filter chain. Assume a TCP filter chain. With such a
-                // chain, the destination's proxy first connects to its application, and the TLS handshake fails
-                // afterwards.
+                // For this outcome, `truth.jsonl` does not show whether the destination's filter chain is TCP or HTTP.
+                // Assume TCP. With a TCP chain, the destination's proxy first connects to its application, and the TLS
+                // handshake fails afterwards.
                 let local = self.connect_local(hop);
                 self.wire.send(up, Sender::Server, &payloads::SERVER_HELLO);
                 if let Some(local) = local {

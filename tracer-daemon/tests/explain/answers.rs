@@ -246,7 +246,7 @@ fn explains_observed_flows_with_the_candidates_of_their_records() {
             let answer = ExplainAnswer::for_flow(&explain_flow(engine.index(), flow), flow, &origin());
             let mut explained: Vec<_> =
                 answer.candidates.iter().map(|path| (&*path.reason, path.cause.as_deref())).collect();
-            // Several paths can lead to one candidate.
+            // The answer lists each path through Istio's decisions, and several paths can lead to the same candidate.
             explained.dedup();
             let recorded = flow.verdict.candidates.iter();
             let recorded: Vec<_> = recorded.map(|open| (open.reason.code(), open.cause.map(Cause::code))).collect();
@@ -373,7 +373,8 @@ fn rejects_bytes_that_are_not_utf8() {
     assert!(lines[1].starts_with("error: not a JSON object"), "{text}");
 }
 
-/// The input provides the next question only after the previous answer was written.
+/// `QuestionReader` provides the next question only after the previous answer was written. If `explain_batch` held an
+/// answer back, the test would time out.
 #[test]
 fn writes_each_answer_before_it_waits_for_the_next_question() {
     struct QuestionReader {
@@ -418,8 +419,8 @@ fn a_question_keeps_a_long_token() {
     assert!(format!("{question:?}").contains(&token));
 }
 
-/// The kubelet's probes bypass ztunnel, so they work although the pod is STRICT. A PeerAuthentication that opens the
-/// port would weaken the pod for nothing.
+/// The kubelet's probes bypass ztunnel, so they work although the pod is STRICT. They need no fix: a PeerAuthentication
+/// that allows plaintext on the port would only make the pod less secure.
 #[test]
 fn offers_no_fix_for_a_kubelets_probe_of_an_ambient_pod() {
     let mut explainer = create_explainer(&crate_path("../tracer-lab/meshes/ambient/cluster.yaml"));

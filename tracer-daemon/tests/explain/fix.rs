@@ -139,8 +139,8 @@ fn fixes_of_one_answer_fit_together_and_break_no_other_call() {
         let questions = read(&folder.join("calls.jsonl"));
         let (answers, _) = answer_batch(&mut create_explainer(&path), &questions);
         let objects = ClusterObjects::parse(&read(&path));
-        // Leave out calls that go to the IP of a pod, but whose Host names a Service that this pod is not an endpoint
-        // of. The client's proxy routes such a call to that Service.
+        // A call can go to the IP of a pod, while its Host names a Service with other endpoints. The client's proxy
+        // routes such a call to the Service instead of the pod. The test leaves these calls out.
         let is_reasonable = |answer: &Value| {
             let (service, to) = (&answer["to"]["service"], &answer["to"]);
             to["pod"].is_null() || service.is_null() || objects.has_endpoint(to_text(service), to_text(&to["ip"]))

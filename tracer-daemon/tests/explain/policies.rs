@@ -36,7 +36,7 @@ fn names_the_rule_that_denies_a_request() {
     assert!(allowed["reason"] == "host-matched" && text_set(&allowed["caveats"]).is_empty(), "{allowed}");
 }
 
-/// After a route has rewritten the request, the path that reaches the destination is unknown.
+/// If a route rewrites the request, mesh-tracer does not know which URL path the destination receives.
 #[test]
 fn reports_that_a_denial_depends_on_the_path() {
     let deny = "action: DENY, rules: [{to: [{operation: {paths: ['/admin*']}}]}]";
@@ -104,7 +104,8 @@ fn names_a_route_that_is_ignored() {
 
 #[test]
 fn names_an_unchecked_version_once() {
-    // Without `send`, the answer has several outcomes. Each of them involves two sidecars.
+    // Without `send`, the answer has several outcomes, and each outcome involves two sidecars. The caveat about Istio's
+    // version must still appear only once.
     let caveats =
         |version| answer(&[&istiod(version)], r#"{"from":"shop/web-0","to":"10.0.0.3:8080"}"#)["caveats"].clone();
     let expected = "this call uses Istio 1.33.0, but the rules were checked only with 1.30 to 1.32";

@@ -112,7 +112,8 @@ pub(crate) fn config(args: &[&str], variables: &[(&str, &str)]) -> OtlpConfig {
     OtlpConfig::new(OtlpArgs { variables: OtelVariables::read(find), ..run.otlp }).unwrap().unwrap()
 }
 
-/// An export with a simulated clock. The test advances the time, which in the daemon comes from the engine.
+/// An export with a simulated clock. In the daemon, the time comes from the engine. Here, the test advances the time
+/// with `pass`.
 pub(crate) struct TestExport {
     exporter: RecordExporter,
     pub(crate) tasks: ExportTasks,
@@ -132,8 +133,8 @@ impl TestExport {
         Self { exporter, tasks, origin, epoch, now: Ktime(1) }
     }
 
-    /// Passes a flow to `count` and then to `push`, as the daemon does. Unlike the daemon, it does not combine similar
-    /// flows into one record between these two steps.
+    /// Passes a flow to `count` and then to `push`, as the daemon does. Between these two calls, the daemon also
+    /// combines similar flows into one record. This function skips that work.
     pub(crate) fn add(&mut self, flow: FlowRecord) {
         self.count(&flow);
         self.push(&OutputRecord::from_flow(Box::new(flow), None, &self.origin, self.epoch));

@@ -208,8 +208,8 @@ fn ignores_unknown_fields() {
     }
 }
 
-/// A value of the wrong type is left out. The other values are still read, so the invalid object and the valid object
-/// become equal facts.
+/// A value of the wrong type is left out, and the other values are still read. In these test cases, the value that is
+/// left out has no effect on the fact. So the invalid object must become the same fact as the valid object.
 #[test]
 fn skips_only_the_values_of_the_wrong_type() {
     let cases = [

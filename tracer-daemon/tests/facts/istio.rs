@@ -226,7 +226,7 @@ fn reads_the_selector_or_the_targets_of_a_policy() {
     let policy = |spec| object("security.istio.io", "AuthorizationPolicy", spec);
     let parsed = fact_as!(AuthorizationPolicy, &policy("selector: {matchLabels: {app: es}}, rules: [{from: [{}]}]"));
     assert_eq!((parsed.selector, parsed.targets), (Some(labels(&[("app", "es")])), vec![]));
-    // The second Gateway lacks its API group. If `targetRefs` is set, `targetRef` is ignored.
+    // If `targetRefs` is set, `targetRef` is ignored. The second Gateway lacks its API group, so it becomes `Other`.
     let spec = "targetRef: {kind: Service, name: old}, targetRefs: [{kind: Service, name: web}, {group: \
                 gateway.networking.k8s.io, kind: Gateway, name: way}, {kind: Gateway, name: way}]";
     let expected = [PolicyTarget::Service("web".into()), PolicyTarget::Gateway("way".into()), PolicyTarget::Other];

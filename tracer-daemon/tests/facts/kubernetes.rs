@@ -400,7 +400,7 @@ fn reads_the_status_of_a_pod() {
 }
 
 /// mesh-tracer finds the sockets of a pod by the uid in the path of the pod's cgroup. For a static pod, this uid
-/// differs from `metadata.uid`. Two annotations contain it: `config.mirror` and `config.hash`.
+/// differs from `metadata.uid`. Two annotations contain the uid from the path: `config.mirror` and `config.hash`.
 ///
 /// A user could set `config.hash` to the uid of another pod, and so claim the sockets of that pod. `config.mirror` is
 /// safe, because if a user sets it on a pod, the kubelet deletes the pod.

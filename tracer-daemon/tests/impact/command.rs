@@ -99,7 +99,7 @@ fn names_broken_calls_and_exits_with_1() {
         "PeerAuthentication data/default created\n26 of 68 connections would break\n",
         "plaintext-to-strict (source-not-in-mesh)",
         "shop/nomesh  data/db:9200\n",
-        // The client is another replica of `data/web`.
+        // In this connection, one replica of `data/web` calls another.
         "data/web:2380\n",
         "kubectl create -f - <<'EOF'\n",
         "Not known:",
@@ -112,9 +112,8 @@ fn names_broken_calls_and_exits_with_1() {
     assert!(text.contains("PeerAuthentication data/none does not exist"), "{text}");
 }
 
-/// The answer for a change that breaks calls contains a fix. The test adds the fix to the manifests of the change, and
-/// evaluates them again.
-/// The connections are read into a hash map, which has a different order in each process.
+/// `impact` reads the connections into a hash map, which has a different order in each process. This order must not
+/// affect the answer.
 #[test]
 fn gives_the_same_answer_in_every_run() {
     let answer = || run_basic(&["-n", "data", "-f", "-", "-o", "json"], STRICT).1;
@@ -125,6 +124,8 @@ fn gives_the_same_answer_in_every_run() {
     }
 }
 
+/// If a change breaks calls, the answer contains a fix. The test adds this fix to the manifests of the change, and
+/// evaluates them again.
 #[test]
 fn repairs_a_change_with_a_fix() {
     let evaluate = |manifests: &str| -> Value {
@@ -177,7 +178,8 @@ fn names_the_place_of_an_error() {
     assert!(status == Some(2) && error.contains("--filename"), "{error}");
 }
 
-/// The API server does not check the text in a ConfigMap, so the error must not predict a rejection.
+/// The API server does not check the text in a ConfigMap, so it would accept this manifest. The error message of
+/// `impact` must not claim that the API server would reject the manifest.
 #[test]
 fn names_an_invalid_value_that_the_api_server_accepts() {
     let manifest = "
@@ -204,7 +206,8 @@ fn evaluates_calls_without_a_daemon() {
     assert!(broken["before"]["class"] != "rejected" && broken["after"]["class"] == "rejected", "{broken}");
 }
 
-/// The answers of `--calls` have no field for these parts, so the warnings go to the error output.
+/// `impact` warns about the parts of a change that it ignores, such as a Deployment. With `--calls`, the answers have
+/// no field for warnings, so the warnings go to the error output.
 #[test]
 fn warns_about_the_parts_of_a_change_that_calls_do_not_cover() {
     let manifests = "

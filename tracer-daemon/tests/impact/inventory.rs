@@ -86,7 +86,8 @@ fn keeps_rare_connections_when_it_is_full() {
     for day in [0, 7, 14] {
         add(&mut inventory, &web, 2, "db.data", begin() + DAY * day);
     }
-    // Two scans follow. The first tries each port twice, a minute apart. The second comes from 60,000 addresses.
+    // Two scans overfill the inventory. In the first, `web` tries about 60,000 ports, each twice, a minute apart. In
+    // the second, 60,000 unknown addresses try one port.
     for port in 10..60_000 {
         let at = begin() + DAY * 14 + SignedDuration::from_secs(port.into());
         add(&mut inventory, &web, port, "db.data", at);

@@ -114,8 +114,8 @@ fn counts_recent_connections_like_all_others() {
                 let Some(flow) = record.flow() else { continue };
                 let at = record.time() + SignedDuration::from_hours(round);
                 let pods = (plain.add_flow(flow, at), shared.add_flow(flow, at));
-                // `add_flow` returns the client's pod if the inventory needs this pod. The two results may differ in
-                // one case: for a cached connection, `SharedInventory` always returns `None`.
+                // `add_flow` returns the client's pod if the inventory still needs an example pod for this client. The
+                // two results may differ in one case: for a cached connection, `SharedInventory` always returns `None`.
                 assert!(pods.0 == pods.1 || pods.1.is_none(), "{pods:?}");
             }
             // `lock` moves the counts from the cache to the inventory.

@@ -1,5 +1,5 @@
-//! Tests `impact --calls` with 660 calls in 11 clusters. Each cluster has one change. The expected verdicts before and
-//! after the change follow from Istio's own code (`changes/README.md`).
+//! Tests `impact --calls` with 660 calls in 11 clusters. For each cluster, the test evaluates one change. The expected
+//! verdicts before and after the change follow from Istio's own code (`changes/README.md`).
 
 use serde::Deserialize;
 use serde_json::Value;

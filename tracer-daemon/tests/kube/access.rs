@@ -196,8 +196,8 @@ async fn the_role_has_exactly_the_permissions_that_are_used() {
         let connection = connect(write_kubeconfig(&server, &account(), &server.url()).await).await;
         let mut watcher = TestWatcher::start(ClusterWatch { streaming, ..cluster_watch() }, connection);
         watcher.wait_until_synced().await;
-        // Without streaming, a kind is synced as soon as its list is complete, and a separate request opens the watch
-        // afterwards. Wait for this request too, so that the audit log shows the use of the permission `watch`.
+        // Without streaming lists, a kind is synced as soon as its list is complete, and a separate request opens the
+        // watch afterwards. Wait for this request too, so that the audit log shows the use of the permission `watch`.
         let is_watched = |w: &TestWatcher| w.states.values().all(|state| *state == WatchState::Watching);
         watcher.wait_until("everything is watched", is_watched).await;
         assert_eq!(watcher.states.len(), ObjectKind::ALL.len(), "{:?}", watcher.states);

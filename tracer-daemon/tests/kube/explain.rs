@@ -24,7 +24,7 @@ async fn run_explain(kubeconfig: &Path, from: &str, more: &[&str]) -> (Option<i3
     let mut command = Command::new(env!("CARGO_BIN_EXE_mesh-tracer"));
     command.args(["explain", "--from", from, "--to", TO, "--send", "tcp"]).args(more);
     command.env("KUBECONFIG", kubeconfig).env_remove("KUBERNETES_SERVICE_HOST").env_remove("RUST_LOG");
-    // The test's `FaultProxy` runs on this thread too, so the thread must not block.
+    // In some tests, `explain` connects to a `FaultProxy` that runs on this thread, so this thread must not block.
     let output = tokio::task::spawn_blocking(move || command.output()).await.unwrap().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (output.status.code(), text(output.stdout), text(output.stderr))
@@ -180,7 +180,8 @@ fn first_difference(one: &str, other: &str) -> String {
     different.map_or_else(|| "one has more answers".to_owned(), |(one, other)| format!("\n{one}\n{other}"))
 }
 
-/// Deletes a namespace, because `Etcd::clear` keeps all namespaces. Skips the namespaces that every test server has.
+/// Deletes a namespace. This extra step is needed because `Etcd::clear` keeps all namespaces. Skips the namespaces that
+/// every test server has.
 async fn delete_namespace(etcd: &Etcd, namespace: &Value) {
     if !SERVER_OBJECTS.contains(&namespace["metadata"]["name"].as_str().unwrap()) {
         etcd.delete(namespace).await.unwrap();

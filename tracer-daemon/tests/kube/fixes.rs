@@ -49,8 +49,8 @@ spec: {clusterIP: None, publishNotReadyAddresses: true, selector: {app: db}, por
     Scenario {
         name: "protocol-set",
         // Both Services declare port 9000 of the pod, and Istio takes the port's protocol from the older Service. The
-        // fix changes the protocol in `db-peers`, which repairs the call only if `db-peers` is the older Service. So
-        // `db-peers` is created first.
+        // fix changes the protocol in `db-peers`. For this change to take effect, `db-peers` must be the older Service,
+        // so it is created first.
         objects: "
 apiVersion: v1
 kind: Service
@@ -181,7 +181,7 @@ spec: {clusterIP: None, selector: {app: bare}, ports: [{name: tcp-a, port: 9000}
     },
 ];
 
-/// Calls whose fix is a new object: namespace, client, server, port, and the kind of the object.
+/// Calls whose fix is a new object. Each tuple has the namespace, client, server, port, and the kind of the object.
 const NEW_OBJECTS: [(&str, &str, &str, u16, &str); 4] = [
     ("new-service", "client", "db", 7777, "Service"),
     ("new-policy", "plain", "db", 9000, "PeerAuthentication"),

@@ -40,7 +40,8 @@ const NAMESPACE: &str = "mesh-tracer";
 /// The longest time that a test waits for a change. A change normally arrives much sooner.
 const TIMEOUT: Duration = Duration::from_mins(1);
 
-/// A watch of the cluster that applies all updates to an index, as the daemon does, and records the changes.
+/// A watcher of the cluster. Like the daemon, it applies all updates to an `Index` of facts. It also keeps a list of
+/// the changes of this index.
 struct TestWatcher {
     updates: Receiver<WatchUpdate>,
     demands: Sender<FactDemand>,

@@ -1,4 +1,4 @@
-//! The manifests: the API server accepts them, and the daemon accepts their arguments.
+//! The files in `manifests/`: the API server accepts them, and the daemon accepts the arguments in the DaemonSet.
 
 use crate::{NAMESPACE, namespace, start_server};
 use clap::Parser;
@@ -71,7 +71,8 @@ async fn the_api_server_accepts_every_manifest() {
 async fn components_combine() {
     let server = start_server(ApiServerOptions::default()).await;
     let manifests = base().join("..").canonicalize().unwrap();
-    // Kustomize accepts only relative paths, so these paths first go up to the root directory.
+    // Kustomize accepts only relative paths, so `up` turns an absolute path into a relative one. It has enough `../` to
+    // lead from a temporary folder to the root directory.
     let up = "../".repeat(manifests.components().count() + 8);
     let render = |components: &[&str]| {
         let folder = tempfile::tempdir().unwrap();

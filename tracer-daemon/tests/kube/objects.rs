@@ -32,9 +32,9 @@ async fn reports_existing_objects_and_then_changes() {
     server.admin().apply(&peer_authentication("changes", "STRICT")).await.unwrap();
     let is_strict = |w: &TestWatcher| format!("{:?}", w.changes).contains("Strict");
     watcher.wait_until("a policy", is_strict).await;
-    // The test adds an annotation that the engine ignores, and then the namespace `changes-end`. Only the namespace may
-    // cause a change of the index. Other tests use the same server, so only changes in the namespaces of this test are
-    // counted.
+    // The test adds an annotation that the engine ignores, and then the namespace `changes-end`. The new namespace must
+    // change the index, and the annotation must not. Other tests use the same server, so `own_changes` counts only the
+    // changes in the namespaces of this test.
     let own_changes =
         |w: &TestWatcher| w.changes.iter().filter(|change| format!("{change:?}").contains("changes")).count();
     let before = own_changes(&watcher);
@@ -204,7 +204,8 @@ async fn accepts_creation_times_of_a_wrong_clock() {
     watcher.stop().await;
 }
 
-/// The watcher reads a list in pages of 500 objects. With pods of 1.2 MB each, one page would have 600 MB.
+/// The watcher reads a list in pages of 500 objects. With pods of 1.2 MB each, one page would have 600 MB. If a page
+/// exceeds 16 MiB, the watcher requests it again with fewer objects.
 #[tokio::test]
 async fn requests_smaller_pages_for_large_objects() {
     let server = &start_server(ApiServerOptions::default()).await;

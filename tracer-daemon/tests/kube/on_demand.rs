@@ -17,7 +17,8 @@ use tracer_system::clock;
 
 /// The address of the client. The daemon looks up other pods for the client's connections.
 const CLIENT: &str = "10.3.0.1";
-/// The name under which the watcher reports the state of the look-ups.
+/// The key in `TestWatcher::states` for the state of the look-ups. A look-up asks the API server which pod has an
+/// address.
 const LOOKUPS: &str = "look-ups of pods by address";
 
 fn ip(text: &str) -> IpAddr {
@@ -64,14 +65,14 @@ impl TestWatcher {
         owner
     }
 
-    /// Requests the pods with the address `wanted` for the pod `client`.
+    /// Requests a look-up of the address `wanted`, as if the pod with the address `client` had connected to `wanted`.
     async fn request_address(&self, client: &str, wanted: IpAddr, node: Option<&str>) {
         let request = FactRequest::Address { ip: wanted, node: node.map(Into::into) };
         self.demands.send(FactDemand::Needed { request, pod: ip(client) }).await.unwrap();
     }
 
-    /// Waits for five times the longest backoff, and applies updates meanwhile. If the watcher has not sent a request
-    /// by then, something other than the backoff holds it back, such as `Retry-After`.
+    /// Waits for five times the longest backoff, and applies updates meanwhile. After this time, any backoff has ended.
+    /// So a request that is still unsent is delayed for another reason, such as `Retry-After`.
     async fn outwait_backoff(&mut self) {
         let _timeout = tokio::time::timeout(timing().max_backoff * 5, self.wait_until("never", |_| false)).await;
     }
@@ -130,8 +131,8 @@ async fn reports_an_address_that_no_pod_has() {
     let mut watcher = start_watcher(server).await;
     assert!(matches!(watcher.find_owner(ip("10.3.9.9")).await, Attribution::Unknown(_)));
     watcher.wait_until("an answer", |w| w.is_resolved(ip("10.3.9.9"))).await;
-    // `find_owner` cannot be used here. It looks up the owner at a time long after the answer, when a new pod may have
-    // the address.
+    // `find_owner` cannot be used here. It asks for the owner at a time far in the future. The result of the look-up is
+    // too old for that time, because a new pod may have the address by then.
     assert_eq!(watcher.index.resolve(ip("10.3.9.9"), watcher.now()), Attribution::External);
     watcher.stop().await;
 }
@@ -250,7 +251,8 @@ async fn finds_the_new_pod_if_an_address_moves_during_a_lookup() {
     watcher.stop().await;
 }
 
-/// One pod scans 256 nodes with 256 addresses each. Every 64th address has a pod in a namespace of its own.
+/// One pod scans 256 nodes with 256 addresses each. Every 64th address belongs to a pod, and each of these pods is in a
+/// different namespace.
 #[tokio::test]
 async fn a_scan_of_65536_addresses_causes_few_requests_and_blocks_no_other_pod() {
     let server = start_server(ApiServerOptions::default()).await;
@@ -276,7 +278,8 @@ async fn a_scan_of_65536_addresses_causes_few_requests_and_blocks_no_other_pod()
     watcher.wait_until("the pod that the other client needs", |w| w.is_known("wanted")).await;
     let lists = proxy.requests().iter().filter(|path| path.contains("/scan-") && !path.contains("watch=")).count();
     let lookups = count_lookups(&proxy);
-    // These limits are in `docs/security.md`. A look-up takes up to two requests, and a namespace takes two lists.
+    // The rate limits in the assertions are from `docs/security.md`. A look-up takes up to two requests, and a
+    // namespace takes two lists.
     let seconds = clock::ktime().since(start).as_secs() as usize + 1;
     assert!(lookups > 0 && lookups <= 2 * (50 + 10 * seconds), "{lookups} look-ups in {seconds} s");
     assert!(lists <= 2 * (100 + 4 * seconds), "{lists} lists in {seconds} s");

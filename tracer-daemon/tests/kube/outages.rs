@@ -153,8 +153,8 @@ async fn continues_after_a_connection_lost_within_an_object() {
     for after in [1, 100, 333, 1000] {
         proxy.set_fault(Fault::Cut { after });
         proxy.close_connections();
-        // The proxy cuts the connection after `after` bytes. The watch may get no other event, so the event of this pod
-        // alone must be longer than that.
+        // The proxy cuts the connection after `after` bytes. The event about this pod may be the only data on the
+        // connection, so the padding makes this event longer than `after` bytes.
         let mut large = pod("trouble", &format!("cut-{after}"), "10.2.0.2");
         large["metadata"]["annotations"] = serde_json::json!({ "padding": "x".repeat(after) });
         server.etcd().put(&large).await.unwrap();
@@ -298,7 +298,8 @@ async fn requests_ordinary_lists_if_streaming_lists_end_with_an_error() {
     watcher.stop().await;
 }
 
-/// The error of a streaming list may be temporary, so only one ordinary list follows it.
+/// If a streaming list fails, the watcher falls back to an ordinary list. The failure may be temporary, so the next
+/// relist must use streaming again.
 #[tokio::test]
 async fn returns_to_streaming_lists_after_an_ordinary_list() {
     let server = shared_server().await;
@@ -308,7 +309,8 @@ async fn returns_to_streaming_lists_after_an_ordinary_list() {
     let mut watcher = TestWatcher::start(cluster_watch(), connection);
     watcher.wait_until_synced().await;
     let before = proxy.requests().len();
-    // The status 410 for a watch forces a relist. The relist gets the same status, and only this error is reported.
+    // The proxy answers every request with the status 410. When a watch gets this status, the watcher relists without
+    // reporting an error. The relist gets the status 410 too, and the watcher reports this second error.
     proxy.set_fault(Fault::Status { code: 410, retry_after: None });
     proxy.close_connections();
     watcher.wait_until("the relist fails", |w| w.states["Pod"].to_string().contains("410 by the proxy")).await;

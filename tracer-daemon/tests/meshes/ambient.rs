@@ -65,10 +65,11 @@ fn check_tunnelled_calls_at_destination(run: &MeshRun) {
     for tested in &run.calls {
         let TestedCall { call, result } = tested;
         let record = run.record_of(tested).expect("a record");
-        // A pod can reach itself through a Service. Its node then sees the source too.
+        // Skip calls in which a pod reaches itself through a Service. For these calls, the destination's node sees the
+        // source too.
         let is_own_pod = result.receivers.iter().any(|pod| call.from == CallOrigin::Pod(pod.clone()));
-        // A denied call is visible only if its client opens a new tunnel, and sends no allowed call through this
-        // tunnel.
+        // The destination's node notices a denied call only as an unused tunnel: a new tunnel that leads to no
+        // connection to the application.
         let is_visible =
             call.truth.reason == "ambient-hbone" || is_refused_in_tunnel(record) || call.id == "amb-denied-new-tunnel";
         if is_visible && !is_own_pod {

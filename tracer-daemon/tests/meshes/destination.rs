@@ -1,7 +1,7 @@
 //! Failures at the destination that resemble a closed port or a delivered call.
 //!
-//! The tests run a variant of the mesh `basic`. It has the applications and calls in the folder `destination`, and a
-//! RequestAuthentication for the whole mesh.
+//! The tests run a variant of the mesh `basic`. It has the applications and calls from the folder `destination`. It
+//! also has a RequestAuthentication for the whole mesh.
 
 use crate::mesh_run::{MeshRun, TestedCall, replay_pod};
 use crate::score::Score;
@@ -16,7 +16,8 @@ const ISSUER: &str = "tracer-lab";
 /// The issuer's keys. Envoy needs a valid key, although no call has a token that this key has signed.
 const JWKS: &str = r#"{"keys": [{"kty": "oct", "alg": "HS256", "k": "dHJhY2VyLWxhYg"}]}"#;
 
-/// The application has completed the handshake, so it listens.
+/// The application resets the connection after the handshake. The completed handshake proves that the application
+/// listens, so the verdict must not be `app-not-listening`.
 #[test]
 fn names_the_route_if_an_application_without_a_proxy_resets() {
     let run = run_scenario("reset");
@@ -26,11 +27,13 @@ fn names_the_route_if_an_application_without_a_proxy_resets() {
     assert_eq!(&*run.record_of(direct).expect("a record").outcome, "reset");
 }
 
-/// Each call ends after ten seconds, when a proxy abandons its connect. The source's node cannot see the dropped SYNs,
-/// so this test does not replay the source alone (`docs/classification.md#limits`).
+/// The application's accept queue is full, so the kernel drops the SYNs that the destination's proxy sends to the
+/// application. Each call ends after ten seconds, when a proxy stops trying to connect. The source's node cannot see
+/// the dropped SYNs, so this test does not replay the source alone (`docs/classification.md#limits`).
 ///
-/// The call without a sidecar must be the last one, because only the destination's proxy ends it. So the connects to
-/// the applications have failed before the daemon stops.
+/// The test stops the daemon when all calls have ended. By then, the destinations' proxies must have stopped trying to
+/// connect. To ensure this, the last call comes from a client without a sidecar: only the destination's proxy can end
+/// such a call.
 #[test]
 fn reports_a_full_accept_queue_behind_a_sidecar() {
     let run = run_scenario("full-queue");
@@ -50,7 +53,8 @@ fn reports_a_full_accept_queue_behind_a_sidecar() {
     assert!(strays.is_empty(), "no call made these connections: {strays:#?}");
 }
 
-/// Every call gets a 401. The sidecar answers the calls with an invalid token, and the application answers the other.
+/// Every call gets a 401. Two calls have an invalid token, and their 401 comes from the sidecar. The third call has no
+/// token, and its 401 comes from the application.
 #[test]
 fn distinguishes_the_401_of_a_sidecar_from_that_of_an_application() {
     let run = run_scenario("tokens");
@@ -95,7 +99,8 @@ fn write_mesh(folder: &Path) {
 }
 
 /// Inserts the filter for the RequestAuthentication into every inbound HTTP filter chain. Istio's
-/// `convertToEnvoyJwtConfig` generates this filter, and `buildHTTPConnectionManager` puts it before the recorded ones.
+/// `convertToEnvoyJwtConfig` generates this filter, and `buildHTTPConnectionManager` puts it before the HTTP filters
+/// that `envoy.json` already has.
 fn insert_jwt_filter(proxies: &mut Value) {
     let jwt_filter = json!({
         "name": "envoy.filters.http.jwt_authn",

@@ -6,7 +6,7 @@
 //! show the verdicts of a daemon that sees only the source, or only the destination.
 //!
 //! Needs root, Envoy and the program `tracer-lab` (`cargo build -p tracer-lab`), and fails without them. With
-//! `MESH_TRACER_KEEP_TAPES=1`, the new tapes replace the golden tapes in `tests/tapes`.
+//! `MESH_TRACER_KEEP_TAPES=1`, the new tapes replace the tapes in `tests/tapes`, which other tests replay.
 
 mod ambient;
 mod destination;
@@ -108,9 +108,9 @@ fn starts_during_ztunnel_traffic_without_false_records() {
     check_restarts("ambient", &ZTUNNEL_CALLS);
 }
 
-/// Starts the daemon twenty times. Each record must belong to one call, with a verdict that is right or undetermined.
-/// One daemon may report a call only once. A call that is open during a restart may still have two records: one from
-/// the old daemon, and one from the new daemon.
+/// Starts the daemon twenty times. Each record must belong to one call, with a verdict that is right or undetermined. A
+/// daemon must not report a call twice, except to revise its verdict. A call that is open during a restart may still
+/// have two records: one from the old daemon, and one from the new daemon.
 fn check_restarts(mesh: &str, calls: &[&str]) {
     let run = MeshRun::with_restarts(mesh, calls, 20);
     let mut score = Score::new(mesh, "twenty starts");
@@ -211,8 +211,8 @@ fn all_commands_of_why_together_repair_its_calls() {
     }
 }
 
-/// The iptables target REDIRECT changes the source port of about one captured connection in ten (trap 13 in
-/// `docs/kernel.md`).
+/// The iptables target REDIRECT sends an application's connections to its sidecar. In about one of ten connections,
+/// REDIRECT also changes the source port (trap 13 in `docs/kernel.md`).
 #[test]
 fn trap_13_joins_captured_connections_with_changed_ports() {
     let ids = ["tcp-tcp", "auto-tcp", "auto-http-podip", "undeclared-tcp", "undeclared-http"];
@@ -272,8 +272,8 @@ fn check_calls(title: &str, run: &MeshRun) {
         let records = replay_pod(&run.tape, pod, &run.pods);
         for tested in run.calls.iter().filter(|tested| tested.is_from(pod)) {
             match records.iter().find(|record| tested.has_record(record)) {
-                // The source's kernel cannot show this refusal. The test
-                // `source_cannot_distinguish_a_refusal_in_a_tunnel_from_a_close` demonstrates why.
+                // The call went through a tunnel, and the application refused it. The source's kernel cannot show this
+                // refusal. The test `source_cannot_distinguish_a_refusal_in_a_tunnel_from_a_close` demonstrates why.
                 Some(record) if run.record_of(tested).is_some_and(is_refused_in_tunnel) => {
                     source.check_not_wrong(tested, record);
                 }

@@ -120,7 +120,7 @@ impl MeshRun {
     /// Starts and stops the daemon repeatedly. During each start, the lab makes a call every `INTERVAL`.
     pub(crate) fn with_restarts(name: &str, calls: &[&str], times: usize) -> Self {
         const INTERVAL: Duration = Duration::from_millis(4);
-        /// The lab repeats a round of calls of this duration until the daemon has started.
+        /// The duration of one round of calls. The lab repeats the round until the daemon has started.
         const ROUND: Duration = Duration::from_millis(1600);
         let alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
         let mesh = Mesh::up(name, &MeshOptions::default()).unwrap_or_else(|error| panic!("{error:#}"));
@@ -129,7 +129,8 @@ impl MeshRun {
         let (mut calls, mut journal) = (Vec::new(), Vec::new());
         let mut tape = PathBuf::new();
         for time in 0..times {
-            // The calls go on until `keep_calling` is dropped. This also happens if the start panics.
+            // The calls go on until `keep_calling` is dropped. If `Daemon::start` panics, unwinding drops
+            // `keep_calling`, so the calls still stop.
             let (keep_calling, stop) = mpsc::sync_channel::<()>(0);
             let (mesh, round) = (&mesh, &round);
             let call_until_stopped = move || {
@@ -219,7 +220,7 @@ impl MeshRun {
         self.record_of(tested)?.handshake.as_deref()
     }
 
-    /// Replaces the mesh's golden tape in `tests/tapes` with the tape of this run, if `MESH_TRACER_KEEP_TAPES` is set.
+    /// Replaces the mesh's tape in `tests/tapes` with the tape of this run, if `MESH_TRACER_KEEP_TAPES` is set.
     #[expect(clippy::disallowed_methods, reason = "a switch of this test, not of the product")]
     pub(crate) fn keep_tape(&self, mesh: &str) {
         if std::env::var_os("MESH_TRACER_KEEP_TAPES").is_none() {

@@ -1,5 +1,5 @@
 //! Calls through waypoints, which are real Envoys. A call involves up to three pods: client, waypoint and destination.
-//! The test replays the tape several times, each time as a node that has other pods.
+//! The test replays the tape several times, each time as if a different subset of the pods ran on the node.
 
 use crate::assert_none_wrong;
 use crate::mesh_run::{MeshRun, PodNetns, replay_node};
@@ -9,8 +9,9 @@ use std::time::Duration;
 use tracer_api::Record;
 use tracer_lab::MeshOptions;
 
-/// The ID of a call to a waypoint without a pod. If the waypoint once had a ready pod, ztunnel closes the call. If it
-/// never had one, ztunnel bypasses it, and the call may fail later. The facts do not show which case applies.
+/// The ID of the call whose waypoint has no pod. If the waypoint had a ready pod in the past, ztunnel closes the
+/// connection. Otherwise, ztunnel bypasses the waypoint, and the call may fail later. The facts do not show which case
+/// applies.
 const WITHOUT_POD: &str = "idle";
 /// The IDs of the calls to ports on which no application listens. The source's node sees only that the waypoint got no
 /// answer.
@@ -44,8 +45,9 @@ const ARRIVALS: [&str; 12] = [
 
 #[test]
 fn calls_have_their_verdicts_on_every_node() {
-    // In its first two seconds, a daemon does not report ztunnel's connections to applications. So `calls.jsonl` begins
-    // with 16 calls that reach no application, and the interval makes these calls last longer than two seconds.
+    // In its first two seconds, a daemon does not report ztunnel's connections to applications. To fill this time,
+    // `calls.jsonl` begins with 16 calls that reach no application. At one call every 150 ms, they take more than two
+    // seconds.
     let interval = Duration::from_millis(150);
     let run = MeshRun::with("waypoint", "waypoint", &MeshOptions::default(), interval, |mesh| mesh.calls().to_vec());
     let hidden_from_source = [&NOT_LISTENING[..], &[WITHOUT_POD]].concat();
@@ -59,7 +61,8 @@ fn calls_have_their_verdicts_on_every_node() {
     ];
     assert_none_wrong(scores, &run);
 
-    // Each call has one record at its source. Tunnels have none.
+    // Each call has one record at its source, and tunnels have no records. The only other record is `TO_PLAIN_POD`, on
+    // a node with the waypoints.
     let of_no_call = |records: &[Record]| -> Vec<String> {
         let others = records.iter().filter(|record| !run.calls.iter().any(|tested| tested.has_record(record)));
         others.map(describe).collect()
@@ -84,8 +87,8 @@ fn replay(run: &MeshRun, pods: &[&[&str]]) -> Vec<Record> {
     records
 }
 
-/// Checks that each call has exactly one record, with the expected verdict. This node cannot see why the calls in
-/// `hidden` fail, so their expected verdict only has to be among the candidates.
+/// Checks that each call has exactly one record, with the expected verdict. `hidden` has the IDs of the calls whose
+/// failure this node cannot explain. For these calls, it is enough that the expected verdict is among the candidates.
 fn score(run: &MeshRun, perspective: &str, records: &[Record], hidden: &[&str]) -> Score {
     let mut score = Score::new("waypoint", perspective);
     for tested in &run.calls {

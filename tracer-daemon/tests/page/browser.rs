@@ -224,8 +224,7 @@ fn shows_the_impact_of_a_pasted_manifest() {
     assert_eq!(tab.errors(), [""; 0]);
 }
 
-/// Returns the component at which the flow ended, such as `destination-proxy`, as the page's drawing of the flow marks
-/// it.
+/// Returns the component that the page's drawing marks as the end of the flow, such as `destination-proxy`.
 fn end_of_path(tab: &mut Tab) -> String {
     let places = "[...document.querySelectorAll('svg.legs .refusing')].map((box) => box.dataset.at).join()";
     tab.eval(places).as_str().unwrap().to_owned()

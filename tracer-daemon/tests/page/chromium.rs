@@ -31,8 +31,8 @@ impl Tab {
         for pipe in [&request_pipe, &message_pipe] {
             mknodat(CWD, pipe, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).unwrap();
         }
-        // One of the tests measures durations, so the browser gets a high priority. The pipes are the browser's file
-        // descriptors 3 and 4.
+        // One of the tests measures durations, so the browser gets a high priority. Chromium expects the two pipes as
+        // its file descriptors 3 and 4.
         let browser = Command::new("sh")
             .args([
                 "-c",

@@ -13,8 +13,8 @@ use std::thread;
 const NAMESPACES: [&str; 9] =
     ["shop", "data", "search", "monitoring", "payments", "identity", "edge", "batch", "legacy"];
 
-/// The line with which a daemon marks the end of its backlog, and also the end of the stream. It has the form of a
-/// notice of loss in which both counts are 0.
+/// The line with which a daemon marks the end of its backlog, and also the end of the stream. It looks like the line
+/// that reports lost events and records, but both numbers are 0.
 pub(crate) const END_MARK: &str =
     r#"{"version":"v1","time":"2026-11-24T04:57:00.000000000Z","node":"n1","lost":{"events":0,"records":0}}"#;
 const STATUS: &str = r#"{"version":"v1","program":"mesh-tracer","node":"n1","kernel":"6.18","pid":1,"started":"2026-11-24T04:00:00Z","time":"2026-11-24T05:00:00Z","ready":true,"waiting_for":[],"hooks":[],"events":[],"untracked_sockets":0,"facts":[],"records":{"made":0,"journal_written":0,"journal_lost":0,"readers":0,"readers_dropped":0,"readers_skipped":0},"memory":{"rss_anon_bytes":0,"rss_bytes":0}}"#;
@@ -169,7 +169,7 @@ pub(crate) fn flow_lines(from: usize, to: usize) -> String {
         let mut record = templates[number * 7 % templates.len()].clone();
         let round = number / templates.len();
         for endpoint in ["client", "server"] {
-            // The first records keep their namespaces, because a test searches for shop/cart-0.
+            // In the first round, the records keep their namespaces, because a test searches for `shop/cart-0`.
             if round > 0
                 && let Some(namespace) = record[endpoint]["namespace"].as_str()
             {

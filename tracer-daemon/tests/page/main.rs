@@ -185,8 +185,8 @@ fn stops_reading_from_the_daemon_if_the_browser_stops_reading() {
     write!(stream, "GET {}flows HTTP/1.1\r\nhost: localhost\r\n\r\n", page.secret()).unwrap();
     let sender = daemon.clients.recv().unwrap();
     let before = page.resident_kb();
-    // The test acts as a browser that never reads. So the daemon can send lines only until the buffers on the way to
-    // the browser are full.
+    // The test acts as a browser that never reads. When all buffers between the daemon and this browser are full, the
+    // daemon must be unable to send more lines.
     let line = format!("{}\n", "x".repeat(1 << 20));
     let mut sent = 0;
     let is_blocked = loop {

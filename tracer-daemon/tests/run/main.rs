@@ -314,7 +314,7 @@ fn counts_and_reports_the_events_lost_during_a_pause() {
     daemon.pods.calls(9000);
     daemon.signal(rustix::process::Signal::CONT);
     let line = daemon.wait_for("kernel events; some");
-    // After this wait, the ring buffer is empty again.
+    // Wait until the daemon has emptied the ring buffer.
     let lost = wait_for_complete_counts(&daemon);
     assert!(lost > 1000, "more than 1000 events must be lost, not {lost}: {line}");
     let (port, ..) = daemon.pods.open();
@@ -339,7 +339,7 @@ fn counts_and_reports_the_events_lost_during_a_pause() {
 fn a_deadline_does_not_overtake_earlier_events() {
     const DEADLINE: Duration = Duration::from_secs(2);
     let daemon = Daemon::start(&[]);
-    // Use several rounds, because a daemon with this bug could pass a single round by luck.
+    // Use several rounds, because a faulty daemon could pass a single round by luck.
     for round in 0..4 {
         let (port, mut client, mut server) = daemon.pods.open_silent();
         wait_for_complete_counts(&daemon);

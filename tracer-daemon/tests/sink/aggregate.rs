@@ -85,7 +85,7 @@ fn emits_fewer_and_fewer_records_of_a_long_scan() {
 
 #[test]
 fn aggregated_records_have_time_count_and_differences() {
-    // The pod's first 2048 flows each get a record of their own. Its further flows are grouped.
+    // A pod has an allowance of 2048 records, each for a single flow. Its further flows are grouped.
     let mut aggregated = TestAggregator::default();
     aggregated.take((0..2048).map(|_| flow(0, "busy", 80)));
     assert_eq!(aggregated.emitted.len(), 2048, "every record is emitted in full");
@@ -100,9 +100,9 @@ fn aggregated_records_have_time_count_and_differences() {
         (last.at, repeated),
         (at(11), Some(Repetition { count: 10, since: at(2), various: DifferingFields::default() }))
     );
-    // The pod's allowance of ungrouped records grows by one each second. Three flows follow at 2000 ms, so two of them
-    // are emitted immediately. The third flow waits in its group until 3001 ms: the group emitted its last record at
-    // 1001 ms, and its next record is due two seconds later.
+    // The allowance grows by one record each second, so it has two records at 2000 ms. Three flows arrive at this time,
+    // and the first two are emitted immediately. The third flow waits in its group until 3001 ms: the group emitted its
+    // last record at 1001 ms, and its next record is due two seconds later.
     aggregated.take((0..3).map(|_| flow(2000, "busy", 80)));
     aggregated.tick_until(3000);
     assert_eq!(aggregated.emitted.len(), 3);

@@ -1,5 +1,5 @@
-//! The Grafana dashboard, which is generated from the table in this file. A test in `prometheus.rs` runs each query, to
-//! check that every panel shows data.
+//! The Grafana dashboard, which is generated from the table `ROWS` in this file. A test in `prometheus.rs` runs each
+//! query, to check that every panel shows data.
 //!
 //! Users can click on a series of `meshtracer_flows_total` or `meshtracer_flow_rejections_total`. If the series has one
 //! of the labels in `FLOW_LABELS`, Grafana offers a link to the matching flows in VictoriaLogs. If the series has the
@@ -33,8 +33,8 @@ const fn panel(
 const COUNTED_BY_BOTH_NODES: [&str; 2] = ["rate(meshtracer_flows_total{", "rate(meshtracer_flow_rejections_total{"];
 
 impl Panel {
-    /// Returns the query, changed so that it counts each flow only once. It uses the count of the client's node. If the
-    /// client is not a known pod, it uses the count of the server's node instead.
+    /// Returns the query, changed so that it counts each flow only once: on the client's node. If the client is not a
+    /// known pod, the flow is counted on the server's node instead.
     ///
     /// The client's node may know the destination's Service, but not its pod. In this case,
     /// `destination_workload_namespace` is `unknown`, so the query also matches the namespace against
@@ -169,8 +169,8 @@ pub(crate) const ROWS: [(&str, &[Panel]); 4] = [
 const COLUMNS: u32 = 24;
 const HEIGHT: u32 = 8;
 
-/// Pairs of a metric's label and the attribute that has the same value in exported flows. The link from a series to its
-/// flows filters by these attributes. If a label has the value `unknown` or `other`, the link finds no flows.
+/// Labels of the metrics, each with the matching attribute of exported flows. The link from a series to its flows
+/// filters by these attributes. If a label has the value `unknown` or `other`, the link finds no flows.
 const FLOW_LABELS: [(&str, &str); 6] = [
     ("class", "mesh_tracer.class"),
     ("reason", "mesh_tracer.reason"),

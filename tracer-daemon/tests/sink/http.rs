@@ -93,8 +93,8 @@ async fn compresses_a_scrape_on_request() {
 }
 
 /// The test sends two requests, and the first has ambiguous headers about the length of its body. A proxy in front of
-/// the daemon could take the second request for a part of this body, and forward it unchecked. So the daemon must not
-/// answer the second request.
+/// the daemon could mistake the second request for a part of this body, and forward it unchecked. So the daemon must
+/// not answer the second request.
 #[tokio::test]
 async fn does_not_answer_smuggled_requests() {
     let served = served().await;
@@ -109,9 +109,9 @@ async fn does_not_answer_smuggled_requests() {
         let request = format!("POST /metrics HTTP/1.1\r\nhost: n1\r\n{head}\r\n0\r\n\r\n{smuggled}");
         let mut stream = TcpStream::connect(served.address).await.unwrap();
         stream.write_all(request.as_bytes()).await.unwrap();
-        // Shut down the sending side, so that the server closes the connection after its answer. The header
-        // `connection: close` would close it too, but the server would ignore any second request, and the test would
-        // prove nothing.
+        // Shut down the sending side, so that the server closes the connection after its answer. The test cannot use
+        // the header `connection: close` for this. With that header, the server always ignores a second request, so the
+        // test would prove nothing.
         stream.shutdown().await.unwrap();
         let mut answer = Vec::new();
         let _ = stream.read_to_end(&mut answer).await;

@@ -144,8 +144,8 @@ fn limits_the_number_of_events() {
     assert_eq!(events_of(slower).len(), 25 + 99, "25 Events are allowed at once, and one more every ten seconds");
 }
 
-/// The scanner tries each port three times, which is enough for an Event, and so uses up the rate limit. The rejections
-/// of `shop/web-0` must still get their Event.
+/// A port scanner tries each port three times, which is enough for one Event per port. These Events use up the rate
+/// limit. The rejections of `shop/web-0` must still get their Event.
 #[test]
 fn leaves_events_for_other_pods_during_a_port_scan() {
     let scan = (0..2000_u16).flat_map(|port| {

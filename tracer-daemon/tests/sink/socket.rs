@@ -126,7 +126,7 @@ async fn sends_its_status_and_leaves_out_records_without_the_texts() {
     let served = Served::start();
     served.publish(8..=12);
     served.hub.publish(&[OutputRecord::from_loss(Ktime(1), Loss { events: 7, records: 0 }, &origin(), epoch())]);
-    // These texts select the records whose ids end with `-9` or `-10`.
+    // The filter `texts` in this request selects the records whose ids end with `-9` or `-10`.
     let request =
         r#"{"observe":{"backlog":"all","follow":false,"texts":[["-9\"","-10\""],["\"class\":"]],"status":true}}"#;
     let mut lines = served.ask(request).await;

@@ -10,7 +10,7 @@ use tracer_engine::socket::{
     Unreachable,
 };
 
-/// Returns drops of each kind.
+/// Returns each kind of event about dropped packets.
 pub(crate) fn drops() -> impl Iterator<Item = KernelEvent> {
     let segments = [Segment::Syn { client_isn: 7 }, Segment::SynAnswer { client_isn: u32::MAX }, Segment::Other];
     let dropped = segments.into_iter().map(|segment| {

@@ -64,8 +64,8 @@ fn tape(inputs: &[TapeInput]) -> Vec<u8> {
     tape.finish().expect("a write to memory works")
 }
 
-/// Reads a tape until its end or the first error. Returns the inputs, the place where the tape was cut off if it is
-/// incomplete, and the error.
+/// Reads a tape until its end or the first error. Returns the inputs, the place where an incomplete tape was cut off,
+/// and the error.
 fn play(tape: &[u8]) -> (Vec<TapeInput>, Option<TapeCut>, Option<TapeError>) {
     let mut reader = TapeReader::open(tape).expect("a tape");
     let (mut inputs, mut error) = (Vec::new(), None);
@@ -93,7 +93,7 @@ fn plays_back_what_was_recorded() {
     assert_eq!(*reader.header(), header());
 }
 
-/// If the engine panics, the tape is never finished. It must still have all inputs, because the last one shows the
+/// If the engine panics, the tape is never finished. It must still have all inputs, because the last input shows the
 /// cause of the panic.
 #[test]
 fn a_tape_without_an_orderly_end_has_all_inputs_but_counts_as_cut() {
@@ -122,7 +122,7 @@ fn a_tape_without_an_orderly_end_has_all_inputs_but_counts_as_cut() {
 #[test]
 fn a_cut_tape_plays_up_to_its_last_complete_block() {
     let inputs = &RECORDED.1;
-    // With a flush after every input, each input is a block.
+    // With a flush after every input, zstd compresses each input into a block of its own.
     let mut writer = TapeWriter::new(Vec::new(), &header()).expect("a write to memory works");
     for input in inputs {
         writer.write(input).and_then(|()| writer.flush()).expect("a write to memory works");
@@ -142,7 +142,7 @@ fn a_cut_tape_plays_up_to_its_last_complete_block() {
             played.len()
         );
         last_count = played.len();
-        // If only the checksum at the end of the frame is missing, the reader still reads the last line, and reports no
+        // If only zstd's checksum at the end is missing, all lines of the tape are complete, so the reader reports no
         // cut.
         let expected = TapeCut { inputs: last_count as u64, line: last_count as u64 + 2 };
         assert!(reader.cut() == Some(expected) || last_count == inputs.len(), "cut at {end}: {:?}", reader.cut());

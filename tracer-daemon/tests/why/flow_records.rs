@@ -59,7 +59,8 @@ pub(crate) fn record(flow: &Flow) -> String {
     let symptom = json!({"code": "answer-not-http", "explanation": "It was not HTTP.", "remedy": "Check the port."});
     let symptom = flow.symptom.then_some(symptom);
     let revises = flow.revises.then(|| json!({"class": "rejected", "reason": "server-first-stall"}));
-    // The daemon writes the version and the time first, so that `why` finds the time without parsing the line.
+    // Put the version and the time first, as the daemon does. `why` can then read the time without parsing all the
+    // JSON.
     let rest = json!({
         "node": "n1", "id": format!("n1-1-{id}"), "reporter": "source", "client": endpoint(client), "server": server,
         "class": class, "reason": reason, "cause": cause, "security": "none", "basis": "observed", "candidates": [],
@@ -75,8 +76,8 @@ pub(crate) fn time(second: u32) -> String {
     format!("2026-11-23T10:{:02}:{:02}.000000000Z", second / 60, second % 60)
 }
 
-/// Returns a notice of loss. If both numbers are 0, nothing was lost, and the notice marks the end of the backlog or of
-/// the whole stream.
+/// Returns a notice of loss. If `events` and `records` are both 0, nothing was lost, and the notice marks the end of
+/// the backlog or of the whole stream.
 pub(crate) fn lost(second: u32, events: u64, records: u64) -> String {
     let time = time(second);
     format!(r#"{{"version":"v1","time":"{time}","node":"n1","lost":{{"events":{events},"records":{records}}}}}"#)

@@ -289,7 +289,7 @@ fn replays_a_tape() {
     }
 }
 
-/// `why` finds each rejected flow if it gets only the name of the flow's server pod.
+/// The name of the server's pod is enough for `why` to find each rejected flow.
 #[test]
 fn finds_every_rejected_flow_of_the_demo() {
     let journal = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/tapes/demo/expected.jsonl");

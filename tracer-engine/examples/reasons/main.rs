@@ -135,7 +135,7 @@ from Envoy 1.40 with the configuration of Istio 1.30.3. Those of `identity-misma
 
 ";
 
-/// The means to confirm a reason, and the alert that reports it.
+/// How to confirm a reason, and which alert reports it.
 struct Diagnosis {
     /// A description of the lines in the proxies' access logs, in Markdown.
     envoy: &'static str,

@@ -25,7 +25,7 @@ pub(super) type Calls = SmallVec<[Call; 1]>;
 /// does not add mutual TLS to them. Any value will do, because the simulation checks only whether there is a user ID.
 const GATEWAY_UID: u32 = 1337;
 
-/// The largest number of possible original destinations that are simulated for one flow.
+/// The largest number of called addresses that are simulated for one flow.
 const MAX_DESTINATIONS: usize = 64;
 /// A port that no Service declares. It stands in for the real destination port if that port is unknown and no Service
 /// leads to the pod.
@@ -84,8 +84,9 @@ pub(super) fn from_destination(index: &Index, flow: &FlowView<'_>, evidence: &Ev
     let from = source(index, client_ip, as_of);
     let client_pod = index.pod_at(client_ip, as_of);
     let proxy_uid = client_pod.and_then(|pod| sidecar_uid(pod));
-    // If the client's proxy began mesh TLS, only the bytes that the destination's proxy forwards show what the
-    // application sent. Without mesh TLS, the first payload that arrived at the pod is what the application sent.
+    // Find out what the client's application sent. Without mesh TLS, this is the first payload that arrived at the pod.
+    // With mesh TLS from the client's proxy, that payload is a ClientHello. In that case, use the decrypted bytes that
+    // the destination's proxy forwarded.
     let sends = match proxy_uid {
         _ if flow.is_unused_tunnel => ClientBytes::Unknown,
         Some(_) if begins_mesh_tls(flow.root.first_from_client()) => forwarded_payload(flow),
@@ -133,8 +134,8 @@ fn find_arrival(flow: &FlowView<'_>) -> Option<(IpAddr, IpAddr, Option<u16>)> {
 }
 
 /// Returns the call of an accepted connection whose client connected to `port` of the accepting pod. The argument
-/// `sends` is the first payload as it arrived at the pod. The call gets the user ID of the client's proxy, so that the
-/// simulation does not change this payload on the way.
+/// `sends` is the first payload as it arrived at the pod, so the simulation must not change it on the way. The call
+/// therefore gets the user ID of the client's proxy: the simulation treats such a call as the proxy's own output.
 pub(super) fn to_accepting_pod(index: &Index, accepted: &Socket, at: Ktime, port: u16, sends: ClientBytes) -> Call {
     let from = source(index, accepted.remote.ip, at);
     let to = Endpoint::new(accepted.local.ip, port);
@@ -227,13 +228,13 @@ fn source(index: &Index, ip: IpAddr, at: Ktime) -> CallSource {
     index.pod_at(ip, at).map_or(CallSource::Ip(ip), |pod| CallSource::Pod(pod.key.clone()))
 }
 
-/// Returns the addresses to which the client can have connected, given that the connection arrived at this pod.
+/// Returns the addresses that the client may have called, given that the connection arrived at this pod.
 fn possible_destinations(index: &Index, arrived: ArrivedConnection<'_>) -> SmallVec<[Endpoint; 8]> {
     let ArrivedConnection { ip, port, cluster, at } = arrived;
     let mut destinations = SmallVec::new();
     destinations.extend(port.map(|port| Endpoint::new(ip, port)));
-    // The chosen Envoy cluster may keep the called address (type ORIGINAL_DST). In that case, the client called the
-    // pod's own address, on the port that the cluster names.
+    // The chosen Envoy cluster may have the type ORIGINAL_DST, which connects to the address that the client called. In
+    // that case, the client called the pod's own address, on the port in the cluster's name.
     if let Some(cluster) = cluster {
         add_destination(&mut destinations, Endpoint::new(ip, cluster.port));
     }
@@ -253,8 +254,8 @@ fn possible_destinations(index: &Index, arrived: ArrivedConnection<'_>) -> Small
             add_rerouted(index, virtual_service, ip, at, &mut destinations);
         }
     }
-    // If the called port of an ambient pod is unknown, the ports of its Services are not enough. Whether ztunnel denies
-    // a call depends on the ports that policies name. So try each of these, and `UNDECLARED_PORT` for all other ports.
+    // If the called port of an ambient pod is unknown, the ports of its Services are not enough: a policy can deny a
+    // call depending on its port. So try each port that appears in a policy, and `UNDECLARED_PORT` for all others.
     if let (None, Some(pod)) = (port, index.pod_at(ip, at).filter(|pod| is_ambient(pod))) {
         for port in [UNDECLARED_PORT].into_iter().chain(ports_in_policies(index, pod)) {
             add_destination(&mut destinations, Endpoint::new(ip, port));
@@ -266,7 +267,7 @@ fn possible_destinations(index: &Index, arrived: ArrivedConnection<'_>) -> Small
     destinations
 }
 
-/// Returns the ports that the AuthorizationPolicies and PeerAuthentications of an ambient pod name.
+/// Returns the ports that appear in the AuthorizationPolicies and PeerAuthentications of an ambient pod.
 pub(super) fn ports_in_policies<'a>(index: &'a Index, pod: &'a Pod) -> impl Iterator<Item = u16> {
     let policies = authorization::find_policies(index, index.mesh_config(None), &pod.key.namespace, &pod.labels);
     let rules = policies.flat_map(|policy| &policy.rules);
@@ -280,7 +281,7 @@ pub(super) fn ports_in_policies<'a>(index: &'a Index, pod: &'a Pod) -> impl Iter
     values.filter_map(|value| value.parse().ok()).chain(with_own_mode)
 }
 
-/// Adds addresses that a client can have called to get the routes of this VirtualService:
+/// Adds addresses at which the routes of this VirtualService apply, because the client may have called one of them:
 /// - For each Service among the VirtualService's hosts, the VIP. For a Service without a VIP, one of its endpoints is
 ///   enough, because the same routes apply at all endpoints.
 /// - Port 80 of the pod's own address `ip`. On port 80, the routes apply at every address, so one address is enough.

@@ -18,7 +18,7 @@ use std::net::IpAddr;
 pub(super) enum Deviation {
     None,
     AppNotListening,
-    /// The destination's proxy could not connect to the application, and no RST refused the connect.
+    /// The destination's proxy could not connect to the application, for a reason other than a RST, such as a timeout.
     AppNotReached(Reason),
     AuthorizationDenied,
     /// The destination's sidecar answered 401, because of a RequestAuthentication.
@@ -27,7 +27,7 @@ pub(super) enum Deviation {
     RefusedByWaypoint(Reason),
     /// The application used its own mesh certificate, and the destination accepted it.
     AppMtls,
-    /// The application began TLS like a mesh proxy, but had no mesh certificate.
+    /// The application began TLS like a mesh proxy (ALPN `istio*`), but had no mesh certificate.
     NoCertificate,
     NoPayload,
     /// A proxy on the path rejected the request as invalid.
@@ -76,8 +76,8 @@ pub(super) struct DeviationHints {
     /// Whether there may be an answer that the probes did not read. If a proxy on the path parses HTTP, this answer may
     /// be an error from that proxy.
     unread_answer: bool,
-    /// Whether there may be client data that the probes did not read. With this data, the application may have begun
-    /// TLS like a mesh proxy.
+    /// Whether there may be client data that the probes did not read. This data may be a ClientHello like that of a
+    /// mesh proxy.
     unread_request: bool,
     invalid_request: bool,
     /// Whether an answer came from the destination's side, and was not written by the source's proxy.
@@ -161,8 +161,9 @@ impl DeviationHints {
                     hints.denied_by_message |= head.body == Some(ResponseBody::AccessDenied);
                     hints.invalid_request |= is_invalid_request_status(head.status);
                 }
-                // The evidence does not show why the call ended if the hop was not seen or is a tunnel. The application
-                // may not listen, or a policy may deny the call. If the hop was not seen, its connect may have failed.
+                // If the hop was not seen or is a tunnel, it is unknown why the call ended. Perhaps the application
+                // does not listen, or a policy denied the call. A hop that was not seen may also have failed to
+                // connect.
                 Evidence::EndedUnanswered { .. } if is_captured && (!hop_seen || is_tunnelled) => {
                     hints.not_listening = true;
                     hints.denied = true;
@@ -219,7 +220,7 @@ impl DeviationHints {
         let path = &outcome.path;
         let end = path.arrival.map(|arrival| arrival.end);
         // If the pod is gone and nothing answers at its address, the call never reached an application or a policy. So
-        // it needs no candidates in which one of them refuses it.
+        // skip the deviations in which an application or a policy refuses the call.
         let is_gone = outcome.reason == Reason::StalePodIp && !self.destination_answered;
         let is_delivered = path.hop.is_some() && !is_gone && matches!(end, None | Some(ArrivalEnd::Delivered));
         let has_http_proxy = path.http_chain || !path.captured && path.reaches_envoy();
@@ -257,9 +258,9 @@ impl DeviationHints {
         if path.http_chain && path.hop.as_ref().is_some_and(can_lack_address) {
             deviations.push(Deviation::ConnectFailed(Reason::NoHealthyUpstream));
         }
-        // If a call in an open tunnel ends without an answer, the tunnel itself may have broken. This possibility is
-        // left out if, according to the simulation, ztunnel denies the call or a waypoint ends it. Such a call fails
-        // even in a working tunnel.
+        // If a call in an open tunnel ends without an answer, the tunnel may have broken, which counts as
+        // `ConnectFailed`. Skip this deviation if the simulation shows that ztunnel denies the call or a waypoint ends
+        // it. Such a call fails even in a working tunnel.
         let is_rejected_in_tunnel =
             self.used_open_tunnel && (end == Some(ArrivalEnd::PolicyDenied) || path.ends_at_waypoint());
         if self.app_refused && path.captured {
@@ -289,7 +290,7 @@ impl DeviationHints {
                 deviations.push(Deviation::RefusedByWaypoint(reason));
             }
         }
-        // The waypoint's own connection is not a leg of the flow, so it may have failed without any evidence.
+        // The waypoint's connection to the destination is not a leg of the flow, so it can fail without any evidence.
         if is_delivered && self.may_be_unreached && self.connect_failures.is_empty() {
             deviations.extend([Reason::Refused, Reason::TimedOut, Reason::Unreachable].map(Deviation::ConnectFailed));
         }
@@ -450,8 +451,8 @@ fn lacks_ready_endpoint(index: &Index, to: Endpoint, at: Ktime) -> bool {
     index.is_synced(Kind::EndpointSlice) && !is_ready
 }
 
-/// Returns whether the drop caused the error. If the error is "unreachable", only a drop by netfilter counts. Any other
-/// drop is a side effect: for example, a missing route causes both the drop and the error.
+/// Returns whether a dropped packet caused the error. If the error is "unreachable", only a drop by netfilter counts.
+/// Any other drop is a side effect: for example, a missing route causes both the drop and the error.
 fn is_caused_by_drop(error: ConnectError, drop_reason: Option<&Name>) -> bool {
     match error {
         ConnectError::Unreachable(_) | ConnectError::Other(_) => {
@@ -528,8 +529,8 @@ pub(crate) fn predicted_end(verdict: &Verdict, outcomes: &[Outcome]) -> Option<C
 /// Returns whether the verdict is `undetermined` only because the owner of an endpoint's address is unknown
 /// (`require_known_endpoints`).
 ///
-/// Such a verdict has no reason and exactly one candidate. In any other verdict, a single candidate becomes the reason,
-/// unless the flow is still connecting (`Classifier::classify_connecting`).
+/// Such a verdict has no reason and exactly one candidate. Normally, a single candidate becomes the verdict's reason.
+/// The only other exception is a flow that is still connecting (`Classifier::classify_connecting`).
 fn has_unknown_endpoint(verdict: &Verdict) -> bool {
     verdict.reason.is_none() && verdict.candidates.len() == 1
 }
@@ -561,8 +562,8 @@ fn component_of_candidate(candidate: &CandidateOutcome<'_>, evidence: &EvidenceL
     }
 }
 
-/// Returns where a connect failed. This is the source if the client had no free port, and the sender of the RST if a
-/// RST refused the connect. In all other cases, it is the network.
+/// Returns where a connect failed. If a RST refused the connect, this is the sender of the RST. If no local port was
+/// free, it is the source. If a DNS lookup failed, it is the source's proxy. In all other cases, it is the network.
 fn component_of_failed_connect(
     reason: Reason,
     evidence: &EvidenceList<'_>,
@@ -577,7 +578,7 @@ fn component_of_failed_connect(
         (_, Some((ConnectError::NoLocalPort, _))) => Component::Source,
         // The connect did not leave the client's pod, because the pod's sidecar was not listening.
         (Reason::Refused, Some((ConnectError::Refused, false))) if is_captured => Component::SourceProxy,
-        // DNS had no address, so the proxy did not try to connect.
+        // DNS had no address for the request's Host, so the proxy did not try to connect.
         (Reason::NoHealthyUpstream, _) => Component::SourceProxy,
         (Reason::Refused, Some((ConnectError::Refused, _))) if at_proxy => Component::DestinationProxy,
         (Reason::AppNotListening, _) | (Reason::Refused, Some((ConnectError::Refused, _))) => Component::Application,

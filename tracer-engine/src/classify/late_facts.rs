@@ -1,6 +1,6 @@
-//! Facts about a new pod arrive late: the pod may send traffic before the kubelet reports the pod's address. The facts
-//! may still assign this address to a pod that has ended. The engine therefore waits up to ten seconds for the facts
-//! about a new pod. It makes no assumption about an address that stays unknown.
+//! Facts about a new pod arrive late: the pod may send traffic before the kubelet reports the pod's address. Until that
+//! report, the facts show either no owner for this address, or an earlier pod that has ended. The engine therefore
+//! waits up to ten seconds for the facts about a new pod. It makes no assumption about an address that stays unknown.
 
 use crate::flow::{FlowView, SocketRole};
 use crate::mesh::index::{AddressOwner, Index};
@@ -44,8 +44,8 @@ pub(super) fn next_check(index: &Index, flow: &FlowView<'_>, now: Ktime, pods_of
     let remote = socket.remote.ip.to_canonical();
     let is_remote_expected = pods_of_all_nodes && may_be_reported(remote, index.address_owner(remote, as_of));
     if is_remote_expected && active.contains(&remote) {
-        // If facts are read on demand, the new pod may be in a namespace that is not watched. Only another request can
-        // find such a pod.
+        // If facts are read on demand, the new pod may be in a namespace that is not watched. No watch event reports
+        // such a pod, so ask the API server for the pods with this address.
         index.need_pods_at(remote, now);
     }
     let is_expected = is_remote_expected || may_be_reported(socket.local.ip, index.socket_owner(socket, as_of));
@@ -83,8 +83,8 @@ fn active_addresses(flow: &FlowView<'_>) -> SmallVec<[IpAddr; 4]> {
         }
     };
     for leg in flow.legs() {
-        // The source's proxy accepts captured connections to any address. Such an accept does not show that the address
-        // is in use.
+        // The source's proxy accepts every captured connection, whatever address the client called. Such an accept does
+        // not show that the called address is in use.
         let destination_accepted = leg.server.as_ref().is_none_or(|server| server.role != SocketRole::Capture);
         if let Some(client) = &leg.client {
             add(client.socket.local.ip);

@@ -1,5 +1,5 @@
-//! Answers the flow table's questions about proxies and their routes ([`RoutePredictor`]). The answers come from the
-//! facts and from simulated outcomes, which are cached.
+//! Answers the questions that `FlowTable` asks about proxies and their routes ([`RoutePredictor`]). The answers come
+//! from the facts and from simulated outcomes, which are cached.
 
 use super::calls;
 use super::candidates::can_lead_to;
@@ -122,10 +122,11 @@ impl RoutePredictor for FactsPredictor<'_> {
     }
 
     fn forwards_to_app(&mut self, flow: &FlowView<'_>, payload: Option<&Payload>, port: u16) -> bool {
-        // In three cases, assume without a simulation that the proxy connects. In the first two, the payload is
-        // unknown: the probes do not read payloads, or mesh TLS hides this one. In the third, the client is on this
-        // node and has sent payload. For such a client, `FlowTable::may_be_parent` has already compared `port` with the
-        // port to which the client connected.
+        // In three cases, assume without a simulation that the proxy connects to the application:
+        // - The probes do not read payloads.
+        // - Mesh TLS hides the payload.
+        // - The client is on this node and has sent payload. For such a client, `FlowTable::may_be_parent` has already
+        //   compared `port` with the port to which the client connected.
         let is_hidden = |payload: &Payload| matches!(payload, Payload::ClientHello(hello) if hello.is_mesh());
         if !self.first_bytes || payload.is_some_and(|payload| is_hidden(payload) || flow.root.client.is_some()) {
             return true;
@@ -171,8 +172,8 @@ fn proxy_settings(pod: &Pod) -> Option<ProxySettings> {
             uids: sidecar.capture.proxy_uids.clone(),
             transparent: sidecar.capture.mode == InterceptionMode::Tproxy,
         }),
-        // ztunnel listens inside the pod's network namespace. Its sockets are recognized by their mark, so no user ID
-        // is needed.
+        // ztunnel listens inside the pod's network namespace. Its sockets are recognized by their socket mark
+        // (`ZTUNNEL_MARK`), so no user ID is needed.
         Enrolment::Ambient(_) => {
             Some(ProxySettings { uids: SmallVec::new(), transparent: true, ..ProxySettings::default() })
         }

@@ -287,8 +287,8 @@ fn flow_id(flow: &FlowView<'_>) -> FlowId {
     FlowId(flow.root.key().serial())
 }
 
-/// Returns the kind of the root leg. This is normally `app`. If no socket before the destination's proxy was seen, the
-/// kind is `inbound` or `local`.
+/// Returns the kind of the flow's first leg (`FlowView::root`). This is normally `app`. If the first socket that was
+/// seen belongs to the destination's proxy, the kind is `inbound` or `local`.
 fn root_kind(flow: &FlowView<'_>) -> LegKind {
     match (&flow.root.client, &flow.root.server) {
         (Some(client), _) if client.role == SocketRole::Local => LegKind::Local,
@@ -319,8 +319,9 @@ pub(crate) fn chosen_service<'a>(outcomes: impl Iterator<Item = &'a Outcome>) ->
 /// to the application shows this port. If the proxy reuses an open connection, there is no such connect. The port can
 /// then be inferred only if all Services of the pod have the same single target port.
 ///
-/// With ztunnel, the connect is missing for another reason: ztunnel opens no connection for a call that it denies. For
-/// an unused tunnel, or if the pod's policies name ports, the result is `denied_port` instead of the Services' port.
+/// With ztunnel, the connect is missing for another reason: ztunnel opens no connection for a call that it denies. In
+/// two cases, the result is then `denied_port`, and the Services are ignored: the flow is an unused tunnel, or a policy
+/// of the pod refers to specific ports.
 ///
 /// Returns the port, and a text that explains the inference.
 fn inferred_port(index: &Index, flow: &FlowView<'_>, denied_port: Option<u16>) -> Option<(u16, &'static str)> {

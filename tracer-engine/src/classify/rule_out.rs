@@ -15,7 +15,8 @@ use std::net::IpAddr;
 /// Returns whether this evidence contradicts the candidate.
 pub(super) fn rules_out(evidence: &Evidence<'_>, candidate: &CandidateOutcome<'_>) -> bool {
     let path = &candidate.outcome.path;
-    // Only the failed connect itself distinguishes an unreached application from one that does not listen.
+    // `AppNotReached` differs from `AppNotListening` only in how the proxy's connect to the application failed. So
+    // `LocalFailed` never rules it out, and all other evidence is checked as for `AppNotListening`.
     if let Deviation::AppNotReached(_) = candidate.deviation {
         let not_listening = CandidateOutcome { deviation: Deviation::AppNotListening, ..*candidate };
         return !matches!(evidence, Evidence::LocalFailed(_)) && rules_out(evidence, &not_listening);
@@ -37,7 +38,8 @@ pub(super) fn rules_out(evidence: &Evidence<'_>, candidate: &CandidateOutcome<'_
         Evidence::LocalRefused => {
             !(candidate.deviation == Deviation::AppNotListening || candidate.ends_with(ArrivalEnd::HandshakeFails))
         }
-        // The proxy also abandons its connect if the client's handshake fails, or if the client closes at once.
+        // Besides `AppNotReached` (see above), two candidates explain this evidence: the client closed at once, or its
+        // TLS handshake failed. In both cases, the destination's proxy abandons its connect to the application.
         Evidence::LocalFailed(_) => {
             !(candidate.deviation == Deviation::NoPayload || candidate.ends_with(ArrivalEnd::HandshakeFails))
         }
@@ -118,8 +120,8 @@ fn by_hop_security(security: HopSecurity<'_>, candidate: &CandidateOutcome<'_>) 
     }
 }
 
-/// Returns whether nothing accepts the connection: there is no proxy, and the application does not listen. If so, the
-/// client cannot send any payload.
+/// Returns whether, according to this candidate, nothing accepts the connection: the destination has no proxy, and its
+/// application does not listen. Any payload between the pods rules out such a candidate.
 fn is_refused_without_proxy(candidate: &CandidateOutcome<'_>) -> bool {
     candidate.deviation == Deviation::AppNotListening && !candidate.outcome.path.reaches_proxy()
 }
@@ -157,8 +159,8 @@ fn by_response(from: Responder, head: HttpResponse, candidate: &CandidateOutcome
         return !(from.is_proxy() && is_invalid_request_status(head.status));
     }
     match from {
-        // On a TCP chain, the source's proxy does not write HTTP. A response with Envoy's headers must therefore come
-        // from the destination's proxy.
+        // On a TCP filter chain, the source's proxy does not write HTTP. A response with Envoy's headers must therefore
+        // come from the destination's proxy.
         Responder::SourceProxy | Responder::ProxyAfterZtunnel if !path.http_chain && path.proxy_answers.is_none() => {
             by_response(Responder::DestinationProxy, head, candidate)
         }
@@ -191,7 +193,8 @@ fn by_response(from: Responder, head: HttpResponse, candidate: &CandidateOutcome
                 || is_rejected && candidate.is_delivered()
         }
         Responder::Application => !candidate.is_delivered(),
-        // The sidecar's own 401 is so short that the probes read all of its headers.
+        // The responder is unknown if the probes read only a part of the headers. A 401 that the sidecar wrote is short
+        // enough to be read completely, so this response is not such a 401.
         Responder::Unknown => candidate.deviation == Deviation::TokenRefused,
     }
 }
@@ -240,7 +243,8 @@ fn by_response_body(head: HttpResponse, candidate: &CandidateOutcome<'_>) -> boo
     match candidate.deviation {
         Deviation::AppNotListening => !is_connection_error || by_app || head.body == Some(ResponseBody::AccessDenied),
         Deviation::AuthorizationDenied => head.status != 403 || by_app,
-        // The probes do not recognize the body of the sidecar's 401, so a forwarded 401 counts as the application's.
+        // The probes do not recognize the body of a 401 from the destination's sidecar. So if another proxy forwards a
+        // 401, it counts as the application's answer.
         Deviation::TokenRefused => true,
         _ if candidate.ends_with(ArrivalEnd::CodecError) => head.status != 400,
         _ => {
@@ -265,7 +269,8 @@ fn by_answer(tls: bool, http_status: Option<u16>, candidate: &CandidateOutcome<'
         | Deviation::InvalidRequest
         | Deviation::ConnectFailed(_) => true,
         Deviation::AuthorizationDenied => !tls,
-        // On a TCP port, the server's greeting gets through before the waypoint denies the call.
+        // On a TCP port, the server's greeting gets through before the waypoint denies the call. So a client that waits
+        // for the server can get an answer despite the denial.
         Deviation::RefusedByWaypoint(_) => candidate.outcome.sends != ClientBytes::Nothing,
         Deviation::AppMtls | Deviation::NoCertificate => false,
         Deviation::None => match path.arrival.map(|arrival| arrival.end) {
@@ -358,8 +363,9 @@ fn by_hop_reset(answered_tls: bool, candidate: &CandidateOutcome<'_>) -> bool {
     }
 }
 
-/// Returns whether the application or a gateway accepts the leg between the pods itself. The established leg then
-/// proves that it listens. Mesh TLS and HBONE imply a proxy, even if the destination is not a known pod.
+/// Returns whether the application or a gateway accepts the leg between the pods directly, without a proxy in front. In
+/// that case, an established leg proves that this server listens. With mesh TLS or HBONE, the function assumes a proxy
+/// at the destination, even if the destination is not a known pod.
 fn is_accepted_directly(candidate: &CandidateOutcome<'_>) -> bool {
     let path = &candidate.outcome.path;
     let is_without_mesh = path.hop.as_ref().is_some_and(|hop| matches!(hop.begins, HopBytes::AsSent | HopBytes::Tls));
@@ -405,7 +411,7 @@ fn is_surely_unanswered(candidate: &CandidateOutcome<'_>) -> bool {
     }
 }
 
-/// Returns whether, according to this candidate, upstream either answers the request or keeps it waiting.
+/// Returns whether, according to this candidate, the destination either answers the request or keeps it waiting.
 fn is_surely_answered(candidate: &CandidateOutcome<'_>) -> bool {
     candidate.is_delivered()
         || candidate.ends_with(ArrivalEnd::CodecError)

@@ -1,5 +1,5 @@
-//! Why a call through an HBONE tunnel ended without an answer. The source's sockets show only the tunnel. If the
-//! destination's pod is on this node too, ztunnel's connections to the application show whether the application
+//! Finds out why a call through an HBONE tunnel ended without an answer. The source's sockets show only the tunnel. If
+//! the destination's pod is on this node too, ztunnel's connections to the application show whether the application
 //! accepted the call.
 
 use super::calls::UNDECLARED_PORT;
@@ -52,8 +52,9 @@ pub(super) fn find_end(
     }
 }
 
-/// Returns the called port if all remaining candidates are denials by ztunnel on the same port. The destination's
-/// kernel does not show the port of a denied call, because ztunnel does not connect to the application.
+/// Returns the called port if all remaining candidates are denials by ztunnel on the same port. The destination's node
+/// has to infer the port in this way. Its kernel never sees the port of a denied call, because ztunnel does not connect
+/// to the application.
 pub(super) fn find_denied_port(remaining: &Candidates<'_>) -> Option<u16> {
     let mut ports = remaining.iter().map(|candidate| {
         let hop = candidate.outcome.path.hop.as_ref().filter(|_| candidate.ends_with(ArrivalEnd::PolicyDenied))?;
@@ -67,8 +68,8 @@ pub(super) fn find_denied_port(remaining: &Candidates<'_>) -> Option<u16> {
     (first != UNDECLARED_PORT && ports.all(|port| port == Some(first))).then_some(first)
 }
 
-/// Returns the possible source addresses of the tunnel that arrives at the destination. This is `client`, unless the
-/// call passes a waypoint. In that case, the result has the addresses of the waypoint's pods.
+/// Returns the possible source addresses of the tunnel that arrives at the destination. If the call passes through a
+/// waypoint, these are the addresses of the waypoint's pods. Otherwise, the only address is `client`.
 fn tunnel_clients(outcome: &Outcome, client: IpAddr) -> SmallVec<[IpAddr; 2]> {
     let Some(hop) = outcome.path.hop.as_ref().filter(|_| outcome.path.by_waypoint) else { return smallvec![client] };
     hop.via.iter().map(|waypoint| waypoint.ip).collect()
@@ -94,8 +95,9 @@ fn may_be_denied(outcome: &Outcome) -> bool {
 
 /// Returns the endpoints at which a ztunnel accepts the tunnel of this outcome.
 ///
-/// An item `None` means that the call may end elsewhere, so `find_end` has no certain result. Each endpoint that is not
-/// a pod in ambient mode gives a `None`. So does an outcome without an HBONE hop to known endpoints.
+/// The iterator yields `None` for each endpoint that is not a pod in ambient mode. It yields a single `None` if the
+/// outcome has no HBONE hop to known endpoints. In both cases, the call might end without reaching a ztunnel at the
+/// destination, so `find_end` has no certain result.
 fn tunnelled_endpoints<'a>(
     index: &'a Index,
     outcome: &'a Outcome,

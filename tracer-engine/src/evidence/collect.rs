@@ -143,8 +143,8 @@ fn add_arrival<'a>(flow: &FlowView<'a>, is_complete: bool, evidence: &mut Eviden
     if let Some(server) = &hop.server {
         match server.role {
             SocketRole::Inbound => evidence.push(Evidence::InboundCaptured),
-            // A waypoint or a sidecar listens on the HBONE port itself. So this socket belongs to a proxy, although the
-            // connection was not redirected.
+            // The role `Accepted` means that the connection was not redirected, so normally the application accepted
+            // it. But a waypoint or a sidecar listens on the HBONE port itself, so this socket belongs to a proxy.
             SocketRole::Accepted if flow.is_captured() && server.socket.local.port == HBONE_PORT => {
                 evidence.push(Evidence::TunnelAccepted);
             }
@@ -181,8 +181,8 @@ fn add_arrival<'a>(flow: &FlowView<'a>, is_complete: bool, evidence: &mut Eviden
     }
 }
 
-/// Returns the evidence of a failed connect from the destination's proxy to the application. Only a RST shows that the
-/// application does not listen.
+/// Returns the evidence of a failed connect from the destination's proxy to the application. A RST gives
+/// `LocalRefused`, because it shows that the application does not listen. Any other failure gives `LocalFailed`.
 fn local_failure<'a>(flow: &FlowView<'a>, local: &Leg) -> Option<Evidence<'a>> {
     let (error, client) = (local.connect_error()?, local.client.as_ref()?);
     if error == ConnectError::Refused {
@@ -203,8 +203,8 @@ fn has_dropped_request(flow: &FlowView<'_>, local: &Leg) -> bool {
     sent_nothing && flow.events_lost == 0 && flow.root.has_client_payload() && unanswered_end(flow.root).is_some()
 }
 
-/// Returns the pod's port to which the client connected. Behind a proxy, the port is unknown until the proxy connects
-/// to the application.
+/// Returns the pod's port to which the client connected. If the pod's proxy accepted the connection, the port is
+/// unknown until the proxy connects to the application.
 pub fn arrival_port(flow: &FlowView<'_>) -> Option<u16> {
     let server = flow.hop()?.server.as_ref()?;
     match server.role {
@@ -354,8 +354,8 @@ fn was_closed_by_client(leg: &Leg, socket: &LegSocket) -> bool {
 ///
 /// The close alone proves nothing, because an HTTP server may also be the first to close. Instead, this function counts
 /// the bytes that the server sent after its first segment. More than `MAX_ALERT_BYTES` means that the server sent data.
-/// But if the first segment has `MIN_SEGMENT_BYTES` or more, the further bytes may be only the rest of the handshake,
-/// and the result is `None`.
+/// But if the first segment has `MIN_SEGMENT_BYTES` or more, the network may have split the server's handshake. The
+/// counted bytes may then be only the rest of the handshake, so the result is `None`.
 fn has_continued_after_tls(leg: &Leg) -> Option<bool> {
     let socket = leg.client.as_ref().or(leg.server.as_ref())?;
     let close = socket.closed?.close;
@@ -406,8 +406,8 @@ fn last_http_request<'a>(flow: &FlowView<'a>) -> Option<(LegKind, &'a Leg)> {
     legs_by_kind(flow).filter(|(_, leg)| is_http(leg)).last()
 }
 
-/// Returns the legs in order, from the source to the destination. The root leg has the kind `App`, even if only the
-/// destination was seen.
+/// Returns the legs in order, from the source to the destination. The first leg, `flow.root`, always gets the kind
+/// `App`, even if only the destination was seen.
 fn legs_by_kind<'v, 'a>(flow: &'v FlowView<'a>) -> impl Iterator<Item = (LegKind, &'a Leg)> + use<'v, 'a> {
     let upstream = flow.upstream.iter().map(|leg| (LegKind::Upstream, *leg));
     let local = flow.local.iter().map(|leg| (LegKind::Local, *leg));

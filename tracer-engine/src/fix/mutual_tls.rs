@@ -15,9 +15,9 @@ use crate::mesh::peer_authentication::port_mtls_mode;
 use crate::mesh::registry::{RegistryPort, RegistryService};
 use std::sync::Arc;
 
-/// Proposes another TLS mode for calls to a host. The proposal changes the host's DestinationRule. If no rule applies
-/// to the host, the proposal adds one, in the namespace of the Service or of the client. Returns nothing if an endpoint
-/// of an affected port does not accept the mode.
+/// Proposes that clients use the TLS mode `mode` for the called host. The proposal changes the host's DestinationRule.
+/// If no rule applies to the host, the proposal adds a rule in the namespace of the Service or of the client. Returns
+/// nothing if an endpoint does not accept the new mode.
 pub(super) fn set_client_tls_mode(context: &FixContext<'_>, mode: ClientTlsMode) -> Vec<Proposal> {
     let (Some(scope), Some(cluster)) =
         (context.client_scope(), context.outcome.path.hop.as_ref().and_then(|hop| hop.cluster.as_ref()))
@@ -33,8 +33,8 @@ pub(super) fn set_client_tls_mode(context: &FixContext<'_>, mode: ClientTlsMode)
         ..ProposedObject::from(Fact::DestinationRule(rule))
     };
     if let Some(merged) = MergedDestinationRule::find(&scope, service) {
-        // A wildcard rule affects other hosts too, and a subset has a TLS mode of its own. The proposal changes neither
-        // of them.
+        // There is no proposal for a wildcard rule, because a change of it would affect other hosts too. There is also
+        // no proposal for a call to a subset, because a subset can have a TLS mode of its own.
         let names_service =
             |rule: &&DestinationRule| resolve_short_name(&rule.host, &rule.key.namespace) == service.hostname;
         let Some(rule) = merged.host_rule().filter(names_service).filter(|_| cluster.subset.is_none()) else {
@@ -219,8 +219,8 @@ const TLS_MODE: &str = "security.istio.io/tlsMode";
 /// proposal, because the user should add the label to the pod template instead.
 const MAX_LABELLED_PODS: usize = 4;
 
-/// Sets the label `TLS_MODE` to `istio` on each pod behind the called port that lacks this value. Returns nothing if a
-/// pod without the label has no sidecar.
+/// Sets the label `TLS_MODE` to `istio` on the pods behind the called port. Changes only the pods that lack this value.
+/// Returns nothing if one of those pods has no sidecar.
 pub(super) fn add_tls_mode_label(context: &FixContext<'_>) -> Vec<Proposal> {
     let Some(cluster) = context.outcome.path.hop.as_ref().and_then(|hop| hop.cluster.as_ref()) else {
         return Vec::new();

@@ -148,8 +148,8 @@ pub(super) fn change_inbound_port(context: &FixContext<'_>, protocol: PortProtoc
 }
 
 /// Sets the protocol of a Service port in `appProtocol`. The port keeps its name, because Ingresses and ServiceMonitors
-/// may refer to it. Only `Undeclared` renames the port, because an old name such as `http` would still declare a
-/// protocol.
+/// may refer to it. The exception is `Undeclared`: the port is then renamed, because an old name such as `http` would
+/// still declare a protocol.
 ///
 /// Returns `None` for a Service without a selector. The EndpointSlices of such a Service are written by hand, so they
 /// would keep the old name and protocol of the port.
@@ -217,9 +217,9 @@ fn export_to_client(scope: &ProxyScope<'_>, service: &RegistryService) -> Option
     Some(vec![Fact::Service(new).into()])
 }
 
-/// Adds the Service to the only egress listener of the client's `Sidecar`. Returns `None` if there are several
-/// listeners, or if the listener has a port or address: the facts lack some fields of such listeners, so a patch would
-/// drop these fields.
+/// Adds the Service to the hosts of the egress listener in the client's `Sidecar`. Returns `None` if there are several
+/// listeners, or if the listener has a port or address. The facts lack some fields of such listeners, so a patch would
+/// remove these fields from the `Sidecar`.
 fn add_to_sidecar_egress(scope: &ProxyScope<'_>, service: &Arc<RegistryService>) -> Option<Proposal> {
     let mut sidecar = Sidecar::clone(scope.sidecar?);
     let [listener] = &mut sidecar.egress[..] else { return None };

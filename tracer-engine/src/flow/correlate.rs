@@ -23,14 +23,15 @@ use std::time::Duration;
 /// than a round trip.
 const MAX_SKEW: Duration = Duration::from_secs(5);
 
-/// The largest number of threads that are remembered for one proxy. By default, Envoy has at most one worker per CPU.
+/// The largest number of threads that are remembered for one proxy. By default, Envoy has at most one worker thread per
+/// CPU.
 const MAX_WORKERS: usize = 256;
 
 /// Legs of which only one socket was seen.
 #[derive(Debug, Default)]
 pub(super) struct HalfLegs {
-    /// The key consists of two sequence numbers, and a remote host can choose one of them. The random seed of the hash
-    /// keeps these hosts from causing collisions.
+    /// Legs by their handshake. A remote host chooses one of the handshake's two sequence numbers. The hash has a
+    /// random seed, so that the host cannot choose numbers that collide.
     by_handshake: ShardedMap<Handshake, LegKey, RandomState>,
     /// Legs whose handshake is unknown, by the client's address. `None` if several legs have the same address.
     by_client: FxHashMap<Endpoint, Option<LegKey>>,
@@ -45,8 +46,9 @@ pub(super) struct ProxyNetns {
     /// Legs that the proxy accepted from other pods, and that have no open local leg. They are the possible parents of
     /// the proxy's next local leg.
     inbounds: Vec<LegKey>,
-    /// The IDs of the proxy's threads. A thread is added when it opens a connection that has a possible parent. Before
-    /// `FlowLimits::proxies_known_from`, no parent is needed.
+    /// The IDs of the proxy's threads. A thread is added when it opens a connection that has a possible parent. Until
+    /// `FlowLimits::proxies_known_from`, a thread is added even without a possible parent, because the proxy may have
+    /// accepted the parent before the probes started.
     workers: SmallVec<[u32; 4]>,
     /// The proxy's cgroup, from the sockets that it accepted. `None` if it has accepted none.
     cgroup: Option<CgroupId>,
@@ -66,7 +68,7 @@ impl HalfLegs {
         self.by_client.get(&client_address(socket, side)).copied().flatten()
     }
 
-    /// Adds `leg`, which has only the socket of this side.
+    /// Adds `leg`, whose only socket is `socket`.
     fn insert(&mut self, leg: &Leg, socket: &LegSocket, side: Side) {
         if let Some(handshake) = leg.handshake {
             self.by_handshake.insert(handshake, leg.key);
@@ -131,8 +133,8 @@ impl ProxyNetns {
 
 /// Step one: two sockets become one leg.
 impl FlowTable {
-    /// Moves this socket to the leg of the connection's other socket. If the other socket was not seen yet, adds the
-    /// leg `key` to `half_legs`, where the other socket can find it later.
+    /// Looks for the leg with the connection's other socket, and merges the leg `key` into that leg. If the other
+    /// socket was not seen yet, adds the leg `key` to `half_legs`, where the other socket can find it later.
     pub(super) fn join_sockets(
         &mut self,
         key: LegKey,
@@ -267,9 +269,9 @@ impl FlowTable {
     /// Returns whether ztunnel opened this leg to the application for a client on another node. The connection came
     /// through a tunnel, so this leg is all that this node sees of the connection.
     ///
-    /// For a call through a waypoint, the leg has the waypoint's address instead of the client's. The client counts as
-    /// remote, with one exception: the waypoint is on this node, and all tunnels into the waypoint come from pods of
-    /// this node.
+    /// For a call through a waypoint, the leg has the waypoint's address instead of the client's. The real client is
+    /// unknown, so it usually counts as remote. It is certainly on this node if the waypoint runs on this node and all
+    /// tunnels into the waypoint come from pods of this node.
     pub(super) fn is_from_other_node(&self, leg: &Leg) -> bool {
         let is_on_this_node = |ip: &IpAddr| self.pods.contains_key(ip);
         leg.client.as_ref().is_some_and(|client| {
@@ -464,8 +466,9 @@ impl FlowTable {
         }
     }
 
-    /// Returns whether `parent` can get another child. A further child can only be a retry. So all earlier children
-    /// must have ended, and they must come from the same worker thread as the new socket `client`.
+    /// Returns whether `parent` can get another child. A further child can only be a retry, so all earlier children
+    /// must have ended. They must also come from the same thread as the new socket `client`, because Envoy handles an
+    /// accepted connection on one worker thread.
     fn is_free_for(&self, parent: &Leg, client: &LegSocket) -> bool {
         parent.children.iter().filter_map(|child| self.leg(*child)).all(|earlier| {
             let is_same_worker = earlier.client.as_ref().is_none_or(|earlier| {

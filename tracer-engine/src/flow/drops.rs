@@ -1,5 +1,6 @@
 //! Dropped segments, kept until the flow that they belong to is classified. The drop of a SYN is often the first event
-//! of its flow: the probes report the client's socket only when it sends the SYN again, or when its connect ends.
+//! of its flow: the probes report the client's socket only when the SYN is sent again, or when the connect succeeds or
+//! fails.
 
 use super::leg::{Leg, LegSocket};
 use crate::net::{Cookie, Endpoint, Ktime, Name};
@@ -16,8 +17,8 @@ pub type DropReasons = SmallVec<[(Name, u64); 1]>;
 pub struct ConnectionDrops {
     /// The time of the first drop.
     pub first: Ktime,
-    /// The client's address. Segments after the handshake do not show which side is the client. For such segments, this
-    /// field has the sender of the first one that was dropped.
+    /// The client's address. Segments after the handshake do not show which side is the client. If `in_handshake` is
+    /// false, this field therefore has the sender of the first dropped segment.
     pub client: Endpoint,
     /// The server's address in the dropped segment. NAT may have changed it before the drop.
     pub server: Endpoint,
@@ -28,8 +29,8 @@ pub struct ConnectionDrops {
 
 /// The identity of the connection that a segment belongs to.
 ///
-/// Remote hosts choose the sequence numbers in these keys. So the map needs a hash with a random seed: otherwise, a
-/// host could choose numbers that make the map slow.
+/// Remote hosts choose the sequence numbers in these keys. So a map with these keys needs a hash with a random seed:
+/// otherwise, a host could choose numbers that make the map slow.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 enum DropKey {
     /// The client's initial sequence number.
@@ -48,8 +49,8 @@ pub(super) struct DropTable {
     /// this node matches the SYN by the deadline, the SYN gets a record of its own.
     unmatched_syns: VecDeque<(Ktime, u32)>,
     /// Failed connection attempts that have a record, by the client's initial sequence number. A SYN can wait in a
-    /// queue until ARP finds the next hop's MAC address, so the kernel may drop the SYN seconds after the record. The
-    /// table ignores such late drops.
+    /// queue until ARP finds the next hop's MAC address, so the kernel may drop the SYN seconds after the attempt was
+    /// reported. The table ignores such late drops.
     finished_attempts: HashMap<u32, Ktime>,
 }
 

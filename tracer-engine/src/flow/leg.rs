@@ -36,11 +36,11 @@ pub struct Leg {
     /// The accepted leg for which a proxy opened this one.
     pub(super) parent: Option<LegKey>,
     pub(super) children: SmallVec<[LegKey; 3]>,
-    /// Whether this leg took part in an ambiguous assignment: a connection of the proxy fitted several accepted legs,
-    /// so it was assigned to none of them.
+    /// Whether this leg's parent or children are uncertain. For example, if a proxy opens a leg that has two possible
+    /// parents, all three legs are ambiguous.
     pub ambiguous: bool,
-    /// Whether the proxy opened a connection without a known parent after it had accepted this leg. That connection may
-    /// belong to this leg, so the absence of an upstream or local leg proves nothing.
+    /// Whether the proxy accepted this leg and later opened a connection for which no parent was found. That connection
+    /// may belong to this leg, so the absence of an upstream or local leg proves nothing.
     pub unexplained: bool,
     /// The number of kernel events, of any flow, that were lost before this leg was first seen.
     pub(super) lost_before: u64,
@@ -51,8 +51,9 @@ pub struct Leg {
     pub(super) retransmits_reported: u8,
     /// When the flow began to wait for missing facts that its verdict needs.
     pub(super) lacks_facts_since: Option<Ktime>,
-    /// The index of this flow in `FlowTable::reported`, while its verdict can be revised. The legs of such a flow stay
-    /// in the table.
+    /// The index of this flow in `FlowTable::reported`, while the flow's verdict can be revised. Only the verdict
+    /// `server-first-stall` can be revised, because the client may still send its first bytes. Meanwhile, the flow's
+    /// legs stay in the table.
     pub(super) provisional: Option<u32>,
 }
 

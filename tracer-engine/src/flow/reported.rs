@@ -28,7 +28,7 @@ pub(super) struct ReportedFlow {
     opened_at: Ktime,
     /// The side of the primary socket.
     side: Side,
-    /// The client's network namespace and the original destination of a captured flow.
+    /// The client's network namespace and the original destination, if the source's proxy captured the flow.
     captured: Option<(NetNs, Endpoint)>,
     /// The root leg, if the verdict can be revised.
     root: Option<LegKey>,
@@ -55,7 +55,7 @@ pub enum EndReason {
     Reset,
     /// The connection was never established.
     Failed(ConnectError),
-    /// The table evicted the flow while it was open, because there were too many.
+    /// The table evicted the flow while it was open, because too many flows were open.
     Evicted,
     /// The socket no longer exists, and its close event was missed.
     CloseMissed {
@@ -78,9 +78,10 @@ impl FlowTable {
         let mut ended = SmallVec::new();
         let Some((reported, end, provisional)) = self.view(root).and_then(|view| {
             let socket = view.primary_socket()?;
-            // The probes may have missed the handshake of an adopted socket. The table can then match it with the
-            // proxy's socket only by address, and that fails because the capture rewrites the destination. So assume
-            // that the flow is captured if a proxy has accepted any connection in the socket's network namespace.
+            // The probes may have missed the handshake of an adopted socket. The table must then compare addresses to
+            // find the proxy's socket of the same connection. This comparison fails, because the capture rewrites the
+            // destination. So assume that the flow is captured if a proxy has accepted any connection in the socket's
+            // network namespace.
             let may_be_captured = || socket.adopted && self.proxy_cgroup(socket.socket.owner.netns).is_some();
             let reported = ReportedFlow::new(&view, socket, verdict, view.is_captured() || may_be_captured());
             Some((reported, socket.end(), view.root.provisional))

@@ -1,7 +1,8 @@
 //! The role of a socket in a flow, such as the application's client socket or a socket that a proxy accepted.
 //!
-//! If cgroups are known, a socket counts as a proxy's only if the proxy's container opened it. The socket mark, the
-//! user ID and the ALPN are not enough, because an application can use the same values as a proxy ([`ProxyLookalike`]).
+//! If cgroups are known, a socket counts as a proxy's only if the proxy's container opened it. The socket's mark
+//! (`SO_MARK`), the user ID and the ALPN are not enough, because an application can use the same values as a proxy
+//! ([`ProxyLookalike`]).
 
 use super::leg::Side;
 use crate::net::{CgroupId, HBONE_PORT, INBOUND_PORT, OUTBOUND_PORT};
@@ -53,7 +54,7 @@ pub const ZTUNNEL_MARK: u32 = 0x539;
 /// The port of the DNS server in ztunnel, and in a sidecar's agent. DNS over TCP is redirected to it.
 const DNS_PROXY_PORT: u16 = 15053;
 /// The source addresses that istio-cni gives to a node's own connections to its ambient pods, such as the kubelet's
-/// probes (`HostProbeSNATIP` and `HostProbeSNATIPV6` of `cni/pkg/config`). These connections bypass ztunnel.
+/// health checks (`HostProbeSNATIP` and `HostProbeSNATIPV6` of `cni/pkg/config`). These connections bypass ztunnel.
 const NODES_OWN_CLIENTS: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::new(169, 254, 7, 127)),
     IpAddr::V6(Ipv6Addr::new(0xfd16, 0x9254, 0x7127, 0x1337, 0xffff, 0xffff, 0xffff, 0xffff)),
@@ -100,8 +101,9 @@ pub(super) fn socket_role(socket: &Socket, side: Side, proxy: Option<&ProxySetti
 }
 
 /// Returns how an application's socket resembles a proxy's socket, if it does. `proxy_cgroup` is the cgroup of the
-/// pod's proxy, or `None` if the proxy has accepted no connection yet. Such a proxy has nothing to forward and opens no
-/// sockets. So if `proxy_cgroup` is `None`, a socket with ztunnel's mark belongs to an application.
+/// pod's proxy, or `None` if the proxy has accepted no connection yet. Before its first accept, a proxy has nothing to
+/// forward and opens no client sockets. So if `proxy_cgroup` is `None`, a socket with ztunnel's mark belongs to an
+/// application.
 pub(super) fn lookalike(
     socket: &Socket,
     proxy: Option<&ProxySettings>,

@@ -46,8 +46,9 @@ pub struct InvalidChange {
     pub why: String,
 }
 
-/// The creation time of the objects that a change creates. Istio prefers older objects, so the existing objects take
-/// precedence. Proposed fixes are even younger (`PROPOSAL_TIME`), because they are tried on top of a change.
+/// The creation time of the objects that a change creates. The value makes these objects younger than all existing
+/// ones. In a conflict, Istio prefers the older object, so the existing objects take precedence. Proposed fixes are
+/// even younger (`PROPOSAL_TIME`), because they are tried on top of a change.
 const CREATED_BY_CHANGE: Timestamp = Timestamp(u32::MAX - 1);
 
 /// Prefixes of labels that usually come from a controller, a webhook, the kubelet or `kubectl label`. An object keeps
@@ -137,7 +138,8 @@ impl ChangedFacts<'_> {
         if is_new { ObjectAction::Created } else { ObjectAction::Configured }
     }
 
-    /// Deletes an object with everything that Kubernetes deletes with it. Returns whether it existed.
+    /// Deletes an object and its dependents, such as the EndpointSlices of a Service. Returns whether the object
+    /// existed.
     fn delete(&mut self, kind: Kind, key: &ObjectKey, stale_services: &mut BTreeSet<ObjectKey>) -> bool {
         match kind {
             Kind::Service => {
@@ -308,9 +310,9 @@ fn merge_labels(current: &Labels, manifest: &Labels) -> Labels {
     kept.chain(manifest.iter()).cloned().collect()
 }
 
-/// Returns the `ServiceKind`, including the cluster IPs, that the Service will have after the change. Fails if the
-/// manifest would change the cluster IPs, as the API server does (`patchAllocatedValues` and `ValidateServiceUpdate` in
-/// Kubernetes).
+/// Returns the `ServiceKind`, including the cluster IPs, that the Service will have after the change. Like the API
+/// server, this function rejects a manifest that would change the cluster IP (`patchAllocatedValues` and
+/// `ValidateServiceUpdate` in Kubernetes).
 fn merge_service_kind(index: &Index, current: Option<&Service>, service: &Service) -> Result<ServiceKind, String> {
     let name = |kind: &ServiceKind| match kind {
         ServiceKind::ClusterIp(ips) => ips.first().map(IpAddr::to_string).unwrap_or_default(),
@@ -335,7 +337,8 @@ fn merge_service_kind(index: &Index, current: Option<&Service>, service: &Servic
     }
 }
 
-/// Returns a placeholder for the cluster IP that a new Service will get. It is from a range that no network uses.
+/// Returns a placeholder for the cluster IP that a new Service will get. The placeholder is from the reserved range
+/// 240.0.0.0/4.
 fn unallocated_address(index: &Index) -> IpAddr {
     let mut addresses = (u32::from(Ipv4Addr::new(240, 0, 0, 1))..).map(|bits| IpAddr::from(Ipv4Addr::from(bits)));
     let is_free = |ip: &IpAddr| index.services_with_ip(*ip).is_empty();
@@ -351,7 +354,7 @@ impl fmt::Display for InvalidChange {
 impl std::error::Error for InvalidChange {}
 
 impl ObjectAction {
-    /// Returns the public code.
+    /// Returns the name of the action in the output, such as `created`.
     pub const fn code(self) -> &'static str {
         match self {
             ObjectAction::Created => "created",

@@ -96,9 +96,10 @@ impl DistinctConnection {
     }
 
     /// Returns the call as it would be made now. `last_address` is the destination of the last connection. The call
-    /// goes to this address if the Service or a pod of the workload still has it.
+    /// goes to this address if it still belongs to the server's Service, or to a pod of the server's workload.
     ///
-    /// A call within one workload gets two different pods, because the inventory omits a pod's calls to itself.
+    /// If the client and the server are the same workload, the call is between two different pods. The original
+    /// connection was between two pods too, because the inventory omits a pod's calls to itself.
     pub fn to_call(
         &self,
         index: &Index,
@@ -245,7 +246,7 @@ impl SentKind {
     pub const ALL: [SentKind; 6] =
         [SentKind::Unknown, SentKind::Nothing, SentKind::Http, SentKind::Http2, SentKind::Tls, SentKind::Other];
 
-    /// Returns the value of `send` in a question to `explain`.
+    /// Returns the name of this kind, such as `http`, as it appears in the field `send` of the public JSON.
     pub const fn code(self) -> &'static str {
         match self {
             SentKind::Unknown => "unknown",
@@ -283,8 +284,8 @@ fn show_ip(name: &Name, destination: IpAddr) -> Name {
 }
 
 /// Adds pods that no longer exist to `index`, so that their connections can still be evaluated. `ended` has the client
-/// pods that an inventory remembers. A pod is added only if `index` had no pod of its workload, and has no pod of the
-/// same name. The added pod is marked as gone and has no address.
+/// pods that an inventory remembers. A pod is skipped if its workload already had a pod in `index`, or if `index` has a
+/// pod of the same name. Each added pod is marked as gone and has no address.
 pub fn restore_ended_pods<'p>(index: &mut Index, ended: impl IntoIterator<Item = &'p Arc<Pod>>, as_of: Ktime) {
     let known = WorkloadPods::new(index);
     for pod in ended {
@@ -314,7 +315,7 @@ impl WorkloadPods {
         called.or_else(|| self.find(peer, |pod| !pod.gone && !pod.ips.is_empty()))
     }
 
-    /// Returns a pod of the workload `peer` other than `server`. The pod may be gone.
+    /// Returns a pod of the workload `peer` other than `server`. The returned pod may have ended already (`Pod::gone`).
     fn find_client(&self, peer: &Peer, server: Option<&Arc<Pod>>) -> Result<&Arc<Pod>, UnresolvedPeer> {
         let is_server = |pod: &Pod| server.is_some_and(|server| server.key == pod.key);
         match self.find(peer, |pod| !is_server(pod)) {

@@ -17,7 +17,7 @@ pub type PredictedCall<'a> = (&'a Call, &'a CallPrediction);
 pub struct StrictPlan {
     /// The policy of the whole namespace, or `None` if the namespace is STRICT already.
     pub policy: Option<ObjectChange>,
-    /// Policies that let single ports of workloads still accept plaintext. These exceptions must be applied before
+    /// Policies that keep plaintext allowed on individual ports of workloads. These exceptions must be applied before
     /// `policy`, so that no call breaks in between.
     pub exceptions: Vec<ObjectChange>,
     /// The calls that break without the exceptions, with the verdict that each of them would get.

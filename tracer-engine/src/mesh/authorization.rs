@@ -21,8 +21,9 @@ pub(crate) struct AccessRequest<'a> {
     /// The identity in the client's mesh certificate. `None`: the client has no such certificate.
     pub(crate) peer: Option<Peer<'a>>,
     pub(crate) source: Option<IpAddr>,
-    /// The proxy is a waypoint. It checks the call on an internal listener, whose connections have no IP address of
-    /// their own. So `ipBlocks` and `source.ip` match no client, but `remoteIpBlocks` and `remote.ip` work as usual.
+    /// Whether the proxy is a waypoint. A waypoint checks the call on an internal listener, whose connections have no
+    /// IP address of their own. So `ipBlocks` and `source.ip` match no client, but `remoteIpBlocks` and `remote.ip`
+    /// work as usual.
     pub(crate) at_waypoint: bool,
     pub(crate) destination: Endpoint,
     /// The server name in the TLS handshake. Empty if there is none.
@@ -124,8 +125,8 @@ pub(crate) fn find_policies<'a>(
         .filter(|policy| !policy.dry_run && policy.selector.as_ref().is_none_or(|selector| selector.selects(labels)))
 }
 
-/// Applies all policies with the action CUSTOM. The proxy checks these policies first, then the tokens of the request,
-/// and then all other policies.
+/// Applies all policies with the action CUSTOM, which leave the decision to an external service (a provider). The proxy
+/// checks these policies first, then the request's tokens (JWTs), and then all other policies.
 pub(crate) fn check_custom<'a>(
     index: &Index,
     mesh: &'a MeshConfig,
@@ -341,7 +342,8 @@ impl RuleEvaluation<'_> {
                 head.map(|head| matches_pattern(&value.to_ascii_uppercase(), &head.method.to_ascii_uppercase()))
             }
             Attribute::Method => head.map(|head| matches_pattern(value, &head.method)),
-            // Proxies between the client and the destination set such headers, so the values are unknown.
+            // Proxies between the client and the destination set headers such as `x-request-id`, so their values are
+            // unknown.
             Attribute::RequestHeader(name) if name.starts_with("x-") && is_set_by_proxies(name) => None,
             Attribute::RequestHeader(name) => {
                 head.map(|head| head.header(name).is_some_and(|found| value == "*" || matches_pattern(value, &found)))
@@ -470,7 +472,8 @@ fn matches_path(pattern: &str, path: &str) -> bool {
     }
     let parts: Vec<&str> = pattern.split('/').collect();
     let segments: Vec<&str> = path.split('/').collect();
-    // Each number of segments that the parts so far can match, in ascending order. This avoids backtracking.
+    // The positions in `segments` at which a match of the parts so far can end, in ascending order. After a `{**}`,
+    // there can be several positions. Keeping all of them avoids backtracking.
     let mut ends = vec![0_usize];
     let mut is_rest_literal = false;
     for (position, &part) in parts.iter().enumerate() {
@@ -584,7 +587,7 @@ mod tests {
         }
     }
 
-    /// Istio's validation rejects a second `{**}`, but a file can contain it.
+    /// Istio's validation rejects a second `{**}`, but facts from a YAML file have not passed this validation.
     #[test]
     fn compares_paths_with_many_placeholders_quickly() {
         let (pattern, path) = (format!("{}/x", "/{**}".repeat(12)), "/a".repeat(60));

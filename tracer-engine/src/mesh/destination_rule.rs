@@ -18,20 +18,21 @@ pub(crate) struct ClusterPolicy<'a> {
     pub(crate) tls: Option<&'a ClientTls>,
     /// The cluster has type ORIGINAL_DST (`loadBalancer.simple: PASSTHROUGH`).
     pub(crate) passthrough: bool,
-    /// The traffic policy for the whole host sets PASSTHROUGH. In this case, clients use automatic mTLS only if all
-    /// endpoints have the label `security.istio.io/tlsMode: istio`.
+    /// Whether the traffic policy for the whole host sets PASSTHROUGH. Policies for a subset or a port do not affect
+    /// this field. If it is true, clients use automatic mTLS only if all endpoints have the label
+    /// `security.istio.io/tlsMode: istio`.
     pub(crate) host_passthrough: bool,
     pub(crate) has_outlier_detection: bool,
     /// The TLS mode from which istiod decides whether clients use mTLS for an endpoint (`trafficPolicyTLSModeForPort`).
-    /// It can differ from the mode in `tls`: if the settings for the port have no TLS mode, this field falls back to
-    /// the policy's general mode.
+    /// It can differ from the mode in `tls`. For example, if the port's entry in `portLevelSettings` has no TLS mode,
+    /// this field falls back to the policy's top-level mode, but `tls` does not.
     pub(crate) endpoint_mode: Option<ClientTlsMode>,
 }
 
 impl<'a> MergedDestinationRule<'a> {
-    /// Finds the rules for a service: in the client's namespace, or else in the service's, or else in the root
-    /// namespace. Within one namespace, the rules with the most specific host are used (`push_context.go
-    /// destinationRule`).
+    /// Finds the rules for a service. Searches the client's namespace first, then the service's namespace, then the
+    /// root namespace. Within one namespace, the rules with the most specific host are used
+    /// (`push_context.go destinationRule`).
     pub(crate) fn find(scope: &ProxyScope<'a>, service: &RegistryService) -> Option<Self> {
         let client = &scope.proxy.key.namespace;
         let root = &scope.mesh.root_namespace;
@@ -44,8 +45,9 @@ impl<'a> MergedDestinationRule<'a> {
         };
         let is_private = |rule: &DestinationRule| is_private(&export(rule), &rule.key.namespace);
         // `is_local` selects the rules for the first look-up, in the client's namespace. If the client is in the root
-        // namespace, only private rules count here: those that are exported to no other namespace. The other rules of
-        // the root namespace are mesh-wide defaults, and are tried after the service's namespace.
+        // namespace, this look-up uses only private rules: those that are exported to no other namespace. The other
+        // rules of the root namespace are mesh-wide defaults, which are tried after the rules of the service's
+        // namespace.
         let is_local = |rule: &DestinationRule| match &rule.export_to {
             _ if client == root || rule.workload_selector.is_some() => is_private(rule),
             Some(ExportTo::Namespaces(named)) => named.iter().any(|name| &**name == "." || *name == rule.key.namespace),
@@ -89,9 +91,10 @@ impl<'a> MergedDestinationRule<'a> {
         &self.rules[0].key
     }
 
-    /// Returns the policy for one Envoy cluster. The subset's policy has priority, and the host's policy fills its
-    /// gaps. Within each of these policies, settings for the port replace the general ones. If the subset has settings
-    /// for the port, the host's policy is not used (`MergeSubsetTrafficPolicy`, `GetPortLevelTrafficPolicy`).
+    /// Returns the policy for one Envoy cluster. The subset's policy has priority, and values that it does not set come
+    /// from the host's policy. Within each of these policies, the port's entry in `portLevelSettings` replaces the
+    /// top-level settings. If the subset's policy has such an entry, the host's policy is not used
+    /// (`MergeSubsetTrafficPolicy`, `GetPortLevelTrafficPolicy`).
     pub(crate) fn policy(&self, scope: &ProxyScope<'_>, port: u16, subset: Option<&str>) -> ClusterPolicy<'a> {
         let host = self.rules.iter().find_map(|rule| rule.traffic_policy.as_ref());
         let of_subset = subset.and_then(|name| self.subset(name)).and_then(|subset| subset.traffic_policy.as_ref());
@@ -124,7 +127,8 @@ impl<'a> MergedDestinationRule<'a> {
     }
 }
 
-/// Returns the eligible rules in a namespace for the most specific host that matches the service.
+/// Returns the rules in a namespace that pass `is_eligible` and whose host matches the service. If several hosts match,
+/// returns only the rules for the most specific host.
 fn find_most_specific<'a>(
     scope: &ProxyScope<'a>,
     namespace: &Name,

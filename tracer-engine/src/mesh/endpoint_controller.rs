@@ -1,5 +1,5 @@
 //! The EndpointSlices that Kubernetes' controller will write for a Service after a change
-//! (`endpointslice/reconciler.go`). `impact` and fixes simulate calls with these slices.
+//! (`endpointslice/reconciler.go`). The modules `impact` and `fix` simulate calls with these slices.
 
 use super::facts::{
     EndpointSlice, NamedPort, ObjectKey, Pod, Service, ServiceKind, ServicePort, SliceEndpoint, SlicePort, TargetPort,
@@ -18,8 +18,8 @@ struct SliceGroup {
 /// Returns the slices that the controller writes for a Service. They replace all current slices of the Service. If a
 /// current slice is no longer needed, the result contains it with an empty list of endpoints.
 ///
-/// Returns nothing for an ExternalName or a Service without a selector, because the controller writes no slices for
-/// them.
+/// Returns nothing if the Service is of type ExternalName or has no selector, because the controller writes no slices
+/// for such a Service.
 pub(crate) fn write_slices(index: &Index, service: &Service) -> Vec<EndpointSlice> {
     if service.selector.is_empty() || matches!(service.kind, ServiceKind::ExternalName(_)) {
         return Vec::new();
@@ -41,8 +41,8 @@ pub(crate) fn write_slices(index: &Index, service: &Service) -> Vec<EndpointSlic
         let ports: Vec<SlicePort> = service.ports.iter().filter_map(|port| find_slice_port(pod, port)).collect();
         let in_family = pod.ips.iter().filter(|ip| uses_family(ip));
         // The facts do not contain the Service's `ipFamilies`. Infer the family from the Service's current endpoints,
-        // or else from its ClusterIPs. If the Service has neither, assume Kubernetes' default, which is the family of
-        // every pod's first address.
+        // or else from its ClusterIPs. If the Service has neither, assume Kubernetes' default family, and use the first
+        // address of each pod.
         let addresses =
             if pod.ips.iter().any(uses_family) { in_family.collect() } else { Vec::from_iter(pod.ips.first()) };
         for address in addresses {
@@ -81,8 +81,8 @@ pub(crate) fn write_slices(index: &Index, service: &Service) -> Vec<EndpointSlic
 }
 
 /// Returns the slices that the controller writes for a new or changed Service. If the selector stays the same, the
-/// current slices keep their endpoints, and only their ports change. This case works even if the pods are not in the
-/// facts.
+/// current slices keep their endpoints, and only their ports change. In this case, the result is correct even if the
+/// pods are not in the facts.
 pub(crate) fn change_slices(index: &Index, new: &Service) -> Vec<EndpointSlice> {
     match index.service(&new.key).and_then(|old| old.to_service()) {
         Some(old) if old.selector == new.selector => change_ports(index, &old, new),
@@ -90,8 +90,9 @@ pub(crate) fn change_slices(index: &Index, new: &Service) -> Vec<EndpointSlice> 
     }
 }
 
-/// Returns the slices of a Service with its new ports. Ports that existed before keep their target ports, because fixes
-/// never change a `targetPort`. Returns nothing if the ports stay the same, or if the Service has no selector.
+/// Returns the slices of a Service with the Service's new ports. Ports that existed before keep their target ports,
+/// because only the module `fix` uses this function, and a fix never changes a `targetPort`. Returns nothing if the
+/// ports stay the same, or if the Service has no selector.
 fn change_ports(index: &Index, old: &Service, new: &Service) -> Vec<EndpointSlice> {
     if new.selector.is_empty() || old.ports == new.ports {
         return Vec::new();

@@ -1,5 +1,5 @@
-//! EnvoyFilter and WasmPlugin: which of them change the configuration that a call uses (Istio's package
-//! `networking/core/envoyfilter`).
+//! Finds out whether an EnvoyFilter or a WasmPlugin changes the part of Envoy's configuration that a call uses (Istio's
+//! package `networking/core/envoyfilter`).
 //!
 //! The effect of these objects is not simulated. An answer of `explain` only names them as caveats.
 
@@ -21,7 +21,7 @@ pub(crate) struct UsedConfiguration<'a> {
     pub(crate) has_chain: bool,
     /// The server name that the client sends.
     pub(crate) sni: Option<Name>,
-    /// Whether the connection passes the HTTP filters.
+    /// Whether the connection passes through the HTTP filters.
     pub(crate) has_http_filters: bool,
     /// `None` if the connection uses no route configuration that a patch can change.
     pub(crate) routes: Option<UsedRoutes>,
@@ -50,7 +50,7 @@ pub(crate) fn selects(selector: Option<&Labels>, labels: &Labels) -> bool {
     selector.is_none_or(|selector| selector.selects(labels))
 }
 
-/// Returns whether a patch of the filter changes this configuration.
+/// Returns whether a patch of the EnvoyFilter changes the configuration in `used`.
 pub(crate) fn changes_configuration(filter: &EnvoyFilter, used: &UsedConfiguration<'_>) -> bool {
     filter.patches.iter().any(|patch| applies(patch, used))
 }
@@ -94,7 +94,8 @@ fn matches_listener(patch: &EnvoyPatch, used: &UsedConfiguration<'_>) -> bool {
     // The filter chains of outbound calls have no destination port, so a patch with a `chain_port` can match only
     // inbound calls.
     let is_inbound = used.direction == PatchContext::SidecarInbound;
-    // A patch of the listener itself can also name the listener's own port (`listenerMatch`).
+    // A patch that changes the listener itself can also select a virtual listener by the port on which it listens, such
+    // as 15006 for `virtualInbound` (`listenerMatch`).
     let own_port = virtual_listener_port(&used.listener).filter(|_| patch.target == PatchTarget::Listener);
     patch.name.as_ref().is_none_or(|name| **name == *used.listener)
         && patch.port.is_none_or(|port| used.port == Some(port) || own_port == Some(port))

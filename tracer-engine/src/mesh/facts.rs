@@ -49,20 +49,20 @@ pub enum Delta {
     Remove(Kind, ObjectKey),
     /// The initial list of this kind is complete.
     Synced(Kind),
-    /// A change in which pods and EndpointSlices are known. It occurs only if facts are read on demand
+    /// The set of known pods and EndpointSlices has changed. This variant occurs only if facts are read on demand
     /// (`--pods on-demand`).
     OnDemand(OnDemandChange),
 }
 
-/// A change of the known part of the cluster, for an index that reads facts on demand.
+/// If facts are read on demand, the index knows only a part of the cluster. This type describes a change of that part.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum OnDemandChange {
     /// All pods and EndpointSlices of this namespace are known from now on.
     NamespaceKnown(Name),
     /// The pods and EndpointSlices of this namespace are no longer watched.
     NamespaceForgotten(Name),
-    /// The look-up of this address is complete. Either no pod has the address, or all pods that have it are now in
-    /// known namespaces.
+    /// The daemon has finished searching for the pods with this address. Either no pod has the address, or all pods
+    /// that have it are now in known namespaces.
     AddressResolved(IpAddr),
 }
 

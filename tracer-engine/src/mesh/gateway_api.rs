@@ -1,5 +1,5 @@
-//! Routes of the Gateway API in the mesh. istiod turns them into VirtualServices
-//! (`config/kube/gateway/route_collections.go`).
+//! Routes of the Gateway API whose parent is a Service or ServiceEntry. istiod turns these routes into VirtualServices
+//! (`config/kube/gateway/route_collections.go`), and so does this module.
 
 use super::facts::{
     BackendHost, GatewayHttpRule, GatewayRoute, GatewayRouteRules, HttpMatch, HttpRoute, Kind, L4Match, L4Route,
@@ -31,7 +31,7 @@ pub(crate) type ParentKey = (RouteParentKind, ObjectKey);
 /// An HTTPRoute or GRPCRoute with its rules.
 type HttpRouteRules<'r> = (Kind, &'r GatewayRoute, &'r [GatewayHttpRule]);
 
-/// The HTTP status with which a proxy answers if no backend of the rule has a weight above zero.
+/// The HTTP status with which a proxy answers if the matching rule has no backend with a weight above zero.
 const NO_WEIGHT_STATUS: u16 = 500;
 
 impl HostRoutes {
@@ -136,8 +136,8 @@ fn parent_ports(route: &GatewayRoute, parent: &ParentKey) -> Vec<Option<u16>> {
     ports
 }
 
-/// Merges the rules of several routes. More specific matches come first. If two matches are equally specific, the match
-/// of the older route comes first (`mergeHTTPRoutes`).
+/// Merges the rules of several HTTPRoutes and GRPCRoutes into one sorted list. Rules with more specific conditions come
+/// first. If two rules are equally specific, the rule of the older route comes first (`mergeHTTPRoutes`).
 fn merge_group(namespace: &Name, port: Option<u16>, hosts: &[Name], mut group: Vec<HttpRouteRules<'_>>) -> HostRoutes {
     group.sort_by_key(|(_, route, _)| (route.created, &route.key));
     let mut http: Vec<HttpRoute> =
@@ -155,7 +155,8 @@ fn merge_group(namespace: &Name, port: Option<u16>, hosts: &[Name], mut group: V
     HostRoutes { routes: Arc::new(routes), sources }
 }
 
-/// Converts rules into routes with at most one match each (`convertHTTPRoute`).
+/// Converts each rule into one `HttpRoute` per entry of the rule's `matches`, or into a single `HttpRoute` if `matches`
+/// is empty (`convertHTTPRoute`).
 fn convert_http_rules<'r>(
     key: &'r ObjectKey,
     rules: &'r [GatewayHttpRule],
@@ -205,7 +206,8 @@ fn convert_tcp_rule(backends: &[RouteBackend], port: Option<u16>) -> L4Route {
     L4Route { matches: matches.into_iter().collect(), route }
 }
 
-/// Returns the server names (SNI) that a TLSRoute matches for `host`, which is one of its parent's `hosts`.
+/// Returns the server names (SNI) that a TLSRoute matches for `host`. `hosts` are all hosts of the route's parent, and
+/// `host` is one of them.
 ///
 /// The names come from the route's `hostnames`, or from `hosts` if `hostnames` is empty or `*`. If there are several
 /// names, only those that overlap with `host` are returned. If none of them overlaps, the result is empty, which means

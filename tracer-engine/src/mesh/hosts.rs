@@ -9,15 +9,16 @@ use std::sync::Arc;
 /// Objects with the same key. Usually, there is only one.
 pub(crate) type SharedObjects<T> = SmallVec<[Arc<T>; 1]>;
 
-/// Objects by their host, which is exact or begins with a wildcard.
+/// A map from hosts to objects. A host is either an exact name or begins with the wildcard `*`.
 #[derive(Debug)]
 pub(crate) struct HostMap<T> {
     exact: HashMap<Name, SharedObjects<T>>,
     /// Objects with a wildcard host. The key is the text after the `*`, such as `.example.com`. For the host `*`, the
     /// key is empty.
     suffix: HashMap<Name, SharedObjects<T>>,
-    /// The number of suffixes that begin within a DNS label, as in `*-db.example.com`. Usually, this number is zero,
-    /// and a look-up needs to try only those suffixes of a host that begin with a dot.
+    /// The number of keys in `suffix` that begin within a DNS label, such as the key for `*-db.example.com`. If this
+    /// number is zero, as it usually is, a look-up tries only the suffixes that begin with a dot. Otherwise, it must
+    /// try every suffix of the host.
     partial_labels: usize,
 }
 
@@ -101,8 +102,8 @@ fn is_partial_label(suffix: &str) -> bool {
     !suffix.is_empty() && !suffix.starts_with('.')
 }
 
-/// Returns the full host in lower case. A host without a dot or wildcard is a Service in `namespace`
-/// (`model.ResolveShortnameToFQDN`).
+/// Returns the full host in lower case. A host that has neither a dot nor a wildcard is the short name of a Service in
+/// `namespace` (`model.ResolveShortnameToFQDN`).
 pub(crate) fn resolve_short_name(host: &str, namespace: &str) -> Name {
     if host.contains('.') || host.contains('*') {
         host.to_ascii_lowercase().into()

@@ -1,4 +1,4 @@
-//! All facts, in maps for the look-ups that the simulation needs.
+//! The `Index`: all facts, stored in maps that serve the simulation's look-ups.
 //!
 //! The order of changes does not matter: objects that belong together, such as a pod and its EndpointSlice, are joined
 //! only when a look-up needs both.
@@ -119,8 +119,8 @@ impl Index {
         self.addresses.expire(now);
     }
 
-    /// Returns a number that changes with every change of the facts. Cached simulations are valid while it stays the
-    /// same.
+    /// Returns a number that changes with every change of the facts. Cached simulations are valid as long as this
+    /// number stays the same.
     pub fn generation(&self) -> u64 {
         self.generation
     }
@@ -164,7 +164,8 @@ impl Index {
         pod
     }
 
-    /// Returns the pod if it is known. Unlike [`pod`](Self::pod), this never causes a [`FactRequest`].
+    /// Returns the pod if it is known. Unlike [`pod`](Self::pod), this function never asks for a missing pod to be read
+    /// on demand (see [`FactRequest`]).
     pub fn known_pod(&self, key: &ObjectKey) -> Option<&Arc<Pod>> {
         self.pods.get(&key.namespace)?.get(key)
     }
@@ -230,9 +231,9 @@ impl Index {
         }
     }
 
-    /// Returns the Service port whose endpoints receive a connection. `owner` is the owner of the destination address,
-    /// and `port` is the destination port. If `owner` is a node, `port` is looked up as a `nodePort`. Any node will do,
-    /// because every node forwards the node ports of all Services.
+    /// Returns the Service and Service port to which a connection is forwarded. `owner` is the owner of the destination
+    /// address, and `port` is the destination port. If `owner` is a node, `port` is looked up as a `nodePort`. It does
+    /// not matter which node it is, because every node forwards the node ports of all Services.
     pub fn forwarded_port<'a>(
         &'a self,
         owner: AddressOwner<'a>,
@@ -252,9 +253,11 @@ impl Index {
 
     /// Returns the owner of a socket on this node at `at`.
     ///
-    /// Pods can share an address, but not a cgroup (trap 16 in `docs/kernel.md`). Therefore, if the cgroup belongs to a
-    /// pod, that pod is the owner. Otherwise, the address decides. ztunnel is an exception: it opens sockets in the
-    /// network namespaces of other pods, and these sockets count as sockets of those pods.
+    /// Pods can share an address, but not a cgroup (trap 16 in `docs/kernel.md`). Therefore, if the socket's cgroup
+    /// belongs to a pod, that pod is the owner. Otherwise, the owner of the socket's local address is returned.
+    ///
+    /// ztunnel is an exception: it opens sockets in the network namespaces of other pods. These sockets count as
+    /// sockets of those pods, so only the address is used.
     pub fn socket_owner(&self, socket: &Socket, at: Ktime) -> AddressOwner<'_> {
         let by_address = self.address_owner(socket.local.ip, at);
         if socket.owner.mark == ZTUNNEL_MARK {
@@ -263,8 +266,8 @@ impl Index {
         let uid = match self.cgroups.process_owner(socket.owner.cgroup) {
             ProcessOwner::Pod(uid) => uid,
             // The kubelet's health checks come from the address of the node's network bridge. This address is in the
-            // node's pod CIDR, but in no Kubernetes object, so it looks like the address of an unknown pod. The cgroup
-            // shows that the socket belongs to the node.
+            // node's pod CIDR, but no Kubernetes object lists it, so it looks like the address of an unknown pod. The
+            // cgroup shows that the socket belongs to the node.
             ProcessOwner::Node if matches!(by_address, AddressOwner::Unknown(UnknownReason::PodNotSeenYet)) => {
                 let node = self.addresses.node_of_pod_cidr(socket.local.ip.to_canonical());
                 return node.map_or(by_address, AddressOwner::Node);
@@ -297,13 +300,13 @@ impl Index {
         }
     }
 
-    /// Adds an address that a node uses in its connections. Some of these addresses, such as that of a bridge, are in
-    /// no Kubernetes object.
+    /// Adds an address that a node uses in its connections. The facts lack some of these addresses, such as the address
+    /// of the node's network bridge, because no Kubernetes object lists them.
     pub(crate) fn add_node_address(&mut self, ip: IpAddr, node: &Name) {
         self.addresses.add_node_address(ip, node);
     }
 
-    /// Returns the owner of an address at `at`, as records show it.
+    /// Returns the owner of an address at `at`, in the form that is written to records.
     pub fn resolve(&self, ip: IpAddr, at: Ktime) -> Attribution {
         self.address_owner(ip, at).attribution()
     }
@@ -323,8 +326,8 @@ impl Index {
         self.addresses.next_assignment(ip, at)
     }
 
-    /// Returns whether the address was assigned so shortly before `at` that proxies may have no configuration for the
-    /// pod yet.
+    /// Returns whether a pod got the address less than `MAX_PUSH_DELAY` before `at`. If so, proxies may have no
+    /// configuration for this pod yet.
     pub(crate) fn is_recently_assigned(&self, ip: IpAddr, at: Ktime) -> bool {
         self.addresses.is_recently_assigned(ip, at)
     }

@@ -55,8 +55,9 @@ impl<'a> ProxyScope<'a> {
     pub fn outbound_policy(&self) -> EffectiveOutboundPolicy<'a> {
         match self.sidecar.and_then(|sidecar| Some((sidecar.outbound?, &sidecar.key))) {
             Some((policy, key)) => EffectiveOutboundPolicy { policy, sidecar: Some(key) },
-            // Here, `self.mesh` belongs to the default revision, whose outbound policy often differs from that of other
-            // revisions. `Unknown` simulates both ALLOW_ANY and REGISTRY_ONLY, and the evidence may rule one out.
+            // The mesh configuration of the proxy's revision is missing, so `self.mesh` is that of the default
+            // revision. Do not use its outbound policy, because revisions often differ in this setting. For `Unknown`,
+            // the simulation follows both ALLOW_ANY and REGISTRY_ONLY, and the evidence may rule one out.
             None if self.index.missing_revision(self.proxy).is_some() => {
                 EffectiveOutboundPolicy { policy: OutboundPolicy::Unknown, sidecar: None }
             }
@@ -118,7 +119,7 @@ impl<'a> ProxyScope<'a> {
         Some(MergedService { first, others })
     }
 
-    /// Returns the services for the host in a route (`collectImportedServices`).
+    /// Returns the services for the destination host of a route (`collectImportedServices`).
     ///
     /// If no egress listener imports the host, Istio uses the service with this host in the client's namespace, even if
     /// `exportTo` hides the service. If that namespace has no such service, Istio uses the Kubernetes Service, or else
@@ -162,8 +163,8 @@ impl<'a> ProxyScope<'a> {
     }
 
     /// Returns whether the listener imports `host` from the namespace `owner`. The listener's `hosts` must have an
-    /// entry `namespace/dnsName` that matches both. An entry with a `~` before its namespace excludes the hosts that it
-    /// matches (`convertIstioListenerToWrapper`).
+    /// entry `namespace/dnsName` that matches both `owner` and `host`. An entry with a `~` before its namespace
+    /// excludes the hosts that it matches (`convertIstioListenerToWrapper`).
     fn imports_host(
         &self,
         egress: EgressScope<'_>,
@@ -225,7 +226,7 @@ impl<'a> ProxyScope<'a> {
 }
 
 impl ServiceEntryVisibility {
-    /// Returns whether the setting lets a client in the namespace `client` see the service.
+    /// Returns whether `serviceEntryVisibility` lets a client in the namespace `client` see the service.
     pub(crate) fn shows(&self, index: &Index, service: &RegistryService, client: &Name) -> bool {
         match self.of_service(index, service) {
             Visibility::Public => true,
@@ -350,7 +351,7 @@ impl<'a> MergedService<'a> {
         first.or_else(|| self.others.iter().find_map(|service| service.port(number)))
     }
 
-    /// Returns the number of the port, if there is only one.
+    /// Returns the port number, if the merged services have only one port.
     pub(crate) fn only_port(&self) -> Option<u16> {
         let [RegistryPort { number, .. }] = *self.first.ports else { return None };
         let mut others = self.others.iter().flat_map(|service| &*service.ports);
@@ -364,8 +365,9 @@ impl<'a> From<&'a Arc<RegistryService>> for MergedService<'a> {
     }
 }
 
-/// Returns the oldest `Sidecar` that selects the pod. If there is none, returns the oldest without a selector in the
-/// pod's namespace, or else in the root namespace (`push_context.go getSidecarScope`).
+/// Returns the oldest `Sidecar` that selects the pod. The fallback is the oldest `Sidecar` that has no selector. The
+/// search for this fallback starts in the pod's namespace, and continues in the root namespace (`push_context.go
+/// getSidecarScope`).
 fn find_sidecar<'a>(index: &'a Index, mesh: &MeshConfig, proxy: &Pod) -> Option<&'a Sidecar> {
     let selector = |sidecar: &'a Arc<Sidecar>| sidecar.workload_selector.as_ref().filter(|labels| !labels.is_empty());
     let namespace = &proxy.key.namespace;

@@ -24,7 +24,8 @@ pub struct RegistryService {
     pub registry: ServiceRegistry,
     pub created: Timestamp,
     pub resolution: ServiceResolution,
-    /// The virtual addresses. If empty, listeners are bound to the endpoints or to 0.0.0.0.
+    /// The virtual addresses. If there are none, a client's sidecar binds its listeners to the addresses of the
+    /// endpoints, or to 0.0.0.0.
     pub addresses: SmallVec<[IpNet; 1]>,
     pub ports: Arc<[RegistryPort]>,
     pub export_to: Option<ExportTo>,
@@ -218,7 +219,8 @@ impl RegistryService {
         self.addresses.iter().any(|address| is_single_address(address) && address.addr() == ip)
     }
 
-    /// Returns whether each endpoint has its own listener for this port (`listener.go buildSidecarOutboundListeners`).
+    /// Returns whether a client's sidecar has a separate listener for each endpoint of this port (`listener.go
+    /// buildSidecarOutboundListeners`).
     pub fn has_listener_per_endpoint(&self, port: &RegistryPort) -> bool {
         let is_tcp_or_auto =
             matches!(port.protocol.outbound_listener(), Some(ListenerProtocol::Tcp | ListenerProtocol::Auto));

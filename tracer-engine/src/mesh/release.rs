@@ -81,12 +81,12 @@ impl IstioRelease {
     }
 }
 
-/// Returns whether the entries with a `~` exclude hosts. `entries` are the `hosts` of an egress listener in the
-/// `Sidecar` of `pod`.
+/// Returns whether istiod treats an entry that starts with `~` as an exclusion of hosts. `entries` are the `hosts` of
+/// an egress listener in the `Sidecar` of `pod`.
 ///
 /// Exclusions exist since Istio 1.31 (`convertIstioListenerToWrapper`). Older releases accept an entry such as `~/*`
-/// and ignore it. They refuse an entry with a namespace, such as `~shop/*`. So if such an entry exists, istiod is at
-/// least 1.31.
+/// and ignore it, but they refuse an entry such as `~shop/*`. So if an entry has a namespace after the `~`, istiod is
+/// at least 1.31.
 pub(crate) fn excludes_egress_hosts(istiod: &ControlPlane, pod: &Pod, entries: &[Name]) -> bool {
     let exclusions = || entries.iter().filter_map(|entry| entry.strip_prefix('~'));
     // If istiod's version is unknown, istiod may be newer than the sidecar. Before 1.31, the only useful entry with a

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 
 /// The parts of a request that routes and policies compare, besides its Host.
 ///
-/// They are known only if a user passes them to `explain`: mesh-tracer never reads them from the network.
+/// These parts are known only if a user passes them to `explain`: mesh-tracer never reads them from the network.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct RequestHead {
     pub method: Name,
@@ -28,8 +28,8 @@ pub struct Token {
     pub issuer: Name,
     pub subject: Name,
     pub audiences: Vec<Name>,
-    /// The values of each claim. Names of nested claims are joined by `][`, because policies write them as
-    /// `request.auth.claims[realm_access][roles]`.
+    /// The name and the values of each claim. The name of a nested claim is its path joined by `][`, such as
+    /// `realm_access][roles`, because a policy refers to that claim as `request.auth.claims[realm_access][roles]`.
     pub claims: Vec<(Name, Vec<Name>)>,
     /// The token has expired, or is not valid yet.
     pub expired: bool,
@@ -43,8 +43,8 @@ pub struct Token {
 /// Whether a condition matches. `None`: unknown.
 pub(crate) type MaybeMatch = Option<bool>;
 
-/// The memory that a compiled regular expression may take, in bytes. The limit is necessary because any user of the
-/// cluster may write an expression into an object.
+/// The maximum size of a compiled regular expression, in bytes. The limit is necessary because the expressions come
+/// from objects that any user of the cluster may write.
 const MAX_REGEX_SIZE: usize = 256 << 10;
 
 impl Default for RequestHead {

@@ -12,7 +12,7 @@ pub(crate) enum TokenCheck<'a> {
     /// The request has no token. RequestAuthentication accepts such a request, unless a rule requires a token.
     None,
     Valid(&'a Token),
-    /// The proxy answers 401 because of this policy.
+    /// The proxy answers 401 because of the RequestAuthentication with this key.
     Refused(&'a ObjectKey),
     /// It is unknown whether a token is valid, for example because the policy has only a `jwksUri` and not the keys
     /// themselves.
@@ -26,7 +26,8 @@ enum FoundToken<'a> {
     Found(&'a Token),
 }
 
-/// Returns the policies that select a workload. They are in the root namespace or in the workload's own namespace.
+/// Returns the RequestAuthentications that select a workload, from the root namespace and from the workload's own
+/// namespace.
 pub(crate) fn find_policies<'a>(
     index: &'a Index,
     mesh: &'a MeshConfig,

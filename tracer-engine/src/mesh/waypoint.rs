@@ -2,8 +2,8 @@
 //! (`serviceregistry/ambient/waypoints.go`), and the routes and policies that the waypoint applies
 //! (`networking/core/listener_waypoint.go`).
 //!
-//! A waypoint is defined by a `Gateway`, a kind that mesh-tracer does not read. istiod creates the waypoint's pods and
-//! its Service from the `Gateway`, so this module uses these objects instead.
+//! A waypoint is defined by a `Gateway` of the Gateway API, a kind that mesh-tracer does not read. istiod creates the
+//! waypoint's pods and its Service from the `Gateway`, so this module uses those pods and that Service instead.
 
 use super::facts::{L4Match, L4Route, Labels, ObjectKey, Pod, PolicyTarget, RouteDestination};
 use super::gateway_api::{HostRoutes, service_host};
@@ -41,8 +41,8 @@ pub(crate) enum WaypointState<'a> {
     PodUnknown,
     /// The waypoint exists, but has no ready pod.
     NotReady,
-    /// The waypoint has neither a pod nor a Service. istiod ignores a label that names no waypoint
-    /// (`fetchWaypointForTarget`).
+    /// The waypoint has neither a pod nor a Service, so it does not exist. istiod ignores a label that requests such a
+    /// waypoint (`fetchWaypointForTarget`).
     Missing,
 }
 
@@ -87,7 +87,8 @@ fn requested_by_service(index: &Index, service: &RegistryService) -> Option<Obje
     let key = own.or_else(|| requested_by_namespace(index, namespace)).filter(|key| &*key.name != "none")?;
     // A waypoint's own Service has the waypoint's name. The label of the namespace does not apply to this Service.
     let is_waypoint_itself = key == service.key && service.selector.get(GATEWAY_NAME).is_some();
-    // A ServiceEntry cannot use a waypoint in a namespace from which `serviceEntryVisibility` hides the ServiceEntry.
+    // If `serviceEntryVisibility` hides a ServiceEntry from a namespace, the ServiceEntry cannot use a waypoint in that
+    // namespace.
     let visibility = index.mesh_config(None).service_entry_visibility.as_ref();
     let is_visible = visibility.is_none_or(|visibility| visibility.shows(index, service, &key.namespace));
     (is_visible && !is_waypoint_itself).then_some(key)
@@ -162,9 +163,10 @@ impl<'w, 'a> WaypointScope<'w, 'a> {
     ///
     /// All Services of a waypoint share one listener. Only the port number decides whether this listener waits, and the
     /// called Service does not matter. For example, suppose that one Service has HTTP on port 9000, and another Service
-    /// has TCP on port 9000. The waypoint then waits on calls to both Services. If the waypoint serves the address of
-    /// any pod, it waits on all ports. Only two namespaces are searched for such a pod: the waypoint's and
-    /// the namespace of the Service `called`.
+    /// has TCP on port 9000. The waypoint then waits on calls to both Services.
+    ///
+    /// If the waypoint also serves calls to the IP of at least one pod, it waits on all ports. This function looks for
+    /// such a pod in only two namespaces: that of the waypoint, and that of the Service `called`.
     pub(crate) fn inspects_tcp_port(&self, called: &RegistryService, number: u16) -> bool {
         let index = self.proxy.index;
         let needs_bytes = |port: &RegistryPort| {
@@ -257,7 +259,7 @@ impl<'w, 'a> WaypointScope<'w, 'a> {
     /// Returns the route of a TCP connection to a Service, if there is one (`getWaypointTCPRoutes`).
     ///
     /// The waypoint ignores the SNI that the client sends. A `tls` route matches every connection if its `sniHosts` has
-    /// only the Service's host. Conditions on the source never match.
+    /// only the Service's host. A match with `sourceLabels` or `sourceNamespace` never applies.
     pub(crate) fn find_tcp_route(
         &self,
         service: &RegistryService,

@@ -21,7 +21,8 @@ use std::net::IpAddr;
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(super) struct AccessCheck<'a> {
     pub(super) refusal: Option<Refusal<'a>>,
-    /// ztunnel denies a client without an identity, but would allow the same client in a tunnel.
+    /// Whether ztunnel denies the call only because the connection carries no client identity. In a tunnel, which
+    /// carries the identity, ztunnel would allow the same call.
     pub(super) lacks_only_identity: bool,
     pub(super) allowed_by: Option<(&'a ObjectKey, usize)>,
     pub(super) doubts: Vec<(&'a ObjectKey, AccessDoubt)>,
@@ -94,7 +95,8 @@ pub(super) fn check<'a, T: Trace>(
 }
 
 /// Evaluates the policies of a pod in ambient mode. ztunnel decides before it reads a byte of the client. So the
-/// decision is known even for an observed flow, and a client that sends nothing is denied too.
+/// policies also apply to a client that sends nothing. They can be evaluated even for an observed flow, whose request
+/// is unknown.
 fn check_at_ztunnel<'a>(
     context: &CallContext<'a>,
     endpoint: &HopEndpoint<'a>,

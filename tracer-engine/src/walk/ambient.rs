@@ -40,8 +40,8 @@ pub(super) fn simulate_source<T: Trace>(context: &CallContext<'_>, mut trace: T,
         || "ambient.istio.io/redirection: enabled",
     );
     let service = find_service(context);
-    // Only the called address counts. A call to a Service does not pass the waypoint of the chosen pod, and a call to a
-    // pod's address does not pass the waypoint of the pod's Service.
+    // The called address alone decides which waypoint applies. A call to a Service does not pass the waypoint of the
+    // chosen pod, and a call to a pod's address does not pass the waypoint of the pod's Service.
     let waypoint = match service {
         Some(service) => find_service_waypoint(context.index, service),
         // A ztunnel that does not know the pod yet does not know the pod's waypoint either.
@@ -73,7 +73,7 @@ pub(super) fn simulate_source<T: Trace>(context: &CallContext<'_>, mut trace: T,
 }
 
 /// Finds where ztunnel sends a connection that passes no waypoint. `service` is the Service with the destination
-/// address. Without such a Service, ztunnel looks for a pod (`state.rs find_upstream`).
+/// address. Without such a Service, ztunnel looks for a pod with that address (`state.rs find_upstream`).
 fn find_upstream<'a>(context: &CallContext<'a>, service: Option<&'a Arc<RegistryService>>) -> Upstream<'a> {
     let service = service.filter(|service| service.resolution != ServiceResolution::Passthrough);
     let Some(service) = service else {

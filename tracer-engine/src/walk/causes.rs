@@ -133,8 +133,9 @@ fn find_unknown_destination_causes<'a>(context: &CallContext<'a>, decisions: &So
     let is_target_port =
         service_ports.iter().any(|(_, port, target)| *target == number && port.number != number && !port.is_datagram());
     let is_declared = headless.clone().any(|(service, _, _)| is_visible(service));
-    // If a Service has a virtual host on this port, the call failed to match only because of its Host header. In that
-    // case, `TargetPortDialled` is not a cause, even if the port is also the target port of some Service port.
+    // If a Service of the destination has a virtual host on this port, the client called a correct port, and only the
+    // Host header is wrong. In that case, `TargetPortDialled` is not a cause, even if the port is also the target port
+    // of some Service port.
     let has_virtual_host = matches!(decisions.host, HostMatch::DestinationIp | HostMatch::Unmatched)
         && service_ports.iter().any(|(service, port, _)| {
             port.number == number && port.protocol.is_http_or_sniffed() && is_visible(service)

@@ -19,7 +19,7 @@ use crate::mesh::xds::inbound::DeclaringObject;
 use crate::mesh::xds::listener::ListenerBind;
 use std::sync::Arc;
 
-/// Adds the caveats about the source's pod and about `pods`. These are the pods at which the path may end.
+/// Adds the caveats about the source's pod and about each of `pods`. The path may end at any of `pods`.
 pub(super) fn add_caveats<'a, T: Trace>(
     context: &CallContext<'a>,
     path: &mut SourcePath<'_, T>,
@@ -193,14 +193,14 @@ impl UnreadCaveats<'_, '_> {
     }
 }
 
-/// Returns whether this connection depends on `field`, a field of the mesh configuration that both proxies use. The
-/// detection timeout matters only if the client sends nothing. All other fields always matter.
+/// Returns whether this connection depends on `field`, a field of the mesh configuration that both proxies use.
+/// `protocolDetectionTimeout` matters only if the client sends nothing. All other fields always matter.
 fn concerns_both_proxies(field: &str, sends: &ClientBytes) -> bool {
     field != "protocolDetectionTimeout" || *sends == ClientBytes::Nothing
 }
 
-/// Returns a caveat for each EnvoyFilter and WasmPlugin that this path depends on. Such an object changes a part of
-/// the proxy configuration that the call uses, and the simulation does not apply it.
+/// Returns a caveat for each EnvoyFilter and WasmPlugin that this path depends on. Such an object changes a part of the
+/// proxy configuration that the call uses, but the simulation ignores this change.
 pub(super) fn find_extension_caveats<'a, T: Trace>(
     context: &CallContext<'a>,
     path: &SourcePath<'a, T>,
@@ -226,8 +226,9 @@ pub(super) fn find_extension_caveats<'a, T: Trace>(
     caveats
 }
 
-/// Returns a caveat for each EnvoyFilter and WasmPlugin whose `targetRefs` name the waypoint or the called Service.
-/// The conditions of their patches are not evaluated, because a waypoint's listeners differ from those of a sidecar.
+/// Returns a caveat for each EnvoyFilter and WasmPlugin whose `targetRefs` name the waypoint or the called Service. The
+/// `match` conditions of these objects are not evaluated, because a waypoint's listeners differ from those of a
+/// sidecar.
 pub(super) fn find_waypoint_extension_caveats<'a>(
     scope: &WaypointScope<'_, 'a>,
     service: Option<&'a RegistryService>,
@@ -303,8 +304,9 @@ fn outbound_configuration<'p, T>(
     let by_policy = by_policy.filter(|_| decisions.by_outbound_policy);
     let cluster =
         cluster.or(by_policy.map(|name| UsedCluster { name: name.to_owned(), service: None, port: None, subset: "" }));
-    // With ALLOW_ANY_DYNAMIC_DNS, `virtualOutbound` has HTTP filters too. istiod does not patch its routes, so no route
-    // configuration is recorded (`buildAllowAnyDynamicDNSHTTPFilterChain`).
+    // With ALLOW_ANY_DYNAMIC_DNS, `virtualOutbound` has HTTP filters too. But istiod applies no EnvoyFilter to the
+    // routes of this listener, so `route_configuration` is `None` for its requests
+    // (`buildAllowAnyDynamicDNSHTTPFilterChain`).
     let is_catch_all_request = decisions.took_http_chain && decisions.by_outbound_policy;
     UsedConfiguration {
         direction: PatchContext::SidecarOutbound,

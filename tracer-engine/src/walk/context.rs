@@ -15,14 +15,15 @@ use std::fmt::Display;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// One call and the owners of its two addresses. All paths of a simulation share it.
+/// One call, with what the facts contain about its source and its destination. All paths of a simulation share this
+/// context.
 pub(super) struct CallContext<'a> {
     pub(super) index: &'a Index,
     pub(super) as_of: Ktime,
     pub(super) call: &'a Call,
     pub(super) to: Endpoint,
     pub(super) source: Option<&'a Arc<Pod>>,
-    /// The owner of the address in `to`.
+    /// The owner of the address in `to`, such as a pod, a Service or a node.
     pub(super) destination: AddressOwner<'a>,
     pub(super) caveats: Vec<Caveat>,
 }
@@ -59,8 +60,8 @@ pub(super) struct SourceDecisions<'a> {
     pub(super) routes: Option<&'a HostRoutes>,
     /// The route changes the request.
     pub(super) rewrites: bool,
-    /// The route configuration and virtual host of a request. They are recorded only if an EnvoyFilter or WasmPlugin
-    /// exists.
+    /// Envoy's names for the route configuration and the virtual host that a request uses. They are needed to decide
+    /// whether an EnvoyFilter or WasmPlugin affects the call, and are recorded only if such an object exists.
     pub(super) route_configuration: Option<UsedRoutes>,
     /// The Envoy cluster that the proxy chose (S5).
     pub(super) cluster: Option<ChosenCluster<'a>>,

@@ -101,8 +101,8 @@ pub(super) fn simulate<'a>(
         HopEncryption::MeshTls if !endpoint.accepts_certificate => (ArrivalEnd::IdentityMismatch, false),
         HopEncryption::MeshTls => match_inside_mesh_tls(protocol, payload),
         HopEncryption::ForeignTls => (match_foreign_tls(mode.mode, protocol, false), false),
-        // The proxy has already terminated the tunnel, so the mTLS mode no longer matters
-        // (`buildInboundHBONEListeners`).
+        // The tunnel already has mutual TLS, which satisfies every mTLS mode. So the proxy treats the bytes inside the
+        // tunnel like plaintext on a port with the mode DISABLE (`buildInboundHBONEListeners`).
         HopEncryption::Hbone => match_plaintext(MtlsMode::Disable, protocol, payload, times_out),
         HopEncryption::AsSent => match_plaintext(mode.mode, protocol, payload, times_out),
     };
@@ -165,7 +165,7 @@ fn match_plaintext(
 }
 
 impl ArrivalDecision<'_> {
-    /// Creates the decision for a connection that no proxy accepts at the destination.
+    /// Creates the decision for a connection that no proxy captures at the destination.
     pub(super) fn without_proxy(end: ArrivalEnd) -> Self {
         Self { arrival: DestinationArrival::at_application(end), waits_in_codec: false, mode: None, port: None }
     }

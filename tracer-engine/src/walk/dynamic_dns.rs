@@ -76,10 +76,10 @@ impl<'a, T: Trace> ForwardedRequest<'_, 'a, T> {
 
     /// Adds the outcomes for a Host whose address is unknown.
     ///
-    /// If the client called an address outside the cluster, the client probably got that address from DNS for the same
-    /// Host. So the simulation assumes that the proxy also gets an address outside the cluster. If the client called an
-    /// address in the cluster, there are two more possibilities: the Host resolves to the called address, or the Host
-    /// does not exist.
+    /// One possibility is that the Host resolves to an address outside the cluster. If the client called an outside
+    /// address, the simulation follows only this possibility, because the client probably got its address by resolving
+    /// the same Host. If the client called an address in the cluster, there are two more possibilities: the Host
+    /// resolves to the called address, or the Host does not exist.
     fn connect_to_unknown(&self, host: &str, out: &mut Outcomes) {
         let mut path = self.path.clone();
         path.caveats.push(Caveat::Missing(format!(
@@ -107,8 +107,8 @@ fn parse_port(authority: &str) -> Option<u16> {
     authority.rsplit_once(':')?.1.parse().ok()
 }
 
-/// Resolves a normalized Host like the resolver of the client's pod, with the search domains that the kubelet sets. For
-/// example, `web` can mean the Service `web` in the client's namespace.
+/// Resolves a normalized Host in the same way as the DNS resolver in the client's pod, with the search domains that the
+/// kubelet sets. For example, `web` can mean the Service `web` in the client's namespace.
 fn resolve(scope: &ProxyScope<'_>, host: &str) -> DnsAnswer {
     if let Some(ip) = parse_ip_host(host) {
         return DnsAnswer::Addresses(vec![ip]);
@@ -152,7 +152,8 @@ fn look_up(scope: &ProxyScope<'_>, name: &str, aliases_left: usize) -> DnsAnswer
 }
 
 /// Returns the addresses that DNS has for a Service, or for one of its pods. A headless Service has the addresses of
-/// its ready endpoints. The proxy asks only for the address families of its own pod (`SelectDNSLookupFamily`).
+/// its ready endpoints. The proxy asks DNS only for the address families (IPv4, IPv6) that its own pod has
+/// (`SelectDNSLookupFamily`).
 fn find_addresses(scope: &ProxyScope<'_>, service: &RegistryService, pod: Option<&str>) -> Vec<IpAddr> {
     let mut addresses: Vec<IpAddr> = if service.is_headless() || pod.is_some() {
         let endpoints = scope.index.endpoint_slices(&service.key).into_iter().flat_map(|slice| &slice.endpoints);

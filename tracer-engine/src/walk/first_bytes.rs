@@ -15,8 +15,8 @@ pub(super) enum ChosenChain<'l, 'a> {
     /// No chain: the listener waits for first bytes that never come, and the proxy opens no upstream connection.
     Stalls,
     Http(HttpChain<'a>),
-    /// The HTTP chain of a listener that does not inspect the first bytes, for a client that does not send HTTP. The
-    /// HTTP codec answers 400, or waits if the client sends nothing.
+    /// The HTTP chain, although the client does not send HTTP. This happens on a listener that chooses the HTTP chain
+    /// without inspecting the first bytes. The HTTP codec answers 400, or waits if the client sends nothing.
     NotHttp,
     Tcp(&'l TcpChain<'a>),
     /// No chain matches, so the outbound policy decides, as on the listener `virtualOutbound`.

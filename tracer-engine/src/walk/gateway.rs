@@ -30,7 +30,8 @@ pub(super) fn simulate<T: Trace>(context: &CallContext<'_>, gateway: &ObjectKey,
         let uses_mesh_tls = |endpoint: &HopEndpoint<'_>| {
             // For a gateway, `Call::uid` marks where `sends` comes from. If `uid` is set, `sends` was observed on the
             // proxy's own socket, and shows whether the proxy used mesh mTLS. If `uid` is `None`, `sends` is the
-            // request before the proxy secures it. In that case, the pod's label `security.istio.io/tlsMode` decides.
+            // request before the proxy secures it. In that case, the proxy uses mesh mTLS if the destination pod has
+            // the label `security.istio.io/tlsMode: istio`.
             let by_auto_mtls = context.call.uid.is_none() && endpoint.pod.is_some_and(|pod| pod.tls_mode_istio);
             hello.is_some() || by_auto_mtls
         };
@@ -89,7 +90,8 @@ fn parse_mesh_hello(sends: &ClientBytes) -> Option<MeshHello> {
     Some(MeshHello { payloads, server_name })
 }
 
-/// Returns the cluster that the SNI names.
+/// Returns the Envoy cluster that the gateway chose. The SNI of mesh mTLS contains the port, subset and host of this
+/// cluster.
 fn find_chosen_cluster<'a>(context: &CallContext<'a>, server_name: &str) -> Option<ChosenCluster<'a>> {
     let ClusterSni { port, host, subset } = ClusterSni::parse(server_name)?;
     let scope = ProxyScope::new(context.index, context.source?, context.as_of);

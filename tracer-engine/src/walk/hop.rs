@@ -279,13 +279,14 @@ fn evaluate_endpoint<'a, T: Trace>(
         ArrivalEnd::PolicyDenied => Reason::AmbientPolicyDenied,
         ArrivalEnd::AccessDenied => Reason::AuthorizationDenied,
         ArrivalEnd::TokenRefused => Reason::TokenRefused,
-        // This arm is never reached: only the module `waypoint` creates `NotForwarded`, and sets the reason itself.
+        // This arm is never reached: only the module `waypoint` creates `NotForwarded`, and that module sets the reason
+        // itself.
         ArrivalEnd::NotForwarded => Reason::NoHealthyUpstream,
     };
     let causes = match (reason, payload) {
         (Reason::NotHttpOnHttpPort, PayloadKind::InvalidHttp) => Causes::from_slice(&[Cause::InvalidRequest]),
-        // The causes explain why a call is plaintext. So a call that a policy refuses gets causes only if ztunnel would
-        // allow the same call in a tunnel.
+        // `find_causes` would explain why the call is plaintext. If a policy refuses the call, that explanation helps
+        // only if plaintext is the problem, which means that ztunnel would allow the same call in a tunnel.
         _ if access.refusal.is_some() && !access.lacks_only_identity => Causes::new(),
         _ => causes::find_causes(context, &path.decisions, endpoint, &decision, reason),
     };
@@ -326,7 +327,7 @@ fn build_outcome<'a, T: Trace>(
         VisibleTarget::OriginalDst(address) => (HopTarget::OriginalDst(address), Vec::new()),
         VisibleTarget::Endpoints => {
             let mut via: Vec<Endpoint> = group.iter().flat_map(|endpoint| &endpoint.via).copied().collect();
-            // Endpoints that differ only in their port have the same `via`, so remove the duplicates.
+            // Two endpoints with the same IP share one tunnel address (port 15008), so remove the duplicates.
             via.sort_unstable();
             via.dedup();
             (HopTarget::OneOf(group.iter().map(|endpoint| endpoint.address).collect()), via)

@@ -25,8 +25,9 @@ pub struct Call {
     /// - `Some`: `sends` has the bytes as they left the gateway, after any encryption.
     /// - `None`: `sends` has the request before encryption, and the simulation decides how the gateway encrypts it.
     pub uid: Option<u32>,
-    /// The head of the request, for a call that was not observed, such as a question to `explain`. It is `None` for
-    /// observed flows, because mesh-tracer reads only the Host of their requests.
+    /// The head of the request, with details such as its path and headers. It is known only for a call that the user
+    /// describes, for example to `explain`. It is `None` for observed flows, because mesh-tracer reads only the Host of
+    /// their requests.
     ///
     /// Without the head, the simulation follows every route that the request may take. It then evaluates
     /// AuthorizationPolicies in only two places: in ztunnel, and in a waypoint that handles the call as TCP. All other
@@ -168,7 +169,7 @@ pub enum HopBytes {
     /// A ClientHello with an ALPN `istio*` and this SNI. `http` is set if the source's proxy handled the connection in
     /// its HTTP filter chain.
     MeshTls { sni: Name, http: bool },
-    /// TLS without a mesh certificate, from the proxy (DestinationRule SIMPLE, MUTUAL).
+    /// TLS that the proxy adds without a mesh certificate, as for a DestinationRule with the mode SIMPLE or MUTUAL.
     Tls,
     /// HBONE to port 15008 of the pod or its waypoint. ztunnel sends a ClientHello with ALPN `h2` and without SNI.
     /// ztunnel's socket has the mark 0x539.
@@ -197,7 +198,7 @@ pub enum ArrivalEnd {
     Delivered,
     /// No filter chain matches: the proxy resets the connection without reading.
     NoFilterChain,
-    /// The destination answers the ClientHello and then sends an alert.
+    /// The client has no mesh certificate. The destination's proxy answers the ClientHello and then sends a TLS alert.
     HandshakeFails,
     /// The HTTP codec answers 400 and closes the connection.
     CodecError,
@@ -260,8 +261,8 @@ pub enum Caveat {
     /// Wraps an `AuthorizationPolicy` or `UnknownToken` caveat whose policy applies to the waypoint, and not to the
     /// destination.
     WaypointPolicy(Box<Caveat>),
-    /// The answer depends on a value that cannot be read. Where it can, the simulation tries every valid value in its
-    /// place, for example each mTLS mode.
+    /// The answer depends on a value that mesh-tracer cannot read. For some fields, such as an mTLS mode, the
+    /// simulation tries every valid value instead.
     Unread { object: Name, value: UnreadValue },
     /// The simulation needed a fact that is missing.
     Missing(String),
@@ -296,7 +297,7 @@ impl Outcome {
 }
 
 impl DestinationArrival {
-    /// Creates the result for a connection that no proxy accepts.
+    /// Creates the result for a connection that no proxy captures at the destination.
     pub(super) fn at_application(end: ArrivalEnd) -> Self {
         Self { captured: false, by_ztunnel: false, end, at: Component::Application }
     }
@@ -326,8 +327,8 @@ impl DestinationArrival {
 
     /// Returns whether the connection gets far enough to be checked against the destination's AuthorizationPolicies.
     ///
-    /// At ztunnel, this includes mutual TLS from a client's sidecar. ztunnel cannot terminate this TLS, but it still
-    /// checks the policies. If they allow the connection, the application gets the encrypted bytes.
+    /// The result is also `true` if a client's sidecar sends mutual TLS to ztunnel. ztunnel cannot terminate this TLS,
+    /// but it still checks the policies. If they allow the connection, the application gets the encrypted bytes.
     pub(super) fn meets_policies(self) -> bool {
         self.end == ArrivalEnd::Delivered || self.by_ztunnel && self.end == ArrivalEnd::MtlsNotTerminated
     }
@@ -348,7 +349,7 @@ impl ExpectedPath {
         self.arrival.is_some_and(|arrival| arrival.by_ztunnel)
     }
 
-    /// Returns whether a proxy that reads TLS and HTTP accepts the connection at the destination.
+    /// Returns whether an Envoy captures the connection at the destination. Unlike ztunnel, Envoy reads TLS and HTTP.
     pub(crate) fn reaches_envoy(&self) -> bool {
         self.arrival.is_some_and(|arrival| arrival.captured && !arrival.by_ztunnel)
     }

@@ -108,8 +108,9 @@ impl<'a> SourceProxy<'_, 'a> {
         let to = self.context.to;
         let listener = listener::find_listener(&self.scope, to);
         let at_endpoint = listener.as_ref().is_some_and(OutboundListener::is_at_endpoint);
-        // This listener or its filter chain exists only because of the destination pod. If that pod is new, the proxy
-        // may not have it yet. So add a second path with the listener that the proxy used before the pod existed.
+        // With `at_endpoint`, the listener or one of its filter chains exists only because the destination pod is an
+        // endpoint of a Service. If that pod is new, the proxy may not have received this configuration yet. So add a
+        // second path with the listener that the proxy used before the pod existed.
         if at_endpoint && self.context.index.is_recently_assigned(to.ip, self.context.as_of) {
             let previous = listener::find_listener_without_endpoint(&self.scope, to);
             self.choose_filter_chain(trace.clone(), previous.as_ref(), true, out);
@@ -204,7 +205,8 @@ impl<'a> SourceProxy<'_, 'a> {
     fn apply_outbound_policy<T: Trace>(&self, mut path: SourcePath<'a, T>, out: &mut Outcomes) {
         let policy = self.scope.outbound_policy();
         path.decisions.by_outbound_policy = true;
-        // The proxy closes connections to its own port, because PassthroughCluster would lead them back to the proxy.
+        // The proxy closes connections to its own port 15001, because PassthroughCluster could lead them back to the
+        // proxy.
         let loops = self.context.to.port == OUTBOUND_PORT;
         for allows in if loops { &[false][..] } else { policy.possible_decisions() } {
             let mut path = path.clone();
@@ -387,7 +389,7 @@ impl<'a> SourceProxy<'_, 'a> {
     }
 
     /// Applies the outbound policy to a request whose Host matches no virtual host: the proxy forwards the request
-    /// unchanged, forwards it by its Host, or answers 502 (`buildCatchAllVirtualHost`).
+    /// unchanged, forwards it to the address of its Host, or answers 502 (`buildCatchAllVirtualHost`).
     fn apply_outbound_policy_to_host<T: Trace>(&self, mut path: SourcePath<'a, T>, host: &str, out: &mut Outcomes) {
         let policy = self.scope.outbound_policy();
         path.decisions.by_outbound_policy = true;

@@ -1,4 +1,4 @@
-//! A waypoint as a hop between the client's ztunnel and the destination (`docs/classification.md#waypoints`).
+//! A waypoint between the client's ztunnel and the destination (`docs/classification.md#waypoints`).
 //!
 //! A call through a waypoint has two parts: the tunnel from the client's ztunnel to the waypoint, and the waypoint's
 //! own connection to an endpoint. The second part is simulated as a call whose source is the waypoint's pod. So the
@@ -40,8 +40,8 @@ struct WaypointProxy<'c, 'a> {
     service: Option<&'a Arc<RegistryService>>,
 }
 
-/// Follows a connection to a Service or pod whose labels request `waypoint`. `service` is the called Service, or `None`
-/// if the client called the address of a pod.
+/// Follows a connection to a Service or pod that is configured to use `waypoint`. `service` is the called Service, or
+/// `None` if the client called the address of a pod.
 ///
 /// Returns whether the client's ztunnel may bypass the waypoint. If so, the caller continues `path` as if there were no
 /// waypoint.
@@ -66,10 +66,10 @@ pub(super) fn simulate<'a, T: Trace>(
             end_unsimulated(path.clone(), format!("no pod of waypoint {key} is among the facts"), out);
             return false;
         }
-        // istiod uses a waypoint as soon as its Gateway has an address. The Gateway gets this address when the first
-        // pod becomes ready, and keeps it from then on (`reportGatewayStatus`). So ztunnel closes the connection if the
-        // waypoint once had a ready pod, and bypasses the waypoint if it never had one. The facts do not show which is
-        // the case, so both paths are possible.
+        // The waypoint has no ready pod at the moment. istiod sends calls through a waypoint as soon as its Gateway has
+        // an address. The Gateway gets this address when the first pod becomes ready, and keeps it from then on
+        // (`reportGatewayStatus`). So ztunnel closes the connection if the waypoint once had a ready pod, and bypasses
+        // the waypoint if it never had one. The facts do not show which is the case, so both paths are possible.
         WaypointState::NotReady => {
             path.caveats.push(Caveat::Missing(format!(
                 "waypoint {key} has no ready pod: ztunnel closes the connection if the waypoint's Gateway has an \
@@ -96,8 +96,7 @@ pub(super) fn simulate<'a, T: Trace>(
     true
 }
 
-/// If ztunnel was seen to connect to a pod of the waypoint that no longer exists, returns this pod and the address of
-/// the tunnel.
+/// If ztunnel was seen to connect to a deleted pod of the waypoint, returns this pod and the address of the tunnel.
 fn find_gone_pod<'a>(context: &CallContext<'a>, waypoint: &ObjectKey) -> Option<(&'a ObjectKey, Endpoint)> {
     let ip = context.call.circumstances.tunnel_to_gone_pod?;
     match context.index.address_owner(ip, context.as_of) {
@@ -197,8 +196,8 @@ fn enter_waypoint<'a, T: Trace>(
     out.extend(outcomes.into_iter().map(|outcome| join_parts(&tunnel, &via, outcome)));
 }
 
-/// Joins the client's path to the waypoint with an outcome of the waypoint's own call. `via` has the addresses of the
-/// waypoint.
+/// Makes one outcome from the two parts of a call. `tunnel` is the path from the client to the waypoint, and `onward`
+/// is an outcome of the waypoint's own call. `via` has the addresses of the waypoint.
 ///
 /// In `onward`, `Component::SourceProxy` means the waypoint. In the result, it means the client's ztunnel, and the
 /// waypoint is `Component::Waypoint`.
@@ -269,7 +268,8 @@ impl<'a> WaypointProxy<'_, 'a> {
         hop::end_at_source(self.onward, path, end, out);
     }
 
-    /// W2: applies the policies with `targetRefs`, and routes the call if they allow it.
+    /// W2: applies the policies whose `targetRefs` name the waypoint or the called Service. If these policies allow the
+    /// call, routes it.
     fn apply_policies<T: Trace>(
         &self,
         mut path: SourcePath<'a, T>,
@@ -410,8 +410,8 @@ impl<'a> WaypointProxy<'_, 'a> {
         destination: &RouteDestination,
         out: &mut Outcomes,
     ) {
-        // A destination without a port leads to the only port of its Service. A sidecar has this rule only for TCP
-        // routes, but a waypoint has it for all routes.
+        // If the destination specifies no port and its Service has a single port, the route leads to that port. A
+        // sidecar has this rule only for TCP routes, but a waypoint has it for all routes.
         let (namespace, port, is_like_tcp) = (&routes.key.namespace, self.onward.to.port, true);
         let cluster = OutboundCluster::for_route(&self.scope.proxy, destination, namespace, port, is_like_tcp);
         let note = if cluster.is_some() { "" } else { ", which has no cluster" };
@@ -451,8 +451,8 @@ impl<'a> WaypointProxy<'_, 'a> {
             return source::connect_to_cluster(context, self.scope.proxy, path, cluster, reason, out);
         }
         let mut endpoints = cluster.endpoints(&self.scope.proxy, context.to);
-        // The clusters of a waypoint's own Services have no panic mode, because istiod does not apply the mesh's default
-        // traffic policy to them (`buildWaypointInboundVIPCluster`).
+        // The clusters of a waypoint's own Services have no panic mode, because istiod does not apply the mesh's
+        // default traffic policy to them (`buildWaypointInboundVIPCluster`).
         if let ClusterEndpoints::Balanced(all) = &mut endpoints {
             all.retain(|endpoint| endpoint.ready);
         }

@@ -193,7 +193,8 @@ fn names_the_route_if_an_application_without_a_proxy_closes() {
     check(&lab, CLIENT, NOMESH, ["unmeshed", "passthrough", "", "none"]);
 }
 
-/// The application has completed the handshake, so it listens.
+/// The application resets the connection after the TCP handshake. The completed handshake proves that the application
+/// listens, so the reason must not be `app-not-listening`.
 #[test]
 fn names_the_route_if_an_application_without_a_proxy_resets() {
     let mut lab = basic();
@@ -218,7 +219,8 @@ fn recognizes_a_token_that_the_sidecar_refuses() {
     for (answer, reason, end) in [
         (payloads::response(401, Some(false), None), Reason::TokenRefused, Component::DestinationProxy),
         (payloads::app_response(401), Reason::SourceUncaptured, Component::Application),
-        // The head of this answer is cut off. The sidecar's own 401 is too short for that, so the flow keeps its route.
+        // The probes read only a part of this answer's headers. The sidecar's own 401 is so short that they would have
+        // read all its headers. So this 401 must come from the application.
         (payloads::response(401, None, None), Reason::SourceUncaptured, Component::Application),
     ] {
         let mut lab = basic();

@@ -31,7 +31,8 @@ fn a_silent_client_stalls_even_on_a_tcp_port() {
     lab.wire.close(&app, Sender::Server);
     check(&lab, CLIENT, DB, ["rejected", "server-first-stall", "source-sniffs", ""]);
 
-    // With a longer deadline, the proxy closes the connection before the engine reports the stall.
+    // If the engine's `stall_deadline` is longer than the proxy's timeout of 15 s, the proxy closes the connection
+    // before the engine reports the stall.
     let config = EngineConfig { stall_deadline: Duration::from_secs(20), ..EngineConfig::default() };
     let records = run_with(Engine::new(config), &lab.cluster, lab.wire.events.clone());
     let reasons: Vec<_> = flows(&records).iter().map(|flow| flow.verdict.reason).collect();
@@ -55,7 +56,7 @@ fn follows_a_request_to_the_address_of_its_host() {
 
 #[test]
 fn reports_a_host_without_an_address() {
-    // The facts have an address for the last Host, but DNS can still fail.
+    // The facts have an address for `db.shop`, but the proxy's DNS look-up can fail anyway.
     for host in ["gone.shop.svc.cluster.local", "gone.example.com", "db.shop"] {
         let mut lab = mesh();
         let mut app = lab.connect_captured(CLIENT, "203.0.113.7:80");

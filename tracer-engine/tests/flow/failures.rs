@@ -431,8 +431,8 @@ fn call_while_the_api_server_is_silent() -> Vec<Record> {
     lab.records_on_demand(&[PLAIN], |_| Vec::new())
 }
 
-/// The verdict is due two seconds after the connection opens. If the engine requests the missing facts at once, they
-/// usually arrive in time.
+/// The verdict is due two seconds after the connection opens. The engine must request missing facts at the start of
+/// these two seconds, so that the facts usually arrive in time.
 #[test]
 fn requests_missing_facts_as_soon_as_a_connection_opens() {
     let mut lab = lab();
@@ -547,7 +547,8 @@ fn reports_a_request_that_a_proxy_rejects() {
     }
 }
 
-/// The source's proxy does not know the new pod yet and connects in plaintext, which the pod rejects.
+/// The destination `search/es-1` is so new that the source's proxy does not know it yet. So this proxy connects in
+/// plaintext, and the destination rejects the connection.
 #[test]
 fn reports_an_endpoint_that_is_too_new() {
     let before = cluster();

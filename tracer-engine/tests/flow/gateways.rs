@@ -95,8 +95,9 @@ fn classifies_calls_to_a_gateway() {
 }
 
 /// For a call to a NodePort, the node replaces the client's address with the address of the node's network bridge. No
-/// Kubernetes object contains the bridge's address. But the kubelet's probes come from this address too, and their
-/// cgroup belongs to no pod. From such a probe, the engine learns that the address belongs to the node.
+/// Kubernetes object contains the bridge's address. But the kubelet's health checks come from this address too, and the
+/// kubelet's cgroup belongs to no pod. From such a health check, the engine learns that the address belongs to the
+/// node.
 #[test]
 fn attributes_a_client_behind_a_node_port_to_the_node() {
     let mut lab = gateway_lab(MtlsMode::Permissive);

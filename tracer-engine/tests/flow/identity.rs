@@ -23,7 +23,7 @@ const PROXY_CGROUP: CgroupId = CgroupId(71);
 const APP_CGROUP: CgroupId = CgroupId(72);
 const TO_WEB: &str = "10.244.1.40:9100";
 const NODE: &str = "172.18.0.2";
-/// The address of a bridge, in the range of pod addresses.
+/// The address of the node's network bridge. It is in the node's pod CIDR, but belongs to no pod.
 const BRIDGE: &str = "10.244.1.1";
 
 fn lab() -> Lab {
@@ -99,9 +99,10 @@ fn reports_sockets_with_ztunnels_mark_on_pods_without_ztunnel() {
     }
 }
 
-/// An application can set ztunnel's mark on its own socket. If the client or the server is in ambient mode, such a
-/// socket looks like a socket of ztunnel. Two things distinguish the real ztunnel: it has its own cgroup, and it opens
-/// an outgoing connection only to forward one that it has accepted.
+/// ztunnel sets the mark `ZTUNNEL_MARK` on its sockets, but an application can set the same mark on its own socket. If
+/// the client or the server is in ambient mode, such a socket looks like a socket of ztunnel. Two things distinguish
+/// the real ztunnel: it has its own cgroup, and it opens an outgoing connection only to forward one that it has
+/// accepted.
 #[test]
 fn distinguishes_a_pods_own_socket_from_ztunnels_by_cgroup() {
     for (from, to, at) in [(PLAIN, TO_AMBIENT, AMBIENT), (AMBIENT, TO_PLAIN, PLAIN)] {

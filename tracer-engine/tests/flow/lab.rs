@@ -140,9 +140,10 @@ impl Lab {
         let events = self.wire.events.iter().filter(|event| netns.contains(&event.socket.owner.netns));
         let records = run(&self.cluster, events.cloned().collect());
         let on_demand = self.records_on_demand(pods, |request| self.cluster.answer(request));
-        // An engine that reads facts on demand groups sockets into flows before the facts arrive. An engine with all
-        // facts may group the sockets differently. If the verdict is undetermined, the two engines can therefore list
-        // different candidates. For such a verdict, only the class is compared.
+        // The verdicts must be the same if the engine reads facts on demand. But such an engine must match sockets to
+        // flows before the facts arrive, so it may match them differently than an engine with all facts. If the verdict
+        // is undetermined, the two engines can therefore list different candidates. For such a verdict, only the class
+        // is compared.
         let verdicts = |records| {
             let verdicts = flows(records).into_iter().map(|flow| flow.verdict.clone());
             verdicts
@@ -176,8 +177,8 @@ impl Lab {
         engine
     }
 
-    /// Returns the requests for facts that the engine emits when it handles the first event of `pod`. The engine's node
-    /// has no other pod.
+    /// Passes the first event of `pod` to an engine, and returns the engine's requests for facts. `pod` is the only pod
+    /// on the engine's node.
     pub(crate) fn first_requests(&self, pod: &str) -> Vec<FactRequest> {
         let mut requests = Vec::new();
         let netns = NetNs(self.netns(pod));
@@ -271,8 +272,8 @@ pub(crate) fn flows(records: &[Record]) -> Vec<&FlowRecord> {
     records.iter().filter_map(|record| if let Record::Flow(flow) = record { Some(&**flow) } else { None }).collect()
 }
 
-/// A pause that is long enough for the engine to classify a flow. `EngineConfig::settle` is the delay from an event to
-/// this classification.
+/// A pause that is long enough for the engine to classify a flow. It is longer than `EngineConfig::settle`, the delay
+/// from an event to the classification of its flow.
 pub(crate) const SHORT_WAIT: Duration = Duration::from_millis(400);
 
 #[derive(Clone, Copy, Debug)]

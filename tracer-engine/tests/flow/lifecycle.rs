@@ -145,8 +145,9 @@ fn keeps_a_stall_that_the_client_closes() {
     assert_eq!(records.iter().filter(|record| matches!(record, Record::End(_))).count(), 1);
 }
 
-/// The application has the proxy's user ID. Its connection looks like the proxy's own as soon as a captured flow has
-/// the same destination.
+/// The application has the proxy's user ID, so its connection is not captured. This connection stalls and gets a
+/// record. Later, the proxy captures another connection to the same destination. From then on, the first connection
+/// looks as if the proxy had opened it. The engine must still report its end.
 #[test]
 fn ends_a_stall_that_later_looks_like_a_proxys_connection() {
     let mut lab = mesh();
@@ -325,8 +326,8 @@ fn reports_no_latency_if_the_start_of_the_connect_was_missed() {
     let connect = |events: &[tracer_engine::socket::SocketEvent]| flows(&run(&lab.cluster, events.to_vec()))[0].connect;
     assert!(connect(&lab.wire.events).is_some());
     // `since` is normally the time at which the connect started. If the probes did not see the start, `since` is the
-    // time of the `Connected` event itself. This happens if the probes' map of open sockets was full, or if they missed
-    // the connect and report it together with the close.
+    // time of the `Connected` event itself. This happens if the probes' map of open sockets was full. It also happens
+    // if the probes missed the connect, and report it only together with the close.
     for event in &mut lab.wire.events {
         if let SocketChange::Connected { since, .. } = &mut event.change {
             *since = event.at;
@@ -382,8 +383,8 @@ fn ignores_a_connection_of_the_proxy_for_a_flow_older_than_the_tracer() {
 
 /// An overloaded proxy can need many seconds to forward the connections that it accepted before the tracer started. So
 /// if a thread with the proxy's user ID connects right after the start, its later connections count as the proxy's too.
-/// The exception is a proxy that has accepted no connection. It has nothing to forward, so the thread must belong to an
-/// application.
+/// But if the pod's proxy has accepted no connection, the proxy has nothing to forward. In that case, the thread must
+/// belong to an application.
 #[test]
 fn ignores_late_connections_of_a_thread_that_was_busy_at_the_start() {
     for (has_accepted, worker, is_of_proxy) in [(true, 0, true), (true, 1, false), (false, 0, false)] {

@@ -1,8 +1,8 @@
 //! Calls in the meshes `basic`, `strict` and `registry_only`. The module `answers` uses the same meshes for calls
 //! without an HTTP answer.
 //!
-//! `check` compares the class, the reason, the cause and the security of the verdict. It ignores an empty cause or
-//! security.
+//! The last argument of `check` is the expected verdict: class, reason, cause and security. An empty cause or security
+//! is not checked.
 
 use crate::lab::{Cluster, Lab, SHORT_WAIT, check, endpoint};
 use crate::wire::{Connection, Sender, payloads};

@@ -1,4 +1,5 @@
-//! Flows through a waypoint. These tests cover the cases that the lab's mesh `waypoint` lacks.
+//! Flows through a waypoint. These tests cover the cases that are missing from the mesh in
+//! `tracer-lab/meshes/waypoint`.
 
 use crate::ambient::{connect_captured, connect_ztunnel, only_flow};
 use crate::lab::{Cluster, Lab, endpoint, flows, key};

@@ -268,13 +268,14 @@ fn matches_rules_as_ztunnel_does() {
         (rule_to(&[&[condition(A::DestinationPort, "80")], &[port()]]), true, true),
         (rule_when(&[port(), condition(A::DestinationIp, "10.0.0.21")]), true, true),
         (rule_when(&[port(), namespace("app")]), false, false),
-        // Envoy would accept a wildcard in the middle.
+        // In ztunnel, `a*b` does not match the namespace `amb`. Envoy would accept a wildcard in the middle.
         (rule_from(&[namespace("a*b")]), false, false),
         // istiod removes an ALLOW rule that has an HTTP condition. From a DENY rule, it removes only this condition.
         (rule_to(&[&[port(), condition(A::Method, "POST")]]), false, true),
         (rule_to(&[&[port()], &[get()]]), false, true),
         (rule_from(&[namespace("amb"), condition(A::RemoteIp, "192.0.2.0/24")]), false, true),
-        // If istiod removes all conditions of an item, the item never matches.
+        // `from`, `to` and `when` are lists. If istiod removes all conditions from an item of such a list, the item
+        // never matches.
         (rule_to(&[&[get()]]), false, false),
         (rule_from(&[negated(A::RequestPrincipal, "*")]), false, false),
         (rule_to(&[&[negated(A::DestinationPort, "no-number")]]), false, false),
@@ -330,8 +331,8 @@ fn names_the_rule_that_denies_a_call_in_a_tunnel() {
         mesh_with(policy(AuthorizationAction::Deny, rule_to(&[&[condition(Attribute::DestinationPort, "9000")]])));
     mesh.cluster_ip("amb/b", "10.96.0.7", &[("tcp", 80, 9000), ("tcp-other", 9000, 9001)], &["amb/b-0"]);
     for from in ["amb/a-0", "app/client"] {
-        // `request: None` marks an observed call. This client also sends no bytes. The policy is still evaluated,
-        // because ztunnel decides before it reads any data.
+        // `request: None` marks an observed call, whose HTTP request is unknown. Here, the client even sends no bytes.
+        // The simulation can still evaluate the policy, because ztunnel decides before it reads any data.
         let observed = Call { request: None, ..call(from, "10.96.0.7:80", ClientBytes::Nothing) };
         let [outcome] = &explain(&mesh.index, &observed, Ktime(2))[..] else { panic!("several outcomes") };
         assert_eq!((outcome.reason, outcome.security), (Reason::AmbientPolicyDenied, Security::MutualTls), "{from}");
@@ -366,7 +367,8 @@ fn a_gateway_has_its_identity_at_ztunnel() {
     }
 }
 
-/// The client's ztunnel bypasses a waypoint that does not exist, so the destination sees the client's own identity.
+/// A label of the destination names a waypoint that does not exist. So the client's ztunnel connects directly, and the
+/// destination sees the client's own identity.
 #[test]
 fn checks_the_client_itself_if_the_waypoint_is_missing() {
     let from_amb = rule_from(&[condition(Attribute::SourceNamespace, "amb")]);

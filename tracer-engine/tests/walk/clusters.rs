@@ -419,8 +419,8 @@ fn supports_endpoints_in_other_namespaces() {
     let own = mesh.endpoint("app/db-0");
     let foreign = SliceEndpoint { pod: Some("data/db-0".into()), address: "10.0.0.5".parse().unwrap(), ..own.clone() };
     mesh.endpoint_slice("app/db", vec![own, foreign], &[TestPort("tcp", 9000, 9000)]);
-    // The endpoint `data/db-0` is in another namespace than the Service, but it still counts. It has no sidecar, so
-    // clients send plaintext to all endpoints.
+    // The endpoint `data/db-0` counts, although it is outside the Service's namespace. This pod has no sidecar, so
+    // clients send plaintext to all endpoints of the headless Service.
     assert_eq!(mesh.reason("app/client", "10.0.0.2:9000", ClientBytes::Other), Reason::PlaintextToStrict);
 }
 
@@ -555,9 +555,9 @@ fn the_clusters_of_a_service_replace_those_of_a_service_entry() {
     assert_eq!(reasons(&mesh), [Reason::NoHealthyUpstream; 2]);
 }
 
-/// As in the previous test, a Service and a ServiceEntry have the same host. But an egress listener for port 7000
-/// imports only the services with this port, and only the ServiceEntry has it. So the proxy does not import the
-/// Service, and the ServiceEntry keeps its Envoy cluster.
+/// As in the previous test, a Service and a ServiceEntry have the same host. But here, a `Sidecar` has an egress
+/// listener for port 7000. This listener imports only services with port 7000, and only the ServiceEntry has this port.
+/// So the proxy does not import the Service, and the ServiceEntry keeps its Envoy cluster.
 #[test]
 fn only_an_imported_service_replaces_the_clusters_of_a_service_entry() {
     let mut mesh = Mesh::strict();

@@ -1,9 +1,9 @@
-//! The patches of EnvoyFilters that a call gets a caveat for.
+//! If a patch of an EnvoyFilter may affect a call, the call gets a caveat. These tests check which patches cause one.
 
 use crate::mesh::{Mesh, http, key};
 use tracer_engine::mesh::facts::*;
 
-/// An address without a pod.
+/// An undeclared port of `legacy/plain`, a pod outside the mesh.
 const OUTSIDE: &str = "10.0.0.9:9000";
 /// An undeclared port of a pod with a sidecar.
 const POD: &str = "10.0.0.2:9000";

@@ -238,7 +238,7 @@ fn restores_a_changed_service_entry() {
     assert_ne!(routed, direct);
     impact(&mut mesh, &[Delta::Remove(Kind::ServiceEntry, key("shop/api"))], &to_api);
     assert_eq!(CallPrediction::new(&mesh.index, &to_api, AT).verdict, routed);
-    // The list of unreadable values must be restored too.
+    // The unread values of the ServiceEntry must be restored too.
     let unread = UnreadObject { object: "ServiceEntry shop/api".into(), values: Vec::new() };
     mesh.index.apply(Ktime(1), &Delta::UpsertPartly(Box::new(entry(443)), unread));
     impact(&mut mesh, &[apply(entry(8443))], &to_api);
@@ -336,8 +336,8 @@ fn keeps_a_running_pod_that_has_the_name_of_an_ended_pod() {
 /// STRICT. For example, the destination may reject its plaintext. Or the call may stall, because the client waits for
 /// the server to send first.
 ///
-/// A client that waits would also stall without STRICT. This call works, so its client does not wait. The only
-/// exception that the call needs is therefore a policy that accepts plaintext.
+/// A client that waits would also stall without STRICT. This call works, so its client does not wait. To keep working
+/// under STRICT, the call therefore needs only one exception: a policy that accepts plaintext on its port.
 #[test]
 fn makes_an_exception_for_a_working_call_with_unknown_first_bytes() {
     let mut mesh = mesh();

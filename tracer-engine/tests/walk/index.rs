@@ -106,7 +106,8 @@ fn keeps_a_limited_number_of_former_owners_of_a_reused_address() {
     }
 }
 
-/// The watches of the node and of the namespace both report a pod. One of them can lag behind.
+/// Two watches can report the same pod: the watch of its node and the watch of its namespace. If one watch lags behind,
+/// the index can get an old version of the pod, without an address, and then the current version again.
 #[test]
 fn only_a_live_pod_gets_its_address_back() {
     for (is_deleted, expected) in [(false, "pod app/a"), (true, "tombstone app/a")] {

@@ -207,8 +207,8 @@ fn binds_tcp_and_detected_ports_to_the_cluster_ip() {
 fn shares_the_listener_of_an_http_port_between_all_addresses() {
     let mut mesh = Mesh::strict();
     mesh.pod("other/web-0", "10.0.0.3").cluster_ip("other/web", "10.96.0.9", &[("http", 9000)], &["other/web-0"]);
-    // `db-0` is not an endpoint of `other/web`. But one listener serves port 9000 of all addresses, and it detects the
-    // protocol.
+    // `db-0` is not an endpoint of `other/web`. But this Service's HTTP port creates a listener for port 9000 of all
+    // addresses. The listener waits for the client's first bytes to detect the protocol, so a silent client stalls.
     assert_eq!(mesh.reason("app/client", "10.0.0.2:9000", ClientBytes::Nothing), Reason::ServerFirstStall);
     let outcome = mesh.walk_one("app/client", "10.0.0.2:9000", ClientBytes::Other);
     assert!(outcome.path.source_sniffs && !outcome.path.http_chain);
@@ -447,8 +447,8 @@ fn skips_an_egress_listener_on_a_unix_socket() {
     assert_eq!(mesh.reason("app/client", "10.96.0.1:8080", http("web")), Reason::ServiceVip);
 }
 
-/// A listener with a port imports only the Services that have this port. A Unix socket has the port 0, and istiod
-/// skips the comparison for it (`needsPortMatch`).
+/// An egress listener with a port imports only the Services that have this port. But a listener on a Unix socket has
+/// the port 0, and for port 0, istiod does not compare the ports (`needsPortMatch`).
 #[test]
 fn an_egress_listener_on_a_unix_socket_imports_all_ports() {
     for (number, is_imported) in [(0, true), (9000, false)] {

@@ -14,7 +14,8 @@ use tracer_engine::walk::outcome::{Call, Circumstances, ClientBytes, Outcome};
 use tracer_engine::walk::walk;
 
 /// The reasons and causes that `tests/flow/failures.rs` tests with kernel events. They have no row in the table `ROWS`
-/// below. The simulation never returns these reasons, except `Refused` for a Service without a ready endpoint.
+/// below. The simulation never returns these reasons, except `Refused` in a few cases, such as a Service without a
+/// ready endpoint.
 const TESTED_WITH_EVENTS: [(Reason, Option<Cause>); 14] = [
     (Reason::FactsMissing, None),
     (Reason::NoPayload, None),

@@ -98,7 +98,8 @@ fn explains_each_step_by_an_object() {
     assert_eq!(explained[0].reason, Reason::PlaintextToStrict);
 }
 
-/// Several ServiceEntries can share a listener. The step names the ServiceEntry that contains the called address.
+/// Several ServiceEntries can share a listener. In the output of `explain`, the listener's step names the ServiceEntry
+/// whose range contains the called address.
 #[test]
 fn explains_a_listener_by_the_service_entry_for_the_address() {
     let mut mesh = Mesh::strict();

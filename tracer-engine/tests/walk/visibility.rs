@@ -83,7 +83,8 @@ fn hides_services_that_a_sidecar_excludes() {
         ("1.30.3", &["~/*"], false),
         ("1.30.3", &["data/*", "~/*"], true),
         ("1.31.0", &["data/*", "~/*"], false),
-        // Istio 1.30 would have refused `~data/*`. So istiod is newer than it claims, and the exclusion applies.
+        // Istio 1.30 would have refused `~data/*`. So istiod must be newer than the facts show, and the exclusion
+        // applies.
         ("1.30.3", &["*/*", "~data/*"], false),
     ] {
         let mut mesh = mesh_with_export(None);

@@ -1,5 +1,5 @@
-//! Waypoints: which calls pass one, and what the waypoint decides. The lab's mesh `waypoint` checks the usual cases
-//! with a real Envoy.
+//! Waypoints: which calls go through a waypoint, and what it decides. The usual cases are checked with a real Envoy, in
+//! the mesh `tracer-lab/meshes/waypoint`.
 
 use crate::mesh::*;
 use tracer_engine::mesh::facts::*;

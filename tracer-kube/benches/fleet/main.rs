@@ -1,8 +1,8 @@
 //! Measures the load that many nodes cause on one API server: when they start, and when they connect to pods all over
 //! the cluster.
 //!
-//! Each node uses the watches and the engine of a daemon, but has no probes and no process of its own. The benchmark
-//! generates the kernel events itself: those of plaintext calls to pods that require mutual TLS.
+//! All nodes are simulated in one process. Each node has the same watches and the same engine as a daemon, but no
+//! probes. Instead, the benchmark generates the kernel events of plaintext calls to pods that require mutual TLS.
 //!
 //! `cargo xtask bench fleet` runs this benchmark against an API server that has the lab's synthetic cluster. The
 //! arguments are the server's kubeconfig, and the process IDs of the server and its etcd. The last line of the output
@@ -127,8 +127,8 @@ async fn measure(kubeconfig: PathBuf, servers: &[String]) -> Result<(), BenchErr
     for mut node in nodes {
         let places = Arc::clone(&places);
         connecting.spawn(async move {
-            // While a node waits for its turn, it must apply updates. Otherwise its queue would be full, and its
-            // watches would stop.
+            // While a node waits for its turn, it must still apply the updates from its watches. Otherwise its queue of
+            // updates would fill up, and its watches would stop.
             let _place = loop {
                 tokio::select! {
                     biased;
@@ -264,8 +264,9 @@ impl FleetNode {
             if next < CONNECTIONS && next_at <= now {
                 let to = pod_address(called_pod(self.number, next));
                 let is_unknown = !self.knows(to);
-                // The two kinds alternate. But every 20th call goes to a random pod (`called_pod`), and all these calls
-                // would get the same kind. So the order of the kinds swaps after every 20 calls.
+                // `Reset` and `Silent` calls alternate. But every 20th call goes to a random pod (`called_pod`).
+                // Because 20 is even, all calls to random pods would get the same kind. So the order of the kinds swaps
+                // after every 20 calls.
                 let kind = if (next + next / 20) % 2 == 0 { CallKind::Reset } else { CallKind::Silent };
                 open.insert(to, OpenConnection { opened: now, kind, is_unknown, known: None });
                 for event in self.call_events(kind, to, next, now) {
@@ -291,7 +292,7 @@ impl FleetNode {
     }
 
     fn knows(&self, ip: IpAddr) -> bool {
-        // This look-up causes no request for the pod.
+        // Unlike `Index::resolve`, `pod_at` does not request facts about an unknown pod.
         self.index().pod_at(ip, clock::ktime()).is_some()
     }
 
@@ -385,8 +386,8 @@ impl FleetNode {
     }
 }
 
-/// Returns the pod that a node calls. Most calls go to a few namespaces of the node's applications. Some go to
-/// namespaces that all nodes use, such as those of databases. A few go to random pods, like the calls of Prometheus.
+/// Returns the number of the pod that a node calls. Most calls go to six namespaces, which depend on the node. Some go
+/// to namespaces that all nodes use, such as those of databases. A few go to random pods, like the calls of Prometheus.
 fn called_pod(node: u32, connection: u32) -> u32 {
     let mixed = (node * CONNECTIONS + connection).wrapping_mul(0x9e37_79b1) >> 8;
     let namespace = match connection % 20 {
@@ -435,7 +436,7 @@ fn server_seconds(servers: &[String]) -> Result<f64, BenchError> {
     let mut ticks = 0.0;
     for pid in servers {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
-        // The fields follow the name of the program, which is in brackets and may contain spaces.
+        // The processor times come after the program's name. This name is in parentheses, and may contain spaces.
         let (_, fields) = stat.rsplit_once(')').ok_or("not a process")?;
         for time in fields.split_whitespace().skip(11).take(2) {
             ticks += time.parse::<f64>()?;

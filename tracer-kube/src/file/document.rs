@@ -137,10 +137,10 @@ pub(super) fn decode(
     })
 }
 
-/// Runs the second pass, which decodes the objects. If this attempt fails, a second attempt decodes the objects again
-/// and skips all values of the wrong type.
+/// Runs the second pass, which decodes the objects. It makes up to two attempts: the first attempt fails at a value of
+/// the wrong type, and the second attempt skips such values.
 ///
-/// If the second attempt fails too, returns the error of the first attempt.
+/// If both attempts fail, returns the error of the first attempt.
 fn decode_objects(
     head: &ObjectHead,
     is_mesh_config: &dyn Fn(&ObjectHead) -> bool,
@@ -162,7 +162,8 @@ fn plan_decoding(
     is_mesh_config: &dyn Fn(&ObjectHead) -> bool,
     unknown_kinds: &mut Vec<String>,
 ) -> Result<DecodePlan, DocumentError> {
-    // The API server omits the kind of the items in a list such as PodList.
+    // In a list such as a PodList, the API server omits the kind of the items. They get their kind from the list:
+    // `PodList` → `Pod`.
     let inherited = list.and_then(|list| Some((&*list.api_version, list.kind.strip_suffix("List")?)));
     let (api_version, kind) = match (&*head.kind, inherited) {
         ("", Some((api_version, kind))) if !kind.is_empty() => (api_version, kind),
@@ -207,7 +208,7 @@ fn yaml_options() -> serde_saphyr::Options {
     }
 }
 
-/// A decoder that follows the plan for an object or a list.
+/// A decoder for one object or list, which does what its `DecodePlan` specifies.
 struct PlannedDecoder<'p> {
     plan: &'p DecodePlan,
     /// Whether a value of the wrong type is skipped instead of causing an error.

@@ -43,7 +43,7 @@ pub enum ManifestError {
     Unnamed { place: FactsLocation, error: LowerError },
 }
 
-/// The short names of kinds, as kubectl has them.
+/// The short names that kubectl accepts for kinds.
 const SHORT_NAMES: [(&str, ObjectKind); 12] = [
     ("ap", ObjectKind::AuthorizationPolicy),
     ("cm", ObjectKind::ConfigMap),
@@ -139,8 +139,9 @@ impl Manifests {
     }
 }
 
-/// Returns whether an unreadable value makes the manifest an error. The API server accepts a value that merely exceeds
-/// mesh-tracer's size limits. It may also accept a route that istiod ignores, such as one with an `ExtensionRef`.
+/// Returns whether an unreadable value is a mistake in the manifest. Two cases are not mistakes, because the API server
+/// may accept them: a value that exceeds mesh-tracer's size limits, and a route that istiod ignores, such as a route
+/// with an `ExtensionRef`.
 fn is_invalid(value: &UnreadValue) -> bool {
     *value.why != *TOO_LARGE && *value.why != *ROUTE_IGNORED
 }

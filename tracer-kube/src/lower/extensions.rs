@@ -80,7 +80,7 @@ fn to_optional_pattern(text: &str) -> Option<Name> {
     (!text.is_empty()).then(|| to_pattern(text))
 }
 
-/// Returns `None` for 0, which means that the field is missing, and for numbers that are not ports.
+/// Returns `None` if `number` is 0 or is not a valid port. A missing field has the value 0.
 fn to_optional_port(number: i64) -> Option<u16> {
     u16::try_from(number).ok().filter(|port| *port != 0)
 }

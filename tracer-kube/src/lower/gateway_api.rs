@@ -62,8 +62,10 @@ pub(super) fn lower_tls_route(route: &object::TLSRoute, values: &mut ValueParser
     })
 }
 
-/// Returns `None` if none of the parents is a Service or ServiceEntry. A route with invalid rules is kept without rules,
-/// so that answers can name it.
+/// Returns `None` if none of the parents is a Service or ServiceEntry.
+///
+/// The closure `rules` returns `None` if a rule is invalid. The route then becomes a fact without rules, so that an
+/// answer can still mention the route.
 fn lower_route(
     metadata: &Metadata,
     parents: &[ParentReference],
@@ -107,8 +109,7 @@ fn lower_http_rule(
             "RequestHeaderModifier" | "URLRewrite" => rule.rewrites = true,
             "RequestRedirect" => {
                 let status = filter.request_redirect.as_ref().and_then(|redirect| redirect.status_code);
-                // The API server fills in the default status 302, but objects in manifests have not passed the API
-                // server.
+                // The API server fills in the default status 302, but an object from a manifest may still lack it.
                 rule.redirect = Some(status.and_then(|status| u16::try_from(status).ok()).unwrap_or(302));
             }
             "ResponseHeaderModifier" | "RequestMirror" | "CORS" => {}

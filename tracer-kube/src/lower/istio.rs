@@ -252,7 +252,7 @@ pub(super) fn lower_service_entry(entry: &object::ServiceEntry, values: &mut Val
         hosts: to_names(&spec.hosts),
         addresses,
         ports,
-        // An unknown resolution is treated as DNS, because with DNS the engine assumes the least about where a
+        // An unknown resolution is treated as DNS. For DNS, the engine makes the fewest assumptions about where a
         // connection goes.
         resolution: values
             .parse_enum("spec.resolution", &spec.resolution, &resolutions)
@@ -273,7 +273,8 @@ pub(super) fn lower_external_workload(
     values: &mut ValueParser,
 ) -> facts::ExternalWorkload {
     let object::WorkloadEntry { metadata, spec } = workload;
-    // istiod merges both sets of labels, and those of the metadata take precedence (`ConvertWorkloadEntry`).
+    // istiod merges `spec.labels` and `metadata.labels`. If both have the same key, the value in `metadata.labels` wins
+    // (`ConvertWorkloadEntry`).
     let mut spec = spec.clone();
     spec.labels.extend(metadata.labels.clone());
     facts::ExternalWorkload { key: to_object_key(metadata), entry: lower_workload_entry(&spec, values) }
@@ -315,7 +316,8 @@ pub(super) fn lower_sidecar(sidecar: &object::Sidecar, values: &mut ValueParser)
     let egress = egress.iter().enumerate().map(|(at, listener)| {
         let object::EgressListener { port, bind, hosts } = listener;
         let port = port.as_ref().and_then(|port| {
-            // A listener on a Unix socket keeps its port 0. Without a port, it would apply to all ports.
+            // A listener on a Unix socket has the port number 0, for which `lower_port` would return `None`. But `None`
+            // would mean a listener on all ports, so we keep the 0, which matches no call.
             if port.number == 0 && bind.starts_with("unix:") {
                 let (protocol, name) = (to_name(&port.protocol), to_name(&port.name));
                 return Some(IstioPort { number: 0, protocol, name, target: None });

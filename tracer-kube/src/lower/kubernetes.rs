@@ -56,15 +56,16 @@ pub(super) fn lower_service(service: &object::Service, values: &mut ValueParser)
     }
 }
 
-/// Returns the waypoint that the labels of a Service or ServiceEntry request, as `name` or `namespace/name`.
+/// Returns the waypoint that is named in the labels of a Service or ServiceEntry, as `name` or `namespace/name`.
 pub(super) fn lower_waypoint_label(metadata: &object::Metadata) -> Option<Name> {
     let waypoint = metadata.labels.get("istio.io/use-waypoint")?;
     let namespace = metadata.labels.get("istio.io/use-waypoint-namespace");
     Some(to_name(&namespace.map_or_else(|| waypoint.clone(), |namespace| format!("{namespace}/{waypoint}"))))
 }
 
-/// Returns whether the Service prefers endpoints near the client, by its field `trafficDistribution` or by Istio's
-/// annotation. Only the values that istiod knows count (`GetTrafficDistribution`).
+/// Returns whether the Service prefers endpoints near the client. The preference is set in the field
+/// `trafficDistribution` or in Istio's annotation. Values that istiod does not know are ignored
+/// (`GetTrafficDistribution`).
 fn prefers_near_endpoints(service: &object::Service) -> bool {
     let annotation = service.metadata.annotations.get("networking.istio.io/traffic-distribution").unwrap_or_default();
     let is_set = |known: &&str| service.spec.traffic_distribution == *known || annotation.eq_ignore_ascii_case(known);

@@ -14,8 +14,9 @@ use tracer_engine::net::{INBOUND_PORT, Name, OUTBOUND_PORT};
 
 /// The annotation that Istio's injector adds. Its value is JSON with containers, volumes and the revision.
 const INJECTION_STATUS: &str = "sidecar.istio.io/status";
-/// The annotation with the uid of a static pod. The kubelet names the pod's cgroup after this uid. The API contains
-/// only a mirror pod for the static pod, and the mirror pod's `metadata.uid` is different.
+/// The annotation with the uid of a static pod, which is a pod that the kubelet starts from a file. The kubelet names
+/// the pod's cgroup after this uid. The API server has only a copy of the pod, called a mirror pod, whose
+/// `metadata.uid` is different.
 ///
 /// The annotation `kubernetes.io/config.hash` has the same value, but users can add it with a false value to any pod.
 /// `kubernetes.io/config.mirror` is safe: if a user adds this annotation to a normal pod, the kubelet deletes the pod.
@@ -62,8 +63,9 @@ fn lower_named_ports(spec: &PodSpec, values: &mut ValueParser) -> Vec<NamedPort>
     ports.filter_map(lower).collect()
 }
 
-/// Turns the fact of a pod back into an object, as if the pod had ended: without addresses, node and ports. The
-/// inventory stores such objects, so that `impact` can evaluate a client whose pods are all gone.
+/// Turns the fact of a pod back into an object, which is the reverse of lowering. The object looks as if the pod had
+/// ended: it has no addresses, node or ports. The inventory stores such objects, so that `impact` can evaluate the
+/// calls of a client workload after all its pods are gone.
 pub fn raise_ended_pod(pod: &Pod) -> object::Pod {
     let Pod { key, host_network, labels, workload, template, enrolment, .. } = pod;
     let mut annotations = BTreeMap::new();
@@ -152,8 +154,8 @@ fn lower_ips(status: &PodStatus, values: &mut ValueParser) -> PodIps {
 /// Returns how the pod takes part in the mesh. The result depends on the containers, annotations and labels that Istio
 /// has added to the pod.
 ///
-/// Labels that only request injection, such as `sidecar.istio.io/inject`, are ignored, because they do not change pods
-/// that already exist.
+/// Labels that only request injection, such as `sidecar.istio.io/inject`, are ignored. Istio injects a sidecar only
+/// when a pod is created, so a pod can have such a label but no sidecar.
 fn lower_enrolment(metadata: &Metadata, spec: &PodSpec, values: &mut ValueParser) -> Enrolment {
     if spec.host_network {
         return Enrolment::None;
@@ -229,8 +231,9 @@ fn parse_revision(status: &str, values: &mut ValueParser) -> Option<Name> {
     revision.as_deref().and_then(to_optional_name)
 }
 
-/// Returns the workload that a pod belongs to. The workload follows from the pod's labels and the name of its owner, so
-/// the daemon does not need to watch ReplicaSets and Jobs.
+/// Returns the workload that a pod belongs to, such as its Deployment or CronJob. The workload is derived from the
+/// pod's labels and from the name of the ReplicaSet or Job that owns the pod. This way, the daemon does not need to
+/// watch ReplicaSets and Jobs.
 fn find_workload(metadata: &Metadata) -> Workload {
     let Some(owner) = metadata.owner_references.iter().find(|owner| owner.controller) else {
         return workload("Pod", &metadata.name);
@@ -274,8 +277,8 @@ fn strip_schedule(job: &str) -> Option<&str> {
 /// The sources of a pod's capture rules: the arguments of `istio-iptables`, and the pod's annotations. An annotation is
 /// used only if the corresponding argument is missing.
 ///
-/// The arguments have priority, because the iptables rules were really made from them. Istio's injector makes the
-/// arguments from annotations and from settings of the mesh.
+/// The arguments have priority, because `istio-iptables` created the pod's iptables rules from them. Istio's injector
+/// derives the arguments from the annotations and from settings of the mesh.
 struct CaptureSettings<'t> {
     /// The values of all one-letter flags. mesh-tracer ignores `-k` and `-c`, which name network interfaces.
     arguments: Vec<(char, &'t str)>,
@@ -289,7 +292,7 @@ struct CaptureSetting<'t> {
     text: &'t str,
 }
 
-/// The place of a setting in a pod. Its name is formatted only if the setting is unreadable.
+/// The argument or annotation that a setting comes from. Its name is formatted only if the setting is unreadable.
 #[derive(Clone, Copy)]
 enum CaptureField {
     Argument(char),
@@ -362,7 +365,7 @@ fn parse_list<T>(
     mut parse: impl FnMut(CaptureField, &str) -> Option<T>,
 ) -> Vec<T> {
     let Some(CaptureSetting { field, text }) = setting else { return Vec::new() };
-    // Like istio-iptables, we ignore `*` in these lists, as in `-o *`.
+    // Like `istio-iptables`, we ignore `*` for the flags that take a plain list, for example in `-o *`.
     list_items(text).filter(|item| *item != "*").filter_map(|item| parse(field, item)).collect()
 }
 

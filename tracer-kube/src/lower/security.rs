@@ -1,4 +1,4 @@
-//! Lowers Istio's security kinds.
+//! Lowers PeerAuthentications, AuthorizationPolicies and RequestAuthentications.
 
 use super::values::{ValueParser, parse_go_bool, to_labels, to_name, to_object_key, to_pattern, to_patterns};
 use crate::object::{self, LabelSelector};
@@ -40,8 +40,8 @@ pub(super) fn lower_selector(selector: Option<&LabelSelector>) -> Option<Labels>
     selector.map(|selector| to_labels(&selector.match_labels))
 }
 
-/// Lowers the list `targetRefs`. If it is empty, lowers the older field `targetRef` instead (`GetTargetRefs` in
-/// istiod).
+/// Lowers `list`, which is the field `targetRefs`. If the list is empty, lowers `single` instead, which is the older
+/// field `targetRef` (`GetTargetRefs` in istiod).
 pub(super) fn lower_targets(
     single: Option<&object::PolicyTargetReference>,
     list: &[object::PolicyTargetReference],

@@ -10,7 +10,7 @@ use tracer_engine::mesh::facts::{
 };
 use tracer_engine::net::Name;
 
-/// A parser for the values of one object, which collects the unreadable values.
+/// A parser for the values of one object. It keeps a list of the values that it cannot read.
 ///
 /// A daemon reads hundreds of thousands of values. To save time, the methods take the name of a field as
 /// `impl Display`, and format it only if the value is unreadable.
@@ -74,8 +74,8 @@ impl ValueParser {
 
     /// Parses a list of CIDRs.
     ///
-    /// An empty list matches every address. So if all entries are unreadable, the result must not be empty. In that
-    /// case, the result is the single address `0.0.0.0`, which matches no real destination.
+    /// If all entries are unreadable, returns the single address `0.0.0.0`, which matches no real destination. An empty
+    /// result would be wrong, because an empty list matches every address.
     pub(super) fn parse_ranges(&mut self, field: &str, texts: &[String]) -> Vec<IpNet> {
         let mut ranges: Vec<_> = texts
             .iter()

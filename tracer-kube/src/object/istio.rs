@@ -446,7 +446,7 @@ pub struct EmbeddedMeshConfig(pub MeshConfig);
 
 const MESH_CONFIG_LIMITS: InputLimits = InputLimits { text: 4096, field: 64 << 10 };
 
-/// Reads the mesh configuration within its limits. A setting that exceeds them is listed in `unread`.
+/// Reads the mesh configuration. A setting that exceeds `MESH_CONFIG_LIMITS` is listed in `unread`.
 fn read_mesh_config<'de, D: Deserializer<'de>>(from: D) -> Result<MeshConfig, D::Error> {
     let guard = InputGuard::new(MESH_CONFIG_LIMITS);
     let mut config = guard.read(from, PhantomData::<Option<MeshConfig>>)?.unwrap_or_default();
@@ -508,9 +508,9 @@ impl<'de> Deserialize<'de> for EmbeddedMeshConfig {
             }
         }
 
-        // The object is decoded through an `InputGuard`, which cleans all text and would replace the line breaks of
-        // this YAML. `UNGUARDED` bypasses that guard. `visit_str` parses the YAML with a guard of its own, which cleans
-        // each setting.
+        // The ConfigMap is decoded through an `InputGuard`, which replaces control characters in all strings. That
+        // would destroy the line breaks of this YAML text. So we bypass the guard with `UNGUARDED`. `visit_str` then
+        // parses the YAML with a guard of its own, which cleans each setting.
         from.deserialize_newtype_struct(tracer_text::UNGUARDED, MeshConfigVisitor)
     }
 }

@@ -1,7 +1,7 @@
 //! Kubernetes' own objects, and the metadata that every object has.
 //!
-//! As in Kubernetes, a missing field and null mean the same. Decoding does not check values such as IP addresses. The
-//! module `lower` checks them later, because it can report which object has an invalid value.
+//! As in Kubernetes, a missing field is the same as a null field. Decoding does not check values such as IP addresses.
+//! The module `lower` checks them later, because it can report which object has an invalid value.
 //!
 //! A new field of a Pod, Service, EndpointSlice, Node or Namespace also needs an entry in the tables of `protobuf.rs`.
 
@@ -248,15 +248,15 @@ api_structs! {
     }
 }
 
-/// An argument of a container. The arguments of an application can be long scripts, and are not kept. Because they are
-/// dropped after decoding, the text of an argument does not count towards the size limit of the pod.
+/// An argument of a container. Its text does not count towards the pod's size limit (`field_kib`). An application's
+/// arguments can be long scripts, but they are dropped right after decoding.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct Argument(#[serde(deserialize_with = "tracer_text::uncounted_text")] String);
 
 impl Container {
     pub const PROXY: &str = "istio-proxy";
     /// Containers whose arguments define which traffic the sidecar captures. `istio-init` sets the iptables rules. If
-    /// the CNI plugin sets the rules instead, `istio-validation` checks them.
+    /// Istio's CNI plugin sets the rules instead, `istio-validation` checks them.
     pub const CAPTURE: [&str; 2] = ["istio-init", "istio-validation"];
     /// The maximum total size of the arguments of a container in [`Container::CAPTURE`], in bytes.
     const MAX_ARGUMENTS: usize = 16 << 10;

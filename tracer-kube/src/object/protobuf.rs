@@ -2,8 +2,8 @@
 //! protobuf as for JSON.
 //!
 //! A protobuf message has numbers instead of field names. The tables below map these numbers to the names in JSON, so
-//! that the same structs can be decoded from both formats. The API server omits default values, such as 0 and an empty
-//! text, in JSON. To get the same result, this decoder skips them too.
+//! that the same structs can be decoded from both formats. In JSON, the API server omits default values, such as 0 and
+//! the empty string. This decoder skips default values, so that both formats give the same result.
 
 use super::{Object, ObjectKind};
 use jiff::Timestamp;
@@ -15,7 +15,7 @@ use std::borrow::Cow;
 /// The first bytes of a response in this encoding. They are followed by an envelope: a message with one field for the
 /// type of the content, and one for the content itself.
 const MAGIC: &[u8] = b"k8s\0";
-/// The number of the envelope's field that has the content.
+/// The field number of the content in the envelope.
 const CONTENT: u64 = 2;
 
 /// The fields that are read from a message. Each has its number in the API group's `generated.proto`, its name in JSON,
@@ -27,7 +27,8 @@ enum FieldType {
     Text,
     Number,
     Bool,
-    /// Like `Bool`, but `false` is not skipped as a default, because a missing value has another meaning.
+    /// Like `Bool`, but `false` is kept, because it differs from a missing value. For example, an endpoint without the
+    /// field `ready` counts as ready.
     OptionalBool,
     /// A time. It is a message in protobuf, and a text in JSON.
     Time,
@@ -169,7 +170,7 @@ impl<'de> ProtobufMessage<'de> {
         Some(bytes.map(|bytes| Self { bytes, fields }))
     }
 
-    /// Returns a message that decodes only the fields in `HEAD` from the bytes of an object.
+    /// Wraps the bytes of an object, so that only its name and namespace (`HEAD`) are decoded.
     pub(crate) fn object_head(bytes: &'de [u8]) -> Self {
         Self { bytes, fields: HEAD }
     }
@@ -310,7 +311,7 @@ fn find_field(mut message: &[u8], number: u64) -> Result<Option<EncodedValue<'_>
 
 fn find_number(message: &[u8], number: u64) -> Result<i64, Error> {
     match find_field(message, number)? {
-        // A negative number is encoded with all 64 bits.
+        // Protobuf encodes a negative number as its 64-bit two's complement.
         Some(EncodedValue::Number(value)) => Ok(value.cast_signed()),
         Some(EncodedValue::Bytes(_)) => Err(wrong_type()),
         None => Ok(0),
@@ -340,7 +341,8 @@ fn wrong_type() -> Error {
     Error::custom("a value of the wrong type")
 }
 
-/// The remaining fields of a message. Fields that `fields` does not list are skipped, and so are default values.
+/// The remaining fields of a message. A field is skipped if it has its default value, or if it is missing from the
+/// table `fields`.
 struct MessageFields<'de> {
     rest: &'de [u8],
     fields: Fields,
@@ -395,7 +397,7 @@ struct FieldValue<'de> {
 }
 
 impl FieldType {
-    /// Returns whether the JSON of the API server omits this value.
+    /// Returns whether the API server would omit this value in JSON.
     fn is_default(self, encoded: EncodedValue<'_>) -> bool {
         match (self, encoded) {
             (Number | Bool, EncodedValue::Number(number)) => number == 0,

@@ -8,10 +8,12 @@ use serde_json::{Error, Value};
 use serde_path_to_error::{Deserializer, Path, Segment, Track};
 use std::collections::HashMap;
 
-/// Each failed attempt to decode an object is followed by a repair. After this number of attempts, the repairs become
-/// coarser. The first 16 repairs each correct or remove one invalid value. The next 16 each remove a second-level
-/// field, such as `metadata.labels`. All later repairs remove a top-level field, such as `spec`. Without these steps, a
-/// hostile object would be decoded thousands of times.
+/// The number of attempts after which repairs become coarser.
+///
+/// Each failed attempt to decode an object is followed by a repair of the object. The first 16 repairs each correct or
+/// remove one invalid value. The next 16 each remove a second-level field, such as `metadata.labels`. All later repairs
+/// remove a top-level field, such as `spec`. If every repair handled only one value, a hostile object with thousands of
+/// invalid values would be decoded thousands of times.
 const ATTEMPTS: usize = 16;
 
 /// One step of a path to a value.
@@ -30,8 +32,8 @@ pub(super) fn decode_valid_values<T>(
     decode: impl Fn(Deserializer<'_, '_, &Value>) -> Result<T, Error>,
 ) -> Result<(T, Vec<SkippedValue>), Error> {
     let mut skipped = Vec::new();
-    // The number of items that were removed from each list, by the path of the list. A removal shifts the later items
-    // forward, so `format_path` adds this number to get an item's index in the original object.
+    // The number of items that were removed from each list, by the path of the list. Each removal lowers the indexes of
+    // the later items by one. `format_path` adds the number back to get an item's index in the original object.
     let mut removed_items: HashMap<String, usize> = HashMap::new();
     let mut attempts = 0;
     loop {

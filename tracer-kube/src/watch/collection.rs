@@ -150,12 +150,14 @@ fn names_by_revision(istio: &IstioInstallation, prefix: &'static str) -> impl It
     })
 }
 
-/// The discovery of custom kinds and their versions.
+/// Asks the API server which custom kinds (CRDs) it serves, and in which versions.
 ///
-/// Discovery returns all kinds of an API group together, and the result is cached for a short time. If the cached
-/// result lacks a kind, the kind counts as missing, and no new request is sent. So a cluster without Istio costs one
-/// request for each group, and not one for each kind. If the cached result has the kind, the cache is bypassed and the
-/// group is requested again.
+/// The server's discovery API returns all kinds of an API group together. The result is cached for a short time. If the
+/// cached result lacks a kind, the kind counts as missing, and no new request is sent. So a cluster without Istio costs
+/// one request for each group instead of one for each kind.
+///
+/// The cache is used only for missing kinds. For a kind that it does list, the group is requested again to get the
+/// current versions.
 #[derive(Clone)]
 pub(super) struct ApiDiscovery {
     client: Client,
@@ -203,8 +205,8 @@ impl ApiDiscovery {
 
     /// Returns the version to request, or `None` if the server lacks the kind.
     ///
-    /// A kind counts as missing only if discovery succeeds and does not list it. A 404 is no proof, because it can have
-    /// other causes.
+    /// A kind counts as missing only if discovery succeeds and does not list it. A 404 response is an error, because it
+    /// does not prove that the kind is missing.
     pub(super) async fn find_version(&self, kind: ObjectKind) -> Result<Option<&'static str>, ApiError> {
         let mut groups = self.groups.lock().await;
         let now = clock::ktime();

@@ -24,10 +24,11 @@ use tracer_system::clock;
 use tracer_text::{describe_yaml_error, message};
 use tracing::{info, warn};
 
-/// The longest `Retry-After` that is obeyed. A faulty proxy could otherwise stop a watch for days.
+/// The upper limit for the delay in a `Retry-After` header. Without it, a faulty proxy in front of the API server could
+/// stop a watch for days.
 const MAX_RETRY_AFTER: Duration = Duration::from_mins(5);
-/// The number of connections with HTTP/2. One is not enough: an API server accepts 100 concurrent requests on a
-/// connection, and a daemon has up to 550 watches.
+/// The number of HTTP/2 connections to the API server. One is not enough: an API server accepts 100 concurrent requests
+/// on a connection, and a daemon has up to 550 watches.
 const CONNECTIONS: usize = 8;
 /// The interval of pings on a connection. If the server does not answer a ping, all requests of the connection fail.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
@@ -37,8 +38,8 @@ const PING_INTERVAL: Duration = Duration::from_secs(30);
 pub enum ApiTarget {
     /// The ServiceAccount of the pod that this program runs in.
     InCluster,
-    /// A context of a kubeconfig. If `file` is `None`, the files in the environment variable `KUBECONFIG` are read, or
-    /// by default `~/.kube/config`.
+    /// A context of a kubeconfig. If `file` is `None`, the environment variable `KUBECONFIG` names the files to read.
+    /// The default is `~/.kube/config`.
     Kubeconfig { file: Option<PathBuf>, context: Option<String> },
 }
 
@@ -82,8 +83,8 @@ pub enum ConnectError {
 
 /// A connection that renews its credentials.
 ///
-/// If the API server refuses the credentials, they are read again and the request is repeated. So a rotated token
-/// interrupts no watch.
+/// If the API server refuses the credentials, they are read again and the request is repeated. So the rotation of a
+/// token does not interrupt the watches.
 pub struct ApiConnection {
     target: ApiTarget,
     timing: ApiTiming,
@@ -116,13 +117,13 @@ pub(crate) enum ApiErrorKind {
     /// The account lacks a permission.
     Forbidden,
     NotFound,
-    /// The resource version is too old to continue from.
+    /// The watch cannot continue, because its resource version is too old (410).
     Gone,
     /// The server limits the rate of requests. The duration is its `Retry-After`, if it sent one.
     TooManyRequests(Option<Duration>),
-    /// Any other status of 4xx. It usually means that the server does not support the request.
+    /// Any other 4xx status. It usually means that the server does not support the request.
     Unsupported,
-    /// A status of 5xx, or an invalid response.
+    /// A 5xx status, or an invalid response.
     Server,
 }
 
@@ -218,8 +219,8 @@ fn build_client(config: Config) -> kube::Result<Client> {
     let connector = https.enable_all_versions().wrap_connector(connector);
     let mut builder = legacy::Client::builder(TokioExecutor::new());
     builder.timer(TokioTimer::new()).http2_keep_alive_interval(PING_INTERVAL);
-    // The pool counts a connection as idle if it gets no new requests, even if watches still use it. With an idle
-    // timeout, the pool would drop such a connection.
+    // hyper's connection pool counts a connection as idle if it gets no new requests, even if watches still use it.
+    // With an idle timeout, the pool would drop such a connection.
     builder.pool_idle_timeout(None);
     let clients: [legacy::Client<_, Body>; CONNECTIONS] = std::array::from_fn(|_| builder.build(connector.clone()));
     let request_count = Arc::new(AtomicUsize::new(0));
@@ -299,8 +300,8 @@ impl ApiConnection {
         tokio::time::timeout(self.timing.idle_timeout, client.send(request)).await.map_err(|_| timeout())?
     }
 
-    /// Reads the credentials again, and returns whether to repeat the request. The parameter `refused` identifies the
-    /// credentials that the server refused: it is the time at which they were read.
+    /// Reads the credentials again, and returns whether to repeat the request. `refused` identifies the credentials
+    /// that the server refused, by the time at which they were read (`CurrentClient::created`).
     ///
     /// If another task has already replaced these credentials, returns `true` without reading. If the refused
     /// credentials were read less than `ApiTiming::credentials_reload` ago, returns `false`.
@@ -336,7 +337,7 @@ impl ApiConnection {
     }
 }
 
-/// Copies a request without its body, because no request here has one.
+/// Copies the method, URI and headers of a request. Our requests have no body to copy.
 fn copy_request(request: &Request<Body>) -> Result<Request<Body>, kube::Error> {
     let mut copy = Request::builder().method(request.method()).uri(request.uri());
     for (name, value) in request.headers() {
@@ -350,8 +351,8 @@ impl ApiError {
         Self { kind, why: message(&why.into()).into_owned() }
     }
 
-    /// Returns the wait that the server demands with `Retry-After`, or zero. A random part is added, so that the nodes
-    /// retry at different times.
+    /// Returns the delay that the server demands with `Retry-After`, or zero. A random part is added, so that the
+    /// daemons on different nodes retry at different times.
     pub(super) fn retry_after(&self) -> Duration {
         match self.kind {
             ApiErrorKind::TooManyRequests(Some(delay)) => add_jitter(delay.min(MAX_RETRY_AFTER)),

@@ -1,4 +1,7 @@
-//! The protocol of one watched collection: a list, and then a watch from the resource version of the list.
+//! Lists one collection, and then watches it for changes since the resource version of the list.
+//!
+//! A list has one of three forms. A *streaming list* is a watch in which the server first sends all existing objects.
+//! An *ordinary list* arrives either in one response, or in pages.
 //!
 //! After an error, a watch continues from the last version that it received. The collection is listed again only if its
 //! list was interrupted, or if the server no longer has the changes since that version.
@@ -32,12 +35,12 @@ pub(super) struct ListWatch {
     kind: ObjectKind,
     requests: CollectionRequests,
     streaming: bool,
-    /// Whether the next list is an ordinary one, because the server ended a streaming list with an error event. The
-    /// error may be temporary, so the flag is cleared as soon as a list is complete.
+    /// Whether the next list must be an ordinary list. The flag is set when the server ends a streaming list with an
+    /// error event. The error may be temporary, so the flag is cleared as soon as a list is complete.
     retries_without_streaming: bool,
-    /// The form of a list that is not streamed: one response in protobuf (`true`), or pages in JSON (`false`). Pages
-    /// are expensive, because the API server goes through all remaining objects for each page. For example, 20,000
-    /// Services cost the server 0.3 s in one response, but 1.4 s in 40 pages.
+    /// The form of an ordinary list: one response in protobuf (`true`), or pages in JSON (`false`). Pages are
+    /// expensive, because the API server goes through all remaining objects for each page. For example, 20,000 Services
+    /// cost the server 0.3 s in one response, but 1.4 s in 40 pages.
     protobuf: bool,
     /// Whether the next list is requested in pages, because an attempt to read a list in one response failed.
     retries_with_pages: bool,
@@ -93,7 +96,7 @@ enum ListWatchState {
     },
 }
 
-/// The continuation after a page.
+/// The next step after the current page of a list.
 enum NextPage {
     /// The `continue` token for the request of the next page. The first page needs no token.
     Token(Option<String>),
@@ -187,8 +190,10 @@ impl ListWatch {
         }
     }
 
-    /// Takes one step of the state machine. Returns `None` if the step produces no event. Each step must set the next
-    /// state. Otherwise the state is `Start`, and the next step begins a new list.
+    /// Takes one step of the state machine. Returns `None` if the step produces no event.
+    ///
+    /// `self.state` is reset to `Start` before each step. So if the step does not set another state, the next step
+    /// begins a new list.
     async fn advance(&mut self) -> Result<Option<ListWatchEvent>, ApiError> {
         match std::mem::replace(&mut self.state, ListWatchState::Start) {
             ListWatchState::Start if self.streaming && !self.retries_without_streaming => {
@@ -330,12 +335,12 @@ impl ListWatch {
         }
     }
 
-    /// Begins again with a list, because the server no longer has the version of the watch. `advance` has already set
-    /// `self.state` to `Start`.
+    /// Handles a watch that the server refused because its resource version is too old (410). The next step begins a
+    /// new list, because `advance` has already set `self.state` to `Start`.
     ///
     /// If the previous watch was refused for the same reason, returns `error`, so that the caller waits before the next
     /// list. A server can be so slow that the version of every list is already too old when the list is complete.
-    /// Without the wait, we would send such a server one list request after another.
+    /// Without a delay, we would request list after list from such a server.
     fn begin_again(&mut self, error: ApiError) -> Result<(), ApiError> {
         if std::mem::replace(&mut self.was_too_old, true) { Err(error) } else { Ok(()) }
     }
@@ -346,7 +351,8 @@ impl ListWatch {
         opened: Ktime,
         mut events: EventStream,
     ) -> Result<Option<ListWatchEvent>, ApiError> {
-        // The requested duration has a random part, so it is up to twice `watch_duration`.
+        // The server may send nothing for the whole duration of the watch. `open_events` requests a random duration of
+        // up to twice `watch_duration`.
         let max_silence = 2 * self.requests.timing.watch_duration + self.requests.timing.idle_timeout;
         let event = match tokio::time::timeout(max_silence, events.next()).await {
             Ok(Some(Ok(event))) => event,
@@ -422,7 +428,7 @@ impl CollectionRequests {
 }
 
 impl RawObject {
-    /// If the object's metadata cannot be decoded, its name is empty.
+    /// Decodes only the metadata of the object. If that fails, the name is empty.
     fn new(text: Box<RawValue>) -> Self {
         let RawObjectHead { metadata } = serde_json::from_str(text.get()).unwrap_or_default();
         Self { metadata, text }

@@ -1,13 +1,14 @@
-//! Pods and EndpointSlices on demand. The pods of this node are always watched. Other pods and the EndpointSlices are
-//! watched only in the namespaces that the node's connections need. Such a namespace is *followed*.
+//! Reads pods and EndpointSlices on demand. The pods of this node are always watched. Other pods and the EndpointSlices
+//! are watched only in the namespaces that the node's connections need. We call such a namespace *followed*.
 //!
-//! Often only the address of a pod is known. A *look-up* finds the namespace of this pod: it lists the pods of the node
-//! whose pod CIDR contains the address. Some network plugins ignore the pod CIDRs, so the node can be unknown. In that
-//! case, the look-up lists by address alone. This is expensive, because the API server has to read every pod.
+//! A connection often shows only the address of a remote pod. A *look-up* finds the namespace of this pod. A look-up
+//! *by node* lists the pods of the node whose pod CIDR contains the address. Some network plugins ignore the pod CIDRs,
+//! so the node can be unknown. In that case, a look-up *by address alone* searches the whole cluster. This is
+//! expensive, because the API server has to read every pod.
 //!
-//! Any pod can cause requests, for example with a port scan. Therefore, look-ups and new namespaces wait in two queues.
-//! In each queue, the pods of this node take turns. Both queues have a rate limit, and pause while the API server
-//! fails.
+//! Any pod on this node can cause many requests to the API server, for example with a port scan. To limit the load,
+//! look-ups wait in one queue, and new namespaces in another. Each queue serves the pods of this node in turn, and has
+//! a rate limit. Both queues pause after a look-up fails.
 
 use super::collection::{ApiCollection, ApiDiscovery};
 use super::connection::{ApiConnection, ApiError, ApiErrorKind};
@@ -50,10 +51,10 @@ const EXPIRY_INTERVAL: Duration = Duration::from_mins(1);
 const MAX_NAMESPACES: usize = 256;
 /// The time without use after which a namespace counts as idle. At `MAX_NAMESPACES`, idle namespaces are evicted first.
 const IDLE_TIME: Duration = Duration::from_mins(5);
-/// The number of namespaces whose initial lists may be read at once. With this limit, a slow API server gets fewer
-/// requests.
+/// The number of namespaces that may be loading at once. A namespace is loading until its initial lists are complete.
+/// So the slower the API server answers, the fewer requests it gets.
 const MAX_LOADING: usize = 8;
-/// The part of `MAX_LOADING` that a single pod may use.
+/// The number of namespaces that may be loading at once for a single pod.
 const MAX_LOADING_PER_POD: usize = 4;
 /// The number of look-ups that may run at once.
 const MAX_LOOKUPS: usize = 4;
@@ -66,7 +67,8 @@ const MAX_LIST_BYTES: usize = 16 << 20;
 const NODE_LOOKUPS: Rate = Rate { burst: 50, interval: Duration::from_millis(100) };
 /// The rate limit of look-ups by address alone.
 const ADDRESS_LOOKUPS: Rate = Rate { burst: 20, interval: Duration::from_secs(5) };
-/// The rate limit of new namespaces. Each namespace needs a list and a watch for pods, and the same for EndpointSlices.
+/// The rate limit of new namespaces. Each namespace needs four requests: pods and EndpointSlices are each listed and
+/// then watched.
 const NEW_NAMESPACES: Rate = Rate { burst: 100, interval: Duration::from_millis(250) };
 
 /// Watches the pods and EndpointSlices of the namespaces that are in use.
@@ -81,8 +83,8 @@ pub(super) struct OnDemandWatch {
     lookups: JoinSet<(Lookup, Result<FoundPods, ApiError>)>,
     /// The addresses of all running look-ups.
     running_addresses: BTreeSet<IpAddr>,
-    /// The results of finished look-ups. An address stays here until the namespaces of its pods have completed their
-    /// initial lists.
+    /// The results of finished look-ups that are not yet reported as `AddressResolved`. An address stays here until the
+    /// initial lists of its pods' namespaces are complete.
     unresolved: FoundPods,
     waiting_namespaces: FairQueue<String>,
     followed: BTreeMap<String, FollowedNamespace>,
@@ -95,7 +97,7 @@ pub(super) struct OnDemandWatch {
     /// While it is `Some`, only one look-up may start at a time.
     paused_until: Option<Ktime>,
     backoff: Backoff,
-    /// Whether the log has a recent warning that `MAX_NAMESPACES` is reached.
+    /// Whether a warning about reaching `MAX_NAMESPACES` was logged in the current `EXPIRY_INTERVAL`.
     has_warned: bool,
 }
 
@@ -136,8 +138,9 @@ struct Lookup {
     addresses: BTreeMap<IpAddr, IpAddr>,
 }
 
-/// The namespaces of the pods with each address. An address can have pods in several namespaces: all pods with
-/// `hostNetwork` share the address of their node, and a finished pod still has its address when a new pod gets it.
+/// For each address, the namespaces of the pods with that address. Several pods can have the same address. For example,
+/// all pods with `hostNetwork` share the address of their node. A finished pod also keeps its address in its status,
+/// even after a new pod has received that address.
 type FoundPods = BTreeMap<IpAddr, BTreeSet<String>>;
 
 impl OnDemandWatch {
@@ -218,7 +221,7 @@ impl OnDemandWatch {
         }
     }
 
-    /// Returns one entry for each namespace whose initial lists are not complete: the pod that needed the namespace.
+    /// For each namespace that is still loading, returns the pod that first needed it. A pod can appear several times.
     fn loading_pods(&self) -> Vec<IpAddr> {
         let loading = self.followed.values().filter(|followed| !followed.synced.is_complete());
         loading.map(|followed| followed.usage.pod).collect()
@@ -235,7 +238,7 @@ impl OnDemandWatch {
     async fn follow_next(&mut self) {
         let loading = self.loading_pods();
         let Some((pod, namespace)) = self.waiting_namespaces.pop(|pod, _| can_load(&loading, pod)) else { return };
-        // The namespace is already followed if another pod has requested it too, and had its turn first.
+        // The namespace may already be followed, because another pod may have requested it too and had its turn first.
         if self.followed.contains_key(&namespace) || !self.make_room(pod).await {
             return self.report_resolved().await;
         }
@@ -329,7 +332,8 @@ impl OnDemandWatch {
         }
     }
 
-    /// Requests the namespaces of the found pods. Reports the addresses that need no new namespace.
+    /// Handles the result of a look-up: queues the namespaces of the found pods, unless they are already followed. Then
+    /// reports `AddressResolved` for the addresses that need not wait for a namespace.
     async fn finish_lookup(&mut self, lookup: Lookup, found: Result<FoundPods, ApiError>) {
         self.running_addresses.retain(|ip| !lookup.addresses.contains_key(ip));
         let mut found = match found {
@@ -356,7 +360,8 @@ impl OnDemandWatch {
     async fn handle_failure(&mut self, Lookup { node, addresses }: Lookup, error: ApiError) {
         warn!("cannot find the pods of {} addresses: {}", addresses.len(), error.why);
         if error.kind == ApiErrorKind::Unsupported {
-            // Only this request is at fault, so other look-ups can continue. Repeating it would not help.
+            // The problem is in this request, not in the server. Repeating the request would not help, and other
+            // look-ups can continue.
             return;
         }
         let now = clock::ktime();
@@ -370,12 +375,13 @@ impl OnDemandWatch {
         self.report_lookup_state(WatchState::Failing { why: error.why }).await;
     }
 
-    /// Reports `AddressResolved` for each address in `unresolved` whose namespaces have completed their initial lists.
-    /// These lists contain the pods with this address.
+    /// Reports `AddressResolved` for each address in `unresolved` whose namespaces have finished loading. At that
+    /// point, the watches of these namespaces have reported the pods with this address.
     async fn report_resolved(&mut self) {
         let Self { followed, waiting_namespaces, unresolved, .. } = self;
         // A requested namespace is dropped if the queue is full, or if `MAX_NAMESPACES` is reached. Remove the
-        // addresses that wait for such a namespace. They get no answer, so the engine requests them again.
+        // addresses that wait for such a namespace. The engine gets no `AddressResolved` for them, so it requests them
+        // again.
         let waiting: BTreeSet<&String> = waiting_namespaces.iter().collect();
         let is_expected = |name: &String| followed.contains_key(name) || waiting.contains(name);
         unresolved.retain(|_, namespaces| namespaces.iter().all(is_expected));
@@ -405,9 +411,11 @@ fn can_load(loading: &[IpAddr], pod: IpAddr) -> bool {
 /// Chooses the namespace to evict, so that `pod` can have a new one. Returns `None` if all namespaces must stay.
 ///
 /// An idle namespace is evicted first. If all are in use, the pod with the most namespaces loses one, but only if it
-/// has at least two more than `pod`. A pod that scans the cluster soon has the most namespaces, so it cannot evict
-/// those that other pods use. The scanning pod cannot evict its own namespaces either, because the daemon would then
-/// list the same namespaces again and again.
+/// has at least two more than `pod`. A namespace counts for the pod that first needed it.
+///
+/// The purpose is to limit the harm from a pod that scans the cluster. Such a pod soon has the most namespaces, so it
+/// cannot evict those that other pods use. It is not allowed to evict its own active namespaces either. Otherwise the
+/// daemon would list the same namespaces again and again.
 fn choose_eviction<'n>(usages: &[(&'n str, NamespaceUsage)], pod: IpAddr, now: Ktime) -> Option<&'n str> {
     let mut counts: BTreeMap<IpAddr, usize> = BTreeMap::new();
     for (_, usage) in usages {
@@ -485,15 +493,16 @@ async fn find_pods(client: &Client, lookup: &Lookup, idle_timeout: Duration) -> 
         (None, None) => Ok(FoundPods::new()),
         (Some(node), by_address) => {
             let by_node = format!("spec.nodeName={node}");
-            // A response with one pod costs the server less than one with all pods of the node.
+            // If only one address is needed, try that address first. Sending one pod costs the server less than sending
+            // all pods of the node.
             if let Some(by_address) = by_address.filter(|_| others.is_none()) {
                 let found = list_pods(client, &format!("{by_node},{by_address}"), idle_timeout).await?;
                 if !found.is_empty() {
                     return Ok(found);
                 }
             }
-            // A search by `status.podIP` finds a pod only by its first address. The list of all pods of the node also
-            // contains their other addresses.
+            // A search by `status.podIP` matches only the first address of a pod, but a dual-stack pod has two. So even
+            // if that search found nothing, list all pods of the node to get all their addresses.
             list_pods(client, &by_node, idle_timeout).await
         }
     }
@@ -502,7 +511,8 @@ async fn find_pods(client: &Client, lookup: &Lookup, idle_timeout: Duration) -> 
 /// Lists the pods that match a field selector.
 async fn list_pods(client: &Client, selector: &str, idle_timeout: Duration) -> Result<FoundPods, ApiError> {
     let selector_parameter = selector.replace('=', "%3D").replace(':', "%3A").replace(',', "%2C");
-    // With `resourceVersion=0`, the server answers from its cache. If the cache lacks a new pod, the engine asks again.
+    // With `resourceVersion=0`, the server answers from its cache. The cache may lack a new pod, but the engine repeats
+    // the look-up if it still needs the address.
     let path = format!("/api/v1/pods?resourceVersion=0&fieldSelector={selector_parameter}");
     let request = Request::get(path).body(Vec::new()).map_err(kube::Error::HttpError)?;
     let response = ApiResponse::open(client, request, true, idle_timeout).await?;

@@ -1,4 +1,5 @@
-//! Limits for the requests that the pods of a node cause: a queue in which the pods take turns, and a rate limit.
+//! When the daemon reads facts on demand, a pod's connections can cause requests to the API server. This module limits
+//! these requests with a queue in which the pods take turns, and with a rate limit.
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
@@ -10,8 +11,8 @@ const MAX_WAITING_PER_POD: usize = 64;
 /// The maximum number of pods with waiting requests.
 const MAX_PODS: usize = 1024;
 
-/// Waiting requests, grouped by the address of the pod that causes them. The pods take turns, so that a port scan by
-/// one pod does not delay the others.
+/// Waiting requests, grouped by the address of the pod that causes them. The pods take turns, so that a pod with many
+/// requests, such as a port scanner, does not delay the other pods.
 pub(super) struct FairQueue<T> {
     pods: VecDeque<(IpAddr, Vec<T>)>,
 }
@@ -23,8 +24,8 @@ impl<T> Default for FairQueue<T> {
 }
 
 impl<T: PartialEq> FairQueue<T> {
-    /// Adds a request, unless the pod already waits for an equal one. If the queue is full, the request is dropped.
-    /// This is safe, because the engine repeats its requests while it needs the facts.
+    /// Adds a request, unless an equal request of this pod is already waiting. If the queue is full, the request is
+    /// dropped. Dropping is safe, because the engine repeats its requests while it needs the facts.
     pub(super) fn push(&mut self, pod: IpAddr, request: T) {
         let has_room = self.pods.len() < MAX_PODS;
         match self.pods.iter_mut().find(|(known, _)| *known == pod) {

@@ -12,8 +12,8 @@ use tokio::sync::mpsc::channel;
 use tracer_engine::mesh::facts::Delta;
 use tracing::info;
 
-/// `read_once` gives up after a time without progress: its parameter `patience`. This is the number of checks for
-/// progress within that time.
+/// How many times `read_once` checks for progress within the duration `patience`. If it makes no progress for that
+/// whole duration, it gives up.
 const CHECKS: u32 = 15;
 
 /// The facts of the whole cluster.

@@ -11,13 +11,13 @@ pub struct ApiTiming {
     /// `min_backoff` after it was opened, this also counts as a failure.
     pub min_backoff: Duration,
     pub max_backoff: Duration,
-    /// The delay before a kind that is missing or forbidden is requested again.
+    /// The delay before the next request for a kind that the server does not serve, or that the daemon may not read.
     pub absent_retry: Duration,
     /// The minimum time between two reads of the credentials. If the API server rejects credentials that were read less
     /// than this time ago, the request fails without another read.
     pub credentials_reload: Duration,
-    /// The longest wait for more data of a response. For a watch, the limit is `idle_timeout + 2 * watch_duration`,
-    /// because the server may send nothing for the whole duration of the watch.
+    /// The maximum time to wait for the next bytes of a response. For a watch, the limit is
+    /// `idle_timeout + 2 * watch_duration`, because the server may send nothing for the whole duration of the watch.
     pub idle_timeout: Duration,
     /// The duration after which the server should end a watch. Each request asks for a random duration between this
     /// value and twice this value.

@@ -167,7 +167,8 @@ impl CollectionWatcher {
                     self.send(WatchUpdate::Event(deletion)).await?;
                 }
                 Err(error) if error.kind == ApiErrorKind::NotFound && self.collection.is_custom() => {
-                    // While a CRD is created or deleted, discovery may list a kind that the server does not serve.
+                    // While a CRD is created or deleted, the discovery API may name a kind that the server does not
+                    // serve.
                     let delay = self.backoff.next_delay();
                     self.wait(delay).await?;
                     return Err(FollowEnd::NotFound);
@@ -192,7 +193,7 @@ impl CollectionWatcher {
         self.set_state(WatchState::Watching).await
     }
 
-    /// Reports the objects that were deleted since the previous list, and then that the new list is complete.
+    /// Reports the objects that were deleted since the previous list. Then reports that the new list is complete.
     async fn finish_list(&mut self, keys: Option<KeySet>) -> Result<(), ReceiverDropped> {
         if let Some(keys) = keys {
             let ApiCollection { kind, node, namespace, .. } = self.collection.clone();

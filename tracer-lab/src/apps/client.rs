@@ -51,12 +51,12 @@ struct CallReply {
     result: CallResult,
 }
 
-/// The calls that wait for a reply of one client.
+/// The calls that are waiting for a reply from one client process.
 #[derive(Default)]
 struct PendingResults {
     /// The channel for the result of each call in progress, by the call's token.
     senders: HashMap<u64, SyncSender<Result<CallResult>>>,
-    /// The reason why no more replies will arrive. It is the error of every later call.
+    /// The reason why no more replies will arrive. Every later call fails with this text as its error.
     failure: Option<String>,
 }
 
@@ -248,8 +248,9 @@ fn connect_failure(error: &io::Error) -> CallEnding {
 
 /// Returns how an established connection failed.
 ///
-/// A TLS error takes precedence, because it explains the close that follows it. If the server neither reset nor closed
-/// the connection, the error comes from the client itself. For example, the client cannot parse the answer.
+/// A TLS error takes precedence over a reset or close, because the TLS error explains why the connection ended. If the
+/// server neither reset nor closed the connection, the error comes from the client itself. For example, the client
+/// cannot parse the answer.
 fn exchange_failure(error: &anyhow::Error, stats: &StreamStats) -> CallEnding {
     if let Some(tls) = error.chain().find_map(find_tls_error) {
         CallEnding::Failed(tls.to_string())
@@ -371,9 +372,9 @@ struct StreamStats {
 struct CountedStream {
     stream: TcpStream,
     stats: Arc<StreamStats>,
-    /// Whether reads wait for the first write. hyper's HTTP/1 client reads first, and sends no request if the server
-    /// has already closed the connection. But the verdicts in `calls.jsonl` were recorded with a client that always
-    /// sent its request, so this client must do so too.
+    /// Whether reading is blocked until the first write. hyper's HTTP/1 client reads before it writes, and sends no
+    /// request if the server has already closed the connection. But the verdicts in `calls.jsonl` were recorded with a
+    /// client that always sent its request, so this client must do so too.
     writes_first: bool,
     /// The task whose read waits for the first write.
     waiting_reader: Option<task::Waker>,

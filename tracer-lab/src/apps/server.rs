@@ -153,7 +153,8 @@ fn fill_accept_queue(listener: &TcpListener, port: u16) -> io::Result<()> {
     // The queue holds one connection more than its configured length.
     for _ in 0..=BACKLOG {
         let stream = std::net::TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
-        // A reset connection keeps its place in the queue, but leaves no open socket that a tracer could adopt.
+        // With a linger time of zero, dropping `stream` resets the connection. The connection keeps its place in the
+        // queue, but leaves no open socket that a tracer could adopt.
         SockRef::from(&stream).set_linger(Some(Duration::ZERO))?;
     }
     Ok(())

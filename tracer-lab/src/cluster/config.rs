@@ -192,11 +192,12 @@ pub(super) fn controller_programs(folder: &Path) -> [KubernetesProgram; 2] {
         format!("--service-account-private-key-file={}", path_of("service-account.key")),
         format!("--root-ca-file={}", ca_file(folder).display()),
         "--use-service-account-credentials=true".to_owned(),
-        // At the default rate, the controller-manager would need five seconds to create its forty ServiceAccounts.
+        // With its default limit on requests per second, the controller-manager would need five seconds to create its
+        // forty ServiceAccounts.
         "--kube-api-qps=500".to_owned(),
         "--kube-api-burst=1000".to_owned(),
-        // The lab assigns the pod ranges itself, so that node 2 always gets 10.244.2.0/24. The controller would assign
-        // them in the order in which the nodes register.
+        // The lab assigns the pod ranges itself, so that node 2 always gets 10.244.2.0/24. The controller-manager would
+        // assign them in the order in which the nodes register.
         "--allocate-node-cidrs=false".to_owned(),
         format!("--service-cluster-ip-range={SERVICE_RANGE}"),
     ]);

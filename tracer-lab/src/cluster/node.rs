@@ -1,5 +1,5 @@
-//! The lab's own programs inside a node: the first process is `tracer-lab cluster-node`, and `tracer-lab cluster-runc`
-//! wraps runc.
+//! The two subcommands that run inside a node. `tracer-lab cluster-node` is the node's first process, and
+//! `tracer-lab cluster-runc` is a wrapper around runc.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

@@ -37,7 +37,7 @@ impl Etcd {
         Self { socket }
     }
 
-    /// Writes many objects, and returns their number. The API server sends ordinary watch events for these objects.
+    /// Writes the objects, and returns how many it wrote. The API server sends ordinary watch events for these objects.
     pub async fn seed(&self, objects: impl IntoIterator<Item = Value>) -> Result<usize> {
         let mut batches: [Vec<Value>; WRITERS] = Default::default();
         let mut count = 0;
@@ -95,7 +95,7 @@ impl Etcd {
         Ok(())
     }
 
-    /// Compacts the history, so that only the current revision remains.
+    /// Compacts etcd's history, so that only the current revision remains.
     pub async fn compact(&self) -> Result<()> {
         let mut session = self.session().await?;
         let status = session.call("maintenance/status", &json!({})).await?;

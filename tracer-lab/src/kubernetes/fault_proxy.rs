@@ -157,8 +157,8 @@ impl ProxyShared {
             Fault::FailingNamespaces if path.contains("/namespaces/") && !path.contains("fieldSelector") => {
                 status_response(500, None)
             }
-            // Paths up to `/apis/GROUP/VERSION` are discovery requests, which must succeed. Longer paths request
-            // objects.
+            // Discovery must succeed, and its longest paths have the form `/apis/GROUP/VERSION`. A longer path is a
+            // request for objects.
             Fault::MissingKinds if path.starts_with("/apis/") && path.split('/').count() > 4 => {
                 status_response(404, None)
             }

@@ -1,7 +1,8 @@
 //! A simulated API server of a cluster with many nodes, each with a mesh-tracer daemon.
 //!
-//! With `--all-nodes`, mesh-tracer's commands list the pods of the daemons, and run `mesh-tracer relay` in each pod (an
-//! exec). This server answers these requests itself, so tests can use more nodes than a machine can run.
+//! With `--all-nodes`, a mesh-tracer command asks the API server for the pods of the daemons. Then it runs
+//! `mesh-tracer relay` in each pod with an exec request, as `kubectl exec` does. This server answers both kinds of
+//! requests itself, so tests can use more nodes than a machine can run.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -30,7 +31,7 @@ use tokio_tungstenite::tungstenite::{Bytes as MessageBytes, Message};
 pub struct SimulatedDaemons {
     pub nodes: u32,
     /// Records as lines of JSON. The daemons of the last ten nodes each have a copy, and the other daemons have none.
-    /// The API server lists the `server` pod of each record once on each of these ten nodes.
+    /// The API server also pretends that a copy of each record's `server` pod runs on each of these ten nodes.
     pub records: Vec<String>,
     /// How long the start of a process in a pod takes.
     pub exec_time: Duration,
@@ -75,7 +76,7 @@ impl SimulatedFleet {
                     std::future::ready(response)
                 });
                 let connection = http1::Builder::new().serve_connection(TokioIo::new(stream), service).with_upgrades();
-                // A client that disconnects early is no error.
+                // A client that disconnects early is not an error.
                 tokio::spawn(async move { drop(connection.await) });
             }
         });
@@ -193,7 +194,8 @@ impl SimulatedDaemons {
             return if request == "status" { format!("{}\n", status(&node)) } else { "{\"calls\":[]}\n".to_owned() };
         }
         let mut answer = if observe["status"] == true { format!("{}\n", status(&node)) } else { String::new() };
-        // `texts` has groups of texts. The answer has only records that contain at least one text of every group.
+        // `texts` is a filter. For example, `[["a", "b"], ["c"]]` selects the records that contain `a` or `b`, and also
+        // contain `c`.
         let groups = observe["texts"].as_array();
         let is_wanted = |line: &str| {
             let has = |text: &Value| text.as_str().is_some_and(|text| line.contains(text));
@@ -202,7 +204,8 @@ impl SimulatedDaemons {
         };
         if self.nodes_with_records().contains(&number) {
             for record in &self.records {
-                // The records are from `node-1`. Replace this name, also at the beginning of the flows' ids.
+                // The records are from `node-1`. Replace this name with the name of this daemon's node, also where it
+                // is the prefix of a flow's id.
                 let record =
                     record.replace("\"node-1\"", &format!("\"{node}\"")).replace("\"node-1-", &format!("\"{node}-"));
                 if is_wanted(&record) {

@@ -106,8 +106,9 @@ impl SyntheticCluster {
         })
     }
 
-    /// Returns the `IPAddress` object that reserves the cluster IP of a Service. Every three minutes, the API server
-    /// creates each such object that is missing. In a large cluster, that would keep it busy.
+    /// Returns the `IPAddress` object that reserves the cluster IP of a Service. If these objects were missing, the API
+    /// server would create them itself, in a check that runs every three minutes. In a large cluster, this work would
+    /// keep the API server busy.
     fn cluster_ip_object(self, service: u32) -> Value {
         json!({
             "apiVersion": "networking.k8s.io/v1", "kind": "IPAddress",
@@ -205,8 +206,9 @@ fn policies(number: u32) -> Vec<Value> {
         "apiVersion": "security.istio.io/v1", "kind": "PeerAuthentication",
         "metadata": metadata(0, "default"), "spec": { "mtls": { "mode": "STRICT" } },
     })];
-    // Each rule is for a different Service of this namespace, assuming that the cluster has 200 namespaces, as the
-    // largest one does. For example, namespace 3 then contains the Services 3, 203, 403 and so on.
+    // The factor 200 below is chosen for the largest generated cluster, which has 200 namespaces. In that cluster,
+    // namespace 3 contains the Services 3, 203, 403 and so on. So each rule is for a different Service of this
+    // namespace.
     for rule in 0..5 {
         let host = format!("{}.{namespace}.svc.cluster.local", app_name(number + rule * 200));
         policies.push(json!({

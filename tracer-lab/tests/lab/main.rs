@@ -1,5 +1,5 @@
-//! Tests of whole meshes: the calls in each `calls.jsonl` end as recorded there, and a program in a pod runs in the
-//! pod's network namespace and cgroup.
+//! Tests of whole meshes. They check that each call in a mesh's `calls.jsonl` has the result that is recorded for it.
+//! They also check that a program started in a pod runs in the pod's network namespace and cgroup.
 //!
 //! The tests need root, Envoy (`cargo xtask setup`), `ip` and `iptables`, and fail without them.
 
@@ -26,8 +26,9 @@ fn mesh_options() -> MeshOptions {
 fn check_recorded_calls(name: &str) {
     let mesh = start_mesh(name);
     let results = mesh.call_all(mesh.calls(), Duration::from_millis(60)).unwrap();
-    // The lab knows that a call reached a server only from the client's token or from the server's banner. If both
-    // sides stay silent, this evidence is missing, so the test skips the call.
+    // The lab can see in two ways that a call reached a server: the server reports the call's number from the request,
+    // or the client receives the server's greeting. If client and server both stay silent, the lab cannot know, so the
+    // test skips the call.
     let is_silent = |call: &Call, result: &CallResult| {
         call.request.send == ClientProtocol::None && result.ending == CallEnding::TimedOut && result.connected.is_some()
     };

@@ -1,5 +1,5 @@
-//! Tests that a run leaves nothing behind. If `tracer-lab` is killed with SIGKILL, the run's processes must still end,
-//! and `tracer-lab clean` must remove the rest.
+//! Tests that a run of the lab leaves nothing behind. If `tracer-lab` is killed with SIGKILL, the run's processes must
+//! still end, and `tracer-lab clean` must remove the rest.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -73,8 +73,8 @@ fn interrupt_when(is_far_enough: impl Fn(&Remains) -> bool) {
         assert_eq!(lab.try_wait().unwrap(), None, "tracer-lab ended before it could be interrupted");
     }
     kill_process(pid_of(&lab), Signal::INT).unwrap();
-    // `tracer-lab` must end by SIGINT. Its main thread sees the proxies die during the cleanup, and must not exit with
-    // an error because of that.
+    // `tracer-lab` must end by SIGINT. The cleanup kills the proxies, and the main thread notices that they have ended.
+    // The main thread must not treat this as a failure and exit with an error.
     assert_eq!(lab.wait().unwrap().signal(), Some(Signal::INT.as_raw()));
     assert_eq!(find_remains(&runs), Remains::default());
 }
@@ -154,12 +154,13 @@ pub(crate) struct Remains {
     pub(crate) links: Vec<String>,
 }
 
-/// Finds everything that belongs to `run`. This parameter is the name of one run, or the common prefix of all
-/// runs of a process.
+/// Finds everything that belongs to `run`. This parameter is either the name of one run, such as `mtab-1`, or a prefix
+/// such as `mtab-`, which matches all runs of the process with the id 0xab.
 pub(crate) fn find_remains(run: &str) -> Remains {
     let processes = list_folder("/proc").into_iter().filter(|pid| {
         let read = |file: &str| fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
-        // Zombies count as ended, because the process that adopts the orphans of a killed run may reap them late.
+        // Zombies count as ended. After `tracer-lab` is killed, its children get a new parent, which may reap them
+        // late.
         let is_dead = read("stat").rsplit(") ").next().is_none_or(|state| state.starts_with(['Z', 'X']));
         let is_in_run = |line: &str| line.strip_prefix("0::/").is_some_and(|path| belongs_to_run(path, run));
         !is_dead && read("cgroup").lines().any(is_in_run)
@@ -175,7 +176,7 @@ pub(crate) fn find_remains(run: &str) -> Remains {
     }
 }
 
-/// Returns whether `name` starts with `run`. A longer number is another run: `mtab-10` does not belong to `mtab-1`.
+/// Returns whether `name` starts with `run`. A run's number must match in full: `mtab-10` does not belong to `mtab-1`.
 fn belongs_to_run(name: &str, run: &str) -> bool {
     name.strip_prefix(run).is_some_and(|rest| run.ends_with('-') || !rest.starts_with(|c: char| c.is_ascii_digit()))
 }

@@ -18,7 +18,7 @@ const MAX_HEADERS: usize = 100;
 /// still count as a request if they begin with one of these methods.
 const METHODS: [&str; 9] = ["GET", "POST", "PUT", "DELETE", "HEAD", "OPTIONS", "PATCH", "CONNECT", "TRACE"];
 
-/// The number by which httparse represents HTTP/1.1. HTTP/1.0 requests do not count as HTTP.
+/// The number by which httparse represents HTTP/1.1. `parse_request` does not count an HTTP/1.0 request as HTTP.
 ///
 /// By default, Istio's HTTP filter chains do not match HTTP/1.0. On a port with protocol detection, an HTTP/1.0 request
 /// takes the TCP filter chain. On an HTTP port, Envoy's codec rejects the request. istiod's setting `PILOT_HTTP10`
@@ -131,7 +131,8 @@ fn classify_body(bytes: &[u8]) -> ResponseBody {
     if bytes.starts_with(b"RBAC: access denied") { ResponseBody::AccessDenied } else { ResponseBody::Other }
 }
 
-/// Reads the rest of the message: `. [retried and the latest ]reset reason: [remote |local ]connection failure...`
+/// Classifies the text that follows `CONNECT_ERROR` in a body. The expected form, with optional parts in brackets:
+/// `. [retried and the latest ]reset reason: [remote |local ]connection failure...`
 fn classify_connect_error(rest: &[u8]) -> ResponseBody {
     let optional_parts: [&[u8]; 5] = [b". ", b"retried and the latest ", b"reset reason: ", b"remote ", b"local "];
     let reason = optional_parts.iter().fold(rest, |rest, part| rest.strip_prefix(*part).unwrap_or(rest));
@@ -187,7 +188,8 @@ pub(super) fn parse_http2(bytes: &[u8]) -> Option<Payload> {
 }
 
 /// Parses the frames of a server, or the frames that follow a client's preface. `frames` must begin at a frame
-/// boundary. Up to the first HEADERS frame, every TCP segment does so, because both sides write whole frames.
+/// boundary. Up to the first HEADERS frame, every TCP segment begins at a frame boundary, because client and server
+/// write whole frames.
 pub(super) fn parse_http2_frames(mut frames: &[u8]) -> Payload {
     while let Some((frame, rest)) = split_frame(frames) {
         frames = rest;

@@ -41,7 +41,8 @@ fn parse_client_hello(record: &[u8], message: &[u8]) -> ClientHello {
     let mut has_server_name = false;
     loop {
         if extensions.0.is_empty() {
-            // An unreadable server name is unknown. It must not look as if the client sent none.
+            // A complete `hello` without `sni` means that the client sent no server name. So if the client sent a name
+            // that cannot be read, `hello` counts as incomplete.
             hello.complete = is_complete && (hello.sni.is_some() || !has_server_name);
             return hello;
         }

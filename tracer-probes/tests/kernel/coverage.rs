@@ -127,8 +127,8 @@ async fn trap_19_finds_open_sockets_of_every_namespace_once() {
     expected.sort_unstable();
     assert_eq!(ports, expected, "not exactly the two ends of the connection:{}", trace.list());
 
-    // The sockets are tracked from now on. Their close is reported. Their payload is not reported, because the probes
-    // cannot know whether it is the first payload of the connection.
+    // The sockets are tracked from now on, so the probes report their closes. The probes do not report their payload,
+    // because they cannot know whether it is the first payload of the connection.
     let (_, mut client, mut server, twice) = held;
     client.write_all(b"GET / HTTP/1.1\r\n\r\n").expect("a write");
     server.read_exact(&mut [0; 4]).expect("a read");
@@ -218,7 +218,7 @@ async fn reports_the_thread_that_called_connect() {
 async fn trap_16_reports_the_cgroup_of_a_socket_and_its_pod() {
     const UID: &str = "4d6f2a3c-0f1e-4c67-9b1d-2c8e5a7f9b10";
     // Like the kubelet, this test creates a cgroup for the pod, and in it a cgroup for a container. Both must exist
-    // before the first event, because the probes search for cgroups when that event arrives.
+    // before the first event, because `Probes::read` scans the cgroup directories when that event arrives.
     let pod = TestCgroup::new(&format!("pod{UID}"));
     let container = pod.create_child("5f1c");
     let id = CgroupId(fs::metadata(&container.0).expect("a cgroup").st_ino());
@@ -243,6 +243,6 @@ async fn trap_16_reports_the_cgroup_of_a_socket_and_its_pod() {
         owners.map(|owner| owner.pod.as_deref()).collect()
     };
     assert_eq!(pods(true), [Some(UID)]);
-    // Cgroups outside of pods, such as the cgroup of this test, are reported only if they have events.
+    // A cgroup outside of pods, such as the cgroup of this test, is reported only if one of its sockets has an event.
     assert!(pods(false).contains(&None), "{:?}", trace.owners);
 }

@@ -27,9 +27,9 @@ fn sum_of<'a>(counts: impl IntoIterator<Item = &'a DropCount>, reason: &str) -> 
     counts.into_iter().filter(|count| &*count.reason == reason).map(|count| count.count).sum()
 }
 
-/// Reads the drop counts twice. The probes count the drops between each pair of addresses, in a map that evicts pairs
-/// when it is full. `take_drop_counts` returns the drops of an evicted pair one call late, so a single call could miss
-/// them.
+/// Calls `take_drop_counts` twice and returns both results. The probes count the drops for each pair of addresses, in a
+/// map that evicts pairs when it is full. `take_drop_counts` returns the drops of an evicted pair one call late, so a
+/// single call could miss them.
 fn read_drop_counts(trace: &mut Trace) -> Vec<DropCount> {
     let mut all = trace.probes.take_drop_counts(Ktime(1)).expect("counts");
     all.extend(trace.probes.take_drop_counts(Ktime(2)).expect("counts"));
@@ -168,7 +168,7 @@ fn reject_all_packets(socket: &TcpStream) {
     assert_eq!(status, 0, "setsockopt: {}", std::io::Error::last_os_error());
 }
 
-/// The last segments of both sides must not appear as drops (traps 2 and 5 in `docs/kernel.md`).
+/// The last segments of client and server must not appear as drops (traps 2 and 5 in `docs/kernel.md`).
 #[tokio::test]
 async fn trap_05_a_healthy_close_reports_no_drop() {
     let namespace = Namespace::new();
@@ -192,7 +192,7 @@ async fn trap_05_a_healthy_close_reports_no_drop() {
     assert_eq!(trace.dropped, []);
 }
 
-/// The kernel does not report a SYN that a full accept queue rejects. The probes detect such a SYN by the length of the
+/// If a full accept queue rejects a SYN, the kernel reports no drop. The probes detect such a SYN by the length of the
 /// listener's queue.
 #[tokio::test]
 async fn trap_08_reports_a_syn_that_a_full_accept_queue_rejects() {
@@ -223,7 +223,7 @@ async fn trap_08_reports_a_syn_that_a_full_accept_queue_rejects() {
     assert!(sum_of(&counts, "TCP_LISTEN_OVERFLOW") >= 1, "{counts:?}");
 }
 
-/// The counts are exact, but the events of single drops have a rate limit.
+/// The drop counts include every drop, but the events for individual drops are rate-limited.
 #[tokio::test]
 async fn counts_all_drops_but_limits_their_events() {
     const SYNS: usize = 3000;
@@ -263,7 +263,8 @@ fn start_connect(to: SocketAddr) -> Socket {
     client
 }
 
-/// An answered keep-alive probe is not a drop, although it repeats a byte that was received before.
+/// TCP's keep-alive probe repeats a byte that the peer has already received. The peer answers the keep-alive, and this
+/// must not appear as a drop.
 #[tokio::test]
 async fn a_healthy_idle_connection_reports_no_drop() {
     let namespace = Namespace::new();

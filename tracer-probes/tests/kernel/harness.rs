@@ -155,7 +155,7 @@ impl Trace {
         self.add(batch);
     }
 
-    /// Sorts events by kind and namespace.
+    /// Adds each event to the list for its kind and namespace. Ignores an event for which `Trace` has no list.
     pub(crate) fn add(&mut self, batch: Vec<KernelEvent>) {
         for event in batch {
             match event {
@@ -262,8 +262,8 @@ pub(crate) fn kernel_version() -> (u32, u32) {
     numbers.next().zip(numbers.next()).expect("two numbers")
 }
 
-/// Asserts that the condition `holds` is true if the running kernel is at least `version`, and false if it is older.
-/// The check on older kernels detects a `version` that is too high.
+/// Asserts that the condition `holds` is true if the running kernel is at least `version`, and false if it is older. If
+/// `holds` is already true on an older kernel, the test names a `version` that is too high.
 pub(crate) fn assert_since(version: (u32, u32), holds: bool, what: &str) {
     let running = kernel_version();
     assert_eq!(holds, running >= version, "{what}: since {version:?}, this is {running:?}");

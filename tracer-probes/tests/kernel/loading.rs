@@ -73,8 +73,8 @@ async fn attaches_each_hook_from_its_first_kernel_on() {
     }
 }
 
-/// `cargo xtask vm --kernel 5.10` runs this test by its name on a kernel that is too old. On newer kernels, the test
-/// checks that the probes load.
+/// `cargo xtask vm --kernel 5.10` selects this test by its name, and runs it on a kernel that is too old for the
+/// probes. On newer kernels, the test checks that the probes load.
 #[tokio::test]
 async fn a_kernel_below_5_12_is_refused_with_the_verifiers_reason() {
     match Probes::load(&ProbeConfig::default()) {
@@ -176,7 +176,8 @@ fn program_name(hook: &'static str) -> &'static str {
     named.map_or(&hook[..hook.len().min(15)], |(_, program)| program)
 }
 
-/// Loads the probes while the kernel refuses some calls. Returns name and state of every hook.
+/// Loads the probes while the kernel refuses the bpf(2) calls that `refusal` describes. Returns the name and the state
+/// of every hook.
 fn load_with(refusal: BpfRefusal) -> Result<Vec<(&'static str, HookState)>, ProbeError> {
     refusal.during(|| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");

@@ -1,4 +1,5 @@
-//! Lost events and untracked sockets are counted exactly. For each kind of event, emitted = decoded + malformed + lost.
+//! Tests that the probes count lost events and untracked sockets exactly. For each kind of event, the counts must add
+//! up: `emitted = decoded + malformed + lost`.
 
 use std::collections::HashSet;
 use std::io::Write;
@@ -21,8 +22,8 @@ fn open_one_by_one(connections: usize) {
     }
 }
 
-/// Opens connections and keeps them open. They go to `127.8.<net>.1`, which `isolated_trace` traces if it gets the same
-/// `net`.
+/// Opens connections and keeps them open. They go to `127.8.<net>.1`. To trace them, pass the same `net` to
+/// `isolated_trace`.
 fn open_together(net: u8, connections: usize) -> Vec<(TcpStream, TcpStream)> {
     let listener = TcpListener::bind(format!("127.8.{net}.1:0")).expect("a listener");
     let to = listener.local_addr().expect("an address");
@@ -44,8 +45,8 @@ async fn counts_every_lost_event_of_a_small_ring() {
     assert!(counts.lost() > 2000, "{counts:?}");
 }
 
-/// While the ring is full, close events are lost. Later scans find out which sockets are gone, and report them. Without
-/// these reports, the engine would keep the sockets for ever.
+/// While the ring buffer is full, close events are lost. Later scans of the tracked sockets find the closed ones and
+/// report them. Without these reports, the engine would keep the sockets for ever.
 #[tokio::test]
 async fn reports_later_which_sockets_closed_while_the_ring_was_full() {
     const NET: u8 = 30;
@@ -98,7 +99,8 @@ async fn a_full_socket_map_costs_only_first_bytes() {
     trace.wait_for_ends(40, 0).await;
     assert_eq!((trace.connected().len(), trace.accepted().len()), (20, 20), "{}", trace.list());
     let counts = trace.probes.read_counts().expect("counts");
-    // One socket fits into the array and one into the overflow map.
+    // The probes track sockets in an array. If a socket's slot is occupied, they use an overflow map instead. Here, the
+    // array and the map have room for one socket each, so 38 of the 40 sockets are untracked.
     assert_eq!(counts.untracked, 38, "{counts:?}");
     let reported_untracked = trace.filter(|change| matches!(change, SocketChange::Found)).len();
     assert_eq!((counts.lost(), reported_untracked), (0, 38), "each untracked socket is reported as found: {counts:?}");
@@ -119,13 +121,13 @@ async fn reports_a_refused_connect_of_an_untracked_socket_as_a_reset() {
     assert_eq!(trace.connect_errors(), [ConnectError::Refused]);
 }
 
-/// If a pod opens sockets without end, only its own connections lose their first bytes.
+/// If a pod opens more sockets than the probes can track, only that pod's connections lose their first bytes.
 #[tokio::test]
 async fn a_namespace_with_many_sockets_leaves_room_for_others() {
     const NET: u8 = 5;
-    // The namespace `busy` opens 400 sockets. The maps have room for 64 of them: 32 in the array, and 32 in the
-    // overflow map. No test in `recovery.rs` may use an array with 32 slots, because those tests find their own array
-    // by its number of slots.
+    // The namespace `busy` opens 400 sockets. The probes track at most 64 of them: 32 in the array, and 32 in the
+    // overflow map. The other half of the overflow map stays free for other namespaces. No test in `recovery.rs` may
+    // use an array with 32 slots, because those tests find their own array by its number of slots.
     const SLOTS: u32 = 32;
     let (busy, mut trace) = isolated_trace(NET, SLOTS);
     let quiet = Namespace::new();
@@ -160,8 +162,9 @@ async fn tracks_sockets_that_share_a_slot() {
     const NET: u8 = 10;
     let (namespace, mut trace) = isolated_trace(NET, 1024);
     // Each socket gets a number from the kernel, its cookie. Two sockets share one of the 1024 slots if their cookies
-    // differ by a multiple of 1024. After each connection that it keeps open, the test opens and closes three others.
-    // So the cookies of the open sockets spread over at least 4000 numbers, and some of these sockets share a slot.
+    // differ by a multiple of 1024. The test keeps one connection open, then opens and closes three others, and does
+    // this 500 times. So the cookies of the open sockets spread over at least 4000 numbers, and some of these sockets
+    // share a slot.
     let held =
         namespace.run(|| (0..PAIRS).map(|_| (open_together(NET, 1), drop(open_together(NET, 3)))).collect::<Vec<_>>());
     namespace.run(move || {
@@ -187,7 +190,8 @@ async fn tracks_sockets_that_share_a_slot() {
 async fn reads_events_that_arrive_without_a_wakeup() {
     let namespace = Namespace::new();
     let mut trace = Trace::of(&namespace);
-    // The probes wake the reader at most every 10 ms. The second connection follows sooner, so it causes no wakeup.
+    // The probes wake the reader of the ring at most once in 10 ms. The second connection follows sooner, so it causes
+    // no wakeup.
     namespace.run(|| open_one_by_one(1));
     trace.wait_for_ends(2, 0).await;
     namespace.run(|| open_one_by_one(1));
@@ -234,7 +238,8 @@ async fn reports_all_sockets_of_a_deleted_namespace() {
     assert_eq!((trace.connected().len(), trace.accepted().len()), (10, 10), "{}", trace.list());
 }
 
-/// This is the configuration for kernels whose JIT has no compare-and-swap.
+/// The probes use `array: false` on kernels whose eBPF JIT compiler has no compare-and-swap, because the array needs
+/// this instruction.
 #[tokio::test]
 async fn tracks_all_sockets_without_the_array() {
     const PAIRS: usize = 50;

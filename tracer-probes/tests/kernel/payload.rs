@@ -1,4 +1,4 @@
-//! The first payload of each direction, as the kernel programs capture it.
+//! Tests how the probes capture the first payload in each direction of a connection.
 //!
 //! A test with `trap_15` in its name checks trap 15 of `docs/kernel.md#traps`.
 
@@ -128,7 +128,7 @@ async fn reports_a_retransmitted_first_segment_once() {
 async fn trap_15_reads_a_client_hello_of_two_kilobytes() {
     let namespace = Namespace::new();
     let mut trace = Trace::of(&namespace);
-    // With the usual MTU, the ClientHello becomes two segments.
+    // With the usual MTU of 1500 bytes, the ClientHello is split into two segments.
     namespace.run(|| {
         sh("ip link set lo mtu 1500");
         exchange(&client_hello(2000), RESPONSE, |_| {});
@@ -152,8 +152,8 @@ async fn trap_15_a_server_name_beyond_the_captured_bytes_is_missing() {
     assert_eq!((hello.sni.as_deref(), hello.complete), (None, false));
 }
 
-/// With TCP_DEFER_ACCEPT, the kernel creates the accepted socket only when payload arrives. So the probes see this
-/// payload on the listener.
+/// With TCP_DEFER_ACCEPT, the kernel creates the accepted socket only when payload arrives. The probes see this payload
+/// before the accepted socket exists, so they see it on the listener.
 #[tokio::test]
 async fn trap_18_payload_before_a_deferred_accept_belongs_to_the_accepted_socket() {
     let namespace = Namespace::new();
@@ -220,7 +220,7 @@ async fn trap_18_reads_the_http2_headers_after_an_early_preface() {
 async fn reads_an_http2_response_after_the_settings() {
     const SETTINGS: &[u8] = b"\0\0\x06\x04\0\0\0\0\0\0\x03\0\0\0\x64";
     const ACKNOWLEDGED: &[u8] = b"\0\0\0\x04\x01\0\0\0\0";
-    /// A HEADERS frame with `:status: 404`, by its index in the static table.
+    /// A HEADERS frame with `:status: 404`, which is encoded as an index into HPACK's static table.
     const RESPONSE_HEADERS: &[u8] = b"\0\0\x01\x01\x05\0\0\0\x01\x8d";
     let namespace = Namespace::new();
     let mut trace = Trace::of(&namespace);

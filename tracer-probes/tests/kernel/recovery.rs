@@ -1,8 +1,8 @@
-//! Socket changes that the probes miss at first: the kernel skipped the eBPF program for the change, or did not report
-//! a close at all (trap 20 in `docs/kernel.md`).
+//! Tests how the probes recover a change of a socket's state that they missed at first. They miss a change if the
+//! kernel skips the eBPF program for it, or does not report a close at all (trap 20 in `docs/kernel.md`).
 //!
-//! The kernel skips a program that would interrupt itself. The next hook that sees the socket then reports the missed
-//! change.
+//! The kernel skips a program if an interrupt triggers it while it is already running on the same CPU. The next hook
+//! that sees the socket then reports the missed change.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -30,7 +30,7 @@ struct TracedConnection {
 
 impl TracedConnection {
     /// Opens a connection that is tracked in a socket map with 2 to the power of `net` slots. Each test must use a
-    /// different `net`, because the number of slots identifies the map.
+    /// different `net`, because `SocketMapEntry::open` finds the map by its number of slots.
     async fn new(net: u8) -> Self {
         loop {
             let mut connection = Self::open(net).await;
@@ -96,8 +96,8 @@ impl TracedConnection {
     }
 }
 
-/// Asserts that there are exactly two events. The first is the recovered opening, with the same handshake as the
-/// original event `opened`. The second has the first bytes, and its direction is `wanted`.
+/// Asserts that there are exactly two events. The first is the recovered `Connected` or `Accepted` event, with the same
+/// handshake as the original event `opened`. The second has the first bytes, and its direction is `wanted`.
 fn assert_open_then_first_bytes(events: &[SocketEvent], opened: &SocketEvent, wanted: Direction) {
     let [open, payload] = events else { panic!("{events:?}") };
     assert_eq!(handshake(open), handshake(opened));
@@ -191,8 +191,8 @@ async fn recovers_a_close_when_the_socket_is_destroyed() {
 }
 
 /// Lets a connect fail, which removes the socket's entry from the map. Puts the entry back, as if the kernel had
-/// skipped the program for the failure. Then destroys the socket. Returns the recovered event and the event counts. The
-/// shell command in `before` runs before the SYN is sent, and the command in `after` runs afterwards.
+/// skipped the program for the failure. Then destroys the socket. Returns the recovered event and the event counts.
+/// `before` and `after` are shell commands, which run before and after the SYN is sent.
 async fn recover_failed_connect(net: u8, before: &'static str, after: &'static str) -> (SocketEvent, EventCounts) {
     let (namespace, mut trace) = isolated_trace(net, 1 << net);
     let mut entry = SocketMapEntry::open(1 << net);
@@ -237,15 +237,16 @@ async fn recovers_a_failed_connect_with_the_error_that_the_kernel_kept() {
 async fn reports_a_recovered_failure_without_an_error_as_gone() {
     const DROP: &str = "iptables -A INPUT -p tcp --dport 9 -j DROP";
     let (recovered, counts) = recover_failed_connect(4, DROP, "iptables -F").await;
-    // After `iptables -F`, a retransmitted SYN got through, and a reset refused the connect. The restored entry was
-    // saved before the reset, so it has no record of the reset. So the probes do not know the result of the connect,
+    // After `iptables -F`, a retransmitted SYN got through, and was answered with a reset. But the entry that the test
+    // put back was copied before the reset, and does not show it. So the probes do not know the result of the connect,
     // and count its `connect` event as lost.
     assert_eq!(recovered.change, SocketChange::Gone);
     assert_eq!(counts.of(EventKind::Connect).lost, 1, "{counts:?}");
 }
 
-/// For an idle client, only the last ACK of the handshake can trigger the recovery. That ACK is already sent when the
-/// test calls `clear_opened`. So the test uses a packet that looks the same: the answer to a keep-alive probe.
+/// The probes recover an opening when they see a packet of the socket. On an idle connection, the client's only packet
+/// after the opening is the last ACK of the handshake. But the client has already sent that ACK when the test calls
+/// `clear_opened`. So the test provokes a packet that looks the same: the client's answer to a TCP keep-alive.
 #[tokio::test]
 async fn recovers_a_clients_opening_when_it_acknowledges() {
     let mut connection = TracedConnection::new(12).await;
@@ -310,7 +311,7 @@ async fn tracks_an_accepted_socket_before_it_is_open() {
     let (namespace, mut trace) = isolated_trace(NET, 1 << NET);
     let mut entry = SocketMapEntry::open(1 << NET);
     let (client, child) = namespace.run(|| {
-        // Enables Fast Open for both sides, without a Fast Open cookie.
+        // Enables Fast Open for clients and servers, and lets both use it without a Fast Open cookie.
         std::fs::write("/proc/sys/net/ipv4/tcp_fastopen", "1539").expect("a sysctl");
         let to = address(&format!("127.8.{NET}.1:8080"));
         let listener = tcp4();
@@ -339,7 +340,7 @@ fn trace_with_map(net: u8) -> (Namespace, Trace, SocketMapEntry) {
     (namespace, trace, SocketMapEntry::open(1 << net))
 }
 
-/// Scans once and returns the cookies of the sockets that were reported as gone.
+/// Scans the tracked sockets once, and returns the cookies of those that the scan reports as gone.
 fn scan(trace: &mut Trace) -> Vec<u64> {
     let before = trace.events.len();
     trace.scan_for_gone_sockets();
@@ -395,8 +396,8 @@ async fn trap_20_notices_another_socket_at_the_same_memory_address() {
     trace.wait_for("a connection", |events| events.len() == 2).await;
     let cookie = trace.connected()[0].socket.cookie.0;
     assert!(entry.load(cookie), "the socket is not tracked");
-    // Store the entry under another cookie. The entry now seems to belong to an earlier socket whose close was not
-    // reported. The kernel seems to have reused that socket's memory for the client's socket.
+    // Store the entry under another cookie. This imitates an earlier socket that closed without an event, and whose
+    // memory the kernel then reused for the client's socket.
     let previous = 1 << 60;
     entry.store(previous);
     assert_eq!((scan(&mut trace), scan(&mut trace)), (vec![], vec![previous]));
@@ -433,7 +434,8 @@ async fn ignores_the_close_of_another_socket_with_the_same_cookie() {
     entry.change_address();
     entry.store(cookie);
     drop((client, server));
-    // The client's entry now belongs to another socket, so only the server's close is reported.
+    // The entry for the client's cookie now seems to belong to another socket. So the probes ignore the client's close,
+    // and report only the server's.
     trace.wait_for_ends(1, 0).await;
     assert!(entry.load(cookie), "the close must not remove the entry of another socket");
     assert_eq!((scan(&mut trace), scan(&mut trace)), (vec![], vec![cookie]));

@@ -4,7 +4,7 @@
 
 use std::fs;
 
-/// One entry of the probes' map `LIVE`, and the map's descriptor.
+/// A copy of one entry of `LIVE`, the array in which the probes track sockets. Also holds the array's file descriptor.
 pub(crate) struct SocketMapEntry {
     fd: i32,
     slots: u32,
@@ -44,7 +44,8 @@ impl SocketMapEntry {
         found.expect("the map of live sockets")
     }
 
-    /// Loads the slot of a socket. Returns whether the slot contains the entry of this socket.
+    /// Loads the slot for `cookie`, the kernel's ID of a socket. Returns whether the slot contains the entry of this
+    /// socket.
     pub(crate) fn load(&mut self, cookie: u64) -> bool {
         self.run_command(Self::LOOKUP, cookie);
         self.value[..8] == cookie.to_ne_bytes()

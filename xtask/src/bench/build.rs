@@ -16,7 +16,7 @@ use crate::setup::{self, Part};
 use crate::shell;
 use crate::workspace::Workspace;
 
-/// The files that are changed, one in each measured crate.
+/// The files that the benchmark changes, one in each crate whose rebuild it measures.
 const CHANGED_FILES: [&str; 8] = [
     "tracer-common/src/lib.rs",
     "tracer-engine/src/lib.rs",
@@ -27,7 +27,7 @@ const CHANGED_FILES: [&str; 8] = [
     "tracer-daemon/src/lib.rs",
     "tracer-lab/src/lib.rs",
 ];
-/// The longest acceptable waits in seconds, on two cores.
+/// The longest acceptable build times in seconds, on two cores.
 const MAX_FIRST_BUILD: f64 = 240.0;
 const MAX_REBUILD: f64 = 20.0;
 

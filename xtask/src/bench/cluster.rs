@@ -1,8 +1,9 @@
-//! `cargo xtask bench cluster`: the cost of a large cluster for one node, with a real API server.
+//! `cargo xtask bench cluster`: measures the resources that one daemon needs in a large cluster. It uses a real API
+//! server.
 //!
 //! Measures the time of the initial sync, memory, received bytes, and the processor time of the daemon and the API
-//! server. There is one run with the pods of the whole cluster, one with those of a single node, and one with facts on
-//! demand.
+//! server. The daemon runs three times: it watches all pods (`--pods all`), watches only the pods of its node
+//! (`--pods node`), or reads facts on demand (`--pods on-demand`).
 
 use std::fs;
 use std::path::Path;
@@ -16,7 +17,7 @@ use crate::setup::{self, Part};
 use crate::shell;
 use crate::workspace::{Profile, Workspace};
 
-/// Changes of pods per second, and their total number.
+/// How often the benchmark changes a pod: per second, and in total.
 const CHANGES_PER_SECOND: u32 = 1000;
 pub(super) const CHANGES: u32 = 20_000;
 
@@ -48,7 +49,7 @@ pub(crate) fn run_cluster_bench(workspace: &Workspace, pods: u32, json: Option<&
     shell::run(&mut workspace.cargo(&["bench", "--locked", "-p", "tracer-engine", "--bench", "cluster"]))?;
     println!("\nStarting a Kubernetes API with {pods} pods and {} Services.", pods / 5);
     let mut server = ApiServerProcess::start(workspace, &programs, &["--pods", &pods.to_string()])?;
-    // This run is not part of the result: the first client fills the server's caches.
+    // This first run only fills the API server's caches, so it is not part of the result.
     measure_daemon(&programs, &folder, &mut server, "all", 0)?;
     let mut report = BenchReport::default();
     for scope in ["all", "node", "on-demand"] {
@@ -61,7 +62,8 @@ pub(crate) fn run_cluster_bench(workspace: &Workspace, pods: u32, json: Option<&
     Ok(report.meets_bounds())
 }
 
-/// Measures a daemon from its start to the end of the initial sync, and then during `changes` changes of pods.
+/// Measures a daemon in two phases: from its start to the end of the initial sync, and then while pods change.
+/// `changes` is the number of pod changes, and `scope` is the value for `--pods`.
 pub(super) fn measure_daemon(
     programs: &Path,
     folder: &Path,
@@ -122,8 +124,8 @@ fn add_figures(report: &mut BenchReport, scope: &str, cost: &ClusterCost) {
     report.add(name("processor time of the API server until the sync"), "s", figure(server));
 }
 
-/// Estimates the peak of a process's anonymous memory. Subtracts the current file pages and shared memory from the peak
-/// of all memory, because the kernel reports no separate peaks.
+/// Estimates the peak of a process's anonymous memory. The kernel reports only the peak of all resident memory. So this
+/// function takes that peak, and subtracts the current size of mapped files and shared memory.
 fn peak_anonymous_memory(pid: u32) -> Result<f64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).context("the daemon has ended")?;
     let bytes = |name: &str| {

@@ -1,5 +1,5 @@
-//! `cargo xtask bench engine`: the speed of the engine, `explain` and `impact`, the memory of an open flow, and the
-//! cost of recording a tape.
+//! `cargo xtask bench engine`: measures the speed of the engine and of the commands `explain` and `impact`. Also
+//! measures the memory of an open flow, and the cost of recording a tape.
 //!
 //! Times are processor time, so that other processes do not affect them. The exception is the cost of a tape, which is
 //! a ratio of two connection rates.
@@ -21,8 +21,8 @@ const PODS: u32 = 100_000;
 /// The pods are distributed evenly among the Services.
 const SERVICES: u32 = 20_000;
 const CALLS: u32 = 100_000;
-/// The port named `tcp` of the generated Services. Calls to this port are encrypted. Calls to other ports are
-/// plaintext, so `explain` must also find a fix for them.
+/// The port that the generated Services name `tcp`. The generated calls to this port use mutual TLS. The calls to other
+/// ports are plaintext, so `explain` has more work with them: it must also find a fix.
 const TCP_PORT: u16 = 9000;
 const STORM_CONNECTIONS: u32 = 100_000;
 /// The file with the output of the last command, in the folder of the benchmark.
@@ -109,7 +109,8 @@ fn build_report(outputs: &[Value]) -> Result<BenchReport> {
     Ok(report)
 }
 
-/// Compares two connection rates: one beside a daemon that records a tape, and one beside a daemon without a tape.
+/// Measures how fast `tracer-lab storm` can open and close connections while a daemon traces them. Compares a daemon
+/// that records a tape with a daemon that does not.
 fn measure_tape(environment: &BenchEnvironment, rounds: usize, report: &mut BenchReport) -> Result<()> {
     let measure_storm = |flags: &[&str]| -> Result<f64> {
         let daemon = environment.start_daemon(&[&["--scope", "all"], flags].concat())?;
@@ -176,8 +177,9 @@ impl ExplainBench {
         written.with_context(|| format!("cannot write {}", path.display()))
     }
 
-    /// Returns how many questions `explain` answers in a second. Each run first reads the facts, which takes longer
-    /// than answering all questions. To exclude this time, the duration of a run without questions is subtracted.
+    /// Returns how many questions `explain` answers in a second. Each run of `explain` first reads the facts, which
+    /// takes longer than answering all questions. To exclude this time, the duration of a run without questions is
+    /// subtracted.
     fn measure_calls_per_second(&self, calls: &str) -> Result<f64> {
         let seconds = |calls| self.processor_seconds(&["explain", "--batch", calls]);
         let without = seconds("none.jsonl")?;
@@ -261,7 +263,7 @@ fn explain_question(number: u32) -> Value {
 
 /// Generates a connection between two pods. Returns the number of the source pod, the number of the destination pod,
 /// the port, the kind of payload, and the Host. The Services declare the ports 8080 and `TCP_PORT`, but not 9999. The
-/// Host is the address of the destination or the name of its Service.
+/// Host is the IP of the destination pod, or the name of that pod's Service.
 fn connection(number: u32) -> (u32, u32, u16, &'static str, String) {
     let pod = |factor: u32| number.wrapping_mul(factor) % PODS;
     let (from, to) = (pod(7919), pod(104_729));

@@ -1,5 +1,5 @@
-//! `cargo xtask bench export`: the cost of the export by OpenTelemetry at 20,000 flows a second. Measures the daemon's
-//! processor time and memory, and the bytes sent to the collector.
+//! `cargo xtask bench export`: the cost of exporting 20,000 flows a second to an OpenTelemetry collector. Measures the
+//! daemon's processor time and memory, and the bytes sent to the collector.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -18,8 +18,8 @@ const RATE: u32 = 20_000;
 /// The number of connections in 70 s. Summaries are exported after a minute, so a shorter run would not measure them.
 const CONNECTIONS: u32 = 70 * RATE;
 
-/// The number of pods that the client connects to. They have consecutive addresses that begin at `FIRST_POD`. The
-/// client itself uses the address `FIRST_POD` too.
+/// The number of pods that the benchmark's client (`tracer-lab storm`) connects to. They have consecutive addresses
+/// that begin at `FIRST_POD`. The client itself uses the address `FIRST_POD` too.
 const PODS: u8 = 64;
 const FIRST_POD: &str = "10.177.0.1";
 
@@ -51,7 +51,7 @@ pub(crate) fn run_export_bench(workspace: &Workspace, rounds: usize, json: Optio
         eprintln!("round {} of {rounds}", round + 1);
         let measure = |flags: &[&str]| measure_run(&environment, flags);
         let before = collector.bytes.load(Relaxed);
-        // Alternate the order of the two runs, so that a gradual change in the machine's speed favours neither.
+        // Alternate the order of the two runs, so that a gradual change in the machine's speed affects both equally.
         if round % 2 == 0 {
             without.push(measure(&[])?);
             with.push(measure(&["--otlp-endpoint", &endpoint])?);

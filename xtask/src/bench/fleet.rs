@@ -1,5 +1,5 @@
-//! `cargo xtask bench fleet`: what the daemons of many nodes cost the API server, and how long `why` takes with 1,000
-//! nodes.
+//! `cargo xtask bench fleet`: measures the load that the daemons of many nodes put on the API server, and how long
+//! `why` takes with 1,000 nodes.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read};
@@ -19,8 +19,9 @@ use crate::workspace::{Profile, Workspace};
 /// The number of runs of `why`.
 const QUESTIONS: usize = 5;
 
-/// The bound for two 99th percentiles, both for calls to a pod that the daemon does not know yet. One is the time until
-/// the daemon knows the pod. The other is the extra time until the verdict, compared with the median for known pods.
+/// The longest acceptable delay for a call to a pod that the daemon does not know yet. The daemon must know the pod
+/// within this time. And the verdict may take at most this much longer than the median for known pods. Both limits
+/// apply to the 99th percentile.
 const MAX_DELAY_MS: f64 = 1000.0;
 
 /// Runs the benchmark. Returns whether every figure meets its bound.
@@ -43,8 +44,8 @@ pub(crate) fn run_fleet_bench(workspace: &Workspace, json: Option<&Path>) -> Res
     Ok(report.meets_bounds())
 }
 
-/// Measures what 100 simulated nodes cost the API server, first at their start and then while they connect to pods all
-/// over the cluster. For comparison, two other nodes watch all pods.
+/// Measures the load that 100 simulated nodes with facts on demand put on the API server: first while they start, then
+/// while they connect to pods all over the cluster. For comparison, two other nodes watch all pods.
 fn measure_api_server(programs: &Path, server: &ApiServerProcess, report: &mut BenchReport) -> Result<()> {
     let mut bench = Command::new(programs.join("fleet-bench"));
     bench.arg(&server.kubeconfig).args(server.pids.iter().map(u32::to_string));
@@ -101,8 +102,8 @@ fn measure_api_server(programs: &Path, server: &ApiServerProcess, report: &mut B
     Ok(())
 }
 
-/// Measures the figures that need a daemon with a process of its own: its memory, and the data that it receives while
-/// pods of other nodes change.
+/// Measures a real daemon: its memory, and the data that it receives while pods of other nodes change. The simulated
+/// nodes all share one process, so they cannot show the memory of one daemon.
 fn measure_real_daemon(
     programs: &Path,
     folder: &Path,

@@ -1,5 +1,5 @@
-//! `cargo xtask bench kernel`: the cost of the probes. Most figures compare one run with mesh-tracer to two runs
-//! without it, one right before and one right after.
+//! `cargo xtask bench kernel`: the cost of the probes. Most figures are based on three runs in a row: without
+//! mesh-tracer, with it, and again without it.
 //!
 //! For comparison, the same runs are repeated with empty eBPF programs on the hooks that the probes use.
 
@@ -27,8 +27,8 @@ pub(crate) struct KernelBenchPlan {
 
 /// Both ends of each connection are on this node.
 const ENDS_PER_CONNECTION: f64 = 2.0;
-/// How often the probes see a packet for each message of `tracer-lab ping-pong`. They see the message twice, when it is
-/// sent and when it is received, and they see its answer twice. Separate ACKs are not counted.
+/// The number of packets that the probes see for each message of `tracer-lab ping-pong`. They see the message and its
+/// answer, each of them twice: when it is sent and when it is received. Separate ACKs are not counted.
 const PACKETS_PER_MESSAGE: f64 = 4.0;
 const MESSAGES: u64 = 200_000;
 const BULK_BYTES: u64 = 4_000_000_000;
@@ -37,11 +37,12 @@ const STEADY_DURATION: Duration = Duration::from_secs(30);
 const IDLE_DURATION: Duration = Duration::from_secs(10);
 const IDLE_MEASUREMENTS: usize = 3;
 
-/// The probes that run during the work. The work is the `tracer-lab` command that is measured, such as `storm`.
+/// The probes that are attached during a run. Each run measures a `tracer-lab` command, which this module calls the
+/// *work*. For example, `tracer-lab storm` opens and closes many connections.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ProbeSetup {
     Nothing,
-    /// Empty programs on the same hooks.
+    /// Empty eBPF programs on the hooks that mesh-tracer uses.
     IdleProbes,
     MeshTracer,
     /// mesh-tracer, with a scope that does not contain the addresses of the measured connections.
@@ -194,7 +195,7 @@ fn measure_steady_load(environment: &BenchEnvironment, report: &mut BenchReport)
     Ok(())
 }
 
-/// Measures the time from SIGTERM to the exit, in the middle of a storm.
+/// Measures the time from SIGTERM to the daemon's exit, while `tracer-lab storm` is opening connections.
 fn milliseconds_to_stop(environment: &BenchEnvironment, tracer: Daemon, rate: &str) -> Result<f64> {
     let connections = (STEADY_RATE * 3).to_string();
     thread::scope(|scope| {
@@ -211,7 +212,7 @@ fn milliseconds_to_stop(environment: &BenchEnvironment, tracer: Daemon, rate: &s
     })
 }
 
-/// Measures the start of a daemon, and a daemon that does nothing.
+/// Measures the start time and the memory of a daemon, and its processor time while it is idle.
 fn measure_start_and_idle(
     environment: &BenchEnvironment,
     plan: KernelBenchPlan,
@@ -250,7 +251,7 @@ fn run_rounds<const N: usize>(
     work: &[&str],
 ) -> Result<[Vec<CostPair>; N]> {
     let mut pairs_by_setup = setups.map(|_| Vec::new());
-    // The first run warms up the caches.
+    // The first run only warms up the caches, so its result is discarded.
     run_with(environment, ProbeSetup::Nothing, work)?;
     let mut before = run_with(environment, ProbeSetup::Nothing, work)?;
     for round in 0..pairs {

@@ -180,8 +180,8 @@ fn check_event_counts(environment: &BenchEnvironment, connections: u32) -> Resul
     Ok(conserved)
 }
 
-/// Waits until tcplife or tcpstates has attached its probes. The sign for this is that the process has several file
-/// descriptors of eBPF objects.
+/// Waits until tcplife or tcpstates has attached its probes. We treat the probes as attached once the process has at
+/// least two file descriptors of eBPF objects.
 fn wait_until_attached(pid: u32) -> Result<()> {
     for _ in 0..50 {
         pause();

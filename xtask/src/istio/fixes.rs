@@ -62,7 +62,8 @@ pub(super) fn check_fix(
     }))
 }
 
-/// Describes an object that was deleted, lost a field, or changed although no command names it.
+/// Describes the first object that the fix damaged. An object is damaged if it was deleted, if it lost a field, or if
+/// it changed although no command names it.
 fn find_damage(before: &ObjectMap, after: &ObjectMap, commands: &[&str]) -> Option<String> {
     for (key, old) in before {
         let [kind, namespace, name] = key;
@@ -113,8 +114,8 @@ fn read_objects(mesh: &IstioMesh<'_>) -> Result<ObjectMap> {
 
 /// Reverts a fix, so that it does not affect the next call: deletes the new objects and restores the changed ones.
 ///
-/// Pods are not restored, so they keep any labels that the fix added. `read_objects` omits annotations, so replacing a
-/// pod with its copy in `before` would remove the pod's annotations.
+/// Pods are an exception: they keep any labels that the fix added. The copies in `before` have no annotations (see
+/// `read_objects`), so replacing a pod with its copy would remove the pod's annotations.
 fn restore_objects(mesh: &IstioMesh<'_>, before: &ObjectMap, after: &ObjectMap) -> Result<()> {
     for ([kind, namespace, name], new) in after {
         match before.get(&[kind.clone(), namespace.clone(), name.clone()]) {

@@ -12,9 +12,9 @@ use super::{Addresses, ExpectedCall, IstioMesh, find_access_log, is_success, mak
 use crate::processes::pause;
 use crate::shell;
 
-/// A plaintext call, in the format of `calls.txt`, that shows when the new policies have reached the proxies. The test
-/// makes this call only after `impact` has run, so `impact` proposes no exception for it. The call therefore fails as
-/// soon as the policies are in effect.
+/// A plaintext call, in the format of `calls.txt`, that shows when the new policies have reached the proxies. `impact`
+/// proposes exceptions from STRICT only for calls that mesh-tracer has seen. The test makes this call only after
+/// `impact` has run, so the call gets no exception. It therefore fails as soon as the policies are in effect.
 const UNSEEN_CALL: &str = "strict  monitoring/prometheus  search/es-0:9300  tcp  reset  rejected";
 /// The maximum number of polls until istiod has updated every proxy. The pause between two polls is half a second.
 const MAX_POLLS: u32 = 40;
@@ -22,8 +22,9 @@ const MAX_POLLS: u32 = 40;
 /// connections that were open before the change. This takes at most the drain time.
 const REPLACEMENT_SECONDS: f64 = 45.0;
 
-/// Returns the number of calls that worked before the policies, and still work with them. The inner `Err` names the
-/// calls that failed, or reports that `impact` proposes no policies.
+/// Makes the mesh PERMISSIVE, and then applies the policies that `impact --strict` proposes. Returns the number of
+/// calls that work both before and after the policies are applied. The inner `Err` names the calls that failed, or
+/// reports that `impact` proposes no policies.
 pub(super) fn check_strict_plan(
     mesh: &IstioMesh<'_>,
     calls: &[ExpectedCall],
@@ -45,9 +46,10 @@ pub(super) fn check_strict_plan(
     }
     let working: Vec<&ExpectedCall> = calls.iter().filter(|call| working.contains(&call.id)).collect();
     // Envoy 1.40 may lose a request that arrives on an idle connection during the last second of the drain time. The
-    // earlier tests changed the configuration and left idle connections, so this can happen now. The first
-    // `call_during` therefore waits for one drain time and ignores failures. The second `call_during` counts failures.
-    // By then, the clients have been calling without a pause, so no connection is idle.
+    // earlier tests changed the configuration and left idle connections, so a request may get lost now. The first
+    // `call_during` therefore waits for one drain time and ignores failures. The second `call_during` applies the
+    // policies and counts failures. The policies start another drain, but by then the clients have been calling without
+    // a pause, so no connection is idle.
     call_during(mesh, &working, addresses, || {
         wait_for_replacement();
         Ok(())

@@ -26,7 +26,7 @@ pub(super) const MESH_PROGRAMS: [DebianProgram; 4] = [
     DebianProgram { name: "nsenter", package: "util-linux" },
 ];
 
-/// The emulator, programs that prepare files for a guest, and the guest's shell.
+/// QEMU, programs that prepare the files for a virtual machine, and the shell that runs inside the virtual machine.
 pub(super) const VM_PROGRAMS: [DebianProgram; 4] = [
     DebianProgram { name: "qemu-system-x86_64", package: "qemu-system-x86" },
     DebianProgram { name: "xz", package: "xz-utils" },
@@ -67,8 +67,8 @@ pub(super) fn install_packages(packages: &[&str]) -> Result<()> {
         bail!("cannot install packages without root; run as root, or run `apt-get install {list}`");
     }
     finish_interrupted_install()?;
-    // The package lists may be missing in a container, or older than the archive. An update takes time, so it runs only
-    // after a failed installation.
+    // apt's package lists may be missing (in a container) or out of date. `apt-get update` is slow, so we run it only
+    // after an installation has failed.
     if shell::run(&mut apt_install(packages)).is_err() {
         eprintln!("setup: running apt-get update, then trying again");
         shell::run(apt_get().args(["update", "--quiet"]))?;
@@ -156,7 +156,7 @@ impl PrivateApt {
     /// Downloads packages (`NAME` or `NAME=VERSION`) and unpacks them into one folder. Returns the folder.
     pub(super) fn unpack(&self, packages: &[String]) -> Result<PathBuf> {
         let unpacked = self.folder.join("unpacked");
-        // An interrupted setup may have left other versions.
+        // An interrupted setup may have left other versions of the packages behind.
         remove_leftover(&unpacked)?;
         for old in self.packages()? {
             fs::remove_file(&old).with_context(|| format!("cannot remove {}", old.display()))?;
@@ -210,7 +210,7 @@ impl PrivateApt {
     }
 }
 
-/// Returns a sources.list for `suites` with the archive that this machine uses.
+/// Returns a sources.list for `suites` that points to the same Debian archive as this machine's apt.
 fn sources_list(machine_config: &str, suites: &[&str]) -> Result<String> {
     let url = find_archive_url(machine_config)
         .context("cannot find a Debian archive in /etc/apt/sources.list or /etc/apt/sources.list.d")?;
@@ -233,7 +233,7 @@ fn find_archive_url(machine_config: &str) -> Option<&str> {
     archives.min_by_key(|url| url.trim_end_matches('/').matches('/').count())
 }
 
-/// Returns the paths of the files that contain the URLs of mirrors.
+/// Returns the paths of all mirror lists in apt's sources. A mirror list is a file with one URL on each line.
 fn find_mirror_lists(machine_config: &str) -> impl Iterator<Item = &str> {
     let lines = machine_config.lines().filter(|line| !line.trim_start().starts_with('#'));
     lines.flat_map(str::split_whitespace).filter_map(|word| word.strip_prefix("mirror+file:"))

@@ -28,7 +28,7 @@ pub(super) const HAS_CONDA_PACKAGES: bool = cfg!(target_arch = "x86_64");
 
 /// Downloads packages of conda-forge and unpacks their files to `folder`. This does not need conda.
 ///
-/// A conda package is a ZIP file that contains a compressed archive with the files.
+/// A conda package is a ZIP file. The package's files are in a `.tar.zst` archive inside this ZIP file.
 pub(super) fn unpack_conda(packages: &[Download], folder: &Path) -> Result<()> {
     for package in packages {
         let file = download(package, folder)?;
@@ -66,7 +66,7 @@ pub(super) fn unzip(archive: &Path, file: &str, folder: &Path) -> Result<()> {
     shell::read_output(unzip.args(["-q", "-o"]).arg(archive).arg(file).arg("-d").arg(folder)).map(drop)
 }
 
-/// Creates an empty folder for one part of the setup. Removes what an interrupted setup left there.
+/// Creates an empty folder for one part of the setup. Removes any files that an interrupted setup left there.
 pub(super) fn create_build_folder(workspace: &Workspace, part: &str) -> Result<PathBuf> {
     let folder = workspace.tools().join("build").join(part);
     remove_leftover(&folder)?;

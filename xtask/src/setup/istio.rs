@@ -1,5 +1,5 @@
-//! Builds Istio's programs, the lab's programs `app` and `dns`, and their images for the cluster. Istio's programs are
-//! compiled from the unmodified Go module of Istio.
+//! Builds Istio's programs, the lab's programs `app` and `dns`, and their images for the lab's cluster. Istio's
+//! programs are compiled from the unmodified Go module of Istio.
 //!
 //! The image of the sidecars contains the standard Envoy instead of Istio's own build of Envoy. The standard Envoy
 //! lacks a few of Istio's filters, so `tracer-lab/istio/istio.yaml` turns these filters off.
@@ -71,8 +71,8 @@ pub(super) fn install(workspace: &Workspace) -> Result<()> {
 
 /// Downloads a Go module and returns its folder.
 ///
-/// `go.mod` pins Istio to a commit, because Istio's release tags lack the prefix `v` that Go requires. The download
-/// fails if this commit becomes unavailable.
+/// Go requires version tags with the prefix `v`, which Istio's release tags lack. So `go.mod` pins Istio to a commit
+/// instead of a release. The download fails if this commit becomes unavailable.
 fn download_module(workspace: &Workspace, name: &str) -> Result<PathBuf> {
     let output = go_command(&source_folder(workspace))
         .args(["mod", "download", "-json", name])
@@ -118,8 +118,8 @@ fn install_file(from: &Path, root: &Path, to: &str) -> Result<()> {
     fs::copy(from, &to).map(drop).with_context(|| format!("cannot copy {} to {}", from.display(), to.display()))
 }
 
-/// Adds iptables to an image, because the capture rules are set inside the pod. Also adds the libraries that iptables
-/// and Envoy load.
+/// Adds iptables to the sidecar's image, because Istio's init container uses this image to set the capture rules. Also
+/// adds the libraries that iptables and Envoy load.
 fn copy_iptables(root: &Path, envoy: &Path) -> Result<()> {
     let program = fs::canonicalize("/usr/sbin/iptables-nft").context("cannot find /usr/sbin/iptables-nft")?;
     let name = program.file_name().context("iptables-nft has no file name")?.to_string_lossy().into_owned();
@@ -155,14 +155,15 @@ pub(crate) fn source_folder(workspace: &Workspace) -> PathBuf {
     workspace.root().join("tracer-lab/istio")
 }
 
-/// Builds a `go` command for the module in `folder`. It ignores the user's Go workspace.
+/// Returns a `go` command for the module in `folder`. The command ignores the user's Go workspace.
 fn go_command(folder: &Path) -> Command {
     let mut command = Command::new("go");
     command.current_dir(folder).env("GOWORK", "off").env("CGO_ENABLED", "0");
     command
 }
 
-/// Builds a command that compiles static programs of a module into `bin`. The caller adds the packages to compile.
+/// Returns a command that compiles statically linked programs from the Go module in `folder` and writes them to `bin`.
+/// The caller adds the packages to compile.
 pub(super) fn go_build(folder: &Path, bin: &Path) -> Command {
     let mut command = go_command(folder);
     command.args(["build", "-trimpath", "-buildvcs=false", "-gcflags=all=-dwarf=false", "-ldflags=-s -w", "-o"]);

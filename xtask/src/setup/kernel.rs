@@ -119,10 +119,10 @@ fn packages_of(names: &[String], release: &str) -> Vec<String> {
     parts.into_iter().filter(|part| names.contains(part)).collect()
 }
 
-/// A kernel in a folder with `vmlinuz` and `modules/`.
+/// A kernel, stored as a folder that contains `vmlinuz` (the kernel image) and `modules/`.
 ///
-/// This layout is the same for all kernels, although their packages differ. Newer Debian packages have the image beside
-/// the modules and not in /boot, and compress the modules. Some kernels consist of several packages.
+/// This layout is the same for all kernels, although their Debian packages differ. Older packages put the image in
+/// /boot. Newer packages put it beside the modules, and compress the modules. Some kernels consist of several packages.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct KernelPackage {
     /// The release that `uname -r` prints, such as 6.1.0-50-cloud-amd64.
@@ -169,7 +169,7 @@ impl KernelPackage {
     }
 
     /// Returns all numbers in a release, so that releases can be compared. For example, `6.12.90+deb12.1` gives
-    /// `[6, 12, 90, 12, 1]`, and is therefore newer than `6.12.90+deb12`.
+    /// `[6, 12, 90, 12, 1]`, which sorts after the `[6, 12, 90, 12]` of `6.12.90+deb12`.
     pub(crate) fn version_numbers(release: &str) -> Vec<u32> {
         let digit_groups =
             release.trim_end_matches("amd64").split(|c: char| !c.is_ascii_digit()).filter(|group| !group.is_empty());

@@ -1,7 +1,8 @@
-//! Kubernetes as conda-forge builds it, etcd as Debian builds it, and the definitions of Istio's resources.
+//! Installs Kubernetes from conda-forge, etcd from Debian, and Istio's CustomResourceDefinitions (CRDs).
 //!
-//! Some tasks need only an API server, without nodes. For these tasks, `KUBEBUILDER_ASSETS` may name a folder that
-//! already contains the programs, as it does for Kubebuilder's envtest.
+//! Some tasks need only an API server, without nodes. For these tasks, the environment variable `KUBEBUILDER_ASSETS`
+//! may name a folder that already contains etcd, kube-apiserver and kubectl. Kubebuilder's envtest uses the same
+//! variable.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,7 +16,7 @@ use super::{InstallStamp, move_into_place};
 use crate::shell;
 use crate::workspace::Workspace;
 
-/// The programs that a Kubernetes API without nodes needs, as in envtest.
+/// The programs that are needed for a Kubernetes API without nodes. Kubebuilder's envtest uses the same three.
 const API_PROGRAMS: [&str; 3] = ["etcd", "kube-apiserver", "kubectl"];
 /// The other programs of a cluster with nodes.
 const NODE_PROGRAMS: [&str; 4] = ["kube-controller-manager", "kube-proxy", "kube-scheduler", "kubelet"];
@@ -76,7 +77,7 @@ pub(super) fn install(workspace: &Workspace) -> Result<()> {
     for name in API_PROGRAMS.iter().chain(&NODE_PROGRAMS) {
         let from = if *name == "etcd" { etcd.clone() } else { build_folder.join("bin").join(name) };
         fs::rename(&from, programs.join(name)).with_context(|| format!("the packages contain no {name}"))?;
-        // Start each program once. A program that cannot run on this machine then fails the setup, not a later test.
+        // Start each program once, so that the setup fails if a program cannot run on this machine.
         shell::read_output(Command::new(programs.join(name)).arg("--help"))?;
     }
     move_into_place(&programs, &programs_folder(workspace))?;

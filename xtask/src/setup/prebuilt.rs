@@ -18,7 +18,7 @@ use crate::workspace::Workspace;
 
 pub(super) const ENVOY_VERSION: &str = "1.40.0";
 
-/// The program inside the Python wheel.
+/// The path of Envoy's executable inside the Python wheel.
 const ENVOY_BINARY: &str = "envoy/_bin/envoy";
 
 pub(super) fn missing_envoy(workspace: &Workspace) -> Option<String> {
@@ -73,7 +73,7 @@ fn prometheus_folder(workspace: &Workspace) -> PathBuf {
 
 const NODE_PACKAGES: [&str; 4] = ["busybox-static", "containerd", "containernetworking-plugins", "runc"];
 
-/// The path of each program in its package, and in the folder `.setup/node`.
+/// For each program: its path in its Debian package, and its destination path in the folder `.setup/node`.
 const NODE_PROGRAMS: [(&str, &str); 6] = [
     ("bin/busybox", "bin/busybox"),
     ("usr/bin/containerd", "bin/containerd"),
@@ -115,8 +115,8 @@ fn build_busybox_image(fresh: &Path) -> Result<()> {
     for name in shell::read_output(Command::new(&program).arg("--list"))?.lines().filter(|name| *name != "busybox") {
         symlink("busybox", root.join("bin").join(name)).with_context(|| format!("cannot link {name}"))?;
     }
-    // busybox is a static program, but its glibc still reads these files: `passwd` to find users, and `nsswitch.conf`
-    // to find out how to look up hosts.
+    // busybox is statically linked, but the glibc inside it still reads these files: `passwd` lists the users, and
+    // `nsswitch.conf` defines how host names are resolved.
     for (file, text) in [("passwd", "root:x:0:0::/:/bin/sh\n"), ("nsswitch.conf", "hosts: files dns\n")] {
         fs::write(root.join("etc").join(file), text).with_context(|| format!("cannot write {file}"))?;
     }

@@ -23,7 +23,7 @@ pub(super) fn missing_rust_src() -> Option<String> {
     (!is_installed).then(|| "rust-src, the standard library's source for the eBPF target".to_owned())
 }
 
-/// Installs rust-src with rustup or, if rustup cannot download it, from Debian's package of the same compiler version.
+/// Installs rust-src with rustup. If that fails, uses Debian's `rust-src` package for the same compiler version.
 pub(super) fn install_rust_src(workspace: &Workspace) -> Result<()> {
     if shell::run(Command::new("rustup").args(["component", "add", "rust-src"]).current_dir(workspace.root())).is_ok() {
         return Ok(());
@@ -115,8 +115,8 @@ pub(super) fn install_bpf_linker(workspace: &Workspace) -> Result<()> {
     bpf_linker_stamp(workspace)?.write()
 }
 
-/// Creates a folder that llvm-sys accepts as an installed LLVM. Its `lib/libLLVM.so` is a link to the toolchain's own
-/// library.
+/// Creates a folder that llvm-sys, a dependency of bpf-linker, accepts as an LLVM installation. In this folder,
+/// `lib/libLLVM.so` is a link to the LLVM library of the Rust toolchain.
 fn create_llvm_prefix(workspace: &Workspace, sysroot: &Path) -> Result<PathBuf> {
     let library = llvm_library(sysroot)?;
     let prefix = workspace.tools().join("llvm");
@@ -141,7 +141,8 @@ fn llvm_library(sysroot: &Path) -> Result<PathBuf> {
     })
 }
 
-/// Returns the stamp of bpf-linker. It contains the path of the toolchain, because the linker loads LLVM from there.
+/// Returns the stamp of bpf-linker. The stamp contains the path of the toolchain's LLVM library, because the linker
+/// loads the library from this path and must be rebuilt if the path changes.
 fn bpf_linker_stamp(workspace: &Workspace) -> Result<InstallStamp> {
     Ok(InstallStamp::new(
         workspace,
@@ -201,7 +202,7 @@ const CARGO_AUDITABLE: &str = "cargo-auditable";
 
 const CARGO_FUZZ_VERSION: &str = "0.13.1";
 
-/// The toolchain for the fuzz targets. Nothing else uses it. libFuzzer needs a nightly compiler.
+/// The toolchain that builds the fuzz targets, and nothing else. libFuzzer needs a nightly compiler.
 pub(crate) const FUZZ_TOOLCHAIN: &str = "nightly";
 
 pub(super) fn missing_cargo_fuzz(workspace: &Workspace) -> Option<String> {
@@ -242,7 +243,7 @@ pub(super) fn missing_cross_compiler() -> Option<String> {
         .or_else(|| (!is_installed).then(|| format!("Rust's library for {ARM64_TARGET}: 30 MB")))
 }
 
-/// Installs Rust's library for arm64, and a C compiler with its libraries.
+/// Installs Rust's standard library for arm64, and a C compiler with its libraries.
 pub(super) fn install_cross_compiler(workspace: &Workspace) -> Result<()> {
     if debian::missing_programs(&ARM64_COMPILER).is_some() {
         debian::install_packages(&["gcc-aarch64-linux-gnu", "libc6-dev-arm64-cross"])?;

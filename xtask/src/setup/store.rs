@@ -1,4 +1,4 @@
-//! Builds the OpenTelemetry Collector and VictoriaLogs from their Go modules, for the tests of the export.
+//! Builds the OpenTelemetry Collector and VictoriaLogs from their Go modules, for the tests that export records.
 
 use std::fs;
 use std::path::PathBuf;

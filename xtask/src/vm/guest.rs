@@ -1,8 +1,8 @@
-//! Boots a virtual machine, parses its output, and ends the machine if it hangs.
+//! Boots a virtual machine (a guest), parses its output, and stops it if it hangs.
 //!
-//! The kernel writes to the first serial port. The second port carries the report, which consists of the output of the
-//! guest's programs and of status lines. The status lines begin with `guest: `, and come from the guest's init process
-//! (`tracer-lab/src/bin/guest-init.rs`).
+//! A guest has two serial ports. The first is the console of its kernel. The second carries the guest's *report*: the
+//! output of the guest's programs, mixed with status lines. The status lines begin with `guest: `, and come from the
+//! guest's init process (`tracer-lab/src/bin/guest-init.rs`).
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, ErrorKind, Write};
@@ -17,12 +17,12 @@ use anyhow::{Context, Result, bail};
 use crate::processes::{ChildProcess, command_with_death_signal};
 use crate::test_programs::{self, Tally, TestOutcome};
 
-/// A guest that prints nothing for this time counts as hung. The slowest test takes a few minutes. The total time has
-/// no limit, because it depends too much on the machine.
+/// A guest that prints nothing for this long counts as hung. The slowest test takes a few minutes. There is no limit on
+/// a guest's total run time, because that time depends too much on the host.
 const MAX_SILENCE: Duration = Duration::from_mins(15);
 
-/// The command line of the guest's kernel. It turns off the stall detectors. They use the wall clock, so they would
-/// report false stalls when a busy host slows down the emulated processor.
+/// The command line of the guest's kernel. It turns off the kernel's lockup and RCU stall detectors. These detectors
+/// measure real time, so they would raise false alarms when a busy host slows down the emulated processor.
 const KERNEL_ARGUMENTS: &str =
     "console=ttyS0 loglevel=5 panic=-1 oops=panic nowatchdog rcupdate.rcu_cpu_stall_suppress=1";
 
@@ -48,8 +48,9 @@ impl Guest<'_> {
         self.run_machine(MAX_SILENCE, &self.qemu(&archive), programs)
     }
 
-    /// Runs `machine`, which is QEMU or, in unit tests, a script. It must write the kernel's console to a file, and the
-    /// report to stdout. `programs` is the number of programs that the guest must run.
+    /// Runs the command `machine`, which is QEMU or, in unit tests, a script. The command must write the kernel's
+    /// console to the file `self.console()`, and the report to stdout. `programs` is the number of programs that the
+    /// guest must run.
     fn run_machine(&self, max_silence: Duration, machine: &Command, programs: usize) -> Result<TestOutcome> {
         // Unlike a pipe, a socket can have a time limit for reading.
         let (output, stdout) = UnixStream::pair().context("cannot create a socket for the output of the guest")?;
@@ -95,7 +96,8 @@ impl Guest<'_> {
         self.folder.join("console.log")
     }
 
-    /// Parses the report and copies it to a file. If the machine hangs, stops it and returns `None`.
+    /// Parses the report and copies it to a file. Returns the machine's exit status. If the machine hangs, stops it and
+    /// returns `None`.
     fn read_report(
         &self,
         mut machine: ChildProcess,
@@ -110,7 +112,7 @@ impl Guest<'_> {
             let hangs = match output.read_until(b'\n', &mut line) {
                 Ok(0) => return machine.child.wait().map(Some).context("cannot read the exit status of the guest"),
                 Ok(_) => false,
-                // `line` has the unfinished line, which names the test that hangs.
+                // The read timed out. `line` contains the unfinished line, which names the test that hangs.
                 Err(error) if error.kind() == ErrorKind::WouldBlock => true,
                 Err(error) => return Err(error).context("cannot read the output of the guest"),
             };
@@ -156,7 +158,7 @@ struct GuestReport {
     are_tests: bool,
     /// The kernel release (`uname -r`). It is known as soon as the guest is up.
     kernel: Option<String>,
-    /// The running program and its test results.
+    /// The name of the running program, and its test results once it has printed them.
     running: Option<(String, Option<TestOutcome>)>,
     outcome: TestOutcome,
     /// The number of programs that ended with a valid result, even if tests failed.
@@ -180,7 +182,7 @@ impl GuestReport {
         }
     }
 
-    /// Parses a line. Returns whether it is output of a program, which should be printed.
+    /// Parses a line. Returns `true` if the line contains output of a program, and so should be printed.
     fn parse_line(&mut self, line: &str) -> bool {
         if let Some((output, end)) = self.split_unfinished_line(line) {
             self.parse_line(output);
@@ -207,15 +209,15 @@ impl GuestReport {
         false
     }
 
-    /// Splits a line into the running program's last output and its `guest: end`. Both share a line if the output lacks
-    /// the final newline, for example after a crash.
+    /// Splits a line such as `test x ... guest: end NAME: signal: 11` into the running program's last output and the
+    /// status line `guest: end`. The two share a line if the output lacks its final newline, for example after a crash.
     fn split_unfinished_line<'l>(&self, line: &'l str) -> Option<(&'l str, &'l str)> {
         let (name, _) = self.running.as_ref()?;
         let at = line.rfind(&format!("{GUEST_PREFIX}end {name}: "))?;
         (at > 0).then(|| line.split_at(at))
     }
 
-    /// Handles the end of a program. An example of `text` is `NAME: exit status: 0`.
+    /// Handles the status line `guest: end`. `text` is the rest of that line, such as `NAME: exit status: 0`.
     fn end_program(&mut self, text: &str) {
         let Some((name, outcome)) = self.running.take() else { return self.fail("a program ended that never began") };
         let status = text.strip_prefix(&name).and_then(|rest| rest.strip_prefix(": ")).unwrap_or(text);
@@ -265,7 +267,7 @@ impl GuestReport {
 mod tests {
     use super::*;
 
-    /// Runs a shell script instead of a virtual machine, and returns the resulting message.
+    /// Runs the shell script `report` instead of a virtual machine. Returns the error or the test results as text.
     fn run_script(test: &str, console: &str, report: &str) -> String {
         let folder = std::env::temp_dir().join(format!("xtask-guest-{}-{test}", std::process::id()));
         fs::create_dir_all(&folder).unwrap();

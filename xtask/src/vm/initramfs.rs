@@ -1,4 +1,5 @@
-//! The root file system of a guest: init, kernel modules, the programs to run, and the system programs that they call.
+//! The root file system of a guest (a virtual machine): init, kernel modules, the programs to run, and the system
+//! programs that they call.
 //!
 //! The kernel unpacks this file system from a cpio archive in the format `newc`
 //! (`Documentation/driver-api/early-userspace/buffer-format.rst` of the kernel).
@@ -25,10 +26,10 @@ pub(super) struct GuestProgram<'a> {
     pub(super) args: &'a [String],
 }
 
-/// The files that are the same for every kernel.
+/// The files of a guest that are the same for every kernel.
 ///
-/// The programs are those of this machine, with their shared libraries. So the guests run exactly the same test program
-/// as this machine.
+/// The programs and their shared libraries are copied from this machine. So the guests run exactly the same test
+/// program as this machine.
 pub(super) struct Userland {
     init: Vec<u8>,
     /// Absolute paths and contents.
@@ -45,7 +46,7 @@ impl Userland {
             files.push((format!("/bin/{name}"), read_file(&path)?));
             programs_with_libraries.push(path);
         }
-        // iptables loads a library for each match and target of a rule.
+        // iptables loads an extension library for each match (`-m owner`) and each target (`-j REDIRECT`) in a rule.
         let extensions = iptables_extensions(&programs_with_libraries)?;
         programs_with_libraries.extend(extensions.iter().cloned());
         for program in programs {
@@ -80,7 +81,7 @@ impl Userland {
                 json!({ "name": name, "argv": argv })
             })
             .collect();
-        // The guest's `/init` reads this plan. It loads the listed modules, and then runs the listed programs.
+        // The guest's `/init` reads `/plan.json`, loads the listed modules, and then runs the listed programs.
         archive.add_file("/plan.json", json!({ "modules": modules, "programs": programs }).to_string().as_bytes());
         Ok(archive.finish())
     }
@@ -129,8 +130,8 @@ fn iptables_extensions(programs: &[PathBuf]) -> Result<Vec<PathBuf>> {
 
 /// The kernel modules for the network interfaces of pods, and for the iptables rules that the tests and Istio use.
 ///
-/// A module without a file is skipped, because it may be compiled into the kernel or merged into another module. If the
-/// kernel really lacks the feature, the test that needs it fails.
+/// If a kernel has no file for one of these modules, we skip the module: it may be compiled into the kernel or merged
+/// into another module. If the kernel really lacks the feature, the test that needs the feature fails.
 const WANTED_MODULES: [&str; 29] = [
     "veth",
     "nf_tables",
@@ -169,7 +170,8 @@ struct KernelModule {
     content: Vec<u8>,
 }
 
-/// Returns the wanted modules that are not compiled into the kernel. The dependencies of a module come before it.
+/// Returns the modules of `WANTED_MODULES` that have a file in `folder`, together with their dependencies. Each module
+/// comes after its dependencies.
 fn required_modules(folder: &Path) -> Result<Vec<KernelModule>> {
     let mut files = BTreeMap::new();
     find_modules(folder, &mut files)?;
@@ -226,7 +228,7 @@ fn read_module(file: &Path) -> Result<Vec<u8>> {
     if file.extension().is_some_and(|end| end == "ko") {
         return fs::read(file).with_context(|| format!("cannot read {path}"));
     }
-    // Decompress the module here, because some kernels cannot do so.
+    // Decompress the module on this machine, because some kernels cannot load compressed modules.
     let output = Command::new("xz").arg("-dc").arg(file).output().context("cannot start xz")?;
     anyhow::ensure!(output.status.success(), "xz -dc {path}: {}", String::from_utf8_lossy(&output.stderr).trim());
     Ok(output.stdout)
@@ -241,7 +243,7 @@ fn dependencies_of(module: &[u8]) -> Vec<String> {
     list.split(',').filter(|name| !name.is_empty()).map(|name| name.replace('-', "_")).collect()
 }
 
-/// A cpio archive. It is not compressed, because an emulated processor copies faster than it decompresses.
+/// A cpio archive. It is not compressed, because decompressing it would be slow on the guest's emulated processor.
 #[derive(Default)]
 struct CpioArchive {
     bytes: Vec<u8>,

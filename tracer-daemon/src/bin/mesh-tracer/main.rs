@@ -158,7 +158,7 @@ fn run_explain(args: ExplainArgs, global: &GlobalArgs) -> Result<CommandAnswer, 
             "--facts - and --batch - cannot both read stdin; use a file for one of them"
         )));
     }
-    // Reading the facts may take long. Open the file first, so that an error is reported at once.
+    // Reading the facts may take a long time. Open the input file first, so that a wrong path is reported at once.
     let batch = batch.map(|path| if is_stdin(&path) { Ok(None) } else { open_batch(&path).map(Some) }).transpose()?;
     let istio = IstioInstallation { namespace: args.istio_namespace, revisions: args.revisions };
     let source = FactsSource::new(args.facts, args.kube).map_err(CommandError::input)?;
@@ -213,7 +213,7 @@ fn run_impact(args: ImpactArgs, global: &GlobalArgs) -> Result<CommandAnswer, Co
     let out = &mut stdout(global);
     if let Some(calls) = calls {
         let source = FactsSource::new(facts, nodes.kube).map_err(CommandError::input)?;
-        // Reading the facts may take long. Open the file first, so that an error is reported at once.
+        // Reading the facts may take a long time. Open the input file first, so that a wrong path is reported at once.
         let file = if calls.as_os_str() == "-" { None } else { Some(open_batch(&calls)?) };
         let mut facts = block_on(ClusterSnapshot::read(source, istio))?;
         return match file {
@@ -308,8 +308,7 @@ fn run_page(args: PageArgs, global: &GlobalArgs) -> Result<CommandAnswer, Comman
     block_on(page(options, &mut stdout(global), wait_for_interrupt()))
 }
 
-/// Returns the time range from `since` to `until`. If `since` is `None`, the argument `default` is the length of the
-/// range.
+/// Returns the time range from `since` to `until`. If `since` is `None`, the range has the length `default`.
 fn resolve_range(
     since: Option<TimeArg>,
     until: Option<TimeArg>,

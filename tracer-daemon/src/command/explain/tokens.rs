@@ -16,10 +16,10 @@ use tracer_engine::mesh::request::{RequestHead, Token};
 use tracer_engine::net::Name;
 use tracer_text::{pattern, read_json};
 
-/// The clock difference that Envoy accepts, in seconds (`clock_skew_seconds`).
+/// The tolerance in seconds with which Envoy checks a token's start and expiry times (`clock_skew_seconds`).
 const CLOCK_SKEW: i64 = 60;
 
-/// An algorithm that Envoy supports, but `ring` does not.
+/// A signature algorithm that Envoy supports, but the crate `ring` does not.
 const UNSUPPORTED_ALGORITHM: &str = "ES512";
 
 /// The claims that Envoy always reads as lists of words (`policy_applier.go buildSpaceDelimitedClaims`).

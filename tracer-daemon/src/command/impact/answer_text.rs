@@ -12,7 +12,7 @@ use tracer_api::{
     ObjectImpact, StrictAnswer, StrictScope,
 };
 
-/// The width of text in a wide terminal. Longer lines are hard to read.
+/// The largest width of text, even in a wider terminal. Longer lines are hard to read.
 const MAX_WIDTH: usize = 120;
 /// The smallest width of text. A narrower terminal breaks the lines itself.
 const MIN_WIDTH: usize = 40;
@@ -101,7 +101,7 @@ fn write_basis(basis: &ImpactBasis, columns: usize, out: &mut String) -> fmt::Re
     write_wrapped(&text, "", columns, Some(DIM), out)
 }
 
-/// Combines groups with the same cause, because they have the same explanation.
+/// Combines groups with the same cause, so that their common explanation is printed only once.
 fn group_by_cause<'a>(groups: &[&'a ImpactGroup]) -> Vec<Vec<&'a ImpactGroup>> {
     let mut causes: Vec<(String, Vec<&ImpactGroup>)> = Vec::new();
     for group in groups {
@@ -196,7 +196,7 @@ fn write_strict(answer: &StrictAnswer, columns: usize, out: &mut String) -> fmt:
         writeln!(out, "{:width$}  {:15}  {:>11}  {blockers}", name(scope), scope.strict, scope.connections)?;
     }
     write_blockers(&mesh.blockers, columns, out)?;
-    // If there are no policies for the whole mesh, show those for single namespaces.
+    // Show the proposed policies for the whole mesh. If there are none, show the proposals for single namespaces.
     let policies: Vec<&StrictScope> = if mesh.commands.is_empty() { namespaces.iter().collect() } else { vec![mesh] };
     let commands: Vec<&String> = policies.iter().flat_map(|scope| &scope.commands).collect();
     if !commands.is_empty() {

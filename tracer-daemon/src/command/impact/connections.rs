@@ -72,8 +72,8 @@ pub(super) async fn read_connections(
     Ok((seen, None))
 }
 
-/// Adds the connections that a daemon sends to `inventory`. An error describes why the daemon's answer could not be
-/// read completely.
+/// Reads the connections from a daemon's answer, and adds them to `inventory`. An error describes why the answer could
+/// not be read completely.
 async fn read_lines(mut lines: AnswerLines, inventory: &SharedInventory) -> Result<InventoryHeader, String> {
     let mut reader = InventoryReader::default();
     loop {
@@ -205,9 +205,11 @@ impl SeenConnections {
         self.limitations.push(Limitation { code: code.into(), says: text });
     }
 
-    /// Returns the distinct connections. If both the client's node and the server's node reported a connection, the
-    /// report of the client's node is preferred. Only that node knows which address the client connected to. Such a
-    /// connection can count twice, unless all nodes were read.
+    /// Returns the distinct connections.
+    ///
+    /// A connection may have two reports: one from the client's node and one from the server's node. The first is
+    /// better, because only the client's node knows which address the client connected to. If all nodes were read, the
+    /// second report is dropped. Otherwise both are used, and the connection can count twice.
     pub(super) fn merge_reports(&self) -> Vec<SeenConnection> {
         let mut traced_clients: HashSet<Peer> = HashSet::new();
         let mut merged: HashMap<DistinctConnection, (ConnectionStats, bool)> = HashMap::new();
@@ -224,8 +226,10 @@ impl SeenConnections {
             // Two nodes may report one connection with different servers. For example, the client's node names a
             // Service, and the server's node names the pod behind it. Such reports cannot be matched, so the connection
             // would count twice. To avoid this, skip the report of the server's node if any connection of this client
-            // was reported from the client's side. A client is a whole workload here, with its pods on all nodes.
-            // So keep the report if a node may be missing: it may be the only report of a pod on that node.
+            // was reported from the client's side.
+            //
+            // Skipping is safe only if all nodes were read. A client is a whole workload here, and one of its pods may
+            // run on a node that was not read. For that pod's connections, only the server's node has a report.
             if self.has_all_nodes && traced_clients.contains(&connection.client) {
                 continue;
             }
@@ -251,7 +255,7 @@ impl SeenConnections {
         }
     }
 
-    /// Returns the reasons why the connections may be incomplete.
+    /// Returns the reasons why an answer may be incomplete. `left_out` has the objects that could not be read.
     pub(super) fn limitations(&self, left_out: &[String]) -> Vec<Limitation> {
         let mut limitations = self.limitations.clone();
         let mut add = |code: &'static str, text: String| limitations.push(Limitation { code: code.into(), says: text });
@@ -262,8 +266,8 @@ impl SeenConnections {
                 format!("{} connections are missing, because their clients made too many different ones", self.evicted),
             );
         }
-        // Suggest `-A`, unless it was already used. If `-A` could not reach some nodes, `read_nodes` has added a
-        // limitation with the code `node` for each of them.
+        // Suggest `-A`, unless it was already used. With `-A`, either `has_all_nodes` is set, or `read_nodes` has added
+        // a limitation with the code `node` for each node that could not be read.
         if !self.has_all_nodes && self.limitations.iter().all(|known| known.code != "node") {
             add(
                 "node",

@@ -49,8 +49,8 @@ impl EvaluatedConnection {
         let pods = WorkloadPods::new(index);
         let mut connections: Vec<Self> =
             seen.merge_reports().into_iter().map(|seen| Self::predict(index, &pods, seen, as_of)).collect();
-        // The order decides which connection a fix is made for. The last key breaks ties, so that every run prints
-        // the same fix.
+        // Put the most frequent connections first, because `find_fixes` makes a fix for the first connection of each
+        // group. The last part of the sort key breaks ties, so that every run prints the same fix.
         connections.sort_by_cached_key(|known| {
             let connection = known.connection.clone();
             (Reverse(known.count), known.describe_server(), connection.client.to_string(), connection)

@@ -17,7 +17,7 @@ const MAX_EXAMPLES: usize = 4;
 /// The number of problems that are shown. The output of `-o json` has all problems.
 const MAX_PROBLEMS: usize = 20;
 
-/// The shell commands that were already printed. Each maps to the list number of the problem under which it appeared.
+/// Maps each shell command that was already printed to the number of the problem under which it was printed.
 type PrintedCommands<'w> = HashMap<&'w str, usize>;
 
 pub(super) fn full_text(answer: &WhyAnswer, columns: usize) -> String {

@@ -1,5 +1,5 @@
 //! Collects the flows of the subject, which is the pod, workload or Service that the user asks about. Groups the failed
-//! flows by problem.
+//! flows into problems. The flows of one problem have the same destination and failed in the same way (`ProblemKey`).
 //!
 //! Records may arrive in any order. If a flow has several records, the newest one counts.
 
@@ -77,9 +77,9 @@ struct RepeatedReport {
     by_source: bool,
 }
 
-/// A number of flows. The client's node and the server's node may each write a record that stands for the same repeated
-/// flows. To avoid counting these flows twice, each side has its own counter, and the total includes only the larger
-/// one.
+/// A number of flows. One record may stand for many similar flows, which are called repeated flows. The client's node
+/// and the server's node may each write such a record for the same flows. To avoid counting these flows twice, `total`
+/// uses only the larger of `repeated_by_source` and `repeated_by_destination`.
 #[derive(Clone, Copy, Debug, Default)]
 struct FlowCount {
     single: u64,
@@ -117,9 +117,9 @@ struct ProblemGroup {
 struct EndpointPair {
     from: String,
     to: String,
-    /// Time and id of the latest flows, the newest first. The first flow that still has this problem becomes the
-    /// example of this pair. Keeping one flow is not enough, because a later record can revise its verdict and move it
-    /// to another problem.
+    /// Time and id of the latest flows, the newest first. The answer shows one of them as the example for this pair:
+    /// the newest flow that still belongs to this `ProblemGroup`. Keeping one flow is not enough, because a later
+    /// record can change the flow's verdict and so move the flow out of the group.
     newest: Vec<(Timestamp, String)>,
 }
 

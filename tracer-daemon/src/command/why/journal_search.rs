@@ -1,8 +1,8 @@
 //! Searches a journal from its end, so that a question about the last minutes does not read the whole file.
 //!
 //! The subject is the pod, workload or Service that the user asks about. Only two kinds of lines are parsed: lines with
-//! the subject's name, and notices that events or records were lost. For all other lines, only the timestamp is read.
-//! This needs no parsing, because every line has its timestamp at the same offset.
+//! the subject's name, and loss notices (lines that report lost events or records). For all other lines, only the
+//! timestamp is read. This needs no parsing, because every line has its timestamp at the same offset.
 
 use super::Subject;
 use super::flows::{SearchResult, TimeRange, parse_time};
@@ -21,11 +21,11 @@ use tracer_api::{InvalidLine, LOSS_TEXT, SearchTexts};
 /// The number of bytes that are read at once.
 ///
 /// The search ends at the first block in which all lines are older than the requested time range. Stopping at the first
-/// old line could miss records: if the system clock was set back, the lines before it can have later times.
+/// old line could miss records: if the system clock was set back, lines earlier in the file can have later timestamps.
 const BLOCK: u64 = 1 << 20;
-/// A length in bytes above that of any line that mesh-tracer writes. A longer line counts as invalid.
+/// The maximum length of a line in bytes. mesh-tracer writes only shorter lines, so a longer line counts as invalid.
 const MAX_LINE: usize = 16 << 20;
-/// A length in bytes that separates the two kinds of lines: a notice of loss is shorter, and a record is longer.
+/// Every loss notice is shorter than this number of bytes, and every record is longer.
 const MAX_LOSS_NOTICE: usize = 300;
 
 struct JournalSearch<'s> {

@@ -100,7 +100,7 @@ fn check_daemons(statuses: &[Status], range: TimeRange) -> Vec<(Limitation, Vec<
     found
 }
 
-/// Returns a limitation if the daemon's backlog begins after `since`, together with the time at which it begins.
+/// If the daemon's backlog begins after `since`, returns the time at which the backlog begins, and a limitation.
 fn check_backlog(status: &Status, TimeRange { since, .. }: TimeRange) -> Option<(Timestamp, Limitation)> {
     let RecordCounts { complete_since, oldest, .. } = status.records;
     // The backlog may begin before the daemon started, because the daemon reads an earlier daemon's records from the

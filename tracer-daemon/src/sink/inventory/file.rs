@@ -99,7 +99,7 @@ impl InventoryLines {
                 return Some(ClientConnections { from: (&*client).into(), pod, connections });
             }
             let client = self.clients.next()?;
-            // The inventory is locked only for this copy.
+            // The lock is held only while this one client is copied.
             let copy = self.inventory.lock().clients.get(&client).cloned();
             self.client =
                 copy.map(|InventoryClient { connections, pod }| (client, pod, connections.into_iter().collect()));
@@ -210,7 +210,7 @@ pub fn read_file(path: &Path, to: &mut Inventory) -> Result<InventoryHeader, Inv
         line.clear();
         io::Read::take(&mut lines, MAX_LINE).read_until(b'\n', &mut line)?;
         // A line of `MAX_LINE` bytes without a newline is too long, and `add_line` rejects it. A shorter line without a
-        // newline is the end of the file. If the file is incomplete, `finish` returns an error.
+        // newline means that the file ends here. If the file is incomplete, `finish` returns an error.
         if line.last() != Some(&b'\n') && (line.len() as u64) < MAX_LINE {
             break;
         }

@@ -1,7 +1,8 @@
-//! A small table of counters in front of the inventory.
+//! A small table that counts recent flows before they are added to the inventory.
 //!
-//! A lookup in the inventory costs the engine's thread about a microsecond. Most flows belong to a distinct connection
-//! that had another flow a moment ago. This table counts such flows, and the inventory later gets only their totals.
+//! Each lookup in the inventory takes about a microsecond on the engine's thread. Most flows repeat a distinct
+//! connection that was seen a moment ago. This table counts these repeats, and the inventory later gets only their
+//! totals.
 
 use super::ConnectionStats;
 use rustc_hash::FxBuildHasher;
@@ -14,7 +15,8 @@ use tracer_engine::walk::outcome::Call;
 /// The maximum number of connections in the table. They take up to 1.5 MB.
 const MAX_RECENT: usize = 2048;
 
-/// Recent connections by their hash. If two connections have the same hash, only the first is counted here.
+/// Recent distinct connections, keyed by their hash. If two connections have the same hash, only the first is counted
+/// here.
 #[derive(Debug, Default)]
 pub(super) struct RecentConnections(HashMap<u64, RecentConnection, FxBuildHasher>);
 

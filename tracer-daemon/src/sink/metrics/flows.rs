@@ -2,9 +2,9 @@
 //!
 //! A cluster can have any number of workloads, but the number of series in a scrape must be bounded. All metric
 //! families with workload names in their labels therefore have one common limit. Each series is charged to the pod
-//! whose flow created it. At the limit, a pod gets a new series only by evicting a series of a pod that has far more.
-//! If no pod has that many, the flow is counted in a shared series. In a shared series, all workload names are replaced
-//! by `other`. Idle series expire.
+//! whose flow created it. At the limit, a pod gets a new series only if another pod has far more series. That pod then
+//! loses one of its series. A flow that gets no series of its own is counted in a *shared series*, in which all
+//! workload names are replaced by `other`. Idle series expire.
 
 use super::super::fair::{FairStore, RecordOwner, Ticket};
 use super::labels::{
@@ -40,8 +40,8 @@ const LISTEN_OVERFLOW: &str = "TCP_LISTEN_OVERFLOW";
 /// connections whose SYN had to be repeated.
 const CONNECT_SECONDS: [f64; 12] =
     [0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.05, 0.25, 1.0, 3.0, 10.0];
-/// The precision of `KnownSeries::used`, the time at which a series was last used. This time is updated at most once
-/// per interval, so most flows only have to increase the counter of their series.
+/// The precision of `KnownSeries::used`, the time at which a series was last used. `used` is updated at most this
+/// often, so most flows only have to increment the counter of their series.
 const USED_PRECISION: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
@@ -251,7 +251,7 @@ impl FlowMetrics {
             None => labels::UNKNOWN,
         };
         let peers = PeerLabels::between(reporter, between.as_ref());
-        // Both addresses of a packet may be forged, so its series are not charged to a pod.
+        // Both addresses of a packet may be forged, so the series for dropped packets are not charged to a pod.
         let owner = &RecordOwner::Unknown;
         if **reason == *LISTEN_OVERFLOW {
             self.overflows.add(OverflowLabels::of(&peers), *count, *at, owner, &mut self.budget);
@@ -285,21 +285,22 @@ impl Drop for OpenFlowGuard {
     }
 }
 
-/// Labels with the names of workloads. The number of their series is bounded.
+/// Labels with the names of workloads. The number of series with such labels is bounded.
 pub(super) trait BoundedLabels: Clone + Eq + Hash + Debug + EncodeLabelSet + Send + Sync + 'static {
-    /// Returns the labels of the shared series that replaces this series. Names become `other`. Codes, such as the
-    /// class and the reason, stay.
+    /// Returns the labels of the shared series that is used if these labels get no series of their own. Names become
+    /// `other`. Codes, such as the class and the reason, stay.
     fn without_names(&self) -> Self;
 
-    /// Returns labels whose values are all `other`. The series with these labels is the last resort, for when the limit
-    /// of shared series is reached too.
+    /// Returns labels whose values are all `other`. The series with these labels is the last resort. It is used when
+    /// there is no room for another shared series.
     fn all_other() -> Self;
 }
 
 /// The labels of a series, whichever family it belongs to.
 type AnyLabels = Arc<dyn Any + Send + Sync>;
 
-/// The series of all families. Each series is charged to the pod whose flow created it.
+/// The common limit for the series of all families with workload names. Each series is charged to the pod whose flow
+/// created it.
 #[derive(Debug)]
 struct SeriesBudget {
     series: FairStore<RecordOwner, AnyLabels>,
@@ -327,7 +328,7 @@ struct KnownSeries {
     created: Ktime,
     used: Ktime,
     /// The entry of this series in `SeriesBudget::series`, or `None` for a shared series. Shared series are never
-    /// removed, because their values must not decrease.
+    /// removed, so that their counts never decrease.
     ticket: Option<Ticket>,
 }
 
@@ -384,8 +385,8 @@ impl<L: BoundedLabels> BoundedFamily<L> {
         }
     }
 
-    /// Removes the series that were last updated earlier than the time `before`. A removed series that comes back
-    /// starts at zero. Prometheus treats this as a counter reset.
+    /// Removes the series whose last update is older than `before`. A removed series that comes back starts at zero.
+    /// Prometheus treats this as a counter reset.
     fn expire(&mut self, before: Ktime, budget: &mut SeriesBudget) {
         let family = &self.family;
         self.known.retain(|labels, known| {

@@ -10,10 +10,10 @@ use tracer_engine::net::Name;
 use tracer_engine::record::{Attribution, FlowRecord, Party};
 use tracer_engine::verdict::Security;
 
-/// The value of a label for which the record has no value, such as the workload of an external client.
+/// The placeholder for a label value that the record lacks, such as the workload of an external client.
 pub(super) const UNKNOWN: &str = "unknown";
-/// The value of a label in a shared series. When the number of series has reached its limit, a shared series counts the
-/// updates that get no series of their own.
+/// The placeholder for a label value, such as a workload name, in a shared series. When the number of series has
+/// reached its limit, a shared series counts the updates that get no series of their own.
 pub(super) const OTHER: &str = "other";
 
 static UNKNOWN_NAME: LabelValue = LabelValue(literal!("unknown"));
@@ -101,7 +101,7 @@ pub(super) struct AttributionLabels {
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
 pub(super) struct ReasonLabels {
-    /// The reason that the facts predict for a flow whose evidence contradicts them.
+    /// The reason that the facts predicted for the flow, and that the evidence contradicts.
     pub(super) reason: &'static str,
 }
 

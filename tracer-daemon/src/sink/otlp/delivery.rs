@@ -27,7 +27,7 @@ use tracing::{info, warn};
 /// The delay after the first failure. Each further failure doubles it.
 const FIRST_DELAY: Duration = Duration::from_secs(1);
 const LONGEST_DELAY: Duration = Duration::from_secs(30);
-/// The longest delay that a collector can ask for.
+/// The longest delay that a collector can ask for with `Retry-After`.
 const LONGEST_RETRY_AFTER: Duration = Duration::from_mins(5);
 /// The length of the longest answer that is read, in bytes.
 const LONGEST_ANSWER: usize = 64 << 10;
@@ -102,7 +102,7 @@ impl Delivery {
         }
     }
 
-    /// Stores an error for the status. Logs only the first error of a series of failed deliveries.
+    /// Stores an error for `mesh-tracer status`. If several deliveries fail in a row, only the first error is logged.
     fn report_error(&self, why: &str) {
         if self.counts.set_error(Some(why.to_owned())).is_none() {
             warn!(
@@ -138,7 +138,7 @@ impl Delivery {
         let exchange = async {
             let response = self.client.send(request).await?;
             let (head, body) = response.into_parts();
-            // The status alone shows whether the delivery worked, so ignore errors while reading the body.
+            // The HTTP status alone shows whether the delivery worked, so ignore errors while reading the body.
             let body = Limited::new(body, LONGEST_ANSWER).collect().await;
             Ok::<_, String>((head, body.map(Collected::to_bytes).unwrap_or_default()))
         };
@@ -218,7 +218,7 @@ pub(super) struct Batch {
 pub(super) enum BatchContent {
     /// Flows that are exported one by one. By default, these are the `rejected` and `undetermined` ones.
     Records,
-    /// Counts of all other flows. They are less important, so a full queue evicts them first.
+    /// Summaries, which count all other flows. They are less important, so a full queue evicts them first.
     Summaries,
 }
 
@@ -265,8 +265,8 @@ impl BatchQueue {
         }
     }
 
-    /// Counts the records of a batch as lost. If the batch has a notice of earlier losses, this notice is lost too. Its
-    /// number is therefore added to the next notice.
+    /// Counts the records of a batch as lost. If the batch has a notice of earlier losses, this notice is lost too, so
+    /// the next notice must report these earlier losses again.
     fn count_lost(&self, batch: &Batch) {
         self.counts.waiting.fetch_sub(batch.records, Relaxed);
         self.counts.add_lost(batch.records);

@@ -36,8 +36,9 @@ impl BatchEncoder {
         Self { resource: Resource { attributes, ..Resource::default() } }
     }
 
-    /// Encodes a batch. `log_records` may include a notice of lost records. `count` is the number of records without
-    /// this notice. `reported_loss` is the number of lost records in the notice, or zero if there is no notice.
+    /// Encodes a batch. `log_records` may include a notice of lost records. `count` is the number of records, not
+    /// counting this notice. `reported_loss` is the number of lost records in the notice, or zero if there is no
+    /// notice.
     pub(super) fn encode(
         &self,
         content: BatchContent,
@@ -101,7 +102,7 @@ fn flow_attributes(record: &Record) -> Vec<KeyValue> {
     let Client { namespace: from_namespace, pod: from_pod, workload: from_workload, .. } = client;
     let Server { namespace: to_namespace, pod: to_pod, workload: to_workload, service, .. } = server;
     // `k8s.namespace.name` and `k8s.pod.name` identify the pod on this daemon's node. The pod's own telemetry uses
-    // these two attributes too, so one query finds both its telemetry and its flows.
+    // these two attributes too, so one query finds both the pod's telemetry and its flows.
     let (namespace, pod) =
         if record.reporter == "source" { (from_namespace, from_pod) } else { (to_namespace, to_pod) };
     let known = |value: Option<&str>| value.map(text);

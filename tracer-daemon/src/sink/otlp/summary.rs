@@ -1,4 +1,5 @@
-//! Combines flows into summaries: one record for each distinct connection and interval.
+//! Combines flows into summaries. In each interval (by default a minute), all flows with the same distinct connection
+//! and verdict become one record.
 //!
 //! A node can have 20,000 flows a second, and the engine's thread counts them here. This is fast, because most flows
 //! only update an existing summary.
@@ -13,8 +14,8 @@ use tracer_engine::net::Ktime;
 use tracer_engine::record::{Attribution, FlowRecord, Party};
 use tracer_engine::walk::outcome::{ClientBytes, MaybeKnown};
 
-/// The number of summaries in an interval up to which each new distinct connection gets a summary of its own. Beyond
-/// this number, new connections share a summary if they have the same pod and the same verdict.
+/// Each new distinct connection gets a summary of its own until an interval has this many summaries. After that, new
+/// connections share a summary if they have the same verdict and the same `RecordOwner` (usually the client's pod).
 const MAX_SUMMARIES: usize = 2048;
 /// Like `MAX_SUMMARIES`, but for the summaries of one pod.
 const MAX_PER_POD: usize = 256;
@@ -22,7 +23,7 @@ const MAX_PER_POD: usize = 256;
 #[derive(Debug)]
 pub(super) struct FlowSummaries {
     interval: Duration,
-    /// The end of the current interval. `None` before its first flow.
+    /// The end of the current interval. `None` until a flow starts the interval.
     due: Option<Ktime>,
     summaries: HashMap<u64, FlowSummary>,
     /// The number of summaries by pod.
@@ -89,8 +90,8 @@ impl FlowSummary {
         if flow.revises.is_none() {
             self.count += 1;
             if self.flow.revises.is_some() {
-                // The example so far is a revision, so replace it with this flow. With a revision as its example, the
-                // whole summary would look like a revision of an earlier record.
+                // The example so far is a record with a revised verdict. Replace it with this flow, or the whole
+                // summary would look like a revision of an earlier record.
                 *self.flow = flow.clone();
             }
         }

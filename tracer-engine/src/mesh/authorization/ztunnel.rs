@@ -39,13 +39,13 @@ impl RuleEvaluation<'_> {
         let needs_http = |condition: &AttributeMatch| {
             condition.attribute.is_http_only() || condition.attribute == Attribute::RemoteIp
         };
-        // istiod leaves out an ALLOW rule if ztunnel cannot check all its conditions. The remaining conditions alone
-        // would allow too much.
+        // If ztunnel cannot check one of the conditions of an ALLOW rule, istiod leaves out the whole rule. The
+        // remaining conditions alone would allow too much.
         if self.is_allow && from.iter().chain(to).flatten().any(needs_http) {
             return Some(false);
         }
-        // An unsupported key in `when` disables a rule of either action. istiod leaves out such an ALLOW rule. In a
-        // DENY rule, the key becomes an item without conditions, which never matches.
+        // A rule with an unsupported key in `when` has no effect. If it is an ALLOW rule, istiod leaves it out. If it
+        // is a DENY rule, istiod turns the key into an item without conditions, which never matches.
         if when.iter().any(|condition| !is_supported_in_when(&condition.attribute)) {
             return Some(false);
         }

@@ -1,5 +1,5 @@
-//! Istio's kinds that change the configuration of Envoy directly. Their effect is not simulated. If such an object may
-//! concern a call, `explain` names it as a caveat.
+//! The Istio kinds that change Envoy's configuration directly: EnvoyFilter and WasmPlugin. Their effect is not
+//! simulated. If such an object may affect a call, `explain` names the object as a caveat.
 
 use super::{Labels, ObjectKey, PolicyTarget};
 use crate::net::Name;
@@ -48,9 +48,9 @@ pub enum PatchTarget {
     /// A route configuration, virtual host or route.
     Route,
     Cluster,
-    /// Any other target. Such a patch may concern every call.
+    /// Any other target. Such a patch may affect any call.
     Other,
-    /// Something that changes no call by itself, such as an additional cluster.
+    /// A patch that affects no call by itself, such as a patch that adds an Envoy cluster.
     Unused,
 }
 
@@ -74,7 +74,8 @@ pub struct WasmPlugin {
     pub targets: Vec<PolicyTarget>,
     /// The plugin handles connections (`type: NETWORK`). Plugins of all other types handle HTTP requests.
     pub is_network_filter: bool,
-    /// One of these must match. If empty, the plugin handles all traffic.
+    /// The plugin handles traffic that matches at least one of these selectors. If the list is empty, the plugin
+    /// handles all traffic.
     pub traffic: Vec<TrafficSelector>,
 }
 

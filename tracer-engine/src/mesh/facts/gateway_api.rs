@@ -46,7 +46,7 @@ pub struct GatewayHttpRule {
     /// One of these must match. If empty, the rule matches every request.
     pub matches: Vec<HttpMatch>,
     pub backends: Vec<RouteBackend>,
-    /// The status of a `RequestRedirect`.
+    /// The HTTP status code of the rule's `RequestRedirect` filter.
     pub redirect: Option<u16>,
     /// The rule changes the Host, the path or headers.
     pub rewrites: bool,
@@ -63,7 +63,7 @@ pub struct RouteBackend {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum BackendHost {
     Service(ObjectKey),
-    /// Istio's kind `Hostname`.
+    /// A backend of the kind `Hostname`, which Istio adds to the Gateway API.
     Hostname(Name),
     /// A kind that Istio does not support as a backend.
     Unsupported,

@@ -26,7 +26,8 @@ pub struct TrafficPolicy {
     pub passthrough: Option<bool>,
     /// Whether the policy has an `outlierDetection`, which replaces the `outlierDetection` of the mesh configuration.
     pub has_outlier_detection: bool,
-    /// Policies for single ports. Each replaces the general policy completely: nothing is inherited.
+    /// `portLevelSettings`: policies for individual ports. Each replaces the top-level settings completely: nothing is
+    /// inherited.
     pub port_level: Vec<(u16, TrafficPolicy)>,
 }
 
@@ -169,9 +170,10 @@ pub struct HttpRoute {
     /// One of these must match. If empty, the route matches every request.
     pub matches: Vec<HttpMatch>,
     pub route: Vec<RouteDestination>,
-    /// The status with which the proxy itself answers (`redirect`, `directResponse`).
+    /// The HTTP status code, if the proxy itself answers the request (`redirect`, `directResponse`).
     pub response: Option<u16>,
-    /// The route can change the Host, the path or headers, so it is unknown which request arrives at the destination.
+    /// The route can change the Host, the path or headers, so the request that arrives at the destination may differ
+    /// from the request that the client sent.
     pub rewrites: bool,
     /// The VirtualService whose routes replace this route.
     pub delegate: Option<ObjectKey>,
@@ -202,9 +204,9 @@ pub struct HttpMatch {
 pub enum StringMatch {
     Exact(Name),
     Prefix(Name),
-    /// A prefix that ends with a whole segment of the path, as in the Gateway API: `/a` matches `/a/b`, but not `/ab`.
+    /// A path prefix that matches only whole segments, as in the Gateway API: `/a` matches `/a/b`, but not `/ab`.
     PathPrefix(Name),
-    /// A regular expression for the whole text.
+    /// A regular expression that must match the whole value.
     Regex(Name),
     /// Matches if the value, such as a header, exists. Its content does not matter.
     Present,
@@ -247,7 +249,8 @@ pub struct MeshConfig {
     pub revision: Name,
     pub root_namespace: Name,
     pub outbound: OutboundPolicy,
-    /// `outboundTrafficPolicy.tls`: the TLS that a sidecar adds to requests that it forwards by their Host.
+    /// `outboundTrafficPolicy.tls`: the TLS mode for requests that a sidecar forwards to the address of their Host (see
+    /// [`OutboundPolicy::AllowAnyDynamicDns`]).
     pub outbound_tls: Option<ClientTlsMode>,
     pub auto_mtls: bool,
     pub trust_domain: Name,
@@ -262,11 +265,12 @@ pub struct MeshConfig {
     pub service_entry_visibility: Option<ServiceEntryVisibility>,
     /// `defaultTrafficPolicy.outlierDetection.minHealthPercent`, from 0 to 100.
     pub min_health_percent: u8,
-    /// The services that AuthorizationPolicies with the action CUSTOM may ask.
+    /// The external authorization services that an AuthorizationPolicy with the action CUSTOM can name as its provider.
     pub authorization_providers: Vec<AuthorizationProvider>,
 }
 
-/// The setting `serviceEntryVisibility`: an upper limit for the `exportTo` of ServiceEntries.
+/// The setting `serviceEntryVisibility`. It limits which clients can see a ServiceEntry, even if the ServiceEntry's
+/// `exportTo` allows more.
 #[derive(Clone, PartialEq, Debug)]
 pub struct ServiceEntryVisibility {
     /// The visibility of a ServiceEntry that matches no policy.
@@ -328,12 +332,14 @@ pub struct ControlPlane {
     pub reads_gateway_api: bool,
     /// `PILOT_ENABLE_K8S_SELECT_WORKLOAD_ENTRIES`: Services select WorkloadEntries too.
     pub selects_workload_entries: bool,
-    /// `PILOT_ENABLE_MULTIPLE_CUSTOM_AUTHZ_PROVIDERS`: a workload may ask several authorization services.
+    /// `PILOT_ENABLE_MULTIPLE_CUSTOM_AUTHZ_PROVIDERS`: the CUSTOM AuthorizationPolicies of one workload may name
+    /// different providers.
     pub allows_several_providers: bool,
     /// `PILOT_AUTO_SEND_UNHEALTHY_ENDPOINTS`: proxies also get the endpoints that are not ready, unless a
     /// DestinationRule sets `minHealthPercent`.
     pub sends_unready_by_default: bool,
-    /// `PILOT_SEND_UNHEALTHY_ENDPOINTS`: proxies always get the endpoints that are not ready, and never use them.
+    /// `PILOT_SEND_UNHEALTHY_ENDPOINTS`: proxies always get the endpoints that are not ready, but never send traffic to
+    /// them.
     pub always_sends_unready: bool,
     /// `PILOT_ENABLE_HEADLESS_FILTER_CHAIN_LISTENER`: for a TCP port of a headless Service, each endpoint has a filter
     /// chain in the listener `0.0.0.0:port` instead of a listener of its own.

@@ -40,8 +40,8 @@ pub struct Pod {
     pub workload: Workload,
     pub template: Arc<PodTemplate>,
     pub enrolment: Arc<Enrolment>,
-    /// Whether the pod has the label `security.istio.io/tlsMode: istio`. Clients use mutual TLS because of this label,
-    /// not because of the sidecar.
+    /// Whether the pod has the label `security.istio.io/tlsMode: istio`. Clients check this label, not the presence of
+    /// a sidecar, to decide whether to use mutual TLS.
     pub tls_mode_istio: bool,
 }
 
@@ -174,9 +174,11 @@ pub enum Enrolment {
 /// What ztunnel does for an ambient pod, besides capturing the connections that the pod opens.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct AmbientCapture {
-    /// ztunnel captures plaintext connections to the pod, unless `ambient.istio.io/bypass-inbound-capture` is `true`.
+    /// Whether ztunnel captures plaintext connections to the pod. The annotation
+    /// `ambient.istio.io/bypass-inbound-capture: "true"` turns this off.
     pub inbound: bool,
-    /// ztunnel's own DNS server answers DNS over TCP, unless `ambient.istio.io/dns-capture` is `false`.
+    /// Whether ztunnel's own DNS server answers the pod's DNS queries over TCP. The annotation
+    /// `ambient.istio.io/dns-capture: "false"` turns this off.
     pub dns: bool,
 }
 
@@ -191,7 +193,8 @@ impl Default for AmbientCapture {
 pub struct SidecarProxy {
     /// The image tag of `istio-proxy` as written, such as `1.30.3`.
     pub version: Option<Name>,
-    /// The Istio revision in the status annotation. It selects the mesh configuration.
+    /// The Istio revision in the annotation `sidecar.istio.io/status`. The revision determines which mesh configuration
+    /// applies.
     pub revision: Option<Name>,
     pub capture: CaptureRules,
 }
@@ -211,7 +214,7 @@ pub struct CaptureRules {
     pub include_outbound_ranges: Selection<IpNet>,
     /// `-x`
     pub exclude_outbound_ranges: Vec<IpNet>,
-    /// `-q`: captured even if the address is not in `-i`.
+    /// `-q`: connections to these ports are captured even if their destination address is not in `-i`.
     pub include_outbound_ports: Vec<u16>,
     /// `-o`
     pub exclude_outbound_ports: Vec<u16>,
@@ -298,8 +301,8 @@ pub enum ExportTo {
 }
 
 impl ExportTo {
-    /// Returns the export rank of an object in namespace `owner` for clients in namespace `client`. Istio prefers
-    /// objects with a lower rank.
+    /// Returns how specifically an object in namespace `owner` is exported to clients in namespace `client`. Istio
+    /// prefers objects with a lower rank.
     ///
     /// - 0 (private): `exportTo` names the object's own namespace, and the client is in it.
     /// - 1 (exported by name): `exportTo` names another namespace, and the client is in it.

@@ -12,13 +12,13 @@ pub struct PeerAuthentication {
     /// namespace.
     pub selector: Option<Labels>,
     pub mode: MtlsMode,
-    /// Modes for single container ports.
+    /// `portLevelMtls`: modes for individual container ports.
     pub port_level: Vec<(u16, MtlsMode)>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum MtlsMode {
-    /// The mode is inherited: by a port from its workload, by a workload from its namespace, and by a namespace from
+    /// The mode is inherited. A port inherits it from the workload, a workload from the namespace, and a namespace from
     /// the mesh.
     Unset,
     Disable,
@@ -52,7 +52,7 @@ pub enum PolicyTarget {
     ServiceEntry(Name),
     Gateway(Name),
     GatewayClass(Name),
-    /// An object to which Istio attaches no policy.
+    /// An object of any other kind. Istio does not apply policies to such an object.
     Other,
 }
 
@@ -69,9 +69,9 @@ pub enum AuthorizationAction {
     Unknown,
 }
 
-/// A rule of an AuthorizationPolicy. One item of the list `from`, one item of the list `to`, and all items of the list
-/// `when` must match. An item of `from` or `to` is itself a list of conditions, which must all be met. An empty list
-/// always matches.
+/// A rule of an AuthorizationPolicy. The rule matches if at least one item of `from`, at least one item of `to`, and
+/// all items of `when` match. An item of `from` or `to` is itself a list of conditions, which must all be met. An empty
+/// list always matches.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct AuthorizationRule {
     pub from: Vec<Vec<AttributeMatch>>,
@@ -103,8 +103,8 @@ pub enum Attribute {
     RequestPresenter,
     /// A header by its name in lower case.
     RequestHeader(Name),
-    /// A claim of the token, such as `groups`. The names of nested claims are joined by `][`. For example,
-    /// `request.auth.claims[realm_access][roles]` is stored as `realm_access][roles`.
+    /// A claim of the request's JSON Web Token, such as `groups`. The names of nested claims are joined by `][`. For
+    /// example, `request.auth.claims[realm_access][roles]` is stored as `realm_access][roles`.
     RequestClaim(Name),
     DestinationIp,
     DestinationPort,
@@ -130,7 +130,7 @@ pub struct RequestAuthentication {
     pub rules: Vec<JwtRule>,
 }
 
-/// The tokens that a workload accepts.
+/// An item of a RequestAuthentication's `jwtRules`. It defines which JSON Web Tokens a workload accepts.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct JwtRule {
     /// Empty: any issuer.
@@ -140,13 +140,14 @@ pub struct JwtRule {
     /// The public keys as a JSON Web Key Set. `None`: Istio fetches the keys at run time. mesh-tracer does not have
     /// them, so it cannot check a token's signature.
     pub keys: Option<Name>,
-    /// The headers that can contain the token, each with the text before the token, such as `Bearer `.
+    /// The headers that can contain the token. Each pair has the header's name and the prefix before the token, such as
+    /// `Bearer `.
     pub from_headers: Vec<(Name, Name)>,
     pub from_params: Vec<Name>,
     pub from_cookies: Vec<Name>,
     /// The claims whose text is a list of words, separated by spaces. The claims `scope` and `permission` always count
     /// as such lists, even if this field does not name them.
     pub space_delimited_claims: Vec<Name>,
-    /// `presence: REQUIRED`, since Istio 1.32: the proxy refuses a request without this token.
+    /// `presence: REQUIRED`, since Istio 1.32: the proxy refuses a request that has no token for this rule.
     pub is_required: bool,
 }

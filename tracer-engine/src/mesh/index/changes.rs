@@ -1,4 +1,4 @@
-//! Changes of the index: applying them permanently or only for a trial, and taking them back.
+//! Applies changes to the index, either permanently or temporarily (see [`Trial`]), and takes them back.
 //!
 //! Most `match`es over [`Kind`] and [`Fact`] are here. A new kind of object needs an arm in each of them.
 
@@ -160,8 +160,8 @@ impl Index {
         }
     }
 
-    /// Merges the routes of all delegate VirtualServices again. This is needed after a change of the mesh
-    /// configuration, because its default `exportTo` decides which delegates are visible.
+    /// Merges the routes of all delegate VirtualServices again into the VirtualServices that refer to them. This is
+    /// needed when the mesh configuration changes, because its default `exportTo` decides which delegates are visible.
     fn remerge_delegates(&mut self) -> bool {
         self.virtual_services.remerge(None, &self.default_virtual_service_export());
         true
@@ -281,8 +281,8 @@ impl Index {
     }
 }
 
-/// An index with changes that last until the trial is dropped. Dropping the trial also restores the generation of the
-/// index, so that cached simulations stay valid.
+/// An index with temporary changes, which are taken back when the `Trial` is dropped. The drop also restores the
+/// index's `generation`, so that cached simulations stay valid.
 #[derive(Debug)]
 pub(crate) struct Trial<'i> {
     index: &'i mut Index,
@@ -295,7 +295,8 @@ pub(crate) struct Trial<'i> {
 #[derive(Debug)]
 enum Undo {
     Delta(Ktime, Delta),
-    /// Restores a ServiceEntry from its [`RegistryService`]s, because the index does not keep the fact itself.
+    /// Restores a ServiceEntry from its [`RegistryService`]s, because the index does not keep the original
+    /// `Fact::ServiceEntry`.
     ServiceEntry(ObjectKey, SharedObjects<RegistryService>, Option<UnreadObject>),
 }
 
@@ -306,8 +307,8 @@ impl Index {
 }
 
 impl Trial<'_> {
-    /// Adds or replaces an object. If the object is a pod, it must keep its uid and addresses. The end of a trial
-    /// cannot take back a new address: the pod would stay in the history of that address.
+    /// Adds or replaces an object. If the object is a pod, it must keep its uid and addresses. The index remembers
+    /// which pods have had each address, and the end of the trial would not remove a new address from this history.
     pub(crate) fn apply(&mut self, at: Ktime, fact: &Fact) {
         self.remember(at, fact.kind(), &fact.key());
         self.index.unread.clear(fact.kind(), || fact.key());
@@ -440,7 +441,8 @@ impl Index {
             Kind::GRPCRoute => self.gateway_route(kind, key).map(Fact::GRPCRoute),
             Kind::TCPRoute => self.gateway_route(kind, key).map(Fact::TCPRoute),
             Kind::TLSRoute => self.gateway_route(kind, key).map(Fact::TLSRoute),
-            // The index does not keep the fact of a ServiceEntry. `Trial` restores it from its `RegistryService`s.
+            // The index does not keep the original `Fact::ServiceEntry`, only the `RegistryService`s made from it.
+            // `Trial` restores a ServiceEntry from these services instead.
             Kind::ServiceEntry => None,
         };
         match (known.map(Box::new), self.unread_of(kind, key)) {
@@ -467,12 +469,13 @@ pub(crate) struct ConfigHistory {
     changes: VecDeque<(Ktime, Delta)>,
 }
 
-/// The number of changes that are kept. It bounds the memory if a controller rewrites objects all the time.
+/// The largest number of changes that a `ConfigHistory` keeps. This limit bounds the memory use if a controller
+/// rewrites objects all the time.
 const MAX_CHANGES: usize = 256;
 
 impl ConfigHistory {
-    /// Records a change that is about to be applied. Objects of the initial list are not recorded, because proxies have
-    /// them already.
+    /// Records a change that is about to be applied. Objects of the initial list are not recorded, because they existed
+    /// before mesh-tracer started, so the proxies already have them.
     pub(crate) fn record(&mut self, index: &Index, at: Ktime, delta: &Delta) {
         let (kind, key) = match delta {
             Delta::Upsert(fact) | Delta::UpsertPartly(fact, _) => (fact.kind(), fact.key()),
@@ -489,9 +492,9 @@ impl ConfigHistory {
         self.changes.push_back((at, index.undo_delta(kind, &key)));
     }
 
-    /// Returns the index with the configuration that proxies may still have had at the time `since`. All later changes
-    /// are taken back. So are changes made less than `MAX_PUSH_DELAY` before `since`, because istiod may not have
-    /// pushed them yet. Returns `None` if there is nothing to take back.
+    /// Returns the index with the configuration that proxies may still have had at the time `since`. This takes back
+    /// all changes after `since`. It also takes back the changes made less than `MAX_PUSH_DELAY` before `since`,
+    /// because istiod may not have pushed them by then. Returns `None` if there is nothing to take back.
     pub(crate) fn before<'i>(&self, index: &'i mut Index, since: Ktime) -> Option<Trial<'i>> {
         let is_recent = |changed: Ktime| changed >= since || since.since(changed) < MAX_PUSH_DELAY;
         let mut recent = self.changes.iter().rev().take_while(|(changed, _)| is_recent(*changed)).peekable();
@@ -502,9 +505,12 @@ impl ConfigHistory {
     }
 }
 
-/// Returns whether istiod builds the routes and policies of proxies from this kind. Endpoints are left out, because
-/// istiod pushes them separately and faster. ServiceEntries are left out, because `undo_delta` cannot restore them.
-/// EnvoyFilters and WasmPlugins are left out, because their effect is not simulated.
+/// Returns whether `ConfigHistory` records changes of this kind. It records the kinds from which istiod builds the
+/// routes and policies of proxies, with these exceptions:
+///
+/// - Endpoints: istiod pushes them separately and faster.
+/// - ServiceEntries: `undo_delta` cannot restore them.
+/// - EnvoyFilters and WasmPlugins: their effect is not simulated.
 fn is_configuration(kind: Kind) -> bool {
     match kind {
         Kind::Service

@@ -251,8 +251,8 @@ impl Index {
         })
     }
 
-    /// Returns whether a ServiceEntry has a `workloadSelector` that can select workloads. An empty selector counts only
-    /// in the releases of Istio in which it selects all workloads of the namespace.
+    /// Returns whether a ServiceEntry has a `workloadSelector` that can select workloads. An empty selector selects all
+    /// workloads of the namespace in older releases of Istio, and none in newer releases.
     pub(super) fn has_selector(&self, entry: &RegistryService) -> bool {
         !entry.selector.is_empty()
             || entry.has_empty_selector() && self.release_in(&entry.key.namespace).selects_all_if_empty()
@@ -265,14 +265,14 @@ impl Index {
 
     /// Returns the release of the istiod that reads the objects of this namespace.
     fn release_in(&self, namespace: &Name) -> IstioRelease {
-        // `pods_in` can cause a `FactRequest`, so `flat_map` delays that call until the pods are read.
-        // `IstioRelease::of` reads them only if istiod's version is unknown.
+        // `IstioRelease::of` iterates over `pods` only if istiod's version is unknown. `flat_map` is lazy, so `pods_in`
+        // also runs only in that case. This matters because `pods_in` can cause a `FactRequest`.
         let pods = std::iter::once(namespace).flat_map(|namespace| self.pods_in(namespace));
         IstioRelease::of(self.main_control_plane(), pods.map(AsRef::as_ref))
     }
 
-    /// Returns the istiod whose settings decide which workloads are endpoints. This is the only known istiod, or else
-    /// the istiod of the default revision.
+    /// Returns the istiod whose settings decide which workloads are endpoints. If exactly one istiod is known, returns
+    /// that one. Otherwise, returns the istiod of the default revision.
     fn main_control_plane(&self) -> &ControlPlane {
         let only = self.control_planes.values().next().filter(|_| self.control_planes.len() == 1);
         only.unwrap_or_else(|| self.control_plane("default"))

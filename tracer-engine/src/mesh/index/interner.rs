@@ -17,7 +17,8 @@ pub(super) struct Interner {
     labels: InternPool<LabelPairs>,
     ports: InternPool<Arc<[RegistryPort]>>,
     slice_ports: InternPool<Arc<[SlicePort]>>,
-    /// A cluster has only a few of these, because most sidecars have the same settings.
+    /// The ways in which pods take part in the mesh. A cluster has only a few distinct values, because most sidecars
+    /// have the same settings.
     enrolments: InternPool<Arc<Enrolment>>,
     templates: InternPool<Arc<PodTemplate>>,
 }
@@ -93,7 +94,7 @@ impl Interner {
         }
     }
 
-    /// Shares the ports of a service. `intern_service` has already interned the port names.
+    /// Replaces a service's list of ports with a shared one. `intern_service` has already interned the port names.
     pub(super) fn intern_registry_service(&mut self, service: &mut RegistryService) {
         service.ports = self.ports.get_or_insert(&service.ports, Arc::clone);
     }

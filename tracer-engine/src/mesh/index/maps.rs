@@ -93,7 +93,7 @@ implement_key!(
     WasmPlugin
 );
 
-/// Objects by namespace, the oldest first. Istio's rule "the oldest wins" compares creation times and then names.
+/// Objects by namespace, the oldest first. As in Istio, objects of the same age are sorted by name.
 #[derive(Debug)]
 pub(super) struct NamespaceMap<T> {
     by_namespace: HashMap<Name, Vec<Arc<T>>>,

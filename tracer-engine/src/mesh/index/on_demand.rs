@@ -1,8 +1,8 @@
 //! Facts on demand, which are read only when a look-up needs them.
 //!
 //! The pods of a node connect to only a few namespaces of a large cluster. So the index has the pods and EndpointSlices
-//! of a namespace only while connections of the node concern that namespace. The configuration and the node's own pods
-//! are always known. If a look-up needs facts that are missing, the index records a [`FactRequest`].
+//! of a namespace only while this node needs them for its connections. Services, Istio's configuration and the node's
+//! own pods are always known. If a look-up needs facts that are missing, the index records a [`FactRequest`].
 
 use super::maps::ObjectMap;
 use super::owners::AddressOwner;
@@ -30,7 +30,8 @@ pub enum FactRequest {
 /// may have the address.
 const POD_LOOKUP_LIFETIME: Duration = Duration::from_secs(4);
 /// How long the answer to a [`FactRequest::Address`] is valid for an address in a pod CIDR, if the network plugin
-/// ignores the pod CIDRs. The node of the pod is then unknown, which makes the request expensive.
+/// ignores the pod CIDRs. The address then does not show on which node the pod runs. A request without a node is
+/// expensive, because the API server has to read all pods.
 const EXPENSIVE_LOOKUP_LIFETIME: Duration = Duration::from_secs(20);
 /// How long the answer to a [`FactRequest::Address`] is valid for an address outside of the pod CIDRs. Most such
 /// addresses belong to no pod, and a request for them is expensive.
@@ -56,8 +57,8 @@ pub(super) struct KnownPart {
     own_node: Name,
     /// Namespaces whose pods and EndpointSlices are all known.
     namespaces: HashSet<Name>,
-    /// The addresses whose request was answered, with the time of the answer. At that time, no pod had the address, or
-    /// all pods with it were in known namespaces.
+    /// The addresses whose request was answered, with the time of the answer. At that time, either no pod had the
+    /// address, or all pods with the address were in known namespaces.
     resolved: HashMap<IpAddr, Ktime>,
     /// The requests since the last call of `take_requests`. Look-ups borrow the index immutably and still add requests,
     /// so this is a `RefCell`.
@@ -112,8 +113,8 @@ impl Index {
         self.known_part.as_ref().is_none_or(|known| known.namespaces.contains(namespace))
     }
 
-    /// Returns whether the pods of this namespace or node are already listed, and are now watched. If so, a pod that is
-    /// new to the index comes from a watch event, so it was just created.
+    /// Returns whether the index already has the complete list of pods for `namespace` or for `node`. If so, a pod that
+    /// is new to the index comes from a watch event, which means that the pod was just created.
     pub(super) fn is_watched(&self, namespace: &Name, node: &Name) -> bool {
         let is_own = self.known_part.as_ref().is_some_and(|known| known.own_node == *node);
         self.is_synced(Kind::Pod) && (is_own || self.is_namespace_known(namespace))
@@ -174,11 +175,12 @@ impl Index {
         self.address_request(known, ip, at).map(|request| known.request(request)).is_some()
     }
 
-    /// Requests the pods at the address of an ended pod: a new pod in an unwatched namespace may have this address now.
+    /// Requests the pods at an address that has a tombstone. A new pod in an unwatched namespace may have this address
+    /// now.
     ///
     /// Requests nothing if the node of the address is unknown, because the API server would then have to read all pods.
-    /// A rollout ends many pods at once, and that many expensive requests would exceed the rate limit. If a server
-    /// answers at the address, `classify::late_facts` still makes the request.
+    /// A rollout ends many pods at once, and that many expensive requests would exceed the rate limit. If traffic shows
+    /// that the address is in use, `classify::late_facts` makes the request anyway.
     pub(super) fn need_successor(&self, ip: IpAddr, at: Ktime) {
         if let Some(known) = &self.known_part
             && let Some(request @ FactRequest::Address { node: Some(_), .. }) = self.address_request(known, ip, at)
@@ -195,8 +197,7 @@ impl Index {
     /// Returns the request for the pods with this address. Returns `None` if the index has a recent answer, or if no
     /// pod of another node can have the address.
     fn address_request(&self, known: &KnownPart, ip: IpAddr, at: Ktime) -> Option<FactRequest> {
-        // Until the initial lists are complete, nothing is requested, because they may still contain the owner of this
-        // address.
+        // Request nothing until the initial lists are complete. These lists may contain the owner of this address.
         if ![Kind::Pod, Kind::Node, Kind::Service].into_iter().all(|kind| self.is_synced(kind)) {
             return None;
         }
@@ -205,7 +206,7 @@ impl Index {
         }
         let cidr_node = self.addresses.node_of_pod_cidr(ip);
         // Take a sample of pods to learn whether the network plugin uses the pod CIDRs. Skip pods whose node was
-        // deleted: that node's pod CIDR is gone, so their addresses would seem to ignore the pod CIDRs.
+        // deleted: that node's pod CIDR is gone, so the network plugin would seem to ignore the pod CIDRs.
         let known_pods = self.pods.values().flat_map(ObjectMap::iter).take(MAX_EXAMINED_PODS);
         let known_pods = known_pods.filter(|pod| !pod.host_network && !pod.gone && self.nodes.contains_key(&pod.node));
         let sample: SmallVec<[(IpAddr, &Name); SAMPLED_PODS]> =
@@ -221,8 +222,9 @@ impl Index {
             return None;
         }
         let is_surely_no_pod = if follows_cidrs {
-            // The pods of this node are always known. An address outside of the pod CIDRs has no pod, but only a
-            // sample with at least one pod shows that the network plugin uses these CIDRs.
+            // An address in the pod CIDR of `own_node` needs no request, because the pods of that node are always
+            // known. An address outside of all pod CIDRs has no pod. This second rule needs a sample with at least one
+            // pod, because an empty sample does not prove that the network plugin uses the pod CIDRs.
             cidr_node == Some(&known.own_node) || cidr_node.is_none() && !sample.is_empty()
         } else {
             is_public(ip) && !sample.iter().any(|(ip, _)| is_public(*ip))
@@ -240,7 +242,7 @@ impl Index {
                 // The answers in `resolved` may depend on pods of this namespace.
                 known.resolved.clear();
                 let own_node = known.own_node.clone();
-                // Even if the namespace was not in `known.namespaces`, the index can have single pods of it.
+                // Remove the pods even if the namespace was not in `known.namespaces`: the index may have some.
                 self.forget_namespace(namespace, &own_node);
                 true
             }

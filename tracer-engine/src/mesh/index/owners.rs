@@ -20,14 +20,15 @@ use std::time::Duration;
 /// How long a pod that no longer exists still counts as the last owner of its address.
 const TOMBSTONE_LIFETIME: Duration = Duration::from_mins(5);
 
-/// The number of owners of one address that are kept for earlier flows. Live pods and tombstones can exceed it.
+/// The limit on the number of owners that are kept for one address. Former owners are needed to explain earlier flows.
+/// Live pods and tombstones are never evicted, so an address can have more owners than this limit.
 const MAX_OWNERS: usize = 16;
 
-/// The longest expected time from the start of a connection until the pods that its verdict needs are listed, in
-/// nanoseconds. With facts on demand, the list is requested only after the connection has started.
+/// The longest expected time from the start of a connection to the arrival of a list of pods, in nanoseconds. With
+/// facts on demand, the daemon requests the pods for a verdict only after the connection has started.
 const LIST_DELAY: u64 = 10_000_000_000;
 
-/// The owner of an address at a point in time, without references to the index. Records show it in this form.
+/// The owner of an address at a point in time, without references to the index. Records show the owner in this form.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Attribution {
     Pod(PodIdentity),
@@ -124,8 +125,8 @@ pub(super) struct AddressTable {
 }
 
 impl AddressTable {
-    /// Assigns the pod its addresses. The pod became known at `at`. `synced` is false if the pod comes from an initial
-    /// list instead of a watch event. Such a pod may have existed long before `at`.
+    /// Makes the pod the owner of its addresses. The pod became known at `at`. `synced` is false if the pod comes from
+    /// an initial list instead of a watch event. Such a pod may have existed long before `at`.
     pub(super) fn assign(&mut self, at: Ktime, pod: &Arc<Pod>, synced: bool) {
         if pod.host_network && !pod.gone {
             self.host_network_by_uid.insert(pod.uid, Arc::clone(pod));
@@ -136,15 +137,16 @@ impl AddressTable {
             } else {
                 // A pod from an initial list may be much older than the list, so its assignment starts at time 0. If
                 // the pod has already finished, the time of its end is unknown. Assume that it finished `LIST_DELAY`
-                // before the list arrived. A connection that waits for the list then finds a tombstone, not a live pod.
+                // before the list arrived. For a connection that started shortly before the list arrived, the owner is
+                // then a tombstone, not a live pod.
                 let (from, until) = if synced { (at, at) } else { (Ktime(0), Ktime(at.0.saturating_sub(LIST_DELAY))) };
                 self.histories.or_default(*ip).assign(from, until, pod);
             }
         }
     }
 
-    /// Ends the assignment of the pod's addresses, except for those that its next version keeps. `next` is `None` if
-    /// the pod was deleted.
+    /// Ends the assignment of the pod's addresses. `next` is the updated pod, or `None` if the pod was deleted. The
+    /// addresses that `next` still has stay assigned.
     pub(super) fn release(&mut self, at: Ktime, pod: &Arc<Pod>, next: Option<&Pod>) {
         let kept = next.map_or(&[][..], |next| &next.ips[..]);
         let can_resume = next.is_some_and(|next| !next.gone);
@@ -180,7 +182,8 @@ impl AddressTable {
         self.forget_host_network(pod);
     }
 
-    /// Gives a pod its addresses back. This is needed at the end of a `Trial` that removed the pod.
+    /// Gives a pod its addresses back. A `Trial`, which changes the index only temporarily, calls this when it restores
+    /// a removed pod.
     pub(super) fn undo_release(&mut self, pod: &Pod) {
         for ip in pod.ips.iter().filter(|_| !pod.gone) {
             if let Some(history) = self.histories.get_mut(*ip) {
@@ -299,7 +302,8 @@ pub(super) struct Assignment {
     pod: Arc<Pod>,
     from: Ktime,
     until: Option<Ktime>,
-    /// Whether the pod was still live when it lost the address. A watch that lags behind can report such a loss.
+    /// Whether the pod can get the address back. This is true if the pod lost the address while the pod was still live.
+    /// Such a loss may be only a stale update from a watch that lags behind.
     can_resume: bool,
 }
 
@@ -315,10 +319,12 @@ impl AddressHistory {
     /// Records that `pod` has had the address since `from`. If the history already contains the pod, the start of its
     /// assignment does not change. If `pod.gone` is true, the assignment ends at `until`.
     ///
-    /// A live pod can get a lost address back. A deleted or finished pod stays a tombstone, even after a late update.
+    /// A live pod can get a lost address back. A deleted or finished pod stays a tombstone, even if a stale update
+    /// later shows the pod as live.
     pub(super) fn assign(&mut self, from: Ktime, until: Ktime, pod: &Arc<Pod>) {
         self.update(|assignments| {
-            // `explain` needs the previous owners for earlier flows, so only those beyond the limit are evicted here.
+            // Remove this pod's own assignment if it has expired. Evict expired assignments of other pods only to stay
+            // within `MAX_OWNERS`, because `explain` needs them for earlier flows.
             assignments.retain(|assignment| assignment.pod.uid != pod.uid || !assignment.is_expired(until));
             while assignments.len() >= MAX_OWNERS
                 && let Some(oldest) = assignments.iter().position(|assignment| assignment.is_expired(until))
@@ -331,8 +337,8 @@ impl AddressHistory {
                 known.can_resume = false;
                 known.pod = Arc::clone(pod);
             } else {
-                // `from` is 0 for a pod from a list, because a list does not show when the pod got its address. But the
-                // pod cannot have got the address before the previous owner was deleted.
+                // `from` is 0 for a pod from an initial list, because a list does not show when the pod got its
+                // address. But the pod cannot have got the address before the previous owner was deleted.
                 let deleted = assignments.iter().filter(|previous| from == Ktime(0) && !previous.pod.gone);
                 let from = deleted.filter_map(|previous| previous.until).max().unwrap_or(from);
                 assignments.push(Assignment { pod: Arc::clone(pod), from, until, can_resume: false });

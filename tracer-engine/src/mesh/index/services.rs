@@ -22,7 +22,7 @@ pub(super) struct ServiceTable {
     pub(super) hosts: HostMap<RegistryService>,
     addresses: IpMap<SharedObjects<RegistryService>>,
     ports: HashMap<u16, PortServices>,
-    /// Services by the TCP ports that every node opens for them.
+    /// Services by `nodePort`. Only TCP ports are included.
     node_ports: HashMap<u16, Arc<RegistryService>>,
     /// ServiceEntries by the addresses in their `endpoints`.
     entry_endpoints: IpMap<SharedObjects<RegistryService>>,
@@ -36,7 +36,7 @@ pub(super) struct ServiceTable {
 #[derive(Default, Debug)]
 pub(crate) struct PortServices {
     pub(crate) by_namespace: HashMap<Name, SharedObjects<RegistryService>>,
-    /// The services whose port is plain HTTP, by namespace.
+    /// The services whose port is plain HTTP (`Protocol::Http` or `Protocol::Http2`), by namespace.
     pub(crate) plain_http: HashMap<Name, SharedObjects<RegistryService>>,
     /// The other services that use the listener `0.0.0.0:port`, as `has_wildcard_listener` decides. The services in
     /// `plain_http` always use this listener, and are not repeated here.
@@ -219,7 +219,8 @@ impl ServiceTable {
     }
 }
 
-/// Returns whether a port that is not plain HTTP uses the listener `0.0.0.0:port`.
+/// Returns whether the port uses the listener `0.0.0.0:port`. Plain HTTP ports are an exception: they use this listener
+/// too, but the result is `false`, because `PortServices::plain_http` lists them separately.
 fn has_wildcard_listener(service: &RegistryService, port: &RegistryPort) -> bool {
     match port.protocol {
         Protocol::HttpProxy => true,

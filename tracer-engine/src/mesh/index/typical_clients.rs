@@ -1,5 +1,5 @@
-//! Typical clients: one pod of each [`ClientKind`]. When a fix is tried, these pods represent all clients of their
-//! namespace.
+//! Typical clients: one pod of each [`ClientKind`]. When the effect of a fix is simulated, these pods represent all
+//! clients of their namespace.
 //!
 //! Finding them means reading every pod of a namespace, or even of the cluster, which can have 100,000 pods. So the
 //! result is cached until a pod changes.
@@ -37,11 +37,11 @@ impl ClientKind {
     }
 }
 
-/// The first two pods of one kind, in the order of their names. The second pod is the client if the first pod is itself
-/// the destination of the call.
+/// The first two pods of one kind, in the order of their names. Normally, the first pod is the typical client. If the
+/// first pod is the destination of the call, the second pod is used instead.
 type FirstPods = SmallVec<[ObjectKey; 2]>;
 
-/// The cached pods by namespace. The index into each array is a [`ClientKind`]. The key `None` stands for all
+/// The cached pods by namespace. Each array has one element for each [`ClientKind`]. The key `None` stands for all
 /// namespaces together.
 #[derive(Default, Debug)]
 pub(super) struct TypicalClients(RefCell<HashMap<Option<Name>, [FirstPods; ClientKind::ALL.len()]>>);

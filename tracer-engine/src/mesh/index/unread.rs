@@ -1,4 +1,4 @@
-//! Gaps of the index: unread values of objects, and missing mesh configurations of Istio revisions.
+//! Gaps in the facts: unread values of objects, and missing mesh configurations of Istio revisions.
 
 use super::Index;
 use super::maps::ObjectMap;
@@ -58,11 +58,11 @@ impl Index {
     }
 }
 
-/// The revision of the ConfigMap `istio`. This revision never counts as missing: if the ConfigMap does not exist,
-/// Istio's defaults apply.
+/// The revision whose mesh configuration is in the ConfigMap `istio`. This revision never counts as missing: if the
+/// ConfigMap does not exist, Istio's defaults apply.
 const DEFAULT_REVISION: &str = "default";
-/// The largest number of revisions that are counted. A real mesh has two or three, but the annotations of pods can name
-/// any number of revisions.
+/// The largest number of revisions in `MissingRevisions`. A real mesh has two or three, but the annotations of pods can
+/// name any number of revisions.
 const MAX_REVISIONS: usize = 20;
 
 /// The revisions whose mesh configuration is unknown, with the number of their pods.

@@ -30,7 +30,8 @@ pub(super) struct VirtualServiceTable {
     pub(super) by_target: HostMap<HostRoutes>,
 }
 
-/// The routes of the Gateway API for one Service or ServiceEntry.
+/// The routes of the Gateway API that have the same parent. In this file, a parent is a Service or ServiceEntry that a
+/// route names in its `parentRefs`.
 #[derive(Debug, Default)]
 struct RoutesOfParent {
     objects: BTreeMap<RouteObject, Arc<GatewayRoute>>,
@@ -123,7 +124,8 @@ impl VirtualServiceTable {
             RouteParentKind::ServiceEntry => entry_hosts(&parent.1),
         };
         let mut objects: Vec<_> = routes.objects.iter().map(|((kind, _), route)| (*kind, Arc::clone(route))).collect();
-        // An ignored route has no rules, and must not take the place of a valid route.
+        // If istiod ignores a route, the route has no rules in the facts. Remove such routes, so that they cannot
+        // displace valid routes, for example when the list is truncated below.
         objects.retain(|(_, route)| !matches!(&route.rules, GatewayRouteRules::Http(rules) if rules.is_empty()));
         objects.sort_by(|(_, a), (_, b)| (a.created, &a.key).cmp(&(b.created, &b.key)));
         objects.truncate(MAX_ROUTES_PER_PARENT);
@@ -256,7 +258,8 @@ fn find_route_hosts(service: &VirtualService) -> BTreeSet<Name> {
 }
 
 /// Merges the conditions of a delegate's route into those of the root's route. Each match of the delegate must stay
-/// within at least one match of the root. If that is not the case, returns `None` (`mergeHTTPMatchRequests`).
+/// within at least one match of the root. For example, the path prefix `/shop/cart` stays within `/shop`. Returns
+/// `None` if a match breaks this rule (`mergeHTTPMatchRequests`).
 fn merge_matches(root: &[HttpMatch], delegate: &[HttpMatch]) -> Option<Vec<HttpMatch>> {
     if root.is_empty() || delegate.is_empty() {
         return Some(if root.is_empty() { delegate } else { root }.to_vec());
@@ -272,8 +275,7 @@ fn merge_matches(root: &[HttpMatch], delegate: &[HttpMatch]) -> Option<Vec<HttpM
     Some(merged)
 }
 
-/// Returns whether the conditions of `delegate` stay within those of `root` (the opposite of `hasConflict`). For
-/// example, the path prefix `/shop/cart` stays within `/shop`.
+/// Returns whether the conditions of `delegate` stay within those of `root` (the opposite of `hasConflict`).
 fn is_within(delegate: &HttpMatch, root: &HttpMatch) -> bool {
     string_is_within(delegate.uri.as_ref(), root.uri.as_ref())
         && string_is_within(delegate.scheme.as_ref(), root.scheme.as_ref())

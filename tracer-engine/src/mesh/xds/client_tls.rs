@@ -41,7 +41,8 @@ pub(crate) type ClientTlsChoices<'a> = SmallVec<[ClientTlsChoice<'a>; 2]>;
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(crate) enum TlsReason<'a> {
     DestinationRule(&'a ObjectKey),
-    /// The proxy forwards the request by its Host, so `outboundTrafficPolicy.tls` decides.
+    /// With `ALLOW_ANY_DYNAMIC_DNS`, the proxy resolves the request's Host and connects to the resulting address.
+    /// `outboundTrafficPolicy.tls` decides the encryption of such a connection.
     DynamicDns,
     /// The destination is a ServiceEntry outside the mesh.
     External,
@@ -104,7 +105,7 @@ pub(crate) fn choose_for_endpoint<'a>(
         return choices;
     }
     let namespace_mode = namespace_mtls_mode(scope.index, scope.mesh, &cluster.service.key.namespace);
-    // For a headless Service, the labels of all endpoints count, and not only those of the chosen endpoint.
+    // For a headless Service, every endpoint of the port must have the tlsMode label, not just the chosen endpoint.
     let is_headless = cluster.service.is_headless();
     let unlabelled = if is_headless { cluster.find_unlabelled_endpoint(scope) } else { UnlabelledEndpoint::None };
     let mixed = |name, mode| ClientTlsChoice::new(HopEncryption::AsSent, TlsReason::Mixed(name), Some(mode), None);
@@ -182,8 +183,8 @@ fn choose_without_endpoints<'a>(scope: &ProxyScope<'a>, cluster: &OutboundCluste
     None
 }
 
-/// Chooses the encryption for a request that the proxy forwards by its Host. Automatic mTLS does not apply to such a
-/// request (`buildAllowAnyDFPCluster`).
+/// Chooses the encryption for a request that the proxy forwards to the name in the Host header
+/// (`ALLOW_ANY_DYNAMIC_DNS`). Automatic mTLS does not apply to such a request (`buildAllowAnyDFPCluster`).
 pub(crate) fn choose_for_dynamic_dns<'a>(scope: &ProxyScope<'a>) -> ClientTlsChoices<'a> {
     choose_by_tls_mode(scope.mesh.outbound_tls.unwrap_or(ClientTlsMode::Disable), TlsReason::DynamicDns)
 }

@@ -38,9 +38,9 @@ impl<'a> OutboundCluster<'a> {
     /// Creates the cluster to which istiod's default route for a Service port leads. Returns `None` if there is no such
     /// cluster, for example for a UDP port (`buildOutboundClusters`).
     ///
-    /// If a namespace has several services with the same host, each of them can create a listener. But clusters exist
-    /// only for the ports of the preferred service, and of the services that istiod merges with it (see
-    /// `MergedService`).
+    /// If a namespace has several services with the same host, each of them can create a listener. But istiod chooses
+    /// one of these services for the host's clusters, and may merge the ports of others into it (see `MergedService`).
+    /// A port that is missing from the merged service has no cluster.
     pub(crate) fn for_service(
         scope: &ProxyScope<'a>,
         service: &'a Arc<RegistryService>,
@@ -132,10 +132,11 @@ impl<'a> OutboundCluster<'a> {
     /// Returns the percentage of ready endpoints below which the proxy also uses the endpoints that are not ready. 0
     /// means that the proxy never uses them.
     ///
-    /// The proxy uses endpoints that are not ready only if istiod sends them (`supportsUnhealthyEndpoints`), and if the
-    /// cluster has a `minHealthPercent` (`applyOutlierDetection`). If a DestinationRule sets `minHealthPercent`, istiod
-    /// does not send these endpoints. If the mesh configuration sets it, istiod still sends them
-    /// (`applyDefaultTrafficPolicy`). So only the value in the mesh configuration counts here.
+    /// The proxy uses unready endpoints only if two conditions hold: istiod sends them to the proxy
+    /// (`supportsUnhealthyEndpoints`), and the cluster has a `minHealthPercent` (`applyOutlierDetection`). If
+    /// `minHealthPercent` comes from a DestinationRule, istiod omits the unready endpoints. If it comes from the mesh
+    /// configuration, istiod sends them (`applyDefaultTrafficPolicy`). So only the value in the mesh configuration
+    /// counts here.
     fn panic_threshold(&self, scope: &ProxyScope<'a>) -> u8 {
         if scope.mesh.min_health_percent == 0 || self.policy.is_some_and(|policy| policy.has_outlier_detection) {
             return 0;
@@ -178,9 +179,9 @@ impl<'a> OutboundCluster<'a> {
     /// Returns whether the client's proxy accepts the certificate of this service account (`ServiceAccounts`).
     ///
     /// If the DestinationRule has `subjectAltNames`, the proxy accepts only these identities. Otherwise, the proxy
-    /// accepts the `subjectAltNames` of the ServiceEntry, and the service accounts of all endpoints. This includes
-    /// endpoints of other ports, and endpoints that are not ready. If both lists are empty, the proxy accepts every
-    /// certificate.
+    /// accepts the `subjectAltNames` of the ServiceEntry, and the service accounts of all endpoints. Even endpoints of
+    /// other ports and endpoints that are not ready count. If these sources yield no identity at all, the proxy accepts
+    /// every certificate.
     pub(crate) fn accepts_identity(&self, scope: &ProxyScope<'a>, namespace: &str, account: &str) -> bool {
         let domain = &scope.mesh.trust_domain;
         let is_named = |names: &[Name]| {

@@ -28,7 +28,8 @@ pub(crate) struct OutboundListener<'a> {
     /// The protocol of the listener. It can change each time another Service port is merged into the listener
     /// (`outboundListenerEntry.protocol`).
     merged_protocol: Protocol,
-    /// A filter chain of this shared listener exists only because the destination is an endpoint of a Service.
+    /// Whether the listener has a filter chain that exists only because the destination is an endpoint of a Service.
+    /// Only a listener on `0.0.0.0:port` can have such a chain (see `has_chain_per_endpoint`).
     has_endpoint_chain: bool,
 }
 
@@ -65,7 +66,8 @@ struct ListenerCandidate<'a> {
     port: &'a RegistryPort,
     protocol: Protocol,
     cidr: Option<IpNet>,
-    /// The port needs this shared listener only because the destination is one of the Service's endpoints.
+    /// Whether the port needs the listener `0.0.0.0:port` for a filter chain that matches the destination, because the
+    /// destination is one of the Service's endpoints.
     is_for_endpoint: bool,
 }
 
@@ -75,7 +77,8 @@ pub(crate) fn find_listener<'a>(scope: &ProxyScope<'a>, to: Endpoint) -> Option<
     build(ListenerBind::Exact).or_else(|| build(ListenerBind::Wildcard))
 }
 
-/// Returns the listener that the proxy uses while it does not know the endpoint `to` yet, for example a new pod.
+/// Returns the listener that the proxy uses before it learns that `to` is an endpoint, for example if `to` is a new
+/// pod.
 pub(crate) fn find_listener_without_endpoint<'a>(scope: &ProxyScope<'a>, to: Endpoint) -> Option<OutboundListener<'a>> {
     build_listener(scope, to, ListenerBind::Wildcard, false)
 }
@@ -116,9 +119,9 @@ fn build_listener<'a>(
 /// Returns the Service ports that need the listener for `to` with this kind of `bind`.
 ///
 /// All plain HTTP ports have the same effect on the listener `0.0.0.0:port`, so the result contains only one of them.
-/// The choice of this port matters only if another port has a protocol that conflicts with HTTP, such as MySQL. The
-/// listener keeps whichever of the two protocols istiod adds first. So in this case, the result contains the HTTP port
-/// that istiod adds first.
+/// Usually, any of them will do. But another port may have a protocol that conflicts with HTTP, such as MySQL. The
+/// listener then keeps the protocol that istiod adds first, so the result contains the HTTP port that comes first in
+/// istiod's order.
 fn find_candidates<'a>(
     scope: &ProxyScope<'a>,
     egress: EgressScope<'a>,
@@ -188,17 +191,19 @@ fn has_chain_per_endpoint(
         && scope.control_plane().shares_headless_listeners
 }
 
-/// Returns the Service ports whose endpoints have filter chains in the listener `0.0.0.0:port`. Each candidate stands
-/// for one endpoint: `to` if it is an endpoint of the Service, and otherwise any endpoint.
+/// Returns the Service ports whose endpoints have filter chains in the listener `0.0.0.0:port`. The candidate of a
+/// Service stands for the chain of only one endpoint: `to` if it is an endpoint of this Service, and otherwise an
+/// arbitrary endpoint.
 ///
-/// The chain of another endpoint never gets the connection to `to`, but it can still matter:
-/// - Its protocol can conflict with that of another Service (see `is_exclusive`). The listener then keeps only one.
+/// The chain of an endpoint other than `to` never gets the connection to `to`, but it can still matter:
+/// - Its protocol can conflict with that of another Service (see `is_exclusive`). The listener then keeps only one of
+///   the two protocols.
 /// - Its routes can match other addresses, or make the listener wait for an SNI.
-/// - With `ALLOW_ANY_DYNAMIC_DNS`, a TCP listener on the port prevents the proxy from forwarding requests by their
-///   Host. The chain of any endpoint is enough to create this listener.
+/// - With `ALLOW_ANY_DYNAMIC_DNS`, a TCP listener on the port prevents the proxy from forwarding requests to the name
+///   in their Host header. The chain of any endpoint is enough to create this listener.
 ///
-/// If `to` is not an endpoint of a Service and none of these cases applies, the Service is left out. This avoids
-/// reading its endpoints.
+/// The result includes a Service only if `to` is one of its endpoints, or if one of these cases applies. This avoids
+/// reading the endpoints of all other Services.
 fn find_endpoint_chain_candidates<'a>(
     scope: &ProxyScope<'a>,
     egress: EgressScope<'a>,
@@ -243,9 +248,9 @@ fn is_exclusive(protocol: Protocol) -> bool {
 /// Returns the address that the listener of a Service port is bound to. Returns `None` if this listener cannot accept a
 /// connection to `to`.
 ///
-/// For a ServiceEntry with an address range (CIDR), also returns this range. Of several ranges, returns the one that
-/// contains `to`, or else the first range. The listener also accepts connections to addresses outside the range, but
-/// the ServiceEntry's filter chain does not match such connections.
+/// For a ServiceEntry with an address range (CIDR), also returns this range. If there are several ranges, returns the
+/// one that contains `to`, or else the first range. The listener also accepts connections to addresses outside the
+/// range, but the ServiceEntry's filter chain does not match such connections.
 fn find_bind(
     service: &RegistryService,
     port: &RegistryPort,
@@ -375,9 +380,9 @@ impl<'a> OutboundListener<'a> {
 
     /// Adds each incoming filter chain, unless an existing chain has the same conditions (`mergeTCPFilterChains`).
     ///
-    /// Some chains match only other addresses than `to`, so they never get the simulated connection. Such a chain still
-    /// has one effect: if it matches on an SNI, the whole listener waits for the first bytes. Therefore, it is enough
-    /// to keep two of these chains, one with an SNI and one without.
+    /// A chain whose address ranges exclude `to` never gets the simulated connection. Such a chain still has one
+    /// effect: if it matches on an SNI, the whole listener waits for the first bytes. So it is enough to keep two such
+    /// chains, one with an SNI and one without.
     ///
     /// On some ports, the HTTP chain accepts every connection, for example if the protocol is `http_proxy`. On such
     /// ports, TCP chains without conditions are left out.

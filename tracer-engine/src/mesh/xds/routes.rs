@@ -60,9 +60,10 @@ pub(crate) fn find_virtual_host<'a>(scope: &ProxyScope<'a>, port: u16, host: &st
     if let Some(virtual_host) = routes.find_service_host(host, false) {
         return virtual_host;
     }
-    // Look for a wildcard that matches a suffix of the Host, beginning with the longest suffix. A client can send a
-    // Host with thousands of dots, so the loop allocates the text `*{suffix}` only if a VirtualService has this
-    // wildcard. The `*` stands for at least one character, so the loop skips the Host's first character.
+    // Look for a wildcard that matches a suffix of the Host, beginning with the longest suffix. The `*` stands for at
+    // least one character, so the loop skips the Host's first character. A client can send a Host with thousands of
+    // dots, and building the string `*{suffix}` for each dot would be slow. So the loop builds this string only if a
+    // VirtualService has that wildcard.
     //
     // In most wildcards, such as `*.example.com`, the suffix begins at a dot. Other positions matter only if some
     // wildcard covers only a part of a DNS label, such as `*-db.example.com`.

@@ -69,8 +69,9 @@ impl ApiServerArgs {
             let text = render_kubeconfig(url, ca.as_deref(), &format!("{{token: {token}}}"));
             fs::write(&file, text).with_context(|| format!("cannot write {}", file.display())).map(|()| file)
         };
-        // The file `kubeconfig` leads directly to the API server. The file `counted` leads through the proxy, which
-        // counts the client's requests and the bytes of the responses.
+        // Write two kubeconfigs. A client that uses the file `kubeconfig` connects directly to the API server. With the
+        // file `counted`, it connects through `proxy`, which counts the client's requests and the bytes of the
+        // responses.
         let (direct_file, counted_file) =
             (file("kubeconfig", &server.url(), true)?, file("counted", &proxy.url(), false)?);
         print_line(
@@ -137,8 +138,8 @@ async fn churn_pods(
     count: u32,
 ) -> Result<Value> {
     ensure!(synthetic.pods > 0, "cannot change pods, because the cluster has none; start api-server with --pods");
-    // The changes are written in one batch per slice of a second. A slice of 50 ms is short enough for an even rate,
-    // and long enough for the timer's resolution.
+    // Each second is divided into slices of 50 ms, and one batch of changes is written in each slice. 50 ms is short
+    // enough for an even rate, and long enough for the timer's resolution.
     let slices = 20;
     let mut ticks = tokio::time::interval(Duration::from_secs(1) / slices);
     for (slice, first) in (0..count).step_by((rate / slices).max(1) as usize).enumerate() {

@@ -1,5 +1,5 @@
-// The look of each verdict class, such as `rejected`, and functions that create elements. Each class has its own
-// colour, shape and letter. Any one of the three is enough to recognize the class.
+// Defines the look of each verdict class (such as `rejected`), and has helpers that create HTML and SVG elements. Each
+// class has its own colour, shape and letter. Any one of the three is enough to recognize the class.
 
 const SVG = "http://www.w3.org/2000/svg";
 

@@ -113,7 +113,7 @@ function drawPath(flow) {
   const proxyName = (endpoint) => endpoint.mesh === "ambient" ? "its ztunnel" : "its proxy";
   const boxes = [{ at: "source", name: flow.source, sub: "application", isSeen: true }];
   if (capture || upstream || endedAt === "source-proxy") boxes.push({ at: "source-proxy", name: proxyName(flow.client), sub: "source", isSeen: true });
-  // The network is between the boxes of the source and those of the destination.
+  // The network has no box. Its index lies halfway between the source's last box and the destination's first box.
   const networkIndex = boxes.length - 0.5;
   if (endedAt === "waypoint") {
     boxes.push({ at: "waypoint", name: "waypoint", sub: "destination", isSeen: true });
@@ -122,9 +122,9 @@ function drawPath(flow) {
   }
   boxes.push({ at: "application", name: flow.target, sub: "application", isSeen: flow.ended_at === "application" || flow.class !== "rejected" });
 
-  // `legsBetween` returns the legs for the line between two boxes. There can be two if the probes saw both sockets of
-  // the TCP connection: for example, `app` for the client's socket and `capture` for the socket that the proxy
-  // accepted. The leg of the accepted socket comes first.
+  // `legsBetween` returns the entries of `flow.legs` for the line between two boxes. One line has two entries if the
+  // probes saw both sockets of its TCP connection: for example, `app` for the client's socket and `capture` for the
+  // socket that the proxy accepted. The entry for the accepted socket comes first.
   const legsBetween = (from, to) => {
     if (to.at === "source-proxy") return [capture, app];
     if (to.at === "destination-proxy") return from.at === "source-proxy" ? [inbound, upstream] : [inbound, app];

@@ -4,9 +4,9 @@
 // filters of `mesh-tracer observe` are combined in the same way.
 
 /** Returns whether an endpoint's `namespace` matches the `name` in the filter. For an endpoint without a known pod,
-    `namespace` is the reason why the pod is unknown, such as `external`. The name `unknown` matches the reasons listed
-    below. The graph of the view `impact` uses that name for such endpoints, and a click there puts it into the
-    filter. */
+    `namespace` is the reason why the pod is unknown, such as `external`. The name `unknown` matches all `reasons`
+    listed below. This is for the graph of the view `impact`: it has one node `unknown` for unidentified addresses, and
+    a click on that node sets the filter `ns:unknown`. */
 function isNamespace(namespace, name) {
   const reasons = ["external", "pod-not-seen-yet", "facts-not-synced", "address-not-unique"];
   return namespace === name || name === "unknown" && reasons.includes(namespace);

@@ -2,7 +2,7 @@
 
 /** The number of flows to keep. */
 const MAX_FLOWS = 20000;
-/** The number of extra flows that may pile up beyond `MAX_FLOWS`. This lets the store remove old flows in batches. */
+/** The number of extra flows that may pile up beyond `MAX_FLOWS`, so that old flows can be removed in batches. */
 const MAX_EXCESS = 2000;
 /** Parsing pauses after this many milliseconds, so that the browser can handle key presses and draw. */
 const SLICE = 5;
@@ -14,9 +14,9 @@ export class FlowStore {
     this.flows = [];
     this.byId = new Map();
     this.lost = { events: 0, records: 0 };
-    /** The losses that were counted before the current connection. `this.lost` starts at zero for each connection, and
-        the daemon usually reports the earlier losses again. To avoid counting them twice, `countLost` returns the
-        larger of the two counts instead of their sum. */
+    /** The numbers of lost events and records from before the page last connected. After a reconnect, `this.lost`
+        starts at zero, and the daemon usually reports the earlier losses again. To avoid counting them twice,
+        `countLost` returns the larger of `lost` and `lostBefore` instead of their sum. */
     this.lostBefore = this.lost;
     this.skippedLines = 0;
     this.isConnected = false;
@@ -26,7 +26,7 @@ export class FlowStore {
   }
 
   /** Calls `listener(added, hasOtherChanges)` after each change. `added` is an array of the new flows.
-      `hasOtherChanges` is true if earlier flows were removed or revised. */
+      `hasOtherChanges` is true if earlier flows were removed, or were updated by a newer record. */
   addListener(listener) {
     this.listeners.push(listener);
   }
@@ -58,7 +58,8 @@ export class FlowStore {
     let rest = "";
     for (;;) {
       const { done, value } = await reader.read();
-      // Only data shows that the connection works. With `--all-nodes`, `fetch` succeeds before any node has answered.
+      // A successful `fetch` does not prove that the connection works: with `--all-nodes`, it succeeds before any node
+      // has answered. So wait for data before calling `onData`, which resets the retry delay.
       if (!done) onData();
       if (done) throw new Error(this.refusal ?? "the stream ended; is `mesh-tracer page` still running?");
       const lines = (rest + value).split("\n");
@@ -149,7 +150,7 @@ export function countOf(number, noun) {
   return `${number} ${noun}${number === 1 ? "" : "s"}`;
 }
 
-/** Returns the number of flows. One record may stand for many similar flows. */
+/** Returns the number of flows. It can exceed `flows.length`, because one item may stand for many similar flows. */
 export function countFlows(flows) {
   return flows.reduce((sum, flow) => sum + flow.count, 0);
 }
@@ -172,7 +173,7 @@ function summarize(record, line) {
     ips: [client.ip, server.ip],
     port: String(server.port),
     pair: `${source} → ${target}`,
-    // `why.js` groups flows by `destination`. It names the workload instead of the pod, because one fix repairs all
+    // `destination` names the workload instead of the pod. `why.js` groups flows by this field, and one fix repairs all
     // pods of a workload.
     destination: server.pod && server.workload ? `${server.namespace}/${server.workload}:${server.port}` : target,
     namespaces: [namespaceOf(client), namespaceOf(server)],
@@ -182,7 +183,7 @@ function summarize(record, line) {
 
 /** Returns the short name of an endpoint: `shop/web-0`, `svc/shop/web`, `node/n1` or its address. */
 function shortName({ unconfirmed, ...endpoint }) {
-  // The address of an unconfirmed client may be forged, so a `?` marks it.
+  // `unconfirmed` means that the client completed no TCP handshake. Its address may be forged, so append a `?`.
   return `${ownName(endpoint)}${unconfirmed ? "?" : ""}`;
 }
 

@@ -84,9 +84,8 @@ function drawGraph(names, edges, onFilter) {
   return svg("svg", { class: "map", viewBox: `0 0 ${SIZE} ${SIZE}`, role: "group", "aria-label": "Namespaces and the flows between them" }, lines, ...circles, marks);
 }
 
-/** Returns the filter that accepts the flows of an edge. In the view `impact`, `edge.class` is the class that the flows
-    would have after the change. The recorded flows may have another class, so the filter for such an edge has no
-    `class:` term. */
+/** Returns the filter that accepts the flows of an edge. For an edge of the view `impact`, the filter has no `class:`
+    term. In that view, `edge.class` is the class after the change, but the filter tests the class that was recorded. */
 function edgeFilter(edge) {
   return `from:${edge.from}/ to:${edge.to}/${edge.effect ? "" : ` class:${edge.class}`}`;
 }
@@ -101,7 +100,7 @@ function findMarkPoint(pointAt, nodes, markPoints) {
 
 /** Returns `{ path, pointAt, tip }` for an edge. `path` is its SVG path, and `tip` is the tip of its arrow.
     `pointAt(t)` returns a point on the edge, from the start (0) to the end (1). If several edges connect the same two
-    nodes, each has another `index`. The curvature depends on `index`, so that no edge hides another. */
+    nodes, each has a different `index`. The curvature depends on `index`, so that no edge hides another. */
 function createCurve(from, to, index) {
   if (from === to) {
     // A loop on the outer side of the node, where no other edge is.

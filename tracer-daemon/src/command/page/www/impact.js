@@ -11,12 +11,11 @@ const EFFECTS = {
   encrypts: "would get mutual TLS", reroutes: "would take another route, or be rejected for another reason",
 };
 const MAX_GROUPS = 50;
-/** The largest number of clients shown for a group of affected connections. The server sends up to 20. */
+/** The largest number of clients shown for a group of affected connections. `fetchImpact` returns up to 20. */
 const MAX_CALLERS = 5;
 
-/** Fills `view` the first time it is shown. After that it changes nothing, so that the last answer stays visible. When
-    the user clicks on a namespace or an edge of the graph, calls `onFilter(text)` with a filter for the matching
-    flows. */
+/** Fills `view` on the first call. Later calls change nothing, so that the last answer stays visible. When the user
+    clicks on a namespace or an edge of the graph, calls `onFilter(text)` with a filter for the matching flows. */
 export function showImpact(view, onFilter) {
   if (view.childElementCount > 0) return;
   const manifests = html("textarea", {

@@ -88,7 +88,7 @@ export class FlowList {
     this.list.removeAttribute("aria-activedescendant");
     const count = this.pool.length;
     for (let position = first; position < first + count; position += 1) {
-      // While the user scrolls, a flow that stays visible keeps its element.
+      // `position % count` does not depend on the scroll offset, so a flow keeps its element while the user scrolls.
       const row = this.pool[position % count];
       const flow = position < last ? this.flows[this.flows.length - 1 - position] : null;
       row.hidden = flow === null;
@@ -121,7 +121,8 @@ function createRow() {
 }
 
 function fillRow(row, flow) {
-  // A revision updates the flow object in place and changes its `time`, so compare the time as well as the object.
+  // A newer record of the same flow updates the `flow` object in place and changes its `time`. So compare the time as
+  // well as the object.
   if (row.flow === flow && row.date === flow.time) return;
   row.flow = flow;
   row.date = flow.time;

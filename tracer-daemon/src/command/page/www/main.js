@@ -130,7 +130,8 @@ function showCounts() {
   }
 }
 
-/** Returns `live` and the names of the daemons' nodes. For a recording, which has no daemon, returns `connected`. */
+/** Returns `live` and the names of the daemons' nodes. Returns `connected` if there is no daemon status, for example
+    because the flows come from a journal or a tape. */
 function describeConnection() {
   return statuses.length === 0 ? "connected" : ["live", ...statuses.map((status) => status.node)].join(", ");
 }
@@ -175,7 +176,7 @@ async function pollStatus() {
   setTimeout(pollStatus, STATUS_INTERVAL);
 }
 
-/** Moves the selection in the list. `rows` is the distance: 1 is one row down, and -1 is one row up. */
+/** Selects another row of the list. `rows` is the distance: 1 is one row down, and -1 is one row up. */
 function moveSelection(rows) {
   const flow = list.neighbour(rows);
   if (flow === null) return;

@@ -27,7 +27,7 @@ function groupByCause(flows) {
     if (group === undefined) groups.set(key, group = { to: flow.destination, count: 0, first: flow.time, last: flow.time, pairs: new Map() });
     group.count += flow.count;
     group.flow = flow;
-    // A revised flow keeps its place in `flows`, but has a newer time.
+    // `flows` is not always sorted by time: when a newer record updates a flow, the flow keeps its place in the array.
     if (flow.time < group.first) group.first = flow.time;
     if (flow.time > group.last) group.last = flow.time;
     const pair = group.pairs.get(flow.pair);
