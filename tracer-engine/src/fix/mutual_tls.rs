@@ -27,9 +27,9 @@ pub(super) fn set_client_tls_mode(context: &FixContext<'_>, mode: ClientTlsMode)
     let services = context.index.services_named(&cluster.host);
     let Some(service) = services.iter().find(|service| scope.can_see(service)) else { return Vec::new() };
     let Some(port) = service.port(cluster.port) else { return Vec::new() };
-    let object = |rule| ProposedObject {
+    let object = |rule, ports: &[&RegistryPort]| ProposedObject {
         weakens: (mode == ClientTlsMode::Disable)
-            .then(|| Weakening::SendsPlaintext { to: format!("{}:{}", service.hostname, cluster.port) }),
+            .then(|| Weakening::SendsPlaintext { to: describe_ports(service, ports) }),
         ..ProposedObject::from(Fact::DestinationRule(rule))
     };
     if let Some(merged) = MergedDestinationRule::find(&scope, service) {
@@ -40,10 +40,10 @@ pub(super) fn set_client_tls_mode(context: &FixContext<'_>, mode: ClientTlsMode)
         let Some(rule) = merged.host_rule().filter(names_service).filter(|_| cluster.subset.is_none()) else {
             return Vec::new();
         };
-        let ports = affected_ports(rule, service, port);
+        let ports = affected_ports(rule, service, port, mode);
         let accepted = ports.iter().all(|port| is_accepted_by_endpoints(context, service, port, mode));
         return if accepted {
-            rules_with_mode(rule, port, mode).map(|rule| vec![object(rule)]).into()
+            rules_with_mode(rule, port, mode).map(|rule| vec![object(rule, &ports)]).into()
         } else {
             Vec::new()
         };
@@ -64,22 +64,36 @@ pub(super) fn set_client_tls_mode(context: &FixContext<'_>, mode: ClientTlsMode)
             }),
             subsets: Vec::new(),
         };
-        Some(vec![object(rule)])
+        Some(vec![object(rule, &[port])])
     };
     [&service.key.namespace, &scope.proxy.key.namespace].into_iter().filter_map(new_rule).collect()
 }
 
-/// Returns `port`, and the ports whose TLS mode changes together with it. All ports without an entry in the rule's
-/// `portLevelSettings` share the rule's general mode.
+/// Returns `host:port` for one port, and a text such as `ports 8080, 9090 of host` for several.
+fn describe_ports(service: &RegistryService, ports: &[&RegistryPort]) -> String {
+    if let [port] = ports {
+        return format!("{}:{}", service.hostname, port.number);
+    }
+    let numbers: Vec<String> = ports.iter().map(|port| port.number.to_string()).collect();
+    format!("ports {} of {}", numbers.join(", "), service.hostname)
+}
+
+/// Returns `port`, and the ports whose TLS mode changes to `mode` together with it. All ports without an entry in the
+/// rule's `portLevelSettings` share the rule's general mode. The general mode DISABLE also applies to a port whose
+/// entry has no `tls` (`trafficPolicyTLSModeForPort`).
 fn affected_ports<'a>(
     rule: &DestinationRule,
     service: &'a RegistryService,
     port: &'a RegistryPort,
+    mode: ClientTlsMode,
 ) -> Vec<&'a RegistryPort> {
-    if is_proposed(rule) || has_port_settings(rule, port) {
+    if is_proposed(rule) || find_port_settings(rule, port).is_some() {
         return vec![port];
     }
-    service.ports.iter().filter(|port| !port.is_datagram() && !has_port_settings(rule, port)).collect()
+    let uses_general_mode = |port: &RegistryPort| {
+        find_port_settings(rule, port).is_none_or(|settings| mode == ClientTlsMode::Disable && settings.tls.is_none())
+    };
+    service.ports.iter().filter(|port| !port.is_datagram() && uses_general_mode(port)).collect()
 }
 
 /// Returns two versions of the rule with the new TLS mode: one with its `subjectAltNames`, and one without them.
@@ -120,8 +134,9 @@ fn is_proposed(rule: &DestinationRule) -> bool {
     rule.created == PROPOSAL_TIME
 }
 
-fn has_port_settings(rule: &DestinationRule, port: &RegistryPort) -> bool {
-    rule.traffic_policy.iter().flat_map(|policy| &policy.port_level).any(|(number, _)| *number == port.number)
+fn find_port_settings<'a>(rule: &'a DestinationRule, port: &RegistryPort) -> Option<&'a TrafficPolicy> {
+    let policy = rule.traffic_policy.as_ref()?;
+    policy.port_level.iter().find(|(number, _)| *number == port.number).map(|(_, settings)| settings)
 }
 
 fn policy_with_tls(mode: ClientTlsMode) -> TrafficPolicy {

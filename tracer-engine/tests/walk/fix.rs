@@ -204,6 +204,25 @@ fn proposes_no_destination_rule_that_breaks_other_endpoints() {
     assert_eq!(fix_call(&mut mesh, "app/client", "10.0.0.2:9000", ClientBytes::Other), None, "db-1 demands mutual TLS");
 }
 
+/// The fix disables the rule's general TLS mode. Only port 9002 has a mode of its own and keeps mutual TLS.
+#[test]
+fn warns_about_every_port_that_loses_mutual_tls() {
+    let mut mesh = Mesh::strict();
+    mesh.mtls_mode("istio-system", MtlsMode::Permissive);
+    mesh.headless("app/db", &[("tcp-a", 9000), ("tcp-b", 9001), ("tcp-c", 9002), ("tcp-d", 9003)], &["app/db-0"]);
+    mesh.change_capture("app/db-0", |capture| capture.exclude_inbound_ports.push(9000));
+    let mutual = || TrafficPolicy { tls: Some(tls(ClientTlsMode::IstioMutual)), ..TrafficPolicy::default() };
+    mesh.destination_rule_with("app/db", "db", |rule| {
+        let port_level = vec![(9002, mutual()), (9003, TrafficPolicy::default())];
+        rule.traffic_policy = Some(TrafficPolicy { port_level, ..mutual() });
+    });
+    let (changes, _) = fix_call(&mut mesh, "app/client", "10.0.0.2:9000", ClientBytes::Other).expect("a fix");
+    let warning = "clients will send plaintext to ports 9000, 9001, 9003 of db.app.svc.cluster.local";
+    assert_eq!(weakenings(&changes), [warning]);
+    mesh.peer_authentication("app/own", Some("db"), MtlsMode::Permissive, &[(9003, MtlsMode::Strict)]);
+    assert_eq!(fix_call(&mut mesh, "app/client", "10.0.0.2:9000", ClientBytes::Other), None, "9003 demands mutual TLS");
+}
+
 #[test]
 fn changes_the_port_settings_of_a_destination_rule() {
     let mut mesh = Mesh::strict();
