@@ -283,6 +283,27 @@ fn names_unread_values_of_all_relevant_objects() {
     assert_eq!(fields, ["Pod app/client", "ServiceEntry app/entry"].map(|object| format!("{object}: spec.x")).into());
 }
 
+/// The names of the 256 valid routes sort before the name of the ignored route.
+#[test]
+fn names_an_ignored_route_beside_many_valid_routes() {
+    let mut mesh = Mesh::strict();
+    mesh.headless("app/db", &[("tcp", 9000), ("http", 9200)], &["app/db-0"]);
+    let http_route = |name: &str, rules| {
+        Fact::HTTPRoute(GatewayRoute {
+            key: key(name),
+            created: Timestamp(9),
+            parents: vec![RouteParent { kind: RouteParentKind::Service, key: key("app/db"), port: None }],
+            rules: GatewayRouteRules::Http(rules),
+        })
+    };
+    for number in 0..256 {
+        mesh.upsert(http_route(&format!("app/a-{number}"), vec![GatewayHttpRule::default()]));
+    }
+    mesh.upsert_partly(http_route("app/ignored", Vec::new()), "HTTPRoute app/ignored", "spec.rules");
+    let (_, fields) = mesh.possible_results("app/client", "10.0.0.2:9000", ClientBytes::Other);
+    assert_eq!(fields, ["HTTPRoute app/ignored: spec.rules".to_owned()].into());
+}
+
 #[test]
 fn removes_unread_values_with_the_next_version_of_an_object() {
     let fact = || Box::new(Fact::MeshConfig(mesh_config("default")));

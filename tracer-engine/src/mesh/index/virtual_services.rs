@@ -35,6 +35,8 @@ pub(super) struct VirtualServiceTable {
 #[derive(Debug, Default)]
 struct RoutesOfParent {
     objects: BTreeMap<RouteObject, Arc<GatewayRoute>>,
+    /// The routes that are in effect, followed by those that istiod ignores. Each group has its own limit.
+    listed: Vec<RouteObject>,
     linked: Vec<Arc<HostRoutes>>,
 }
 
@@ -105,9 +107,10 @@ impl VirtualServiceTable {
         true
     }
 
-    /// Returns the routes of the Gateway API with this parent, up to `MAX_ROUTES_PER_PARENT`.
+    /// Returns the routes of the Gateway API with this parent: all that are in effect, and up to
+    /// `MAX_ROUTES_PER_PARENT` that istiod ignores.
     pub(super) fn routes_of_parent(&self, parent: &ParentKey) -> impl Iterator<Item = &RouteObject> + use<'_> {
-        self.parents.get(parent).into_iter().flat_map(|routes| routes.objects.keys().take(MAX_ROUTES_PER_PARENT))
+        self.parents.get(parent).into_iter().flat_map(|routes| &routes.listed)
     }
 
     /// Converts the routes of a parent again, for example because its hosts changed.
@@ -123,12 +126,15 @@ impl VirtualServiceTable {
             RouteParentKind::Service => vec![service_host(&parent.1)],
             RouteParentKind::ServiceEntry => entry_hosts(&parent.1),
         };
-        let mut objects: Vec<_> = routes.objects.iter().map(|((kind, _), route)| (*kind, Arc::clone(route))).collect();
-        // If istiod ignores a route, the route has no rules in the facts. Remove such routes, so that they cannot
+        let all = routes.objects.iter().map(|((kind, _), route)| (*kind, Arc::clone(route)));
+        // If istiod ignores a route, the route has no rules in the facts. Separate such routes, so that they cannot
         // displace valid routes, for example when the list is truncated below.
-        objects.retain(|(_, route)| !matches!(&route.rules, GatewayRouteRules::Http(rules) if rules.is_empty()));
+        let (ignored, mut objects): (Vec<_>, Vec<_>) =
+            all.partition(|(_, route)| matches!(&route.rules, GatewayRouteRules::Http(rules) if rules.is_empty()));
         objects.sort_by(|(_, a), (_, b)| (a.created, &a.key).cmp(&(b.created, &b.key)));
         objects.truncate(MAX_ROUTES_PER_PARENT);
+        let listed = objects.iter().chain(ignored.iter().take(MAX_ROUTES_PER_PARENT));
+        routes.listed = listed.map(|(kind, route)| (*kind, route.key.clone())).collect();
         if !hosts.is_empty() {
             routes.linked = convert_routes(parent, &hosts, &objects).into_iter().map(Arc::new).collect();
         }
