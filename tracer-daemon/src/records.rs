@@ -18,6 +18,7 @@ use crate::tape::TapeCut;
 use anyhow::anyhow;
 use daemon_stream::{AllNodesStream, DaemonStream};
 use file_stream::{JournalStream, StdinStream, TapeStream, is_stdin};
+use jiff::Timestamp;
 use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -197,6 +198,17 @@ impl SourceLine {
         match &self.parsed {
             Ok(Line::Record(record)) => Some(record),
             _ => None,
+        }
+    }
+
+    /// Returns the time of a record or of a loss notice.
+    fn time(&self) -> Option<Timestamp> {
+        match self.parsed.as_ref().ok()? {
+            Line::Record(record) => Some(record.time),
+            Line::Lost(_) => {
+                let (time, _) = tracer_api::split_time(self.text.as_bytes())?;
+                std::str::from_utf8(time).ok()?.parse().ok()
+            }
         }
     }
 }

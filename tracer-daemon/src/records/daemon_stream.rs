@@ -275,14 +275,15 @@ async fn read_node(
     }
 }
 
-/// The records that a node has already sent. After a reconnect, the node sends most of them again with its backlog.
+/// The records and loss notices that a node has already sent. After a reconnect, the node sends most of them again with
+/// its backlog.
 struct SentRecords {
     /// The time of the oldest record that can be new after a reconnect. Older records were sent before, or the request
     /// did not ask for them.
     since: Timestamp,
     /// Hashes of the newest lines.
     hashes: HashSet<u64>,
-    /// The same hashes in the order of arrival, with the times of the records.
+    /// The same hashes in the order of arrival, with the times of the lines.
     order: VecDeque<(u64, Timestamp)>,
     hasher: RandomState,
     /// Whether this program has reconnected to the node. If so, the backlog can contain records that were already sent.
@@ -301,30 +302,30 @@ impl SentRecords {
         }
     }
 
-    /// Adds a line. Returns whether its record was sent before or is older than `since`.
+    /// Adds a line. Returns whether it was sent before or is older than `since`.
     fn add(&mut self, line: &SourceLine) -> bool {
-        let Some(record) = line.record() else { return false };
+        let Some(time) = line.time() else { return false };
         if self.order.is_empty() && !self.is_backlog_repeated {
             // `since` is from the clock of this machine, which may be ahead of the node's clock. New records would then
-            // look too old, so move `since` back to the time of the first record.
-            self.since = self.since.min(record.time);
+            // look too old, so move `since` back to the time of the first line.
+            self.since = self.since.min(time);
         }
         let hash = self.hasher.hash_one(&line.text);
-        if record.time < self.since || !self.hashes.insert(hash) {
+        if time < self.since || !self.hashes.insert(hash) {
             return true;
         }
-        self.order.push_back((hash, record.time));
+        self.order.push_back((hash, time));
         if self.order.len() > MAX_SENT
-            && let Some((oldest, time)) = self.order.pop_front()
+            && let Some((oldest, oldest_time)) = self.order.pop_front()
         {
             self.hashes.remove(&oldest);
-            self.since = self.since.max(time);
+            self.since = self.since.max(oldest_time);
         }
         false
     }
 }
 
-/// Sends the lines of one daemon to `sender`. After a reconnect, skips the records of the backlog that are not new.
+/// Sends the lines of one daemon to `sender`. After a reconnect, skips the lines of the backlog that are not new.
 async fn read_daemon(
     nodes: &AllNodesClient,
     member: &FleetMember,
@@ -376,6 +377,7 @@ async fn read_daemon(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use tracer_api::Loss;
 
     #[test]
     fn recognizes_records_that_a_node_sends_again() {
@@ -390,5 +392,21 @@ mod tests {
         let mut without_backlog = SentRecords::new(Backlog::None);
         without_backlog.is_backlog_repeated = true;
         assert!(records.iter().all(|line| without_backlog.add(line)), "these are older than the request");
+    }
+
+    #[test]
+    fn recognizes_loss_notices_that_a_node_sends_again() {
+        let [first, second] = ["2020-01-01T10:00:00Z", "2020-01-01T10:00:01Z"].map(|time| {
+            let line = Loss { events: 3, records: 0 }.to_line(time.parse().unwrap(), &"n1".into());
+            SourceLine::new(line.to_string())
+        });
+        let mut sent = SentRecords::new(Backlog::All);
+        assert!(!sent.add(&first), "this is new");
+        sent.is_backlog_repeated = true;
+        assert!(sent.add(&first), "this was sent before");
+        assert!(!sent.add(&second), "this is another loss");
+        let mut without_backlog = SentRecords::new(Backlog::None);
+        without_backlog.is_backlog_repeated = true;
+        assert!(without_backlog.add(&first), "this is older than the request");
     }
 }
