@@ -10,6 +10,7 @@ use jiff::Timestamp;
 use std::collections::VecDeque;
 use std::fmt::{self, Write as _};
 use std::io::{self, Write};
+use std::net::SocketAddr;
 use tracer_api::{Backlog, Evidence, InvalidLine, Leg, Line, Loss, ObserveRequest, Record, RepeatedFlows, Symptom};
 
 #[derive(Debug)]
@@ -330,7 +331,7 @@ fn describe_client(record: &Record) -> String {
     let owner =
         describe_owner(client.workload_kind.as_deref(), client.workload.as_deref(), client.pod_unknown.as_deref());
     let unconfirmed = if client.unconfirmed { ", address not confirmed by a handshake" } else { "" };
-    format!("{}:{}, {owner}, mesh {}{unconfirmed}", client.ip, client.port, client.mesh)
+    format!("{}, {owner}, mesh {}{unconfirmed}", SocketAddr::new(client.ip, client.port), client.mesh)
 }
 
 fn describe_server(record: &Record) -> String {
@@ -338,7 +339,7 @@ fn describe_server(record: &Record) -> String {
     let owner =
         describe_owner(server.workload_kind.as_deref(), server.workload.as_deref(), server.pod_unknown.as_deref());
     let service = server.service.as_ref().map(|name| format!(", Service {name}")).unwrap_or_default();
-    format!("{}:{}, {owner}{service}, mesh {}", server.ip, server.port, server.mesh)
+    format!("{}, {owner}{service}, mesh {}", SocketAddr::new(server.ip, server.port), server.mesh)
 }
 
 fn describe_owner(kind: Option<&str>, workload: Option<&str>, pod_unknown: Option<&str>) -> String {
@@ -447,6 +448,16 @@ mod tests {
             });
             assert!(plain_line(&record, 120).contains(&format!("-> {name} ")), "{}", plain_line(&record, 120));
         }
+    }
+
+    #[test]
+    fn puts_ipv6_addresses_in_brackets_in_the_wide_format() {
+        let block = wide_block(&record(|value| {
+            value["client"]["ip"] = json!("fd00::5");
+            value["server"]["ip"] = json!("fd00::7");
+        }));
+        assert!(block.contains("from   [fd00::5]:57282, "), "{block}");
+        assert!(block.contains("to     [fd00::7]:9300, "), "{block}");
     }
 
     #[test]
