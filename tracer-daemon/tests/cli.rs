@@ -180,7 +180,7 @@ fn reports_contradictory_settings_in_one_line() {
         &["--verdict-deadline 9s", "--stall-deadline 5s"],
     );
     assert_error(&run(&["run", "--facts", "x", "--node-name", ""]), 2, &["--node-name is empty"]);
-    assert_error(&run(&["status", "--log", "a=b=c"]), 2, &["--log", "a=b=c"]);
+    assert_error(&run(&["status", "--log", "a=b=c"]), 2, &["invalid --log \"a=b=c\":"]);
 }
 
 #[test]
