@@ -248,7 +248,7 @@ fn address_owner(watcher: &TestWatcher, at: Ktime) -> String {
 async fn reads_a_compressed_list_to_its_end() {
     let server = shared_server().await;
     let pods = (0..300).map(|n| {
-        let mut pod = pod("compressed", &format!("pod-{n}"), &format!("10.9.{}.{}", n / 250, n % 250));
+        let mut pod = pod("compressed", &format!("pod-{n}"), &format!("10.11.{}.{}", n / 250, n % 250));
         pod["spec"]["nodeName"] = json!("compressed");
         pod["metadata"]["annotations"] = json!({ "example.com/note": format!("{n:01000}") });
         pod
