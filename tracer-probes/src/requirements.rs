@@ -31,12 +31,12 @@ pub enum ProbeError {
 
 impl ProbeError {
     pub(super) fn maps(why: String) -> Self {
-        let fix = suggest_fix(&why, &find_restrictions());
+        let fix = suggest_fix(&why, &find_restrictions(), &kernel_release());
         Self::Maps { why, fix }
     }
 
     pub(super) fn required_hook(hook: &'static str, why: String) -> Self {
-        let fix = suggest_fix(&why, &find_restrictions());
+        let fix = suggest_fix(&why, &find_restrictions(), &kernel_release());
         Self::RequiredHook { hook, why, fix }
     }
 
@@ -45,11 +45,11 @@ impl ProbeError {
     }
 }
 
-/// Chooses a fix from the kernel's own message and the known restrictions of this process.
+/// Chooses a fix from the kernel's own message, the known restrictions of this process and the kernel's release.
 ///
 /// With lockdown=confidentiality, eBPF programs cannot call the helper that reads the kernel's memory. The verifier
 /// then reports that the program cannot use this helper.
-fn suggest_fix(why: &str, restrictions: &[&str]) -> String {
+fn suggest_fix(why: &str, restrictions: &[&str], release: &str) -> String {
     if why.contains("cannot use helper bpf_probe_read") {
         return "boot with lockdown=integrity or none, because lockdown=confidentiality hides the kernel's memory"
             .to_owned();
@@ -57,13 +57,20 @@ fn suggest_fix(why: &str, restrictions: &[&str]) -> String {
     if why.starts_with("ENOMEM") {
         return "give mesh-tracer more memory, for example with a higher limit in its DaemonSet".to_owned();
     }
-    if !why.starts_with("EPERM") {
+    if why.starts_with("EPERM") {
+        return match restrictions {
+            [] => "look in the kernel's log (dmesg) for the security module that forbids it".to_owned(),
+            found => format!("run mesh-tracer without these restrictions ({})", found.join(", ")),
+        };
+    }
+    if parse_version(release) < (5, 15) {
         return "use Linux 5.15 or later".to_owned();
     }
-    match restrictions {
-        [] => "look in the kernel's log (dmesg) for the security module that forbids it".to_owned(),
-        found => format!("run mesh-tracer without these restrictions ({})", found.join(", ")),
+    // The verifier also returns EACCES, but it adds its reason.
+    if why.starts_with("EACCES") && !why.contains("verifier: ") {
+        return "look in the audit log or dmesg for the security module that forbids it, such as SELinux".to_owned();
     }
+    format!("Linux {release} is new enough, so check its eBPF options (CONFIG_BPF_EVENTS=y) or report a bug")
 }
 
 const NET_ADMIN: (u32, &str) = (12, "NET_ADMIN");
@@ -140,12 +147,21 @@ mod tests {
     #[test]
     fn suggests_a_fix_for_each_kind_of_refusal() {
         let locked = "EINVAL (Invalid argument); verifier: program of this type cannot use helper bpf_probe_read#4";
-        assert!(suggest_fix(locked, &[]).contains("lockdown=integrity"));
+        assert!(suggest_fix(locked, &[], "6.12.0").contains("lockdown=integrity"));
         let old = "EINVAL (Invalid argument); verifier: unknown func bpf_get_socket_cookie#46";
-        assert_eq!(suggest_fix(old, &["a seccomp filter"]), "use Linux 5.15 or later");
+        assert_eq!(suggest_fix(old, &["a seccomp filter"], "5.10.0"), "use Linux 5.15 or later");
         let forbidden = "EPERM (Operation not permitted)";
-        assert!(suggest_fix(forbidden, &[]).contains("dmesg"));
-        assert!(suggest_fix(forbidden, &["a user namespace"]).ends_with("(a user namespace)"));
+        assert!(suggest_fix(forbidden, &[], "6.12.0").contains("dmesg"));
+        assert!(suggest_fix(forbidden, &["a user namespace"], "6.12.0").ends_with("(a user namespace)"));
+    }
+
+    #[test]
+    fn suggests_a_newer_kernel_only_on_an_old_one() {
+        let denied = "EACCES (Permission denied)";
+        assert!(suggest_fix(denied, &[], "6.12.0").contains("SELinux"));
+        let rejected = "EACCES (Permission denied); verifier: R1 invalid mem access 'scalar'";
+        assert!(suggest_fix(rejected, &[], "5.15.0").starts_with("Linux 5.15.0 is new enough"));
+        assert_eq!(suggest_fix(rejected, &[], "5.14.21"), "use Linux 5.15 or later");
     }
 
     #[test]
