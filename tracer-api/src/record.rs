@@ -165,7 +165,7 @@ pub struct RevisedVerdict {
     pub reason: Option<Code>,
 }
 
-/// One TCP connection of the flow.
+/// One TCP connection of the flow. A connection that a proxy accepted can have an entry for each of its two sockets.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Leg {
     pub kind: Code,
