@@ -126,7 +126,7 @@ the fix, the lines in Envoy's access log, commands that confirm it without mesh-
 
 In the commands, `CLIENT` and `SERVER` are the pods (`name -n namespace`), `IP:PORT` is the destination, `HOST` the Host
 header and `SERVICE` the Service. To see the route of a call before you make it, run
-`mesh-tracer explain --kube --from NAMESPACE/CLIENT --to IP:PORT --send http --host HOST`.
+`mesh-tracer explain --kube --from NAMESPACE/POD --to IP:PORT --send http --host HOST`, where `NAMESPACE/POD` is the client.
 
 The log lines have Istio's default format (`meshConfig.accessLogFile: /dev/stdout`): response code, response flags, details,
 upstream transport failure, cluster. *Source* and *destination* are the sidecars of the two pods. Most lines were recorded

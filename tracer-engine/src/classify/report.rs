@@ -329,13 +329,13 @@ fn inferred_port(index: &Index, flow: &FlowView<'_>, denied_port: Option<u16>) -
     if flow.root.client.is_some() || arrival_port(flow).is_some() {
         return None;
     }
-    let mut why = "the proxy reused a connection, and Services declare no other port of this pod";
+    let mut why = "the proxy reused a connection, and this is the only target port of the pod's Services";
     if server.socket.owner.mark == ZTUNNEL_MARK {
         let pod = index.pod_at(server.socket.local.ip, server.started_at)?;
         if flow.is_unused_tunnel || ports_in_policies(index, pod).next().is_some() {
-            return denied_port.map(|port| (port, "the policies deny this client on no other port"));
+            return denied_port.map(|port| (port, "this is the only port on which the policies deny the client"));
         }
-        why = "Services declare no other port of this pod";
+        why = "this is the only target port of the pod's Services";
     }
     let ports = index.services_with_endpoint(server.socket.local.ip).filter(|(_, port, _)| !port.is_datagram());
     let mut target_ports = ports.map(|(_, _, target_port)| target_port);

@@ -202,8 +202,8 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
         "The destination has a waypoint, but the waypoint has no ready pod, so the client's ztunnel closed the connection."
         "Check the pods of the waypoint that the label `istio.io/use-waypoint` names, and why they are not ready.",
     Blackhole:
-        "The outbound policy is REGISTRY_ONLY and no route matches this address, so the client's proxy closed the connection."
-        "Declare the destination in a Service or ServiceEntry that the client can see, or set ALLOW_ANY in the client's `Sidecar`." Delivered,
+        "No route matches this address, so the client's proxy closed the connection, as it does under REGISTRY_ONLY and always for its own port 15001."
+        "Declare the destination in a Service or ServiceEntry that the client can see, or set ALLOW_ANY in the client's `Sidecar`; if the port is 15001, use another port." Delivered,
     Blackhole / NonHttpOnHttpNamedPort:
         "The port is named as HTTP, but the client sent something else, so the client's proxy closes the connection under REGISTRY_ONLY."
         "Name the Service port after its real protocol (`tcp-...`, `tls-...`), or set its `appProtocol`." Delivered,
@@ -238,7 +238,7 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
         "The server sends first, but the waypoint waits for the client's first bytes to detect the protocol."
         "Name the port `tcp-...` in every Service of the waypoint that has this port number, and use a waypoint that serves only Services.",
     ServerFirstStall / HttpCodec:
-        "The server sends first, but the Service declares the port as HTTP, so the destination's proxy waits for a request."
+        "The server sends first, but the port is declared as HTTP, so a proxy waits for a request."
         "Name the Service port `tcp-...` or after its protocol, or set its `appProtocol` to `tcp`." Delivered,
     AmbientPolicyDenied:
         "The destination's ztunnel closed the connection, because an AuthorizationPolicy denies the client, or a PeerAuthentication requires mutual TLS."

@@ -130,7 +130,7 @@ impl Index {
         let root = self.mesh_config(None).root_namespace.clone();
         self.missing_revisions.pods.keys().map(move |revision| {
             let why = format!(
-                "is not read, so mesh-tracer uses the ConfigMap istio for pods of revision {revision}, but does not rely on the outbound policy in that ConfigMap; add {revision} to --revisions"
+                "is not read. For pods of revision {revision}, mesh-tracer uses the ConfigMap istio and treats the mesh's outbound policy as unknown. Add {revision} to --revisions"
             );
             let value = UnreadValue { field: "the whole object".into(), value: "".into(), why: why.into() };
             UnreadObject { object: format!("ConfigMap {root}/istio-{revision}").into(), values: vec![value] }
