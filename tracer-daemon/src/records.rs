@@ -222,7 +222,7 @@ impl fmt::Display for StreamEnd {
             }
             Self::MissingNodes(messages) => f.write_str(&messages.join("; ")),
             Self::TapeCut(cut) => cut.fmt(f),
-            Self::TapeDamaged(why) => write!(f, "{why}; only the records before it are shown"),
+            Self::TapeDamaged(why) => write!(f, "{why}; the rest of the tape was not read"),
         }
     }
 }

@@ -65,7 +65,7 @@ pub enum TapeInput {
 pub enum TapeError {
     #[error("cannot read line {line} of the tape: {error}")]
     Unreadable { line: u64, error: io::Error },
-    #[error("not a tape of `run --tape`: the first line is invalid ({0})")]
+    #[error("not a tape written by `run --tape`: the first line is invalid ({0})")]
     NoTape(String),
     #[error(
         "cannot read tape format {0}, because this version knows only formats up to {VERSION}; use the mesh-tracer that wrote it"

@@ -114,7 +114,7 @@ fn names_a_file_that_is_not_a_tape() {
         );
         let output = tracer(&[command, &[concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml")]].concat());
         assert_eq!(output.status.code(), Some(2));
-        assert!(stderr(&output).contains("not a tape of `run --tape`"), "{}", stderr(&output));
+        assert!(stderr(&output).contains("not a tape written by `run --tape`"), "{}", stderr(&output));
     }
     let output = tracer(&["observe", "--tape", DEMO, "--follow"]);
     assert_eq!(output.status.code(), Some(2), "`--follow` is invalid, because a tape has an end");

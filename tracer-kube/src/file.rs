@@ -39,7 +39,7 @@ pub enum FactsError {
     Unreadable { place: FactsLocation, error: io::Error },
     #[error("cannot read facts from {}: the directory has no .yaml, .yml or .json file", .0.display())]
     EmptyDirectory(PathBuf),
-    #[error("cannot read facts from {place}: more than {limit} bytes; leave out objects that the call does not need")]
+    #[error("cannot read facts from {place}: it has more than {limit} bytes; try fewer namespaces or kinds")]
     TooLarge { place: FactsLocation, limit: u64 },
     #[error("cannot read facts from {place}: byte {offset} is not UTF-8; expected YAML or JSON")]
     NotText { place: FactsLocation, offset: usize },

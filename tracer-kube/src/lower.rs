@@ -204,7 +204,7 @@ impl ClusterChange {
     /// Logs the unreadable values of the object.
     pub fn log_unread_values(&self) {
         if let Some(unread) = self.delta.unread() {
-            tracing::warn!("facts: {unread}; answers that depend on it have a note");
+            tracing::warn!("facts: {unread}; the rest of the object is used, so some verdicts may be wrong");
         }
     }
 }

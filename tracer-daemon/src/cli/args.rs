@@ -70,8 +70,8 @@ pub struct RunArgs {
     /// undetermined
     #[arg(long, value_name = "ON|OFF", default_value = "on")]
     pub first_bytes: Switch,
-    /// Report the verdict at most this long after a connection is established, unless more information is still
-    /// expected
+    /// Report the verdict at most this long after a connection is established. It can take longer if a proxy is still
+    /// connecting, a pod is missing from the facts, or neither side has sent data
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = parse_duration)]
     pub verdict_deadline: Duration,
     /// Report a connection as stalled after this time without data
@@ -80,8 +80,8 @@ pub struct RunArgs {
     /// Set the namespace of istiod and its ConfigMaps
     #[arg(long, value_name = "NAMESPACE", default_value = "istio-system")]
     pub istio_namespace: String,
-    /// Read the mesh configuration of these Istio revisions, separated by commas [default: `default` with --kube, all
-    /// with --facts]
+    /// Read the mesh configuration of these Istio revisions, separated by commas [default: with --kube, the revision
+    /// `default`; with --facts, all revisions]
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     pub revisions: Vec<String>,
     /// Write Kubernetes Events for repeated rejections, so that `kubectl describe` shows them. Requires --kube and the
@@ -181,8 +181,8 @@ pub struct ExplainArgs {
     /// Set the namespace of istiod and its ConfigMaps
     #[arg(long, value_name = "NAMESPACE", default_value = "istio-system", help_heading = "Facts")]
     pub istio_namespace: String,
-    /// Read the mesh configuration of these Istio revisions, separated by commas [default: `default` with --kube, all
-    /// with --facts]
+    /// Read the mesh configuration of these Istio revisions, separated by commas [default: with --kube, the revision
+    /// `default`; with --facts, all revisions]
     #[arg(long, value_name = "LIST", value_delimiter = ',', help_heading = "Facts")]
     pub revisions: Vec<String>,
     /// Connect to the daemon at this path
@@ -292,8 +292,8 @@ pub struct FactsArgs {
     /// Set the namespace of istiod and its ConfigMaps
     #[arg(long, value_name = "NAMESPACE", default_value = "istio-system", help_heading = "Facts")]
     pub istio_namespace: String,
-    /// Read the mesh configuration of these Istio revisions, separated by commas [default: `default` with --kube, all
-    /// with --facts]
+    /// Read the mesh configuration of these Istio revisions, separated by commas [default: with --kube, the revision
+    /// `default`; with --facts, all revisions]
     #[arg(long, value_name = "LIST", value_delimiter = ',', help_heading = "Facts")]
     pub revisions: Vec<String>,
 }
@@ -313,7 +313,7 @@ pub struct CheckArgs {
 
 #[derive(Debug, Args)]
 pub struct ReplayArgs {
-    /// Replay this tape of `run --tape`, or - for stdin. Tapes of older versions work too
+    /// Replay this tape written by `run --tape`, or - for stdin. Tapes of older versions work too
     #[arg(value_name = "TAPE")]
     pub tape: PathBuf,
 }
@@ -354,7 +354,7 @@ pub struct SourceArgs {
     /// Read this journal and its predecessor FILE.1 instead of asking the daemon. With -, read records from stdin
     #[arg(long, value_name = "FILE|-", conflicts_with_all = ["socket", "all_nodes"], help_heading = "Source")]
     pub journal: Option<PathBuf>,
-    /// Replay a tape of `run --tape` instead of asking the daemon
+    /// Replay a tape written by `run --tape` instead of asking the daemon
     #[arg(long, value_name = "FILE", conflicts_with_all = ["socket", "journal", "all_nodes"], help_heading = "Source")]
     pub tape: Option<PathBuf>,
     /// Read exported records from the VictoriaLogs at this address, such as http://victoria-logs:9428. It has the

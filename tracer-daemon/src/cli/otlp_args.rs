@@ -13,7 +13,8 @@ pub struct OtlpArgs {
     /// OTEL_EXPORTER_OTLP_ENDPOINT, or no export]
     #[arg(long, value_name = "URL")]
     pub otlp_endpoint: Option<String>,
-    /// Export each flow of these classes, separated by commas. `all` stands for every class
+    /// Export the flows of these classes one by one, not in summaries. Separate the classes by commas; `all` stands for
+    /// every class
     #[arg(long, value_name = "CLASS", value_delimiter = ',', default_value = "rejected,undetermined", value_parser = class_parser())]
     pub otlp_full: Vec<String>,
     /// Export all other flows in summaries, at this interval (see docs/export.md)

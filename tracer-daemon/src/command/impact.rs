@@ -280,7 +280,7 @@ fn find_fixes(
 fn describe_gaps(objects: &[ChangedObject], manifests: &Manifests) -> Vec<String> {
     let kinds: Vec<_> = manifests.ignored.iter().map(|(kind, count)| format!("{kind} ({count})")).collect();
     let ignored = (!kinds.is_empty()).then(|| {
-        format!("these objects are not evaluated, and neither are the pods that they create: {}", kinds.join(", "))
+        format!("these objects are not evaluated, nor are their pods if they create any: {}", kinds.join(", "))
     });
     let describe = |object: &ChangedObject| {
         let name = to_public(object).object;
@@ -408,7 +408,7 @@ fn find_own_policies(index: &Index, root: &Name) -> Option<Limitation> {
     (!weaker.is_empty()).then(|| Limitation {
         code: "policies".into(),
         says: format!(
-            "these namespaces have a policy of their own, so a policy of the whole mesh does not change them: {}",
+            "these namespaces have a weaker policy of their own, which overrides STRICT for the whole mesh: {}",
             weaker.join(", ")
         ),
     })

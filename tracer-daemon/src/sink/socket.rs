@@ -139,16 +139,16 @@ async fn serve_reader(stream: UnixStream, state: SocketState) {
         Ok(()) => {}
         Err(error) if error.kind() == io::ErrorKind::TimedOut => {
             state.hub.dropped.fetch_add(1, Ordering::Relaxed);
-            info!("disconnected a client of the socket that read nothing for {} s", WRITE_TIMEOUT.as_secs());
+            info!("disconnected a reader of the socket that read nothing for {} s", WRITE_TIMEOUT.as_secs());
         }
-        Err(error) => debug!("a client of the socket disconnected: {error}"),
+        Err(error) => debug!("a reader of the socket disconnected: {error}"),
     }
 }
 
 async fn refuse_reader(stream: UnixStream, refusal: Refusal) {
     let (_, mut write) = stream.into_split();
     if let Err(error) = send(&mut write, refusal.to_line().as_bytes()).await {
-        debug!("a client of the socket disconnected: {error}");
+        debug!("a reader of the socket disconnected: {error}");
     }
 }
 

@@ -153,7 +153,7 @@ fn ignores_unknown_kinds_and_names_them() {
     let (status, text, _) = run_basic(&["-f", "-"], helm);
     assert_eq!(status, Some(0));
     assert!(
-        text.contains("these objects are not evaluated, and neither are the pods that they create: Deployment (1)"),
+        text.contains("these objects are not evaluated, nor are their pods if they create any: Deployment (1)"),
         "{text}"
     );
 }
@@ -233,7 +233,7 @@ spec:
     let [answers, log] = [stdout, stderr].map(|bytes| String::from_utf8(bytes).expect("text"));
     assert_eq!((status.code(), answers.lines().count()), (Some(0), 60), "{answers}{log}");
     for warning in [
-        "WARN these objects are not evaluated, and neither are the pods that they create: Deployment (1)\n",
+        "WARN these objects are not evaluated, nor are their pods if they create any: Deployment (1)\n",
         "WARN Sidecar data/none does not exist, so nothing is deleted\n",
         "WARN Pod data/new is not evaluated, because a new pod has no address yet\n",
         "WARN HTTPRoute data/web: spec.rules has an unsupported filter, match or backend, so the route is ignored\n",

@@ -50,8 +50,10 @@ async fn describes_each_error_in_a_kubeconfig_and_its_solution() {
     let no_current = fs::read_to_string(&good).unwrap().replace("current-context: test", "current-context: ''");
     assert_contains(
         &connect_error(write_file(server, &no_current), None).await,
-        &["no current context", "test", "--kube=CONTEXT"],
+        &["no current context", "available: test", "--kube=CONTEXT"],
     );
+    let no_contexts = write_file(server, "apiVersion: v1\nkind: Config\n");
+    assert_contains(&connect_error(no_contexts, None).await, &["no current context", "available: none"]);
     let no_cluster = fs::read_to_string(&good).unwrap().replace("cluster: test,", "cluster: gone,");
     assert_contains(&connect_error(write_file(server, &no_cluster), None).await, &["gone"]);
     let expired = write_file(server, &render_kubeconfig(&url, Some(&ca), "{token: was-good-yesterday}"));

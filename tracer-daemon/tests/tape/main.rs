@@ -194,10 +194,10 @@ fn names_a_damaged_line_and_stops_there() {
 fn refuses_files_that_are_not_tapes() {
     assert_eq!(
         open_error(b""),
-        "not a tape of `run --tape`: the first line is invalid (it is incomplete; perhaps the daemon failed to start)"
+        "not a tape written by `run --tape`: the first line is invalid (it is incomplete; perhaps the daemon failed to start)"
     );
     for text in ["apiVersion: v1\n", "{\"class\":\"rejected\"}\n", "[]\n", "\n", "(\n", "(\u{b5}/\u{fd}\n"] {
-        assert!(open_error(text.as_bytes()).starts_with("not a tape of `run --tape`"), "{text}");
+        assert!(open_error(text.as_bytes()).starts_with("not a tape written by `run --tape`"), "{text}");
     }
     assert_eq!(
         open_error(b"{\"mesh_tracer_tape\":4,\"everything\":\"else\"}\n"),

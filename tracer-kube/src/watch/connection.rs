@@ -49,9 +49,9 @@ pub enum ApiTargetError {
     Unreadable { path: PathBuf, error: std::io::Error },
     #[error("cannot parse kubeconfig {place}: {why}")]
     Malformed { place: String, why: String },
-    #[error("kubeconfig {place} has no context {wanted:?}; available: {}", if .known.is_empty() { "none" } else { .known })]
+    #[error("kubeconfig {place} has no context {wanted:?}; available: {known}")]
     NoContext { place: String, wanted: String, known: String },
-    #[error("kubeconfig {place} has no current context; choose one with --kube=CONTEXT: {known}")]
+    #[error("kubeconfig {place} has no current context; choose one with --kube=CONTEXT (available: {known})")]
     NoCurrentContext { place: String, known: String },
     #[error("cannot use kubeconfig {place}: {error}")]
     Incomplete { place: String, error: KubeconfigError },
@@ -149,7 +149,7 @@ async fn read_kubeconfig(file: Option<&PathBuf>, context: Option<&String>) -> Re
     let kubeconfig = kubeconfig.map_err(|error| kubeconfig_error(error, &place))?;
     let known = || {
         let names: Vec<_> = kubeconfig.contexts.iter().map(|context| context.name.as_str()).collect();
-        names.join(", ")
+        if names.is_empty() { "none".to_owned() } else { names.join(", ") }
     };
     match context {
         Some(wanted) if !kubeconfig.contexts.iter().any(|known| known.name == *wanted) => {

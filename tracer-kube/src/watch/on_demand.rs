@@ -276,8 +276,9 @@ impl OnDemandWatch {
         }
         if !std::mem::replace(&mut self.has_warned, true) {
             warn!(
-                "the pod with address {pod} connects to too many namespaces: the daemon watches at most \
-                 {MAX_NAMESPACES}, so some flows of this pod are `facts-missing`; use --pods=all to watch every pod"
+                "cannot watch another namespace for the pod with address {pod}: the pods of this node together have \
+                 reached the limit of {MAX_NAMESPACES} namespaces, so some flows are `facts-missing`; use --pods=all \
+                 to watch every pod"
             );
         }
         false

@@ -1,6 +1,7 @@
 //! Evaluates connections before and after a change, and groups them by effect and destination.
 
 use super::connections::{SeenConnection, SeenConnections};
+use crate::command::text::count;
 use crate::sink::inventory::LastVerdict;
 use jiff::Timestamp;
 use std::cmp::Reverse;
@@ -16,6 +17,8 @@ use tracer_engine::walk::outcome::Call;
 
 /// The largest number of clients that a group names.
 pub(super) const MAX_CALLERS: usize = 20;
+/// The largest number of missing destinations that a limitation names.
+const MAX_NAMED_SERVERS: usize = 5;
 
 /// A distinct connection, with its predicted verdicts before and after the change.
 pub(super) struct EvaluatedConnection {
@@ -216,14 +219,18 @@ pub(super) fn describe_missing_servers(connections: &[EvaluatedConnection]) -> O
             _ => None,
         })
         .collect();
-    let first = missing.iter().take(5).cloned().collect::<Vec<_>>().join(", ");
-    (!missing.is_empty()).then(|| Limitation {
-        code: "gone".into(),
-        says: format!(
-            "connections to {} destinations are left out, because these destinations no longer exist: {first}",
-            missing.len()
-        ),
-    })
+    (!missing.is_empty()).then(|| Limitation { code: "gone".into(), says: list_missing_servers(&missing) })
+}
+
+fn list_missing_servers(missing: &BTreeSet<String>) -> String {
+    let destinations = count(missing.len() as u64, "destination");
+    let reason = if missing.len() == 1 { "it no longer exists" } else { "they no longer exist" };
+    let names = missing.iter().take(MAX_NAMED_SERVERS).map(String::as_str).collect::<Vec<_>>().join(", ");
+    let more = match missing.len().saturating_sub(MAX_NAMED_SERVERS) {
+        0 => String::new(),
+        more => format!(" and {more} more"),
+    };
+    format!("the answer leaves out {destinations}, because {reason}: {names}{more}")
 }
 
 impl GroupKey {
@@ -265,5 +272,18 @@ impl GroupKey {
             remedy: remedy.to_owned(),
             fix: Fix::default(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counts_missing_servers_and_marks_a_cut_list() {
+        let text = |names: &str| list_missing_servers(&names.split(' ').map(str::to_owned).collect());
+        assert_eq!(text("a"), "the answer leaves out 1 destination, because it no longer exists: a");
+        assert!(text("a b c d e").ends_with("5 destinations, because they no longer exist: a, b, c, d, e"));
+        assert!(text("a b c d e f g").ends_with(": a, b, c, d, e and 2 more"));
     }
 }

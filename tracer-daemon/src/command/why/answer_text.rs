@@ -153,7 +153,7 @@ fn write_problem(
         writeln!(out, "{line}{id}")?;
     }
     if problem.examples.len() > MAX_EXAMPLES {
-        writeln!(out, "          {DIM}and others (-o json shows all){DIM:#}")?;
+        writeln!(out, "          {DIM}and others (more with -o json){DIM:#}")?;
     }
     write_wrapped(&problem.explanation, "   ", columns, None, out)?;
     write_wrapped(&format!("To do: {}", problem.remedy), "   ", columns, Some(BOLD), out)?;

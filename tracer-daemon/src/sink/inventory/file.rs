@@ -46,7 +46,7 @@ pub struct InventoryReader {
 pub enum InventoryError {
     #[error("cannot read the inventory: {0}")]
     Io(#[from] io::Error),
-    #[error("cannot read line {line} of the inventory: {why}; name a file that `run --inventory FILE` writes")]
+    #[error("cannot read line {line} of the inventory: {why}; try a file written by `run --inventory FILE`")]
     Invalid { line: u64, why: String },
     #[error("the inventory has version {0:?}, and this program reads {VERSION:?}")]
     Version(String),

@@ -74,7 +74,7 @@ impl FlowMetrics {
         let limited = Family::<MetricLabels, Counter>::default();
         registry.register(
             "series_limited",
-            "Updates that were counted in the series `other`, because the limit of series was reached",
+            "Updates that were counted under the workload `other`, because there was no room for a series of their own",
             limited.clone(),
         );
         let limit = |metric| limited.get_or_create_owned(&MetricLabels { metric });
