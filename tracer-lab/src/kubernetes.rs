@@ -104,7 +104,8 @@ impl ApiServer {
             let versions = definition["spec"]["versions"].as_array().into_iter().flatten();
             for version in versions.filter(|version| version["served"] == true) {
                 let path = format!("/apis/{group}/{}/{plural}?limit=1", text(&version["name"]));
-                wait_until(&path, async || Ok(self.admin().get(&path).await?.status == 200)).await?;
+                let description = format!("the API serves {path}");
+                wait_until(&description, async || Ok(self.admin().get(&path).await?.status == 200)).await?;
             }
         }
         Ok(())
@@ -114,7 +115,7 @@ impl ApiServer {
     /// seconds, because it caches successful authentications.
     pub async fn wait_until_refused(&self, token: &str) -> Result<()> {
         let api = self.api_with(token);
-        wait_until("the token is void", async || Ok(api.get("/api").await?.status == 401)).await
+        wait_until("the API refuses the token", async || Ok(api.get("/api").await?.status == 401)).await
     }
 
     /// Waits until kube-apiserver has received all changes of pods, Services and EndpointSlices from etcd.
@@ -132,7 +133,8 @@ impl ApiServer {
             let empty_list = format!(
                 "{path}?labelSelector=nothing=at-all&resourceVersion={version}&resourceVersionMatch=NotOlderThan"
             );
-            wait_until(&empty_list, async || Ok(admin.get(&empty_list).await?.status == 200)).await?;
+            let description = format!("the cache of {path} has reached version {version}");
+            wait_until(&description, async || Ok(admin.get(&empty_list).await?.status == 200)).await?;
         }
         Ok(())
     }
@@ -407,7 +409,7 @@ pub(crate) async fn wait_until(description: &str, condition: impl AsyncFn() -> R
     };
     timeout(READY_TIMEOUT, done)
         .await
-        .with_context(|| format!("{description}: not yet after {READY_TIMEOUT:?}"))
+        .with_context(|| format!("timed out after {READY_TIMEOUT:?} waiting until {description}"))
         .flatten()
 }
 

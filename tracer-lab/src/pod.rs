@@ -175,7 +175,7 @@ impl Pod {
         match matches.as_slice() {
             [(_, path)] => {
                 let text = fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
-                serde_json::from_str(&text).with_context(|| format!("cannot understand {}", path.display()))
+                serde_json::from_str(&text).with_context(|| format!("cannot parse {}", path.display()))
             }
             [] => bail!("no running mesh has a pod {name}; start one with `tracer-lab up NAME`"),
             several => {

@@ -123,7 +123,7 @@ impl ZtunnelWorkloads {
         }
         let ip_of = |name: &PodName| {
             let pod = cluster.pods.iter().find(|pod| pod.name == *name);
-            pod.map(|pod| pod.ip).with_context(|| format!("no pod {name}, which a policy names"))
+            pod.map(|pod| pod.ip).with_context(|| format!("cannot deny the client {name}: the mesh has no such pod"))
         };
         let denied = ambient.denied.get(name).into_iter().flatten();
         let denied = denied.map(|(port, clients)| Ok((*port, clients.iter().map(ip_of).collect::<Result<_>>()?)));

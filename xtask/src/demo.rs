@@ -60,12 +60,8 @@ pub(crate) fn run_demo(workspace: &Workspace, keep: bool, kube: bool) -> Result<
     println!("{correct} of {} verdicts are right, after {:.0} s.", verdicts.len(), elapsed());
     if let Some(server) = &mut server {
         let new_problems = run_changes(&daemon, server, &records)?;
-        let result = if new_problems.is_empty() {
-            "and each verdict changed as expected"
-        } else {
-            "but not all verdicts changed as expected"
-        };
-        println!("\nThe cluster changed six times, {result}, after {:.0} s.", elapsed());
+        let result = if new_problems.is_empty() { "All" } else { "Not all" };
+        println!("\n{result} verdicts before and after these changes are right, after {:.0} s.", elapsed());
         problems.extend(new_problems);
     }
     for line in &problems {
@@ -399,7 +395,7 @@ fn cluster_changes() -> [ClusterChange; 3] {
 /// configuration, and handle each call as before.
 fn run_changes(daemon: &Daemon, server: &mut ApiServerProcess, records: &Receiver<String>) -> Result<Vec<String>> {
     let mut mismatches = Vec::new();
-    println!("\nChanging the cluster three times, and back:");
+    println!("\nMaking three changes to the cluster, and undoing each one:");
     for (number, change) in cluster_changes().iter().enumerate() {
         println!("\n{}", change.story);
         let file = daemon.folder.join(format!("live-{number}.yaml"));

@@ -95,7 +95,7 @@ enum Task {
     Check,
     /// Run the kernel tests on other kernels, each in a virtual machine
     Vm {
-        /// Choose a kernel. `all` includes every supported one. 5.10 is unsupported, and its only test expects an error
+        /// Choose a kernel, or `all` supported ones. On the unsupported 5.10, only test that the probes fail to load
         #[arg(long, default_value = "all", value_parser = kernel_parser())]
         kernel: KernelSelection,
         /// Use a kernel from these Debian packages. Image and modules may be separate packages
@@ -184,7 +184,7 @@ enum BenchTask {
         #[arg(long, value_name = "FILE")]
         json: Option<PathBuf>,
     },
-    /// Measure the cost of the export by OpenTelemetry
+    /// Measure the cost of exporting records to an OpenTelemetry collector
     Export {
         #[command(flatten)]
         figures: FigureArgs,

@@ -83,7 +83,7 @@ fn build_report(outputs: &[Value]) -> Result<BenchReport> {
     let ratio = Figure::from_pairs(&bare_rates, &values_of("events_per_second")?, |bare_rate, rate| bare_rate / rate);
     report.add("time per event, relative to the hash map", "times", ratio);
     report.add_with_bound(
-        "rule out and name, with a cached simulation",
+        "choose the verdict, with a cached simulation",
         "ns",
         figure("rule_out_ns")?,
         Bound::AtMost(250.0),
@@ -103,9 +103,9 @@ fn build_report(outputs: &[Value]) -> Result<BenchReport> {
         figure("bytes_per_flow_both")?,
         Bound::AtMost(400.0),
     );
-    report.add("longest step while a million flows open", "ms", figure("longest_open_ms")?);
-    report.add("longest step while a million flows close", "ms", figure("longest_close_ms")?);
-    report.add("longest step with 400,000 deadlines at once", "ms", figure("longest_expiry_ms")?);
+    report.add("longest time for one input while a million flows open", "ms", figure("longest_open_ms")?);
+    report.add("longest time for one input while a million flows close", "ms", figure("longest_close_ms")?);
+    report.add("longest time for one input with 400,000 deadlines at once", "ms", figure("longest_expiry_ms")?);
     Ok(report)
 }
 

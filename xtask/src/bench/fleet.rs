@@ -55,8 +55,9 @@ fn measure_api_server(programs: &Path, server: &ApiServerProcess, report: &mut B
     let measured: Value = serde_json::from_str(line).with_context(|| format!("not JSON: {line}"))?;
     let value = |key: &str| measured[key].as_f64().with_context(|| format!("the benchmark reports no {key}"));
     let megabytes = |key: &str| Ok::<_, anyhow::Error>(Figure::new([value(key)? / 1e6]));
-    report.add_with_bound("data for the start of a node", "MB", megabytes("start_bytes")?, Bound::AtMost(15.0));
-    report.add("data for the start of a node that watches all pods", "MB", megabytes("all_bytes")?);
+    let start_data = "data from the API server until a node is ready";
+    report.add_with_bound(start_data, "MB", megabytes("start_bytes")?, Bound::AtMost(15.0));
+    report.add(format!("{start_data}, with --pods all"), "MB", megabytes("all_bytes")?);
     let (start, all) = (value("start_server_seconds")?, value("all_server_seconds")?);
     report.add("processor time of the API server for the start of a node", "s", Figure::new([start]));
     let share = Figure::new([100.0 * start / all]);
@@ -66,7 +67,7 @@ fn measure_api_server(programs: &Path, server: &ApiServerProcess, report: &mut B
         share,
         Bound::AtMost(10.0),
     );
-    report.add("data for 60 connections to new pods, per node", "MB", megabytes("traffic_bytes")?);
+    report.add("data from the API server for 60 connections to new pods, per node", "MB", megabytes("traffic_bytes")?);
     let traffic = Figure::new([value("traffic_server_seconds")?]);
     report.add("processor time of the API server for these connections, per node", "s", traffic);
     report.add("share of these connections whose pod was unknown", "%", Figure::new([100.0 * value("unknown_share")?]));
@@ -144,11 +145,11 @@ fn measure_questions(workspace: &Workspace, programs: &Path, folder: &Path, repo
         let mut log = BufReader::new(why.stderr.take().context("stderr is not a pipe")?);
         let mut line = String::new();
         log.read_line(&mut line)?;
-        ensure!(line.contains("rejected so far"), "why does not name what it has found so far: {line}");
+        ensure!(line.contains("rejected so far"), "`mesh-tracer why` did not report its progress: {line}");
         first.push(elapsed());
         let mut answer = String::new();
         why.stdout.take().context("stdout is not a pipe")?.read_to_string(&mut answer)?;
-        ensure!(why.wait()?.success() && answer.contains("REJECTED"), "why failed: {line}{answer}");
+        ensure!(why.wait()?.success() && answer.contains("REJECTED"), "`mesh-tracer why` failed: {line}{answer}");
         complete.push(elapsed());
     }
     // The simulated daemons end when their stdin closes.

@@ -81,7 +81,7 @@ fn download_module(workspace: &Workspace, name: &str) -> Result<PathBuf> {
     let module: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
     let Some(folder) = module["Dir"].as_str() else {
         let reason = module["Error"].as_str().map_or_else(|| String::from_utf8_lossy(&output.stderr), Into::into);
-        bail!("the Go module {name} is no longer available ({}); only tasks with a real Istio need it", reason.trim());
+        bail!("cannot download the Go module {name}: {}; only tasks with a real Istio need it", reason.trim());
     };
     Ok(PathBuf::from(folder))
 }

@@ -253,7 +253,7 @@ impl GuestReport {
             bail!("{reason}");
         }
         if !self.done || self.finished_programs != programs {
-            bail!("it ended before its programs; its last line: {:?}", self.last_line);
+            bail!("it stopped before all its programs had finished; its last line: {:?}", self.last_line);
         }
         Ok(self.outcome)
     }
@@ -351,7 +351,7 @@ mod tests {
         assert_eq!(report.kernel(), Some("6.1.0"));
         let outcome = report.into_outcome(1).unwrap();
         assert_eq!((outcome.tally, outcome.ignored), (Tally { passed: 35, failed: 2 }, 1));
-        assert!(failure_of(&lines).contains("ended before"), "a report must end with `guest: done`");
+        assert!(failure_of(&lines).contains("stopped before"), "a report must end with `guest: done`");
     }
 
     #[test]
@@ -375,7 +375,7 @@ mod tests {
             failure_of(&[begin, RESULT, "guest: end t: exit status: 0"]),
             "t reported 2 failed tests and ended with exit status: 0"
         );
-        assert!(failure_of(&["guest: up 6.1", "guest: done"]).contains("ended before"), "a program must run");
+        assert!(failure_of(&["guest: up 6.1", "guest: done"]).contains("stopped before"), "a program must run");
         let none = "test result: ok. 0 passed; 0 failed; 0 ignored; 0 measured; 51 filtered out; finished in 0.00s";
         assert_eq!(failure_of(&[begin, none, "guest: end t: exit status: 0"]), "t ran no test");
         assert_eq!(failure_of(&["guest: failed no module veth"]), "no module veth");

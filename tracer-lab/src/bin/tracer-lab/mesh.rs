@@ -18,7 +18,7 @@ use tracer_lab::{Call, CallResult, Mesh, MeshOptions, Pod, PodName};
 pub(crate) struct MeshArgs {
     /// Choose the mesh: ambient, basic, demo, registry-only, strict, unanswered or waypoint
     mesh: String,
-    /// Run this Envoy [default: the one of `cargo xtask setup`]
+    /// Run this Envoy binary [default: the one that `cargo xtask setup` installed]
     #[arg(long, value_name = "PATH", env = "TRACER_LAB_ENVOY")]
     envoy: Option<PathBuf>,
     /// Set the number of worker threads of each Envoy
@@ -101,7 +101,8 @@ fn describe_call(call: &Call, result: &CallResult) -> String {
     let receivers: Vec<_> = result.receivers.iter().map(PodName::to_string).collect();
     let received_by = if receivers.is_empty() { "no pod".to_owned() } else { receivers.join(", ") };
     let seen_result = result.to_string();
-    format!("{id:<22} {from_to:<48} {seen_result:<34} got by {received_by:<16} ({}, {})", truth.class, truth.reason)
+    let verdict = format!("{}, {}", truth.class, truth.reason);
+    format!("{id:<22} {from_to:<48} {seen_result:<34} received by {received_by:<16} ({verdict})")
 }
 
 #[derive(Args)]
@@ -111,7 +112,7 @@ pub(crate) struct ExecArgs {
     /// Choose the run, if several meshes are running
     #[arg(long)]
     run: Option<String>,
-    /// Set the user and group ID. Connections of 1337, the proxy's ID, are not captured
+    /// Run the program with this user and group ID. With 1337, the proxy's ID, its connections bypass the sidecar
     #[arg(long, default_value_t = 0)]
     uid: u32,
     /// Run this program with its arguments
