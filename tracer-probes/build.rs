@@ -1,9 +1,8 @@
 //! Compiles `tracer-ebpf` and copies the object file into OUT_DIR. `src/loader.rs` embeds that file.
 //!
-//! This script calls cargo and does not use aya-build. aya-build works only if `tracer-ebpf` belongs to this workspace.
-//! But `tracer-ebpf` needs a workspace of its own, because a stable cargo cannot build a different standard library for
-//! each target of a workspace. Another drawback of aya-build is that it turns every line of cargo's progress output
-//! into a warning.
+//! This script calls cargo directly, instead of using the usual helper crate aya-build. That crate would work only if
+//! `tracer-ebpf` belonged to this workspace. But `tracer-ebpf` is a workspace of its own, because it is compiled for
+//! another target. Another drawback of aya-build is that it turns every line of cargo's progress output into a warning.
 
 #![expect(clippy::disallowed_methods, reason = "a build script's only input is its environment")]
 

@@ -1,4 +1,5 @@
-//! Parses the input twice: after the first three bytes of a TLS record (type and version), and as the body of a
+//! Fuzzes the ClientHello parser with two payloads for each input. The first is the type and version of a TLS record,
+//! followed by the input. The second has complete record and handshake headers, so the input is the body of a
 //! ClientHello.
 #![no_main]
 

@@ -14,7 +14,7 @@ use tracer_engine::verdict::{Verdict, VerdictText};
 use tracer_engine::walk::outcome;
 use tracer_text::{commands, lines, read_json, read_question};
 
-/// One question of a batch, such as
+/// One question of a batch, which is the input of `explain --batch`. Each question is a line such as
 /// `{"id":1,"from":"shop/web-0","to":"10.244.1.7:9300","send":"http","host":"10.244.1.7"}`.
 ///
 /// A field that is null or an empty string counts as missing.

@@ -95,7 +95,7 @@ pub struct FailedCall {
     to: SocketAddr,
     uid: Option<u32>,
     sends: ClientPayload,
-    /// Whether the client's address belongs to a node that forwarded the connection, and not to the real client.
+    /// Whether a node forwarded the connection. If so, `from` is the address of that node instead of the real client's.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     forwarded_by_node: bool,
     reason: Code,

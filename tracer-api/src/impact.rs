@@ -17,7 +17,7 @@ pub struct CallImpact {
     pub after: ImpactVerdict,
     /// `breaks`, `mends`, `encrypts`, `decrypts`, `reroutes`, `none` or `unknown`
     pub effect: Code,
-    /// The names of the fields in the call's input line that were not used.
+    /// The names of unknown fields in the call's input line. `impact` ignores these fields.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ignored: Vec<String>,
 }

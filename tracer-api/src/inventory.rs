@@ -64,7 +64,7 @@ pub struct SeenConnection {
     pub sent: SentPayload,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uid: Option<u32>,
-    /// As in a record.
+    /// The side whose node reported the connections: `source` or `destination`.
     pub reporter: Code,
     pub count: u64,
     pub first: Timestamp,
@@ -113,10 +113,11 @@ pub struct SentPayload {
     pub name_unseen: bool,
 }
 
-/// A stand-in for the user ID of a gateway's proxy, because records do not contain the real ID. The value does not
-/// matter: for a call from a gateway, the simulation checks only whether a user ID is set. If an ID is set, the
-/// simulation takes the first bytes as what the proxy sent, including any mutual TLS. A record has exactly these bytes.
-/// Without an ID, the simulation would take them as a request that the proxy has yet to encrypt.
+/// A stand-in for the user ID of a gateway's proxy, because records do not contain the real ID. Any number would work.
+///
+/// For a call from a gateway, the simulation uses the user ID only as a flag. With an ID, the call's first bytes are
+/// the bytes that left the proxy, such as a ClientHello. Without an ID, they are the request before encryption. A
+/// record contains the bytes that left the proxy, so a call that is made from a record needs an ID.
 const GATEWAY_UID: u32 = 1337;
 
 impl InventoryLine {

@@ -282,7 +282,7 @@ pub fn split_time(line: &[u8]) -> Option<(&[u8], &[u8])> {
 }
 
 pub(crate) fn json_line(value: &impl Serialize) -> JsonLine {
-    // Serialization cannot fail: all keys of our types are strings, and a `String` accepts everything.
+    // Serialization cannot fail: all map keys in our types are strings, and writing to a `String` never fails.
     let mut line = serde_json::to_string(value).unwrap_or_default();
     line.push('\n');
     line.into()

@@ -10,7 +10,8 @@ use tracer_text::{describe_json_error, read_json};
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Request {
-    /// `{"observe":{"backlog":"all","follow":true}}`: records, and notices of lost ones.
+    /// `{"observe":{"backlog":"all","follow":true}}`: a stream of records. If records are lost, the stream also has a
+    /// notice with their number.
     Observe(ObserveRequest),
     /// `{"explain":"n1-18b3a7c2d10-7"}`: one [`crate::ExplainAnswer`] for a flow of the backlog.
     Explain(String),

@@ -40,14 +40,14 @@ pub struct Problem {
     /// The verdicts that are still possible. Empty unless the class is `undetermined`, or the flows were rejected for
     /// an unknown reason.
     pub candidates: Vec<Candidate>,
-    /// As in a record.
+    /// The component at which the calls ended, such as `destination-proxy`.
     pub ended_at: Option<Code>,
     /// The code of a symptom, such as `answer-not-http`. If there is a symptom, the flows got through, and
     /// `explanation` and `remedy` describe the symptom.
     pub symptom: Option<Code>,
     /// Whether the flows are connection attempts without an answer so far.
     pub connecting: bool,
-    /// As in a record.
+    /// The kind of traffic: `app`, `probe`, `scrape` or `control-plane`.
     pub traffic: Code,
     /// The destination, such as `shop/web:80`, `svc/shop/web:80` or `10.1.2.3:80`.
     pub to: String,

@@ -234,8 +234,9 @@ pub mod drop_reason {
     }
 }
 
-/// Slots of the per-CPU counters. `EMITTED` counts every attempt to emit an event, even a failed one, so emitted =
-/// decoded + malformed + lost.
+/// Slots of the per-CPU counters. `EMITTED` counts every attempt to emit an event, even a failed one. So it is the sum
+/// of the lost events, the events that `tracer-probes` decodes, and the events that `tracer-probes` rejects as
+/// malformed.
 pub mod counter {
     use crate::kind;
 

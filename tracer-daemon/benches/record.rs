@@ -1,5 +1,5 @@
-//! Measures how long the engine's thread needs per record to update the metrics, the aggregation and the backlog. Each
-//! case runs with and without the inventory. There is no journal and no reader, so no JSON is created.
+//! Measures how long the engine's thread needs per record to update the metrics, the `FlowAggregator` and the backlog.
+//! Each case runs with and without the inventory. There is no journal and no reader, so no JSON is created.
 
 mod flow;
 

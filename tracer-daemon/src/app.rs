@@ -52,8 +52,8 @@ use tracing::{error, info, warn};
 /// probes count them.
 const MESSAGES: usize = 16;
 
-/// Readers normally cannot connect to the socket until the daemon is ready. After this time they can connect anyway, so
-/// that `mesh-tracer status` can show what the daemon is waiting for.
+/// How long the daemon waits to become ready before it lets readers connect to its socket. After this timeout, readers
+/// can connect even if the daemon is not ready, so that `mesh-tracer status` can show what the daemon is waiting for.
 const READY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A running daemon. To end it, set its `StopSignal` and call `finish`.

@@ -156,7 +156,7 @@ impl DaemonClient {
                     indexes.insert(*id, calls.len());
                     calls.push(call);
                 }
-                // It is undetermined which call the client made or why the call failed, so no fix can be tried.
+                // The daemon could not determine the flow's call, or why that call failed. So no fix can be tried.
                 CallLookup::Open => {}
                 CallLookup::Unknown(why) => drop(unknown.insert(id, why)),
             }
@@ -386,8 +386,8 @@ pub(crate) fn describe_timeout() -> String {
     format!("no answer from its daemon within {NODE_TIMEOUT:?}")
 }
 
-/// Returns the error for a question that only a daemon can answer. It is used if the source is a recording, such as a
-/// journal or a tape.
+/// Returns the error for a question that only a daemon can answer. A command fails with this error if it reads a
+/// recording, such as a journal or a tape, and has no daemon to ask.
 pub(crate) fn no_daemon() -> CommandError {
     CommandError::input(anyhow!(
         "cannot explain a flow from a recording; use `mesh-tracer explain` with --facts or --kube"

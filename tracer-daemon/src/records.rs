@@ -128,7 +128,7 @@ impl RecordStream {
     }
 
     /// Opens the source like [`open`](Self::open). With `--all-nodes`, the nodes that run the pods of `subject` are
-    /// asked first. Despite its type, `subject` can also name a workload or a Service.
+    /// asked first. `subject` is a namespace and the name of a pod, a workload or a Service.
     pub(crate) async fn open_for(
         source: &RecordSource,
         mut request: ObserveRequest,

@@ -87,8 +87,8 @@ pub struct TapeHeader {
     /// The start time of the daemon, which is part of the flows' ids. Tapes of the first version do not have it.
     pub started: Option<Timestamp>,
     pub istio: IstioInstallation,
-    /// The engine's settings. A tape stores only `attached` and the settings that users can change. In a replay, all
-    /// other settings have their defaults.
+    /// The engine's settings. A tape stores only the settings that users can change, and the time at which the probes
+    /// were attached. In a replay, all other settings have their defaults.
     pub engine: EngineConfig,
     /// Whether facts about other nodes were read on demand.
     pub on_demand: bool,

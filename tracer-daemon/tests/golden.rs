@@ -98,7 +98,7 @@ fn replay_without_first_bytes(tape: &Path) -> LastRecords {
 
 /// Replays a tape without first bytes, and compares the verdicts with those in `expected.jsonl`. Returns the number of
 /// equal verdicts, and the number of open verdicts. A verdict is open if it has no `reason`, but the expected reason is
-/// among its candidates. Every other verdict is added to `wrong`.
+/// among its candidates. All remaining verdicts are added to `wrong`.
 fn compare_verdicts(mesh: &str, wrong: &mut Vec<String>) -> (usize, usize) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/tapes").join(mesh);
     let truth = fs::read_to_string(folder.join("expected.jsonl")).expect("the records of the tape");

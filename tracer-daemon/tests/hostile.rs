@@ -1,6 +1,6 @@
 //! Puts hostile text into every string that an attacker can write: in objects, records, answers and tapes.
 //!
-//! Such text must not control the terminal, add false lines, or use much memory.
+//! Such text must not control the terminal, add lines that look like mesh-tracer's own output, or use much memory.
 
 #![expect(clippy::unwrap_used, reason = "in a test an unwrap is an assertion with a line number")]
 
@@ -142,8 +142,8 @@ fn read_fact(object: &Value) -> (Fact, Vec<String>) {
     }
 }
 
-/// Before mesh-tracer limited the size of facts, 400 pods of the maximum size crashed the daemon on every node, and
-/// again after each restart.
+/// Before mesh-tracer limited the size of facts, 400 pods of the maximum size crashed the daemon on every node. The
+/// daemons crashed again after each restart.
 #[test]
 fn reads_the_important_fields_of_a_pod_of_the_maximum_size() {
     let labels: serde_json::Map<String, Value> =

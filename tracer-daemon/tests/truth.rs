@@ -137,8 +137,9 @@ fn predicts_calls_of_newer_releases() {
 fn predicts_every_call_of_the_lab() {
     let mut clusters: Vec<Cluster> =
         cluster_folders("../tracer-lab/meshes", 7).iter().map(|folder| read_cluster(folder)).collect();
-    // These two calls go to waypoints without a pod. Their verdicts depend on whether the waypoint ever had a ready
-    // pod. Only the waypoint's Gateway object shows this, and Gateways are not among the facts.
+    // Skip the calls `idle` and `unborn`, which go to waypoints without a pod. Their verdicts depend on whether the
+    // waypoint ever had a ready pod. Only the waypoint's Gateway object shows this, and Gateways are not among the
+    // facts.
     for cluster in clusters.iter_mut().filter(|cluster| cluster.name == "waypoint") {
         cluster.calls.retain(|(call, _)| call.id != "idle" && call.id != "unborn");
     }

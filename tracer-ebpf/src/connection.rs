@@ -72,9 +72,9 @@ pub fn report_connect(cookie: u64, sk: Sock, tcp: TcpSock) {
     }
 }
 
-/// Reports that there was no room to track this socket. The probes do not report the first bytes of such a socket. The
-/// `OPEN` event makes the engine treat the socket as adopted. Otherwise, the engine would conclude from the missing
-/// first bytes that nothing was sent.
+/// Reports that there was no room to track this socket. The probes do not report the first bytes of such a socket. This
+/// function emits an `OPEN` event, which makes the engine treat the socket like one that was open before the probes
+/// started. Without this event, the engine would conclude from the missing first bytes that nothing was sent.
 #[inline(always)]
 fn report_untracked(context: &EventContext<'_>) {
     context.emit(kind::OPEN, OpenBody { state: ESTABLISHED as u32, padding: 0 });
@@ -159,8 +159,8 @@ pub fn recover_opening(cookie: u64, socket: &mut TrackedSocket, sk: Sock, packet
     let at = ring::now();
     let sending = if let TriggerPacket::Sent { payload } = packet { payload } else { 0 };
     socket.next_sequence = [tcp.snd_una(), tcp.rcv_nxt()];
-    // If an earlier packet already carried payload, the first payload in that direction can no longer be read. The
-    // comparison then gives 1, which is the value of `PAYLOAD_DONE`.
+    // If an earlier packet already carried payload, the first payload in that direction can no longer be read.
+    // `payload_state` for that direction then becomes 1 (`PAYLOAD_DONE`).
     socket.payload_state = [u8::from(tcp.bytes_sent() > u64::from(sending)), u8::from(tcp.bytes_received() != 0)];
     socket.opened = at;
     sk.read_addresses(tcp.local_port(), &mut socket.info);
@@ -200,15 +200,16 @@ fn emit_recovered_opening(context: &EventContext<'_>, from_listener: bool, tcp: 
 pub fn report_close(mut cookie: u64, sk: Sock, tcp: TcpSock, from: i32) {
     let mut place = MaybeUninit::uninit();
     let socket = match live_sockets::find(cookie) {
-        // The kernel created two child sockets with the same cookie for one handshake. `sk` is the second child, but
-        // the entry belongs to the first.
+        // The entry is for another `struct sock`. This happens if the kernel creates two children for one handshake,
+        // because both inherit the cookie of the connection request. `sk` is the second child, but the entry belongs to
+        // the first.
         Some(socket) if socket.address != sk.address() => return,
         Some(socket) => socket,
         // A listener's child that failed before its handshake was complete. It was never reported.
         None if from == SYN_RECV => return,
         None => {
-            // A socket that is older than the probes may have an entry under the address of its `struct sock` instead
-            // of its cookie.
+            // A socket that was opened before the probes started may have had no cookie at that time. The key of its
+            // entry is then the address of its `struct sock`.
             if let Some(older) = live_sockets::find_older(sk.address()) {
                 cookie = older.cookie;
                 older
@@ -252,9 +253,10 @@ pub fn report_close(mut cookie: u64, sk: Sock, tcp: TcpSock, from: i32) {
     };
     let has_own_cookie = cookie & ASSIGNED_COOKIE == 0;
     if !is_reported && has_own_cookie {
-        // The ring is full. The socket stays in the maps, so that `tcp_destroy_sock` or the next scan (in the module
-        // `socket_scan`) reports the close. A socket without a cookie from the kernel cannot stay: the key of its entry
-        // is the address of its `struct sock`, and the kernel may reuse this memory for another socket.
+        // The ring buffer is full, so the event was not emitted. The socket stays in the maps, so that
+        // `tcp_destroy_sock` or the next scan (in the module `socket_scan`) reports the close. A socket without a
+        // cookie from the kernel cannot stay: the key of its entry is the address of its `struct sock`, and the kernel
+        // may reuse this memory for another socket.
         socket.missing = 1;
         return;
     }

@@ -85,8 +85,8 @@ pub fn report_listen_overflow(ctx: &SkBuffContext, sk: *mut c_void) {
     let Some(header) = SegmentHeader::parse(ctx) else { return };
     let syn = u32::from(header.flags) & (tcp_flags::SYN | tcp_flags::ACK | tcp_flags::RST) == tcp_flags::SYN;
     if syn {
-        // The event has no cookie, because the listener's cookie would be the same for many flows. The addresses of the
-        // SYN identify the flow.
+        // The event has no cookie (the kernel's ID of a socket), because the listener's cookie would be the same for
+        // many flows. The addresses of the SYN identify the flow.
         report_drop(&header, drop_reason::LISTEN_OVERFLOW, 0, |socket| listener.read_owner(socket));
     }
 }

@@ -32,9 +32,9 @@ const PASS: i32 = 1;
 /// which a gRPC server measures the bandwidth.
 const HTTP2_LAST_SEGMENT: u8 = HTTP2_PREFACE_READ + 3;
 
-/// In the ring, a `first bytes` event has one of three payload sizes: `SMALL`, `MEDIUM` and `MAX_FIRST_BYTES`. The
-/// sizes are fixed, because the verifier needs constants. The two smaller sizes save space in the ring: a ClientHello
-/// is large, but nearly every HTTP head and plaintext greeting is small.
+/// In the ring buffer, a `first bytes` event has one of three payload sizes: `SMALL`, `MEDIUM` and `MAX_FIRST_BYTES`.
+/// The sizes are fixed, because the verifier needs constants. The two smaller sizes save space in the ring: a
+/// ClientHello is large, but nearly every HTTP head and plaintext greeting is small.
 const SMALL: usize = 128;
 const MEDIUM: usize = 640;
 
@@ -54,8 +54,8 @@ pub fn first_bytes_sent(ctx: SkBuffContext) -> i32 {
         return PASS;
     }
     let content = packet_content(&ctx);
-    // Look up the socket for each packet with payload. If the socket is ESTABLISHED, do so for a packet without payload
-    // too: that packet may be the last ACK of a handshake whose `connect` was not reported.
+    // A packet without payload matters only if its socket is ESTABLISHED. Such a packet may be the last ACK of a
+    // handshake whose `connect` event was not reported.
     if content == PacketContent::Payload || (content == PacketContent::Nothing && socket_state(&ctx) == ESTABLISHED) {
         let cookie = packet_cookie(&ctx);
         if let Some(socket) = live_sockets::find(cookie) {
@@ -149,7 +149,7 @@ fn recover_opening(ctx: &SkBuffContext, cookie: u64, socket: &mut TrackedSocket,
 }
 
 /// Reports the payload of a packet if it is the first payload in this direction, or may contain the first HEADERS frame
-/// of HTTP/2. For each later packet, this costs one comparison.
+/// of HTTP/2. For all later packets, the function returns after one comparison.
 #[inline(always)]
 fn report_payload(ctx: &SkBuffContext, cookie: u64, socket: &mut TrackedSocket, direction: u32) {
     let index = (direction & 1) as usize;

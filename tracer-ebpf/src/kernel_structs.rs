@@ -263,7 +263,7 @@ impl TcpSock {
         read_field(self.0, &TCP_SOCK__COPIED_SEQ)
     }
 
-    /// Returns how far `snd_una` has advanced since the socket was created.
+    /// Returns how far `snd_una`, the oldest unacknowledged sequence number, has advanced since the socket was created.
     #[inline(always)]
     pub fn bytes_acked(self) -> u64 {
         read_field(self.0, &TCP_SOCK__BYTES_ACKED)
@@ -285,7 +285,7 @@ impl TcpSock {
 ///
 /// The kernel allocates sockets from a memory pool (slab) that holds only sockets, and gives every new socket a new
 /// cookie. So if the memory still contains this cookie, it still contains this socket. The kernel frees a socket only
-/// in CLOSE, and the memory keeps this state until the kernel reuses it. So a freed socket never looks alive.
+/// in the state CLOSE, and the freed memory still shows CLOSE until it is reused. So a freed socket never looks alive.
 #[inline(always)]
 pub fn is_socket_alive(address: u64, cookie: u64) -> bool {
     match (read_at_address::<u64>(address, &SOCK__COOKIE), read_at_address::<u8>(address, &SOCK__STATE)) {

@@ -2,8 +2,8 @@
 //!
 //! A cookie is the kernel's unique ID of a socket. The kernel assigns cookies in ascending order, in blocks of 4096 per
 //! CPU. The low bits of a cookie are therefore a good index: sockets that live at the same time rarely have the same
-//! low bits. So the entries are in an array, which needs neither a helper call nor a lock. If the slot of a new socket
-//! is already occupied, the socket goes to an overflow map.
+//! low bits. So the entries are in an array with this index. Unlike a hash map, an array needs neither a call of an
+//! eBPF helper nor a lock. If the slot of a new socket is already occupied, the socket goes to an overflow map.
 //!
 //! A third map holds sockets that are older than the probes and had no cookie when they were found.
 
@@ -36,8 +36,8 @@ static LIVE_MASK: Global<u32> = Global::new(NO_SOCKET_ARRAY);
 /// The overflow map: sockets whose slot in `LIVE` was already occupied.
 ///
 /// The daemon sets the size to twice `ProbeConfig::max_sockets`, because one network namespace can use only half of the
-/// map. So there is room for `max_sockets` sockets of one namespace, even if all their slots in `LIVE` are occupied.
-/// The map allocates memory only for existing entries.
+/// map (see `OVERFLOW_BY_NS`). So there is room for `max_sockets` sockets of one namespace, even if all their slots in
+/// `LIVE` are occupied. The map allocates memory only for existing entries.
 #[map]
 static OVERFLOW: HashMap<u64, TrackedSocket> = HashMap::with_max_entries(65_536, BPF_F_NO_PREALLOC);
 
@@ -68,8 +68,9 @@ pub struct TrackedSocket {
     pub info: SocketInfo,
     /// Time at which the socket entered SYN_SENT; 0 for accepted and adopted sockets.
     pub since: u64,
-    /// Time at which the socket became ESTABLISHED. If the probes missed this moment, the time at which a later hook
-    /// noticed the open socket. 0 if the socket is not open yet, or was already open when the probes adopted it.
+    /// Time at which the socket became ESTABLISHED. If the probes missed this moment, the field has the time at which a
+    /// later hook noticed the open socket. 0 if the socket is not open yet, or was already open when the probes adopted
+    /// it.
     pub opened: u64,
     /// Sequence number of the next payload byte to report, for each direction. The index is `SENT` or `RECEIVED`
     /// (`tracer_common::direction`).

@@ -6,9 +6,9 @@
 //! event. A socket usually has these events: `connect` or `accept`, `first bytes` for each direction, and `close`.
 //!
 //! - `tracepoints`: the programs on TCP's tracepoints. They notice that a socket connects, opens, is reset or closes.
-//! - `connection`: builds the events for the programs in `tracepoints`. It also recovers missed events. The kernel
-//!   does not start a program again while it is still running on the same CPU, so an event can be missed. The next hook
-//!   that sees the socket reports this event.
+//! - `connection`: builds the events for the programs in `tracepoints`. It also recovers missed events. An event is
+//!   missed if a hook fires while its program is already running on the same CPU, because the kernel then skips the
+//!   program. The next hook that sees the socket reports the missed event.
 //! - `first_bytes`: the programs on the root cgroup, which read the first payload of a connection.
 //! - `drops`: packets that the kernel discards.
 //! - `socket_scan`: sockets that were open before the probes started, and sockets whose close the kernel did not

@@ -132,15 +132,15 @@ pub fn starts_http2(payload: &[u8]) -> bool {
 /// Returns the TCP flags of a segment that has no payload. Returns `None` if the segment may have payload. Also returns
 /// `None` for protocols other than TCP, and for packets with IP options or extension headers.
 ///
-/// This needs no helper call, because it reads only the packet's linear part: the first, contiguous piece of its
-/// memory. The headers of almost all packets are in this part.
+/// A program can read the first, contiguous piece of a packet's memory (its linear part) directly, without a helper
+/// call. The headers of almost all packets are in this part, so this function reads nothing else.
 #[inline(always)]
 pub fn flags_without_payload(ctx: &SkBuffContext) -> Option<u32> {
     const V4: usize = 20;
     const V6: usize = IP6_HEADER as usize;
     const FIXED: usize = 20;
-    /// Offset of a byte in the TCP header. The upper half of this byte is the header's length in words. The next byte
-    /// has the flags.
+    /// Offset of the byte in the TCP header whose upper four bits are the header's length in 32-bit words. The next
+    /// byte has the flags.
     const WORDS: usize = 12;
     // SAFETY: the verifier rewrites both reads into loads of the packet's own pointers.
     let (begin, end) = unsafe { ((*ctx.skb.skb).data as usize, (*ctx.skb.skb).data_end as usize) };

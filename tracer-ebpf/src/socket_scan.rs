@@ -81,8 +81,8 @@ fn report_open_socket(meta: *const IteratorMeta, sk: Sock) {
     } else if !in_scope {
         return;
     }
-    // A helper could make the kernel assign a cookie, but this socket must not be passed to a helper (trap 22). So if
-    // it has no cookie yet, the probes assign their own.
+    // The kernel assigns a socket's cookie (its unique ID) only on request. That request needs a BPF helper, and this
+    // socket must not be passed to a helper (trap 22). So if the socket has no cookie yet, the probes assign their own.
     let cookie = if existing_cookie == 0 { live_sockets::assign_cookie() } else { existing_cookie };
     let context = EventContext { at: ring::now(), cookie, socket: &socket.info };
     if !write_to_iterator(meta, &context, OpenBody { state: state as u32, padding: 0 }) || state == LISTEN {

@@ -94,9 +94,9 @@ fn track_connecting(ctx: &BtfTracePointContext, cookie: u64, sk: Sock, tcp: TcpS
 /// This program runs whenever the kernel sets a socket's congestion state. The kernel first does so right after it has
 /// created the child (`tcp_ca_openreq_child`). The child is then in SYN_RECV, and both addresses are known.
 ///
-/// The child is tracked from here on, and reported when it opens. Tracking must begin before the child opens, because
-/// the kernel may skip `inet_sock_set_state` for that change. An untracked child would then look like a socket that is
-/// older than the probes.
+/// The child is tracked from here on, and reported when it opens. Tracking must begin this early, because the kernel
+/// sometimes skips the program `inet_sock_set_state` when the child becomes ESTABLISHED. An untracked child would then
+/// look like a socket that is older than the probes.
 #[btf_tracepoint(function = "tcp_cong_state_set")]
 pub fn tcp_cong_state_set(ctx: BtfTracePointContext) -> i32 {
     if is_idle() {
@@ -116,8 +116,8 @@ pub fn tcp_cong_state_set(ctx: BtfTracePointContext) -> i32 {
     let socket = TrackedSocket::zeroed(&mut place);
     if socket.adopt(sk, tcp.local_port()) {
         socket.from_listener = 1;
-        // If there is no room, `report_accept` tries again. If that fails too, `report_accept` counts the socket as
-        // untracked.
+        // If the maps of tracked sockets have no room, `report_accept` tries again. If that fails too, `report_accept`
+        // counts the socket as untracked.
         let _ = live_sockets::insert(cookie, socket);
     } else {
         live_sockets::remember_out_of_scope(cookie);
@@ -155,8 +155,8 @@ pub fn tcp_send_reset(ctx: BtfTracePointContext) -> i32 {
     0
 }
 
-/// Records a reset in the socket's entry, where `report_close` later reads it. A socket without an entry is adopted
-/// first.
+/// Records a reset in the socket's entry in `live_sockets`, where `report_close` later reads it. A socket without an
+/// entry is adopted first.
 #[inline(always)]
 fn mark_reset(ctx: &BtfTracePointContext, mark: impl Fn(&mut TrackedSocket)) {
     if is_idle() {
@@ -168,7 +168,7 @@ fn mark_reset(ctx: &BtfTracePointContext, mark: impl Fn(&mut TrackedSocket)) {
     if let Some(socket) = live_sockets::find(cookie).or_else(|| live_sockets::find_older(sk.address())) {
         return mark(socket);
     }
-    // Do not adopt a socket in one of these states. A socket in LISTEN only answers a stray segment with a RST, and
+    // Do not adopt a socket in one of these states. A socket in LISTEN sends a RST only to answer a stray segment, and
     // stays open. A socket in CLOSE was already reported as closed. In SYN_SENT, a socket without an entry is normally
     // out of scope.
     if state == LISTEN || state == CLOSE || state == SYN_SENT {

@@ -1,5 +1,5 @@
-//! Classifies flows in three steps (`docs/classification.md`): simulate the possible calls behind a flow, rule out the
-//! outcomes that the evidence contradicts, and name the verdict from the remaining ones.
+//! Classifies flows in three steps (`docs/classification.md`): simulate the calls that may have caused a flow, rule out
+//! the outcomes that the evidence contradicts, and name the verdict from the remaining ones.
 
 mod calls;
 mod candidates;
@@ -144,8 +144,9 @@ impl Classifier {
         Decision::Report(Box::new(analysis.classification(&remaining)))
     }
 
-    /// Decides whether an unused tunnel gets a record ([`FlowView::is_unused_tunnel`]). The tunnel is reported as a
-    /// denied call if it is still unused at the deadline, and a policy denies its client on at least one port.
+    /// Decides whether an unused tunnel gets a record ([`FlowView::is_unused_tunnel`]). It is reported as a denied call
+    /// under two conditions: the tunnel is still unused at the deadline, and a policy denies the tunnel's client on at
+    /// least one port.
     fn classify_unused_tunnel(&mut self, index: &Index, flow: &FlowView<'_>, now: Ktime) -> Decision {
         let deadline = flow.root.started_at() + self.config.verdict_deadline;
         if now < deadline {
@@ -224,9 +225,9 @@ impl Classifier {
             let by_server = evidence.iter().any(|piece| matches!(piece, Evidence::EndedUnanswered { .. }));
             evidence.extend(tunnelled::find_end(index, flow, &outcomes, as_of, by_server).map(Evidence::Tunnelled));
         } else if tunnelled::is_failure_behind_waypoint(&evidence, &outcomes) {
-            // If the destination's ztunnel opens no connection to the application, it has normally denied the call. But
-            // a waypoint can send a request over a connection that is already open. So here, only a refused connection
-            // counts as evidence.
+            // A waypoint answered that it could not reach the endpoint. Add evidence only if the application refused a
+            // connection from the destination's ztunnel. If that ztunnel opened no connection, this does not prove a
+            // denial: the waypoint may have sent the request over a connection that was already open.
             let end = tunnelled::find_end(index, flow, &outcomes, as_of, false);
             evidence.extend(end.filter(|end| *end == TunnelledEnd::Refused).map(Evidence::Tunnelled));
         }
@@ -298,11 +299,12 @@ impl FlowAnalysis<'_, '_> {
 
     /// Returns whether a node that sees only the destination can be sure of this cause.
     ///
-    /// The node has to guess the call, and it is unknown which guess is right. So all candidates must have the cause.
-    /// Also, if the client's pod has a proxy, the destination cannot see whether the application or the proxy wrote the
-    /// bytes. In that case, the causes that blame the application (`ProxyUid` and `AppTls`) are never certain.
+    /// Such a node simulates several possible calls, and does not know which one the client made. So a cause is certain
+    /// only if all candidates have it. Also, if the client's pod has a proxy, the destination cannot see whether the
+    /// application or the proxy wrote the bytes. In that case, the causes that blame the application (`ProxyUid` and
+    /// `AppTls`) are never certain.
     fn is_certain_at_destination(&self, cause: Cause, remaining: &Candidates<'_>) -> bool {
-        // A guessed call has a user ID only if the client's pod has a proxy.
+        // `calls::from_destination` sets `Call::uid` only if the client's pod has a proxy.
         let has_proxy = self.calls.iter().any(|call| call.uid.is_some());
         let blames_application = matches!(cause, Cause::ProxyUid | Cause::AppTls);
         !(has_proxy && blames_application) && remaining.iter().all(|one| self.hints.causes(one).contains(&cause))

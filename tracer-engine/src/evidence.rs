@@ -22,7 +22,7 @@ pub(crate) const NO_SOCKET: &str = "NO_SOCKET";
 pub enum Evidence<'a> {
     /// The client's proxy accepted the connection: a socket on port 15001 completed the handshake.
     Captured,
-    /// The DNS server beside the client's proxy accepted the connection.
+    /// The mesh's DNS server in the client's pod accepted the connection.
     DnsCaptured,
     /// The client's proxy did not accept the connection: a different socket completed the handshake.
     Uncaptured,
@@ -30,8 +30,8 @@ pub enum Evidence<'a> {
     UpstreamConnect {
         to: Endpoint,
     },
-    /// The client's proxy opened no connection, and no event is missing. This proves nothing if an HTTP filter chain or
-    /// ztunnel handled the call, because both may use a connection that was already open.
+    /// The client's proxy opened no connection, and no event is missing. The proxy may still have forwarded the call:
+    /// ztunnel and Envoy's HTTP filter chains can reuse a connection that was already open.
     NoUpstream {
         by_ztunnel: bool,
     },
@@ -60,8 +60,9 @@ pub enum Evidence<'a> {
     AnswerNotHttp {
         leg: LegKind,
     },
-    /// The pod's address and port at which the connection arrived, if only the destination was seen. If the pod's proxy
-    /// accepted the connection, the port is unknown until the proxy connects to the application.
+    /// The connection arrived at this address and port of the destination's pod. Only flows whose client was not seen
+    /// have this evidence. If the pod's proxy accepted the connection, `port` is `None` until the proxy connects to the
+    /// application.
     ArrivedAt {
         ip: IpAddr,
         port: Option<u16>,
@@ -115,11 +116,12 @@ pub enum Evidence<'a> {
     },
     /// The connection uses an HBONE tunnel.
     Hbone,
-    /// What ztunnel at the destination did with the connections that came from the client's pod through tunnels.
+    /// Whether the destination's ztunnel forwarded the tunnelled calls of the client's pod to the application, and
+    /// whether the application accepted them.
     Tunnelled(TunnelledEnd),
     /// The connection was established, and neither side sent any payload within [`CollectContext::stall_deadline`].
     Silent,
-    /// The client closed the connection before the stall deadline, without any payload.
+    /// The client closed the connection before [`CollectContext::stall_deadline`], without any payload.
     NoPayload,
     /// The application's socket looks like a proxy's: it has ztunnel's socket mark (`SO_MARK`), or the proxy's user ID.
     Lookalike(ProxyLookalike),

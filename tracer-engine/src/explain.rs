@@ -143,8 +143,8 @@ pub fn explain_flow(index: &Index, flow: &FlowRecord) -> Explanation {
 fn list_recorded_outcomes(verdict: &Verdict, simulated: &[PossibleOutcome]) -> Vec<PossibleOutcome> {
     let first_hop = simulated.first().and_then(|outcome| outcome.hop.as_ref());
     let shared_hop = first_hop.filter(|_| simulated.iter().all(|outcome| outcome.hop.as_ref() == first_hop));
-    // If the verdict has only one candidate, this candidate stands for all outcomes with its reason, whatever their
-    // causes are. So in that case, only the reasons are compared.
+    // Usually, a simulated outcome belongs to a candidate if both have the same reason and the same first cause. If the
+    // verdict has only one candidate, the same reason is enough.
     let is_single = verdict.candidates.len() == 1;
     let mut outcomes = Vec::new();
     for &CandidateReason { reason, cause } in &verdict.candidates {

@@ -95,7 +95,8 @@ pub fn find_fix(index: &mut Index, calls: &[RejectedCall<'_>]) -> Fix {
     find_fix_in(index.trial(), calls)
 }
 
-/// Finds the changes that repair these calls. `trial` has the facts, and may already contain other changes.
+/// Finds the changes that repair these calls. `trial` is the index of the facts, wrapped so that changes to it are only
+/// temporary. It may already contain other changes.
 pub(crate) fn find_fix_in(trial: Trial<'_>, calls: &[RejectedCall<'_>]) -> Fix {
     let outcomes: Vec<_> = calls.iter().map(|rejected| explain_failure(&trial, rejected)).collect();
     let mut plan = FixPlan::new(trial, calls.len() > 1);
@@ -113,7 +114,7 @@ pub(crate) fn accept_plaintext(trial: &mut Trial<'_>, call: &Call, as_of: Ktime)
     let outcomes = walk(trial, call, as_of);
     let mut tried = Vec::new();
     // If the first bytes are unknown, the call can be rejected for several reasons. A policy might remove one of these
-    // reasons but not the others, so each reason is tried.
+    // reasons but not the others, so the loop looks for a policy once for each reason.
     for outcome in outcomes.iter().filter(|outcome| outcome.reason.class() == Class::Rejected) {
         if tried.contains(&outcome.reason) {
             continue;
@@ -336,9 +337,11 @@ impl<'i> FixPlan<'i> {
             return None;
         }
         let verdicts = typical_calls.into_iter().map(|call| (predict(&self.trial, &call, as_of), call));
-        // Next, `find_working_calls` checks that no typical call gets worse. Mutual TLS is the best result, so a call
-        // that uses it after the change can be skipped. But if the plan repairs several calls, no typical call is
-        // skipped, because the check also turns each working call into a requirement for later proposals.
+        // Below, `find_working_calls` compares the verdicts of each typical call with and without the proposal. A call
+        // that works with mutual TLS under the proposal cannot have become worse, so it needs no comparison.
+        //
+        // But `find_working_calls` also returns the calls that later proposals must not break. If the plan repairs
+        // several calls, later proposals may follow, so the function must get all typical calls.
         let verdicts = verdicts.filter(|(verdict, _)| self.repairs_several || !FixGoal::MutualTls.is_met_by(verdict));
         let verdicts: Vec<(Verdict, Call)> = verdicts.collect();
         if !verdicts.is_empty() {
@@ -396,7 +399,8 @@ impl<'i> FixPlan<'i> {
 
 /// `find_typical_calls` skips the remaining pods once it has this many calls.
 const MAX_TYPICAL_CALLS: usize = 256;
-/// The largest number of workloads that `affected_pods` adds to the called pods. One pod stands for each workload.
+/// The largest number of pods that `affected_pods` returns in addition to the called pods. Each of them belongs to a
+/// different workload.
 const MAX_OTHER_WORKLOADS: usize = 8;
 
 /// Returns calls that the proposal could break. For each affected pod, the result has a call like the rejected one, and

@@ -114,10 +114,11 @@ pub(crate) const MAX_WAIT_FOR_FACTS: Duration = Duration::from_secs(5);
 /// that are still missing. When the facts arrive, the flow is classified at once.
 const FACTS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// After a SYN was dropped, the table waits `verdict_deadline` for an event of the socket that sent it. If the sender
-/// is a pod with a proxy on this node, the table waits this much longer. The probes first report the socket when the
-/// kernel retransmits the SYN. The retransmission normally comes after one second, but on a busy node it has taken more
-/// than two seconds.
+/// The extra time to wait for the socket that sent a dropped SYN. The table normally waits `verdict_deadline` for an
+/// event of that socket. It adds the extra time if the sender is a pod on this node that has a proxy.
+///
+/// The probes report nothing about the socket until the kernel retransmits the SYN. The retransmission normally comes
+/// after one second, but on a busy node it has taken more than two seconds.
 const LATE_RETRANSMISSION: Duration = Duration::from_secs(3);
 
 /// The leg or flow that a socket belongs to.
@@ -384,8 +385,8 @@ impl FlowTable {
         change
     }
 
-    /// Returns the side of an [adopted](LegSocket::adopted) socket. The listeners that were open before the tracer
-    /// started show which port is the server's.
+    /// Returns whether an [adopted](LegSocket::adopted) socket is the client or the server. The listeners that were
+    /// open before the tracer started show which port is the server's.
     fn side_by_listeners(&self, socket: &Socket) -> Option<Side> {
         let is_in_netns = |listeners: &SmallVec<[NetNs; 2]>| listeners.contains(&socket.owner.netns);
         if self.older_listeners.get(&socket.local.port).is_some_and(is_in_netns) {

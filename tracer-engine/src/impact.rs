@@ -1,9 +1,10 @@
 //! The impact of a change on calls: what Istio does with each call before and after the change.
 //!
-//! 1. `change` applies the objects to the facts, as `kubectl apply` and Kubernetes' controllers would.
+//! 1. The module `change` applies the change to the facts, as `kubectl apply` and Kubernetes' controllers would.
 //! 2. [`CallPrediction`] has the verdict on a call, and [`Effect`] compares two predictions.
-//! 3. `connection` describes connections by workload, so that they can be evaluated after their pods are gone.
-//! 4. `strict` finds the policies with which a namespace can require mutual TLS.
+//! 3. The module `connection` describes a connection by its workloads instead of its pods, so that it can still be
+//!    evaluated after the pods are gone.
+//! 4. The module `strict` finds the policies with which a namespace can require mutual TLS.
 
 mod change;
 mod connection;
@@ -144,8 +145,8 @@ impl CallPrediction {
             basis: Basis::Predicted,
             candidates: [Reason::TimedOut, Reason::Unreachable].map(candidate).into(),
         };
-        // The simulated outcomes can be the same as before the change, when the address still existed.
-        // `Effect::between` would then find equal hashes and report no effect. Inverting the hash (`!`) prevents this.
+        // The simulated outcomes may be the same with and without the address. In that case, `Effect::between` would
+        // find equal hashes and report no effect. Inverting the hash (`!`) prevents this.
         Self { verdict, namespaces: SmallVec::new(), destinations: 0, outcomes: !hash_outcomes(outcomes) }
     }
 }

@@ -50,7 +50,8 @@ pub struct Engine {
     /// The engine's current time: the latest timestamp among its inputs. Timestamps of facts do not count, because a
     /// fact can arrive before kernel events that are older than the fact.
     now: Ktime,
-    /// When `index` was last cleared of pods that gave up their address more than `OWNER_LIFETIME` ago.
+    /// The time of the last cleanup of `index`. A cleanup removes the pods that gave up their address more than
+    /// `OWNER_LIFETIME` ago.
     expired: Ktime,
 }
 
@@ -90,8 +91,9 @@ pub struct EngineConfig {
     /// Whether mesh-tracer reads the pods of other nodes. If not, the engine does not wait for facts about them.
     pub pods_of_all_nodes: bool,
     /// When the probes were attached, if known. For a short time afterwards, proxies still open connections for clients
-    /// that they accepted earlier. The engine has not seen these accepts. So for this time (`PROXY_DISCOVERY`), the
-    /// engine assumes that every socket with a proxy's user ID or with ztunnel's socket mark belongs to a proxy.
+    /// that they accepted earlier. Normally, the engine recognizes a proxy by the connections that it accepts, but the
+    /// probes missed these accepts. So for this time (`PROXY_DISCOVERY`), the engine assumes that every socket with a
+    /// proxy's user ID or with ztunnel's socket mark belongs to a proxy.
     pub attached: Option<Ktime>,
     /// The largest number of flows that already have a record and are still open. Beyond this limit, flows are evicted.
     pub max_open_flows: usize,
@@ -104,8 +106,8 @@ pub struct EngineConfig {
 const MAX_FLOWS_PER_CALL: usize = 512;
 
 /// How long the index remembers the previous pods of an address, so that `explain` can simulate earlier flows again. A
-/// shorter limit applies to new flows: they are attributed to a deleted pod for only five minutes after its deletion
-/// (`TOMBSTONE_LIFETIME`).
+/// shorter limit applies to new flows: a new flow is attributed to a deleted pod only if the pod was deleted in the
+/// last five minutes (`TOMBSTONE_LIFETIME`).
 const OWNER_LIFETIME: Duration = Duration::from_hours(1);
 
 /// The largest number of objects with unreadable values that one record names.
@@ -183,7 +185,8 @@ impl Engine {
     pub fn handle(&mut self, input: Input, emit: &mut impl FnMut(Record)) {
         match input {
             Input::Socket(event) => {
-                // First classify the flows that were due before this event, so that the event cannot affect them.
+                // First classify the flows whose verdict was due before this event, so that the event cannot affect
+                // them.
                 self.advance(event.at, emit);
                 self.apply_socket_event(&event, emit);
             }
@@ -350,9 +353,10 @@ impl Engine {
             flow = same_flow;
         }
         let (verdict, is_revisable) = match (decision, provisional) {
-            // A proxy opens a tunnel only for a call, so an unused tunnel is reported as one call that ztunnel denied.
-            // That call has already ended, but the tunnel stays open for other calls. So the flow's end must not wait
-            // for the tunnel's socket to close.
+            // An unused tunnel has not led to a connection to the application. But a proxy opens a tunnel only when it
+            // has a call to send. So there was a call, and it is reported as denied by ztunnel. That call has already
+            // ended, although the tunnel stays open for other calls. So emit the end record now, and do not wait for
+            // the tunnel's socket to close.
             (Decision::Report(classification), _) if is_unused_tunnel => {
                 let record = classification.into_record(&self.index, &flow, now, None);
                 let end = FlowEnd::immediate(&record);
@@ -382,8 +386,8 @@ impl Engine {
                 drop(flow);
                 return self.flows.schedule(key, at);
             }
-            // This flow already has a record, so an end record must follow. Do not discard the flow, but make its
-            // provisional verdict final.
+            // This flow already has a record, so an end record must follow. Do not discard the flow, but make the
+            // verdict of that record final.
             (Decision::NotAFlow, Some(verdict)) => (verdict, false),
             (Decision::NotAFlow, None) => {
                 drop(flow);

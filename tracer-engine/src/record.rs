@@ -54,7 +54,7 @@ pub struct FlowRecord {
     pub handshake: Option<Handshake>,
     pub seen_from: SeenFrom,
     pub traffic: Traffic,
-    /// Whether it is unclear which of the proxy's connections belong to this flow.
+    /// `true` if the engine cannot determine which of the proxy's connections belong to this flow.
     pub legs_ambiguous: bool,
     pub scope: VerdictScope,
     /// The class and reason of the previous record, if this one revises them.
@@ -78,11 +78,11 @@ pub struct FlowRecord {
 /// `explain` can repeat the simulation later.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Simulation {
-    /// The time for which the facts were looked up.
+    /// The simulation used the facts as they were at this time.
     pub as_of: Ktime,
     /// The simulated calls. There is exactly one if the source's sockets were seen. If only the destination's sockets
-    /// were seen, the address that the client connected to is unknown. In that case, there is at least one call for
-    /// each possible address. Empty if no socket was seen.
+    /// were seen, the address that the client connected to is unknown: it could be the pod's IP or a Service's IP. In
+    /// that case, there is at least one call for each possible address. Empty if no socket was seen.
     pub calls: SmallVec<[Call; 1]>,
     pub remaining: SmallVec<[CandidateReason; 2]>,
 }

@@ -86,8 +86,8 @@ pub enum SocketChange {
     Closed(Close),
     /// The socket was open before the tracer started, or the probes have no room to track it.
     Found,
-    /// A listening socket that the tracer found at its start. For a connection that was already open at that time, the
-    /// side whose port has a listening socket is the server.
+    /// A listening socket that the tracer found at its start. This event shows which side is the server in a connection
+    /// that was already open at that time: the side with the listening port.
     Listening,
     /// The socket no longer exists and its close was not reported (trap 20 in `docs/kernel.md`). When and how it ended
     /// is unknown.
@@ -277,8 +277,8 @@ pub struct HttpResponse {
 /// destination's proxy.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum ResponseBody {
-    /// `upstream connect error or disconnect/reset before headers. [retried and the latest ]reset reason: [remote
-    /// |local ]connection failure...`: the proxy could not connect to the next hop.
+    /// `upstream connect error or disconnect/reset before headers` with the reset reason `connection failure`, `remote
+    /// connection failure` or `local connection failure`: the proxy could not connect to the next hop.
     UpstreamConnectionFailure,
     /// `upstream connect error or disconnect/reset before headers` with any other reset reason, or with a reason that
     /// was cut off: the next hop may have accepted the request and then failed.

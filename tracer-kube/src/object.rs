@@ -78,8 +78,8 @@ struct KindSchema {
     /// `spec.ports`.
     ///
     /// The daemon on every node may keep a copy of each object. Without a limit, a user could fill the daemons' memory
-    /// by creating very large objects. The limit is several times the size of a normal object, such as one written by a
-    /// controller or accepted by Istio's validation.
+    /// by creating very large objects. The limit is several times as large as a normal object needs. Here, a normal
+    /// object is one that a controller writes or that Istio's validation accepts.
     field_kib: usize,
 }
 

@@ -30,7 +30,7 @@ pub(crate) struct CaptureSettings {
     pub(crate) excluded_outbound_ports: Vec<u16>,
 }
 
-/// The defaults of `istio-iptables`: without arguments it captures nothing.
+/// The defaults of `istio-iptables`, the command that `istio-init` runs. Without arguments, it captures nothing.
 impl Default for CaptureSettings {
     fn default() -> CaptureSettings {
         CaptureSettings {

@@ -3,7 +3,7 @@
 //!
 //! A node is a set of Linux namespaces and a cgroup, in which the same programs run as on a real node. Nodes have the
 //! addresses 10.88.0.2 and up. The pods of node N are in 10.244.N.0/24, and Services are in 10.96.0.0/16. The machine
-//! has routes to all these addresses. They are the same for every cluster, so only one cluster can run at a time.
+//! has routes to all these addresses. Every cluster uses the same addresses, so only one cluster can run at a time.
 
 mod config;
 mod node;
@@ -177,7 +177,7 @@ fn create_network(run: &Run, nodes: u8) -> Result<Vec<Netns>> {
     switch.run_inside(|| {
         let mut batch = vec!["link add switch type bridge".to_owned(), "link set switch up".to_owned()];
         // The other end of this veth pair goes into the machine's own network namespace. That namespace has no name, so
-        // we pass the id of this process, which runs in it.
+        // we identify it by the id of this process.
         batch.push(format!("link add port0 type veth peer name {machine_link} netns {}", std::process::id()));
         for (netns, number) in namespaces.iter().zip(1..=nodes) {
             batch.push(format!("link add port{number} type veth peer name eth0 netns {}", netns.name()));

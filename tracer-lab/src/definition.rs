@@ -24,7 +24,7 @@ pub(crate) struct MeshDefinition {
     pub(crate) proxies: ProxyConfigs,
 }
 
-/// The policies of the mesh's ztunnels, and the addresses about which they have outdated information.
+/// The settings of the mesh's ztunnels, such as the policies that they enforce.
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct AmbientSettings {
@@ -217,8 +217,8 @@ impl ClusterManifests {
     }
 }
 
-/// Returns the virtual IPs of a Service. `ports` and `endpoints` come from the Service's `EndpointSlice`. The target of
-/// each Service port is the entry of `ports` with the same name.
+/// Returns the virtual IPs of a Service. `ports` and `endpoints` come from the Service's `EndpointSlice`. To find the
+/// target port for a port of the Service, this function looks up the port's name in `ports`.
 fn virtual_ips_of(spec: &ObjectSpec, ports: &[ServicePort], endpoints: &[SliceEndpoint]) -> Vec<VirtualIp> {
     let Some(ip) = spec.cluster_ip.as_deref().and_then(|ip| ip.parse().ok()) else { return Vec::new() };
     let ready = endpoints.iter().filter(|endpoint| endpoint.conditions.ready);

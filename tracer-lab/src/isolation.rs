@@ -1,4 +1,4 @@
-//! Network namespaces and cgroups, which isolate the pods and nodes of a run.
+//! Network namespaces and cgroups, which isolate the pods and nodes of a lab mesh.
 
 use std::fs::{self, File};
 use std::io::{self, Write};

@@ -57,7 +57,8 @@ pub struct Mesh {
 }
 
 impl Mesh {
-    /// Brings up the mesh of `meshes/NAME`, after removing the remains of killed runs.
+    /// Brings up the mesh of `meshes/NAME`. If an earlier lab process was killed before its cleanup, first removes what
+    /// that process left behind.
     ///
     /// Returns when every application listens and every proxy is ready.
     pub fn up(name: &str, options: &MeshOptions) -> Result<Mesh> {
@@ -156,7 +157,8 @@ impl Mesh {
     /// Returns a `Pod` that stands for the kubelet, so that a client can run on the node itself. It has the node's
     /// network namespace, and a cgroup outside of all pods.
     ///
-    /// The lab takes the node's address from a pod with `hostNetwork`, so such a pod must have the address `ip`.
+    /// `ip` must be the node's address. The lab knows this address only from the pods with `hostNetwork`, so the
+    /// function fails if none of them has `ip`.
     fn create_kubelet(&self, ip: Ipv4Addr) -> Result<Pod> {
         let on_node = self.pods.iter().find(|pod| pod.ip == ip && pod.host_network);
         let on_node = on_node.with_context(|| format!("{ip} is not the address of the node"))?;

@@ -1,8 +1,9 @@
 //! The network of a mesh: a network namespace that routes between the pods and does the work of kube-proxy.
 //!
-//! This namespace stands for the node. It routes every packet, and no bridge connects the pods. The reason is the DNAT
-//! of Services: over a bridge, a server's answer would bypass the node's rules that undo the DNAT. The client would
-//! then get an answer from the pod's address, although it connected to the Service's address.
+//! This namespace stands for the node. It routes every packet, and no bridge connects the pods. A bridge would break
+//! Services. The node translates a Service's address to a pod's address (DNAT), and must undo this translation in the
+//! server's answer. Over a bridge, the answer would bypass the node's rules. The client would then get an answer from
+//! the pod's address, although it connected to the Service's address.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -40,9 +41,9 @@ pub(crate) fn create_network(run: &Run, definition: &MeshDefinition) -> Result<(
 
     node.run_inside(|| {
         // Every call to an unreachable address must get an ICMP error, even if such calls follow each other closely.
-        // But Linux has two rate limits for these errors. The value 0 in `icmp_ratelimit` turns off the first limit.
-        // The second limit stays on, and ICMP redirects count towards it. So turn off redirects, to leave the whole
-        // budget to the errors.
+        // But Linux has two rate limits for these errors, and `icmp_ratelimit = 0` turns off only one of them. ICMP
+        // errors and ICMP redirects both count towards the other limit. So turn off redirects, to allow as many errors
+        // as possible.
         for limit in ["conf/all/send_redirects", "conf/default/send_redirects", "icmp_ratelimit"] {
             let path = format!("/proc/sys/net/ipv4/{limit}");
             fs::write(&path, "0").with_context(|| format!("cannot write {path}"))?;

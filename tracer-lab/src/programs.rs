@@ -167,8 +167,8 @@ impl NodePrograms {
     }
 }
 
-/// Resolves a path relative to this crate's folder into an absolute path without symbolic links. Such a path is also
-/// valid inside a node, which shares most folders with the machine.
+/// Resolves a path relative to this crate's folder into an absolute path without symbolic links. The nodes of the lab's
+/// cluster see most folders of this machine, so they can use the same path.
 fn canonical_checkout_path(path: &str) -> PathBuf {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
     path.canonicalize().unwrap_or(path)

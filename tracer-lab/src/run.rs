@@ -222,8 +222,8 @@ impl Deref for RunGuard {
 impl Drop for RunGuard {
     fn drop(&mut self) {
         self.0.end_or_warn();
-        // After a signal, block until the signal thread ends the process. That thread kills the proxies. If the current
-        // thread continued, it would report their death as a failure.
+        // After a signal, block until the signal thread ends the process. The signal thread kills the proxies of all
+        // runs. If the current thread continued, it would report the killed proxies as a failure.
         while ENDING.load(Ordering::SeqCst) {
             thread::park();
         }
@@ -245,7 +245,8 @@ pub(crate) fn spawn_child(command: Command) -> io::Result<Child> {
         let (requests, queue) = sync_channel::<SpawnRequest>(16);
         thread::spawn(move || {
             for (mut command, reply) in queue {
-                // The requesting thread may have panicked meanwhile. The cleanup of its run then kills the child.
+                // Sending fails if the requesting thread has panicked meanwhile. The cleanup of the run then kills the
+                // child.
                 let _gone = reply.send(command.spawn());
             }
         });

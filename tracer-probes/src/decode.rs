@@ -475,7 +475,8 @@ mod tests {
         preface.u32(direction::SENT).u32(24).0.extend(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
         let expected = SocketChange::FirstBytes { direction: Direction::Sent, payload: http2(None) };
         assert_eq!(preface.decode_change(), expected);
-        // A HEADERS frame of stream 1 with one literal field: `:authority`, by its index in the static table.
+        // A HEADERS frame of stream 1 with one header. Its name, `:authority`, is an index into HPACK's static table,
+        // and its value is the literal `web.a`.
         let mut headers = RecordBuilder::new(kind::FIRST_BYTES);
         headers
             .u32(direction::SENT | direction::CONTINUED)

@@ -144,9 +144,9 @@ impl DropCounter {
 #[derive(Clone, Debug, Default)]
 pub struct DropReasons(Arc<[(u32, Name)]>);
 
-/// Name of `drop_reason::LISTEN_OVERFLOW`, our own reason for a SYN that a full accept queue rejects. The kernel gives
-/// no reason for such a SYN. Newer kernels use this name for a similar drop: the queue is full when the last ACK of a
-/// handshake arrives.
+/// The name of `drop_reason::LISTEN_OVERFLOW`: a SYN was dropped because the listener's accept queue was full.
+/// mesh-tracer defines this reason itself, because the kernel gives no reason for such a SYN. Newer kernels use this
+/// name for a similar drop: the queue is full when the last ACK of a handshake arrives.
 const LISTEN_OVERFLOW_NAME: &str = "TCP_LISTEN_OVERFLOW";
 
 /// The kernel's enumerations of drop reasons. Some subsystems have their own enumeration, with a separate range of

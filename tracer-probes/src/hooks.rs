@@ -43,8 +43,8 @@ pub(super) enum AttachPoint {
 /// All hooks, in the order in which they are attached.
 ///
 /// `SET_STATE` reports new sockets. The hooks that add details to these sockets are attached before `SET_STATE`, so
-/// that no detail is missing. `KFREE_SKB` is attached after `SET_STATE`, so that the client of a dropped SYN is already
-/// known.
+/// that no detail is missing. `KFREE_SKB` reports dropped SYNs, and is attached after `SET_STATE`. In the opposite
+/// order, the probes could report the drop of a SYN but miss the connect that sent it.
 pub(super) const HOOKS: [Hook; 12] = [
     DESTROY_SOCK,
     RECEIVE_RESET,
@@ -97,9 +97,9 @@ const SET_STATE: Hook = Hook {
 /// `inet_sock_set_state` is handling a connect when a softirq interrupts it and accepts another connection. The program
 /// does not run for that accept. On a busy CPU, about one in several thousand state changes is skipped.
 ///
-/// The hook `tcp_cong_state_set` runs before the accept, and starts to track the new socket. If the accept is skipped,
-/// a later hook finds a tracked socket that was never reported, and reports the accept. That happens at the socket's
-/// next packet with payload, or at its close. Since 5.19.
+/// The hook `tcp_cong_state_set` runs before the accept, and starts to track the new socket. If the kernel then skips
+/// the program for the accept, a later hook sees that the socket is tracked but was never reported. That hook reports
+/// the accept instead. It does so at the socket's next packet with payload, or at its close. Since 5.19.
 const CONG_STATE_SET: Hook = Hook {
     name: "tcp_cong_state_set",
     program: "tcp_cong_state_set",
@@ -166,7 +166,7 @@ const RETRANSMIT: Hook = Hook {
 ///
 /// The probes need this hook if an ICMP error, such as "no route to host", arrives while connect(2) holds the socket's
 /// lock. In that case, the application can fetch the error, and thereby clear it, before the socket closes (trap 23).
-/// Without this hook, the connect would look abandoned. Since 5.15.
+/// Without this hook, the probes would see no error, as if the application had abandoned the connect. Since 5.15.
 const ERROR_REPORT: Hook = Hook {
     name: "inet_sk_error_report",
     program: "inet_sk_error_report",
@@ -248,7 +248,8 @@ const OPEN_SOCKETS: Hook = Hook {
 /// A scan of the tracked sockets every few minutes. It finds sockets that ended without a reported close (trap 20).
 ///
 /// On 6.18, in some test runs, the kernel did not report the close of one or two of 100,000 sockets. `tcp_destroy_sock`
-/// and perf did not see these closes either. The kernel had not skipped any program, so the cause is unknown.
+/// and perf did not see these closes either. The cause is unknown: the kernel had not skipped any program in these
+/// runs.
 ///
 /// Each tracked socket has an entry with the address of its `struct sock` in kernel memory. The scan checks whether the
 /// socket is still at that address. This works in every network namespace, and a live socket is never reported as

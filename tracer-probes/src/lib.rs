@@ -44,8 +44,8 @@ pub struct ProbeConfig {
     pub cgroup2: Option<PathBuf>,
     /// Size of the ring buffer in bytes: a power of two from 4096 to 1 GiB.
     pub ring_bytes: u32,
-    /// Number of open sockets that can always be tracked. More sockets may fit, depending on their network namespaces
-    /// and their cookies (the kernel's socket ids). `EventCounts::untracked` counts the sockets that do not fit.
+    /// Number of open sockets that can always be tracked. The probes' maps often have room for more sockets, but this
+    /// is not guaranteed. `EventCounts::untracked` counts the sockets that do not fit.
     pub max_sockets: u32,
     /// Whether to keep tracked sockets in an array. This needs a kernel whose JIT has compare-and-swap. If false, a
     /// hash map is used instead, which costs more processor time.

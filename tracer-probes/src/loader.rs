@@ -27,8 +27,9 @@ use super::{FieldStatus, HookState, HookStatus, ProbeConfig, ProbeError, cgroups
 /// The object file with the eBPF programs. build.rs compiles it from `tracer-ebpf`.
 static OBJECT: &[u8] = include_bytes_aligned!(concat!(env!("OUT_DIR"), "/tracer-ebpf.o"));
 
-/// The number of slices into which the scan for closed sockets is split. Must be a power of two. While 65,536 sockets
-/// are tracked, one slice takes 2 to 4 ms. A scan of all sockets at once would occupy a CPU for 30 ms.
+/// The number of slices into which the tracked sockets are split. One run of the program `gone_sockets` scans one slice
+/// for sockets whose close was not reported. The number must be a power of two. While 65,536 sockets are tracked, one
+/// slice takes 2 to 4 ms. A scan of all sockets at once would occupy a CPU for 30 ms.
 const SLICES: u32 = 16;
 /// Arguments with which the scan checks no socket. Such a run only shows whether the kernel allows the program.
 ///

@@ -234,8 +234,9 @@ mod tests {
         assert_eq!(parse(&padded), Payload::Http2 { authority: Some("grpc.shop:9000".into()) });
     }
 
-    /// A client can write the name `:authority` as an index, as text or in Huffman code. Before that field, the header
-    /// block can add entries to HPACK's dynamic table, refer to such entries, or resize the table.
+    /// HPACK is the header compression of HTTP/2. With it, a client can write the name `:authority` as an index into a
+    /// table, as text or in Huffman code. Before that field, the header block can add entries to HPACK's dynamic table,
+    /// refer to such entries, or resize the table.
     #[test]
     fn finds_the_authority_in_every_hpack_encoding() {
         let authority = |block: &[u8]| match parse_continuation(&frame(1, 4, 1, block)) {

@@ -88,8 +88,8 @@ pub struct EventCounts {
     /// Sockets that the probes did not track, because their socket maps were full. The first bytes and opening times of
     /// these sockets are missing.
     ///
-    /// `EventCounts::lost` does not count these sockets. The probes report each of them as `SocketChange::Found`, so
-    /// the engine already knows which flows lack events.
+    /// `EventCounts::lost` does not count these sockets, because the engine learns about them in another way. The
+    /// probes report each of them as `SocketChange::Found`, which means that some events of this socket may be missing.
     pub untracked: u64,
     /// Dropped segments that were counted but got no event, because their network namespace exceeded the rate limit of
     /// events.
@@ -142,8 +142,9 @@ pub(super) struct EventRing {
 /// them.
 ///
 /// A vector of `BATCH` events is so large that malloc gives it a memory mapping of its own
-/// (`tracer_system::memory::tune_malloc`). These mappings cost 0.2 us per connection, but save memory. On the heap,
-/// freed vectors would leave gaps between the long-lived facts: 2 MB in total in a large cluster.
+/// (`tracer_system::memory::tune_malloc`). These mappings cost 0.2 us per traced connection, but save memory. Smaller
+/// vectors would be on the heap, between the long-lived facts of the cluster, and would leave gaps there when they are
+/// freed. In a large cluster, these gaps would waste 2 MB.
 const BATCH: usize = 1024;
 
 /// Delay after which `EventRing` checks the ring again, even without a wakeup.

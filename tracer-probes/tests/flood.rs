@@ -28,9 +28,9 @@ async fn reports_all_connections_with_more_sockets_than_fit_into_the_maps() {
     const MAX_SOCKETS: u32 = 32_768;
     const EXTRA_TIME: Duration = Duration::from_secs(1);
     let namespace = Namespace::new();
-    // The number of this test's sockets that the probes can track. The probes keep up to `MAX_SOCKETS` sockets in an
-    // array, and further sockets in an overflow map. This map has room for twice `MAX_SOCKETS`, but one network
-    // namespace can use only half of it.
+    // The number of this test's sockets that the probes can track. They keep up to `MAX_SOCKETS` sockets in an array.
+    // An overflow map adds room for another `MAX_SOCKETS`: its size is twice that number, but a single network
+    // namespace, such as this test's, may fill only half of the map.
     const CAPACITY: usize = 2 * MAX_SOCKETS as usize;
     let config = ProbeConfig { ring_bytes: 64 << 20, max_sockets: MAX_SOCKETS, ..ProbeConfig::default() };
     let mut trace = Trace::with(&namespace, &config);

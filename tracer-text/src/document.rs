@@ -8,9 +8,8 @@ use std::borrow::Cow;
 use std::fmt::{self, Write};
 use std::marker::PhantomData;
 
-/// The limits for a line of JSON. `text`, the maximum length of one string, is enough for any name or sentence that
-/// mesh-tracer writes. `field`, the maximum memory of one field, is unlimited, because the callers already limit the
-/// length of the line.
+/// The limits for a line of JSON. A string may be long enough for any name or sentence that mesh-tracer writes. The
+/// memory of a field needs no limit, because the callers already limit the length of the line.
 const LIMITS: InputLimits = InputLimits { text: 4 * MESSAGE, field: usize::MAX };
 
 /// Parses JSON and cleans all of its strings.

@@ -1,7 +1,7 @@
 //! Cleans text from untrusted sources: payloads of pods, Kubernetes objects, other nodes, journals and tapes.
 //!
-//! Such text is stored and later printed on a terminal. So its length is limited, and characters that are not printable
-//! are replaced.
+//! Such text is stored, so this crate limits its length. The text is also printed on terminals, so this crate replaces
+//! characters that are not printable.
 //!
 //! Each function is for one type of text. [`read_json`] reads JSON and cleans all of its strings, and [`InputGuard`]
 //! does the same for any other format.
@@ -25,7 +25,8 @@ const LABEL_VALUE: usize = 63;
 /// A prefix, a slash and a name, such as `app.kubernetes.io/name`.
 const LABEL_KEY: usize = 253 + 1 + 63;
 const PORT: usize = ":65535".len();
-/// The maximum length of a SPIFFE ID. Istio's patterns are shorter.
+/// The limit for patterns in routes and policies. It is the maximum length of a SPIFFE ID, because policies can contain
+/// such IDs.
 const PATTERN: usize = 2048;
 const REQUEST_TEXT: usize = 64 << 10;
 const PHRASE: usize = 128;
@@ -66,7 +67,7 @@ pub fn label_value(text: &str) -> Name {
     shorten(text, LABEL_VALUE).into()
 }
 
-/// Cleans a pattern in a route or a policy. Also for values that are matched against patterns, such as paths and
+/// Cleans a pattern in a route or a policy. Use it also for values that are matched against patterns, such as paths and
 /// identities.
 pub fn pattern(text: &str) -> Name {
     shorten(text, PATTERN).into()
@@ -116,8 +117,8 @@ fn is_longer(text: &str, limit: usize) -> bool {
 
 /// Replaces each character that is not printable.
 fn clean(text: &str) -> Cow<'_, str> {
-    // Nearly all texts are printable ASCII, so check for that first. The check uses `fold`, which the compiler
-    // vectorizes. It does not vectorize `all`, because `all` can stop early.
+    // Nearly all texts are printable ASCII, so check for that first. The check uses `fold` instead of `all`, because
+    // the compiler does not vectorize a loop that can stop early.
     let is_plain = text.bytes().fold(true, |is_plain, byte| is_plain & matches!(byte, b' '..=b'~'));
     if is_plain || text.chars().all(is_printable) {
         return Cow::Borrowed(text);

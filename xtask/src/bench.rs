@@ -275,8 +275,10 @@ fn read_packet_runs(pid: u32) -> Result<PacketRuns> {
     Ok(sum)
 }
 
-/// Returns the processor time of all threads of a process. If `setpriv` started the program, `pid` is still correct,
-/// because `setpriv` replaces itself with the program (`exec`) and keeps its process ID.
+/// Returns the processor time of all threads of a process.
+///
+/// xtask starts some programs through the wrapper `setpriv`. The wrapper's process ID works as `pid`, because `setpriv`
+/// replaces itself with the program (`exec`).
 fn read_cpu_time(pid: u32) -> Result<Duration> {
     let mut total = Duration::ZERO;
     let tasks = fs::read_dir(format!("/proc/{pid}/task")).context("the tracer has ended")?;

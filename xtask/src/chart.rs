@@ -148,7 +148,8 @@ pub(crate) fn write_files(workspace: &Workspace) -> Result<()> {
     Ok(())
 }
 
-/// Fails if a template is stale. Returns an empty string, because `Tally::run_item` expects a remark to print.
+/// Fails if a template is stale. `Tally::run_item` prints the returned string as a remark after the name of the check.
+/// This check has no remark, so the string is empty.
 pub(crate) fn check_files(workspace: &Workspace) -> Result<String> {
     for (file, text) in generate_templates(workspace)? {
         let current = fs::read_to_string(workspace.root().join(&file)).unwrap_or_default();

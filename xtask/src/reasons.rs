@@ -1,4 +1,4 @@
-//! `cargo xtask reasons`: generates `docs/reasons.md` and the alert rules from the engine's tables.
+//! `cargo xtask reasons`: generates `docs/reasons.md` and the alert rules from the engine's tables of verdict reasons.
 
 use std::fs;
 use std::process::Command;
@@ -20,7 +20,7 @@ pub(crate) fn write_files(workspace: &Workspace) -> Result<()> {
         fs::write(&path, generate_text(workspace, args)?)
             .with_context(|| format!("cannot write {}", path.display()))?;
     }
-    // The chart contains the alerts too.
+    // Regenerate the Helm chart too, because it contains the alert rules.
     chart::write_files(workspace)
 }
 

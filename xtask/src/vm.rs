@@ -2,7 +2,7 @@
 //! machine.
 //!
 //! These virtual machines are called guests. Each guest boots a real Debian kernel on an emulated processor, and runs
-//! the same test program as this machine.
+//! the test program that was built on this machine.
 
 mod guest;
 mod initramfs;
@@ -35,7 +35,7 @@ struct GuestKernel {
 /// old kernel.
 const REFUSAL_TEST: [&str; 2] = ["--exact", "loading::a_kernel_below_5_12_is_refused_with_the_verifiers_reason"];
 
-/// Returns a kernel of each series, and installs the missing ones.
+/// Returns a kernel of each series, such as Linux 6.1. Installs the kernels that are missing.
 fn fetch_kernels(workspace: &Workspace, series: &[KernelSeries]) -> Result<Vec<GuestKernel>> {
     let mut kernels = Vec::new();
     for series in series {

@@ -65,7 +65,8 @@ impl Workspace {
     pub(crate) fn cargo(&self, args: &[&str]) -> Command {
         let mut cargo = Command::new("cargo");
         cargo.args(args).current_dir(&self.root).env("PATH", self.search_path());
-        // These variables would make build scripts run again, see `xtask_variables`.
+        // Remove the variables that `cargo run` has set for xtask. They would make build scripts run again (see
+        // `xtask_variables`).
         for name in shell::xtask_variables() {
             cargo.env_remove(name);
         }

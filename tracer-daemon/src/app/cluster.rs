@@ -31,11 +31,11 @@ use tracing::{debug, info, warn};
 const RECEIVED_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of requests for facts in the queue.
 const WAITING_DEMANDS: usize = 1024;
-/// The shortest time between two reports that flows still use a namespace. With facts on demand, the engine's thread
-/// sends these reports, and the daemon stops watching a namespace when the reports for it stop.
+/// The shortest time between two `FactDemand::Used` messages for the same namespace. With facts on demand, this message
+/// means that the namespace still has flows. Without such messages, the daemon eventually stops watching the namespace.
 const USE_INTERVAL: Duration = Duration::from_mins(1);
-/// The number of Kubernetes Events that may wait to be written. `EventCorrelator` limits Events to smaller bursts than
-/// this number, so the queue fills up only if the API server is slow.
+/// The number of Kubernetes Events that may wait to be written. It is larger than any burst that the rate limit of
+/// `EventCorrelator` allows, so the queue fills up only if the API server is slow.
 const WAITING_EVENTS: usize = 64;
 
 /// Reads facts from files, at the start and whenever the files change.
@@ -193,7 +193,7 @@ impl ClusterForwarder {
                 };
                 match connected {
                     Ok(connection) => {
-                        // An error means that the daemon is stopping.
+                        // `send` fails only if the daemon is stopping.
                         let _ = sender.send(Ok(()));
                         self.run(connection, watch, demands, stop).await;
                     }

@@ -42,8 +42,8 @@ use tracer_system::memory;
 #[derive(Debug)]
 pub(super) enum EngineMessage {
     Events(Vec<KernelEvent>),
-    /// The `ProbeForwarder` has sent all kernel events up to this time. It sends this message when the engine's thread
-    /// requests it through `EngineThread::catch_up`.
+    /// All kernel events up to this time have been sent. The task that reads the ring buffer (`ProbeForwarder`) sends
+    /// this message after the engine's thread has signalled `EngineThread::catch_up`.
     CaughtUp(Ktime),
     Facts {
         changes: Vec<ClusterChange>,
@@ -206,9 +206,9 @@ impl EngineThread {
 
     /// Answers a question. If facts are missing, requests them and postpones the question.
     fn answer(&mut self, postponed: PostponedQuestion) {
-        // Whenever a simulation needs a missing fact, the index stores a request for it. Discard the requests of
-        // earlier simulations, so that only the requests of this question are collected below. The engine repeats a
-        // discarded request if it still needs the fact.
+        // The index holds the engine's facts. Whenever a simulation needs a fact that is missing, the index stores a
+        // request for that fact. Discard the requests of earlier simulations, so that only the requests of this
+        // question are collected below. The engine repeats a discarded request if it still needs the fact.
         self.engine.index().take_requests();
         let answer = match &postponed.question {
             EngineQuestion::Explain(record) => self.explain(record),
@@ -349,8 +349,8 @@ pub(super) struct RecordSinks {
     to_cluster: ToCluster,
     status: Arc<DaemonStatus>,
     inventory: SharedInventory,
-    /// Clients for which the inventory has no pod yet, each with the name of one of its pods. `remember_clients` adds
-    /// these pods to the inventory.
+    /// The inventory keeps one example pod for each client. This list has the clients that still lack an example, each
+    /// with the name of a pod to use. `remember_clients` copies these pods into the inventory.
     new_clients: Vec<(Peer, ObjectKey)>,
     aggregator: FlowAggregator,
     batch: Vec<Arc<OutputRecord>>,
@@ -439,8 +439,9 @@ impl RecordSinks {
         self.aggregator.next_tick()
     }
 
-    /// Emits aggregated records that are due. The caller also writes `now` to the tape, as `TapeInput::Tick`. A replay
-    /// therefore ticks at the same times, and emits the same lines as the daemon.
+    /// Emits the aggregated records that are due. An aggregated record stands for many similar flows of one pod. The
+    /// caller also writes `now` to the tape, as `TapeInput::Tick`. A replay therefore ticks at the same times, and
+    /// emits the same lines as the daemon.
     fn tick(&mut self, now: Ktime) {
         self.aggregate(|aggregator, emit| aggregator.tick(now, emit));
     }

@@ -215,7 +215,8 @@ impl DaemonStatus {
         let is_on_demand = matches!(watched.scope, WatchScope::Namespace(_) | WatchScope::Lookups);
         // `mesh-tracer status` prints one line for each kind, which normally shows the state of the kind's main watch.
         // With facts on demand, a kind can also have watches of single namespaces, and look-ups of pods. Store the
-        // state of these only while they have a problem, so that a healthy one does not hide the main watch.
+        // state of such an extra watch or look-up only while it has a problem. Otherwise, the line could show its
+        // healthy state instead of the main watch's state.
         self.with_state(|state| match watch_state.problem() {
             None if is_on_demand => state.watched.remove(&watched),
             _ => state.watched.insert(watched, watch_state),
@@ -262,7 +263,7 @@ impl DaemonStatus {
         let _ = self.facts_files.set(paths.iter().map(absolute).collect());
     }
 
-    /// Updates the metrics that show when and how much the API server has sent.
+    /// Updates the metrics that show how much the API server has sent, and when it last sent something.
     pub(super) fn update_received(&self, epoch: Epoch) {
         for (kind, activity) in self.activity.get().into_iter().flatten() {
             if let Some(heard) = activity.last_received() {

@@ -1,4 +1,5 @@
-//! The flags and environment variables of the export by OpenTelemetry. `OtlpConfig::new` combines their values.
+//! The flags and environment variables that configure the export of records to an OpenTelemetry collector.
+//! `OtlpConfig::new` combines their values.
 
 use super::args::{SizeArg, parse_duration};
 use clap::Args;

@@ -23,7 +23,8 @@ pub(super) const NOW: Ktime = Ktime(0);
 #[derive(Debug)]
 pub struct ClusterSnapshot {
     pub index: Index,
-    /// Objects that could not be read. Every answer names them, except the answers of `impact --calls`.
+    /// Objects that could not be read. `explain` and `impact` list them in their answers, but `impact --calls` does
+    /// not.
     pub left_out: Vec<String>,
     /// The advice that the user gets after asking about a pod that is not among the facts.
     pub missing_pod_hint: &'static str,
@@ -78,8 +79,8 @@ async fn read_cluster(target: ApiTarget, istio: IstioInstallation) -> Result<Clu
     Ok(ClusterSnapshot::new(deltas, left_out, "choose a pod that exists (kubectl get pods -A)"))
 }
 
-/// Logs all values that this version of mesh-tracer cannot read. Only the log lists them all: an answer names an unread
-/// value only if the answer depends on it.
+/// Logs all values that this version of mesh-tracer cannot read. The log is the only complete list, because a command's
+/// answer mentions only the unread values that affect it.
 fn warn_about_unread_values(deltas: &[Delta]) {
     for unread in deltas.iter().filter_map(Delta::unread) {
         warn!("facts: {unread}; the rest of the object is used");

@@ -132,8 +132,8 @@ pub async fn page(
 /// Serves one connection until the browser closes it.
 async fn serve_connection(stream: TcpStream, slot: ConnectionSlot, server: Arc<PageServer>) {
     let service = service_fn(|request| {
-        // The listener may close connections to make room for new ones. `exempt` protects a connection once it has sent
-        // the secret.
+        // The listener may close connections to make room for new ones. If the request has the correct secret, `exempt`
+        // keeps the listener from closing this connection.
         if server.guard.admit(&request).is_ok() {
             slot.exempt();
         }

@@ -161,8 +161,9 @@ fn newest_first(problem: &Problem) -> Vec<String> {
 }
 
 impl Subject {
-    /// Returns the namespaces of the subject according to the record. For example, if the subject is `web`, a call from
-    /// `shop/web` to `blog/web` gives `blog` and `shop`. The result is empty if the record is not about the subject.
+    /// Returns the namespaces in which the subject appears in this record. For example, if the subject is `web`, a call
+    /// from `shop/web` to `blog/web` gives `blog` and `shop`. The result is empty if the record is not about the
+    /// subject.
     ///
     /// The item `""` means that the record is about the subject, but does not show the subject's namespace. This
     /// happens in two cases. Either the subject is every pod, or the subject is a Service and the record names only a

@@ -65,7 +65,8 @@ pub(crate) struct AllNodesStream {
     has_ended: bool,
 }
 
-/// Selects the rejected flows that progress messages may name.
+/// A filter for progress messages. Such a message counts the rejected flows that have arrived so far and pass this
+/// filter, and names one of them.
 struct ProgressFilter(Option<Box<RecordTest>>);
 
 type RecordTest = dyn Fn(&Record) -> bool + Send;
@@ -278,8 +279,8 @@ async fn read_node(
 /// The records and loss notices that a node has already sent. After a reconnect, the node sends most of them again with
 /// its backlog.
 struct SentRecords {
-    /// The time of the oldest record that can be new after a reconnect. Older records were sent before, or the request
-    /// did not ask for them.
+    /// After a reconnect, records older than this time are skipped. Either the node has already sent them, or the first
+    /// request did not ask for them.
     since: Timestamp,
     /// Hashes of the newest lines.
     hashes: HashSet<u64>,
@@ -343,8 +344,8 @@ async fn read_daemon(
         let next = if is_in_backlog {
             tokio::time::timeout(NODE_TIMEOUT, stream.next()).await.map_err(|_| describe_timeout())?
         } else {
-            // Slots limit the parallel requests. Free this slot after the backlog, because waiting for new records is
-            // cheap and may never end.
+            // `slot` is a semaphore permit that limits the number of parallel requests. Release it after the backlog,
+            // because waiting for new records is cheap and may never end.
             drop(slot.take());
             stream.next().await
         };

@@ -266,7 +266,8 @@ impl TapeStream {
         for record in &mut *self.replay {
             match record {
                 Ok(record) => return StreamItem::Line(SourceLine::new(record.line().trim_end().to_owned())),
-                // Continue, because the replay can still return records of flows that began before the damage.
+                // The tape is damaged here. Continue, because the replay can still return records of flows that began
+                // earlier on the tape.
                 Err(error) => self.damage = Some(format!("{}: {error}", self.path.display())),
             }
         }

@@ -67,8 +67,8 @@ impl Filters {
     /// JSON of each record that passes the filters contains at least one text of every group.
     ///
     /// The client's node and the server's node each report a connection. Set `of_both_reports` if a `ReportMerger` will
-    /// choose the better of the two reports. The merger must receive both, but a filter on the verdict or the reporter
-    /// might match only one of them. With `of_both_reports`, such filters therefore add no texts.
+    /// choose the better of the two reports. The preselection must then let both reports through. So filters on the
+    /// verdict or the reporter add no texts, because they might match only one of the two reports.
     pub(crate) fn search_texts(&self, of_both_reports: bool) -> SearchTexts {
         let is_used =
             |filter: &&Filter| !(filter.negated || of_both_reports && filter.condition.can_differ_between_reports());

@@ -22,8 +22,8 @@ type SortKey = (i128, u64);
 #[derive(Debug, Default)]
 pub(super) struct ReportMerger {
     waiting: BTreeMap<SortKey, SourceLine>,
-    /// The keys of waiting records, by their `Record::handshake`. The handshake identifies a connection, because both
-    /// nodes report the same value.
+    /// The keys of waiting records, by their `Record::handshake`. That field identifies a TCP connection, and has the
+    /// same value in the reports of both nodes.
     waiting_by_handshake: HashMap<String, SortKey>,
     /// Handshakes of the returned records.
     returned: HashSet<String>,

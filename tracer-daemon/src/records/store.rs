@@ -25,7 +25,7 @@ use tracer_text::{message, read_json};
 
 /// The time to wait for the store. It is longer than the query timeout of VictoriaLogs itself, which is 30 s.
 const TIMEOUT: Duration = Duration::from_secs(40);
-/// The longest time between the two reports of a connection, one from each node.
+/// The client's node and the server's node both report a connection. This is the longest time between the two reports.
 const REPORT_DELAY: SignedDuration = SignedDuration::from_secs(10);
 /// The maximum length of a line, in bytes. VictoriaLogs stores only shorter lines.
 const MAX_LINE: usize = 4 << 20;
@@ -172,8 +172,8 @@ impl StoreStream {
             Err(_) => String::from_utf8_lossy(line).into_owned(),
         };
         let line = SourceLine::new(text);
-        // The lines are sorted by time, and the second report of a connection is at most `REPORT_DELAY` later than the
-        // first. A record that is older than `complete` therefore need not wait in the merger any longer.
+        // A record waits in `self.merger` for the other node's report of the same connection, which is at most
+        // `REPORT_DELAY` later. The lines arrive sorted by time, so records older than `complete` can stop waiting.
         let complete = line.record().and_then(|record| record.time.checked_sub(REPORT_DELAY).ok());
         if line.record().is_some() {
             self.merger.add(line);

@@ -6,7 +6,8 @@
 //! grouped by their workloads, port and reason. The first flow of a group is reported immediately. The later flows are
 //! counted, and the count is reported at growing intervals.
 //!
-//! All times come from records and ticks, so that the replay of a tape emits the same lines.
+//! This module reads no clock. It takes the time from the records and from the argument of `FlowAggregator::tick`, so
+//! that the replay of a tape emits the same lines.
 
 use super::fair::RecordOwner;
 use super::fair::{FairStore, Ticket};

@@ -308,8 +308,8 @@ struct ScrapeRenderer {
 struct RenderState {
     open_metrics: Option<RenderedScrape>,
     classic: Option<RenderedScrape>,
-    /// The time at which the budget of processor time is back at `AT_ONCE`. Each second of rendering delays this time
-    /// by `SHARE` seconds.
+    /// The time at which the budget for rendering (`AT_ONCE` of processor time) is full again. Each second of rendering
+    /// moves `refilled` later by `SHARE` seconds.
     refilled: Ktime,
 }
 

@@ -26,8 +26,8 @@ use tracer_engine::walk::outcome::Call;
 
 /// The number of distinct connections that a daemon keeps. They take up to 10 MB.
 pub const MAX_CONNECTIONS: usize = 50_000;
-/// The average memory that the first bytes of a connection may take, in bytes. The inventory limits only the total,
-/// which is `capacity * SENT_BYTES_SIZE`. Connections with equal first bytes share one copy.
+/// The memory budget for first bytes, in bytes per connection. A single connection may use more, because the inventory
+/// limits only the total, to `capacity * SENT_BYTES_SIZE`. Connections with equal first bytes share one copy.
 const SENT_BYTES_SIZE: usize = 64;
 /// A connection leaves the inventory if it had no flow for this long.
 const LIFETIME: SignedDuration = SignedDuration::from_hours(30 * 24);
@@ -123,8 +123,8 @@ impl Inventory {
         }
     }
 
-    /// Continues an earlier inventory, which covered the period from `since` to `until`. Takes over its start time and
-    /// its number of evictions. Its connections must be added separately.
+    /// Takes over the start time and the number of evictions from an earlier inventory, which covered the period from
+    /// `since` to `until`. The caller must add the connections of the earlier inventory separately.
     pub fn resume(&mut self, since: Timestamp, evicted: u64, until: Timestamp) {
         self.since = self.since.min(since);
         self.count_evicted(evicted, until);
@@ -278,10 +278,10 @@ impl Inventory {
         // only by an address are always in `sharing`, so that a flood of new addresses cannot evict the connections of
         // workloads.
         //
-        // If the average client has fewer than two connections, the workloads go into `sharing` too. (This average
-        // counts all addresses as one client.) A separate limit for each small client could be 0, which would evict
-        // everything. For example, if every client has one connection, a limit of 1 evicts nothing, so `find_limit`
-        // would return 0.
+        // A limit per client is too coarse if most clients have only one connection: a limit of 1 then evicts almost
+        // nothing, and a limit of 0 evicts everything. So if the average client has fewer than two connections, the
+        // workloads go into `sharing` too. For this average, all clients that are known only by an address count as
+        // one.
         let addresses = self.clients.keys().filter(|peer| matches!(peer, Peer::Address(_))).count();
         let shares_limit = self.clients.len() - addresses.saturating_sub(1) > before / 2;
         let (mut clients, mut sharing) = (Vec::new(), Vec::new());
@@ -329,8 +329,8 @@ fn find_limit(mut sizes: Vec<usize>, total: usize) -> usize {
 }
 
 /// Evicts `count` connections: those with the shortest time between their first and their last flow. In a tie, the
-/// newest connection is evicted first. For the connections of a port scan, this time is almost zero. They therefore
-/// evict each other, while a connection that recurs every week stays. The number of flows does not matter.
+/// newest connection is evicted first. The connections of a port scan occur only once, so they are evicted before a
+/// connection that recurs every week. The number of flows does not matter.
 fn evict_newest(clients: &mut [&mut InventoryClient], count: usize) {
     if count == 0 {
         return;

@@ -28,8 +28,9 @@ const REPEAT_INTERVAL: Duration = Duration::from_mins(5);
 /// of the tokens, another pod still gets one or two Events.
 const AT_ONCE: usize = 25;
 const ONE_MORE: Duration = Duration::from_secs(10);
-/// The maximum number of rejection counters. Each `RejectionKey` has its own counter. At this limit, the pod with the
-/// most counters loses its oldest counter to make room.
+/// The maximum number of rejection counters. Each `RejectionKey` has its own counter. A counter is charged to a
+/// `RecordOwner`, usually the rejected client's pod. At this limit, the owner with the most counters loses its oldest
+/// counter to make room.
 const COUNTED: usize = 1024;
 /// The length of the longest Event note that the Kubernetes API accepts (`NoteLengthLimit`,
 /// pkg/apis/core/validation/events.go).

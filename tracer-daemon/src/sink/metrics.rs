@@ -99,8 +99,8 @@ impl ExpositionFormat {
     }
 }
 
-/// A writer that converts OpenMetrics to the classic format, line by line. The samples stay the same. But the family
-/// name of a counter ends with `_total`, and the lines `# UNIT` and `# EOF` are left out.
+/// A writer that converts OpenMetrics to the classic format, line by line. The samples stay the same. The name of a
+/// counter gets the suffix `_total` in the lines `# HELP` and `# TYPE`. The lines `# UNIT` and `# EOF` are left out.
 struct ClassicWriter<'o> {
     out: &'o mut dyn Write,
     /// The text of an incomplete line.

@@ -146,8 +146,9 @@ impl RecordExporter {
 
     /// Returns whether a flow is exported as a record of its own.
     ///
-    /// This is the case if `self.full` contains the flow's class, or the class of the flow's previous record. In the
-    /// second case, the collector already has the previous record, and so it must also get the correction.
+    /// This is the case if `self.full` contains the flow's class. It is also the case if `self.full` contains the class
+    /// of the flow's previous record. The collector already has that record, so it must also get the new record, which
+    /// corrects the previous one.
     ///
     /// A flow has a previous record in two cases: its verdict was revised, or its client had to repeat the SYN. After a
     /// repeated SYN, the previous record reported an unanswered connect with the class `undetermined`.
@@ -216,7 +217,8 @@ impl ExportCounts {
     }
 }
 
-/// Combines records into batches. Summaries have batches of their own, which a full queue evicts first.
+/// Combines records into batches. Summaries go into separate batches. If the queue is full, it evicts these batches
+/// first.
 struct BatchBuilder {
     encoder: BatchEncoder,
     origin: Arc<Origin>,

@@ -11,8 +11,9 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 use tracer_api::{Line, Record, Status};
 
-/// The size limit of the journal. The journal is rotated when it reaches half of this limit. The daemon combines
-/// similar flows of a pod into one record, so even an attack must produce too few records for a rotation.
+/// The size limit of the journal. The journal is rotated when it reaches half of this limit. `Daemon::stop` checks that
+/// no rotation happened. Even during an attack, the journal should stay small, because the daemon combines similar
+/// flows of a pod into one record.
 const JOURNAL: &str = "16MiB";
 /// The interval between two requests to `/livez`.
 const PROBE_INTERVAL: Duration = Duration::from_millis(20);

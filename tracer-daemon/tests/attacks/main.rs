@@ -64,12 +64,12 @@ fn a_host_of_a_thousand_labels() {
     });
 }
 
-/// The hostile pod with the address `STRANGER` opens many connections to the daemon. Half of them stay idle, and the
-/// others send a request without reading the answer.
+/// The test itself acts as the hostile pod, and opens many connections from the address `STRANGER` to the daemon. Half
+/// of the connections stay idle, and the others send a request without reading the answer.
 #[test]
 fn connections_to_the_metrics_port() {
     AttackedMesh::run(|_| {
-        // The argument of `connect` is the address of the client.
+        // `connect` always connects to the daemon. Its argument is the source address.
         let idle: Vec<TcpStream> = (0..500).map(|_| connect(STRANGER)).collect();
         let unread = (0..500).map(|_| {
             let mut stream = connect(STRANGER);

@@ -77,7 +77,7 @@ impl<'c> Kubectl<'c> {
         self.exec(from, &["sh", "-c", &format!("wget -q -O - {url} || true")]);
     }
 
-    /// Sends one request after another until the result is dropped.
+    /// Sends one request after another until the returned `KubectlProcess` is dropped.
     pub(crate) fn call_repeatedly(&self, from: &Pod, url: &str) -> KubectlProcess {
         // When kubectl ends, the shell in the container keeps running, and only its stdin is closed. So `cat` waits for
         // the end of stdin, and `kill` then stops the loop.
@@ -290,8 +290,8 @@ pub(crate) fn get_lines(address: &str, path: &str) -> Lines<BufReader<TcpStream>
 
 fn send_request(address: &str, path: &str) -> TcpStream {
     let mut stream = TcpStream::connect(address).unwrap();
-    // The timeout is long for two reasons. `mesh-tracer page` connects to each daemon through an exec into the daemon's
-    // pod, and a daemon sends lines only when there are new flows.
+    // The timeout is long, because `mesh-tracer page` can be slow to send data. It must first exec into the pod of each
+    // daemon, and then wait until a daemon has flows to send.
     stream.set_read_timeout(Some(Duration::from_mins(1))).unwrap();
     write!(stream, "GET {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n").unwrap();
     stream

@@ -1,4 +1,5 @@
-//! Tests the manifests, the image and the documentation in a real Kubernetes cluster of two nodes.
+//! Tests the manifests, the image and the documentation in a real Kubernetes cluster of two nodes. Both nodes run on
+//! this machine and share its kernel.
 //!
 //! The test needs root, `cargo xtask image` and the setup of `cargo xtask cluster`.
 
@@ -41,8 +42,8 @@ async fn installs_traces_upgrades_and_uninstalls() {
     let probes = loaded_probes();
     assert!(probes.is_empty(), "another tracer runs on this machine: {probes:?}");
 
-    // The dry runs below need two namespaces to exist. The manifests have Roles in `istio-system`. They also define the
-    // namespace `mesh-tracer`, but a dry run does not create it.
+    // The manifests have objects in the namespaces `istio-system` and `mesh-tracer`. A dry run creates no namespace, so
+    // create both before the dry runs below.
     kubectl.run(&["create", "namespace", "istio-system"]);
     kubectl.run(&["apply", "-f", crate_path("../manifests/base/namespace.yaml").to_str().unwrap()]);
     for overlay in ["base", "overlays/ambient", "overlays/events", "overlays/local"] {

@@ -1,5 +1,5 @@
-//! Simulates the connections of one call. `tests/truth` contains the decisions of the proxies. This module turns each
-//! decision into the kernel events that were observed with real Envoys.
+//! Simulates the connections of one call. The files `truth.jsonl` in `tests/truth` contain the decisions of both
+//! proxies for each call. This module turns each decision into the kernel events that were observed with real Envoys.
 
 use crate::wire::{Connection, Process, Sender, Wire, payloads};
 use crate::{CallLine, Cluster, DestinationPath, Hop, SourcePath, TruthLine};

@@ -419,8 +419,8 @@ fn a_question_keeps_a_long_token() {
     assert!(format!("{question:?}").contains(&token));
 }
 
-/// The kubelet's probes bypass ztunnel, so they work although the pod is STRICT. They need no fix: a PeerAuthentication
-/// that allows plaintext on the port would only make the pod less secure.
+/// The kubelet's health probes bypass ztunnel, so they work although the pod's mTLS mode is STRICT. They need no fix: a
+/// PeerAuthentication that allows plaintext on the port would only make the pod less secure.
 #[test]
 fn offers_no_fix_for_a_kubelets_probe_of_an_ambient_pod() {
     let mut explainer = create_explainer(&crate_path("../tracer-lab/meshes/ambient/cluster.yaml"));

@@ -42,7 +42,8 @@ fn fix_goal(answer: &Value) -> FixGoal {
     reason_text(reason, Cause::from_code(to_text(&answer["cause"]))).fix_goal
 }
 
-/// Returns whether the call reaches the goal of its fix.
+/// Returns whether `answer` shows the result that a fix must achieve: the call is delivered, with mutual TLS if `goal`
+/// requires it.
 fn is_reached(goal: FixGoal, answer: &Value) -> bool {
     let is_delivered = !["rejected", "undetermined"].contains(&to_text(&answer["class"]));
     match goal {
@@ -139,8 +140,8 @@ fn fixes_of_one_answer_fit_together_and_break_no_other_call() {
         let questions = read(&folder.join("calls.jsonl"));
         let (answers, _) = answer_batch(&mut create_explainer(&path), &questions);
         let objects = ClusterObjects::parse(&read(&path));
-        // A call can go to the IP of a pod, while its Host names a Service with other endpoints. The client's proxy
-        // routes such a call to the Service instead of the pod. The test leaves these calls out.
+        // Some calls go to the IP of a pod, but their Host names a Service that this pod does not belong to. The
+        // client's proxy routes such a call to the Service instead of the pod. The test leaves these calls out.
         let is_reasonable = |answer: &Value| {
             let (service, to) = (&answer["to"]["service"], &answer["to"]);
             to["pod"].is_null() || service.is_null() || objects.has_endpoint(to_text(service), to_text(&to["ip"]))

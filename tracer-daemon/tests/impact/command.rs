@@ -75,7 +75,7 @@ fn accepts_a_manifest_with_a_long_value() {
     }
 }
 
-/// The API server accepts a filter of the type `ExtensionRef`, and istiod ignores the route.
+/// If an HTTPRoute has a filter of the type `ExtensionRef`, the API server accepts the route, but istiod ignores it.
 #[test]
 fn accepts_a_route_that_istiod_ignores() {
     let manifest = "

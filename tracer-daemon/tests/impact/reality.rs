@@ -114,8 +114,9 @@ fn counts_recent_connections_like_all_others() {
                 let Some(flow) = record.flow() else { continue };
                 let at = record.time() + SignedDuration::from_hours(round);
                 let pods = (plain.add_flow(flow, at), shared.add_flow(flow, at));
-                // `add_flow` returns the client's pod if the inventory still needs an example pod for this client. The
-                // two results may differ in one case: for a cached connection, `SharedInventory` always returns `None`.
+                // An inventory keeps one example pod for each client workload. While this pod is missing, `add_flow`
+                // returns the key of the client's pod. The results of the two inventories may differ in one case: for a
+                // cached connection, `SharedInventory` always returns `None`.
                 assert!(pods.0 == pods.1 || pods.1.is_none(), "{pods:?}");
             }
             // `lock` moves the counts from the cache to the inventory.

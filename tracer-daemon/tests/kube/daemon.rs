@@ -151,7 +151,8 @@ async fn is_degraded_while_a_requested_namespace_cannot_be_read() {
     command.args(["run", "--kube"]).env("KUBECONFIG", write_kubeconfig(server, &account(), &proxy.url()).await);
     let mut daemon = Daemon::start(tempfile::tempdir().unwrap(), command);
     daemon.wait_for("INFO ready");
-    // To find a fix for this call, the daemon needs the namespace of the client.
+    // To find a fix for this call, the daemon must read the pods and EndpointSlices in the client's namespace. The
+    // `FaultProxy` answers these requests with status 500.
     let call = serde_json::json!({
         "from": { "pod": { "namespace": "unreadable", "name": "web-0" } }, "to": "10.7.2.1:80", "sends": "other",
         "reason": "plaintext-to-strict",

@@ -15,7 +15,8 @@ async fn create_writer(server: &ApiServer, name: &str) -> EventWriter {
     server.admin().apply(&namespace(name)).await.unwrap();
     let rbac = Rbac { namespace: name.to_owned(), istio: IstioInstallation::default(), events: true };
     for mut object in parse_objects(&rbac.manifest()).unwrap() {
-        // The ClusterRole needs a name of its own, because the other tests use the ClusterRole `mesh-tracer`.
+        // Rename the ClusterRole and its binding. Otherwise they would overwrite the objects named `mesh-tracer`, which
+        // the other tests on this server use.
         if object["kind"] == "ClusterRole" || object["kind"] == "ClusterRoleBinding" {
             object["metadata"]["name"] = json!(name);
             if object["kind"] == "ClusterRoleBinding" {
@@ -85,7 +86,7 @@ async fn repeated_warnings_are_one_event_of_the_pod() {
     let events = list_events(server, "warn", uid).await;
     let [event] = &events[..] else { panic!("{events:?}") };
 
-    // The API server deletes each Event after an hour. To simulate this, the test deletes the Event itself. The next
+    // The API server deletes each Event after an hour. The test simulates this by deleting the Event now. The next
     // warning must create a new Event.
     let name = event["metadata"]["name"].as_str().unwrap();
     let event = json!({ "apiVersion": "v1", "kind": "Event", "metadata": { "name": name, "namespace": "warn" } });

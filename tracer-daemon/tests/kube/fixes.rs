@@ -9,10 +9,10 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use tracer_lab::kubernetes::{ApiServer, ApiServerOptions, parse_objects};
 
-/// The tools with which users create objects, each with a command that imitates it. For each tool, the API server
-/// records different `managedFields`.
+/// The tools with which users create objects. Each entry has a name for the tool, and a `kubectl` command that creates
+/// objects in the same way. For each tool, the API server records different `managedFields`.
 ///
-/// Helm 3 creates objects as the field manager `helm`, and Helm 4 uses server-side apply.
+/// Helm uses the field manager name `helm`. Helm 3 sends a create request, and Helm 4 uses server-side apply.
 const MANAGERS: [(&str, &str); 5] = [
     ("apply", "kubectl apply -f -"),
     ("create", "kubectl create -f -"),

@@ -32,9 +32,9 @@ async fn reports_existing_objects_and_then_changes() {
     server.admin().apply(&peer_authentication("changes", "STRICT")).await.unwrap();
     let is_strict = |w: &TestWatcher| format!("{:?}", w.changes).contains("Strict");
     watcher.wait_until("a policy", is_strict).await;
-    // The test adds an annotation that the engine ignores, and then the namespace `changes-end`. The new namespace must
-    // change the index, and the annotation must not. Other tests use the same server, so `own_changes` counts only the
-    // changes in the namespaces of this test.
+    // The test annotates a pod, and then creates the namespace `changes-end`. Only the new namespace may appear in
+    // `watcher.changes`, because the engine ignores this annotation. Other tests use the same server, so `own_changes`
+    // counts only the changes in the namespaces of this test.
     let own_changes =
         |w: &TestWatcher| w.changes.iter().filter(|change| format!("{change:?}").contains("changes")).count();
     let before = own_changes(&watcher);

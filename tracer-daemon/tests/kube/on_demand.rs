@@ -15,7 +15,7 @@ use tracer_kube::watch::{ClusterWatch, FactDemand, PodScope, WatchState};
 use tracer_lab::kubernetes::{ApiServer, ApiServerOptions, Fault, FaultProxy};
 use tracer_system::clock;
 
-/// The address of the client. The daemon looks up other pods for the client's connections.
+/// The address of a pod on the daemon's own node. The tests request facts as if this pod's connections needed them.
 const CLIENT: &str = "10.3.0.1";
 /// The key in `TestWatcher::states` for the state of the look-ups. A look-up asks the API server which pod has an
 /// address.
@@ -72,7 +72,7 @@ impl TestWatcher {
     }
 
     /// Waits for five times the longest backoff, and applies updates meanwhile. After this time, any backoff has ended.
-    /// So a request that is still unsent is delayed for another reason, such as `Retry-After`.
+    /// If the watcher still has not sent a request, the delay has another cause, such as `Retry-After`.
     async fn outwait_backoff(&mut self) {
         let _timeout = tokio::time::timeout(timing().max_backoff * 5, self.wait_until("never", |_| false)).await;
     }
@@ -131,8 +131,8 @@ async fn reports_an_address_that_no_pod_has() {
     let mut watcher = start_watcher(server).await;
     assert!(matches!(watcher.find_owner(ip("10.3.9.9")).await, Attribution::Unknown(_)));
     watcher.wait_until("an answer", |w| w.is_resolved(ip("10.3.9.9"))).await;
-    // `find_owner` cannot be used here. It asks for the owner at a time far in the future. The result of the look-up is
-    // too old for that time, because a new pod may have the address by then.
+    // The result of a look-up expires, because a new pod may get the address. So ask for the owner at the current time.
+    // `find_owner` would ask for a time far in the future, when the result has expired.
     assert_eq!(watcher.index.resolve(ip("10.3.9.9"), watcher.now()), Attribution::External);
     watcher.stop().await;
 }
@@ -278,8 +278,8 @@ async fn a_scan_of_65536_addresses_causes_few_requests_and_blocks_no_other_pod()
     watcher.wait_until("the pod that the other client needs", |w| w.is_known("wanted")).await;
     let lists = proxy.requests().iter().filter(|path| path.contains("/scan-") && !path.contains("watch=")).count();
     let lookups = count_lookups(&proxy);
-    // The rate limits in the assertions are from `docs/security.md`. A look-up takes up to two requests, and a
-    // namespace takes two lists.
+    // The rate limits in the assertions are from `docs/security.md`. Both are doubled, because a look-up needs up to
+    // two requests, and each namespace needs two lists (pods and EndpointSlices).
     let seconds = clock::ktime().since(start).as_secs() as usize + 1;
     assert!(lookups > 0 && lookups <= 2 * (50 + 10 * seconds), "{lookups} look-ups in {seconds} s");
     assert!(lists <= 2 * (100 + 4 * seconds), "{lists} lists in {seconds} s");

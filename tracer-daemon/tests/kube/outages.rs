@@ -153,8 +153,8 @@ async fn continues_after_a_connection_lost_within_an_object() {
     for after in [1, 100, 333, 1000] {
         proxy.set_fault(Fault::Cut { after });
         proxy.close_connections();
-        // The proxy cuts the connection after `after` bytes. The event about this pod may be the only data on the
-        // connection, so the padding makes this event longer than `after` bytes.
+        // The proxy cuts a response only when it reaches `after` bytes. The watch event about this pod may be the only
+        // data in the response, so pad the pod to make sure that the response is long enough.
         let mut large = pod("trouble", &format!("cut-{after}"), "10.2.0.2");
         large["metadata"]["annotations"] = serde_json::json!({ "padding": "x".repeat(after) });
         server.etcd().put(&large).await.unwrap();
@@ -201,8 +201,9 @@ async fn requests_a_missing_kind_once_although_discovery_lists_it() {
         let of_istio = proxy.requests().into_iter().filter(|path| path.contains("istio.io/v1/"));
         of_istio.map(|path| path.split('?').next().unwrap_or_default().to_owned()).collect::<Vec<_>>()
     };
-    // Wait long enough for the watcher to discover the kinds, one after another. The request for each kind gets a 404.
-    // If the watcher retried without a delay, it would request the first kind repeatedly during this wait.
+    // The watcher finds Istio's kinds through API discovery, one after another. It then requests the objects of each
+    // kind, and gets a 404. Wait long enough for these requests. If the watcher retried without a delay, it would
+    // request the first kind repeatedly during this wait.
     let _nothing = tokio::time::timeout(Duration::from_secs(8), watcher.wait_until("never", |_| false)).await;
     let (all, distinct) = (lists(), BTreeSet::from_iter(lists()));
     assert!(distinct.len() > 5 && all.len() == distinct.len(), "{all:?}");

@@ -58,7 +58,7 @@ fn source_cannot_distinguish_a_refusal_in_a_tunnel_from_a_close() {
 
 /// Checks the records of a daemon that sees only the destination of calls in tunnels.
 ///
-/// Such a record has neither the client's port nor the handshake of the call. So the function cannot match records to
+/// Such a record has neither the client's port nor the handshake of the call. So this function cannot match records to
 /// calls. Instead, it compares how often each client has each verdict.
 fn check_tunnelled_calls_at_destination(run: &MeshRun) {
     let mut expected: BTreeMap<String, usize> = BTreeMap::new();
@@ -69,7 +69,7 @@ fn check_tunnelled_calls_at_destination(run: &MeshRun) {
         // source too.
         let is_own_pod = result.receivers.iter().any(|pod| call.from == CallOrigin::Pod(pod.clone()));
         // The destination's node notices a denied call only as an unused tunnel: a new tunnel that leads to no
-        // connection to the application.
+        // connection to the application. So of the denied calls, only `amb-denied-new-tunnel` is visible there.
         let is_visible =
             call.truth.reason == "ambient-hbone" || is_refused_in_tunnel(record) || call.id == "amb-denied-new-tunnel";
         if is_visible && !is_own_pod {

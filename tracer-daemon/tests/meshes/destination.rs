@@ -1,4 +1,4 @@
-//! Failures at the destination that resemble a closed port or a delivered call.
+//! Failures at the destination that are easy to mistake for a closed port or for a successful call.
 //!
 //! The tests run a variant of the mesh `basic`. It has the applications and calls from the folder `destination`. It
 //! also has a RequestAuthentication for the whole mesh.
@@ -28,12 +28,13 @@ fn names_the_route_if_an_application_without_a_proxy_resets() {
 }
 
 /// The application's accept queue is full, so the kernel drops the SYNs that the destination's proxy sends to the
-/// application. Each call ends after ten seconds, when a proxy stops trying to connect. The source's node cannot see
-/// the dropped SYNs, so this test does not replay the source alone (`docs/classification.md#limits`).
+/// application. Each call ends after ten seconds, when a proxy stops trying to connect. A daemon that sees only the
+/// source's pod cannot see the dropped SYNs (`docs/classification.md#limits`). So this test, unlike `check_calls`, does
+/// not check the verdicts of such a daemon.
 ///
-/// The test stops the daemon when all calls have ended. By then, the destinations' proxies must have stopped trying to
-/// connect. To ensure this, the last call comes from a client without a sidecar: only the destination's proxy can end
-/// such a call.
+/// The test stops the daemon when all calls have ended. Before that, the daemon must see the destination's proxy give
+/// up on each call. But a client's sidecar may give up first, and end the call too early. So the last call comes from a
+/// client without a sidecar: this call ends only when the destination's proxy gives up.
 #[test]
 fn reports_a_full_accept_queue_behind_a_sidecar() {
     let run = run_scenario("full-queue");
@@ -98,9 +99,9 @@ fn write_mesh(folder: &Path) {
     write("envoy.json", &proxies.to_string());
 }
 
-/// Inserts the filter for the RequestAuthentication into every inbound HTTP filter chain. Istio's
-/// `convertToEnvoyJwtConfig` generates this filter, and `buildHTTPConnectionManager` puts it before the HTTP filters
-/// that `envoy.json` already has.
+/// Inserts the filter for the RequestAuthentication into every inbound HTTP filter chain, before the existing HTTP
+/// filters. This imitates Istio, where `convertToEnvoyJwtConfig` generates the filter and `buildHTTPConnectionManager`
+/// chooses its position.
 fn insert_jwt_filter(proxies: &mut Value) {
     let jwt_filter = json!({
         "name": "envoy.filters.http.jwt_authn",

@@ -249,8 +249,8 @@ fn refuse_open_sockets() -> BpfRefusal {
 }
 
 impl TestedCall {
-    /// Returns whether the client runs in the network namespace of this pod. A client outside of all pods, such as the
-    /// kubelet, runs in the same namespace as a pod with `hostNetwork`.
+    /// Returns whether the client runs in the network namespace of this pod. A client on the node, such as the kubelet,
+    /// shares the node's network namespace with every pod that has `hostNetwork`.
     pub(crate) fn is_from(&self, pod: &PodNetns) -> bool {
         match &self.call.from {
             CallOrigin::Pod(name) => *name == pod.name,
@@ -331,7 +331,8 @@ fn parse_journal(text: &str) -> Vec<Record> {
         text.lines().map(|line| tracer_api::read_line(line).unwrap_or_else(|garbage| panic!("{garbage}: {line}")));
     let records = lines.filter_map(|line| match line {
         Line::Record(record) => Some(*record),
-        // Lost events or records fail the test only if a call's record is missing or has a wrong verdict.
+        // A loss alone does not fail the test. The test fails only if a call's record is missing or has a wrong
+        // verdict.
         Line::Lost(loss) => {
             println!("something was lost: {loss:?}");
             None
@@ -351,8 +352,9 @@ pub(crate) fn replay_node(tape: &Path, on_node: &[&PodNetns], pods: &[PodNetns])
     replay_filtered(tape, |_| {}, |input| is_visible_to(input, on_node, pods))
 }
 
-/// Replays the tape like `replay_pod`, as if the daemon had started long before the first call. In its first two
-/// seconds, a daemon reports no calls that arrive through tunnels.
+/// Replays the tape like `replay_pod`, as if the daemon had started long before the first call. Tests of tunnels need
+/// this: the lab makes its calls right after the daemon's start, but in its first two seconds, a daemon reports no
+/// calls that arrive through tunnels.
 pub(crate) fn replay_pod_after_start(tape: &Path, pod: &PodNetns, pods: &[PodNetns]) -> Vec<Record> {
     replay_filtered(tape, |header| header.engine.attached = None, |input| is_visible_to(input, &[pod], pods))
 }

@@ -1,5 +1,6 @@
 //! Calls through waypoints, which are real Envoys. A call involves up to three pods: client, waypoint and destination.
-//! The test replays the tape several times, each time as if a different subset of the pods ran on the node.
+//! The test records one tape of all calls. It replays this tape several times, each time as if a different subset of
+//! the pods ran on the daemon's node.
 
 use crate::assert_none_wrong;
 use crate::mesh_run::{MeshRun, PodNetns, replay_node};
@@ -21,8 +22,8 @@ const CLIENTS: [&str; 2] = ["client-0", "guest-0"];
 const WAYPOINTS: [&str; 2] = ["waypoint-0", "for-pods-0"];
 const DESTINATIONS: [&str; 4] = ["web-0", "next-0", "solo-0", "plain-0"];
 
-/// The record of the waypoint's plaintext connection to the pod outside the mesh. Unlike a tunnel, this connection is a
-/// flow of its own.
+/// The record of the waypoint's plaintext connection to `plain-0`, a pod outside the mesh. The waypoint reaches all
+/// other destinations through tunnels, which get no records of their own.
 const TO_PLAIN_POD: &str = "source: waypoint-0 to plain-0:8080, from-gateway, none";
 
 /// The distinct records of a node that has the destinations, but not the clients.
@@ -45,9 +46,9 @@ const ARRIVALS: [&str; 12] = [
 
 #[test]
 fn calls_have_their_verdicts_on_every_node() {
-    // In its first two seconds, a daemon does not report ztunnel's connections to applications. To fill this time,
-    // `calls.jsonl` begins with 16 calls that reach no application. At one call every 150 ms, they take more than two
-    // seconds.
+    // In its first two seconds, a daemon does not report calls that reach an application through a tunnel (see
+    // `PROXY_DISCOVERY`). To let this time pass, `calls.jsonl` begins with 16 calls that reach no application. At one
+    // call every 150 ms, they take more than two seconds.
     let interval = Duration::from_millis(150);
     let run = MeshRun::with("waypoint", "waypoint", &MeshOptions::default(), interval, |mesh| mesh.calls().to_vec());
     let hidden_from_source = [&NOT_LISTENING[..], &[WITHOUT_POD]].concat();

@@ -149,7 +149,7 @@ impl Tab {
 
     /// Returns all URLs that the page has requested.
     pub(crate) fn requested_urls(&mut self) -> Vec<String> {
-        // `eval` also collects all events that the browser sent before the answer.
+        // Make a dummy request. While `send` waits for the answer, it moves all pending events into `self.events`.
         self.eval("1");
         let requests = self.events.iter().filter(|event| event["method"] == "Network.requestWillBeSent");
         requests.map(|event| event["params"]["request"]["url"].as_str().unwrap().to_owned()).collect()
@@ -157,7 +157,7 @@ impl Tab {
 
     /// Returns all exceptions and error messages of the page.
     pub(crate) fn errors(&mut self) -> Vec<String> {
-        // `eval` also collects all events that the browser sent before the answer.
+        // Make a dummy request. While `send` waits for the answer, it moves all pending events into `self.events`.
         self.eval("1");
         let is_error = |event: &&Value| {
             event["method"] == "Runtime.exceptionThrown"

@@ -85,7 +85,8 @@ fn emits_fewer_and_fewer_records_of_a_long_scan() {
 
 #[test]
 fn aggregated_records_have_time_count_and_differences() {
-    // A pod has an allowance of 2048 records, each for a single flow. Its further flows are grouped.
+    // Each of a pod's first 2048 flows gets a record of its own. This uses up the pod's allowance of records, so its
+    // further flows are grouped.
     let mut aggregated = TestAggregator::default();
     aggregated.take((0..2048).map(|_| flow(0, "busy", 80)));
     assert_eq!(aggregated.emitted.len(), 2048, "every record is emitted in full");

@@ -178,8 +178,8 @@ async fn names_a_port_in_use_and_the_remedy() {
     assert!(text.contains(&address.to_string()) && text.contains("--listen ADDR:PORT"), "{text}");
 }
 
-/// The client opens more connections than the daemon allows, and leaves them idle. It uses many addresses of
-/// 127.0.0.0/8, but the daemon counts all of them as one client.
+/// A hostile client opens more connections than the daemon allows, and leaves them idle. To look like many clients, it
+/// uses many source addresses in 127.0.0.0/8. The daemon counts all of these addresses as one client.
 #[tokio::test]
 async fn answers_probes_despite_many_idle_connections() {
     let served = served().await;

@@ -276,7 +276,7 @@ async fn the_file_is_private_and_replaces_only_a_stale_socket() {
     drop(socket);
     assert!(!path.exists());
 
-    // Dropping a `UnixListener` leaves the file of its socket, as a killed daemon does.
+    // Simulate a killed daemon: dropping a `UnixListener` closes the socket, but does not delete its file.
     drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
     assert!(path.exists());
     let socket = DaemonSocket::bind(&path).unwrap();

@@ -161,8 +161,9 @@ fn any_change() -> impl Strategy<Value = SocketChange> {
 }
 
 fn any_payload() -> impl Strategy<Value = Payload> {
-    // Clean the names as the decoder in `tracer-probes` does, because the tape's reader cleans them too. An uncleaned
-    // name would differ after the round trip.
+    // The tape's reader sanitizes hosts and protocol names with `tracer_text`. Sanitize the random names in the same
+    // way, as the decoder in `tracer-probes` does. Otherwise, a name could change when it is written to a tape and read
+    // back.
     let name = || any::<String>().prop_map(|name| tracer_text::host(&name));
     let protocol = any::<String>().prop_map(|name| Name::from(tracer_text::phrase(&name)));
     let protocols = prop::collection::vec(protocol, 0..=MAX_PROTOCOLS);

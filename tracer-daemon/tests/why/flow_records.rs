@@ -76,8 +76,8 @@ pub(crate) fn time(second: u32) -> String {
     format!("2026-11-23T10:{:02}:{:02}.000000000Z", second / 60, second % 60)
 }
 
-/// Returns a notice of loss. If `events` and `records` are both 0, nothing was lost, and the notice marks the end of
-/// the backlog or of the whole stream.
+/// Returns a line that reports how many kernel events and records were lost. If `events` and `records` are both 0,
+/// nothing was lost, and the line marks the end of the backlog or of the whole stream.
 pub(crate) fn lost(second: u32, events: u64, records: u64) -> String {
     let time = time(second);
     format!(r#"{{"version":"v1","time":"{time}","node":"n1","lost":{{"events":{events},"records":{records}}}}}"#)

@@ -384,7 +384,7 @@ fn join_lines(lines: &[String]) -> String {
     })
 }
 
-/// Returns one entry of the daemon's answer to a `calls` request: the call behind a flow in its backlog.
+/// Returns one entry of the daemon's answer to a `calls` request. The entry describes the call that caused a flow.
 fn call() -> Value {
     json!({"call": {"from": {"pod": {"namespace": "shop", "name": "cart-0"}}, "to": "10.244.0.5:8080", "uid": null,
                     "sends": "other", "reason": "plaintext-to-strict", "cause": null}})
@@ -442,7 +442,8 @@ fn requests_the_records_then_the_calls_then_all_fixes() {
     );
 }
 
-/// An older daemon ignores `status` and `texts` in the request. So it sends all its records, and no status.
+/// An older daemon ignores two fields of the request: `texts`, which filters the records, and `status`. So it sends all
+/// its records, and no status.
 #[test]
 fn reports_that_an_older_daemon_sends_no_status() {
     let dir = tempfile::tempdir().unwrap();

@@ -144,8 +144,9 @@ pub(crate) fn prometheus_rules() -> String {
     yaml
 }
 
-/// Rates for each pair of workloads. Both nodes of a connection report it, so the rules count only the reports of the
-/// client's node. If the client is not a known pod, the rules count the report of the server's node instead.
+/// Rates for each pair of workloads. A connection is reported by the client's node and by the server's node. To avoid
+/// counting it twice, the rules use only the report of the client's node. If the client is not a known pod, the rules
+/// count the report of the server's node instead.
 ///
 /// The results have fewer series than the original metrics, which suits long retention and dashboards over many
 /// clusters.

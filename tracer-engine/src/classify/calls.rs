@@ -21,8 +21,9 @@ pub(super) type Calls = SmallVec<[Call; 1]>;
 
 /// A placeholder for `Call::uid` in calls from a gateway.
 ///
-/// If a gateway's call has a user ID, the simulation takes the call's bytes as the output of the gateway's proxy, and
-/// does not add mutual TLS to them. Any value will do, because the simulation checks only whether there is a user ID.
+/// For a gateway, the simulation uses `Call::uid` only as a flag, so the number does not matter. `Some` means that
+/// `Call::sends` has the bytes as they left the gateway, after any encryption. The simulation then does not add mutual
+/// TLS to them.
 const GATEWAY_UID: u32 = 1337;
 
 /// The largest number of called addresses that are simulated for one flow.
@@ -38,7 +39,8 @@ const HTTP_PORT: u16 = 80;
 #[derive(Clone, Copy, Debug)]
 struct ArrivedConnection<'a> {
     ip: IpAddr,
-    /// The pod's port at which the connection arrived. `None` if only the inbound port of the pod's proxy was seen.
+    /// The pod's port at which the connection arrived. `None` if the pod's proxy accepted the connection but has not
+    /// connected to the application. Until then, the sockets show only the proxy's own port.
     port: Option<u16>,
     /// The Envoy cluster that the source's proxy chose, if the proxy's ClientHello names it.
     cluster: Option<ClusterSni<'a>>,
@@ -99,15 +101,15 @@ pub(super) fn from_destination(index: &Index, flow: &FlowView<'_>, evidence: &Ev
     let cluster_host = cluster.filter(|_| sends == ClientBytes::Unknown).map(|cluster| cluster.host.into());
     let to_cluster_host =
         cluster_host.map(|host| ClientBytes::Http { http2: false, host: MaybeKnown::Known(Some(host)) });
-    // A gateway's call normally gets `GATEWAY_UID`, because the observed bytes are already secured. A call that came
-    // through a tunnel gets no user ID: the observed bytes are the plain request from inside the tunnel (see
-    // `Call::uid`).
+    // For a call from a gateway, `GATEWAY_UID` marks `sends` as the bytes after any encryption by the gateway. That is
+    // normally what the destination sees. But if the call came through a tunnel, `sends` is the decrypted request from
+    // inside the tunnel, so the call gets no user ID.
     let is_tunnelled = flow.is_from_tunnel || flow.is_unused_tunnel;
     let by_gateway = client_pod.is_some_and(|pod| is_gateway(pod)) && !is_tunnelled;
     let app_uid = by_gateway.then_some(GATEWAY_UID);
-    // An ambient pod sees a node's address only if the node forwarded the connection, for example for a NodePort. For
-    // connections that the node itself opens, such as the kubelet's probes, istio-cni replaces the node's address. For
-    // pods outside ambient mode, `forwarded_by_node` has no effect.
+    // If a connection to an ambient pod comes from a node's address, the node has only forwarded it, for example from a
+    // node port. The node's own connections, such as the kubelet's probes, have another source address, because
+    // istio-cni rewrites it. For pods outside ambient mode, `forwarded_by_node` has no effect.
     let forwarded_by_node = matches!(index.address_owner(client_ip, as_of), AddressOwner::Node(_));
     let by_tunnel = is_tunnelled || port == Some(HBONE_PORT);
     let circumstances = Circumstances { outdated_ztunnel: !by_tunnel, forwarded_by_node, ..Circumstances::default() };
@@ -134,8 +136,8 @@ fn find_arrival(flow: &FlowView<'_>) -> Option<(IpAddr, IpAddr, Option<u16>)> {
 }
 
 /// Returns the call of an accepted connection whose client connected to `port` of the accepting pod. The argument
-/// `sends` is the first payload as it arrived at the pod, so the simulation must not change it on the way. The call
-/// therefore gets the user ID of the client's proxy: the simulation treats such a call as the proxy's own output.
+/// `sends` is the first payload as it arrived at the pod, so it has already passed the client's proxy. The call gets
+/// the user ID of that proxy, which prevents the simulation from passing the payload through the proxy again.
 pub(super) fn to_accepting_pod(index: &Index, accepted: &Socket, at: Ktime, port: u16, sends: ClientBytes) -> Call {
     let from = source(index, accepted.remote.ip, at);
     let to = Endpoint::new(accepted.local.ip, port);

@@ -68,8 +68,8 @@ pub(super) struct DeviationHints {
     denied_by_message: bool,
     /// Whether the answer was 401.
     token_refused: bool,
-    /// Whether the client got no answer, or a proxy's 503. A client sees one of the two if its waypoint cannot connect
-    /// to the destination.
+    /// Whether the call ended without an answer, or a proxy answered 503. Either can mean that a waypoint could not
+    /// connect to the destination.
     may_be_unreached: bool,
     app_mtls: bool,
     no_payload: bool,
@@ -84,8 +84,8 @@ pub(super) struct DeviationHints {
     destination_answered: bool,
     app_tls: AppTls,
     connect_failures: SmallVec<[Reason; 4]>,
-    /// Whether the source's ztunnel certainly opened no connection for this flow. If the call went through a tunnel,
-    /// that tunnel was already open.
+    /// Whether the evidence shows that the source's ztunnel opened no new connection for this flow. In that case, the
+    /// call can only have used a tunnel that was already open.
     used_open_tunnel: bool,
     /// Whether a RST answered the application's own SYN. If the pod's connections are redirected to its sidecar, such a
     /// RST means that the sidecar was not listening.
@@ -251,8 +251,8 @@ impl DeviationHints {
         if self.invalid_request && (path.http_chain || path.reaches_envoy()) {
             deviations.push(Deviation::InvalidRequest);
         }
-        // Under `ALLOW_ANY_DYNAMIC_DNS`, the proxy looks up the request's Host in DNS, and this can fail. The hop of
-        // such a request has neither a known address nor the cluster of a Service.
+        // Under `ALLOW_ANY_DYNAMIC_DNS`, the proxy looks up the request's Host in DNS, and this can fail. Such a
+        // request is recognized by its hop, which has neither a known address nor the Envoy cluster of a Service.
         let goes_by_host = |hop: &Hop| hop.to == HopTarget::Unknown && hop.cluster.is_none();
         let can_lack_address = |hop: &Hop| self.dns_failed || self.unread_proxy_error && goes_by_host(hop);
         if path.http_chain && path.hop.as_ref().is_some_and(can_lack_address) {
@@ -417,7 +417,7 @@ pub(super) fn sends_mesh_tls(outcome: &Outcome) -> bool {
 }
 
 /// Returns whether the application may begin TLS like a mesh proxy, and the destination's Envoy receives the
-/// ClientHello unchanged. This is for payloads that the probes did not read.
+/// ClientHello unchanged. Used instead of `sends_mesh_tls` if the probes did not read the client's payload.
 fn may_send_mesh_tls(outcome: &Outcome) -> bool {
     let path = &outcome.path;
     let is_unchanged = path.hop.as_ref().is_some_and(|hop| hop.begins == HopBytes::AsSent);
@@ -529,8 +529,8 @@ pub(crate) fn predicted_end(verdict: &Verdict, outcomes: &[Outcome]) -> Option<C
 /// Returns whether the verdict is `undetermined` only because the owner of an endpoint's address is unknown
 /// (`require_known_endpoints`).
 ///
-/// Such a verdict has no reason and exactly one candidate. Normally, a single candidate becomes the verdict's reason.
-/// The only other exception is a flow that is still connecting (`Classifier::classify_connecting`).
+/// Such a verdict is recognized by its form: no reason and exactly one candidate. In other verdicts, a single candidate
+/// becomes the reason, unless the flow is still connecting (`Classifier::classify_connecting`).
 fn has_unknown_endpoint(verdict: &Verdict) -> bool {
     verdict.reason.is_none() && verdict.candidates.len() == 1
 }

@@ -28,7 +28,8 @@ pub(super) fn lookup_time(index: &Index, flow: &FlowView<'_>) -> Ktime {
 }
 
 /// Returns when to check again for late facts about the flow's endpoints. `None` if both endpoints are known, or if no
-/// more facts can be expected. Facts about the remote endpoint are expected only with `pods_of_all_nodes`.
+/// more facts can be expected. Facts about the remote endpoint are expected only if the daemon also reads the pods of
+/// other nodes (`pods_of_all_nodes`).
 pub(super) fn next_check(index: &Index, flow: &FlowView<'_>, now: Ktime, pods_of_all_nodes: bool) -> Option<Ktime> {
     let latest = flow.root.started_at() + MAX_DELAY;
     if now >= latest {

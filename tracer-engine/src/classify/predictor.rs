@@ -114,7 +114,8 @@ impl RoutePredictor for FactsPredictor<'_> {
                 can_lead_to(hop, to) && matches!(&hop.begins, HopBytes::MeshTls { sni, .. } if **sni == *seen)
             })
         };
-        // If no outcome uses mutual TLS of the mesh, the SNI does not show which flow the leg belongs to.
+        // The simulation predicts an SNI only for mutual TLS of the mesh. If no outcome uses such TLS, there is nothing
+        // to compare `seen` with, so any SNI is possible.
         let uses_mesh_tls = outcomes
             .iter()
             .any(|outcome| outcome.path.hop.as_ref().is_some_and(|hop| matches!(hop.begins, HopBytes::MeshTls { .. })));
@@ -125,8 +126,8 @@ impl RoutePredictor for FactsPredictor<'_> {
         // In three cases, assume without a simulation that the proxy connects to the application:
         // - The probes do not read payloads.
         // - Mesh TLS hides the payload.
-        // - The client is on this node and has sent payload. For such a client, `FlowTable::may_be_parent` has already
-        //   compared `port` with the port to which the client connected.
+        // - The client is on this node and has sent payload. The client's socket then shows which port it called, and
+        //   `FlowTable::may_be_parent` has already compared that port with `port`.
         let is_hidden = |payload: &Payload| matches!(payload, Payload::ClientHello(hello) if hello.is_mesh());
         if !self.first_bytes || payload.is_some_and(|payload| is_hidden(payload) || flow.root.client.is_some()) {
             return true;

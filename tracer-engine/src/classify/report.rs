@@ -42,12 +42,13 @@ pub struct Classification {
     pub symptom: Option<Symptom>,
     pub reporter: Reporter,
     pub scope: VerdictScope,
-    /// The Service whose Envoy cluster the source's proxy chose, if all remaining candidates agree on it.
+    /// The Service to which the source's proxy routed the call, if all remaining candidates agree on it.
     pub service: Option<ObjectKey>,
     pub evidence: Vec<EvidenceLine>,
     /// The simulated calls.
     pub(super) calls: Calls,
-    /// The reason and first cause of each remaining candidate's simulated outcome, ignoring any deviation from it.
+    /// For each remaining candidate, the reason and the first cause that the simulation predicted. Deviations, such as
+    /// an application that does not listen, are ignored here.
     pub(super) remaining: SmallVec<[CandidateReason; 2]>,
     /// The port of a call that the destination's ztunnel denied. It is set only if all remaining candidates are denials
     /// on the same port.
@@ -109,7 +110,8 @@ impl Classification {
         self
     }
 
-    /// Returns whether the verdict is a stall. Such a verdict is revised if data follows later.
+    /// Returns whether the verdict is `server-first-stall`: the client waits for the server to send first, while a
+    /// proxy waits for the client's first bytes. Such a verdict is revised if data follows later.
     pub fn is_stall(&self) -> bool {
         self.verdict.reason == Some(Reason::ServerFirstStall)
     }
@@ -135,8 +137,8 @@ impl Classification {
         let client_owner = client_socket.map(|socket| index.socket_owner(&socket.socket, as_of));
         let client = party(client, client_owner.unwrap_or_else(|| index.address_owner(client.ip, as_of)), None);
         // A proxy may forward the connection to another address than the client called, for example from a Service's
-        // address to a pod. The record's server is the called address. The accepting socket is therefore used to
-        // identify the server only if the socket has this address.
+        // address to a pod. The record must name the owner of the called address. So use the owner of the accepting
+        // socket only if that socket has the called address.
         let accepted =
             flow.hop().and_then(|hop| hop.server.as_ref()).filter(|socket| socket.socket.local.ip == server.ip);
         let server_owner = accepted.map(|socket| index.socket_owner(&socket.socket, as_of));
@@ -304,7 +306,7 @@ fn scope(flow: &FlowView<'_>) -> VerdictScope {
     if requests.next().is_some() { VerdictScope::FirstRequest } else { VerdictScope::Connection }
 }
 
-/// Returns the Service whose Envoy cluster the proxy chose in all of these outcomes.
+/// Returns the Service to which the proxy routes the call, if it is the same in all of these outcomes.
 pub(crate) fn chosen_service<'a>(outcomes: impl Iterator<Item = &'a Outcome>) -> Option<ObjectKey> {
     let mut clusters = outcomes.map(|outcome| outcome.path.hop.as_ref()?.cluster.as_ref());
     let first = clusters.next()??;
@@ -319,9 +321,9 @@ pub(crate) fn chosen_service<'a>(outcomes: impl Iterator<Item = &'a Outcome>) ->
 /// to the application shows this port. If the proxy reuses an open connection, there is no such connect. The port can
 /// then be inferred only if all Services of the pod have the same single target port.
 ///
-/// With ztunnel, the connect is missing for another reason: ztunnel opens no connection for a call that it denies. In
-/// two cases, the result is then `denied_port`, and the Services are ignored: the flow is an unused tunnel, or a policy
-/// of the pod refers to specific ports.
+/// With ztunnel, the connect is missing for another reason: ztunnel opens no connection for a call that it denies. If
+/// the flow is an unused tunnel, or if a policy of the pod refers to specific ports, this function ignores the
+/// Services. It returns `denied_port` instead, which is the only port on which the policies deny this client.
 ///
 /// Returns the port, and a text that explains the inference.
 fn inferred_port(index: &Index, flow: &FlowView<'_>, denied_port: Option<u16>) -> Option<(u16, &'static str)> {
@@ -366,8 +368,8 @@ fn party(endpoint: Endpoint, owner: AddressOwner<'_>, service: Option<ObjectKey>
     Party { ip: endpoint.ip, port: endpoint.port, identity: owner.attribution(), service: service.or(vip_service) }
 }
 
-/// Returns the server. `service` is the Service that a proxy chose. If `service` is `None` and the client called the
-/// address or node port of a Service, the result names the called Service.
+/// Returns the server of a record. `service` is the Service that a proxy chose. If `service` is `None` and the client
+/// called the address or node port of a Service, the result names the called Service.
 pub(crate) fn called_party(
     index: &Index,
     endpoint: Endpoint,

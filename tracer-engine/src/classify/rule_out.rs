@@ -15,8 +15,9 @@ use std::net::IpAddr;
 /// Returns whether this evidence contradicts the candidate.
 pub(super) fn rules_out(evidence: &Evidence<'_>, candidate: &CandidateOutcome<'_>) -> bool {
     let path = &candidate.outcome.path;
-    // `AppNotReached` differs from `AppNotListening` only in how the proxy's connect to the application failed. So
-    // `LocalFailed` never rules it out, and all other evidence is checked as for `AppNotListening`.
+    // `AppNotReached` means that the proxy's connect to the application failed without a RST, for example by a timeout.
+    // The evidence `LocalFailed` shows exactly such a failure, so it never rules out this candidate. For all other
+    // evidence, the candidate is treated like `AppNotListening`, where the connect fails with a RST.
     if let Deviation::AppNotReached(_) = candidate.deviation {
         let not_listening = CandidateOutcome { deviation: Deviation::AppNotListening, ..*candidate };
         return !matches!(evidence, Evidence::LocalFailed(_)) && rules_out(evidence, &not_listening);
@@ -70,8 +71,8 @@ pub(super) fn rules_out(evidence: &Evidence<'_>, candidate: &CandidateOutcome<'_
     }
 }
 
-/// Rules out candidates that need a new upstream connection, because the proxy opened none. Candidates with HTTP or
-/// HBONE stay possible: for them, the proxy may reuse a connection that was already open.
+/// Rules out candidates that need a new upstream connection. The evidence shows that the source's proxy opened none.
+/// Candidates with HTTP or HBONE stay possible: for them, the proxy may reuse a connection that was already open.
 fn by_missing_upstream(candidate: &CandidateOutcome<'_>) -> bool {
     let path = &candidate.outcome.path;
     let uses_tunnel = |hop: &Hop| hop.begins == HopBytes::Hbone || !hop.via.is_empty();
@@ -100,8 +101,8 @@ fn by_arrival(ip: IpAddr, port: Option<u16>, candidate: &CandidateOutcome<'_>) -
     }
 }
 
-/// Rules out candidates that would secure the leg between the pods in another way than observed. For mutual TLS of the
-/// mesh, the SNI must match too, because the SNI names the Service that the proxy chose.
+/// Rules out candidates whose security on the leg between the pods differs from the observed security. For mutual TLS
+/// of the mesh, the SNI must match too, because the SNI names the Service that the proxy chose.
 fn by_hop_security(security: HopSecurity<'_>, candidate: &CandidateOutcome<'_>) -> bool {
     let Some(hop) = &candidate.outcome.path.hop else { return true };
     let sends = &candidate.outcome.sends;
@@ -193,8 +194,9 @@ fn by_response(from: Responder, head: HttpResponse, candidate: &CandidateOutcome
                 || is_rejected && candidate.is_delivered()
         }
         Responder::Application => !candidate.is_delivered(),
-        // The responder is unknown if the probes read only a part of the headers. A 401 that the sidecar wrote is short
-        // enough to be read completely, so this response is not such a 401.
+        // The responder is unknown if the probes read only a part of the headers. With `TokenRefused`, the sidecar
+        // writes a 401 that is short enough for the probes to read completely. So an unknown responder rules out
+        // `TokenRefused`.
         Responder::Unknown => candidate.deviation == Deviation::TokenRefused,
     }
 }
@@ -243,8 +245,9 @@ fn by_response_body(head: HttpResponse, candidate: &CandidateOutcome<'_>) -> boo
     match candidate.deviation {
         Deviation::AppNotListening => !is_connection_error || by_app || head.body == Some(ResponseBody::AccessDenied),
         Deviation::AuthorizationDenied => head.status != 403 || by_app,
-        // The probes do not recognize the body of a 401 from the destination's sidecar. So if another proxy forwards a
-        // 401, it counts as the application's answer.
+        // With `TokenRefused`, the destination's sidecar writes a 401. The probes do not recognize the body of this
+        // 401, so it looks like a 401 of the application once another proxy has forwarded it. We assume that the
+        // application wrote the response, and rule out `TokenRefused`.
         Deviation::TokenRefused => true,
         _ if candidate.ends_with(ArrivalEnd::CodecError) => head.status != 400,
         _ => {
@@ -269,8 +272,8 @@ fn by_answer(tls: bool, http_status: Option<u16>, candidate: &CandidateOutcome<'
         | Deviation::InvalidRequest
         | Deviation::ConnectFailed(_) => true,
         Deviation::AuthorizationDenied => !tls,
-        // On a TCP port, the server's greeting gets through before the waypoint denies the call. So a client that waits
-        // for the server can get an answer despite the denial.
+        // In some protocols, the server sends the first bytes. On a TCP port, these bytes reach the client before the
+        // waypoint denies the call. So a client that has sent nothing can get an answer despite the denial.
         Deviation::RefusedByWaypoint(_) => candidate.outcome.sends != ClientBytes::Nothing,
         Deviation::AppMtls | Deviation::NoCertificate => false,
         Deviation::None => match path.arrival.map(|arrival| arrival.end) {
@@ -318,8 +321,8 @@ fn by_local_leg(payload: Option<LocalPayload>, candidate: &CandidateOutcome<'_>)
 /// Rules out candidates by what ztunnel did with the connections in its tunnels. ztunnel connects to the application
 /// only if no policy denies the client.
 fn by_tunnelled_end(end: TunnelledEnd, candidate: &CandidateOutcome<'_>) -> bool {
-    // In these candidates, the waypoint does not forward the call. ztunnel's connections to the application do not
-    // contradict them, because these connections may be for another client of the waypoint.
+    // Keep a candidate in which the waypoint does not forward the call. If ztunnel connected to the application anyway,
+    // it may have done so for another client of the waypoint.
     if candidate.outcome.path.ends_at_waypoint() || matches!(candidate.deviation, Deviation::RefusedByWaypoint(_)) {
         return false;
     }
@@ -372,9 +375,9 @@ fn is_accepted_directly(candidate: &CandidateOutcome<'_>) -> bool {
     path.arrival.is_some() && !path.reaches_proxy() && is_without_mesh && !sends_mesh_tls(candidate.outcome)
 }
 
-/// Rules out candidates by the result of a TLS handshake that the client's application began like a mesh proxy. The
-/// destination's proxy accepts such a handshake only from a client with a mesh certificate. `continued` shows whether
-/// the server sent data after the handshake.
+/// Rules out candidates by the result of a TLS handshake in which the client's application offered Istio's ALPN
+/// protocols, as a mesh proxy does. The destination's proxy accepts such a handshake only from a client with a mesh
+/// certificate. `continued` shows whether the server sent data after the handshake.
 fn by_app_mesh_tls(continued: Option<bool>, candidate: &CandidateOutcome<'_>) -> bool {
     let at_proxy = candidate.outcome.path.reaches_envoy();
     match candidate.deviation {

@@ -143,8 +143,9 @@ fn add_arrival<'a>(flow: &FlowView<'a>, is_complete: bool, evidence: &mut Eviden
     if let Some(server) = &hop.server {
         match server.role {
             SocketRole::Inbound => evidence.push(Evidence::InboundCaptured),
-            // The role `Accepted` means that the connection was not redirected, so normally the application accepted
-            // it. But a waypoint or a sidecar listens on the HBONE port itself, so this socket belongs to a proxy.
+            // The role `Accepted` means that the connection was not redirected. Normally, such a socket belongs to the
+            // application. The HBONE port is an exception: a waypoint or a sidecar listens on that port directly, so
+            // the socket belongs to a proxy.
             SocketRole::Accepted if flow.is_captured() && server.socket.local.port == HBONE_PORT => {
                 evidence.push(Evidence::TunnelAccepted);
             }
@@ -223,7 +224,8 @@ fn pod_ip(server: &LegSocket) -> IpAddr {
 
 fn add_answer<'a>(flow: &FlowView<'a>, evidence: &mut EvidenceList<'a>) {
     if let Some(first) = flow.root.first_from_server() {
-        // If only the destination was seen, the answer to a proxy's ClientHello is already in the list as `HopAnswer`.
+        // If only the destination was seen, `flow.root` is the hop itself. If the hop began with TLS, `add_hop` has
+        // already added the answer as `HopAnswer`.
         let to_mesh_tls = flow
             .root
             .first_from_client()
@@ -267,8 +269,8 @@ fn may_answer_http(leg: &Leg) -> bool {
 fn responder(flow: &FlowView<'_>, head: HttpResponse) -> Responder {
     match (flow.is_captured(), head.upstream_service_time) {
         (_, Some(true)) => Responder::Upstream,
-        // `head.envoy` shows that the response header `server` names Envoy. Envoy sets this header only if it handles
-        // the connection as HTTP.
+        // `head.envoy` is true if the response's `server` header has Envoy's name as its value. Envoy sets this header
+        // only if it handles the connection as HTTP.
         (true, Some(false)) if head.envoy && is_captured_by_ztunnel(flow) => Responder::ProxyAfterZtunnel,
         (true, Some(false)) if head.envoy => Responder::SourceProxy,
         (false, Some(false)) if head.envoy => Responder::DestinationProxy,

@@ -1,5 +1,6 @@
-//! Proposals that change TLS: DestinationRules for the client, PeerAuthentications for the destination, and the pod
-//! label `security.istio.io/tlsMode`, by which clients decide whether to use mutual TLS.
+//! Proposes changes of TLS settings that may repair a call. A proposal can change the client's DestinationRule, the
+//! destination's PeerAuthentication, or the pod label `security.istio.io/tlsMode`. Clients use this label to decide
+//! whether to use mutual TLS.
 
 use super::proposals::{FixContext, PROPOSAL_TIME, find_workload_selectors, selects_other_workloads};
 use super::{Proposal, ProposedObject, Weakening};
@@ -124,8 +125,8 @@ fn rules_with_mode(rule: &DestinationRule, port: &RegistryPort, mode: ClientTlsM
     [change(true), change(false)]
 }
 
-/// Returns whether the rule comes from an earlier proposal. Such a rule has settings only for individual ports, so
-/// another proposal can add settings for one more port.
+/// Returns whether the rule comes from an earlier proposal. Such a rule has only `portLevelSettings` and no general
+/// settings, so a later proposal can safely add an entry for another port.
 ///
 /// A proposal never adds port settings to a rule that the user wrote. If a port has settings of its own, Istio ignores
 /// the rule's general settings for that port, such as `connectionPool`. To keep the general settings, the proposal

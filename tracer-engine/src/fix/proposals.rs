@@ -1,5 +1,5 @@
-//! The changes that may repair a call, by its reason and cause. To repair another reason or cause, add an arm to
-//! `propose_for_reason`.
+//! Proposes changes that may repair a call, depending on the reason and cause of its verdict. To support another reason
+//! or cause, add an arm to `propose_for_reason`.
 
 use super::Proposal;
 use super::mutual_tls::{add_tls_mode_label, disable_tls_mode_label, set_client_tls_mode, set_port_mtls_mode};
@@ -65,8 +65,9 @@ fn propose_for_reason(context: &FixContext<'_>, cause: Option<Cause>) -> Vec<Pro
     }
 }
 
-/// Proposes configuration that gives the called address a route. The proposal that changes an existing port comes last.
-/// It can rename the port, and a ServiceMonitor may refer to its old name.
+/// Proposes configuration that gives the called address a route. The proposal that changes an existing Service port
+/// comes last, because it may rename the port. A new name would break a Prometheus ServiceMonitor that selects the port
+/// by name.
 fn declare_address(context: &FixContext<'_>) -> Vec<Proposal> {
     declare_in_headless_service(context)
         .into_iter()
@@ -205,7 +206,7 @@ pub(super) fn find_selectors(context: &FixContext<'_>, pod: &Pod) -> Vec<Labels>
     found
 }
 
-/// Returns the selectors of `find_selectors`. Those that select only this workload come first.
+/// Returns the selectors of `find_selectors`. Those that select only the workload of `pod` come first.
 pub(super) fn find_workload_selectors(context: &FixContext<'_>, pod: &Pod) -> Vec<Labels> {
     let mut found = find_selectors(context, pod);
     found.sort_by_cached_key(|selector| selects_other_workloads(context, pod, selector));

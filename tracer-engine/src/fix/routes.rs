@@ -1,4 +1,5 @@
-//! Proposals that add a route for a call, or change the protocol of a port: Services, ServiceEntries and `Sidecar`s.
+//! Proposes fixes that add a route for a call, or change the protocol of a port. Each `Proposal` creates or changes a
+//! Service, a ServiceEntry or a `Sidecar`.
 
 use super::proposals::{FixContext, PROPOSAL_TIME, find_selectors};
 use super::{Proposal, ProposedObject, Weakening};
@@ -218,8 +219,8 @@ fn export_to_client(scope: &ProxyScope<'_>, service: &RegistryService) -> Option
 }
 
 /// Adds the Service to the hosts of the egress listener in the client's `Sidecar`. Returns `None` if there are several
-/// listeners, or if the listener has a port or address. The facts lack some fields of such listeners, so a patch would
-/// remove these fields from the `Sidecar`.
+/// listeners, or if the listener has a port or address. The YAML of the fix contains only the hosts of each listener,
+/// so applying it would remove the listeners' ports and addresses.
 fn add_to_sidecar_egress(scope: &ProxyScope<'_>, service: &Arc<RegistryService>) -> Option<Proposal> {
     let mut sidecar = Sidecar::clone(scope.sidecar?);
     let [listener] = &mut sidecar.egress[..] else { return None };

@@ -46,9 +46,9 @@ pub(super) struct ProxyNetns {
     /// Legs that the proxy accepted from other pods, and that have no open local leg. They are the possible parents of
     /// the proxy's next local leg.
     inbounds: Vec<LegKey>,
-    /// The IDs of the proxy's threads. A thread is added when it opens a connection that has a possible parent. Until
-    /// `FlowLimits::proxies_known_from`, a thread is added even without a possible parent, because the proxy may have
-    /// accepted the parent before the probes started.
+    /// The IDs of the proxy's threads. A thread is added when it opens a connection that has a possible parent. Shortly
+    /// after the probes start (until `FlowLimits::proxies_known_from`), no possible parent is required, because the
+    /// proxy may have accepted the parent before the probes could see it.
     workers: SmallVec<[u32; 4]>,
     /// The proxy's cgroup, from the sockets that it accepted. `None` if it has accepted none.
     cgroup: Option<CgroupId>,
@@ -103,7 +103,7 @@ impl HalfLegs {
 }
 
 impl ProxyNetns {
-    /// Returns the accepted legs for which the proxy may still open a connection of this role.
+    /// Returns the accepted legs that are possible parents of a new client socket with this role.
     fn waiting_legs(&mut self, role: SocketRole) -> &mut Vec<LegKey> {
         if role == SocketRole::Local { &mut self.inbounds } else { &mut self.captures }
     }
@@ -269,9 +269,9 @@ impl FlowTable {
     /// Returns whether ztunnel opened this leg to the application for a client on another node. The connection came
     /// through a tunnel, so this leg is all that this node sees of the connection.
     ///
-    /// For a call through a waypoint, the leg has the waypoint's address instead of the client's. The real client is
-    /// unknown, so it usually counts as remote. It is certainly on this node if the waypoint runs on this node and all
-    /// tunnels into the waypoint come from pods of this node.
+    /// For a call through a waypoint, the leg has the waypoint's address instead of the client's, so the client's node
+    /// is unknown. We then assume that the client is on another node, with one exception. If the waypoint runs on this
+    /// node and all tunnels into it come from pods of this node, the client must be one of these pods.
     pub(super) fn is_from_other_node(&self, leg: &Leg) -> bool {
         let is_on_this_node = |ip: &IpAddr| self.pods.contains_key(ip);
         leg.client.as_ref().is_some_and(|client| {
@@ -350,8 +350,8 @@ impl FlowTable {
             proxy.add_worker(tid);
         }
         // An accepted leg that is marked as ambiguous does not become the parent, even if it is the only candidate. The
-        // proxy may already have opened an onward leg for it, which the table could not assign. If so, the new leg
-        // `key` belongs to another flow.
+        // mark means that the accepted leg may be the true parent of an earlier onward leg. In that case the proxy has
+        // already forwarded it, and the new leg `key` belongs to another flow.
         let is_certain = |parent: LegKey| self.leg(parent).is_some_and(|leg| !leg.ambiguous);
         match candidates[..] {
             [parent] if is_certain(parent) => {
@@ -387,8 +387,8 @@ impl FlowTable {
         }
     }
 
-    /// Separates a leg from its parent if none of the flow's predicted routes has the leg's SNI. Such an SNI shows that
-    /// `find_parent` chose the wrong parent.
+    /// Checks the SNI that the proxy sent on the leg `key`. If no simulated route of the parent's flow would send this
+    /// SNI, `find_parent` chose the wrong parent, and the two legs are separated.
     pub(super) fn verify_parent(&mut self, key: LegKey, predictor: &mut impl RoutePredictor) {
         let Some(leg) = self.leg(key) else { return };
         let (Some(parent), Some(client)) = (leg.parent, &leg.client) else { return };
@@ -511,8 +511,8 @@ fn was_answered(parent: &Leg, time: Ktime) -> bool {
 /// at about the same time, and must show the same client address and the same server address.
 ///
 /// If a proxy accepted the connection, the server address may differ, because the iptables target REDIRECT changes it.
-/// This exception does not apply to adopted sockets: their real opening time is unknown, so the client address alone
-/// would be too weak a match.
+/// Adopted sockets do not get this exception. Their real opening times are unknown, so without the server address, only
+/// the client address would be left to compare.
 fn have_matching_addresses(client: &LegSocket, server: &LegSocket) -> bool {
     let adopted = client.adopted || server.adopted;
     let is_redirected = !adopted && matches!(server.role, SocketRole::Capture | SocketRole::Inbound);

@@ -143,8 +143,8 @@ impl DropTable {
         self.unmatched_syns.front().map(|(at, _)| *at)
     }
 
-    /// Returns the next dropped SYN whose waiting time is over. If the SYN's flow was classified in the meantime,
-    /// `drops` no longer has an entry for it.
+    /// Removes and returns the first entry of `unmatched_syns`, if its deadline has passed. The SYN may have matched a
+    /// socket in the meantime, so the caller must check whether the SYN still needs a record.
     pub(super) fn pop_unmatched_syn(&mut self, now: Ktime) -> Option<(Ktime, u32)> {
         self.unmatched_syns.front().filter(|(at, _)| *at <= now)?;
         self.unmatched_syns.pop_front()

@@ -9,7 +9,7 @@ use crate::net::Ktime;
 use crate::socket::{Close, ConnectError, Handshake, Payload, Reset, Socket};
 use smallvec::SmallVec;
 
-/// The key of a leg in the table. `serial` is never reused, so the key of a removed leg finds nothing.
+/// The key of a leg in the `FlowTable`. `serial` is never reused, so the key of a removed leg finds nothing.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct LegKey {
     pub(super) serial: u64,
@@ -30,8 +30,8 @@ pub struct Leg {
     pub client: Option<LegSocket>,
     pub server: Option<LegSocket>,
     pub handshake: Option<Handshake>,
-    /// The client's initial sequence number, if the SYN was sent again or the connect failed. If the first SYN was
-    /// answered, only `handshake` has this number.
+    /// The client's initial sequence number, taken from a SYN retransmission or a failed connect. If neither happened,
+    /// this field is `None`, and the number is available only in `handshake`.
     pub(super) syn_isn: Option<u32>,
     /// The accepted leg for which a proxy opened this one.
     pub(super) parent: Option<LegKey>,
@@ -46,8 +46,8 @@ pub struct Leg {
     pub(super) lost_before: u64,
     /// The next time at which to classify the flow, if this is the flow's first leg.
     pub(super) due: Option<Ktime>,
-    /// Which SYN retransmission was last reported in a `Record::Connecting`: 1 for the first, 3 for the third, and 0 if
-    /// there was no such record yet.
+    /// The number of the last SYN retransmission that was reported: 0 (none), 1 or 3. The engine emits a
+    /// `Record::Connecting` only at the first and the third retransmission.
     pub(super) retransmits_reported: u8,
     /// When the flow began to wait for missing facts that its verdict needs.
     pub(super) lacks_facts_since: Option<Ktime>,

@@ -1,5 +1,5 @@
-//! Flows that have a record. The table keeps only a few values of each such flow, so that it can hold a million open
-//! flows.
+//! Flows whose record has been emitted. The `FlowTable` keeps only a few values of each such flow, so that it can hold
+//! a million open flows.
 
 use super::leg::{FlowView, Leg, LegKey, LegSocket, Side};
 use super::{FlowTable, SocketState};
@@ -21,8 +21,8 @@ pub struct ReportedVerdict {
 #[derive(Debug)]
 pub(super) struct ReportedFlow {
     serial: u64,
-    /// The cookie of the primary socket: the client's socket, or the server's if the client's was not seen. The flow
-    /// ends when this socket ends.
+    /// The kernel's ID of the flow's primary socket. The primary socket is the client's, or the server's if the
+    /// client's was not seen. The flow ends when this socket ends.
     cookie: Cookie,
     verdict: ReportedVerdict,
     opened_at: Ktime,
@@ -78,10 +78,10 @@ impl FlowTable {
         let mut ended = SmallVec::new();
         let Some((reported, end, provisional)) = self.view(root).and_then(|view| {
             let socket = view.primary_socket()?;
-            // The probes may have missed the handshake of an adopted socket. The table must then compare addresses to
-            // find the proxy's socket of the same connection. This comparison fails, because the capture rewrites the
-            // destination. So assume that the flow is captured if a proxy has accepted any connection in the socket's
-            // network namespace.
+            // For an adopted socket, `is_captured` can be false although a proxy captured the connection. If the probes
+            // missed the handshake, only the addresses could link this socket to the proxy's socket. But the addresses
+            // differ, because iptables rewrote the destination. So assume that the flow is captured if a proxy has
+            // accepted any connection in the socket's network namespace.
             let may_be_captured = || socket.adopted && self.proxy_cgroup(socket.socket.owner.netns).is_some();
             let reported = ReportedFlow::new(&view, socket, verdict, view.is_captured() || may_be_captured());
             Some((reported, socket.end(), view.root.provisional))

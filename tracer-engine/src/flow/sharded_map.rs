@@ -5,8 +5,9 @@ use hashbrown::HashTable;
 use std::hash::{BuildHasher, Hash};
 
 const SHARDS: usize = 256;
-/// The position of the eight bits of a hash that select the shard. These bits are in the middle of the hash, because
-/// `HashTable` itself uses the lowest bits to select the bucket, and the highest ones to compare keys.
+/// Eight bits of a key's hash select the shard, and this is the position of the lowest of them. These bits are in the
+/// middle of the hash, because `HashTable` itself uses the lowest bits to select the bucket, and the highest ones to
+/// compare keys.
 const SHARD_SHIFT: u32 = 40;
 
 pub(super) struct ShardedMap<K, V, S> {
@@ -77,8 +78,8 @@ mod tests {
         assert_eq!((map.get(&7), map.get(&8), map.len()), (None, Some(&8), 9_999));
     }
 
-    /// The kernel numbers socket cookies consecutively per CPU. If consecutive cookies fell into a few shards, these
-    /// shards would be large and slow to grow.
+    /// A cookie is the kernel's ID of a socket, and each CPU assigns cookies in sequence. If consecutive cookies fell
+    /// into a few shards, these shards would be large and slow to grow.
     #[test]
     fn spreads_consecutive_cookies_over_all_shards() {
         let mut map = ShardedMap::<u64, (), FxBuildHasher>::default();

@@ -1,6 +1,6 @@
 //! HBONE tunnels into pods of this node. One tunnel carries many connections, and the kernel cannot see these inner
-//! connections. It shows only the tunnel itself, and the connections that ztunnel opens from the client's address to
-//! the application.
+//! connections. It shows only the tunnel itself, and the connections that ztunnel opens to the application. ztunnel
+//! uses the client's address as their source address.
 
 use crate::net::{Endpoint, HBONE_PORT, Ktime};
 use crate::socket::{SocketChange, SocketEvent};
@@ -96,7 +96,7 @@ impl TunnelTable {
         self.open.get(&pod).is_some_and(|clients| clients.keys().all(is_match))
     }
 
-    /// Adds an attempt of ztunnel to connect to the application at `to`, from the address of `client`.
+    /// Adds an attempt of ztunnel to connect to the application at `to` on behalf of `client`.
     pub(super) fn add_attempt(&mut self, client: IpAddr, to: Endpoint, at: Ktime, end: AttemptEnd) {
         if let Some(tunnels) = self.open.get_mut(&to.ip).and_then(|clients| clients.get_mut(&client)) {
             tunnels.last_attempt = tunnels.last_attempt.max(at);

@@ -1,8 +1,9 @@
 //! Changes the facts in the same way as `kubectl apply` and `kubectl delete` would change the cluster.
 //!
-//! A manifest replaces all values that a user sets. Values from the API server, a controller or a webhook, such as
-//! creation times and cluster IPs, do not change. For a running pod, only the labels change. The labels decide whether
-//! the pod is in ambient mode. The EndpointSlices of a changed Service are computed as Kubernetes would write them.
+//! The values in a manifest replace all values that users have set in the existing object. Values from the API server,
+//! a controller or a webhook, such as creation times and cluster IPs, do not change. For a running pod, only the labels
+//! change. The labels decide whether the pod is in ambient mode. The EndpointSlices of a changed Service are computed
+//! as Kubernetes would write them.
 
 use super::ChangedFacts;
 use crate::mesh::endpoint_controller::write_slices;
@@ -47,8 +48,8 @@ pub struct InvalidChange {
 }
 
 /// The creation time of the objects that a change creates. The value makes these objects younger than all existing
-/// ones. In a conflict, Istio prefers the older object, so the existing objects take precedence. Proposed fixes are
-/// even younger (`PROPOSAL_TIME`), because they are tried on top of a change.
+/// ones. In a conflict, Istio prefers the older object, so the existing objects take precedence. The objects of a
+/// proposed fix are even younger (`PROPOSAL_TIME`), because a fix is applied after the change.
 const CREATED_BY_CHANGE: Timestamp = Timestamp(u32::MAX - 1);
 
 /// Prefixes of labels that usually come from a controller, a webhook, the kubelet or `kubectl label`. An object keeps
@@ -69,7 +70,7 @@ const MANAGED_LABEL_PREFIXES: [&str; 9] = [
 const DATAPLANE_MODE: &str = "istio.io/dataplane-mode";
 
 impl ChangedFacts<'_> {
-    /// Applies a further change. Deleting a namespace deletes all objects in it.
+    /// Applies a change in addition to the earlier ones. Deleting a namespace deletes all objects in it.
     pub fn apply(&mut self, change: &[Delta]) -> Result<(), InvalidChange> {
         let mut stale_services = BTreeSet::new();
         for delta in change {
@@ -166,8 +167,8 @@ impl ChangedFacts<'_> {
         self.trial.remove(self.as_of, kind, key)
     }
 
-    /// Remembers the addresses of a Service that is about to be replaced or deleted, so that `leads_nowhere` finds
-    /// calls to them.
+    /// Remembers the addresses of a Service that is about to be replaced or deleted. `leads_nowhere` needs them to
+    /// recognize a call to an address that the change has removed.
     fn release_addresses(&mut self, service: &ObjectKey) {
         let addresses = self.trial.service(service).map(|service| service.addresses.clone()).unwrap_or_default();
         self.released.extend(addresses.iter().map(|address| address.addr().to_canonical()));

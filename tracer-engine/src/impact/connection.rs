@@ -75,7 +75,7 @@ pub struct WorkloadPods {
     pods: HashMap<(Name, Workload), Vec<Arc<Pod>>>,
 }
 
-/// A client or server that is not in the facts, so that its connections cannot be evaluated.
+/// A client or server that is missing from the facts. Its connections cannot be evaluated.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum UnresolvedPeer {
     Client(Peer),
@@ -198,7 +198,8 @@ impl fmt::Display for UnresolvedPeer {
 }
 
 impl SentBytes {
-    /// Describes the first bytes of a client. In a Host or SNI, `DESTINATION_IP` replaces the address `destination`.
+    /// Describes the first bytes of a client. If the Host or SNI is the address `destination`, the placeholder
+    /// `DESTINATION_IP` is stored instead of the address.
     pub fn new(sends: &ClientBytes, destination: Option<IpAddr>) -> Self {
         let of_kind = |kind| Self { kind, name: None, is_name_unseen: false, alpn: None };
         let with_name = |kind, name: &MaybeKnown<Option<Name>>| match name {
@@ -283,9 +284,9 @@ fn show_ip(name: &Name, destination: IpAddr) -> Name {
     }
 }
 
-/// Adds pods that no longer exist to `index`, so that their connections can still be evaluated. `ended` has the client
-/// pods that an inventory remembers. A pod is skipped if its workload already had a pod in `index`, or if `index` has a
-/// pod of the same name. Each added pod is marked as gone and has no address.
+/// Restores deleted client pods in `index`, so that their connections can still be evaluated. `ended` contains the
+/// copies of client pods that an inventory has kept. A pod is skipped if its workload already had a pod in `index`, or
+/// if `index` has a pod of the same name. Each added pod is marked as gone and has no address.
 pub fn restore_ended_pods<'p>(index: &mut Index, ended: impl IntoIterator<Item = &'p Arc<Pod>>, as_of: Ktime) {
     let known = WorkloadPods::new(index);
     for pod in ended {

@@ -1,4 +1,5 @@
-//! The policies with which a namespace, or the whole mesh, can require mutual TLS without breaking a known call.
+//! Finds PeerAuthentications that make a namespace, or the whole mesh, require mutual TLS without breaking a known
+//! call.
 
 use super::{CallPrediction, Effect};
 use crate::fix::{ObjectChange, accept_plaintext};

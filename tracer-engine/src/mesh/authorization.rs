@@ -85,8 +85,8 @@ pub enum AccessDoubt {
     AsksProvider(Name),
     /// The policy depends on an unknown value, such as `the path`.
     DependsOn(&'static str),
-    /// mesh-tracer does not evaluate the policy. The policy needs a part of the call that is unknown, such as the
-    /// request of an observed flow.
+    /// mesh-tracer does not evaluate the policy. For example, this happens for an observed flow, because its HTTP
+    /// request is unknown.
     NotEvaluated,
     /// The client has not sent anything yet. The proxy denies the call as soon as the client sends a byte.
     WaitsForClient,
@@ -472,8 +472,9 @@ fn matches_path(pattern: &str, path: &str) -> bool {
     }
     let parts: Vec<&str> = pattern.split('/').collect();
     let segments: Vec<&str> = path.split('/').collect();
-    // The positions in `segments` at which a match of the parts so far can end, in ascending order. After a `{**}`,
-    // there can be several positions. Keeping all of them avoids backtracking.
+    // The loop matches one part of the pattern at a time. `ends` holds the number of segments that were matched so far.
+    // After a `{**}`, several numbers are possible. `ends` keeps all of them in ascending order, which avoids
+    // backtracking.
     let mut ends = vec![0_usize];
     let mut is_rest_literal = false;
     for (position, &part) in parts.iter().enumerate() {

@@ -19,7 +19,7 @@ pub(crate) struct ClusterPolicy<'a> {
     /// The cluster has type ORIGINAL_DST (`loadBalancer.simple: PASSTHROUGH`).
     pub(crate) passthrough: bool,
     /// Whether the traffic policy for the whole host sets PASSTHROUGH. Policies for a subset or a port do not affect
-    /// this field. If it is true, clients use automatic mTLS only if all endpoints have the label
+    /// this field. With this setting, automatic mTLS requires that all endpoints have the label
     /// `security.istio.io/tlsMode: istio`.
     pub(crate) host_passthrough: bool,
     pub(crate) has_outlier_detection: bool,
@@ -44,9 +44,9 @@ impl<'a> MergedDestinationRule<'a> {
             None => scope.mesh.default_destination_rule_export_to.clone(),
         };
         let is_private = |rule: &DestinationRule| is_private(&export(rule), &rule.key.namespace);
-        // `is_local` selects the rules for the first look-up, in the client's namespace. If the client is in the root
-        // namespace, this look-up uses only private rules: those that are exported to no other namespace. The other
-        // rules of the root namespace are mesh-wide defaults, which are tried after the rules of the service's
+        // `is_local` decides which rules count in the search of the client's namespace. If the client is in the root
+        // namespace, only private rules count. A rule is private if it is exported only to its own namespace. The root
+        // namespace's other rules are mesh-wide defaults, so they must not override the rules in the service's
         // namespace.
         let is_local = |rule: &DestinationRule| match &rule.export_to {
             _ if client == root || rule.workload_selector.is_some() => is_private(rule),
@@ -93,8 +93,8 @@ impl<'a> MergedDestinationRule<'a> {
 
     /// Returns the policy for one Envoy cluster. The subset's policy has priority, and values that it does not set come
     /// from the host's policy. Within each of these policies, the port's entry in `portLevelSettings` replaces the
-    /// top-level settings. If the subset's policy has such an entry, the host's policy is not used
-    /// (`MergeSubsetTrafficPolicy`, `GetPortLevelTrafficPolicy`).
+    /// top-level settings. If the subset's `portLevelSettings` have an entry for the port, the host's policy is not
+    /// used (`MergeSubsetTrafficPolicy`, `GetPortLevelTrafficPolicy`).
     pub(crate) fn policy(&self, scope: &ProxyScope<'_>, port: u16, subset: Option<&str>) -> ClusterPolicy<'a> {
         let host = self.rules.iter().find_map(|rule| rule.traffic_policy.as_ref());
         let of_subset = subset.and_then(|name| self.subset(name)).and_then(|subset| subset.traffic_policy.as_ref());

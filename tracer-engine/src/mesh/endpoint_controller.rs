@@ -90,9 +90,11 @@ pub(crate) fn change_slices(index: &Index, new: &Service) -> Vec<EndpointSlice> 
     }
 }
 
-/// Returns the slices of a Service with the Service's new ports. Ports that existed before keep their target ports,
-/// because only the module `fix` uses this function, and a fix never changes a `targetPort`. Returns nothing if the
-/// ports stay the same, or if the Service has no selector.
+/// Returns the slices of a Service with the Service's new ports. Returns nothing if the ports stay the same, or if the
+/// Service has no selector.
+///
+/// A changed `targetPort` of an existing port is ignored. This is safe, because only the module `fix` uses this
+/// function, and a fix never changes a `targetPort`.
 fn change_ports(index: &Index, old: &Service, new: &Service) -> Vec<EndpointSlice> {
     if new.selector.is_empty() || old.ports == new.ports {
         return Vec::new();

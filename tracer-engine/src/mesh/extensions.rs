@@ -94,8 +94,8 @@ fn matches_listener(patch: &EnvoyPatch, used: &UsedConfiguration<'_>) -> bool {
     // The filter chains of outbound calls have no destination port, so a patch with a `chain_port` can match only
     // inbound calls.
     let is_inbound = used.direction == PatchContext::SidecarInbound;
-    // A patch that changes the listener itself can also select a virtual listener by the port on which it listens, such
-    // as 15006 for `virtualInbound` (`listenerMatch`).
+    // Normally, the port of a patch must equal `used.port`. If the patch changes the listener itself, the port may also
+    // be the one on which a virtual listener listens, such as 15006 for `virtualInbound` (Istio's `listenerMatch`).
     let own_port = virtual_listener_port(&used.listener).filter(|_| patch.target == PatchTarget::Listener);
     patch.name.as_ref().is_none_or(|name| **name == *used.listener)
         && patch.port.is_none_or(|port| used.port == Some(port) || own_port == Some(port))

@@ -16,7 +16,7 @@ pub(crate) struct HostMap<T> {
     /// Objects with a wildcard host. The key is the text after the `*`, such as `.example.com`. For the host `*`, the
     /// key is empty.
     suffix: HashMap<Name, SharedObjects<T>>,
-    /// The number of keys in `suffix` that begin within a DNS label, such as the key for `*-db.example.com`. If this
+    /// The number of wildcard hosts whose `*` covers only a part of a DNS label, such as `*-db.example.com`. If this
     /// number is zero, as it usually is, a look-up tries only the suffixes that begin with a dot. Otherwise, it must
     /// try every suffix of the host.
     partial_labels: usize,

@@ -164,8 +164,7 @@ impl Index {
         pod
     }
 
-    /// Returns the pod if it is known. Unlike [`pod`](Self::pod), this function never asks for a missing pod to be read
-    /// on demand (see [`FactRequest`]).
+    /// Returns the pod if it is known. Unlike [`pod`](Self::pod), this never causes a [`FactRequest`].
     pub fn known_pod(&self, key: &ObjectKey) -> Option<&Arc<Pod>> {
         self.pods.get(&key.namespace)?.get(key)
     }
@@ -256,8 +255,9 @@ impl Index {
     /// Pods can share an address, but not a cgroup (trap 16 in `docs/kernel.md`). Therefore, if the socket's cgroup
     /// belongs to a pod, that pod is the owner. Otherwise, the owner of the socket's local address is returned.
     ///
-    /// ztunnel is an exception: it opens sockets in the network namespaces of other pods. These sockets count as
-    /// sockets of those pods, so only the address is used.
+    /// ztunnel is an exception: it opens sockets in the network namespaces of other pods. Such a socket has ztunnel's
+    /// cgroup, but counts as a socket of the other pod. So for ztunnel's sockets, the local address alone decides the
+    /// owner.
     pub fn socket_owner(&self, socket: &Socket, at: Ktime) -> AddressOwner<'_> {
         let by_address = self.address_owner(socket.local.ip, at);
         if socket.owner.mark == ZTUNNEL_MARK {
@@ -320,8 +320,8 @@ impl Index {
         }
     }
 
-    /// For an address that was free at the time `at`, returns when the next pod got it. Returns `None` if the address
-    /// was in use at that time, or if no pod has got it since.
+    /// Returns the first time after `at` at which the address was assigned to a pod. Returns `None` if the address was
+    /// in use at `at`, or if it has been free ever since.
     pub(crate) fn next_assignment(&self, ip: IpAddr, at: Ktime) -> Option<Ktime> {
         self.addresses.next_assignment(ip, at)
     }

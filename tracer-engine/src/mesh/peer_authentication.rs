@@ -28,7 +28,8 @@ pub enum MtlsModeSource<'a> {
 }
 
 impl EffectiveMtlsMode<'_> {
-    /// Returns STRICT, PERMISSIVE and DISABLE if the mode is unknown. For a known mode, returns only `self`.
+    /// Returns the modes that may be in effect, normally just `self`. If the policy has a mode that mesh-tracer cannot
+    /// read (`Unknown`), returns three guesses: STRICT, PERMISSIVE and DISABLE.
     pub(crate) fn possible_modes(self) -> SmallVec<[Self; 1]> {
         if self.mode != MtlsMode::Unknown {
             return smallvec![self];
@@ -37,8 +38,8 @@ impl EffectiveMtlsMode<'_> {
         modes.into_iter().map(|mode| Self { mode, ..self }).collect()
     }
 
-    /// Returns `false` if the two modes differ although they have the same `source`. This happens when `possible_modes`
-    /// makes several guesses for one unknown mode. Only one of these guesses can be true.
+    /// Returns whether both modes can be true at once. Two different guesses of `possible_modes` for the same `source`
+    /// cannot both be true.
     pub(crate) fn is_consistent_with(self, other: EffectiveMtlsMode<'_>) -> bool {
         self.source != other.source || self.mode == other.mode
     }

@@ -139,8 +139,9 @@ impl<'a> ProxyScope<'a> {
         })
     }
 
-    /// Returns whether an HTTP route of a listener on `port` finds this service. The service must declare the
-    /// listener's port, even if the route leads to another port of the service (`BuildSidecarOutboundVirtualHosts`).
+    /// Returns whether istiod knows this service when it builds the HTTP routes of the listener on `port`. The service
+    /// must be imported and must declare `port`, even if a route leads to another port of the service
+    /// (`BuildSidecarOutboundVirtualHosts`).
     pub(crate) fn is_known_to_http_routes(&self, service: &RegistryService, port: u16) -> bool {
         let egress = self.egress_listener_for(port).filter(|_| service.port(port).is_some());
         egress.is_some_and(|egress| self.imports(egress, service))
@@ -336,7 +337,7 @@ impl<'a> EgressImports<'a> {
     }
 }
 
-/// The services behind the Envoy clusters of a host. There is usually only one service.
+/// The services from which istiod builds the Envoy clusters for one host name. There is usually only one service.
 ///
 /// If several ServiceEntries of a namespace declare the same host, the first one decides how these clusters find their
 /// endpoints. The others can only add ports (`appendSidecarServices`).

@@ -69,8 +69,8 @@ impl IstioRelease {
         self >= Self([1, 31, 0])
     }
 
-    /// Returns whether a port with protocol detection adds its TCP filter chains to a listener that already detects the
-    /// protocol. Older releases ignore such a port (`buildSidecarOutboundListener`).
+    /// Returns whether istiod merges the TCP filter chains of two Service ports that share a listener and both use
+    /// protocol detection. Older releases ignore the second port (`buildSidecarOutboundListener`).
     pub(crate) fn merges_detected_ports(self) -> bool {
         self >= Self([1, 32, 0])
     }
@@ -84,13 +84,14 @@ impl IstioRelease {
 /// Returns whether istiod treats an entry that starts with `~` as an exclusion of hosts. `entries` are the `hosts` of
 /// an egress listener in the `Sidecar` of `pod`.
 ///
-/// Exclusions exist since Istio 1.31 (`convertIstioListenerToWrapper`). Older releases accept an entry such as `~/*`
-/// and ignore it, but they refuse an entry such as `~shop/*`. So if an entry has a namespace after the `~`, istiod is
-/// at least 1.31.
+/// Exclusions exist since Istio 1.31 (`convertIstioListenerToWrapper`). Older releases accept `~/*`, but treat it as an
+/// entry that matches no host. They refuse a `Sidecar` with a namespace after the `~`, as in `~shop/*`. So if the
+/// cluster has such a `Sidecar`, istiod is at least 1.31.
 pub(crate) fn excludes_egress_hosts(istiod: &ControlPlane, pod: &Pod, entries: &[Name]) -> bool {
     let exclusions = || entries.iter().filter_map(|entry| entry.strip_prefix('~'));
-    // If istiod's version is unknown, istiod may be newer than the sidecar. Before 1.31, the only useful entry with a
-    // `~` was `~/*`, which imports nothing. So any other entry with a `~` suggests a newer istiod.
+    // If istiod's version is unknown, `IstioRelease::of` returns the sidecar's version, but istiod may be newer. Before
+    // 1.31, users wrote `~` only in the entry `~/*`, to make a `Sidecar` import no hosts. So any other entry with a `~`
+    // suggests that istiod is at least 1.31.
     let suggests_newer_istiod = || istiod.version.is_none() && exclusions().any(|rest| rest != "/*");
     IstioRelease::of(istiod, [pod]) >= IstioRelease([1, 31, 0])
         || exclusions().any(|rest| !rest.starts_with('/'))

@@ -1,4 +1,4 @@
-//! RequestAuthentication: the tokens that the proxy of a workload accepts (`authn/policy_applier.go JwtFilter`).
+//! RequestAuthentication: the tokens (JWTs) that the proxy of a workload accepts (`authn/policy_applier.go JwtFilter`).
 
 use super::facts::{JwtRule, Labels, MeshConfig, ObjectKey, RequestAuthentication};
 use super::index::Index;

@@ -85,7 +85,8 @@ fn requested_by_service(index: &Index, service: &RegistryService) -> Option<Obje
         None => ObjectKey { namespace: namespace.clone(), name: waypoint.clone() },
     });
     let key = own.or_else(|| requested_by_namespace(index, namespace)).filter(|key| &*key.name != "none")?;
-    // A waypoint's own Service has the waypoint's name. The label of the namespace does not apply to this Service.
+    // A waypoint's own Service has the waypoint's name. Calls to this Service do not go through the waypoint, even if
+    // the namespace's label `istio.io/use-waypoint` requests it.
     let is_waypoint_itself = key == service.key && service.selector.get(GATEWAY_NAME).is_some();
     // If `serviceEntryVisibility` hides a ServiceEntry from a namespace, the ServiceEntry cannot use a waypoint in that
     // namespace.
@@ -259,7 +260,7 @@ impl<'w, 'a> WaypointScope<'w, 'a> {
     /// Returns the route of a TCP connection to a Service, if there is one (`getWaypointTCPRoutes`).
     ///
     /// The waypoint ignores the SNI that the client sends. A `tls` route matches every connection if its `sniHosts` has
-    /// only the Service's host. A match with `sourceLabels` or `sourceNamespace` never applies.
+    /// only the Service's host. A `match` entry with `sourceLabels` or `sourceNamespace` matches no connection.
     pub(crate) fn find_tcp_route(
         &self,
         service: &RegistryService,

@@ -34,13 +34,15 @@ pub fn reason_text(reason: Reason, cause: Option<Cause>) -> VerdictText {
     find_row(cause).or_else(|| find_row(None)).map_or(UNDETERMINED, |(_, _, text)| text)
 }
 
-/// Returns the text of a reason and cause for calls to an address that no pod, node or Service has. This text gives no
-/// advice about the destination's pod. Some causes do not depend on the destination address, and keep the text of
-/// [`reason_text`]. One example is a problem in the client's own pod. Another is an unrelated Service that declares the
-/// same port number as HTTP.
+/// Returns the text of a reason and cause for calls to an address that no pod, node or Service has. Such a call has no
+/// destination pod, so the texts in `OUTSIDE_TEXTS` replace the usual advice about that pod.
+///
+/// For a cause that does not depend on the destination address, returns the same text as [`reason_text`]. One example
+/// is a problem in the client's own pod. Another is an unrelated Service that has an HTTP port with the called port
+/// number.
 pub fn reason_text_outside(reason: Reason, cause: Option<Cause>) -> VerdictText {
-    // With this cause, a ServiceEntry matched. The usual text in `OUTSIDE_TEXTS` would be wrong, because it states that
-    // no ServiceEntry has the address.
+    // With this cause, a ServiceEntry matched. The text for `Passthrough` in `OUTSIDE_TEXTS` would be wrong, because it
+    // states that no ServiceEntry has the address.
     if (reason, cause) == (Reason::Passthrough, Some(Cause::ServiceEntryNone)) {
         return OUTSIDE_SERVICE_ENTRY;
     }
@@ -108,9 +110,9 @@ pub fn causes_of(reason: Reason) -> impl Iterator<Item = Cause> {
     reason_rows().filter(move |(r, ..)| *r == reason).filter_map(|(_, cause, _)| cause)
 }
 
-/// The reasons that get the text `CONFIGURATION_TOO_NEW` if their cause is `ConfigurationTooNew`, which means that a
-/// proxy still used the previous configuration. All other reasons keep their own text, because that text is true for
-/// the previous configuration too.
+/// The reasons that have a special text for the cause `ConfigurationTooNew`. This cause means that a proxy still used
+/// the previous configuration. The special text is `CONFIGURATION_TOO_NEW`. All other reasons keep their usual text,
+/// because it is true for the previous configuration too.
 const CONFIGURATION_REASONS: [Reason; 11] = [
     Reason::PlaintextToStrict,
     Reason::TlsWithoutMeshCertificate,

@@ -53,8 +53,8 @@ pub(super) fn check<'a, T: Trace>(
     let scope = ProxyScope::new(context.index, pod, context.as_of);
     let mesh = scope.mesh;
     let policies: Vec<_> = authorization::find_policies(context.index, mesh, &pod.key.namespace, &pod.labels).collect();
-    // ztunnel's policies need the port of the call. That port is unknown if a gateway was seen to connect to port
-    // 15008, because such a connection is a tunnel that can carry calls to any port.
+    // To evaluate ztunnel's policies, the application's port must be known. So skip a connection to `HBONE_PORT`, such
+    // as an observed tunnel from a gateway: the calls inside the tunnel can go to any port.
     if arrival.arrival.by_ztunnel && endpoint.address.port != HBONE_PORT {
         return check_at_ztunnel(context, endpoint, mesh, &policies);
     }

@@ -13,7 +13,7 @@ use crate::mesh::xds::listener::ListenerBind;
 use crate::verdict::{Cause, Causes, Reason};
 use std::sync::Arc;
 
-/// Returns the causes for a path that reached the destination.
+/// Returns the causes of `reason` for a simulated call that reached the destination.
 pub(super) fn find_causes<'a>(
     context: &CallContext<'a>,
     decisions: &SourceDecisions<'a>,

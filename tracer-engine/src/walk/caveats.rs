@@ -304,8 +304,9 @@ fn outbound_configuration<'p, T>(
     let by_policy = by_policy.filter(|_| decisions.by_outbound_policy);
     let cluster =
         cluster.or(by_policy.map(|name| UsedCluster { name: name.to_owned(), service: None, port: None, subset: "" }));
-    // With ALLOW_ANY_DYNAMIC_DNS, `virtualOutbound` has HTTP filters too. But istiod applies no EnvoyFilter to the
-    // routes of this listener, so `route_configuration` is `None` for its requests
+    // Normally, a call passes through HTTP filters only if it has a `route_configuration`. The exception is a request
+    // that the listener `virtualOutbound` handles as HTTP, which happens with ALLOW_ANY_DYNAMIC_DNS. Such a request has
+    // no `route_configuration`, because istiod applies no EnvoyFilter to the routes of this listener
     // (`buildAllowAnyDynamicDNSHTTPFilterChain`).
     let is_catch_all_request = decisions.took_http_chain && decisions.by_outbound_policy;
     UsedConfiguration {

@@ -31,8 +31,8 @@ pub(super) enum PayloadKind {
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(super) struct ArrivalDecision<'a> {
     pub(super) arrival: DestinationArrival,
-    /// Whether a stalled connection waits in the HTTP codec. If `false`, it waits in a listener filter that detects the
-    /// protocol.
+    /// Whether a stalled connection waits in Envoy's HTTP parser (the codec). If `false`, it waits in a listener filter
+    /// that detects the protocol.
     pub(super) waits_in_codec: bool,
     pub(super) mode: Option<EffectiveMtlsMode<'a>>,
     /// The port in the sidecar's configuration. `None` if no object declares the port, or if no sidecar captures the
@@ -49,8 +49,8 @@ pub(super) fn expand_unknown_mode<'a>(
     let Some(mode) = endpoint.pod.and_then(|pod| pod_mtls_mode(context.index, pod, endpoint.address.port)) else {
         return smallvec![endpoint.clone()];
     };
-    // The TLS choice of the client's proxy may depend on the same PeerAuthentication. If so, this path has already
-    // assumed a mode for that policy, and must assume the same mode at the destination.
+    // The TLS choice of the client's proxy may depend on the same PeerAuthentication. If so, the simulation has already
+    // assumed a mode for that policy at the source, and must assume the same mode at the destination.
     let is_consistent =
         |mode: &EffectiveMtlsMode<'_>| endpoint.tls_choice.is_none_or(|choice| choice.is_consistent_with(*mode));
     let modes = mode.possible_modes().into_iter().filter(is_consistent);

@@ -77,9 +77,9 @@ impl<'a, T: Trace> ForwardedRequest<'_, 'a, T> {
     /// Adds the outcomes for a Host whose address is unknown.
     ///
     /// One possibility is that the Host resolves to an address outside the cluster. If the client called an outside
-    /// address, the simulation follows only this possibility, because the client probably got its address by resolving
-    /// the same Host. If the client called an address in the cluster, there are two more possibilities: the Host
-    /// resolves to the called address, or the Host does not exist.
+    /// address, the simulation follows only this possibility, because the client probably found that outside address by
+    /// resolving the same Host. If the client called an address in the cluster, there are two more possibilities: the
+    /// Host resolves to the called address, or the Host does not exist.
     fn connect_to_unknown(&self, host: &str, out: &mut Outcomes) {
         let mut path = self.path.clone();
         path.caveats.push(Caveat::Missing(format!(

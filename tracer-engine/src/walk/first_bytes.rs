@@ -19,7 +19,8 @@ pub(super) enum ChosenChain<'l, 'a> {
     /// without inspecting the first bytes. The HTTP codec answers 400, or waits if the client sends nothing.
     NotHttp,
     Tcp(&'l TcpChain<'a>),
-    /// No chain matches, so the outbound policy decides, as on the listener `virtualOutbound`.
+    /// No chain matches. Istio's `outboundTrafficPolicy` then decides whether the proxy forwards or closes the
+    /// connection, as it does on the listener `virtualOutbound`.
     CatchAll,
 }
 

@@ -1,6 +1,6 @@
-//! A gateway as the source. The gateway's proxy has already chosen the destination, by routes that are not among the
-//! facts. The simulation therefore covers only what follows: how the connection is secured, and what the destination's
-//! proxy does with it.
+//! Simulates calls whose source is a gateway. The gateway's proxy has already chosen the destination, by routes that
+//! are not among the facts. The simulation therefore covers only what follows: how the connection is secured, and what
+//! the destination's proxy does with it.
 
 use super::ambient::is_ambient;
 use super::context::{CallContext, ChosenCluster, SourceCapture, SourcePath, Trace};
@@ -28,10 +28,10 @@ pub(super) fn simulate<T: Trace>(context: &CallContext<'_>, gateway: &ObjectKey,
         let hello = parse_mesh_hello(&sends);
         let payloads = hello.as_ref().map_or_else(|| vec![sends.clone()], |hello| hello.payloads.clone());
         let uses_mesh_tls = |endpoint: &HopEndpoint<'_>| {
-            // For a gateway, `Call::uid` marks where `sends` comes from. If `uid` is set, `sends` was observed on the
-            // proxy's own socket, and shows whether the proxy used mesh mTLS. If `uid` is `None`, `sends` is the
-            // request before the proxy secures it. In that case, the proxy uses mesh mTLS if the destination pod has
-            // the label `security.istio.io/tlsMode: istio`.
+            // For a gateway, `Call::uid` is only a flag. If it is `Some`, `sends` has the bytes as they left the
+            // gateway, so `hello` shows whether the gateway used mesh mTLS. If it is `None`, `sends` has the request
+            // before encryption. In that case, we predict mesh mTLS if the destination pod has the label
+            // `security.istio.io/tlsMode: istio`.
             let by_auto_mtls = context.call.uid.is_none() && endpoint.pod.is_some_and(|pod| pod.tls_mode_istio);
             hello.is_some() || by_auto_mtls
         };

@@ -31,7 +31,8 @@ pub(super) struct HopEndpoint<'a> {
     pub(super) has_external_proxy: bool,
     pub(super) encryption: HopEncryption,
     pub(super) tls_choice: Option<ClientTlsChoice<'a>>,
-    /// The mTLS mode that this path assumes for the port. `None`: the mode in the facts.
+    /// The mTLS mode to simulate for the port. If a PeerAuthentication has an unknown mode, each possible mode is
+    /// simulated with its own copy of the endpoint. `None`: use the mode in the facts.
     pub(super) assumed_mode: Option<EffectiveMtlsMode<'a>>,
     /// The source's proxy accepts the certificate of this pod.
     pub(super) accepts_certificate: bool,
@@ -285,8 +286,9 @@ fn evaluate_endpoint<'a, T: Trace>(
     };
     let causes = match (reason, payload) {
         (Reason::NotHttpOnHttpPort, PayloadKind::InvalidHttp) => Causes::from_slice(&[Cause::InvalidRequest]),
-        // `find_causes` would explain why the call is plaintext. If a policy refuses the call, that explanation helps
-        // only if plaintext is the problem, which means that ztunnel would allow the same call in a tunnel.
+        // `find_causes` explains why a call is plaintext. That is usually irrelevant if a policy refuses the call. The
+        // exception is `lacks_only_identity`: ztunnel would allow the same call in a tunnel, so plaintext is the
+        // problem.
         _ if access.refusal.is_some() && !access.lacks_only_identity => Causes::new(),
         _ => causes::find_causes(context, &path.decisions, endpoint, &decision, reason),
     };

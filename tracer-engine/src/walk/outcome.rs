@@ -21,7 +21,7 @@ pub struct Call {
     pub sends: ClientBytes,
     /// The user ID of the client's socket. `None`: any user except the proxy's.
     ///
-    /// For a gateway, the field has another meaning, and the number is ignored:
+    /// If the client is a gateway, the field has another meaning, and the number is ignored:
     /// - `Some`: `sends` has the bytes as they left the gateway, after any encryption.
     /// - `None`: `sends` has the request before encryption, and the simulation decides how the gateway encrypts it.
     pub uid: Option<u32>,
@@ -29,7 +29,7 @@ pub struct Call {
     /// describes, for example to `explain`. It is `None` for observed flows, because mesh-tracer reads only the Host of
     /// their requests.
     ///
-    /// Without the head, the simulation follows every route that the request may take. It then evaluates
+    /// Without the head, the simulation follows every route that the request may take, and evaluates
     /// AuthorizationPolicies in only two places: in ztunnel, and in a waypoint that handles the call as TCP. All other
     /// AuthorizationPolicies become caveats, and the evidence of the flow shows whether they denied the call.
     pub request: Option<Arc<RequestHead>>,
@@ -154,8 +154,8 @@ pub struct EnvoyCluster {
 /// The address that the hop leads to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum HopTarget {
-    /// The address that the client called, as for an Envoy cluster of type ORIGINAL_DST. With
-    /// `ALLOW_ANY_DYNAMIC_DNS`, it can also be the address of the request's Host.
+    /// The address that the client called, as for an Envoy cluster of type ORIGINAL_DST. With the outbound policy
+    /// `ALLOW_ANY_DYNAMIC_DNS`, it can also be the address that the request's Host resolves to.
     OriginalDst(Endpoint),
     /// One of these endpoints, which all lead to the same outcome.
     OneOf(Vec<Endpoint>),

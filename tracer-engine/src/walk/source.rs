@@ -21,7 +21,8 @@ use crate::verdict::{Cause, Reason};
 
 /// S1: decides whether a proxy captures the connection, and simulates the rest of the path.
 pub(super) fn simulate<T: Trace>(context: &CallContext<'_>, mut trace: T, out: &mut Outcomes) {
-    // A connection to a node port does not stay local, even on the client's own node: kube-proxy forwards it.
+    // A connection to the client's own address normally stays local. The exception is a node that connects to one of
+    // its own node ports, because kube-proxy forwards this connection to a Service.
     let stays_local = || context.forwarded_port().is_none();
     let bypass = match context.source {
         None if matches!(context.call.from, CallSource::Ip(ip) if ip.to_canonical() == context.to.ip)
@@ -108,9 +109,9 @@ impl<'a> SourceProxy<'_, 'a> {
         let to = self.context.to;
         let listener = listener::find_listener(&self.scope, to);
         let at_endpoint = listener.as_ref().is_some_and(OutboundListener::is_at_endpoint);
-        // With `at_endpoint`, the listener or one of its filter chains exists only because the destination pod is an
-        // endpoint of a Service. If that pod is new, the proxy may not have received this configuration yet. So add a
-        // second path with the listener that the proxy used before the pod existed.
+        // If `at_endpoint` is true, the listener or one of its filter chains exists only because the destination pod is
+        // an endpoint of a Service. If that pod is new, the proxy may not have received this configuration yet. So also
+        // simulate the call with the listener that the proxy used before the pod existed.
         if at_endpoint && self.context.index.is_recently_assigned(to.ip, self.context.as_of) {
             let previous = listener::find_listener_without_endpoint(&self.scope, to);
             self.choose_filter_chain(trace.clone(), previous.as_ref(), true, out);
@@ -205,8 +206,8 @@ impl<'a> SourceProxy<'_, 'a> {
     fn apply_outbound_policy<T: Trace>(&self, mut path: SourcePath<'a, T>, out: &mut Outcomes) {
         let policy = self.scope.outbound_policy();
         path.decisions.by_outbound_policy = true;
-        // The proxy closes connections to its own port 15001, because PassthroughCluster could lead them back to the
-        // proxy.
+        // Port 15001 is the proxy's own outbound port. The proxy closes connections with this destination port, because
+        // forwarding them could create a loop through the proxy.
         let loops = self.context.to.port == OUTBOUND_PORT;
         for allows in if loops { &[false][..] } else { policy.possible_decisions() } {
             let mut path = path.clone();
@@ -508,7 +509,7 @@ fn describe_listener(listener: Option<&OutboundListener<'_>>, to: Endpoint) -> S
     }
 }
 
-/// Records the name that Envoy has for the virtual host `*`.
+/// Stores in `path` the name of the virtual host `*` in Envoy's configuration, such as `allow_any`.
 fn name_catch_all<T>(path: &mut SourcePath<'_, T>, name: &str) {
     if let Some(routes) = &mut path.decisions.route_configuration {
         name.clone_into(&mut routes.virtual_host);

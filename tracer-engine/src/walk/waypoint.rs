@@ -313,7 +313,8 @@ impl<'a> WaypointProxy<'_, 'a> {
                 let release = scope.proxy.release();
                 (token, Some(HttpAccess { authority: host_of(&path.sends), head: Some(head), token, release }))
             }
-            // The request of an observed flow is unknown. The waypoint's answer shows whether a policy refused it.
+            // The request is unknown, as for every observed flow. Without the request, the policies cannot be
+            // evaluated, so each of them becomes a caveat.
             (true, None) => {
                 return AccessCheck {
                     doubts: policies.iter().map(|policy| (&policy.key, AccessDoubt::NotEvaluated)).collect(),
@@ -451,8 +452,9 @@ impl<'a> WaypointProxy<'_, 'a> {
             return source::connect_to_cluster(context, self.scope.proxy, path, cluster, reason, out);
         }
         let mut endpoints = cluster.endpoints(&self.scope.proxy, context.to);
-        // The clusters of a waypoint's own Services have no panic mode, because istiod does not apply the mesh's
-        // default traffic policy to them (`buildWaypointInboundVIPCluster`).
+        // Only the mesh's default traffic policy can enable panic mode, in which Envoy also uses endpoints that are not
+        // ready. istiod does not apply this policy to the Services that the waypoint serves
+        // (`buildWaypointInboundVIPCluster`). So keep only the ready endpoints.
         if let ClusterEndpoints::Balanced(all) = &mut endpoints {
             all.retain(|endpoint| endpoint.ready);
         }

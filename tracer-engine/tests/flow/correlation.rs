@@ -235,10 +235,10 @@ fn does_not_count_an_early_http2_settings_frame_as_an_answer() {
     assert!(flow.legs.iter().any(|leg| leg.kind == LegKind::Upstream), "{flow:#?}");
 }
 
-/// The destination's application does not listen, so the source's proxy repeats its request. For each attempt, the
-/// destination's proxy tries to connect to the application. Between the two attempts, an unrelated plaintext connection
-/// arrives, which STRICT rejects. The second connect to the application follows right after it, but the engine must not
-/// make this connect a leg of the plaintext connection.
+/// The destination's application does not listen, so a request fails, and the source's proxy retries it. For each
+/// attempt, the destination's proxy tries to connect to the application. Between the two attempts, an unrelated
+/// plaintext connection arrives, which STRICT rejects. Right after that, the destination's proxy connects to the
+/// application for the second time. The engine must not add this leg to the flow of the plaintext connection.
 #[test]
 fn assigns_no_leg_to_rejected_plaintext() {
     let endpoints = [("es-0", "10.244.1.20"), ("es-1", "10.244.1.21")];

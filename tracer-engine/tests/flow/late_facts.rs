@@ -161,8 +161,8 @@ fn distinguishes_the_owners_of_a_reused_address() {
         let start = lab.wire.now;
         lab.wire.advance(Duration::from_secs(seconds));
         if answers {
-            // The engine identifies the server only by its address, and both pods have the same address. So the lab
-            // generates the server's events for `NEW`, even if the record must name `OLD`.
+            // The engine identifies the server only by its address, and both pods have the same address. So it does not
+            // matter which pod answers in the lab, and the test uses `NEW` even when it expects `OLD`.
             play_answered_call(&mut lab, CLIENT, NEW);
         } else {
             let call = lab.connect(CLIENT, "10.244.1.30:80");

@@ -146,8 +146,9 @@ fn keeps_a_stall_that_the_client_closes() {
 }
 
 /// The application has the proxy's user ID, so its connection is not captured. This connection stalls and gets a
-/// record. Later, the proxy captures another connection to the same destination. From then on, the first connection
-/// looks as if the proxy had opened it. The engine must still report its end.
+/// record. Later, the proxy captures another connection to the same destination. The engine now expects the proxy to
+/// connect to this destination, so it mistakes the first connection for one of the proxy's own. It must still report
+/// the end of the first connection.
 #[test]
 fn ends_a_stall_that_later_looks_like_a_proxys_connection() {
     let mut lab = mesh();
@@ -381,10 +382,13 @@ fn ignores_a_connection_of_the_proxy_for_a_flow_older_than_the_tracer() {
     }
 }
 
-/// An overloaded proxy can need many seconds to forward the connections that it accepted before the tracer started. So
-/// if a thread with the proxy's user ID connects right after the start, its later connections count as the proxy's too.
-/// But if the pod's proxy has accepted no connection, the proxy has nothing to forward. In that case, the thread must
-/// belong to an application.
+/// An overloaded proxy can need many seconds to forward the connections that it accepted before the tracer started. The
+/// engine must not mistake these late connections for those of an application with the proxy's user ID. So it remembers
+/// each thread with this user ID that connects right after the tracer's start. Later connections of such a thread count
+/// as the proxy's.
+///
+/// The exception is a proxy that has accepted no connection. It has nothing to forward, so the thread must belong to an
+/// application.
 #[test]
 fn ignores_late_connections_of_a_thread_that_was_busy_at_the_start() {
     for (has_accepted, worker, is_of_proxy) in [(true, 0, true), (true, 1, false), (false, 0, false)] {
@@ -509,9 +513,9 @@ fn keeps_candidates_for_an_unanswered_connection_older_than_the_tracer() {
     }
 }
 
-/// If a connection is older than the tracer, its events have the time at which the tracer began to load its probes.
-/// Here, loading takes 3 seconds, longer than `EngineConfig::verdict_deadline`. The deadline must count from the end of
-/// loading, so that the verdict includes the close after 4 seconds.
+/// If a connection is older than the tracer, its events are dated to the moment at which the tracer began to load its
+/// probes. Here, loading takes 3 seconds, longer than `EngineConfig::verdict_deadline`. The deadline must count from
+/// the end of loading, so that the verdict includes the close after 4 seconds.
 #[test]
 fn counts_the_deadline_of_an_older_connection_from_the_end_of_a_slow_start() {
     let mut lab = cart_mesh();

@@ -354,7 +354,7 @@ fn recognizes_a_denied_http_request() {
     check(&lab, CLIENT, DB, ["rejected", "authorization-denied", "", "mutual-tls"]);
 }
 
-/// As with HTTP/1, the verdict depends on the component that answers.
+/// As with HTTP/1, the verdict depends on whether the answer comes from a proxy or from the application.
 #[test]
 fn reads_http2_answers() {
     let called = |head: &Payload, app_refuses: bool| {

@@ -87,7 +87,7 @@ impl Wire {
     }
 
     /// Accepts a connection. `at` is the server's process. `local` and `remote` are the addresses of the server's
-    /// socket, after REDIRECT.
+    /// socket, after any iptables REDIRECT to a proxy.
     pub(crate) fn accept(&mut self, conn: &mut Connection, at: Process, local: Endpoint, remote: Endpoint) {
         self.establish(conn);
         let server = self.socket(at, local, remote, 0);

@@ -249,8 +249,8 @@ fn is_denied(mesh: &Mesh, from: &str) -> bool {
     outcome.reason == Reason::AmbientPolicyDenied
 }
 
-/// Each row has a rule and two results: whether the rule matches a GET request of `amb/a-0` in an ALLOW policy, and
-/// whether it does in a DENY policy.
+/// The pod `amb/a-0` sends a GET request. Each row has a rule, and two flags for whether the rule matches this request.
+/// The first flag is for the rule in an ALLOW policy, and the second is for the rule in a DENY policy.
 #[test]
 fn matches_rules_as_ztunnel_does() {
     use Attribute as A;

@@ -84,7 +84,7 @@ fn names_a_patch_for_the_catch_all_virtual_host() {
         for (_, name) in names {
             let mut mesh = Mesh::strict();
             mesh.change_config(|config| config.outbound = policy);
-            // This Service creates the route configuration of the port.
+            // Without an HTTP Service on port 9000, the sidecar would have no virtual hosts for this port.
             mesh.cluster_ip("app/web", "10.96.0.1", &[("http", 9000)], &["app/db-0"]);
             let any_route = patch(PatchTarget::Route, PatchContext::SidecarOutbound, None, None);
             let patch = EnvoyPatch { virtual_host: Some(name.into()), ..any_route };

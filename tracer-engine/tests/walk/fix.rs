@@ -174,8 +174,8 @@ fn proposes_no_workload_policy_in_the_root_namespace() {
 fn does_not_accept_plaintext_for_a_gateway() {
     let mut mesh = Mesh::strict();
     mesh.pod_with("edge/ingress", "10.0.0.40", |pod| pod.enrolment = Enrolment::Gateway.into());
-    // For a call from a gateway, a `uid` means that the first bytes were observed on the socket of the gateway's proxy.
-    // Here, these bytes are an HTTP request, so the proxy has sent plaintext.
+    // If the client is a gateway, `uid: Some(_)` has a special meaning: the call's first bytes are the bytes that left
+    // the gateway, after any encryption. Here, these bytes are an HTTP request, so the gateway has sent plaintext.
     let call = Call { uid: Some(1337), ..call("edge/ingress", "10.0.0.2:9000", http("shop.example.com")) };
     let verdict = predict(&mesh.index, &call, Ktime(2));
     let rejected = RejectedCall::new(&call, &verdict, Ktime(2)).expect("STRICT rejects plaintext");
@@ -328,9 +328,9 @@ fn shares_objects_between_the_fixes_of_several_calls() {
 
 /// The call stalls: the client waits for the server's first bytes, but the server's proxy waits for the client's first
 /// bytes, to detect mTLS. The fix is a PeerAuthentication for the workload that disables mTLS on the port, so that the
-/// proxy no longer waits. But for a headless Service, a client's sidecar considers only the mode of the namespace.
-/// Clients with sidecars would still send mTLS, and their calls would break. So the fix is proposed only if there is no
-/// such client.
+/// proxy no longer waits. But for a headless Service, a client's sidecar ignores the workload's PeerAuthentication, and
+/// considers only the mTLS mode of the namespace. Clients with sidecars would still send mTLS, and their calls would
+/// break. So the fix is proposed only if there is no such client.
 #[test]
 fn does_not_break_calls_that_work() {
     let mut mesh = Mesh::new();
@@ -382,9 +382,10 @@ fn restores_the_index_after_a_trial() {
     assert_eq!(state(&mesh), before);
 }
 
-/// The port's mode is DISABLE, but the client's sidecar sends mutual TLS. The mode PERMISSIVE repairs this call. But
-/// with PERMISSIVE, the destination's proxy waits for the first bytes, to detect mTLS. A MySQL client outside the mesh
-/// sends nothing until the server has sent its greeting, so this client would stall.
+/// A PeerAuthentication sets the port's mTLS mode to DISABLE, but the client's sidecar sends mutual TLS. Changing the
+/// mode to PERMISSIVE repairs this call. But with PERMISSIVE, the destination's proxy waits for the first bytes, to
+/// detect mTLS. A MySQL client outside the mesh sends nothing until the server has sent its greeting, so this client
+/// would stall. If such a client exists, no fix may be proposed.
 #[test]
 fn checks_a_plaintext_client_even_if_other_pods_without_a_sidecar_come_first() {
     for other in [Enrolment::Gateway, Enrolment::Ambient(AmbientCapture::default())] {

@@ -336,8 +336,8 @@ fn keeps_a_running_pod_that_has_the_name_of_an_ended_pod() {
 /// STRICT. For example, the destination may reject its plaintext. Or the call may stall, because the client waits for
 /// the server to send first.
 ///
-/// A client that waits would also stall without STRICT. This call works, so its client does not wait. To keep working
-/// under STRICT, the call therefore needs only one exception: a policy that accepts plaintext on its port.
+/// The stall can be ruled out: a waiting client would already stall now, but this call works. So the plan needs only
+/// one exception to STRICT: a policy that accepts plaintext on the call's port.
 #[test]
 fn makes_an_exception_for_a_working_call_with_unknown_first_bytes() {
     let mut mesh = mesh();
@@ -371,9 +371,12 @@ fn makes_an_exception_for_every_workload_behind_a_service() {
     assert_eq!(changed.predict(&call).verdict.reason, before.verdict.reason, "{policies:#?}");
 }
 
-/// No Service declares the port of this call. The facts lack the mesh configuration of the client's proxy, so they do
-/// not show whether the proxy blocks such a call or forwards it in plaintext. But `find_strict_plan` gets only calls
-/// that work now. So the proxy must forward this call in plaintext, and STRICT would break the call.
+/// No Service declares the port of this call. The client's proxy belongs to the Istio revision `canary`, whose mesh
+/// configuration is missing from the facts. According to the facts, the proxy may either block the call or forward it
+/// in plaintext.
+///
+/// `find_strict_plan` gets only calls that work now, so it must assume that the proxy forwards the call in plaintext.
+/// STRICT would break such a call.
 #[test]
 fn a_working_call_by_a_proxy_with_unknown_settings_can_break() {
     let mut mesh = mesh();

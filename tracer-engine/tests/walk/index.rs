@@ -1,5 +1,5 @@
-//! Tests the index of the facts: which pod owned an address at a given time, and that the order of changes does not
-//! matter.
+//! Tests the index of the facts. The index must know which pod owned an address at a given time, and its content must
+//! not depend on the order of changes.
 
 use crate::mesh::{Mesh, addr, app_label, authorization, call, destination, http, key, mesh_config, route, tls};
 use smallvec::smallvec;
@@ -79,7 +79,8 @@ fn keeps_a_tombstone_for_five_minutes() {
     assert_eq!(resolve_owner(&index, at(25)), "External");
 }
 
-/// Without a time limit, the last pod of every address would stay in memory for ever.
+/// The index remembers which deleted pod last had an address. Without a time limit, these pods would stay in memory for
+/// ever.
 #[test]
 fn the_engine_forgets_former_owners_after_an_hour() {
     let mut engine = tracer_engine::Engine::new(tracer_engine::EngineConfig::default());

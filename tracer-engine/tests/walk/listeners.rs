@@ -405,9 +405,9 @@ fn prefers_the_egress_listener_with_the_port() {
         sidecar.key = key("app/out");
         sidecar.egress = vec![listener(Some(9000), &["./c.app.svc.cluster.local"])];
     });
-    // If an egress listener has a port, a headless Service that it imports matches every address on this port. Here,
-    // `app/c` matches 10.0.0.2, which is not one of its endpoints. The proxy connects to the address that the client
-    // called.
+    // This egress listener has the port 9000 and imports the headless Service `app/c`. So a call to any address on port
+    // 9000 uses the Envoy cluster of `app/c`, even a call to 10.0.0.2, which is not an endpoint of `app/c`. The proxy
+    // still connects to the address that the client called.
     let outcome = mesh.walk_one("app/client", "10.0.0.2:9000", ClientBytes::Other);
     assert_eq!(
         outcome.path.hop.and_then(|hop| hop.cluster).map(|c| c.host).as_deref(),

@@ -64,8 +64,8 @@ fn gateway(mesh: &mut Mesh) {
     mesh.pod_with("edge/gateway", "10.0.0.30", |pod| pod.enrolment = Enrolment::Gateway.into());
 }
 
-/// Adds an unrelated HTTP Service on port 9000, the port in [`POD`]. An HTTP listener matches every address, so this
-/// Service's listener also gets the calls to [`POD`].
+/// Adds an unrelated HTTP Service on port 9000, the port in [`POD`]. The client's proxy then has the listener
+/// `0.0.0.0:9000`, which matches every address. So this listener also gets the calls to [`POD`].
 fn shared_http_listener(mesh: &mut Mesh) {
     mesh.cluster_ip("other/any", "10.96.0.9", &[("http", 9000)], &[]);
 }

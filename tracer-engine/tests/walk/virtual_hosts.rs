@@ -375,9 +375,9 @@ fn replaces_a_delegating_route_by_the_routes_of_its_delegate() {
     assert_eq!(destination_of(&mesh, "/a/z"), "web.app.svc.cluster.local");
 }
 
-/// The root VirtualService rewrites the request and delegates its route. After a rewrite, the destination may get a
-/// different path than the client sent. So the simulation can no longer conclude that the DENY policy for `/a/*`
-/// matches.
+/// The VirtualService `app/root` has one route, which rewrites the request and delegates it to `other/leaf`. After a
+/// rewrite, the destination may get a different path than the client sent. So the simulation can no longer conclude
+/// that the DENY policy for `/a/*` matches.
 #[test]
 fn a_delegate_inherits_the_rewrite_of_the_root() {
     let reason = |rewrites: bool| {
@@ -482,7 +482,7 @@ fn a_route_follows_one_visible_external_name() {
     }
 }
 
-/// An HTTP route follows an ExternalName Service only if this Service declares the port of the route's listener
+/// An HTTP route follows an ExternalName Service only if this Service declares the port that the client called
 /// (`BuildSidecarOutboundVirtualHosts`).
 #[test]
 fn an_http_route_follows_an_external_name_with_the_same_port() {

@@ -68,8 +68,9 @@ fn hides_services_that_a_sidecar_does_not_import() {
     }
 }
 
-/// Since Istio 1.31, a `~` before the namespace excludes hosts. In older versions, `~` has a meaning only in `~/*`,
-/// which imports nothing. The cases vary istiod's version, while the client's sidecar stays at 1.30.3.
+/// Since Istio 1.31, an entry such as `~data/*` in a `Sidecar`'s egress hosts excludes the matching Services. In older
+/// versions, `~` has a meaning only in `~/*`, which imports nothing. The cases vary istiod's version, while the
+/// client's sidecar stays at 1.30.3.
 #[test]
 fn hides_services_that_a_sidecar_excludes() {
     for (version, hosts, visible) in [
@@ -83,8 +84,8 @@ fn hides_services_that_a_sidecar_excludes() {
         ("1.30.3", &["~/*"], false),
         ("1.30.3", &["data/*", "~/*"], true),
         ("1.31.0", &["data/*", "~/*"], false),
-        // Istio 1.30 would have refused `~data/*`. So istiod must be newer than the facts show, and the exclusion
-        // applies.
+        // Istio 1.30 rejects a `Sidecar` with `~data/*` as invalid. This `Sidecar` exists, so the engine assumes that
+        // istiod is really 1.31 or later, and applies the exclusion.
         ("1.30.3", &["*/*", "~data/*"], false),
     ] {
         let mut mesh = mesh_with_export(None);
@@ -252,8 +253,8 @@ fn calls_a_hidden_service_through_a_shared_listener() {
     mesh.pod("data/es-0", "10.0.0.5");
     let (reason, causes) = mesh.causes("app/client", "10.0.0.5:9000", http("10.0.0.5"));
     assert_eq!((reason, causes), (Reason::PlaintextToStrict, vec![Cause::ServiceNotVisible, Cause::HostIsPodIp]));
-    // Now `Host` names the visible Service `app/seen`, so the proxy expects a certificate of that Service. The pod
-    // `data/es-0` has no such certificate.
+    // Now `Host` names the visible Service `app/seen`, so the proxy uses mutual TLS and expects the identity of that
+    // Service's pods. But the call still goes to `data/es-0`, which has another identity.
     assert_eq!(mesh.reason("app/client", "10.0.0.5:9000", http("seen")), Reason::IdentityMismatch);
 }
 

@@ -64,7 +64,7 @@ const MAX_BUSY: Duration = Duration::from_mins(10);
 struct OpenConnection {
     opened: Ktime,
     kind: CallKind,
-    /// Whether the node did not know the called pod when the connection opened.
+    /// Whether the called pod was unknown to the node when the connection opened.
     is_unknown: bool,
     /// The time at which the node learned which pod has the address.
     known: Option<Ktime>,
@@ -81,7 +81,7 @@ enum CallKind {
 /// Times in milliseconds.
 #[derive(Default)]
 struct Delays {
-    /// From the opening of a connection to an unknown pod until the pod is known.
+    /// For each connection to an unknown pod, the time that the node needed to learn which pod has the address.
     known_pod: Vec<f64>,
     reset: VerdictTimes,
     silent: VerdictTimes,
@@ -264,9 +264,8 @@ impl FleetNode {
             if next < CONNECTIONS && next_at <= now {
                 let to = pod_address(called_pod(self.number, next));
                 let is_unknown = !self.knows(to);
-                // `Reset` and `Silent` calls alternate. But every 20th call goes to a random pod (`called_pod`).
-                // Because 20 is even, all calls to random pods would get the same kind. So the order of the kinds swaps
-                // after every 20 calls.
+                // Alternate between `Reset` and `Silent`. With `next % 2` alone, the calls to random pods (numbers 19,
+                // 39, 59, see `called_pod`) would all be `Silent`. Adding `next / 20` gives these calls both kinds.
                 let kind = if (next + next / 20) % 2 == 0 { CallKind::Reset } else { CallKind::Silent };
                 open.insert(to, OpenConnection { opened: now, kind, is_unknown, known: None });
                 for event in self.call_events(kind, to, next, now) {

@@ -1,12 +1,12 @@
 //! Decodes the objects of a YAML document.
 //!
 //! Each document is read twice. The first pass reads only the kinds and names of its objects. The second pass decodes
-//! each object directly into its struct, so that every error has a line number. An intermediate tree of values would
-//! lose the line numbers.
+//! each object directly into the struct for its kind, so that every error has a line number. A single pass would have
+//! to keep each object as a generic tree of values until its kind is known, and such a tree has no line numbers.
 //!
 //! `serde-saphyr` was chosen among the YAML crates for serde. It is maintained, has no unsafe code, and limits the
-//! expansion of aliases. It reports the line of every error, including type errors. Most other crates use libyaml,
-//! translated into unsafe Rust, and many are archived.
+//! expansion of aliases. It reports the line of every error, including type errors. Most other crates use a translation
+//! of libyaml into unsafe Rust, and many of them are no longer maintained.
 
 use super::{FactsError, FactsLocation};
 use crate::IstioInstallation;
@@ -16,7 +16,7 @@ use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, Seq
 use serde_json::Value;
 use std::fmt;
 
-/// The text of one YAML document. Empty documents have no section.
+/// The text of one YAML document. `split_documents` creates no `Section` for an empty document.
 pub(super) struct Section<'t> {
     /// The number of the document in its file, from 1. Empty documents are not counted.
     pub(super) number: usize,

@@ -17,8 +17,9 @@ pub struct Manifests {
     pub deltas: Vec<Delta>,
     /// The number of objects that are not evaluated, by kind.
     pub ignored: BTreeMap<String, usize>,
-    /// Objects with values that are too large to be read completely. Only the beginning of each such value is
-    /// evaluated. The list also has the routes that istiod ignores.
+    /// Objects that are evaluated only in part, for one of two reasons. Either a value is too large, and only its
+    /// beginning is evaluated. Or the object is a Gateway API route whose rules istiod ignores, because one of them
+    /// uses an unsupported feature.
     pub partly_read: Vec<UnreadObject>,
 }
 
@@ -140,8 +141,8 @@ impl Manifests {
 }
 
 /// Returns whether an unreadable value is a mistake in the manifest. Two cases are not mistakes, because the API server
-/// may accept them: a value that exceeds mesh-tracer's size limits, and a route that istiod ignores, such as a route
-/// with an `ExtensionRef`.
+/// may accept them. One is a value that exceeds mesh-tracer's size limits. The other is a Gateway API route that istiod
+/// ignores, for example because the route has an `ExtensionRef` filter.
 fn is_invalid(value: &UnreadValue) -> bool {
     *value.why != *TOO_LARGE && *value.why != *ROUTE_IGNORED
 }

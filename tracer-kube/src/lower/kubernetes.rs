@@ -106,7 +106,7 @@ fn lower_service_port(service_port: &object::ServicePort, at: usize, values: &mu
         }
         Some(IntOrString::String(text)) => TargetPort::Name(to_name(text)),
     };
-    // If `nodePort` is 0, the API server chooses a port.
+    // `nodePort: 0` means that no node port has been assigned.
     let node_port = node_port.filter(|number| *number != 0);
     let node_port = node_port.and_then(|number| values.check_port(format_args!("spec.ports[{at}].nodePort"), number));
     Some(ServicePort {

@@ -18,7 +18,7 @@ const INJECTION_STATUS: &str = "sidecar.istio.io/status";
 /// the pod's cgroup after this uid. The API server has only a copy of the pod, called a mirror pod, whose
 /// `metadata.uid` is different.
 ///
-/// The annotation `kubernetes.io/config.hash` has the same value, but users can add it with a false value to any pod.
+/// The annotation `kubernetes.io/config.hash` has the same value, but users can forge it on any pod.
 /// `kubernetes.io/config.mirror` is safe: if a user adds this annotation to a normal pod, the kubelet deletes the pod.
 const STATIC_POD_UID: &str = "kubernetes.io/config.mirror";
 

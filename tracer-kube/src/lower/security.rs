@@ -74,8 +74,9 @@ pub(super) fn lower_authorization_policy(
             })
         }
     };
-    // A value that the decoder skipped may have been a condition of a rule. Without the condition, the rule would match
-    // too many calls. So if any value of the spec was skipped, we treat the policy's action as unknown.
+    // When an object is decoded, unreadable values are skipped and listed in `metadata.unread`. Such a value may have
+    // been a condition of a rule. Without the condition, the rule would match too many calls. So if any value of the
+    // spec was skipped, we treat the policy's action as unknown.
     let is_complete = !metadata.unread.iter().any(|value| value.field.starts_with("spec"));
     let action = action.filter(|_| is_complete).unwrap_or(AuthorizationAction::Unknown);
     facts::AuthorizationPolicy {
@@ -210,9 +211,9 @@ fn lower_jwt_rule(rule: &object::JwtRule) -> facts::JwtRule {
     facts::JwtRule {
         issuer: to_pattern(issuer),
         audiences: to_patterns(audiences),
-        // `jwks` is JSON text, in which the object's decoder has replaced each line break by U+FFFD. We turn these
-        // characters into spaces, to get valid JSON again. A final `…` means that the decoder has truncated the text,
-        // so the keys cannot be used.
+        // `jwks` is JSON text. When the RequestAuthentication was decoded, each line break in this text was replaced by
+        // U+FFFD. We turn these characters into spaces, to get valid JSON again. A final `…` means that the text was
+        // truncated, so the keys cannot be used.
         keys: (!jwks.is_empty() && !jwks.ends_with('…')).then(|| jwks.replace(char::REPLACEMENT_CHARACTER, " ").into()),
         from_headers: from_headers.iter().map(header).collect(),
         from_params: to_patterns(from_params),

@@ -237,7 +237,7 @@ api_structs! {
         name: String,
         image: Option<String>,
         args: Vec<Argument>,
-        /// The API has no such field. It is read from tapes, which contain a serialized [`Container`].
+        /// The API server never sends this field. Only tapes have it, because they contain a serialized [`Container`].
         lacks_arguments: bool,
         ports: Vec<ContainerPort>,
     }
@@ -248,8 +248,10 @@ api_structs! {
     }
 }
 
-/// An argument of a container. Its text does not count towards the pod's size limit (`field_kib`). An application's
-/// arguments can be long scripts, but they are dropped right after decoding.
+/// An argument of a container.
+///
+/// The decoder limits the memory of each field of a pod (`field_kib` in `object.rs`). The text of an argument is exempt
+/// from this limit: an application's arguments can be long scripts, and they are dropped right after decoding anyway.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct Argument(#[serde(deserialize_with = "tracer_text::uncounted_text")] String);
 

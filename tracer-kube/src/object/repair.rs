@@ -22,8 +22,8 @@ enum PathKey<'p> {
     Item(usize),
 }
 
-/// Calls `decode` until it succeeds. After each failure, corrects the value that caused the failure: turns a number or
-/// a boolean into a string, and removes any other value.
+/// Calls `decode` until it succeeds. After each failure, repairs the value that caused the failure. If this value is a
+/// number or a boolean, it becomes a string. Otherwise it is removed.
 ///
 /// Returns the result and the values that were removed. Fails if `value` as a whole has the wrong type, for example if
 /// it is a string instead of an object.

@@ -156,8 +156,7 @@ fn names_by_revision(istio: &IstioInstallation, prefix: &'static str) -> impl It
 /// cached result lacks a kind, the kind counts as missing, and no new request is sent. So a cluster without Istio costs
 /// one request for each group instead of one for each kind.
 ///
-/// The cache is used only for missing kinds. For a kind that it does list, the group is requested again to get the
-/// current versions.
+/// If the cached result contains the kind, the group is requested again, to get the kind's current versions.
 #[derive(Clone)]
 pub(super) struct ApiDiscovery {
     client: Client,
@@ -205,8 +204,8 @@ impl ApiDiscovery {
 
     /// Returns the version to request, or `None` if the server lacks the kind.
     ///
-    /// A kind counts as missing only if discovery succeeds and does not list it. A 404 response is an error, because it
-    /// does not prove that the kind is missing.
+    /// A kind counts as missing only if discovery succeeds and does not list it. If the server answers a discovery
+    /// request with 404, this function returns an error: a 404 does not prove that the kind is missing.
     pub(super) async fn find_version(&self, kind: ObjectKind) -> Result<Option<&'static str>, ApiError> {
         let mut groups = self.groups.lock().await;
         let now = clock::ktime();

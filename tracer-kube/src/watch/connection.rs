@@ -197,7 +197,8 @@ async fn create_client_with(
     })
 }
 
-/// Returns a client with the credentials of `config`.
+/// Returns a client with the credentials of `config`. Unless `config` names a proxy, the client uses HTTP/2 if the
+/// server supports it.
 ///
 /// With HTTP/2, many watches share a connection. With HTTP/1, each watch needs a connection of its own, which costs the
 /// API server memory and a TLS handshake.

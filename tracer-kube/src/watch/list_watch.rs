@@ -1,4 +1,5 @@
-//! Lists one collection, and then watches it for changes since the resource version of the list.
+//! Lists one collection of objects, such as all Services. Then watches the collection for changes, starting at the
+//! resource version of the list.
 //!
 //! A list has one of three forms. A *streaming list* is a watch in which the server first sends all existing objects.
 //! An *ordinary list* arrives either in one response, or in pages.
@@ -276,7 +277,7 @@ impl ListWatch {
 
     async fn read_list(&mut self, mut objects: ObjectStream) -> Result<Option<ListWatchEvent>, ApiError> {
         // The API server ends a response after a minute, which may be too short for the whole list. So after a failure,
-        // the next list is requested in pages, because each page is a separate response with its own minute.
+        // the next list is requested in pages. The time limit then applies to each page separately.
         let kind = self.kind;
         let object = objects.next(|bytes| ReceivedObject::from_protobuf(kind, bytes)).await.inspect_err(|_| {
             self.retries_with_pages = true;

@@ -7,8 +7,8 @@
 //! expensive, because the API server has to read every pod.
 //!
 //! Any pod on this node can cause many requests to the API server, for example with a port scan. To limit the load,
-//! look-ups wait in one queue, and new namespaces in another. Each queue serves the pods of this node in turn, and has
-//! a rate limit. Both queues pause after a look-up fails.
+//! look-ups wait in one queue, and new namespaces in another. Each queue has a rate limit. Within a queue, the
+//! requesting pods take turns, so that one pod cannot delay the others. Both queues pause after a look-up fails.
 
 use super::collection::{ApiCollection, ApiDiscovery};
 use super::connection::{ApiConnection, ApiError, ApiErrorKind};
@@ -52,7 +52,7 @@ const MAX_NAMESPACES: usize = 256;
 /// The time without use after which a namespace counts as idle. At `MAX_NAMESPACES`, idle namespaces are evicted first.
 const IDLE_TIME: Duration = Duration::from_mins(5);
 /// The number of namespaces that may be loading at once. A namespace is loading until its initial lists are complete.
-/// So the slower the API server answers, the fewer requests it gets.
+/// Because of this limit, a slow API server gets fewer requests.
 const MAX_LOADING: usize = 8;
 /// The number of namespaces that may be loading at once for a single pod.
 const MAX_LOADING_PER_POD: usize = 4;
@@ -83,8 +83,8 @@ pub(super) struct OnDemandWatch {
     lookups: JoinSet<(Lookup, Result<FoundPods, ApiError>)>,
     /// The addresses of all running look-ups.
     running_addresses: BTreeSet<IpAddr>,
-    /// The results of finished look-ups that are not yet reported as `AddressResolved`. An address stays here until the
-    /// initial lists of its pods' namespaces are complete.
+    /// The results of finished look-ups, while the namespaces of the found pods are still loading. When these
+    /// namespaces have loaded, the address is removed, and the engine gets the event `AddressResolved` for it.
     unresolved: FoundPods,
     waiting_namespaces: FairQueue<String>,
     followed: BTreeMap<String, FollowedNamespace>,
@@ -334,7 +334,7 @@ impl OnDemandWatch {
     }
 
     /// Handles the result of a look-up: queues the namespaces of the found pods, unless they are already followed. Then
-    /// reports `AddressResolved` for the addresses that need not wait for a namespace.
+    /// reports `AddressResolved` for each address whose namespaces have already loaded.
     async fn finish_lookup(&mut self, lookup: Lookup, found: Result<FoundPods, ApiError>) {
         self.running_addresses.retain(|ip| !lookup.addresses.contains_key(ip));
         let mut found = match found {
@@ -502,8 +502,9 @@ async fn find_pods(client: &Client, lookup: &Lookup, idle_timeout: Duration) -> 
                     return Ok(found);
                 }
             }
-            // A search by `status.podIP` matches only the first address of a pod, but a dual-stack pod has two. So even
-            // if that search found nothing, list all pods of the node to get all their addresses.
+            // Either several addresses are needed, or the search above found nothing. That search can miss a dual-stack
+            // pod, because `status.podIP` is only the first of the pod's two addresses. So list all pods of the node,
+            // with all their addresses.
             list_pods(client, &by_node, idle_timeout).await
         }
     }

@@ -1,7 +1,8 @@
 //! The permissions that the daemon needs.
 //!
-//! The rules for read access are generated from the collections that are watched. So three things always agree: the
-//! daemon's requests, the RBAC manifest, and the rule that an error message asks the user to add.
+//! The rules for read access are generated from the sets of objects that the daemon watches (`ApiCollection`). So three
+//! things always agree: the daemon's requests, the RBAC manifest, and the rule that an error message asks the user to
+//! add.
 
 use super::collection::{ApiCollection, PodScope, config_map_names, deployment_names};
 use crate::IstioInstallation;
@@ -28,7 +29,8 @@ pub struct Rbac {
     pub events: bool,
 }
 
-/// The verbs for a watched collection. `list` is needed if the server has no streaming lists, and for facts on demand.
+/// The verbs for a watched collection. The daemon needs `list` to read facts on demand. It also needs `list` if the API
+/// server cannot send the initial objects as part of a watch (a streaming list).
 const WATCH_VERBS: [&str; 2] = ["list", "watch"];
 const API_VERSION: &str = "rbac.authorization.k8s.io/v1";
 const NAME: &str = "mesh-tracer";

@@ -12,8 +12,8 @@ use tokio::sync::mpsc::channel;
 use tracer_engine::mesh::facts::Delta;
 use tracing::info;
 
-/// How many times `read_once` checks for progress within the duration `patience`. If it makes no progress for that
-/// whole duration, it gives up.
+/// `read_once` gives up if it makes no progress for the time in its argument `patience`. This is how often it checks
+/// for progress within that time.
 const CHECKS: u32 = 15;
 
 /// The facts of the whole cluster.
@@ -23,7 +23,8 @@ pub struct ClusterFacts {
     pub deltas: Vec<Delta>,
     /// Objects that cannot be read, with the reason.
     pub unreadable: BTreeMap<ObjectRef, String>,
-    /// Collections that the account is not allowed to watch, with the missing permission.
+    /// The collections that the account is not allowed to watch, each with the missing permission. A collection is a
+    /// set of objects of one kind that a single request watches.
     pub withheld: Vec<(WatchedCollection, String)>,
 }
 

@@ -1,4 +1,5 @@
-//! The task that watches one collection: finds its API version, lists it, watches it, and retries after errors.
+//! The task that watches one collection. A collection is a set of objects that one request can list, such as the pods
+//! of one node. The task finds the collection's API version, lists and watches the objects, and retries after errors.
 
 use super::collection::{ApiCollection, ApiDiscovery};
 use super::connection::{ApiError, ApiErrorKind};
@@ -218,8 +219,10 @@ impl CollectionWatcher {
         self.set_synced().await
     }
 
-    /// Records that the initial list of this collection is complete. The collections of a kind share a `SyncCounter`,
-    /// and so do the collections of a namespace that is watched on demand. The last collection to complete its list
+    /// Records that the initial list of this collection is complete.
+    ///
+    /// Several collections can share a `SyncCounter`: all collections of one kind (such as Istio's ConfigMaps), or the
+    /// pods and EndpointSlices of a namespace that is watched on demand. The watcher that completes its list last
     /// reports the kind or namespace as synced.
     async fn set_synced(&mut self) -> Result<(), ReceiverDropped> {
         if !std::mem::replace(&mut self.synced, true)

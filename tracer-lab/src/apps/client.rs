@@ -37,7 +37,8 @@ use crate::{clock, tls};
 /// A command to make a call.
 #[derive(Debug, Serialize, Deserialize)]
 struct CallCommand {
-    /// The token that the request carries. The receiving server reports it.
+    /// A number that identifies the call. The request carries this token, and the server reports each token that it
+    /// receives.
     token: u64,
     request: CallRequest,
     /// The folder with the certificate that the application presents.
@@ -276,7 +277,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> AppStream for S {}
 /// The server's answer to a request.
 struct ServerReply {
     status: Option<u16>,
-    /// The pod that the server's banner names, if the client waited for a banner.
+    /// The name of the server's pod, from the greeting (banner) that the server sends first. `None` unless the client
+    /// waited for a banner.
     banner_from: Option<PodName>,
     /// The open connection. Dropping this value closes it.
     connection: Box<dyn Send>,
@@ -373,8 +375,8 @@ struct CountedStream {
     stream: TcpStream,
     stats: Arc<StreamStats>,
     /// Whether reading is blocked until the first write. hyper's HTTP/1 client reads before it writes, and sends no
-    /// request if the server has already closed the connection. But the verdicts in `calls.jsonl` were recorded with a
-    /// client that always sent its request, so this client must do so too.
+    /// request if the server has already closed the connection. But this client must always send its request. The
+    /// expected verdicts in each mesh's `calls.jsonl` were recorded with a client that did so.
     writes_first: bool,
     /// The task whose read waits for the first write.
     waiting_reader: Option<task::Waker>,

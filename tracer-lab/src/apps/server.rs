@@ -1,5 +1,7 @@
-//! The application that answers calls on the ports of its pod. `ServerArgs::run` is the process inside the pod, and
-//! `Mesh` controls this process through a `ServerHandle`.
+//! The application that answers calls on the ports of its pod. It is a separate process inside the pod, which runs
+//! `ServerArgs::run`. The lab's `Mesh` controls this process through a `ServerHandle`.
+//!
+//! Every request carries a token: a number that identifies the call. The server remembers the tokens that it receives.
 
 use std::collections::{BTreeMap, HashSet};
 use std::convert::Infallible;

@@ -192,7 +192,7 @@ fn status_response(code: u16, retry_after: Option<u32>) -> Result<ProxyResponse>
     Ok(response.body(Full::new(Bytes::from(status)).map_err(|never| match never {}).boxed())?)
 }
 
-/// Returns a watch whose only event is an error with the status 500.
+/// Returns a response to a watch request. Its only event is an error with the status 500.
 fn error_event_response() -> Result<ProxyResponse> {
     let event = concat!(
         r#"{"type":"ERROR","object":{"kind":"Status","apiVersion":"v1","metadata":{},"status":"Failure","#,

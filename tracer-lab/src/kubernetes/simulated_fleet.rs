@@ -31,9 +31,10 @@ use tokio_tungstenite::tungstenite::{Bytes as MessageBytes, Message};
 pub struct SimulatedDaemons {
     pub nodes: u32,
     /// Records as lines of JSON. The daemons of the last ten nodes each have a copy, and the other daemons have none.
-    /// The API server also pretends that a copy of each record's `server` pod runs on each of these ten nodes.
+    /// Each record names a pod in its field `server`. The API server lists a replica of this pod on each of the ten
+    /// nodes.
     pub records: Vec<String>,
-    /// How long the start of a process in a pod takes.
+    /// The delay before a daemon answers an exec request. It simulates the time to start a process in a pod.
     pub exec_time: Duration,
 }
 

@@ -26,9 +26,9 @@ fn mesh_options() -> MeshOptions {
 fn check_recorded_calls(name: &str) {
     let mesh = start_mesh(name);
     let results = mesh.call_all(mesh.calls(), Duration::from_millis(60)).unwrap();
-    // The lab can see in two ways that a call reached a server: the server reports the call's number from the request,
-    // or the client receives the server's greeting. If client and server both stay silent, the lab cannot know, so the
-    // test skips the call.
+    // The lab has two ways to detect that a call reached a server. Each request contains a unique number, which the
+    // server reports to the lab. And some servers send a greeting with their pod's name, which the client reports. If
+    // client and server both send nothing, neither way works, so the test skips the call.
     let is_silent = |call: &Call, result: &CallResult| {
         call.request.send == ClientProtocol::None && result.ending == CallEnding::TimedOut && result.connected.is_some()
     };

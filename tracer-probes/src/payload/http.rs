@@ -1,8 +1,8 @@
 //! Parses HTTP heads (the start line and the headers). From a request, this module takes the host. From a response, it
 //! takes the status and the signs that show which component wrote the response.
 //!
-//! HTTP/2 heads are HPACK header blocks (RFC 7541). A client can put anything into them, so only the wanted fields are
-//! decoded and all others are skipped by their lengths.
+//! HTTP/2 heads are HPACK header blocks (RFC 7541). Their content is untrusted, so this module decodes as little as
+//! possible: it decodes the few fields that it needs, and skips all others.
 
 use std::borrow::Cow;
 use std::str;

@@ -283,8 +283,9 @@ async fn reports_an_icmp_error_as_unreachable() {
     assert_eq!(trace.connect_errors(), [ConnectError::Unreachable(Unreachable::Host)]);
 }
 
-/// The ICMP error arrives while connect(2) still holds the socket's lock. The application then reads SO_ERROR, which
-/// clears the error. So the socket has no error any more when it closes.
+/// The ICMP error arrives while connect(2) still holds the socket's lock, so the kernel only stores the error and
+/// leaves the socket open. The application then reads SO_ERROR, which clears the error, and closes the socket. The
+/// probes must report the error, although the socket no longer has it at the close.
 #[tokio::test]
 async fn trap_23_reports_an_icmp_error_that_the_application_has_fetched() {
     let (client, router) = (Namespace::new(), Namespace::new());

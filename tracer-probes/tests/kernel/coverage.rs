@@ -1,4 +1,6 @@
-//! Tests which sockets are reported (scope, sockets older than the probes), and with which owner (thread, cgroup).
+//! Tests which sockets the probes report: those in the scope, including sockets that were opened before the probes
+//! started. Also tests the owner that is reported for a socket, such as its thread and cgroup.
+//!
 //! `trap_19` in the name of a test is trap 19 in `docs/kernel.md`.
 
 use std::collections::BTreeSet;
@@ -243,6 +245,6 @@ async fn trap_16_reports_the_cgroup_of_a_socket_and_its_pod() {
         owners.map(|owner| owner.pod.as_deref()).collect()
     };
     assert_eq!(pods(true), [Some(UID)]);
-    // A cgroup outside of pods, such as the cgroup of this test, is reported only if one of its sockets has an event.
+    // This test's own cgroup belongs to no pod. It is still reported, because one of its sockets had an event.
     assert!(pods(false).contains(&None), "{:?}", trace.owners);
 }

@@ -83,8 +83,8 @@ async fn trap_07_a_firewalls_reject_is_a_drop_and_an_error() {
         trace.wait_for_ends(0, 1).await;
         assert_eq!(trace.connect_errors(), [expected], "{with}");
         let reasons: Vec<&str> = trace.dropped.iter().map(|dropped| &*dropped.reason).collect();
-        // If the ICMP error arrives while connect(2) still holds the socket's lock, the SYN is sent again. So there may
-        // be several drops.
+        // If the ICMP error arrives while connect(2) still holds the socket's lock, the connect does not fail yet. The
+        // kernel sends the SYN again, and the firewall rejects it again. So there may be several drops.
         assert!(!reasons.is_empty() && reasons.iter().all(|reason| *reason == "NETFILTER_DROP"), "{with}: {reasons:?}");
     }
 }
@@ -99,8 +99,8 @@ async fn a_refused_syn_has_the_reason_no_socket() {
     assert_eq!((trace.connect_errors(), reasons), (vec![ConnectError::Refused], vec!["NO_SOCKET"]));
 }
 
-/// If a client closes its socket before the response arrives, its kernel answers the response with a reset. Segments
-/// that arrive after that find no socket.
+/// If a client closes its socket before the response arrives, its kernel answers the response with a reset. Any later
+/// segments of the server are dropped, because the client's socket no longer exists.
 #[tokio::test]
 async fn does_not_report_late_segments_of_a_closed_connection() {
     let namespace = Namespace::new();

@@ -137,7 +137,7 @@ impl Trace {
         self.drain();
     }
 
-    /// Scans all tracked sockets once for those that are gone, and reads the resulting events.
+    /// Checks once for each tracked socket whether it still exists, and reads the resulting events.
     pub(crate) fn scan_for_gone_sockets(&mut self) {
         for slice in 0.. {
             if self.probes.find_gone_sockets(slice).expect("a scan of the tracked sockets").is_none() {
@@ -238,8 +238,8 @@ impl Trace {
     }
 }
 
-/// Returns a namespace, and probes that trace only `127.8.<net>.0/24`. With a wider scope, the sockets of other tests
-/// would fill a small socket map.
+/// Returns a namespace, and probes that trace only `127.8.<net>.0/24`. The probes track at most `max_sockets` sockets.
+/// With a wider scope, the sockets of other tests would use up this limit.
 pub(crate) fn isolated_trace(net: u8, max_sockets: u32) -> (Namespace, Trace) {
     let namespace = Namespace::new();
     let scope = vec![format!("127.8.{net}.0/24").parse().expect("a network")];
@@ -262,8 +262,8 @@ pub(crate) fn kernel_version() -> (u32, u32) {
     numbers.next().zip(numbers.next()).expect("two numbers")
 }
 
-/// Asserts that the condition `holds` is true if the running kernel is at least `version`, and false if it is older. If
-/// `holds` is already true on an older kernel, the test names a `version` that is too high.
+/// Asserts that the condition `holds` is true if the running kernel is at least `version`, and false if it is older.
+/// The second check detects a `version` that is higher than necessary.
 pub(crate) fn assert_since(version: (u32, u32), holds: bool, what: &str) {
     let running = kernel_version();
     assert_eq!(holds, running >= version, "{what}: since {version:?}, this is {running:?}");

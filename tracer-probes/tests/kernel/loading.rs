@@ -38,7 +38,7 @@ fn trap_12_the_error_names_a_missing_capability() {
 const REQUIRED_HOOK: &str = "inet_sock_set_state";
 
 /// The first kernel version on which each hook can be attached and is useful. Most of the programs call
-/// `bpf_get_socket_cookie`, which tracing programs can do since 5.12.
+/// `bpf_get_socket_cookie`. Tracing programs can use this helper only on Linux 5.12 and later.
 const FIRST_KERNELS: [(&str, (u32, u32)); 12] = [
     ("tcp_destroy_sock", (5, 12)),
     ("tcp_receive_reset", (5, 12)),
@@ -65,7 +65,8 @@ async fn attaches_each_hook_from_its_first_kernel_on() {
     assert_eq!(names, FIRST_KERNELS.map(|(name, _)| name), "FIRST_KERNELS does not list the same hooks");
     for (hook, (name, since)) in probes.hooks().iter().zip(FIRST_KERNELS) {
         match &hook.state {
-            HookState::Attached if name == "kfree_skb" => {} // Some distributions added drop reasons to 5.15.
+            // This hook needs the drop reasons of Linux 5.17, but some distributions have backported them to 5.15.
+            HookState::Attached if name == "kfree_skb" => {}
             HookState::Attached => assert!(kernel_version() >= since, "{name} also works before {since:?}"),
             HookState::Absent { why } => assert!(kernel_version() < since && !why.is_empty(), "{name}: {why}"),
             HookState::Off => panic!("{name} is off"),

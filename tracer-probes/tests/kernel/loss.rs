@@ -106,8 +106,8 @@ async fn a_full_socket_map_costs_only_first_bytes() {
     assert_eq!((counts.lost(), reported_untracked), (0, 38), "each untracked socket is reported as found: {counts:?}");
 }
 
-/// For an untracked socket, the probes cannot distinguish a RST from an ICMP error. They report a RST, which is much
-/// more common.
+/// A connect can be refused by a RST or by an ICMP error. For an untracked socket, the probes cannot distinguish the
+/// two cases. They report a RST, which is much more common.
 #[tokio::test]
 async fn reports_a_refused_connect_of_an_untracked_socket_as_a_reset() {
     const NET: u8 = 19;
@@ -126,8 +126,10 @@ async fn reports_a_refused_connect_of_an_untracked_socket_as_a_reset() {
 async fn a_namespace_with_many_sockets_leaves_room_for_others() {
     const NET: u8 = 5;
     // The namespace `busy` opens 400 sockets. The probes track at most 64 of them: 32 in the array, and 32 in the
-    // overflow map. The other half of the overflow map stays free for other namespaces. No test in `recovery.rs` may
-    // use an array with 32 slots, because those tests find their own array by its number of slots.
+    // overflow map. The other half of the overflow map stays free for other namespaces.
+    //
+    // `SLOTS` must differ from the array sizes in `recovery.rs`. Each test there finds its array by the size alone, and
+    // could otherwise open the array of this test.
     const SLOTS: u32 = 32;
     let (busy, mut trace) = isolated_trace(NET, SLOTS);
     let quiet = Namespace::new();
@@ -238,8 +240,8 @@ async fn reports_all_sockets_of_a_deleted_namespace() {
     assert_eq!((trace.connected().len(), trace.accepted().len()), (10, 10), "{}", trace.list());
 }
 
-/// The probes use `array: false` on kernels whose eBPF JIT compiler has no compare-and-swap, because the array needs
-/// this instruction.
+/// The probes normally track sockets in an array, which needs the compare-and-swap instruction. If the kernel's eBPF
+/// JIT compiler lacks this instruction, the probes use only a hash map (`array: false`).
 #[tokio::test]
 async fn tracks_all_sockets_without_the_array() {
     const PAIRS: usize = 50;

@@ -3,6 +3,9 @@
 //!
 //! The kernel skips a program if an interrupt triggers it while it is already running on the same CPU. The next hook
 //! that sees the socket then reports the missed change.
+//!
+//! The probes track each socket in a map, under the socket's cookie (the kernel's ID of the socket). The tests imitate
+//! a missed change by editing this map. A socket's "opening" is its `Connected` or `Accepted` event.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -16,7 +19,8 @@ use tracer_probes::{EventCounts, EventKind};
 use crate::harness::{Namespace, Trace, address, assert_conserved, handshake, isolated_trace, set_option, sh, tcp4};
 use crate::socket_map::SocketMapEntry;
 
-/// A traced connection, and an entry of the probes' socket map.
+/// A traced connection. `entry` is a copy of one entry of the probes' socket map: a test can load it, edit it and store
+/// it again.
 struct TracedConnection {
     trace: Trace,
     entry: SocketMapEntry,
@@ -245,8 +249,9 @@ async fn reports_a_recovered_failure_without_an_error_as_gone() {
 }
 
 /// The probes recover an opening when they see a packet of the socket. On an idle connection, the client's only packet
-/// after the opening is the last ACK of the handshake. But the client has already sent that ACK when the test calls
-/// `clear_opened`. So the test provokes a packet that looks the same: the client's answer to a TCP keep-alive.
+/// after the opening is the last ACK of the handshake. The test cannot use that ACK, because the client sends it before
+/// the test can call `clear_opened`. So the test provokes a packet that looks the same: the client's answer to a TCP
+/// keep-alive.
 #[tokio::test]
 async fn recovers_a_clients_opening_when_it_acknowledges() {
     let mut connection = TracedConnection::new(12).await;
@@ -434,8 +439,8 @@ async fn ignores_the_close_of_another_socket_with_the_same_cookie() {
     entry.change_address();
     entry.store(cookie);
     drop((client, server));
-    // The entry for the client's cookie now seems to belong to another socket. So the probes ignore the client's close,
-    // and report only the server's.
+    // The entry for the client's cookie now has a different memory address, and seems to belong to another socket. So
+    // the probes ignore the client's close, and report only the server's.
     trace.wait_for_ends(1, 0).await;
     assert!(entry.load(cookie), "the close must not remove the entry of another socket");
     assert_eq!((scan(&mut trace), scan(&mut trace)), (vec![], vec![cookie]));

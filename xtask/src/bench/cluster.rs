@@ -17,7 +17,7 @@ use crate::setup::{self, Part};
 use crate::shell;
 use crate::workspace::{Profile, Workspace};
 
-/// How often the benchmark changes a pod: per second, and in total.
+/// The number of pod changes that the benchmark makes per second, and in total.
 const CHANGES_PER_SECOND: u32 = 1000;
 pub(super) const CHANGES: u32 = 20_000;
 

@@ -21,8 +21,9 @@ const PODS: u32 = 100_000;
 /// The pods are distributed evenly among the Services.
 const SERVICES: u32 = 20_000;
 const CALLS: u32 = 100_000;
-/// The port that the generated Services name `tcp`. The generated calls to this port use mutual TLS. The calls to other
-/// ports are plaintext, so `explain` has more work with them: it must also find a fix.
+/// The number of the port `tcp` in the generated Services. The generated calls to this port use mutual TLS. The calls
+/// to other ports are plaintext. They take `explain` longer, because it also searches for a fix that gives them mutual
+/// TLS.
 const TCP_PORT: u16 = 9000;
 const STORM_CONNECTIONS: u32 = 100_000;
 /// The file with the output of the last command, in the folder of the benchmark.

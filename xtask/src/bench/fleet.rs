@@ -19,9 +19,9 @@ use crate::workspace::{Profile, Workspace};
 /// The number of runs of `why`.
 const QUESTIONS: usize = 5;
 
-/// The longest acceptable delay for a call to a pod that the daemon does not know yet. The daemon must know the pod
-/// within this time. And the verdict may take at most this much longer than the median for known pods. Both limits
-/// apply to the 99th percentile.
+/// The longest acceptable delay for a call to a pod that the daemon does not know yet. The limit applies to the 99th
+/// percentile of two delays. The first is the time until the daemon knows the pod. The second is the extra time until
+/// the verdict, compared with the median for calls to known pods.
 const MAX_DELAY_MS: f64 = 1000.0;
 
 /// Runs the benchmark. Returns whether every figure meets its bound.

@@ -18,7 +18,7 @@ use crate::processes::{Daemon, pause};
 use crate::shell;
 use crate::workspace::Workspace;
 
-/// The number of rounds, and the number of connections in each run.
+/// The size of the benchmark: how often each measurement is repeated (`pairs`), and how many connections a run opens.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct KernelBenchPlan {
     pub(crate) pairs: usize,

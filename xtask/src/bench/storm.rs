@@ -39,8 +39,8 @@ struct StormCost {
     tracer: f64,
 }
 
-/// The costs of three consecutive storms. Only consecutive storms are compared, because the speed of a machine changes
-/// over time.
+/// Two costs to compare: one with a tracer, and one without. Both come from consecutive storms, because the speed of a
+/// machine changes over time.
 #[derive(Clone, Copy, Debug)]
 struct StormPair {
     /// The cost of a storm beside a tracer.

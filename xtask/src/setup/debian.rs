@@ -221,8 +221,8 @@ fn sources_list(machine_config: &str, suites: &[&str]) -> Result<String> {
 /// Finds the URL of Debian's main archive in apt's sources, which may be in the one-line or the deb822 format. Only
 /// URLs that end with `/debian` are considered. This excludes the security archive, `/debian-security`.
 ///
-/// The URLs of other vendors can end with `/debian` too, such as `https://download.docker.com/linux/debian`. So the URL
-/// with the shortest path is chosen.
+/// The URLs of other vendors can end with `/debian` too, such as `https://download.docker.com/linux/debian`. The path
+/// of Debian's own archive is usually just `/debian`, so the URL with the shortest path is chosen.
 fn find_archive_url(machine_config: &str) -> Option<&str> {
     let lines = machine_config.lines().filter(|line| {
         let line = line.trim_start();

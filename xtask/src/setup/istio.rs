@@ -45,7 +45,7 @@ pub(super) fn install(workspace: &Workspace) -> Result<()> {
     remove_leftover(&build_folder)?;
     let bin = build_folder.join("bin");
     fs::create_dir_all(&bin).with_context(|| format!("cannot create {}", bin.display()))?;
-    // `tool` selects the programs that go.mod lists as tools.
+    // For `go build`, the argument `tool` means all programs that go.mod lists as tools.
     shell::run(go_build(&source_folder(workspace), &bin).args(["tool", "./app", "./dns"]))?;
     if let Some(program) = GO_PROGRAMS.iter().find(|program| !bin.join(program).is_file()) {
         bail!("go built no {program}");

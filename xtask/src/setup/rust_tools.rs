@@ -141,8 +141,9 @@ fn llvm_library(sysroot: &Path) -> Result<PathBuf> {
     })
 }
 
-/// Returns the stamp of bpf-linker. The stamp contains the path of the toolchain's LLVM library, because the linker
-/// loads the library from this path and must be rebuilt if the path changes.
+/// Returns the stamp of bpf-linker: the file that records the inputs from which the linker was built. These inputs
+/// include the path of the toolchain's LLVM library, because the linker loads the library from this path and must be
+/// rebuilt if the path changes.
 fn bpf_linker_stamp(workspace: &Workspace) -> Result<InstallStamp> {
     Ok(InstallStamp::new(
         workspace,

@@ -21,7 +21,7 @@ pub(super) fn missing(workspace: &Workspace) -> Option<String> {
 
 pub(super) fn install(workspace: &Workspace) -> Result<()> {
     let build_folder = create_build_folder(workspace, "store")?;
-    // `tool` selects the programs that go.mod lists as tools.
+    // For `go build`, the argument `tool` means all programs that go.mod lists as tools.
     shell::run(istio::go_build(&source_folder(workspace), &build_folder).args(["tool", "./collector"]))?;
     move_into_place(&build_folder, &folder(workspace))?;
     stamp(workspace)?.write()

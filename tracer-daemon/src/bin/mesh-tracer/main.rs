@@ -376,7 +376,8 @@ fn copy_stdin(source: RecordSource) -> Result<(RecordSource, Option<StdinCopy>),
 /// Writes log lines to stderr. `filter` is a level, or `target=level` pairs.
 fn start_log(filter: &str) -> anyhow::Result<()> {
     // Turn off the log of the crate `kube_client`, unless the user's filter mentions `kube`. The crate logs an error
-    // for each stream that ends, and the commands already report these errors themselves.
+    // whenever a stream from the API server ends. These lines would only repeat errors that the commands report
+    // themselves.
     let directives = if filter.contains("kube") { filter.to_owned() } else { format!("{filter},kube_client=off") };
     let filter = EnvFilter::try_new(&directives).with_context(|| {
         format!("invalid --log {filter:?}: expected error, warn, info, debug, trace, or target=level pairs")

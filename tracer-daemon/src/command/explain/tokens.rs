@@ -64,7 +64,8 @@ struct Key {
     y: String,
 }
 
-/// Returns each readable token that a RequestAuthentication in `index` finds in the request.
+/// Returns the tokens of the request. Each RequestAuthentication in `index` specifies where to look for a token, for
+/// example in a header. Tokens that cannot be parsed are skipped.
 pub(super) fn read_tokens(index: &Index, request: &RequestHead) -> Vec<Token> {
     if request.headers.is_empty() && !request.path.contains('?') {
         return Vec::new();
@@ -80,7 +81,7 @@ pub(super) fn read_tokens(index: &Index, request: &RequestHead) -> Vec<Token> {
 }
 
 /// Parses `text` as a token, and verifies it with each of the `key_sets`. The argument `rules` has the JWT rules that
-/// find this token in the request.
+/// would extract this token from the request.
 fn read_token(text: &str, key_sets: &BTreeSet<&Name>, rules: &[&JwtRule]) -> Option<Token> {
     let (signed, signature) = text.rsplit_once('.')?;
     let (header, payload) = signed.split_once('.')?;

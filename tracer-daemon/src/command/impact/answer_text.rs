@@ -14,7 +14,7 @@ use tracer_api::{
 
 /// The largest width of text, even in a wider terminal. Longer lines are hard to read.
 const MAX_WIDTH: usize = 120;
-/// The smallest width of text. A narrower terminal breaks the lines itself.
+/// The smallest width of text. If the terminal is narrower, it wraps the lines itself.
 const MIN_WIDTH: usize = 40;
 /// The largest number of causes that the text shows. JSON has all of them.
 const MAX_CAUSES: usize = 20;

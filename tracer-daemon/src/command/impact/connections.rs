@@ -31,8 +31,7 @@ const PARALLEL_NODES: usize = 16;
 #[derive(Debug)]
 pub(super) struct SeenConnections {
     pub(super) inventory: SharedInventory,
-    /// Whether the connections are from all nodes. If so, each connection of a client pod was reported by the pod's own
-    /// node.
+    /// Whether all nodes were read. If so, every connection that a pod opened has a report from the node of that pod.
     has_all_nodes: bool,
     nodes: BTreeSet<Name>,
     since: Option<Timestamp>,

@@ -238,8 +238,9 @@ impl SubjectFlows {
         self.nodes.iter().cloned().collect()
     }
 
-    /// Returns the workloads behind the subject, if the subject is a Service. Leaves out a workload that has the same
-    /// namespace and name as the Service, because the search for the subject already finds it.
+    /// If the subject is a Service, returns the workloads behind it, so that `why` can search for their flows too.
+    /// Leaves out a workload that has the same namespace and name as the Service, because the first search has already
+    /// matched that name.
     pub(super) fn backing_workloads(&self) -> BTreeSet<(String, String)> {
         self.backing_workloads.clone()
     }

@@ -62,7 +62,8 @@ pub struct InventoryWriter {
     thread: JoinHandle<()>,
 }
 
-/// The client that is currently being written, with its pod and its remaining connections.
+/// The client whose lines `InventoryLines` is currently producing, with its pod and the connections that are not in a
+/// line yet.
 type RemainingClient = (Peer, Option<Arc<Pod>>, Vec<(ConnectionKey, ConnectionStats)>);
 
 /// The lines of an inventory. The engine can add connections while the lines are written.

@@ -12,7 +12,7 @@ use tracer_engine::impact::DistinctConnection;
 use tracer_engine::record::{Attribution, FlowRecord, Reporter};
 use tracer_engine::walk::outcome::Call;
 
-/// The maximum number of connections in the table. They take up to 1.5 MB.
+/// The maximum number of connections in the table. A full table needs at most 1.5 MB.
 const MAX_RECENT: usize = 2048;
 
 /// Recent distinct connections, keyed by their hash. If two connections have the same hash, only the first is counted
@@ -45,8 +45,8 @@ impl RecentConnections {
         true
     }
 
-    /// Adds the connection of a flow to the table, so that its later flows are counted here. This first flow is not
-    /// counted here: it must be added to the inventory directly.
+    /// Adds the connection of a flow to the table, so that its later flows are counted here. The table does not count
+    /// `flow` itself, so the caller must add `flow` to the inventory directly.
     pub(super) fn add(&mut self, flow: &FlowRecord, call: &Call, connection: DistinctConnection) {
         self.0.entry(hash(flow, call)).or_insert_with(|| RecentConnection {
             client: flow.client.identity.clone(),

@@ -2,9 +2,9 @@
 //!
 //! A cluster can have any number of workloads, but the number of series in a scrape must be bounded. All metric
 //! families with workload names in their labels therefore have one common limit. Each series is charged to the pod
-//! whose flow created it. At the limit, a pod gets a new series only if another pod has far more series. That pod then
-//! loses one of its series. A flow that gets no series of its own is counted in a *shared series*, in which all
-//! workload names are replaced by `other`. Idle series expire.
+//! whose flow created it. When the limit is reached, pod A gets a new series only if some pod B has far more series
+//! than A. To make room, one of B's series is evicted. A flow that gets no series of its own is counted in a *shared
+//! series*, in which all workload names are replaced by `other`. Idle series expire.
 
 use super::super::fair::{FairStore, RecordOwner, Ticket};
 use super::labels::{
@@ -251,7 +251,8 @@ impl FlowMetrics {
             None => labels::UNKNOWN,
         };
         let peers = PeerLabels::between(reporter, between.as_ref());
-        // Both addresses of a packet may be forged, so the series for dropped packets are not charged to a pod.
+        // The series for dropped packets are not charged to a pod. Otherwise, packets with forged addresses could use
+        // up another pod's share of the series.
         let owner = &RecordOwner::Unknown;
         if **reason == *LISTEN_OVERFLOW {
             self.overflows.add(OverflowLabels::of(&peers), *count, *at, owner, &mut self.budget);

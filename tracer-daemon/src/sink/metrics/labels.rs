@@ -12,8 +12,8 @@ use tracer_engine::verdict::Security;
 
 /// The placeholder for a label value that the record lacks, such as the workload of an external client.
 pub(super) const UNKNOWN: &str = "unknown";
-/// The placeholder for a label value, such as a workload name, in a shared series. When the number of series has
-/// reached its limit, a shared series counts the updates that get no series of their own.
+/// The placeholder that replaces label values, such as workload names, when the number of series has reached its limit.
+/// Flows that get no series of their own are then counted together, in a series with this placeholder.
 pub(super) const OTHER: &str = "other";
 
 static UNKNOWN_NAME: LabelValue = LabelValue(literal!("unknown"));
@@ -113,7 +113,7 @@ pub(super) struct RevisionLabels {
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
 pub(super) struct MetricLabels {
-    /// The name of the metric whose updates were counted in a shared series.
+    /// The name of the metric that had to use the placeholder `OTHER`, because the limit of series was reached.
     pub(super) metric: &'static str,
 }
 

@@ -116,8 +116,8 @@ impl Delivery {
         let delay = FIRST_DELAY.saturating_mul(1 << self.failures.min(16)).min(LONGEST_DELAY);
         self.failures += 1;
         let delay = retry_after.map_or(delay, |asked| asked.clamp(FIRST_DELAY, LONGEST_RETRY_AFTER));
-        // Add up to 50 % at random, so that the nodes do not all retry at once. The hash is a random number, because
-        // each `RandomState` has new keys.
+        // Add up to 50 % at random, so that the nodes do not all retry at once. `hash_one` serves as the random number
+        // generator: each `RandomState` has new keys, so it hashes 0 to a different value.
         delay.mul_f64(1.0 + RandomState::new().hash_one(0) as f64 / u64::MAX as f64 / 2.0)
     }
 
@@ -210,7 +210,8 @@ pub(super) struct Batch {
     pub(super) content: BatchContent,
     pub(super) body: Bytes,
     pub(super) records: u64,
-    /// The number of lost records that a notice in this batch reports. Zero if the batch has no notice.
+    /// Besides its records, a batch can contain a notice that informs the collector of records that were lost earlier.
+    /// This field is the number of lost records in that notice, or zero if the batch has no notice.
     pub(super) reported_loss: u64,
 }
 
@@ -218,7 +219,7 @@ pub(super) struct Batch {
 pub(super) enum BatchContent {
     /// Flows that are exported one by one. By default, these are the `rejected` and `undetermined` ones.
     Records,
-    /// Summaries, which count all other flows. They are less important, so a full queue evicts them first.
+    /// Summaries of all other flows. They are less important, so a full queue evicts them first.
     Summaries,
 }
 

@@ -58,9 +58,9 @@ impl FlowSummaries {
         } else if self.summaries.len() < 2 * MAX_SUMMARIES {
             self.hasher.hash_one((&owner, VerdictKey(flow)))
         } else {
-            // With so many summaries, all pods share one summary for each verdict. Separate summaries for each pod
-            // could use too much memory, because the clients can be any pods of the cluster, not only those of this
-            // node.
+            // The number of summaries has reached twice `MAX_SUMMARIES`. From now on, all pods share one summary for
+            // each verdict. Separate summaries for each pod could use too much memory, because the clients can be any
+            // pods of the cluster, not only those of this node.
             self.hasher.hash_one(VerdictKey(flow))
         };
         if let Some(summary) = self.summaries.get_mut(&key) {

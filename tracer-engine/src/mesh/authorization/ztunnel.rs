@@ -15,9 +15,10 @@ pub(crate) fn check_connection<'a>(
     request: &AccessRequest<'_>,
 ) -> AccessDecision<'a> {
     let with_all = decide(Enforcer::Ztunnel, mesh, policies, request);
-    // In ambient mode, `selector: {}` selects no pod (`buildWorkloadPolicies`), although the same selector selects all
-    // pods with a sidecar. With `selector: {matchLabels: {}}`, the result depends on how istiod decodes the empty map.
-    // The facts do not distinguish the two forms. So if such a policy changes the decision, the decision is unknown.
+    // With sidecars, an empty selector selects all pods. In ambient mode, `selector: {}` selects no pod
+    // (`buildWorkloadPolicies`), and the effect of `selector: {matchLabels: {}}` depends on how istiod decodes the
+    // empty map. The facts do not distinguish these two forms. So decide both with and without the policies that have
+    // an empty selector. If the two decisions differ, the result is unknown.
     let has_empty_selector = |policy: &&AuthorizationPolicy| policy.selector.as_ref().is_some_and(Labels::is_empty);
     if !policies.iter().any(has_empty_selector) {
         return with_all;
@@ -45,7 +46,8 @@ impl RuleEvaluation<'_> {
             return Some(false);
         }
         // A rule with an unsupported key in `when` has no effect. If it is an ALLOW rule, istiod leaves it out. If it
-        // is a DENY rule, istiod turns the key into an item without conditions, which never matches.
+        // is a DENY rule, istiod keeps the rule but empties that item of `when`. An empty item never matches (see
+        // `matches_item`), so the rule denies nothing.
         if when.iter().any(|condition| !is_supported_in_when(&condition.attribute)) {
             return Some(false);
         }
@@ -71,8 +73,9 @@ impl RuleEvaluation<'_> {
     }
 
     /// Returns whether the client's namespace or principal has this value. Unlike Envoy, ztunnel allows `*` in a
-    /// namespace only at the start or the end (`stringToMatch`). ztunnel also ignores aliases of the trust domain. So
-    /// `cluster.local` in a principal matches only if the client's trust domain has exactly this name.
+    /// namespace only at the start or the end (`stringToMatch`). ztunnel also ignores aliases of the trust domain. For
+    /// example, for a sidecar, `cluster.local` in a principal stands for every trust domain of the mesh. For ztunnel,
+    /// it matches only the trust domain with exactly this name.
     pub(super) fn matches_identity_in_ztunnel(&self, attribute: &Attribute, value: &str) -> bool {
         self.request.peer.is_some_and(|peer| match attribute {
             Attribute::SourceNamespace => matches_pattern(value, peer.namespace),

@@ -1,4 +1,4 @@
-//! Routes of the Gateway API whose parent is a Service or ServiceEntry, and not a gateway.
+//! Routes of the Gateway API whose `parentRefs` name a Service or ServiceEntry instead of a Gateway.
 
 use super::{HttpMatch, ObjectKey, Timestamp};
 use crate::net::Name;

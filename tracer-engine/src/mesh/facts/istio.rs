@@ -45,7 +45,8 @@ pub enum ClientTlsMode {
     Simple,
     Mutual,
     IstioMutual,
-    /// A value that this version of mesh-tracer does not know. It may stand for any of the known modes.
+    /// A value that this version of mesh-tracer does not know. The simulation treats each of the known modes as
+    /// possible.
     Unknown,
 }
 
@@ -249,8 +250,8 @@ pub struct MeshConfig {
     pub revision: Name,
     pub root_namespace: Name,
     pub outbound: OutboundPolicy,
-    /// `outboundTrafficPolicy.tls`: the TLS mode for requests that a sidecar forwards to the address of their Host (see
-    /// [`OutboundPolicy::AllowAnyDynamicDns`]).
+    /// `outboundTrafficPolicy.tls`: the TLS mode for requests that a sidecar forwards by resolving their Host header in
+    /// DNS (see [`OutboundPolicy::AllowAnyDynamicDns`]).
     pub outbound_tls: Option<ClientTlsMode>,
     pub auto_mtls: bool,
     pub trust_domain: Name,
@@ -311,7 +312,8 @@ pub struct AuthorizationProvider {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum OutboundPolicy {
     AllowAny,
-    /// Like `AllowAny`, but an HTTP request goes to the address of its Host. Only the mesh configuration can set this.
+    /// Like `AllowAny`, but the proxy resolves the Host header of an HTTP request in DNS, and sends the request to that
+    /// address. Only the mesh configuration can set this policy.
     AllowAnyDynamicDns,
     RegistryOnly,
     /// The policy is not known, for example because this version of mesh-tracer cannot read the value.

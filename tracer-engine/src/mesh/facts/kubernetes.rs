@@ -63,8 +63,8 @@ pub struct NamedPort {
 
 /// The `metadata.uid` of a pod, which distinguishes it from other pods with the same name or address.
 ///
-/// A UUID is stored as its 16 bytes. The uid that the kubelet gives to a static pod (`kubernetes.io/config.mirror`) has
-/// 32 hexadecimal digits, and is stored like a UUID. Any other text is hashed.
+/// A UUID is stored as its 16 bytes. For a static pod, the uid comes from the annotation `kubernetes.io/config.mirror`.
+/// This uid has 32 hexadecimal digits, and is stored like a UUID. Any other text is hashed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct PodUid([u8; 16]);
 

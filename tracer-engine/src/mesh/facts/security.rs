@@ -148,6 +148,6 @@ pub struct JwtRule {
     /// The claims whose text is a list of words, separated by spaces. The claims `scope` and `permission` always count
     /// as such lists, even if this field does not name them.
     pub space_delimited_claims: Vec<Name>,
-    /// `presence: REQUIRED`, since Istio 1.32: the proxy refuses a request that has no token for this rule.
+    /// `presence: REQUIRED` (Istio 1.32 and later): the proxy refuses a request that has no token for this rule.
     pub is_required: bool,
 }

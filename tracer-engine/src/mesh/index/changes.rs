@@ -281,8 +281,8 @@ impl Index {
     }
 }
 
-/// An index with temporary changes, which are taken back when the `Trial` is dropped. The drop also restores the
-/// index's `generation`, so that cached simulations stay valid.
+/// An index with temporary changes, which are taken back when the `Trial` is dropped. Dropping it also restores the
+/// index's change counter, `generation`, because a different value would invalidate all cached simulations.
 #[derive(Debug)]
 pub(crate) struct Trial<'i> {
     index: &'i mut Index,
@@ -474,8 +474,8 @@ pub(crate) struct ConfigHistory {
 const MAX_CHANGES: usize = 256;
 
 impl ConfigHistory {
-    /// Records a change that is about to be applied. Objects of the initial list are not recorded, because they existed
-    /// before mesh-tracer started, so the proxies already have them.
+    /// Records a change that is about to be applied. Ignores the objects that mesh-tracer gets when it first lists a
+    /// kind. They existed before mesh-tracer started, so the proxies already have them.
     pub(crate) fn record(&mut self, index: &Index, at: Ktime, delta: &Delta) {
         let (kind, key) = match delta {
             Delta::Upsert(fact) | Delta::UpsertPartly(fact, _) => (fact.kind(), fact.key()),

@@ -266,7 +266,8 @@ impl Index {
     /// Returns the release of the istiod that reads the objects of this namespace.
     fn release_in(&self, namespace: &Name) -> IstioRelease {
         // `IstioRelease::of` iterates over `pods` only if istiod's version is unknown. `flat_map` is lazy, so `pods_in`
-        // also runs only in that case. This matters because `pods_in` can cause a `FactRequest`.
+        // also runs only in that case. This matters with facts on demand, because `pods_in` can then cause a request to
+        // the API server.
         let pods = std::iter::once(namespace).flat_map(|namespace| self.pods_in(namespace));
         IstioRelease::of(self.main_control_plane(), pods.map(AsRef::as_ref))
     }
@@ -351,8 +352,8 @@ impl std::fmt::Display for EndpointName<'_> {
 /// EndpointSlices by key, Service and address.
 ///
 /// Several slices can share a Service or an address. The table `services` has an entry for each slice of a Service. The
-/// table `addresses` has an entry for each endpoint. Both tables read their keys from the slice itself, so that an
-/// entry is as small as possible.
+/// table `addresses` has an entry for each endpoint. To save memory, an entry does not store its key (the Service or
+/// the address). The entry points to the slice, which contains the key.
 #[derive(Default, Debug)]
 pub(super) struct EndpointSlices {
     objects: ObjectMap<EndpointSlice>,

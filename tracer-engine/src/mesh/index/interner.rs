@@ -149,7 +149,7 @@ impl<T> Default for InternPool<T> {
 
 impl RefCounted for Name {
     fn reference_count(&self) -> usize {
-        // Static names have no count, and are never removed.
+        // A name in static memory has no reference count. `usize::MAX` keeps such a name in the pool.
         Name::strong_count(self).unwrap_or(usize::MAX)
     }
 }

@@ -129,8 +129,8 @@ impl Index {
         }
     }
 
-    /// Requests the pods at `ip`, the client address of a connection. The look-up in `address_owner` makes the request
-    /// if one is needed. Returns whether anything is missing.
+    /// Requests the pods with the client address `ip` if they are unknown. The request is a side effect of calling
+    /// `address_owner`. Returns whether anything is missing.
     pub(crate) fn need_client(&self, ip: IpAddr, at: Ktime) -> bool {
         let misses = self.count_misses();
         if self.known_part.is_some() {
@@ -179,8 +179,8 @@ impl Index {
     /// now.
     ///
     /// Requests nothing if the node of the address is unknown, because the API server would then have to read all pods.
-    /// A rollout ends many pods at once, and that many expensive requests would exceed the rate limit. If traffic shows
-    /// that the address is in use, `classify::late_facts` makes the request anyway.
+    /// A rollout creates many tombstones at once, and an expensive request for each of them would exceed the rate limit
+    /// for requests. If traffic shows that the address is in use, `classify::late_facts` makes the request anyway.
     pub(super) fn need_successor(&self, ip: IpAddr, at: Ktime) {
         if let Some(known) = &self.known_part
             && let Some(request @ FactRequest::Address { node: Some(_), .. }) = self.address_request(known, ip, at)
@@ -206,7 +206,8 @@ impl Index {
         }
         let cidr_node = self.addresses.node_of_pod_cidr(ip);
         // Take a sample of pods to learn whether the network plugin uses the pod CIDRs. Skip pods whose node was
-        // deleted: that node's pod CIDR is gone, so the network plugin would seem to ignore the pod CIDRs.
+        // deleted. The index no longer has that node's pod CIDR, so these pods would wrongly suggest that the plugin
+        // ignores the pod CIDRs.
         let known_pods = self.pods.values().flat_map(ObjectMap::iter).take(MAX_EXAMINED_PODS);
         let known_pods = known_pods.filter(|pod| !pod.host_network && !pod.gone && self.nodes.contains_key(&pod.node));
         let sample: SmallVec<[(IpAddr, &Name); SAMPLED_PODS]> =
@@ -242,7 +243,8 @@ impl Index {
                 // The answers in `resolved` may depend on pods of this namespace.
                 known.resolved.clear();
                 let own_node = known.own_node.clone();
-                // Remove the pods even if the namespace was not in `known.namespaces`: the index may have some.
+                // Remove the pods even if the namespace was not in `known.namespaces`. That set lists only completely
+                // known namespaces, and this one may have been partly known.
                 self.forget_namespace(namespace, &own_node);
                 true
             }
@@ -250,7 +252,8 @@ impl Index {
                 if known.resolved.len() >= MAX_RESOLVED {
                     known.resolved.clear();
                 }
-                // Replacing an earlier answer is a change too, because the earlier answer may have been too old.
+                // Report a change even if `ip` was already in `resolved`. Its old entry may have expired, and then the
+                // new entry changes the results of look-ups.
                 known.resolved.insert(*ip, at);
                 true
             }

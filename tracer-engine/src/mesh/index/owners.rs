@@ -20,12 +20,14 @@ use std::time::Duration;
 /// How long a pod that no longer exists still counts as the last owner of its address.
 const TOMBSTONE_LIFETIME: Duration = Duration::from_mins(5);
 
-/// The limit on the number of owners that are kept for one address. Former owners are needed to explain earlier flows.
-/// Live pods and tombstones are never evicted, so an address can have more owners than this limit.
+/// The limit on the number of current and former owners that are kept for one address. Former owners are needed to
+/// explain earlier flows. Only owners that lost the address at least `TOMBSTONE_LIFETIME` ago are evicted, so an
+/// address can have more owners than this limit.
 const MAX_OWNERS: usize = 16;
 
-/// The longest expected time from the start of a connection to the arrival of a list of pods, in nanoseconds. With
-/// facts on demand, the daemon requests the pods for a verdict only after the connection has started.
+/// The longest expected wait for a list of pods, in nanoseconds. With facts on demand, the daemon requests this list
+/// from the API server only after the start of a connection that needs these pods. The wait lasts from this start until
+/// the list arrives.
 const LIST_DELAY: u64 = 10_000_000_000;
 
 /// The owner of an address at a point in time, without references to the index. Records show the owner in this form.
@@ -135,10 +137,11 @@ impl AddressTable {
             if pod.host_network {
                 self.host_network.or_default(*ip).push(Arc::clone(pod));
             } else {
-                // A pod from an initial list may be much older than the list, so its assignment starts at time 0. If
-                // the pod has already finished, the time of its end is unknown. Assume that it finished `LIST_DELAY`
-                // before the list arrived. For a connection that started shortly before the list arrived, the owner is
-                // then a tombstone, not a live pod.
+                // A pod from an initial list may be much older than the list, so its assignment starts at time 0.
+                //
+                // If the listed pod has already finished, the time of its end is unknown. If we took the arrival of the
+                // list as this time, the pod would count as live for the connection that caused the daemon to request
+                // the list. So assume an earlier end: `LIST_DELAY` before the list arrived.
                 let (from, until) = if synced { (at, at) } else { (Ktime(0), Ktime(at.0.saturating_sub(LIST_DELAY))) };
                 self.histories.or_default(*ip).assign(from, until, pod);
             }
@@ -323,8 +326,8 @@ impl AddressHistory {
     /// later shows the pod as live.
     pub(super) fn assign(&mut self, from: Ktime, until: Ktime, pod: &Arc<Pod>) {
         self.update(|assignments| {
-            // Remove this pod's own assignment if it has expired. Evict expired assignments of other pods only to stay
-            // within `MAX_OWNERS`, because `explain` needs them for earlier flows.
+            // Remove this pod's own assignment if it has expired. Keep the expired assignments of other pods, because
+            // `explain` needs them for earlier flows. Evict them only to stay within `MAX_OWNERS`.
             assignments.retain(|assignment| assignment.pod.uid != pod.uid || !assignment.is_expired(until));
             while assignments.len() >= MAX_OWNERS
                 && let Some(oldest) = assignments.iter().position(|assignment| assignment.is_expired(until))
@@ -505,9 +508,10 @@ pub(super) enum ProcessOwner {
 
 /// The largest number of cgroups in the table. The older half is evicted when `CgroupTable` reaches this size.
 ///
-/// Eviction never removes the cgroup of a running pod, for this reason: `tracer_probes::cgroups` remembers only half as
-/// many cgroups (`MAX_KNOWN`). Whenever it reaches its own limit, it reports the cgroups of all running pods again.
-/// These reports keep such cgroups in the newer half of `CgroupTable`.
+/// Eviction never removes the cgroup of a running pod. The entries come from `tracer_probes::cgroups`, which has a
+/// table of its own with half this size (`MAX_KNOWN`). Whenever that table is full, the module clears it and reports
+/// the cgroups of all running pods again. Each report renews the time of an entry, so these cgroups stay in the newer
+/// half of `CgroupTable`.
 const MAX_CGROUPS: usize = 2 * 65_536;
 
 impl CgroupTable {

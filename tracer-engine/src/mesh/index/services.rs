@@ -99,8 +99,8 @@ impl ServiceTable {
         self.entries.get(key)
     }
 
-    /// Adds or replaces a ServiceEntry. `services` has one service for each of its hosts. A `Trial` uses this to
-    /// restore an earlier version.
+    /// Adds or replaces a ServiceEntry. `services` has one service for each of its hosts. A `Trial`, which changes the
+    /// index temporarily, calls this function to restore the earlier version of the ServiceEntry.
     pub(super) fn restore_entry(&mut self, key: &ObjectKey, services: SharedObjects<RegistryService>) {
         self.remove_entry(key);
         for service in &services {
@@ -173,7 +173,7 @@ impl ServiceTable {
         }
         remove_by_key(&mut self.selecting, &service.key.namespace, service);
         for (number, _) in tcp_node_ports(service) {
-            // Another Service may have got the port in the meantime.
+            // Keep the entry if the node port belongs to another Service by now.
             if self.node_ports.get(&number).is_some_and(|known| Arc::ptr_eq(known, service)) {
                 self.node_ports.remove(&number);
             }
@@ -219,8 +219,8 @@ impl ServiceTable {
     }
 }
 
-/// Returns whether the port uses the listener `0.0.0.0:port`. Plain HTTP ports are an exception: they use this listener
-/// too, but the result is `false`, because `PortServices::plain_http` lists them separately.
+/// Returns whether the port uses the listener `0.0.0.0:port` and is not a plain HTTP port. Plain HTTP ports always use
+/// this listener, but `PortServices::plain_http` lists them separately.
 fn has_wildcard_listener(service: &RegistryService, port: &RegistryPort) -> bool {
     match port.protocol {
         Protocol::HttpProxy => true,

@@ -26,7 +26,7 @@ pub(super) struct VirtualServiceTable {
     gateway_routes: HashMap<RouteObject, Arc<GatewayRoute>>,
     parents: HashMap<ParentKey, RoutesOfParent>,
     pub(super) by_host: HostMap<HostRoutes>,
-    /// The same routes as in `by_host`, but by the hosts to which they lead.
+    /// The same routes as in `by_host`, but indexed by the hosts of their destinations.
     pub(super) by_target: HostMap<HostRoutes>,
 }
 
@@ -168,7 +168,8 @@ impl VirtualServiceTable {
         self.services.len()
     }
 
-    /// Updates the VirtualServices that delegate to `delegate`. `None` stands for any delegate.
+    /// Updates the VirtualServices that delegate to `delegate`. If `delegate` is `None`, updates all VirtualServices
+    /// that have a delegate.
     pub(super) fn remerge(&mut self, delegate: Option<&ObjectKey>, default_export: &ExportTo) {
         let is_affected = |service: &&Arc<VirtualService>| match delegate {
             Some(key) => service.http.iter().any(|route| route.delegate.as_ref() == Some(key)),
@@ -281,7 +282,7 @@ fn merge_matches(root: &[HttpMatch], delegate: &[HttpMatch]) -> Option<Vec<HttpM
     Some(merged)
 }
 
-/// Returns whether the conditions of `delegate` stay within those of `root` (the opposite of `hasConflict`).
+/// Returns whether the conditions of `delegate` stay within those of `root` (the opposite of istiod's `hasConflict`).
 fn is_within(delegate: &HttpMatch, root: &HttpMatch) -> bool {
     string_is_within(delegate.uri.as_ref(), root.uri.as_ref())
         && string_is_within(delegate.scheme.as_ref(), root.scheme.as_ref())
@@ -309,8 +310,8 @@ fn strings_are_within(delegate: &[(Name, StringMatch)], root: &[(Name, StringMat
     })
 }
 
-/// Returns whether `root` matches every string that `delegate` matches (the opposite of `stringMatchConflict`). If one
-/// of the two conditions is missing, returns `true`.
+/// Returns whether `root` matches every string that `delegate` matches (the opposite of istiod's
+/// `stringMatchConflict`). If one of the two conditions is missing, returns `true`.
 fn string_is_within(delegate: Option<&StringMatch>, root: Option<&StringMatch>) -> bool {
     match (delegate, root) {
         (None, _) | (_, None) => true,

@@ -67,8 +67,7 @@ pub(crate) enum TlsReason<'a> {
 /// tlsMode labels of *all* endpoints of the port (`buildUpstreamTLSSettings`, `BestEffortInferServiceMTLSMode`).
 ///
 /// A Service that normally has load balancing also gets an ORIGINAL_DST cluster if a DestinationRule sets PASSTHROUGH.
-/// For such a Service, the labels count only if the rule sets PASSTHROUGH for the whole host, and not just for a port
-/// or a subset.
+/// If the rule sets PASSTHROUGH only for a port or a subset of such a Service, the tlsMode labels are ignored.
 pub(crate) fn choose_for_original_dst<'a>(
     scope: &ProxyScope<'a>,
     cluster: &OutboundCluster<'a>,
@@ -209,8 +208,8 @@ impl<'a> ClientTlsChoice<'a> {
         Self { encryption, reason, namespace_mode, endpoint_mode }
     }
 
-    /// Returns whether `mode` can apply at the same time as the mTLS modes that this choice assumes. For example, one
-    /// unknown setting cannot be both STRICT and DISABLE.
+    /// Returns `false` if `mode` contradicts an mTLS mode that this choice assumes. For example, if the mode of a
+    /// PeerAuthentication is unknown, this choice may assume STRICT for it while `mode` assumes DISABLE.
     pub(crate) fn is_consistent_with(&self, mode: EffectiveMtlsMode<'_>) -> bool {
         [self.namespace_mode, self.endpoint_mode].into_iter().flatten().all(|own| own.is_consistent_with(mode))
     }

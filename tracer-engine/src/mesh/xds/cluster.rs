@@ -108,7 +108,8 @@ impl<'a> OutboundCluster<'a> {
         if self.keeps_destination() {
             // The proxy also keeps the client's destination port. Exception: for a ServiceEntry with resolution NONE,
             // the proxy uses `targetPort` instead (`PassthroughTargetPorts`). The exception covers only the ports that
-            // `self.service` declares, and not those that were merged in from another ServiceEntry with the same host.
+            // `self.service` itself declares. It does not cover ports that istiod merged in from another ServiceEntry
+            // with the same host.
             let changes_port = self.service.registry == ServiceRegistry::ServiceEntry
                 && self.service.resolution == ServiceResolution::Passthrough;
             let own_port = self.service.port(self.port.number).filter(|_| changes_port);
@@ -129,8 +130,8 @@ impl<'a> OutboundCluster<'a> {
         ClusterEndpoints::Balanced(endpoints)
     }
 
-    /// Returns the percentage of ready endpoints below which the proxy also uses the endpoints that are not ready. 0
-    /// means that the proxy never uses them.
+    /// Returns the percentage of ready endpoints below which the proxy also uses the endpoints that are not ready. The
+    /// result 0 means that the proxy never uses unready endpoints.
     ///
     /// The proxy uses unready endpoints only if two conditions hold: istiod sends them to the proxy
     /// (`supportsUnhealthyEndpoints`), and the cluster has a `minHealthPercent` (`applyOutlierDetection`). If
@@ -143,17 +144,17 @@ impl<'a> OutboundCluster<'a> {
         }
         let istiod = scope.control_plane();
         // With `PILOT_SEND_UNHEALTHY_ENDPOINTS`, or for a Service with a traffic distribution, istiod always sends all
-        // endpoints. It then sets the threshold to 0 (`ForcesSupportUnhealthyEndpoints`).
+        // endpoints. In these cases, istiod sets the threshold to 0 (`ForcesSupportUnhealthyEndpoints`).
         let is_disabled = istiod.always_sends_unready || self.service.prefers_near_endpoints;
         if istiod.sends_unready_by_default && !is_disabled { scope.mesh.min_health_percent } else { 0 }
     }
 
     /// Returns the endpoints, including those that are not ready.
     ///
-    /// All services of a namespace with the same host share their endpoints (`EndpointShards`). From these, a cluster
-    /// takes the endpoints whose service port has the same name as the cluster's port (`BuildClusterLoadAssignment`).
-    /// Exception: if the cluster's type is not EDS, the ports of ServiceEntries are compared by number instead of by
-    /// name (`CopyEndpoints`).
+    /// If several services in one namespace have the same host, istiod pools their endpoints (`EndpointShards`). Each
+    /// endpoint belongs to a port of its service. A cluster takes an endpoint from the pool if that port has the same
+    /// name as the cluster's port (`BuildClusterLoadAssignment`). Exception: if the cluster's type is not EDS, the
+    /// ports of ServiceEntries are compared by number instead of by name (`CopyEndpoints`).
     fn all_endpoints(&self, scope: &ProxyScope<'a>) -> Vec<ServiceEndpoint<'a>> {
         let by_number = self.service.resolution != ServiceResolution::ClientSideLb;
         let mut endpoints = Vec::new();
@@ -179,8 +180,8 @@ impl<'a> OutboundCluster<'a> {
     /// Returns whether the client's proxy accepts the certificate of this service account (`ServiceAccounts`).
     ///
     /// If the DestinationRule has `subjectAltNames`, the proxy accepts only these identities. Otherwise, the proxy
-    /// accepts the `subjectAltNames` of the ServiceEntry, and the service accounts of all endpoints. Even endpoints of
-    /// other ports and endpoints that are not ready count. If these sources yield no identity at all, the proxy accepts
+    /// accepts the `subjectAltNames` of the ServiceEntry, and the service accounts of all endpoints. This includes the
+    /// endpoints of other ports, and unready endpoints. If these sources yield no identity at all, the proxy accepts
     /// every certificate.
     pub(crate) fn accepts_identity(&self, scope: &ProxyScope<'a>, namespace: &str, account: &str) -> bool {
         let domain = &scope.mesh.trust_domain;

@@ -3,6 +3,11 @@
 //!
 //! A listener is bound to the Service port, never to the target port. If several Services need the same listener,
 //! istiod merges their filter chains.
+//!
+//! A headless Service has no IP of its own. For its TCP ports, istiod creates either a listener for each endpoint, or a
+//! filter chain for each endpoint in the listener `0.0.0.0:port` (see `has_chain_per_endpoint`).
+//!
+//! This module builds only the listener for one destination address and port, which the functions call `to`.
 
 use super::inbound::RESERVED_PORTS;
 use super::routes::find_matching_routes;
@@ -66,8 +71,8 @@ struct ListenerCandidate<'a> {
     port: &'a RegistryPort,
     protocol: Protocol,
     cidr: Option<IpNet>,
-    /// Whether the port needs the listener `0.0.0.0:port` for a filter chain that matches the destination, because the
-    /// destination is one of the Service's endpoints.
+    /// Whether the destination is an endpoint of this Service, and has its own filter chain in the listener
+    /// `0.0.0.0:port` (see `has_chain_per_endpoint`).
     is_for_endpoint: bool,
 }
 
@@ -77,8 +82,8 @@ pub(crate) fn find_listener<'a>(scope: &ProxyScope<'a>, to: Endpoint) -> Option<
     build(ListenerBind::Exact).or_else(|| build(ListenerBind::Wildcard))
 }
 
-/// Returns the listener that the proxy uses before it learns that `to` is an endpoint, for example if `to` is a new
-/// pod.
+/// Returns the listener that the proxy uses as long as it does not know that `to` is an endpoint of a Service. For
+/// example, `to` is a new pod, and istiod's update has not reached the proxy yet.
 pub(crate) fn find_listener_without_endpoint<'a>(scope: &ProxyScope<'a>, to: Endpoint) -> Option<OutboundListener<'a>> {
     build_listener(scope, to, ListenerBind::Wildcard, false)
 }
@@ -118,10 +123,10 @@ fn build_listener<'a>(
 
 /// Returns the Service ports that need the listener for `to` with this kind of `bind`.
 ///
-/// All plain HTTP ports have the same effect on the listener `0.0.0.0:port`, so the result contains only one of them.
-/// Usually, any of them will do. But another port may have a protocol that conflicts with HTTP, such as MySQL. The
-/// listener then keeps the protocol that istiod adds first, so the result contains the HTTP port that comes first in
-/// istiod's order.
+/// All Service ports with the protocol HTTP or HTTP/2 have the same effect on the listener `0.0.0.0:port`, so the
+/// result contains only one of them. Usually, any of them will do. But another Service may use the same port number for
+/// a protocol that conflicts with HTTP, such as MySQL. The listener then keeps the protocol that istiod adds first.
+/// Because the order matters in this case, the result contains the HTTP port that istiod adds first.
 fn find_candidates<'a>(
     scope: &ProxyScope<'a>,
     egress: EgressScope<'a>,
@@ -176,8 +181,8 @@ fn find_candidates<'a>(
     candidates
 }
 
-/// Returns whether each endpoint has a filter chain in the listener `0.0.0.0:port`, instead of a listener of its own.
-/// istiod does this only for TCP ports, and not for ports with protocol detection
+/// Returns whether each endpoint of this Service port has a filter chain in the listener `0.0.0.0:port`, instead of a
+/// listener of its own. istiod does this only for TCP ports, and not for ports with protocol detection
 /// (`EnableHeadlessFilterChainListener`).
 fn has_chain_per_endpoint(
     scope: &ProxyScope<'_>,
@@ -191,9 +196,9 @@ fn has_chain_per_endpoint(
         && scope.control_plane().shares_headless_listeners
 }
 
-/// Returns the Service ports whose endpoints have filter chains in the listener `0.0.0.0:port`. The candidate of a
-/// Service stands for the chain of only one endpoint: `to` if it is an endpoint of this Service, and otherwise an
-/// arbitrary endpoint.
+/// Returns the Service ports whose endpoints have filter chains in the listener `0.0.0.0:port`. istiod creates a chain
+/// for every endpoint, but this function picks only one endpoint for each Service. It picks `to` if that is an endpoint
+/// of the Service, and otherwise an arbitrary endpoint.
 ///
 /// The chain of an endpoint other than `to` never gets the connection to `to`, but it can still matter:
 /// - Its protocol can conflict with that of another Service (see `is_exclusive`). The listener then keeps only one of
@@ -381,8 +386,8 @@ impl<'a> OutboundListener<'a> {
     /// Adds each incoming filter chain, unless an existing chain has the same conditions (`mergeTCPFilterChains`).
     ///
     /// A chain whose address ranges exclude `to` never gets the simulated connection. Such a chain still has one
-    /// effect: if it matches on an SNI, the whole listener waits for the first bytes. So it is enough to keep two such
-    /// chains, one with an SNI and one without.
+    /// effect: if it matches on an SNI, the whole listener waits for the first bytes. Nothing else about these chains
+    /// matters, so this function keeps at most two of them: one with an SNI and one without.
     ///
     /// On some ports, the HTTP chain accepts every connection, for example if the protocol is `http_proxy`. On such
     /// ports, TCP chains without conditions are left out.

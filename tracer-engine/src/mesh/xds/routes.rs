@@ -164,8 +164,8 @@ impl<'a> RouteConfiguration<'_, 'a> {
 
     /// Chooses the Service that Istio prefers among `services`, and returns its virtual host. The Service must be
     /// visible to the client. It must declare the listener's port, and the protocol of this port must be HTTP or
-    /// detected from the first bytes. An ExternalName Service also needs routes of a VirtualService or of the Gateway
-    /// API.
+    /// detected from the first bytes. An ExternalName Service can be chosen only if a VirtualService or the Gateway API
+    /// defines routes for it.
     fn choose_service(&self, services: impl Iterator<Item = &'a Arc<RegistryService>>) -> Option<VirtualHost<'a>> {
         let scope = self.scope;
         let eligible = services.filter_map(|service| {
@@ -288,8 +288,10 @@ fn find_exact_or_wildcard_routes<'a>(
         .unwrap_or_default()
 }
 
-/// Sorts routes as istiod does: first private routes, then routes exported by name, then public ones (see
-/// `ExportTo::rank`). Within each of these groups, the oldest comes first.
+/// Sorts routes as istiod does, into three groups by their `exportTo` (see `ExportTo::rank`). Private routes come
+/// first: they are in the client's namespace, and their `exportTo` names this namespace. Next come routes of other
+/// namespaces whose `exportTo` names the client's namespace. Public routes (`*`) come last. Within each group, the
+/// oldest comes first.
 ///
 /// Routes of the Gateway API in the client's namespace are an exception: they come first among the public routes. If
 /// the client has a `Sidecar`, they come first in every group (`VirtualServicesForGateway`, `SelectVirtualServices`).
@@ -382,8 +384,8 @@ fn matches_request(matched: &HttpMatch, request: &HttpRequest<'_>) -> MaybeMatch
             uri.matches(Some(path))
         }
     };
-    // `withoutHeaders` compares a missing header as if its value were empty. Exception: `StringMatch::Present` does not
-    // match a missing header.
+    // For a condition in `withoutHeaders`, a missing header counts as a header with an empty value. The exception is
+    // `StringMatch::Present`, which tests only whether the header exists.
     let lacks_header = |name: &Name, value: &StringMatch| {
         let found = head?.header(name);
         let missing = if *value == StringMatch::Present { None } else { Some("") };

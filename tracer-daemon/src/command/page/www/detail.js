@@ -2,8 +2,8 @@
 
 import { badge, html, svg } from "./classes.js";
 
-/** Shows a flow in `panel`. The steps and the patch are not in the record. They appear when the daemon has answered a
-    separate request. */
+/** Shows a flow in `panel`. The flow's record lacks the simulation's steps and the patch, so this function fetches
+    them from the daemon and shows them when they arrive. */
 export function showDetail(panel, flow, onClose) {
   const explanation = html("div", { "aria-live": "polite" }, html("p", { class: "quiet small" }, "loading the steps from the daemon ..."));
   panel.replaceChildren(
@@ -113,7 +113,8 @@ function drawPath(flow) {
   const proxyName = (endpoint) => endpoint.mesh === "ambient" ? "its ztunnel" : "its proxy";
   const boxes = [{ at: "source", name: flow.source, sub: "application", isSeen: true }];
   if (capture || upstream || endedAt === "source-proxy") boxes.push({ at: "source-proxy", name: proxyName(flow.client), sub: "source", isSeen: true });
-  // The network has no box. Its index lies halfway between the source's last box and the destination's first box.
+  // The network has no box. To give it a position anyway, use a fractional index into `boxes`: halfway between the
+  // source's last box and the destination's first box.
   const networkIndex = boxes.length - 0.5;
   if (endedAt === "waypoint") {
     boxes.push({ at: "waypoint", name: "waypoint", sub: "destination", isSeen: true });

@@ -3,10 +3,10 @@
 // "or", and terms with different keys with "and". A minus sign before a term excludes the flows that match it. The
 // filters of `mesh-tracer observe` are combined in the same way.
 
-/** Returns whether an endpoint's `namespace` matches the `name` in the filter. For an endpoint without a known pod,
-    `namespace` is the reason why the pod is unknown, such as `external`. The name `unknown` matches all `reasons`
-    listed below. This is for the graph of the view `impact`: it has one node `unknown` for unidentified addresses, and
-    a click on that node sets the filter `ns:unknown`. */
+/** Returns whether an endpoint's `namespace` matches the `name` in the filter. If the endpoint has no known pod,
+    `namespace` holds one of the `reasons` below, such as `external`. The name `unknown` matches all of these reasons.
+    The graph in the Impact tab needs this: it shows all unidentified addresses as one node `unknown`, and a click on
+    that node sets the filter `ns:unknown`. */
 function isNamespace(namespace, name) {
   const reasons = ["external", "pod-not-seen-yet", "facts-not-synced", "address-not-unique"];
   return namespace === name || name === "unknown" && reasons.includes(namespace);

@@ -14,7 +14,7 @@ export class FlowStore {
     this.flows = [];
     this.byId = new Map();
     this.lost = { events: 0, records: 0 };
-    /** The numbers of lost events and records from before the page last connected. After a reconnect, `this.lost`
+    /** The numbers of events and records that were lost before the latest reconnect. After a reconnect, `this.lost`
         starts at zero, and the daemon usually reports the earlier losses again. To avoid counting them twice,
         `countLost` returns the larger of `lost` and `lostBefore` instead of their sum. */
     this.lostBefore = this.lost;
@@ -173,8 +173,8 @@ function summarize(record, line) {
     ips: [client.ip, server.ip],
     port: String(server.port),
     pair: `${source} → ${target}`,
-    // `destination` names the workload instead of the pod. `why.js` groups flows by this field, and one fix repairs all
-    // pods of a workload.
+    // `destination` names the workload instead of the pod. `why.js` groups flows by this field. The pods of a workload
+    // belong in one group, because one fix repairs them all.
     destination: server.pod && server.workload ? `${server.namespace}/${server.workload}:${server.port}` : target,
     namespaces: [namespaceOf(client), namespaceOf(server)],
     text: `${from} ${to} ${target} ${client.ip} ${server.ip}:${server.port} ${name} ${why} ${id}`.toLowerCase(),
