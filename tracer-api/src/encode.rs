@@ -27,8 +27,8 @@ pub struct Origin {
     pub started: Timestamp,
 }
 
-/// The public codes of engine types that have no `code` method of their own. Each `match` is exhaustive, so a new value
-/// without a code breaks the build.
+/// The text that stands for a value in the public JSON, such as `timed-out`. This trait is for engine types that have
+/// no `code` method of their own. Each `match` is exhaustive, so a new value without a code breaks the build.
 pub trait PublicCode {
     fn code(self) -> &'static str;
 }
@@ -426,7 +426,7 @@ impl PublicCode for EvidenceKind {
     }
 }
 
-/// The kinds as Kubernetes and Istio write them.
+/// The code of a kind is its name in Kubernetes or Istio, such as `PeerAuthentication`.
 impl PublicCode for Kind {
     fn code(self) -> &'static str {
         self.name()

@@ -71,7 +71,7 @@ pub struct Calls {
 #[serde(rename_all = "kebab-case")]
 pub enum CallLookup {
     Call(FailedCall),
-    /// No fix can be tried, because it is undetermined which call the client made, or why the call failed.
+    /// No fix can be tried, because the flow does not show exactly what the client called, or why the call failed.
     Open,
     /// The daemon cannot find the flow. The text says why.
     Unknown(String),
@@ -301,7 +301,8 @@ impl From<&Verdict> for PatchedVerdict {
 }
 
 impl FailedCall {
-    /// Returns `None` if it is undetermined which call the client made, or why the call failed.
+    /// Returns `None` if the flow does not show exactly what the client called, or why the call failed. For example,
+    /// the destination's node may not know whether the client connected to the pod's IP or to a Service's IP.
     pub fn from_flow(flow: &FlowRecord) -> Option<Self> {
         let [Call { from, to, sends, uid, request: _, circumstances }] = &flow.simulation.calls[..] else {
             return None;

@@ -111,7 +111,7 @@ pub struct ImpactGroup {
     pub after: ImpactVerdict,
     /// The destination, such as `shop/web:80`, `svc/shop/web:80` or `db.io:80`.
     pub to: String,
-    /// The clients with the most flows, at most 20.
+    /// Up to 20 clients: those with the most flows.
     pub callers: Vec<ImpactCaller>,
     pub connections: u64,
     pub flows: u64,

@@ -100,7 +100,8 @@ pub struct ConnectionPeer {
 pub struct SentPayload {
     /// `http`, `http2`, `tls`, `tcp`, `none` or `unknown`
     pub send: Code,
-    /// The HTTP Host. In an inventory, the destination's IP address is replaced by the text `destination ip`.
+    /// The HTTP Host. If the Host is the destination's IP address, an inventory replaces the address with the text
+    /// `destination ip`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host: Option<Name>,
     #[serde(default, skip_serializing_if = "Option::is_none")]

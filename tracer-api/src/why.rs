@@ -21,7 +21,7 @@ pub struct WhyAnswer {
     pub nodes: Vec<Name>,
     /// The number of all flows of the subject between `since` and `until`, including those without a problem.
     pub flows: u64,
-    /// The number of flows with a problem that are not listed in the field `troubles`. These flows belong to health
+    /// The number of flows that have a problem but are left out of the field `troubles`. These flows belong to health
     /// checks, metric scrapes or the control plane. Zero with `--all`, which includes such flows.
     pub hidden: u64,
     /// The problems, sorted: rejected flows before others, then application traffic before other traffic, then by

@@ -16,7 +16,7 @@ pub use kernel_fields::{KERNEL_FIELDS, KernelField};
 pub struct EventHeader {
     /// Time of the event, from `bpf_ktime_get_ns`.
     pub at: u64,
-    /// The socket's cookie, from `bpf_get_socket_cookie`.
+    /// The socket's cookie (its unique id in the kernel), from `bpf_get_socket_cookie`.
     pub cookie: u64,
     /// A value of [`kind`].
     pub kind: u32,
@@ -81,8 +81,8 @@ pub struct AcceptBody {
     pub padding: u32,
 }
 
-/// Body of [`kind::FIRST_BYTES`]. The payload follows this body, and its size in bytes is `length`. The event's entry
-/// in the ring buffer may have unused space after the payload.
+/// Body of [`kind::FIRST_BYTES`]. This body is followed by `length` bytes of payload. The event's entry in the ring
+/// buffer may have unused space after the payload.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct FirstBytesBody {
@@ -169,7 +169,8 @@ pub mod kind {
 
 /// Bits of `ConnectBody::flags` and `AcceptBody::flags`.
 pub mod connect_flags {
-    /// Both initial sequence numbers are valid. They are unknown if the SYN carried data.
+    /// Set if `client_isn` and `server_isn` are both valid. The probes cannot always determine these numbers, for
+    /// example if the SYN carried data.
     pub const HANDSHAKE: u32 = 1;
     /// The connect failed: the socket went from SYN_SENT to CLOSE.
     pub const FAILED: u32 = 2;

@@ -1,4 +1,4 @@
-//! Creates flows for the benchmarks, between any number of workloads. Every second flow is rejected.
+//! Creates flows for the benchmarks, between any number of workloads. The flows with even numbers are rejected.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;

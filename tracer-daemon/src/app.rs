@@ -62,7 +62,8 @@ pub struct Daemon {
     publishing: Task<()>,
     probes: Task<Result<(), ProbeError>>,
     facts: FactsTask,
-    /// `None` for facts from files, and after the first call of `wait_for_error`.
+    /// The result of the first attempt to connect to the API server. `None` if the facts come from files, or if
+    /// `wait_for_error` has already taken it.
     connected: Option<ConnectResult>,
     engine: Thread<()>,
     journal: Option<Thread<()>>,

@@ -140,8 +140,9 @@ impl DaemonClient {
         }
     }
 
-    /// Returns a fix for each group of flow ids. At most `MAX_FIXED_CALLS` flows are considered in total, and flows at
-    /// the end of a group are left out first. Each group must therefore begin with its most important flow.
+    /// Returns one fix for each group of flow ids. A group is, for example, the flows of one problem in `why`. At most
+    /// `MAX_FIXED_CALLS` flows are considered in total, and flows at the end of a group are left out first. Each group
+    /// must therefore begin with its most important flow.
     ///
     /// This takes two steps. First, the daemon that reported a flow returns the flow's call. Then a single daemon
     /// computes the fixes for all calls together, so that no fix undoes another.
@@ -156,7 +157,8 @@ impl DaemonClient {
                     indexes.insert(*id, calls.len());
                     calls.push(call);
                 }
-                // The daemon could not determine the flow's call, or why that call failed. So no fix can be tried.
+                // No fix can be tried, because the flow does not show exactly what the client called, or does not show
+                // why the call failed.
                 CallLookup::Open => {}
                 CallLookup::Unknown(why) => drop(unknown.insert(id, why)),
             }

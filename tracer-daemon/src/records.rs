@@ -135,8 +135,8 @@ impl RecordStream {
         subject: Option<PodName>,
     ) -> Result<Self, CommandError> {
         if request.texts.len() > SearchTexts::MAX_TEXTS && !source.is_recording() {
-            // These are more texts than a daemon accepts, so send none. The daemon then returns all records, and the
-            // caller's own filter removes the unwanted ones.
+            // The request has more search texts than a daemon accepts, so send it without any. The daemon then returns
+            // all records, and the caller's own filter removes the unwanted ones.
             request.texts = SearchTexts::default();
         }
         match source {

@@ -341,7 +341,7 @@ fn read_error(line: u64, error: io::Error) -> TapeError {
     }
 }
 
-/// The compression level. Higher levels save a fifth of the bytes for three times the work.
+/// The zstd compression level. Higher levels make a tape only a fifth smaller, but need three times the work.
 const LEVEL: i32 = 1;
 
 /// The number of batches that may wait for the disk.

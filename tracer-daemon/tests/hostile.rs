@@ -142,8 +142,8 @@ fn read_fact(object: &Value) -> (Fact, Vec<String>) {
     }
 }
 
-/// Before mesh-tracer limited the size of facts, 400 pods of the maximum size crashed the daemon on every node. The
-/// daemons crashed again after each restart.
+/// Before mesh-tracer limited the size of facts, 400 Pod objects of the maximum size crashed the daemon on every node.
+/// The daemons crashed again after each restart.
 #[test]
 fn reads_the_important_fields_of_a_pod_of_the_maximum_size() {
     let labels: serde_json::Map<String, Value> =

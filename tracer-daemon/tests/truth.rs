@@ -70,7 +70,8 @@ struct ExpectedVerdict {
     /// Objects that the caveats must name.
     #[serde(default)]
     caveats: Vec<String>,
-    /// Other answers that are accepted too. Each counts only if the prediction has the caveat in `Alternative::caveat`.
+    /// The verdicts that the call would get if one object, such as an EnvoyFilter, were ignored. Such a verdict can be
+    /// accepted only if the prediction has a caveat about that object (`Alternative::caveat`).
     #[serde(default, rename = "or")]
     alternatives: Vec<Alternative>,
     /// Objects that no caveat may name.
@@ -317,8 +318,9 @@ impl ExpectedVerdict {
         let [reason] = reasons.iter().collect::<Vec<_>>()[..] else {
             return Some(format!("{} reasons: {reasons:?}", reasons.len()));
         };
-        // Accept an alternative only if its caveat names an EnvoyFilter, because EnvoyFilters are not simulated.
-        // AuthorizationPolicies and RequestAuthentications are simulated, so an answer that ignores them is wrong.
+        // An alternative is the verdict that results from ignoring one object. Accept it only if this object is an
+        // EnvoyFilter, because the engine does not simulate EnvoyFilters. The data also has alternatives that ignore an
+        // AuthorizationPolicy or a RequestAuthentication, but the engine must simulate those objects.
         let is_alternative = |alternative: &Alternative| {
             alternative.caveat.starts_with("EnvoyFilter")
                 && alternative.class == reason.class().code()

@@ -33,8 +33,8 @@ use crate::live_sockets::{self, HTTP2_PREFACE_READ, PAYLOAD_DONE, TrackedSocket}
 use crate::packet::{FirstBytesRecord, SegmentPayload, starts_http2};
 use crate::ring::{self, EventContext};
 
-/// A placeholder for the state that a socket had before CLOSE. `report_close` gets it if that state is unknown, because
-/// the kernel skipped the program for the change to CLOSE.
+/// A placeholder for the state that a socket had before CLOSE. If the kernel skipped the program for the change to
+/// CLOSE, that state is unknown, and `report_close` gets this value instead.
 pub const CLOSE_WAS_SKIPPED: i32 = 0;
 
 /// Reports a successful connect. This often runs in softirq, where the current thread is unrelated to the socket. For
@@ -146,8 +146,8 @@ pub enum TriggerPacket {
 /// The program on `inet_sock_set_state` normally updates the entry before the kernel changes the socket's state. So an
 /// open socket with an outdated entry means that the kernel skipped this program.
 ///
-/// The socket's state must be read before the entry. In the other order, the socket could open between the two reads,
-/// and it would seem that the program was skipped.
+/// This function must read the socket's state first, and the entry second. In the other order, the socket could open
+/// between the two reads, and it would seem that the program was skipped.
 ///
 /// Two CPUs may both report the same socket here, but the engine counts it only once.
 #[inline(always)]
@@ -276,8 +276,8 @@ fn emit_connect_failure(context: &EventContext<'_>, socket: &TrackedSocket, sk: 
     const ECONNREFUSED: u32 = 111;
     let reset = socket.reset_received != 0;
     let error = match sk.error() {
-        // `sk_err` is 0 if the application fetched the error or abandoned the connect. The socket's entry or
-        // `sk_err_soft` may still have the error.
+        // `sk.error()` is 0 if the application fetched the error or abandoned the connect. The socket's entry or
+        // `sk.soft_error()` may still have the error.
         0 if from == CLOSE_WAS_SKIPPED && reset => ECONNREFUSED,
         0 if socket.icmp_error != 0 => u32::from(socket.icmp_error),
         0 => sk.soft_error(),

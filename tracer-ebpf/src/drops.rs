@@ -1,5 +1,5 @@
-//! Counts the TCP segments that the kernel discards, and emits an event for each of them, up to a rate limit. Harmless
-//! drops and segments out of scope are ignored.
+//! Counts the TCP segments that the kernel discards, and emits an event for each of them, up to a rate limit. Ignores
+//! harmless drops, and segments whose addresses are outside the traced ranges (the scope).
 
 use core::ffi::c_void;
 
@@ -42,7 +42,8 @@ pub fn kfree_skb(ctx: BtfTracePointContext) -> i32 {
     if is_late_segment(reason, u32::from(header.flags) & tcp_flags::SYN != 0) {
         return 0;
     }
-    // Prefer the receiving socket, which the kernel passes since Linux 6.11. Without it, use the sending socket.
+    // Attribute the drop to the receiving socket, which the kernel passes since Linux 6.11. If there is no receiving
+    // socket, use the sending socket.
     let receiver = if has_receiver_argument() { Sock::new(ctx.arg(3)) } else { None };
     match receiver.or_else(|| skb.sock()) {
         Some(sk) => report_drop(&header, reason, sk.existing_cookie(), |socket| sk.read_owner(socket)),

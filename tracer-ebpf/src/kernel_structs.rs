@@ -53,13 +53,14 @@ pub struct SkBuff(*const c_void);
 pub struct TcpSock(*const c_void);
 
 impl Sock {
-    /// Takes the socket argument of a BTF tracepoint. Returns `None` if the kernel passed NULL.
+    /// Wraps the socket argument of a BTF tracepoint. Returns `None` if the kernel passed NULL.
     #[inline(always)]
     pub fn new(sk: *const c_void) -> Option<Self> {
         if sk.is_null() { None } else { Some(Self(sk)) }
     }
 
-    /// Takes the socket of a cgroup program's context. Returns `None` if it is not a TCP socket.
+    /// Wraps the socket that the kernel passes to an eBPF program attached to a cgroup. Returns `None` if it is not a
+    /// TCP socket.
     #[inline(always)]
     pub fn from_cgroup_context(sk: *mut c_void) -> Option<Self> {
         // SAFETY: the helper takes any socket that the verifier knows, and returns NULL if it is not TCP.
@@ -73,10 +74,11 @@ impl Sock {
         if socket.is_null() { None } else { read_pointer(socket, &SOCKET__SK).and_then(Self::new) }
     }
 
-    /// Returns the socket's cookie, or 0 if the kernel has not assigned one yet. Every tracked socket has a cookie,
-    /// except some that are older than the probes.
+    /// Returns the socket's cookie (its unique ID), or 0 if the kernel has not assigned one yet. A tracked socket can
+    /// lack a cookie only if it was opened before the probes were attached.
     ///
-    /// This reads the field without a helper. So it also works for sockets that a program must not pass to a helper.
+    /// This method reads the cookie directly from the structure, without calling a BPF helper. So it also works for
+    /// sockets that the verifier does not accept as a helper's argument (trap 22 in `docs/kernel.md`).
     #[inline(always)]
     pub fn existing_cookie(self) -> u64 {
         read_field(self.0, &SOCK__COOKIE)
@@ -115,8 +117,8 @@ impl Sock {
         read_field(self.0, &SOCK__STATE)
     }
 
-    /// Returns whether the socket received and processed a FIN. The value of `SOCK_DONE` can be a constant here,
-    /// because it has never changed in the kernel's git history.
+    /// Returns whether the socket received and processed a FIN. The kernel records this in the flag `SOCK_DONE`. The
+    /// flag's bit is hard-coded here, because it has never changed in the kernel's git history.
     #[inline(always)]
     pub fn has_received_fin(self) -> bool {
         const SOCK_DONE: u64 = 1 << 1;
@@ -151,8 +153,9 @@ impl Sock {
         read_field(self.0, &SOCK__ERR_SOFT)
     }
 
-    /// Reads the socket's owner: user, mark, network namespace and cgroup. The socket itself refers to all of them, so
-    /// this works in softirq context too.
+    /// Reads the socket's owner: user, mark, network namespace and cgroup. All values come from the socket, and not
+    /// from the current process. So they are also right in softirq context, where the current process may be unrelated
+    /// to the socket.
     #[inline(always)]
     pub fn read_owner(self, socket: &mut SocketInfo) {
         socket.uid = read_field(self.0, &SOCK__UID);
@@ -163,8 +166,9 @@ impl Sock {
             .map_or(0, |node| read_field(node, &KERNFS_NODE__ID));
     }
 
-    /// Returns whether this is a TCP socket over IP, judged by its fields alone. `as_tcp` calls a helper, which some
-    /// kernels do not allow for a socket that the program found through an open file (trap 22).
+    /// Returns whether this is a TCP socket over IP, judged by its fields alone. Use it instead of `as_tcp` for a
+    /// socket that was found among the open files of a process. `as_tcp` calls a BPF helper, and some kernels refuse to
+    /// pass such a socket to a helper (trap 22).
     #[inline(always)]
     pub fn is_tcp(self) -> bool {
         const AF_INET: u16 = 2;
@@ -176,8 +180,8 @@ impl Sock {
             && read_field::<u16>(self.0, &SOCK__PROTOCOL) == IPPROTO_TCP
     }
 
-    /// Same as `TcpSock::local_port`, for a socket that the program found through an open file. Some kernels do not
-    /// allow `as_tcp` for such a socket (trap 22).
+    /// Same as `TcpSock::local_port`, for a socket that was found among the open files of a process. Some kernels do
+    /// not allow `as_tcp` for such a socket (trap 22).
     #[inline(always)]
     pub fn local_port(self) -> u16 {
         read_at_address(self.address(), &TCP_SOCK__SPORT).map_or(0, u16::from_be)
@@ -294,8 +298,8 @@ pub fn is_socket_alive(address: u64, cookie: u64) -> bool {
     }
 }
 
-/// Same as `is_socket_alive`, for a socket whose kernel cookie is unknown. It identifies the socket by its ports, which
-/// stay the same until the socket is closed.
+/// Same as `is_socket_alive`, for a socket that had no cookie when the probes adopted it. This function identifies the
+/// socket by its ports, which stay the same until the socket is closed.
 #[inline(always)]
 pub fn is_socket_alive_by_ports(address: u64, socket: &SocketInfo) -> bool {
     let local = read_at_address::<u16>(address, &TCP_SOCK__SPORT).map(u16::from_be);

@@ -1,9 +1,9 @@
 //! The sockets that the probes track: one entry per socket, from its connect or accept to its close.
 //!
 //! A cookie is the kernel's unique ID of a socket. The kernel assigns cookies in ascending order, in blocks of 4096 per
-//! CPU. The low bits of a cookie are therefore a good index: sockets that live at the same time rarely have the same
-//! low bits. So the entries are in an array with this index. Unlike a hash map, an array needs neither a call of an
-//! eBPF helper nor a lock. If the slot of a new socket is already occupied, the socket goes to an overflow map.
+//! CPU. Sockets that are open at the same time therefore rarely have the same low bits in their cookies. So the entries
+//! are in an array, with these low bits as the index. Unlike a hash map, an array needs neither a call of an eBPF
+//! helper nor a lock. If the slot of a new socket is already occupied, the socket goes to an overflow map.
 //!
 //! A third map holds sockets that are older than the probes and had no cookie when they were found.
 
@@ -81,8 +81,8 @@ pub struct TrackedSocket {
     pub reset_received: u8,
     pub reset_sent: u8,
     pub syn_retransmits: u8,
-    /// 1 if the last scan for closed sockets did not find this socket in memory (`socket_scan`), or if the ring had no
-    /// room to report its close.
+    /// 1 if the socket seems to be closed, but its close has not been reported. Either the last scan for closed sockets
+    /// (`socket_scan`) did not find the socket in memory, or the ring buffer had no room for its `close` event.
     pub missing: u8,
     /// 1 if a listener created the socket.
     pub from_listener: u8,

@@ -33,9 +33,9 @@ pub struct TaskFileContext {
 
 /// Iterates over the open files of all processes and reports their TCP sockets (trap 19 in `docs/kernel.md`).
 ///
-/// A node may have 100,000 open sockets, and the ring cannot hold so many events. So the events go to a file that the
-/// daemon reads. Some kernels do not let a program pass the socket of a file to a helper (trap 22), so this program
-/// never does that.
+/// A node may have 100,000 open sockets, and the ring buffer cannot hold so many events. So the events go to a file
+/// that the daemon reads. This program never passes a socket to a BPF helper, because some kernels forbid that for a
+/// socket that was found through an open file (trap 22).
 #[unsafe(no_mangle)]
 #[unsafe(link_section = "iter/task_file")]
 pub extern "C" fn open_sockets(ctx: *const TaskFileContext) -> i32 {

@@ -94,9 +94,9 @@ fn track_connecting(ctx: &BtfTracePointContext, cookie: u64, sk: Sock, tcp: TcpS
 /// This program runs whenever the kernel sets a socket's congestion state. The kernel first does so right after it has
 /// created the child (`tcp_ca_openreq_child`). The child is then in SYN_RECV, and both addresses are known.
 ///
-/// The child is tracked from here on, and reported when it opens. Tracking must begin this early, because the kernel
-/// sometimes skips the program `inet_sock_set_state` when the child becomes ESTABLISHED. An untracked child would then
-/// look like a socket that is older than the probes.
+/// The child is tracked from here on, and is reported when it becomes ESTABLISHED. Tracking must begin this early,
+/// because the kernel sometimes skips the program `inet_sock_set_state` for that state change. If the child were not
+/// tracked yet, later hooks would mistake it for a socket that was opened before the probes started.
 #[btf_tracepoint(function = "tcp_cong_state_set")]
 pub fn tcp_cong_state_set(ctx: BtfTracePointContext) -> i32 {
     if is_idle() {

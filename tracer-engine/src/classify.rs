@@ -36,9 +36,9 @@ pub struct ClassifierConfig {
     /// The usual time limit for a verdict, counted from the moment at which the flow's last leg was established. A flow
     /// waits longer if it may be stalled, or if an expected upstream leg is still missing.
     pub verdict_deadline: Duration,
-    /// When the probes were attached. For a flow that was established earlier, `verdict_deadline` is counted from this
-    /// time. Attaching can take seconds, so the deadline could otherwise pass before the engine reads the flow's
-    /// events.
+    /// The time at which the probes were attached. For a flow that was established earlier, `verdict_deadline` is
+    /// counted from this time. Attaching can take seconds, so the deadline could otherwise pass before the engine reads
+    /// the flow's events.
     pub attached: Ktime,
     /// How long an established connection must be without any payload before it counts as stalled.
     pub stall_deadline: Duration,
@@ -144,9 +144,8 @@ impl Classifier {
         Decision::Report(Box::new(analysis.classification(&remaining)))
     }
 
-    /// Decides whether an unused tunnel gets a record ([`FlowView::is_unused_tunnel`]). It is reported as a denied call
-    /// under two conditions: the tunnel is still unused at the deadline, and a policy denies the tunnel's client on at
-    /// least one port.
+    /// Decides whether an unused tunnel gets a record ([`FlowView::is_unused_tunnel`]). The tunnel is reported as a
+    /// denied call if it is still unused at the deadline and a policy denies its client on at least one port.
     fn classify_unused_tunnel(&mut self, index: &Index, flow: &FlowView<'_>, now: Ktime) -> Decision {
         let deadline = flow.root.started_at() + self.config.verdict_deadline;
         if now < deadline {
@@ -226,15 +225,16 @@ impl Classifier {
             evidence.extend(tunnelled::find_end(index, flow, &outcomes, as_of, by_server).map(Evidence::Tunnelled));
         } else if tunnelled::is_failure_behind_waypoint(&evidence, &outcomes) {
             // A waypoint answered that it could not reach the endpoint. Add evidence only if the application refused a
-            // connection from the destination's ztunnel. If that ztunnel opened no connection, this does not prove a
-            // denial: the waypoint may have sent the request over a connection that was already open.
+            // connection from the destination's ztunnel. If that ztunnel opened no connection to the application, we
+            // cannot conclude that a policy denied the call. The waypoint may have sent the request over a connection
+            // that was already open.
             let end = tunnelled::find_end(index, flow, &outcomes, as_of, false);
             evidence.extend(end.filter(|end| *end == TunnelledEnd::Refused).map(Evidence::Tunnelled));
         }
         let destination = flow.root.client.as_ref().map(|client| client.socket.remote.ip);
         let mut hints = DeviationHints::new(index, &evidence, destination, as_of);
-        // Use the byte counts if the first payloads were not read. The probes never read the first payloads of
-        // connections that are older than the probes.
+        // If the first payloads were not read, the byte counts still show which side sent data. The probes never read
+        // the first payloads of a connection that was opened before they started.
         if !first_bytes || flow.is_adopted() {
             hints.add_byte_counts(flow.root.bytes_from_client(), flow.root.bytes_from_server());
         }

@@ -37,7 +37,7 @@ pub enum Evidence<'a> {
     },
     /// The first payload of the client's application. The simulation uses it as an input.
     AppSent(&'a Payload),
-    /// What the first payload on the leg between the pods shows: mesh TLS, other TLS or plaintext.
+    /// The security of the leg between the pods, judged by its first payload: mesh TLS, other TLS or plaintext.
     HopSecurity(HopSecurity<'a>),
     /// The server's first payload on the leg between the pods, in answer to a ClientHello.
     HopAnswer {
@@ -153,7 +153,8 @@ pub enum Responder {
     /// A waypoint, or the destination's proxy. The headers are the same as for `SourceProxy`, but ztunnel captured the
     /// flow, and ztunnel writes no responses.
     ProxyAfterZtunnel,
-    /// The destination: the application, or the proxy beside it.
+    /// The application or the destination's proxy; the response does not show which of the two. For example, a response
+    /// with the header `x-envoy-upstream-service-time` shows only that an Envoy forwarded it.
     Upstream,
     /// The destination's proxy. The headers are the same as for `SourceProxy`, but no proxy was seen to capture the
     /// flow at the source.
@@ -170,7 +171,8 @@ pub enum LocalPayload {
     /// A ClientHello with ALPN `istio*`: the destination's proxy forwarded the mutual TLS without decrypting it.
     MeshTls,
     Other,
-    /// The proxy certainly sent nothing: it closed both connections, although the client had sent data.
+    /// The client had sent data, but the proxy forwarded none of it. The proxy closed its connections to the client and
+    /// to the application.
     Nothing,
 }
 
@@ -179,8 +181,8 @@ pub enum LocalPayload {
 pub struct LocalFailure<'a> {
     pub error: ConnectError,
     pub to: Endpoint,
-    /// Whether the kernel retransmitted the SYN. If the proxy abandons the connect before the first retransmission, it
-    /// has probably not timed out. More likely, its client went away.
+    /// Whether the kernel retransmitted the SYN. If the proxy abandons the connect before the first retransmission, the
+    /// cause is probably not a timeout. More likely, the proxy's client went away.
     pub has_waited: bool,
     /// The kernel's reason, if it dropped the SYN or its answer.
     pub drop_reason: Option<&'a Name>,

@@ -217,9 +217,9 @@ fn add_new(caveats: &mut Vec<Caveat>, more: impl IntoIterator<Item = Caveat>) {
     }
 }
 
-/// Returns two lists: the steps that all outcomes of all calls share, and the possible outcomes. Outcomes with the same
-/// reason and causes are merged. If the verdict is certain, the first list has all steps of the first outcome instead.
-/// Also adds the caveats of the outcomes to `caveats`.
+/// Returns two lists: the steps that all outcomes of all calls share, and the possible outcomes. If the verdict is
+/// certain, the list of steps has all steps of the first outcome, and not only the shared ones. In the list of
+/// outcomes, those with the same reason and causes are merged. Also adds the caveats of the outcomes to `caveats`.
 ///
 /// `calls` has several entries if only the destination of a flow was seen. Each is a call that the client may have
 /// made.

@@ -126,7 +126,8 @@ pub(crate) fn accept_plaintext(trial: &mut Trial<'_>, call: &Call, as_of: Ktime)
             for object in &proposal {
                 trial.apply(as_of, &object.fact);
             }
-            // The endpoints of a Service can belong to several workloads. All of them must accept plaintext.
+            // A call to a Service can reach several workloads, and the policy may select only some of them. So check
+            // that no outcome has the old reason any more.
             let patched = walk(trial, call, as_of);
             let is_accepted = patched.iter().all(|patched| patched.reason != outcome.reason);
             if is_accepted && predict_from(trial, call, as_of, &patched).class != Class::Rejected {
@@ -236,7 +237,7 @@ struct RepairedCall {
     changes: usize,
 }
 
-/// The result that a call must keep.
+/// The goal that a call must still meet after each later proposal, for example that it uses mutual TLS.
 #[derive(Clone, Copy, Debug)]
 struct Requirement {
     as_of: Ktime,
@@ -397,10 +398,10 @@ impl<'i> FixPlan<'i> {
     }
 }
 
-/// `find_typical_calls` skips the remaining pods once it has this many calls.
+/// `find_typical_calls` collects calls pod by pod, and stops once it has at least this many.
 const MAX_TYPICAL_CALLS: usize = 256;
-/// The largest number of pods that `affected_pods` returns in addition to the called pods. Each of them belongs to a
-/// different workload.
+/// The largest number of pods that `affected_pods` returns for workloads other than the destination of the call. It
+/// returns one pod per workload.
 const MAX_OTHER_WORKLOADS: usize = 8;
 
 /// Returns calls that the proposal could break. For each affected pod, the result has a call like the rejected one, and
@@ -459,7 +460,8 @@ fn find_working_calls(index: &Index, verdicts: Vec<(Verdict, Call)>, as_of: Ktim
     Some(working)
 }
 
-/// Returns the called pods, and one pod of each other workload that an object of the proposal selects.
+/// Returns the pod with the called address, and the pod that receives the connection if that is another one. Also
+/// returns one pod of each other workload that an object of the proposal selects.
 fn affected_pods<'a>(context: &FixContext<'a>, proposal: &[AcceptedObject]) -> Vec<&'a Arc<Pod>> {
     let mut pods: Vec<&Arc<Pod>> = context.called_pod.into_iter().collect();
     pods.extend(context.destination.map(|(pod, _)| pod).filter(|pod| context.called_pod != Some(pod)));
@@ -491,8 +493,9 @@ fn selected_pods<'a>(context: &FixContext<'a>, fact: &Fact) -> Vec<&'a Arc<Pod>>
     }
 }
 
-/// Returns the client of the rejected call, and one pod of each [`ClientKind`]. For each kind, the function looks first
-/// in the destination's namespace, then in the client's namespace, then in all others.
+/// Returns the client of the rejected call, and one pod of each [`ClientKind`]: with a sidecar, in ambient mode, and
+/// outside the mesh. For each kind, the function looks first in the destination's namespace, then in the client's
+/// namespace, then in all others.
 fn likely_clients<'a>(context: &FixContext<'a>, destination: &Pod) -> Vec<&'a Arc<Pod>> {
     let client_namespace = context.source.map(|pod| &pod.key.namespace);
     let nearest = || [Some(&destination.key.namespace), client_namespace].into_iter().flatten();

@@ -498,8 +498,9 @@ impl FlowTable {
                     Some(_) => {}
                 }
                 self.verify_parent(key, predictor);
-                // A provisional verdict means that the flow was reported as stalled, because the proxy was waiting for
-                // these bytes. Now that they have arrived, expect the proxy to open its own connection for the flow.
+                // `provisional` is set if the flow was reported as stalled: the proxy was waiting for the client's
+                // first bytes. Now that first bytes have arrived, expect the proxy to open its own connection for the
+                // flow.
                 if self.leg(key).is_some_and(|leg| leg.provisional.is_some()) {
                     self.expect_onward_leg(key);
                 }

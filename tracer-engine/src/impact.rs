@@ -132,8 +132,8 @@ impl CallPrediction {
         }
     }
 
-    /// Returns the prediction for an address that no longer exists. Depending on the network, the connection times out
-    /// or the address is reported as unreachable.
+    /// Returns the prediction for a call to an address that no longer exists. Depending on the network, the connection
+    /// times out or the address is reported as unreachable.
     fn unanswered(outcomes: &[Outcome]) -> Self {
         let candidate = |reason| CandidateReason { reason, cause: None };
         let verdict = Verdict {
@@ -145,8 +145,8 @@ impl CallPrediction {
             basis: Basis::Predicted,
             candidates: [Reason::TimedOut, Reason::Unreachable].map(candidate).into(),
         };
-        // The simulated outcomes may be the same with and without the address. In that case, `Effect::between` would
-        // find equal hashes and report no effect. Inverting the hash (`!`) prevents this.
+        // Although the change removes the address, the simulated outcomes may be the same as before the change.
+        // `Effect::between` would then find equal hashes and report no effect. Inverting the hash (`!`) prevents this.
         Self { verdict, namespaces: SmallVec::new(), destinations: 0, outcomes: !hash_outcomes(outcomes) }
     }
 }

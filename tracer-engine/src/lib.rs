@@ -90,10 +90,10 @@ pub struct EngineConfig {
     pub first_bytes: bool,
     /// Whether mesh-tracer reads the pods of other nodes. If not, the engine does not wait for facts about them.
     pub pods_of_all_nodes: bool,
-    /// When the probes were attached, if known. For a short time afterwards, proxies still open connections for clients
-    /// that they accepted earlier. Normally, the engine recognizes a proxy by the connections that it accepts, but the
-    /// probes missed these accepts. So for this time (`PROXY_DISCOVERY`), the engine assumes that every socket with a
-    /// proxy's user ID or with ztunnel's socket mark belongs to a proxy.
+    /// The time at which the probes were attached, if known. Normally, the engine recognizes a proxy by the connections
+    /// that the proxy accepts. But just after this time, a proxy may still forward connections that it accepted before
+    /// the probes could see them. So for a short period (`PROXY_DISCOVERY`), the engine assumes that every socket with
+    /// a proxy's user ID or with ztunnel's socket mark belongs to a proxy.
     pub attached: Option<Ktime>,
     /// The largest number of flows that already have a record and are still open. Beyond this limit, flows are evicted.
     pub max_open_flows: usize,
@@ -105,9 +105,9 @@ pub struct EngineConfig {
 /// so that `handle` returns quickly.
 const MAX_FLOWS_PER_CALL: usize = 512;
 
-/// How long the index remembers the previous pods of an address, so that `explain` can simulate earlier flows again. A
-/// shorter limit applies to new flows: a new flow is attributed to a deleted pod only if the pod was deleted in the
-/// last five minutes (`TOMBSTONE_LIFETIME`).
+/// How long the index remembers that a pod had an address, after the pod gave it up. `explain` needs this history to
+/// simulate earlier flows again. A shorter limit applies to new flows: a new flow is attributed to a deleted pod only
+/// if the pod was deleted in the last five minutes (`TOMBSTONE_LIFETIME`).
 const OWNER_LIFETIME: Duration = Duration::from_hours(1);
 
 /// The largest number of objects with unreadable values that one record names.
@@ -353,10 +353,10 @@ impl Engine {
             flow = same_flow;
         }
         let (verdict, is_revisable) = match (decision, provisional) {
-            // An unused tunnel has not led to a connection to the application. But a proxy opens a tunnel only when it
-            // has a call to send. So there was a call, and it is reported as denied by ztunnel. That call has already
-            // ended, although the tunnel stays open for other calls. So emit the end record now, and do not wait for
-            // the tunnel's socket to close.
+            // A proxy opens a tunnel only when it has a call to send. This tunnel has not led to a connection to the
+            // application, so the classifier concluded that ztunnel denied the call. The denied call has already ended,
+            // although the tunnel stays open for other calls. So emit the end record now, and do not wait for the
+            // tunnel's socket to close.
             (Decision::Report(classification), _) if is_unused_tunnel => {
                 let record = classification.into_record(&self.index, &flow, now, None);
                 let end = FlowEnd::immediate(&record);

@@ -24,7 +24,7 @@ pub enum Record {
     Connecting(Box<FlowRecord>),
     /// A count of packets that the kernel dropped.
     Drops(DropsRecord),
-    /// The state of one kind of facts after a change.
+    /// The number of known objects of one kind, such as Service. It is emitted after each update of these objects.
     Facts(FactsRecord),
     /// A request for missing facts that a verdict needs. `pod` is the address of the pod whose connection needs the
     /// facts. The engine emits requests only if it reads facts on demand.
@@ -49,8 +49,8 @@ pub struct FlowRecord {
     pub ended_at: Option<Component>,
     /// A problem of a flow whose route worked.
     pub symptom: Option<Symptom>,
-    /// The handshake of the leg between the pods. If that handshake is unknown, the handshake of the application's leg
-    /// is used instead.
+    /// The initial sequence numbers of the leg between the pods. If they are unknown, those of the application's leg
+    /// are used instead.
     pub handshake: Option<Handshake>,
     pub seen_from: SeenFrom,
     pub traffic: Traffic,
@@ -250,7 +250,8 @@ pub enum ResetBy {
 pub struct EvidenceLine {
     pub kind: EvidenceKind,
     pub leg: LegKind,
-    /// The key `says` of the JSON. Most texts are constants, so a record can borrow them instead of copying them.
+    /// The description of the evidence, which the JSON calls `says`. Most texts are constants, so a record can borrow
+    /// them instead of copying them.
     pub text: Cow<'static, str>,
 }
 

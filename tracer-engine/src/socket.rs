@@ -34,8 +34,9 @@ impl KernelEvent {
     }
 }
 
-/// A TCP socket as the kernel of its node sees it. The two sockets of a captured connection have different addresses:
-/// the client's `remote` is the original destination, the proxy's `local` is 127.0.0.1:15001 or podIP:15006.
+/// A TCP socket as the kernel of its node sees it. If a sidecar captures a connection, the two sockets disagree about
+/// the server's address. The client's `remote` is the original destination, but the sidecar's `local` is
+/// 127.0.0.1:15001 or podIP:15006.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Socket {
     pub cookie: Cookie,
@@ -73,7 +74,8 @@ pub enum SocketChange {
     /// SYN.
     SynRetransmitted { since: Ktime, count: u8, client_isn: Option<u32> },
     /// SYN_SENT -> ESTABLISHED. `since` is the start of SYN_SENT, or the event's own time if the start was not seen.
-    /// The handshake is missing if the SYN carried data.
+    /// `handshake` is `None` if the SYN carried data, because the probes then cannot derive the initial sequence
+    /// numbers.
     Connected { since: Ktime, handshake: Option<Handshake> },
     /// SYN_SENT -> CLOSE.
     ConnectFailed { since: Ktime, error: ConnectError, client_isn: Option<u32> },
@@ -86,8 +88,8 @@ pub enum SocketChange {
     Closed(Close),
     /// The socket was open before the tracer started, or the probes have no room to track it.
     Found,
-    /// A listening socket that the tracer found at its start. This event shows which side is the server in a connection
-    /// that was already open at that time: the side with the listening port.
+    /// A listening socket that the tracer found at its start. If a connection was already open at that time, no accept
+    /// event shows which side is the server. The engine then takes the side with a listening port as the server.
     Listening,
     /// The socket no longer exists and its close was not reported (trap 20 in `docs/kernel.md`). When and how it ended
     /// is unknown.
@@ -141,12 +143,13 @@ pub struct DropCount {
 pub struct CgroupOwner {
     pub at: Ktime,
     pub cgroup: CgroupId,
-    /// `metadata.uid`, or the annotation `kubernetes.io/config.mirror` of a static pod. `None` if the cgroup belongs to
-    /// the node and not to a pod.
+    /// The pod's UID, which is normally its `metadata.uid`. For a static pod, it is the value of the annotation
+    /// `kubernetes.io/config.mirror`. `None` if the cgroup belongs to the node and not to a pod.
     pub pod: Option<Name>,
 }
 
-/// The reason why a connect failed.
+/// The reason why a connect failed. Most variants stand for an errno that the kernel stored in the socket's field
+/// `sk_err`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum ConnectError {
     /// ECONNREFUSED: a RST answered the SYN.
@@ -165,7 +168,8 @@ pub enum ConnectError {
     Other(u16),
 }
 
-/// The kind of an ICMP error, as far as `sk_err` shows it (`icmp_err_convert`, `icmpv6_err_convert`).
+/// The kind of an ICMP error. The kernel converts the error to an errno (`icmp_err_convert`, `icmpv6_err_convert`), so
+/// errors with the same errno cannot be distinguished.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Unreachable {
     /// EHOSTUNREACH: host unreachable, administratively prohibited, or the neighbour did not answer.

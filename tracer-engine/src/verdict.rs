@@ -1,7 +1,8 @@
 //! The verdict on a flow: class, reason, causes and security.
 //!
-//! The codes are a public contract of records, metrics and `explain`. From version 1.0 on, codes can be added, but not
-//! renamed or removed. A new reason needs:
+//! Each of these values has a code, such as `plaintext-to-strict`. The codes appear in records, metrics and `explain`,
+//! so they are a public contract. From version 1.0 on, codes can be added, but not renamed or removed. A new reason
+//! needs:
 //! - a variant of [`Reason`] and its class, below
 //! - a text in `verdict/reasons.rs`
 //! - a description in `examples/reasons`, which generates `docs/reasons.md`
@@ -147,7 +148,7 @@ codes! {
         NoLocalPort = "no-local-port",
         /// For `no-healthy-upstream`: a route leads to a Service, port or subset that does not exist.
         BackendMissing = "backend-missing",
-        /// For `no-healthy-upstream` and `stale-pod-ip`: the client's ztunnel has no working pod of the waypoint.
+        /// For `no-healthy-upstream` and `stale-pod-ip`: the client's ztunnel knows no ready pod of the waypoint.
         WaypointNotReady = "waypoint-not-ready",
         /// For `refused`: the client's own proxy did not listen.
         SidecarNotReady = "sidecar-not-ready",

@@ -78,8 +78,8 @@ struct KindSchema {
     /// `spec.ports`.
     ///
     /// The daemon on every node may keep a copy of each object. Without a limit, a user could fill the daemons' memory
-    /// by creating very large objects. The limit is several times as large as a normal object needs. Here, a normal
-    /// object is one that a controller writes or that Istio's validation accepts.
+    /// by creating very large objects. Objects that a controller writes, or that Istio's validation accepts, normally
+    /// need only a fraction of the limit.
     field_kib: usize,
 }
 
@@ -174,7 +174,7 @@ declare_kinds! {
         group: NETWORKING, plural: "destinationrules", namespaced: true,
         required: &["spec.host", "spec.workloadSelector"], field_kib: 256,
     }
-    // An entry has up to 4096 endpoints.
+    // A ServiceEntry has up to 4096 endpoints.
     ServiceEntry -> ServiceEntry {
         group: NETWORKING, plural: "serviceentries", namespaced: true,
         required: &["spec.hosts", "spec.workloadSelector"], field_kib: 2048,

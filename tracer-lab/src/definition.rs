@@ -35,7 +35,8 @@ pub(crate) struct AmbientSettings {
     pub(crate) denied: BTreeMap<PodName, BTreeMap<u16, BTreeSet<PodName>>>,
     /// The addresses about which the ztunnels have outdated information.
     pub(crate) outdated: BTreeMap<Ipv4Addr, OutdatedState>,
-    /// The Services and pods that have a waypoint. Each address maps to the addresses of the waypoint's ready pods.
+    /// The Services and pods that have a waypoint. The key is the address of such a Service or pod. The value lists the
+    /// addresses of the waypoint's ready pods.
     pub(crate) waypoints: BTreeMap<Ipv4Addr, Vec<Ipv4Addr>>,
 }
 

@@ -167,7 +167,8 @@ impl Mesh {
         Ok(Pod { name: PodName::new("node", "kubelet"), cgroup, ..on_node.clone() })
     }
 
-    /// Returns the folder with the certificate of `namespace.serviceaccount`. Issues the certificate on first use.
+    /// Returns the folder with the certificate of `identity`, which has the form `namespace.serviceaccount`. Issues the
+    /// certificate on first use.
     fn certificate_folder(&self, identity: &str) -> Result<PathBuf> {
         let (namespace, service_account) = identity
             .split_once('.')

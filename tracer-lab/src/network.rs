@@ -20,7 +20,7 @@ use crate::isolation::{Netns, run_with_input};
 use crate::run::Run;
 use crate::ztunnel::HBONE_PORT;
 
-/// The gateway of every pod. The node's end of each veth pair has this address.
+/// The default gateway of every pod. The node's end of each veth pair has this address.
 const GATEWAY: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
 
 /// The netfilter mark of the packets that `PodlessRoute::Late` drops. The routing table that drops them has the same
@@ -159,8 +159,8 @@ fn load_iptables(rules: &[String]) -> Result<()> {
     run_with_input(&mut Command::new("iptables-restore"), rules)
 }
 
-/// Returns the node's nat table. It translates a Service's address to one of its ready endpoints, and changes the
-/// source address of the node's own connections to ambient pods.
+/// Returns the node's nat table. The table translates a Service's address to one of the Service's ready endpoints. If
+/// the node itself connects to an ambient pod, the table also changes the source address, as istio-cni does.
 ///
 /// Endpoints take turns, so that every run is the same. kube-proxy itself chooses at random.
 fn address_rules(virtual_ips: &[VirtualIp], pods: &[&PodSpec]) -> Vec<String> {

@@ -167,8 +167,8 @@ impl NodePrograms {
     }
 }
 
-/// Resolves a path relative to this crate's folder into an absolute path without symbolic links. The nodes of the lab's
-/// cluster see most folders of this machine, so they can use the same path.
+/// Resolves a path relative to this crate's folder into an absolute path without symbolic links. The path is also valid
+/// on the nodes of the lab's cluster, because they share most folders with this machine.
 fn canonical_checkout_path(path: &str) -> PathBuf {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
     path.canonicalize().unwrap_or(path)

@@ -172,8 +172,8 @@ fn is_ready(admin: &Path) -> std::io::Result<bool> {
     Ok(answer.starts_with("HTTP/1.1 200 "))
 }
 
-/// Returns a unique value for Envoy's `--base-id`. Only the last six digits of the process id are used, because Envoy
-/// multiplies the value by ten, and the product must fit into 32 bits.
+/// Returns a unique value for Envoy's `--base-id`. Envoy multiplies the base id by ten, and the product must fit into
+/// 32 bits. To keep the base id small enough, only the last six digits of the process id are used.
 fn base_id(number: u32) -> u32 {
     const PROXIES_PER_RUN: u32 = 64;
     std::process::id() % 1_000_000 * PROXIES_PER_RUN + number

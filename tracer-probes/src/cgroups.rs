@@ -31,8 +31,9 @@ const SCAN_INTERVAL: Duration = Duration::from_millis(200);
 /// The pause after a scan lasts at least this many times as long as the scan itself. So scans take at most a twentieth
 /// of a core, even with many directories and frequent changes.
 const SCAN_PAUSE_FACTOR: u32 = 20;
-/// Maximum depth of directories: kubepods.slice/kubepods-burstable.slice/...-pod<uid>.slice/<container>, plus the
-/// directories above these if the node itself runs in a container.
+/// Maximum depth of a scan. A container's cgroup is usually four levels deep:
+/// `kubepods.slice/kubepods-burstable.slice/...-pod<uid>.slice/<container>`. The path is longer if the node itself runs
+/// in a container.
 const MAX_DEPTH: usize = 12;
 /// Maximum number of entries in `CgroupOwners::known`. Ids of removed cgroups are never reused, so their entries
 /// accumulate. Beyond the limit, all entries are discarded and read again.
@@ -238,7 +239,7 @@ mod tests {
         let mut cgroups = CgroupOwners::new(Some(root.path().to_owned()));
         cgroups.add_owner_events(&mut vec![event(CgroupId(7), 1)]);
         assert!(cgroups.next_scan >= Ktime(1) + SCAN_INTERVAL, "{cgroups:?}");
-        // If the scan was slow, `next_scan` is later than this. Set it, so that the machine's speed does not matter.
+        // A slow scan postpones `next_scan`. Overwrite it, so that the test does not depend on the machine's speed.
         cgroups.next_scan = Ktime(1) + SCAN_INTERVAL;
         let pod = root.path().join(format!("pod{UID}"));
         fs::create_dir(&pod).expect("a folder");

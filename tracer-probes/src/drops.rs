@@ -163,7 +163,7 @@ const PREFIXES: [&str; 2] = ["SKB_DROP_REASON_", "SKB_"];
 /// - segments that repeat bytes already received: TCP keep-alives and unnecessary retransmissions
 /// - leftovers in the queue of a closed socket
 /// - segments for a socket that its application has closed
-/// - copies that a bridge sends to every port
+/// - packets for another host, which arrive when a network bridge copies a packet to all its ports
 const HARMLESS: [&str; 11] = [
     "NOT_DROPPED_YET",
     "CONSUMED",

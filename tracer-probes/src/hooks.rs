@@ -93,7 +93,7 @@ const SET_STATE: Hook = Hook {
 
 /// `tcp_ca_openreq_child`, for every socket that a listener creates, before the socket becomes ESTABLISHED.
 ///
-/// Since 6.1, the kernel skips a tracing program that is already running on the same CPU. For example, the program of
+/// Linux 6.1 and later skip a tracing program that is already running on the same CPU. For example, the program of
 /// `inet_sock_set_state` is handling a connect when a softirq interrupts it and accepts another connection. The program
 /// does not run for that accept. On a busy CPU, about one in several thousand state changes is skipped.
 ///
@@ -140,8 +140,8 @@ const RECEIVE_RESET: Hook = Hook {
 /// socket with unread data or with SO_LINGER 0, the reset comes after CLOSE. The probes infer such a reset from the
 /// socket's last TCP state before CLOSE.
 ///
-/// Misses: resets that belong to no socket, and resets that answer late data, after the socket has gone from FIN_WAIT2
-/// to CLOSE. Since 4.15; with BTF since 5.5.
+/// Misses: resets that belong to no socket. Also misses the reset that the kernel sends if data arrives after the
+/// socket has gone from FIN_WAIT2 to CLOSE. Since 4.15; with BTF since 5.5.
 const SEND_RESET: Hook = Hook {
     name: "tcp_send_reset",
     program: "tcp_send_reset",
@@ -177,16 +177,16 @@ const ERROR_REPORT: Hook = Hook {
 
 /// `kfree_skb_reason`, for every discarded packet buffer, with the kernel's reason.
 ///
-/// This is the only place that sees drops by netfilter, by routing, for a missing socket and for a full receive queue.
-/// Most discarded buffers are harmless, for example the last ACK of a healthy close (trap 5). The program needs only
-/// two comparisons to ignore such a buffer.
+/// Only this hook sees packets that netfilter or routing drops, and packets that are dropped because no socket matches
+/// or the receive queue is full. Most discarded buffers are harmless, for example the last ACK of a healthy close (trap
+/// 5). The program needs only two comparisons to ignore such a buffer.
 ///
 /// A packet that is dropped on arrival usually has no socket yet, so its connection is identified by the packet's
 /// addresses (trap 6). Since 6.11, the kernel also passes the receiving socket.
 ///
-/// Misses: packets that are dropped by XDP or tc, and SYNs that a full accept queue rejects. The kernel frees these
-/// SYNs as if it had processed them, so the hook `cgroup_skb/ingress` detects them instead (trap 8). The kernel passes
-/// a drop reason since 5.17.
+/// Misses: packets that are dropped by XDP or tc, and SYNs that a full accept queue rejects. The kernel does not report
+/// such a SYN as a drop. The hook `cgroup_skb/ingress` detects it instead, by the length of the accept queue (trap 8).
+/// The kernel passes a drop reason since 5.17.
 const KFREE_SKB: Hook = Hook {
     name: DROPS,
     program: "kfree_skb",
@@ -220,8 +220,8 @@ const FIRST_BYTES_SENT: Hook = Hook {
 /// of the handshake was lost. The program then sees the request on the listening socket. The probes assign this request
 /// to the new socket when the connection is accepted (trap 18).
 ///
-/// Misses: segments that the kernel merged into an earlier segment. This never affects the first bytes, because no
-/// payload comes before them. Requirements and versions: as for `cgroup_skb/egress`.
+/// Misses: segments that the kernel merged into an earlier segment. The first bytes are never missed in this way,
+/// because there is no earlier payload to merge them into. Requirements and versions: as for `cgroup_skb/egress`.
 const FIRST_BYTES_RECEIVED: Hook = Hook {
     name: "cgroup_skb/ingress",
     program: "first_bytes_received",

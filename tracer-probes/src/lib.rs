@@ -237,7 +237,7 @@ impl Probes {
         self.cgroups.add_owner_events(out);
     }
 
-    /// Returns how many events were emitted, decoded and lost. This costs some fifty system calls, so do not call it
+    /// Returns how many events were emitted, decoded and lost. This costs about fifty system calls, so do not call it
     /// for every batch.
     pub fn read_counts(&mut self) -> Result<EventCounts, ProbeError> {
         let missed = self.hooks.update_run_stats();

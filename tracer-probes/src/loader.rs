@@ -31,10 +31,11 @@ static OBJECT: &[u8] = include_bytes_aligned!(concat!(env!("OUT_DIR"), "/tracer-
 /// for sockets whose close was not reported. The number must be a power of two. While 65,536 sockets are tracked, one
 /// slice takes 2 to 4 ms. A scan of all sockets at once would occupy a CPU for 30 ms.
 const SLICES: u32 = 16;
-/// Arguments with which the scan checks no socket. Such a run only shows whether the kernel allows the program.
+/// The arguments for a test run of the program `gone_sockets`. The run checks no socket, and only shows whether the
+/// kernel allows the program.
 ///
-/// The arguments are a number and a mask. The scan checks the sockets with `cookie & mask == number`, and `cookie & 0`
-/// is never 1.
+/// The arguments are a number and a mask. The program checks a socket if `cookie & mask == number`, where the cookie is
+/// the socket's id. With the number 1 and the mask 0, this is never true.
 const EMPTY_SLICE: [u64; 2] = [1, 0];
 
 const VMLINUX: &str = "/sys/kernel/btf/vmlinux";
@@ -56,7 +57,8 @@ pub(super) struct KernelLayout {
     offsets: Vec<(&'static str, u32)>,
     /// Optional fields that this kernel lacks.
     pub missing: Vec<FieldStatus>,
-    /// A BTF that contains only the types of the hooks, under their original ids.
+    /// A copy of the kernel's BTF, reduced to the types that describe the hooks. The types keep their ids, which aya
+    /// needs to load the programs.
     hook_types: Btf,
     pub reasons: DropReasons,
 }
@@ -283,8 +285,9 @@ fn attach_to_cgroup(
     direction: CgroupSkbAttachType,
 ) -> Result<HookState, ProbeError> {
     let program: &mut CgroupSkb = find_program(object, hook)?;
-    // `Single` sets no flag. `BPF_F_ALLOW_MULTI` is not needed, because BPF links always allow other programs on the
-    // same cgroup. For BPF links, the kernel even rejects this flag with EINVAL.
+    // Despite its name, `Single` does not exclude other programs from the cgroup. It only omits the flag
+    // `BPF_F_ALLOW_MULTI`. aya attaches the program with a BPF link, and links always allow other programs. For BPF
+    // links, the kernel even rejects this flag with EINVAL.
     let attached = program.load().and_then(|()| program.attach(cgroup, direction, CgroupAttachMode::Single));
     Ok(hook_state(hook, attached))
 }
@@ -333,8 +336,8 @@ struct RunStats {
 
 fn read_run_stats(program: &Program) -> Option<RunStats> {
     let fd = program.fd().ok()?.as_fd().as_raw_fd();
-    // The file has about 200 bytes, so a single read is enough. This saves a system call in a function that runs at
-    // least once a second.
+    // The file has about 200 bytes, so a single read is enough. Reading until the end of the file would cost another
+    // system call, and this function runs at least once a second.
     let mut info = [0; 1024];
     let length = File::open(format!("/proc/self/fdinfo/{fd}")).and_then(|mut file| file.read(&mut info)).ok()?;
     let info = str::from_utf8(&info[..length]).ok()?;
@@ -423,10 +426,10 @@ mod tests {
         OBJECT.windows(section.len()).any(|bytes| bytes == section.as_bytes())
     }
 
-    /// A classic tracepoint passes copies of values, such as addresses, as its arguments. The verifier refuses variable
-    /// indexes into these arguments (trap 10 in `docs/kernel.md`). So the probes use BTF tracepoints, which pass a
-    /// pointer to the socket, and read the values from the socket. The probes use neither kprobes nor fentry, which
-    /// some kernels lack.
+    /// A classic tracepoint passes an IP address as an array of bytes. The verifier refuses a program that reads such
+    /// an argument at a variable index (trap 10 in `docs/kernel.md`). So the probes use BTF tracepoints instead. These
+    /// pass a pointer to the socket, from which the probes read the address. The probes use neither kprobes nor fentry,
+    /// which some kernels lack.
     #[test]
     fn trap_10_no_program_uses_a_classic_tracepoint() {
         assert!(has_section("\0tp_btf/inet_sock_set_state\0"), "the search must find a section that exists");

@@ -66,7 +66,8 @@ fn suggest_fix(why: &str, restrictions: &[&str], release: &str) -> String {
     if parse_version(release) < (5, 15) {
         return "use Linux 5.15 or later".to_owned();
     }
-    // The verifier also returns EACCES, but it adds its reason.
+    // EACCES can come from a security module or from the verifier. If it comes from the verifier, `why` also contains
+    // the verifier's reason.
     if why.starts_with("EACCES") && !why.contains("verifier: ") {
         return "look in the audit log or dmesg for the security module that forbids it, such as SELinux".to_owned();
     }
@@ -92,7 +93,8 @@ pub(super) fn can_attach_to_cgroups() -> bool {
 }
 
 fn has_capability((bit, _): (u32, &str)) -> bool {
-    // Without /proc the capabilities are unknown. Let the kernel decide.
+    // Without /proc, the capabilities are unknown. Assume that the process has the capability: if it does not, the
+    // kernel will refuse the probes later.
     let status = fs::read_to_string("/proc/thread-self/status").ok();
     let Some(effective) = status.and_then(|status| effective_capabilities(&status)) else { return true };
     effective >> bit & 1 == 1 || effective >> SYS_ADMIN.0 & 1 == 1

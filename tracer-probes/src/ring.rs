@@ -96,7 +96,7 @@ pub struct EventCounts {
     pub rate_limited: u64,
     /// State changes that a later hook reported, because the kernel had skipped the program that normally reports them.
     pub recovered: u64,
-    /// Skipped runs of all probes except the one for drops (sum of `HookStatus::missed`).
+    /// How often the kernel skipped a probe: the sum of `HookStatus::missed`, without the probe for dropped segments.
     pub missed: u64,
 }
 
@@ -152,9 +152,9 @@ const BATCH: usize = 1024;
 /// The probes send at most one wakeup in 10 ms (`WAKEUP_INTERVAL_NS` in `ring.rs` of tracer-ebpf). Further events
 /// within these 10 ms arrive without a wakeup, so `EventRing` checks the ring again afterwards.
 ///
-/// This check also follows every read that found events, even if no wakeup came. A read can take an event before the
-/// wakeup for this event arrives. epoll then finds the ring empty and discards the wakeup. The events of the next 10 ms
-/// cause no new wakeup, so without the check they would remain in the ring.
+/// `EventRing` also checks again after every read that found events, because a wakeup can get lost. If a read takes an
+/// event before the event's wakeup arrives, epoll finds the ring empty and discards the wakeup. The probes still send
+/// no new wakeup for 10 ms, so without the check, the events of these 10 ms would remain in the ring.
 const SETTLE: Duration = Duration::from_millis(15);
 
 impl EventRing {

@@ -28,9 +28,9 @@ async fn reports_all_connections_with_more_sockets_than_fit_into_the_maps() {
     const MAX_SOCKETS: u32 = 32_768;
     const EXTRA_TIME: Duration = Duration::from_secs(1);
     let namespace = Namespace::new();
-    // The number of this test's sockets that the probes can track. They keep up to `MAX_SOCKETS` sockets in an array.
-    // An overflow map adds room for another `MAX_SOCKETS`: its size is twice that number, but a single network
-    // namespace, such as this test's, may fill only half of the map.
+    // The number of this test's sockets that the probes can track. The probes' array holds `MAX_SOCKETS` sockets, and
+    // their overflow map holds another `2 * MAX_SOCKETS`. But one network namespace may fill only half of the overflow
+    // map, and all sockets of this test are in one namespace.
     const CAPACITY: usize = 2 * MAX_SOCKETS as usize;
     let config = ProbeConfig { ring_bytes: 64 << 20, max_sockets: MAX_SOCKETS, ..ProbeConfig::default() };
     let mut trace = Trace::with(&namespace, &config);
@@ -38,7 +38,8 @@ async fn reports_all_connections_with_more_sockets_than_fit_into_the_maps() {
         allow_files(20_000);
         let all_open = Barrier::new(THREADS);
         let hold_connections = || {
-            // The limit of open files applies to a descriptor table, so each thread gets a table of its own.
+            // The test needs more sockets than the limit of open files allows. That limit applies to each descriptor
+            // table separately, so each thread gets a table of its own.
             // SAFETY: the call concerns only this thread.
             let status = unsafe { libc::unshare(libc::CLONE_FILES) };
             assert_eq!(status, 0, "unshare: {}", std::io::Error::last_os_error());

@@ -8,8 +8,9 @@ use std::borrow::Cow;
 use std::fmt::{self, Write};
 use std::marker::PhantomData;
 
-/// The limits for a line of JSON. A string may be long enough for any name or sentence that mesh-tracer writes. The
-/// memory of a field needs no limit, because the callers already limit the length of the line.
+/// The limits for a line of JSON. `text`, the maximum length of a string, is large enough for any name or sentence that
+/// mesh-tracer writes. `field`, the maximum memory for one field, is unlimited, because the callers already limit the
+/// length of the whole line.
 const LIMITS: InputLimits = InputLimits { text: 4 * MESSAGE, field: usize::MAX };
 
 /// Parses JSON and cleans all of its strings.
@@ -84,9 +85,9 @@ pub fn lines<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Er
     read_lines(from, |line| shorten(line, LIMITS.text))
 }
 
-/// Deserializes a text that does not count towards the memory limit of its field ([`InputLimits::field`]). This is for
-/// texts that are usually discarded later, such as the arguments of containers. The text is still cleaned, and
-/// shortened if it is too long. For `#[serde(deserialize_with)]`.
+/// Deserializes a text that does not count towards the memory limit of its field ([`InputLimits::field`]). Use it for
+/// texts that can be large but are usually dropped after decoding, such as the arguments of containers. The text is
+/// still cleaned, and shortened if it is too long. For `#[serde(deserialize_with)]`.
 pub fn uncounted_text<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
     let text = embedded_document(from)?;
     Ok(match shorten(&text, LIMITS.text) {

@@ -1,6 +1,7 @@
 //! A layer between a deserializer and the types that are deserialized. It works with every format and every type.
 //!
-//! The layer cleans all strings and limits their length. It also limits the memory of lists and maps.
+//! The layer cleans each string by replacing its unprintable characters. It also limits the length of strings, and the
+//! memory of lists and maps.
 
 use super::{clean, is_longer, shorten};
 use serde::de::{

@@ -148,8 +148,8 @@ pub(crate) fn write_files(workspace: &Workspace) -> Result<()> {
     Ok(())
 }
 
-/// Fails if a template is stale. `Tally::run_item` prints the returned string as a remark after the name of the check.
-/// This check has no remark, so the string is empty.
+/// Fails if a template on disk differs from the generated one. On success, returns an empty string, because this check
+/// has no remark for `cargo xtask check` to print.
 pub(crate) fn check_files(workspace: &Workspace) -> Result<String> {
     for (file, text) in generate_templates(workspace)? {
         let current = fs::read_to_string(workspace.root().join(&file)).unwrap_or_default();

@@ -1,7 +1,8 @@
 //! `cargo xtask image`: the container image of mesh-tracer, which contains only one static program.
 //!
-//! The same program always gives an image with the same bytes. To reproduce the program, build it in a checkout with
-//! the same path: the debug information of the eBPF programs contains the paths of their sources.
+//! The image is reproducible: packing the same program always gives the same bytes. The program itself is reproducible
+//! only if the checkout has the same path, because the debug information of the eBPF programs contains the paths of
+//! their sources.
 //!
 //! The image is written as a tar archive in the OCI format, which `ctr images import`, `podman load` and `skopeo`
 //! accept.
@@ -43,8 +44,8 @@ impl Architecture {
     /// Returns Rust's name for the target.
     ///
     /// The targets use glibc instead of musl, because the figures in `docs/performance.md` were measured with glibc's
-    /// allocator. The static program can still resolve DNS names, such as the name of a collector: since version 2.34,
-    /// glibc needs no shared libraries for DNS lookups.
+    /// allocator. Since version 2.34, glibc needs no shared libraries for DNS lookups, so even the static program can
+    /// resolve names, such as the name of an OpenTelemetry collector.
     fn rust_target(self) -> &'static str {
         match self {
             Self::Amd64 => "x86_64-unknown-linux-gnu",

@@ -1,5 +1,6 @@
-//! Kubernetes objects as JSON: new ones in full, and the changes of existing ones. The facts do not have all fields of
-//! an object, so replacing the whole object would lose fields. A change therefore contains only the fields that differ.
+//! Converts the Kubernetes objects of a fix to JSON. A new object is written in full. For an existing object, the JSON
+//! is a patch with only the changed fields. Replacing the whole object would lose fields, because the facts contain
+//! only some of them.
 
 use serde_json::{Map, Value, json};
 use tracer_engine::mesh::facts::{

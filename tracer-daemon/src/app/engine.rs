@@ -171,9 +171,9 @@ impl EngineThread {
                 memory::release_free();
             }
             EngineMessage::Lost(count) => {
-                // Give the loss the time of the latest input, not the current time. With the current time, deadlines
-                // could expire before the engine handles the loss. The engine would then make verdicts without knowing
-                // that events are missing.
+                // Give the loss the time of the latest input, not the current time. The engine first advances its time
+                // to `at`, and counts the loss only afterwards. With the current time, deadlines could expire in the
+                // first step, and the engine would make verdicts without knowing that events are missing.
                 let at = self.latest;
                 self.sinks.report_loss(at, count);
                 self.record(|| TapeInput::Lost { at, count });
@@ -349,8 +349,8 @@ pub(super) struct RecordSinks {
     to_cluster: ToCluster,
     status: Arc<DaemonStatus>,
     inventory: SharedInventory,
-    /// The inventory keeps one example pod for each client. This list has the clients that still lack an example, each
-    /// with the name of a pod to use. `remember_clients` copies these pods into the inventory.
+    /// The inventory keeps one example pod for each client workload. This list has the workloads that still lack an
+    /// example, each with the name of a pod to use. `remember_clients` copies these pods into the inventory.
     new_clients: Vec<(Peer, ObjectKey)>,
     aggregator: FlowAggregator,
     batch: Vec<Arc<OutputRecord>>,
@@ -425,8 +425,8 @@ impl RecordSinks {
         }
     }
 
-    /// Copies one pod of each new client into the inventory. `impact` needs a pod to simulate the client's calls, but
-    /// all of the client's pods may be gone by the time `impact` runs.
+    /// Copies one pod of each new client workload into the inventory. `impact` needs a pod to simulate the workload's
+    /// calls, but all of the workload's pods may be gone by the time `impact` runs.
     fn remember_clients(&mut self, index: &Index) {
         for (client, pod) in self.new_clients.drain(..) {
             if let Some(pod) = index.pod(&pod) {

@@ -25,7 +25,7 @@ pub(super) struct ProbeForwarder {
     probes: Probes,
     engine: Sender<EngineMessage>,
     status: Arc<DaemonStatus>,
-    /// The engine's request for all events that are still in the ring buffer.
+    /// The signal with which the engine asks for all events that are still in the ring buffer.
     catch_up: Arc<Notify>,
     /// The total number of lost events, as last reported to the engine.
     lost: u64,
@@ -50,9 +50,9 @@ const DROPS_INTERVAL: Duration = Duration::from_secs(1);
 /// close event.
 const SWEEP_INTERVAL: Duration = Duration::from_mins(5);
 
-/// The time from a loss of events to the next sweep. It is short, because some of the lost events may be close events.
-/// If the ring buffer has no room for a close event, the probes usually mark the socket as if one sweep had already
-/// failed to find it. The next sweep then ends the socket's flow.
+/// The time from a loss of events to the next sweep. It is short, because a flow whose close event was lost stays open
+/// until a sweep ends it. One sweep is usually enough instead of two, because the probes mark a socket as missing when
+/// its close event does not fit into the ring buffer.
 const SWEEP_AFTER_LOSS: Duration = Duration::from_secs(1);
 
 impl ProbeForwarder {
@@ -137,7 +137,8 @@ impl ProbeForwarder {
         }
     }
 
-    /// Sends the events that are still in the ring buffer, followed by `CaughtUp`.
+    /// Sends the events that are still in the ring buffer. Then sends `EngineMessage::CaughtUp`, which means that the
+    /// engine has all events up to now.
     async fn forward_until_now(&mut self) {
         let now = clock::ktime();
         self.forward_after_pending([]).await;
@@ -146,8 +147,8 @@ impl ProbeForwarder {
         }
     }
 
-    /// Sends the events that are still in the ring buffer, followed by the newer ones in the argument `events`. The
-    /// engine relies on getting older events first.
+    /// First sends the events that are still in the ring buffer, and then the argument `events`. The events in the ring
+    /// buffer are older, and the engine relies on getting older events first.
     async fn forward_after_pending(&mut self, events: impl IntoIterator<Item = KernelEvent>) {
         let mut all = Vec::new();
         self.probes.drain(&mut all);

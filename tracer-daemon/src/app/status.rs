@@ -56,7 +56,8 @@ struct StatusData {
     /// The number of events that were reported late, because the kernel had skipped the probe that normally reports
     /// them.
     late: u64,
-    /// The number of dropped segments that were counted, but not reported one by one.
+    /// The number of TCP segments that the kernel dropped, but that the probes only counted because of their rate limit
+    /// for events.
     limited_drops: u64,
     facts: BTreeMap<Kind, KnownFacts>,
     istio: BTreeSet<IstioVersion>,
@@ -215,8 +216,8 @@ impl DaemonStatus {
         let is_on_demand = matches!(watched.scope, WatchScope::Namespace(_) | WatchScope::Lookups);
         // `mesh-tracer status` prints one line for each kind, which normally shows the state of the kind's main watch.
         // With facts on demand, a kind can also have watches of single namespaces, and look-ups of pods. Store the
-        // state of such an extra watch or look-up only while it has a problem. Otherwise, the line could show its
-        // healthy state instead of the main watch's state.
+        // state of such an extra watch or look-up only while it has a problem. If its healthy state were stored too,
+        // the line could show that state instead of the main watch's state.
         self.with_state(|state| match watch_state.problem() {
             None if is_on_demand => state.watched.remove(&watched),
             _ => state.watched.insert(watched, watch_state),

@@ -138,7 +138,7 @@ pub fn impact_on_calls(
         lines.push(line);
     }
     let changed = ChangedFacts::new(index, &manifests.deltas, NOW).map_err(CommandError::input)?;
-    // Log the parts of the change that are not evaluated, because the answers have no field for them.
+    // Some parts of the change may not be evaluated. The answers have no field to list these parts, so log them.
     for text in describe_gaps(changed.objects(), manifests) {
         warn!("{text}");
     }
@@ -364,7 +364,7 @@ async fn find_facts(source: &ConnectionSource, own_cluster: Option<&ApiTarget>) 
                 return Ok(FactsSource::Cluster(cluster.clone()));
             }
             // If the daemon was started with `--facts -`, it read the facts from its stdin, which this command cannot
-            // read. The status makes all paths absolute, so `-` appears there as a path that ends with `/-`.
+            // read. In the daemon's status, all paths are absolute, so `-` appears as a path that ends with `/-`.
             if files.is_empty() || files.iter().any(|file| file.ends_with("/-")) {
                 return Err(missing("cannot read the facts of this node's daemon"));
             }

@@ -76,7 +76,7 @@ const MAX_MANIFESTS: usize = 16 << 20;
 #[derive(Debug)]
 pub struct PageOptions {
     pub source: RecordSource,
-    /// The places to read connections and facts from, when the user evaluates manifests in the page's Impact tab.
+    /// The source of the connections and facts with which the page's Impact tab evaluates manifests.
     pub impact: ImpactSource,
     /// Port 0 means any free port.
     pub listen: SocketAddr,

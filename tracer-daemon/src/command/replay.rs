@@ -1,4 +1,4 @@
-//! `mesh-tracer replay`: prints the records that a daemon wrote while it recorded a tape.
+//! `mesh-tracer replay`: reads the tape of a daemon, and prints the same records that this daemon wrote.
 //!
 //! A tape has only the inputs of the engine. The replay runs the engine on these inputs, which produces the same
 //! records again.

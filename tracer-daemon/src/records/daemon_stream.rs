@@ -23,7 +23,7 @@ use tracing::{info, warn};
 const CHANNEL_LINES: usize = 1024;
 /// The time between two calls of `ReportMerger::end_round`. The client's node and the server's node both report a
 /// connection, but not at the same time. The merger therefore holds each new report for one to two rounds. If the other
-/// node's report arrives in that time, the merger keeps only the better of the two.
+/// node's report arrives in that time, the merger keeps only the more informative report.
 const ROUND: Duration = Duration::from_millis(1500);
 /// The number of records to remember for each node, in order to skip duplicates after a reconnect. This is twice the
 /// size of a daemon's backlog.
@@ -65,8 +65,8 @@ pub(crate) struct AllNodesStream {
     has_ended: bool,
 }
 
-/// A filter for progress messages. Such a message counts the rejected flows that have arrived so far and pass this
-/// filter, and names one of them.
+/// The filter that selects the flows for progress messages. While some nodes have not answered, such a message shows
+/// the rejected flows so far: it names one and counts the others.
 struct ProgressFilter(Option<Box<RecordTest>>);
 
 type RecordTest = dyn Fn(&Record) -> bool + Send;

@@ -17,7 +17,7 @@ use std::thread;
 use std::time::{Duration, SystemTime};
 use tokio::sync::mpsc::{Receiver, channel};
 
-/// The interval at which a stream with `follow` checks the journal for new lines.
+/// The interval at which a stream checks the journal for new lines, if `follow` is set (as by `observe --follow`).
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of lines after which a stream yields to other tasks, such as the one that waits for signals. Reading a
 /// file does not yield by itself.
@@ -36,7 +36,8 @@ pub(crate) struct JournalStream {
     file: JournalFile,
     /// The predecessor, until it is read to its end.
     previous: Option<JournalFile>,
-    /// The id of the file that was read before `file`. It keeps the stream from reading that file again as `FILE.1`.
+    /// The id of the file that was read before `file`. That older file may now have the name `FILE.1`. With this id,
+    /// the stream recognizes the older file and does not read it again.
     read_before: Option<FileId>,
     follow: bool,
     is_backlog_read: bool,

@@ -25,7 +25,7 @@ use tracer_text::{message, read_json};
 
 /// The time to wait for the store. It is longer than the query timeout of VictoriaLogs itself, which is 30 s.
 const TIMEOUT: Duration = Duration::from_secs(40);
-/// The client's node and the server's node both report a connection. This is the longest time between the two reports.
+/// The longest time between the two reports of a connection: one from the client's node and one from the server's node.
 const REPORT_DELAY: SignedDuration = SignedDuration::from_secs(10);
 /// The maximum length of a line, in bytes. VictoriaLogs stores only shorter lines.
 const MAX_LINE: usize = 4 << 20;

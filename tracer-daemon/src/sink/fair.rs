@@ -109,11 +109,13 @@ impl<O: Clone + Eq + Hash, T> FairStore<O, T> {
     }
 }
 
-/// The pod or node that a record is charged to, in every store and rate limit that pods share.
+/// The pod or node that owns a record. In every store and rate limit that pods share, a record counts towards the share
+/// of its owner.
 ///
 /// A pod cannot forge this identity. For an endpoint on this node, the socket's cgroup proves the identity. For a
-/// remote endpoint, a completed handshake proves it. Other values of a record, such as ports and payloads, do not
-/// identify an owner, because a hostile pod could vary them to appear as many owners.
+/// remote endpoint, a completed TCP handshake proves it, because the SYN-ACK would not reach a client with a forged
+/// address. Other values of a record, such as ports and payloads, do not identify an owner, because a hostile pod could
+/// vary them to appear as many owners.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) enum RecordOwner {
     Pod(ObjectKey),

@@ -248,7 +248,7 @@ impl ConnectionSlots {
     /// Adds a connection. The returned receiver completes when the connection is evicted.
     fn add(self: &Arc<Self>, peer: IpAddr) -> (ConnectionSlot, Receiver<Infallible>) {
         let (handle, evicted) = channel();
-        // Local processes can use any address of 127.0.0.0/8, so all of these count as one.
+        // Local processes can use any address of 127.0.0.0/8, so all loopback addresses count as one client address.
         let peer = if peer.is_loopback() { Ipv4Addr::LOCALHOST.into() } else { peer.to_canonical() };
         let (ticket, _) = lock(&self.0).push(peer, handle);
         (ConnectionSlot { slots: Arc::clone(self), state: Mutex::new(SlotState::Evictable(ticket)) }, evicted)
@@ -308,8 +308,8 @@ struct ScrapeRenderer {
 struct RenderState {
     open_metrics: Option<RenderedScrape>,
     classic: Option<RenderedScrape>,
-    /// The time at which the budget for rendering (`AT_ONCE` of processor time) is full again. Each second of rendering
-    /// moves `refilled` later by `SHARE` seconds.
+    /// The time at which the budget for rendering (`AT_ONCE` of processor time) is full again. The budget needs `SHARE`
+    /// seconds to regain one second of rendering.
     refilled: Ktime,
 }
 

@@ -274,14 +274,13 @@ impl Inventory {
     /// of the inventory.
     fn evict_some(&mut self) -> u64 {
         let before = self.len;
-        // The clients in `sharing` count as one client, with one limit for all of them together. Clients that are known
-        // only by an address are always in `sharing`, so that a flood of new addresses cannot evict the connections of
-        // workloads.
+        // The list `sharing` below holds clients that share one limit, as if they were a single client. Clients that
+        // are known only by an address always go into this list. Otherwise each new address would get a limit of its
+        // own, and a flood of such addresses could evict the connections of workloads.
         //
         // A limit per client is too coarse if most clients have only one connection: a limit of 1 then evicts almost
-        // nothing, and a limit of 0 evicts everything. So if the average client has fewer than two connections, the
-        // workloads go into `sharing` too. For this average, all clients that are known only by an address count as
-        // one.
+        // nothing, and a limit of 0 evicts everything. So if there are fewer than two connections per client, all
+        // clients go into `sharing`. In this calculation, the address-only clients together count as one client.
         let addresses = self.clients.keys().filter(|peer| matches!(peer, Peer::Address(_))).count();
         let shares_limit = self.clients.len() - addresses.saturating_sub(1) > before / 2;
         let (mut clients, mut sharing) = (Vec::new(), Vec::new());

@@ -1,8 +1,8 @@
 //! The journal: records as lines of JSON on stdout or in a file of bounded size.
 //!
-//! A separate thread writes the journal, so a slow or full disk never delays the engine. Records that cannot be written
-//! are counted, and a notice with their number precedes the next record. If a failed write leaves an incomplete line in
-//! a file, this line is removed. If the line cannot be removed, a newline separates it from the next record.
+//! A separate thread writes the journal, so a slow or full disk never delays the engine. If records cannot be written,
+//! the journal later gets a notice that reports how many were lost. If a failed write leaves an incomplete line in a
+//! file, this line is removed. If the line cannot be removed, a newline separates it from the next record.
 
 use super::OutputRecord;
 use jiff::{SignedDuration, Timestamp};

@@ -36,7 +36,7 @@ const COUNTED: usize = 1024;
 /// pkg/apis/core/validation/events.go).
 const NOTE_BYTES: usize = 1024;
 
-/// A counter of rejections, which decides when to write an Event. Its memory and the rate of its Events are bounded.
+/// Counts rejections, and decides when to write an Event. It limits both its own memory and the rate of Events.
 #[derive(Debug)]
 pub struct EventCorrelator {
     node: Name,
@@ -48,7 +48,7 @@ pub struct EventCorrelator {
     refilled: Ktime,
 }
 
-/// An Event to write: one rejection, and how often it happened.
+/// An Event to write. It describes a repeated rejection and how often it happened.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RejectionEvent {
     pub regarding: InvolvedObject,
@@ -142,7 +142,8 @@ impl EventCorrelator {
     }
 
     /// Returns the key under which a record is counted. Only rejected calls of an application have a key, and only if
-    /// their destination is a pod or a Service. Returns `None` if another node reports the rejection.
+    /// their destination is a pod or a Service. Also returns `None` if the daemon on another node writes the Event for
+    /// this rejection.
     fn rejection_key(&self, record: &FlowRecord) -> Option<RejectionKey> {
         let FlowRecord { client, server, verdict, traffic, revises, .. } = record;
         let reason = verdict.reason.filter(|_| verdict.class == Class::Rejected && *traffic == Traffic::App)?;

@@ -56,7 +56,8 @@ pub fn register(options: &MetricsOptions) -> (FlowMetrics, DaemonMetrics, Arc<Ex
 #[derive(Debug)]
 pub struct Exposition {
     registry: Registry,
-    /// Time of the last scrape. `FlowMetrics` uses it to find the series that no scrape has read yet.
+    /// The time of the last scrape. If `FlowMetrics` evicts a series that was created after this time, no scrape has
+    /// read the series yet. `FlowMetrics` then adds its count to a shared series, so that the count is not lost.
     scraped: Arc<AtomicU64>,
 }
 

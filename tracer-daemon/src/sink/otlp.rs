@@ -150,8 +150,9 @@ impl RecordExporter {
     /// of the flow's previous record. The collector already has that record, so it must also get the new record, which
     /// corrects the previous one.
     ///
-    /// A flow has a previous record in two cases: its verdict was revised, or its client had to repeat the SYN. After a
-    /// repeated SYN, the previous record reported an unanswered connect with the class `undetermined`.
+    /// A flow has a previous record in two cases: its verdict was revised, or its client had to repeat the SYN. In the
+    /// second case, the previous record reported that the SYN had no answer yet. Such a record has the class
+    /// `undetermined`.
     fn is_full(&self, flow: &FlowRecord) -> bool {
         let was_connecting = (flow.syn_retransmits > 0).then_some(Class::Undetermined);
         let revised = flow.revises.map(|(class, _)| class).or(was_connecting);
@@ -217,8 +218,8 @@ impl ExportCounts {
     }
 }
 
-/// Combines records into batches. Summaries go into separate batches. If the queue is full, it evicts these batches
-/// first.
+/// Combines records into batches. Summaries go into batches of their own, so that a full `BatchQueue` can evict
+/// summaries before other records.
 struct BatchBuilder {
     encoder: BatchEncoder,
     origin: Arc<Origin>,

@@ -237,7 +237,7 @@ fn refuse_while_stopping() -> JsonLine {
     Refusal { error: "the daemon is stopping".to_owned() }.to_line()
 }
 
-/// Sends new records until the `RecordHub` is closed or the reader leaves.
+/// Sends new records until the reader disconnects or `RecordHub::close` ends the stream of records.
 async fn follow(
     mut receiver: Receiver<Arc<OutputRecord>>,
     texts: &SearchTexts,

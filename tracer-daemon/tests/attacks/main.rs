@@ -2,7 +2,7 @@
 //! Each test checks that every flow of the good pod gets a record of its own with the right verdict, and can be
 //! explained. The daemon must also lose no event, use little memory, and answer the probes of the kubelet.
 //!
-//! Needs root, Envoy and the program `tracer-lab`, as the tests of meshes do.
+//! These tests need root, Envoy and the program `tracer-lab`, like the tests in `tests/meshes`.
 
 #![expect(clippy::unwrap_used, reason = "in a test an unwrap is an assertion with a line number")]
 
@@ -103,7 +103,8 @@ const MAX_MEMORY: u64 = 128 << 20;
 /// The limit for the median time that `/livez` takes. The longest time must be below `KUBELET_TIMEOUT`.
 const MEDIAN_LIMIT: Duration = Duration::from_millis(100);
 const KUBELET_TIMEOUT: Duration = Duration::from_secs(1);
-/// The limit for the time until the last record is in the backlog. A verdict waits up to two seconds for evidence.
+/// The longest time that the good pod's last record may take to appear in the backlog. A verdict waits up to two
+/// seconds for evidence.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
 
 struct AttackedMesh {

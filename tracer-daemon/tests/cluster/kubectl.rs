@@ -79,8 +79,8 @@ impl<'c> Kubectl<'c> {
 
     /// Sends one request after another until the returned `KubectlProcess` is dropped.
     pub(crate) fn call_repeatedly(&self, from: &Pod, url: &str) -> KubectlProcess {
-        // When kubectl ends, the shell in the container keeps running, and only its stdin is closed. So `cat` waits for
-        // the end of stdin, and `kill` then stops the loop.
+        // When kubectl ends, the shell in the container keeps running, and only its stdin is closed. To stop the loop
+        // at that moment, the script waits for the end of stdin with `cat`, and then runs `kill`.
         let script = format!("while wget -q -O - {url}; true; do :; done & cat; kill $!");
         self.spawn(&["exec", "--stdin", "--namespace", &from.namespace, &from.name, "--", "sh", "-c", &script])
     }

@@ -90,8 +90,8 @@ fn assert_uninstalled(kubectl: &Kubectl<'_>) {
     assert_eq!(loaded_probes(), Vec::<String>::new(), "probes are still loaded");
 }
 
-/// Runs the documented commands for an image in the user's own registry. In this test, the variable `IMAGE` names the
-/// local image.
+/// Runs the commands of `docs/install.md` that install and uninstall mesh-tracer. They take the image's name from the
+/// variable `IMAGE`, which `Kubectl::run_shell` sets to the locally built image.
 fn documented_installation_works(kubectl: &Kubectl<'_>) {
     let commands = documented_commands("docs/install.md", "Install and uninstall");
     assert_eq!(commands.len(), 3, "{commands:?}");
@@ -334,8 +334,7 @@ fn writes_an_event_for_repeated_rejections(kubectl: &Kubectl<'_>, from: &Pod, to
     let event = description.lines().find(|line| line.contains(":9999")).unwrap_or_else(|| panic!("{description}"));
     assert!(event.contains("Warning") && event.contains("demo/web"), "{event}");
     let tracer = kubectl.pod("mesh-tracer", "mesh-tracer", 1);
-    // Ask the daemon of the client's node. The server has no socket for a refused call, so on real nodes only the
-    // client's node reports the call. In this test, both nodes report it, because they share a kernel.
+    // The client runs on node 1. The daemon there must have written one Event for the refused calls.
     let status = || kubectl.exec(&tracer, &["/mesh-tracer", "status"]);
     let has_events = |text: &String| text.contains("Kubernetes Events: ");
     let text = (0..80).map(|_| status()).find(has_events).unwrap_or_else(status);
@@ -369,9 +368,9 @@ struct ReplacementPods<'a> {
     second: &'a Pod,
 }
 
-/// The start of the script that runs the documented commands. It mounts empty file systems over two folders of this
-/// machine, until the shell ends. `/run/mesh-tracer` is hidden because it may contain the socket of another daemon.
-/// `/usr/local/bin` is hidden because a documented command creates a link there.
+/// The start of the script that runs the documented commands. It hides two folders of this machine from these commands,
+/// by mounting empty file systems over the folders. `/run/mesh-tracer` is hidden because it may contain the socket of
+/// another daemon. `/usr/local/bin` is hidden because a documented command creates a link there.
 const PRELUDE: &str = r#"
 mount --make-rprivate /
 mkdir -p /run/mesh-tracer

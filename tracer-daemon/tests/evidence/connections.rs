@@ -1,5 +1,6 @@
 //! Simulates the connections of one call. The files `truth.jsonl` in `tests/truth` contain the decisions of both
-//! proxies for each call. This module turns each decision into the kernel events that were observed with real Envoys.
+//! proxies for each call. This module turns each decision into kernel events, modelled on the events that real Envoys
+//! caused.
 
 use crate::wire::{Connection, Process, Sender, Wire, payloads};
 use crate::{CallLine, Cluster, DestinationPath, Hop, SourcePath, TruthLine};

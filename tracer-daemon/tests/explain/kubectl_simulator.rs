@@ -111,7 +111,8 @@ impl ClusterObjects {
     }
 }
 
-/// Returns an EndpointSlice for this pod alone, because a named `targetPort` can have a different number in each pod.
+/// Returns an EndpointSlice with this pod as its only endpoint. Each pod gets its own slice, because all endpoints of a
+/// slice share their port numbers, but a named `targetPort` can have a different number in each pod.
 fn endpoint_slice(service: &Value, pod: &Value) -> Value {
     let ready = pod["status"]["conditions"].as_array().into_iter().flatten();
     let ready = ready.clone().any(|condition| condition["type"] == "Ready" && condition["status"] == "True");

@@ -104,8 +104,8 @@ fn names_a_route_that_is_ignored() {
 
 #[test]
 fn names_an_unchecked_version_once() {
-    // Without `send`, the answer has several outcomes, and each outcome involves two sidecars. The caveat about Istio's
-    // version must still appear only once.
+    // The question has no field `send`, so the client's bytes are unknown and the answer has several outcomes. Each
+    // outcome involves two sidecars. The caveat about Istio's version must still appear only once.
     let caveats =
         |version| answer(&[&istiod(version)], r#"{"from":"shop/web-0","to":"10.0.0.3:8080"}"#)["caveats"].clone();
     let expected = "this call uses Istio 1.33.0, but the rules were checked only with 1.30 to 1.32";

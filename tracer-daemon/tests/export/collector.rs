@@ -1,4 +1,4 @@
-//! A fake OpenTelemetry collector, and an export that can send records to it.
+//! A fake OpenTelemetry collector, and `TestExport`, which runs the daemon's OTLP export to send records to it.
 
 use crate::http_server::{self, HttpRequest};
 use crate::sample;

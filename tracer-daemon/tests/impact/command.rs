@@ -60,7 +60,8 @@ fn the_readme_shows_real_answers() {
     assert_eq!(examples, 1);
 }
 
-/// The API server accepts long values, for example the inline keys (`jwks`) of a RequestAuthentication.
+/// The API server accepts long values, for example the inline keys (`jwks`) of a RequestAuthentication. `impact` reads
+/// only the beginning of such a value, but it must still accept the manifest.
 #[test]
 fn accepts_a_manifest_with_a_long_value() {
     let keys = "x".repeat(10_000);

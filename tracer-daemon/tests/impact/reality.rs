@@ -114,9 +114,9 @@ fn counts_recent_connections_like_all_others() {
                 let Some(flow) = record.flow() else { continue };
                 let at = record.time() + SignedDuration::from_hours(round);
                 let pods = (plain.add_flow(flow, at), shared.add_flow(flow, at));
-                // An inventory keeps one example pod for each client workload. While this pod is missing, `add_flow`
-                // returns the key of the client's pod. The results of the two inventories may differ in one case: for a
-                // cached connection, `SharedInventory` always returns `None`.
+                // If an inventory still needs an example pod for the client's workload, `add_flow` returns the key of
+                // the client's pod, so that the caller can supply that pod. Both inventories must return the same key,
+                // except that `SharedInventory` returns `None` for a connection that is in its cache.
                 assert!(pods.0 == pods.1 || pods.1.is_none(), "{pods:?}");
             }
             // `lock` moves the counts from the cache to the inventory.

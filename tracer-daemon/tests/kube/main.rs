@@ -191,7 +191,7 @@ fn account() -> ServiceAccount {
     ServiceAccount::new(NAMESPACE, "mesh-tracer")
 }
 
-/// Applies the roles of the daemon, as they are shipped.
+/// Creates the daemon's ServiceAccount and RBAC roles, the same as in `manifests/base/rbac.yaml`.
 async fn apply_roles(server: &ApiServer) {
     for name in [NAMESPACE, "istio-system"] {
         server.admin().apply(&namespace(name)).await.unwrap();

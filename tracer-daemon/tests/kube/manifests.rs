@@ -71,8 +71,8 @@ async fn the_api_server_accepts_every_manifest() {
 async fn components_combine() {
     let server = start_server(ApiServerOptions::default()).await;
     let manifests = base().join("..").canonicalize().unwrap();
-    // Kustomize accepts only relative paths, so `up` turns an absolute path into a relative one. It has enough `../` to
-    // lead from a temporary folder to the root directory.
+    // Kustomize accepts only relative paths, so each absolute path gets the prefix `up`. This prefix has enough `../`
+    // to lead from a temporary folder to the root directory.
     let up = "../".repeat(manifests.components().count() + 8);
     let render = |components: &[&str]| {
         let folder = tempfile::tempdir().unwrap();

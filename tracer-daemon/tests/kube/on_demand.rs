@@ -71,8 +71,8 @@ impl TestWatcher {
         self.demands.send(FactDemand::Needed { request, pod: ip(client) }).await.unwrap();
     }
 
-    /// Waits for five times the longest backoff, and applies updates meanwhile. After this time, any backoff has ended.
-    /// If the watcher still has not sent a request, the delay has another cause, such as `Retry-After`.
+    /// Waits for five times the longest backoff, and applies updates meanwhile. A request that the watcher has not sent
+    /// by then is delayed by something other than a backoff, such as `Retry-After`.
     async fn outwait_backoff(&mut self) {
         let _timeout = tokio::time::timeout(timing().max_backoff * 5, self.wait_until("never", |_| false)).await;
     }
@@ -131,8 +131,8 @@ async fn reports_an_address_that_no_pod_has() {
     let mut watcher = start_watcher(server).await;
     assert!(matches!(watcher.find_owner(ip("10.3.9.9")).await, Attribution::Unknown(_)));
     watcher.wait_until("an answer", |w| w.is_resolved(ip("10.3.9.9"))).await;
-    // The result of a look-up expires, because a new pod may get the address. So ask for the owner at the current time.
-    // `find_owner` would ask for a time far in the future, when the result has expired.
+    // The result of a look-up expires, because a new pod may get the address. `find_owner` passes a time far in the
+    // future to `resolve`, and would see an expired result. So call `resolve` with the current time.
     assert_eq!(watcher.index.resolve(ip("10.3.9.9"), watcher.now()), Attribution::External);
     watcher.stop().await;
 }

@@ -56,10 +56,12 @@ fn source_cannot_distinguish_a_refusal_in_a_tunnel_from_a_close() {
     assert_eq!(seen(refused).0, "undetermined");
 }
 
-/// Checks the records of a daemon that sees only the destination of calls in tunnels.
+/// Checks how the destination's node reports calls that arrive through tunnels. The daemon on this node does not see
+/// the sockets of the client's pod.
 ///
-/// Such a record has neither the client's port nor the handshake of the call. So this function cannot match records to
-/// calls. Instead, it compares how often each client has each verdict.
+/// The other tests match a record to its call by the client's port or by the TCP handshake. A tunnel hides both from
+/// the destination's node, so this function cannot match records to calls. Instead, it compares how often each client
+/// has each verdict.
 fn check_tunnelled_calls_at_destination(run: &MeshRun) {
     let mut expected: BTreeMap<String, usize> = BTreeMap::new();
     for tested in &run.calls {
@@ -68,8 +70,8 @@ fn check_tunnelled_calls_at_destination(run: &MeshRun) {
         // Skip calls in which a pod reaches itself through a Service. For these calls, the destination's node sees the
         // source too.
         let is_own_pod = result.receivers.iter().any(|pod| call.from == CallOrigin::Pod(pod.clone()));
-        // The destination's node notices a denied call only as an unused tunnel: a new tunnel that leads to no
-        // connection to the application. So of the denied calls, only `amb-denied-new-tunnel` is visible there.
+        // The destination's node notices a denied call only if the call opens a new tunnel, and no connection to the
+        // application follows. In this mesh, only the call `amb-denied-new-tunnel` meets both conditions.
         let is_visible =
             call.truth.reason == "ambient-hbone" || is_refused_in_tunnel(record) || call.id == "amb-denied-new-tunnel";
         if is_visible && !is_own_pod {

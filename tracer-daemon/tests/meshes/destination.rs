@@ -32,9 +32,9 @@ fn names_the_route_if_an_application_without_a_proxy_resets() {
 /// source's pod cannot see the dropped SYNs (`docs/classification.md#limits`). So this test, unlike `check_calls`, does
 /// not check the verdicts of such a daemon.
 ///
-/// The test stops the daemon when all calls have ended. Before that, the daemon must see the destination's proxy give
-/// up on each call. But a client's sidecar may give up first, and end the call too early. So the last call comes from a
-/// client without a sidecar: this call ends only when the destination's proxy gives up.
+/// The daemon must keep running until the destinations' proxies have given up on all calls. But the test stops the
+/// daemon as soon as the last call ends. A client's sidecar could end that call too early, by giving up before the
+/// destination's proxy does. To prevent this, the last call comes from a client without a sidecar.
 #[test]
 fn reports_a_full_accept_queue_behind_a_sidecar() {
     let run = run_scenario("full-queue");

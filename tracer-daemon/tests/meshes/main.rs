@@ -272,8 +272,9 @@ fn check_calls(title: &str, run: &MeshRun) {
         let records = replay_pod(&run.tape, pod, &run.pods);
         for tested in run.calls.iter().filter(|tested| tested.is_from(pod)) {
             match records.iter().find(|record| tested.has_record(record)) {
-                // The call went through a tunnel, and the application refused it. The source's kernel cannot show this
-                // refusal. The test `source_cannot_distinguish_a_refusal_in_a_tunnel_from_a_close` demonstrates why.
+                // The destination's application refused a call that came through a tunnel. The source's kernel cannot
+                // show this refusal. The test `source_cannot_distinguish_a_refusal_in_a_tunnel_from_a_close`
+                // demonstrates why.
                 Some(record) if run.record_of(tested).is_some_and(is_refused_in_tunnel) => {
                     source.check_not_wrong(tested, record);
                 }

@@ -36,7 +36,8 @@ const ARRIVALS: [&str; 12] = [
     "destination: waypoint-0 to next-0:8080, from-gateway, mutual-tls",
     "destination: for-pods-0 to solo-0:8080, from-gateway, mutual-tls",
     "destination: for-pods-0 to solo-0:9000, from-gateway, mutual-tls",
-    // On a TCP port, the waypoint connects before it checks its policies. It then denies the call, and sends nothing.
+    // The call `denied-tcp` causes this record. On a TCP port, the waypoint connects to the destination before it
+    // checks its policies. The waypoint then denies the call, and sends nothing on that connection.
     "destination: waypoint-0 to web-0:9000, no-payload, unknown",
     // These calls bypass the waypoints.
     "destination: guest-0 to web-0:8080, ambient-hbone, mutual-tls",

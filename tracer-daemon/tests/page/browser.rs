@@ -224,8 +224,8 @@ fn shows_the_impact_of_a_pasted_manifest() {
     assert_eq!(tab.errors(), [""; 0]);
 }
 
-/// Returns the component at which the open flow ended, such as `destination-proxy`. The page draws the flow's path with
-/// a box for each component, and marks the box of this component.
+/// Returns the component at which the displayed flow ended, such as `destination-proxy`. The page draws the flow's path
+/// with a box for each component, and marks the box in which the flow ended.
 fn end_of_path(tab: &mut Tab) -> String {
     let places = "[...document.querySelectorAll('svg.legs .refusing')].map((box) => box.dataset.at).join()";
     tab.eval(places).as_str().unwrap().to_owned()

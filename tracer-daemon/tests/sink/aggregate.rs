@@ -101,9 +101,10 @@ fn aggregated_records_have_time_count_and_differences() {
         (last.at, repeated),
         (at(11), Some(Repetition { count: 10, since: at(2), various: DifferingFields::default() }))
     );
-    // The allowance grows by one record each second, so it has two records at 2000 ms. Three flows arrive at this time,
-    // and the first two are emitted immediately. The third flow waits in its group until 3001 ms: the group emitted its
-    // last record at 1001 ms, and its next record is due two seconds later.
+    // The allowance grows by one record each second, so at 2000 ms it permits two records. Three flows arrive at this
+    // time, and the first two are emitted immediately. The third flow waits for the group's next record. The pause
+    // between a group's records doubles each time: the group emitted at 1 ms and at 1001 ms, so its next record is due
+    // at 3001 ms.
     aggregated.take((0..3).map(|_| flow(2000, "busy", 80)));
     aggregated.tick_until(3000);
     assert_eq!(aggregated.emitted.len(), 3);
@@ -132,9 +133,9 @@ fn flows_over_the_group_limit_share_one_group() {
     );
 }
 
-/// An interim report shows that a connect has no answer yet. If the pod has used up its allowance of records, only the
-/// first interim report of a group is emitted. The others can be dropped, because each flow is reported again with its
-/// verdict.
+/// An interim report is an early record of a connect whose SYN is still unanswered. If the pod has used up its
+/// allowance of records, only the first interim report of a group is emitted. The others can be dropped, because each
+/// flow is reported again with its verdict.
 #[test]
 fn drops_interim_reports_over_the_limit() {
     let mut aggregated = TestAggregator::default();

@@ -36,9 +36,10 @@ impl Panel {
     /// Returns the query, changed so that it counts each flow only once: on the client's node. If the client is not a
     /// known pod, the flow is counted on the server's node instead.
     ///
-    /// The client's node may know the destination's Service, but not its pod. In this case,
-    /// `destination_workload_namespace` is `unknown`, so the query also matches the namespace against
-    /// `destination_service_namespace`.
+    /// The panels show only flows to the namespace that the user selects (`$namespace`). They filter by the label
+    /// `destination_workload_namespace`. But this label is `unknown` if the client's node knows only the destination's
+    /// Service, and not its pod. So the returned query also accepts flows whose `destination_service_namespace` is the
+    /// selected namespace.
     pub(crate) fn expression(&self) -> String {
         const END: &str = "}[$__rate_interval])";
         COUNTED_BY_BOTH_NODES.iter().fold(self.query.to_owned(), |query, rate| {
@@ -170,7 +171,8 @@ const COLUMNS: u32 = 24;
 const HEIGHT: u32 = 8;
 
 /// Labels of the metrics, each with the matching attribute of exported flows. The link from a series to its flows
-/// filters by these attributes. If a label has the value `unknown` or `other`, the link finds no flows.
+/// filters by these attributes. If a label has the placeholder `unknown` or `other` instead of a real name, the link
+/// finds no flows.
 const FLOW_LABELS: [(&str, &str); 6] = [
     ("class", "mesh_tracer.class"),
     ("reason", "mesh_tracer.reason"),
@@ -190,7 +192,8 @@ const REJECTED_FLOWS: &str = r#"mesh_tracer.class:="rejected" mesh_tracer.destin
 /// Grafana's plugin for VictoriaLogs.
 const LOGS_PLUGIN: &str = "victoriametrics-logs-datasource";
 
-/// Returns the links of a panel's series: to the flows behind a series, and to the explanation of its reason.
+/// Returns the links that Grafana offers when a user clicks on a series of this panel. One link shows the flows that
+/// the series counts. The other link explains the series' `reason`.
 fn series_links(panel: &Panel) -> Vec<Value> {
     let has_label = |label: &str| panel.legend.contains(&format!("{{{{{label}}}}}"));
     let mut links = Vec::new();

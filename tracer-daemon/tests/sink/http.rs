@@ -179,7 +179,8 @@ async fn names_a_port_in_use_and_the_remedy() {
 }
 
 /// A hostile client opens more connections than the daemon allows, and leaves them idle. To look like many clients, it
-/// uses many source addresses in 127.0.0.0/8. The daemon counts all of these addresses as one client.
+/// uses many source addresses in 127.0.0.0/8. This trick fails, because the daemon counts all loopback addresses as one
+/// client.
 #[tokio::test]
 async fn answers_probes_despite_many_idle_connections() {
     let served = served().await;

@@ -196,7 +196,8 @@ fn returns_the_latest_records_to_the_next_daemon() {
     };
     assert_eq!(latest_after(14), vec![(record.time, output.line().clone()); 2]);
     assert_eq!(latest_after(16), []);
-    // Another program may have written to the file, so the daemon removes characters that control a terminal.
+    // Another program could write terminal escape sequences into the file. The daemon must remove the control
+    // characters when it reads the records.
     let forged = output.line().replace("plaintext-to-strict", "\\u001b[2J");
     fs::write(&path, forged).unwrap();
     let lines = latest_after(1);

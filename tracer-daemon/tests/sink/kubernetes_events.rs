@@ -7,7 +7,7 @@ use tracer_engine::net::Ktime;
 use tracer_engine::record::{Attribution, FlowOutcome, FlowRecord, LegKind, LegRecord, Traffic, UnknownReason};
 use tracer_engine::verdict::{Class, Reason};
 
-/// Returns a rejection that happens `second` seconds after `rejected_at(0)`.
+/// Returns the record of a call that is rejected `second` seconds after a fixed start time.
 fn rejected_at(second: u64) -> FlowRecord {
     FlowRecord { at: Ktime(0) + Duration::from_secs(100 + second), ..rejected() }
 }

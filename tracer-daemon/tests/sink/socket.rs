@@ -314,7 +314,8 @@ async fn explains_the_flows_of_the_backlog() {
     }
 }
 
-/// A daemon returns the calls that it saw, and any other daemon can find a fix for them.
+/// A client gets a fix in two steps. `Request::Calls` returns the call of each flow, and `Request::Fix` then takes
+/// these calls.
 #[tokio::test]
 async fn returns_calls_that_a_fix_can_be_requested_for() {
     let served = Served::start();

@@ -161,8 +161,8 @@ fn any_change() -> impl Strategy<Value = SocketChange> {
 }
 
 fn any_payload() -> impl Strategy<Value = Payload> {
-    // The tape's reader sanitizes hosts and protocol names with `tracer_text`. Sanitize the random names in the same
-    // way, as the decoder in `tracer-probes` does. Otherwise, a name could change when it is written to a tape and read
+    // The tape's reader sanitizes hosts and protocol names with `tracer_text`. The random names must already be
+    // sanitized, like the names in real events. Otherwise, a name could change when it is written to a tape and read
     // back.
     let name = || any::<String>().prop_map(|name| tracer_text::host(&name));
     let protocol = any::<String>().prop_map(|name| Name::from(tracer_text::phrase(&name)));

@@ -135,9 +135,11 @@ fn find_arrival(flow: &FlowView<'_>) -> Option<(IpAddr, IpAddr, Option<u16>)> {
     }
 }
 
-/// Returns the call of an accepted connection whose client connected to `port` of the accepting pod. The argument
-/// `sends` is the first payload as it arrived at the pod, so it has already passed the client's proxy. The call gets
-/// the user ID of that proxy, which prevents the simulation from passing the payload through the proxy again.
+/// Returns the call behind the socket `accepted`, assuming that the client called `port` of the accepting pod.
+///
+/// The argument `sends` is the first payload as it arrived at the pod, so it has already passed the client's proxy. The
+/// simulation must not pass the payload through that proxy again. So the call gets the proxy's own user ID, whose
+/// connections the proxy does not capture. A call from a gateway gets `GATEWAY_UID` for the same purpose.
 pub(super) fn to_accepting_pod(index: &Index, accepted: &Socket, at: Ktime, port: u16, sends: ClientBytes) -> Call {
     let from = source(index, accepted.remote.ip, at);
     let to = Endpoint::new(accepted.local.ip, port);
@@ -157,8 +159,8 @@ pub(super) fn first_payload(flow: &FlowView<'_>, evidence: &EvidenceList<'_>) ->
     if is_server_first || evidence.contains(&Evidence::Silent) { ClientBytes::Nothing } else { ClientBytes::Unknown }
 }
 
-/// Returns what the client sends without waiting for the server. An HTTP client never waits, so its request counts even
-/// if the server's greeting arrived first.
+/// Returns what the client sends without waiting for the server. If the server sent first, we assume that the client
+/// waited, and return `ClientBytes::Nothing`. The exception is an HTTP request, because an HTTP client never waits.
 fn unprompted_payload(first: &FirstBytes, answer: Option<&FirstBytes>) -> ClientBytes {
     let is_http = matches!(first.payload, Payload::Http1 { .. } | Payload::Http2 { .. });
     let is_server_first = answer.is_some_and(|answer| answer.at < first.at);

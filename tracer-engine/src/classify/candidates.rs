@@ -219,8 +219,8 @@ impl DeviationHints {
         let mut deviations: SmallVec<[Deviation; 4]> = SmallVec::from_slice(&[Deviation::None]);
         let path = &outcome.path;
         let end = path.arrival.map(|arrival| arrival.end);
-        // If the pod is gone and nothing answers at its address, the call never reached an application or a policy. So
-        // skip the deviations in which an application or a policy refuses the call.
+        // If the called pod is gone and nothing answers at its address, the call never reached an application or a
+        // policy. So skip the deviations in which an application or a policy refuses the call.
         let is_gone = outcome.reason == Reason::StalePodIp && !self.destination_answered;
         let is_delivered = path.hop.is_some() && !is_gone && matches!(end, None | Some(ArrivalEnd::Delivered));
         let has_http_proxy = path.http_chain || !path.captured && path.reaches_envoy();
@@ -452,7 +452,7 @@ fn lacks_ready_endpoint(index: &Index, to: Endpoint, at: Ktime) -> bool {
 }
 
 /// Returns whether a dropped packet caused the error. If the error is "unreachable", only a drop by netfilter counts.
-/// Any other drop is a side effect: for example, a missing route causes both the drop and the error.
+/// Other drops only accompany that error. For example, a missing route causes both a drop and the error.
 fn is_caused_by_drop(error: ConnectError, drop_reason: Option<&Name>) -> bool {
     match error {
         ConnectError::Unreachable(_) | ConnectError::Other(_) => {
@@ -529,8 +529,7 @@ pub(crate) fn predicted_end(verdict: &Verdict, outcomes: &[Outcome]) -> Option<C
 /// Returns whether the verdict is `undetermined` only because the owner of an endpoint's address is unknown
 /// (`require_known_endpoints`).
 ///
-/// Such a verdict is recognized by its form: no reason and exactly one candidate. In other verdicts, a single candidate
-/// becomes the reason, unless the flow is still connecting (`Classifier::classify_connecting`).
+/// Such a verdict has exactly one candidate but no reason. Normally, a single candidate becomes the verdict's reason.
 fn has_unknown_endpoint(verdict: &Verdict) -> bool {
     verdict.reason.is_none() && verdict.candidates.len() == 1
 }
@@ -562,8 +561,9 @@ fn component_of_candidate(candidate: &CandidateOutcome<'_>, evidence: &EvidenceL
     }
 }
 
-/// Returns where a connect failed. If a RST refused the connect, this is the sender of the RST. If no local port was
-/// free, it is the source. If a DNS lookup failed, it is the source's proxy. In all other cases, it is the network.
+/// Returns the component where a connect failed. If a RST refused the connect, returns the sender of the RST. If no
+/// local port was free, returns the source. If a DNS lookup failed, returns the source's proxy. In all other cases,
+/// returns the network.
 fn component_of_failed_connect(
     reason: Reason,
     evidence: &EvidenceList<'_>,

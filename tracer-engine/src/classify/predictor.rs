@@ -47,9 +47,9 @@ impl OutcomeCache {
     }
 
     pub(super) fn outcomes(&mut self, index: &Index, call: &Call, as_of: Ktime) -> Arc<[Outcome]> {
-        // Do not use the cache if the facts have changed since `as_of`. Also do not use it if the called pod is very
-        // new: the simulation assumes for a short time that proxies may not know such a pod yet, so its outcomes will
-        // soon change.
+        // `as_of` is the time of the call. Bypass the cache if the facts have changed since then. Also bypass it if the
+        // called pod is very new. For a short time, the simulation assumes that proxies may not know such a pod yet, so
+        // the same call will soon have different outcomes.
         if as_of < self.changed_at || index.is_recently_assigned(call.to.ip, as_of) {
             return walk(index, call, as_of).into();
         }
@@ -142,8 +142,9 @@ impl RoutePredictor for FactsPredictor<'_> {
         let Some(call) = call else { return false };
         let outcomes = self.cache.outcomes(self.index, &call, flow.root.started_at());
         let mut as_sent = outcomes.iter().filter(is_as_sent).peekable();
-        // If the client sent a payload and no simulated outcome passes it on unchanged (`AsSent`), the simulation
-        // cannot decide. Assume that the proxy forwards the payload.
+        // `as_sent` has the outcomes in which the client's bytes leave the client's pod unchanged. If a payload was
+        // seen but there is no such outcome, the simulation does not describe this connection. In that case, assume
+        // that the destination's proxy connects to the application.
         let is_unexpected = payload.is_some() && as_sent.peek().is_none();
         let connects_to_app = |outcome: &Outcome| {
             let connecting_ends = [ArrivalEnd::Delivered, ArrivalEnd::HandshakeFails];

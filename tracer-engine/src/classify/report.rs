@@ -193,7 +193,7 @@ pub(crate) fn unmatched_syn_record(
     at: Ktime,
 ) -> Option<FlowRecord> {
     let ConnectionDrops { first, client, server, in_handshake: _, reasons } = drops;
-    // The SYN is from a proxy to the application beside it, so it is only a part of a flow.
+    // A proxy's connect to the application beside it is only one leg of a flow, so it gets no record of its own.
     if is_inbound_passthrough(client.ip) {
         return None;
     }
@@ -321,9 +321,10 @@ pub(crate) fn chosen_service<'a>(outcomes: impl Iterator<Item = &'a Outcome>) ->
 /// to the application shows this port. If the proxy reuses an open connection, there is no such connect. The port can
 /// then be inferred only if all Services of the pod have the same single target port.
 ///
-/// With ztunnel, the connect is missing for another reason: ztunnel opens no connection for a call that it denies. If
-/// the flow is an unused tunnel, or if a policy of the pod refers to specific ports, this function ignores the
-/// Services. It returns `denied_port` instead, which is the only port on which the policies deny this client.
+/// With ztunnel, the connect is missing for another reason: ztunnel opens no connection for a call that it denies. The
+/// denied call may have gone to a port that no Service declares. So the Services are ignored if the flow is an unused
+/// tunnel, or if a policy of the pod refers to specific ports. The result is then `denied_port`: the only port on which
+/// the policies deny this client.
 ///
 /// Returns the port, and a text that explains the inference.
 fn inferred_port(index: &Index, flow: &FlowView<'_>, denied_port: Option<u16>) -> Option<(u16, &'static str)> {
@@ -388,7 +389,8 @@ fn flow_outcome(flow: &FlowView<'_>, verdict: &Verdict) -> FlowOutcome {
         return FlowOutcome::Refused;
     }
     if flow.is_unused_tunnel {
-        // The tunnel stays open, but ztunnel has closed the denied call inside it.
+        // An unused tunnel stands for a call that ztunnel did not forward. ztunnel has closed that call, although the
+        // tunnel itself stays open.
         return FlowOutcome::Closed;
     }
     let failed_hop = flow.hop().filter(|hop| hop.connect_error().is_some() || hop.is_unanswered());

@@ -165,12 +165,13 @@ fn by_response(from: Responder, head: HttpResponse, candidate: &CandidateOutcome
         Responder::SourceProxy | Responder::ProxyAfterZtunnel if !path.http_chain && path.proxy_answers.is_none() => {
             by_response(Responder::DestinationProxy, head, candidate)
         }
-        // A waypoint answers in the same cases as a sidecar at the source.
+        // `ProxyAfterZtunnel` is a waypoint here. It writes its own responses in the same cases as the source's
+        // sidecar, so the same rules apply to both.
         Responder::SourceProxy | Responder::ProxyAfterZtunnel => match (path.proxy_answers, head.status) {
             (Some(status), _) => !candidate.is_as_simulated() || status != head.status,
             // The source's proxy answers 502 if the destination accepted the request, but did not answer with HTTP.
-            // Such a 502 has a body that describes the error. A 502 with an empty body has another origin: the outbound
-            // traffic policy or a route.
+            // Such a 502 has a body that describes the error. A 502 with an empty body does not show delivery: the
+            // proxy sends it because of its configuration, for example for an unknown Host under REGISTRY_ONLY.
             (None, 502) => !candidate.is_delivered() || head.empty_body == Some(true),
             // The proxy found no address for the Host, so it did not try to connect.
             (None, 503) if head.body == Some(ResponseBody::DnsFailure) => {
@@ -239,15 +240,16 @@ fn by_upstream_response(head: HttpResponse, candidate: &CandidateOutcome<'_>) ->
 /// Rules out candidates by the status and body of a response from the destination. These two values show whether the
 /// application or the proxy beside it wrote the response.
 fn by_response_body(head: HttpResponse, candidate: &CandidateOutcome<'_>) -> bool {
-    // A 502 is not a connection error: the application answered, but not with HTTP.
+    // 502 is not in this list, because it means that the connection worked, but the application's answer was not HTTP.
     let is_connection_error = matches!(head.status, 503 | 504);
     let by_app = head.body == Some(ResponseBody::Other) || head.empty_body == Some(true);
     match candidate.deviation {
         Deviation::AppNotListening => !is_connection_error || by_app || head.body == Some(ResponseBody::AccessDenied),
         Deviation::AuthorizationDenied => head.status != 403 || by_app,
-        // With `TokenRefused`, the destination's sidecar writes a 401. The probes do not recognize the body of this
-        // 401, so it looks like a 401 of the application once another proxy has forwarded it. We assume that the
-        // application wrote the response, and rule out `TokenRefused`.
+        // With `TokenRefused`, the destination's sidecar writes a 401. After the source's proxy has forwarded a 401,
+        // only the body could show whether that sidecar or the application wrote it. But the probes do not recognize
+        // the body of the sidecar's 401. So we assume that the application wrote the response, and rule out
+        // `TokenRefused`.
         Deviation::TokenRefused => true,
         _ if candidate.ends_with(ArrivalEnd::CodecError) => head.status != 400,
         _ => {
@@ -318,11 +320,11 @@ fn by_local_leg(payload: Option<LocalPayload>, candidate: &CandidateOutcome<'_>)
     !can_forward
 }
 
-/// Rules out candidates by what ztunnel did with the connections in its tunnels. ztunnel connects to the application
-/// only if no policy denies the client.
+/// Rules out candidates by what the destination's ztunnel did with the connections that arrived through HBONE. ztunnel
+/// connects to the application only if no policy denies the client.
 fn by_tunnelled_end(end: TunnelledEnd, candidate: &CandidateOutcome<'_>) -> bool {
-    // Keep a candidate in which the waypoint does not forward the call. If ztunnel connected to the application anyway,
-    // it may have done so for another client of the waypoint.
+    // Keep a candidate in which the waypoint does not forward the call. If the destination's ztunnel connected to the
+    // application anyway, it may have done so for another client of the waypoint.
     if candidate.outcome.path.ends_at_waypoint() || matches!(candidate.deviation, Deviation::RefusedByWaypoint(_)) {
         return false;
     }

@@ -43,8 +43,8 @@ pub(super) fn find_end(
     match (has(TunnelledEnd::Accepted), has(TunnelledEnd::Refused)) {
         (true, false) => Some(TunnelledEnd::Accepted),
         (false, true) => Some(TunnelledEnd::Refused),
-        // ztunnel did not try to connect. This counts as a denial only if a policy can deny the call. Without such a
-        // policy, ztunnel failed for another reason, such as missing configuration.
+        // ztunnel did not try to connect to the application. This counts as a denial only if a policy can deny the
+        // call. Without such a policy, ztunnel failed for another reason, such as missing configuration.
         (false, false) if by_server && !ends.is_empty() && outcomes().any(may_be_denied) => {
             Some(TunnelledEnd::NotForwarded)
         }
@@ -53,8 +53,8 @@ pub(super) fn find_end(
 }
 
 /// Returns the called port if all remaining candidates are denials by ztunnel on the same port. The destination's node
-/// has to infer the port in this way. Its kernel never sees the port of a denied call, because ztunnel does not connect
-/// to the application.
+/// has to infer the port from the candidates. For a denied call, ztunnel does not connect to the application, so the
+/// kernel sees only the tunnel's port.
 pub(super) fn find_denied_port(remaining: &Candidates<'_>) -> Option<u16> {
     let mut ports = remaining.iter().map(|candidate| {
         let hop = candidate.outcome.path.hop.as_ref().filter(|_| candidate.ends_with(ArrivalEnd::PolicyDenied))?;

@@ -216,16 +216,16 @@ pub fn arrival_port(flow: &FlowView<'_>) -> Option<u16> {
     }
 }
 
-/// Returns the pod's address. If the pod connects to itself, the socket's local address is a loopback address, and its
-/// remote address is the pod's address.
+/// Returns the address of the pod that accepted this socket. Normally, this is the socket's local address. If the local
+/// address is a loopback address, the pod has connected to itself, so the remote address is the pod's.
 fn pod_ip(server: &LegSocket) -> IpAddr {
     if server.socket.local.ip.is_loopback() { server.socket.remote.ip } else { server.socket.local.ip }
 }
 
 fn add_answer<'a>(flow: &FlowView<'a>, evidence: &mut EvidenceList<'a>) {
     if let Some(first) = flow.root.first_from_server() {
-        // If only the destination was seen, `flow.root` is the hop itself. If the hop began with TLS, `add_hop` has
-        // already added the answer as `HopAnswer`.
+        // If only the destination was seen, the flow's first leg (`flow.root`) is the hop. If the hop began with TLS,
+        // `add_hop` has already added the answer as `HopAnswer`.
         let to_mesh_tls = flow
             .root
             .first_from_client()
@@ -269,8 +269,8 @@ fn may_answer_http(leg: &Leg) -> bool {
 fn responder(flow: &FlowView<'_>, head: HttpResponse) -> Responder {
     match (flow.is_captured(), head.upstream_service_time) {
         (_, Some(true)) => Responder::Upstream,
-        // `head.envoy` is true if the response's `server` header has Envoy's name as its value. Envoy sets this header
-        // only if it handles the connection as HTTP.
+        // In the remaining cases, the response lacks the header that Envoy adds when it forwards an HTTP response. If
+        // the header `server` names Envoy (`head.envoy`), a proxy therefore wrote the response itself.
         (true, Some(false)) if head.envoy && is_captured_by_ztunnel(flow) => Responder::ProxyAfterZtunnel,
         (true, Some(false)) if head.envoy => Responder::SourceProxy,
         (false, Some(false)) if head.envoy => Responder::DestinationProxy,
@@ -354,10 +354,11 @@ fn was_closed_by_client(leg: &Leg, socket: &LegSocket) -> bool {
 /// destination's proxy then demands a client certificate. If the client has no certificate, the proxy sends only an
 /// alert after its part of the handshake, and closes the connection.
 ///
-/// The close alone proves nothing, because an HTTP server may also be the first to close. Instead, this function counts
-/// the bytes that the server sent after its first segment. More than `MAX_ALERT_BYTES` means that the server sent data.
-/// But if the first segment has `MIN_SEGMENT_BYTES` or more, the network may have split the server's handshake. The
-/// counted bytes may then be only the rest of the handshake, so the result is `None`.
+/// A close by the server does not prove such a rejection, because an HTTP server may also close after a normal
+/// response. So this function counts the bytes that the server sent after its first segment. More than
+/// `MAX_ALERT_BYTES` means that the server sent data. But if the first segment has `MIN_SEGMENT_BYTES` or more, the
+/// network may have split the server's handshake. The counted bytes may then be only the rest of the handshake, so the
+/// result is `None`.
 fn has_continued_after_tls(leg: &Leg) -> Option<bool> {
     let socket = leg.client.as_ref().or(leg.server.as_ref())?;
     let close = socket.closed?.close;

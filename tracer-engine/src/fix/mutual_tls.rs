@@ -79,9 +79,11 @@ fn describe_ports(service: &RegistryService, ports: &[&RegistryPort]) -> String 
     format!("ports {} of {}", numbers.join(", "), service.hostname)
 }
 
-/// Returns `port`, and the ports whose TLS mode changes to `mode` together with it. All ports without an entry in the
-/// rule's `portLevelSettings` share the rule's general mode. The general mode DISABLE also applies to a port whose
-/// entry has no `tls` (`trafficPolicyTLSModeForPort`).
+/// Returns all ports of `service` that are affected if a proposal sets the TLS mode of `port` to `mode`.
+///
+/// If `port` has no entry in the `portLevelSettings` of a user's rule, the proposal changes the rule's top-level
+/// `trafficPolicy.tls`. This affects every port without such an entry. If `mode` is DISABLE, it also affects the ports
+/// that have an entry without `tls` (see Istio's `trafficPolicyTLSModeForPort`).
 fn affected_ports<'a>(
     rule: &DestinationRule,
     service: &'a RegistryService,
@@ -125,12 +127,12 @@ fn rules_with_mode(rule: &DestinationRule, port: &RegistryPort, mode: ClientTlsM
     [change(true), change(false)]
 }
 
-/// Returns whether the rule comes from an earlier proposal. Such a rule has only `portLevelSettings` and no general
-/// settings, so a later proposal can safely add an entry for another port.
+/// Returns whether the rule comes from an earlier proposal. A later proposal may add an entry to `portLevelSettings`
+/// only in such a rule.
 ///
-/// A proposal never adds port settings to a rule that the user wrote. If a port has settings of its own, Istio ignores
-/// the rule's general settings for that port, such as `connectionPool`. To keep the general settings, the proposal
-/// would have to copy them to the port, but the facts contain only some of them.
+/// If a port has such an entry, Istio ignores the rule's top-level settings for that port, such as `connectionPool`. A
+/// proposed rule has no top-level settings, so nothing is lost. In a user's rule, the proposal would have to copy the
+/// top-level settings into the new entry, but the facts contain only some of them.
 fn is_proposed(rule: &DestinationRule) -> bool {
     rule.created == PROPOSAL_TIME
 }

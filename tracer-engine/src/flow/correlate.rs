@@ -225,7 +225,7 @@ impl FlowTable {
         self.proxies.get(&netns)?.cgroup
     }
 
-    /// Adds the proxy that accepted this socket in the pod with the address `pod_ip`.
+    /// Remembers the proxy that accepted this socket. `pod_ip` is the address of the pod that the proxy serves.
     pub(super) fn add_proxy(&mut self, accepted: &Socket, pod_ip: IpAddr) {
         let netns = accepted.owner.netns;
         let proxy = self.proxies.entry(netns).or_default();
@@ -269,9 +269,10 @@ impl FlowTable {
     /// Returns whether ztunnel opened this leg to the application for a client on another node. The connection came
     /// through a tunnel, so this leg is all that this node sees of the connection.
     ///
-    /// For a call through a waypoint, the leg has the waypoint's address instead of the client's, so the client's node
-    /// is unknown. We then assume that the client is on another node, with one exception. If the waypoint runs on this
-    /// node and all tunnels into it come from pods of this node, the client must be one of these pods.
+    /// ztunnel normally uses the client's IP as the source address of this leg, which shows whether the client is on
+    /// this node. For a call through a waypoint, the source address is the waypoint's IP instead. The client then
+    /// counts as a pod of this node only if the waypoint runs on this node, and all tunnels into the waypoint come from
+    /// pods of this node.
     pub(super) fn is_from_other_node(&self, leg: &Leg) -> bool {
         let is_on_this_node = |ip: &IpAddr| self.pods.contains_key(ip);
         leg.client.as_ref().is_some_and(|client| {
@@ -297,7 +298,7 @@ impl FlowTable {
             && self.tunnels.is_unused_since(remote.ip, local.ip, server.started_at)
     }
 
-    /// Adds the result of this leg to the tunnel table, if it is ztunnel's connection to an application.
+    /// If the leg `key` is ztunnel's connection to an application, adds the result of its connect to `tunnels`.
     pub(super) fn add_tunnelled_attempt(&mut self, key: LegKey, at: Ktime, end: AttemptEnd) {
         let Some(client) = self.leg(key).and_then(|leg| leg.client.as_ref()) else { return };
         let Socket { local, remote, .. } = client.socket;
@@ -351,7 +352,7 @@ impl FlowTable {
         }
         // An accepted leg that is marked as ambiguous does not become the parent, even if it is the only candidate. The
         // mark means that the accepted leg may be the true parent of an earlier onward leg. In that case the proxy has
-        // already forwarded it, and the new leg `key` belongs to another flow.
+        // already forwarded the accepted leg, and the new leg `key` belongs to another flow.
         let is_certain = |parent: LegKey| self.leg(parent).is_some_and(|leg| !leg.ambiguous);
         match candidates[..] {
             [parent] if is_certain(parent) => {
@@ -412,7 +413,8 @@ impl FlowTable {
         }
     }
 
-    /// Makes the parent of an ended leg wait for another connection, because the proxy may retry.
+    /// Adds the parent of the ended leg `key` to the possible parents again, because the proxy may retry with a new
+    /// connection.
     pub(super) fn expect_retry(&mut self, key: LegKey) {
         if let Some(parent) = self.leg(key).and_then(|leg| leg.parent) {
             self.expect_onward_leg(parent);
@@ -511,8 +513,8 @@ fn was_answered(parent: &Leg, time: Ktime) -> bool {
 /// at about the same time, and must show the same client address and the same server address.
 ///
 /// If a proxy accepted the connection, the server address may differ, because the iptables target REDIRECT changes it.
-/// Adopted sockets do not get this exception. Their real opening times are unknown, so without the server address, only
-/// the client address would be left to compare.
+/// For adopted sockets, the server address must always match. Their real opening times are unknown, and the client
+/// address alone is not enough for a match.
 fn have_matching_addresses(client: &LegSocket, server: &LegSocket) -> bool {
     let adopted = client.adopted || server.adopted;
     let is_redirected = !adopted && matches!(server.role, SocketRole::Capture | SocketRole::Inbound);

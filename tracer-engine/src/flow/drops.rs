@@ -157,8 +157,8 @@ impl DropTable {
     fn expire(&mut self, now: Ktime) {
         while self.order.front().is_some_and(|(at, _)| now.since(*at) > RETENTION || self.order.len() >= MAX_ENTRIES) {
             let Some((at, key)) = self.order.pop_front() else { return };
-            // `remove_leg` does not remove the key from `order`, so the entry in `drops` may belong to a later drop
-            // with the same key.
+            // `remove_leg` removes an entry from `drops`, but leaves its key in `order`. A later drop may have created
+            // a new entry with the same key. Compare the times, so that such a new entry stays.
             if self.drops.get(&key).is_some_and(|drops| drops.first == at) {
                 self.drops.remove(&key);
             }

@@ -44,16 +44,16 @@ pub struct Leg {
     pub unexplained: bool,
     /// The number of kernel events, of any flow, that were lost before this leg was first seen.
     pub(super) lost_before: u64,
-    /// The next time at which to classify the flow, if this is the flow's first leg.
+    /// The next time at which to classify the flow, if this is the flow's root leg (see [`FlowView::root`]).
     pub(super) due: Option<Ktime>,
     /// The number of the last SYN retransmission that was reported: 0 (none), 1 or 3. The engine emits a
     /// `Record::Connecting` only at the first and the third retransmission.
     pub(super) retransmits_reported: u8,
     /// When the flow began to wait for missing facts that its verdict needs.
     pub(super) lacks_facts_since: Option<Ktime>,
-    /// The index of this flow in `FlowTable::reported`, while the flow's verdict can be revised. Only the verdict
-    /// `server-first-stall` can be revised, because the client may still send its first bytes. Meanwhile, the flow's
-    /// legs stay in the table.
+    /// The index of this flow in `FlowTable::reported`, while the flow's verdict can be revised. During this time, the
+    /// flow's legs stay in the table. Only the verdict `server-first-stall` can be revised: the stall ends if the
+    /// client sends its first bytes after all.
     pub(super) provisional: Option<u32>,
 }
 
@@ -120,7 +120,8 @@ pub struct FlowView<'a> {
     /// Whether the root leg is ztunnel's connection to the application, for a client on another node.
     pub is_from_tunnel: bool,
     /// Whether the root leg is a new tunnel from another node that has not led to a connection to the application. A
-    /// proxy opens a tunnel only for a call, so such a tunnel stands for a call that ztunnel has not forwarded.
+    /// proxy opens a tunnel only when it has a call to send. So an unused tunnel shows that there was a call, and that
+    /// this node's ztunnel has not forwarded it.
     pub is_unused_tunnel: bool,
     /// The tunnels into pods of this node, and what ztunnel did with the connections in them.
     pub tunnels: &'a TunnelTable,

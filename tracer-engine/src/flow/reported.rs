@@ -1,5 +1,9 @@
 //! Flows whose record has been emitted. The `FlowTable` keeps only a few values of each such flow, so that it can hold
 //! a million open flows.
+//!
+//! A flow is identified by its *root leg*: the application's leg, or the leg between the pods if only the destination
+//! was seen. A verdict is usually final. Only `server-first-stall` can be *revised* by a later record, because the
+//! client may still send its first bytes.
 
 use super::leg::{FlowView, Leg, LegKey, LegSocket, Side};
 use super::{FlowTable, SocketState};
@@ -21,8 +25,8 @@ pub struct ReportedVerdict {
 #[derive(Debug)]
 pub(super) struct ReportedFlow {
     serial: u64,
-    /// The kernel's ID of the flow's primary socket. The primary socket is the client's, or the server's if the
-    /// client's was not seen. The flow ends when this socket ends.
+    /// The kernel's ID of the flow's primary socket. This is the client socket of the root leg, or its server socket if
+    /// the client socket was not seen. The flow ends when this socket ends.
     cookie: Cookie,
     verdict: ReportedVerdict,
     opened_at: Ktime,

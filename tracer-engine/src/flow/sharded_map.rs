@@ -5,9 +5,8 @@ use hashbrown::HashTable;
 use std::hash::{BuildHasher, Hash};
 
 const SHARDS: usize = 256;
-/// Eight bits of a key's hash select the shard, and this is the position of the lowest of them. These bits are in the
-/// middle of the hash, because `HashTable` itself uses the lowest bits to select the bucket, and the highest ones to
-/// compare keys.
+/// The shard is selected by bits 40 to 47 of a key's hash. These bits are in the middle of the hash, because
+/// `HashTable` itself uses the lowest bits to select the bucket, and the highest ones to compare keys.
 const SHARD_SHIFT: u32 = 40;
 
 pub(super) struct ShardedMap<K, V, S> {

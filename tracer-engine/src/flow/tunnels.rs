@@ -1,6 +1,6 @@
 //! HBONE tunnels into pods of this node. One tunnel carries many connections, and the kernel cannot see these inner
-//! connections. It shows only the tunnel itself, and the connections that ztunnel opens to the application. ztunnel
-//! uses the client's address as their source address.
+//! connections. It shows only the tunnel itself, and the connections that ztunnel opens to the application. When
+//! ztunnel connects to the application, it uses the client's address as the source address.
 
 use crate::net::{Endpoint, HBONE_PORT, Ktime};
 use crate::socket::{SocketChange, SocketEvent};
@@ -8,7 +8,7 @@ use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 use std::net::IpAddr;
 
-/// What ztunnel did with the connections that a pod sent through its tunnels to one port of another pod.
+/// The result of the tunnelled connections from one client pod to one port of a pod on this node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TunnelledEnd {
     /// The application accepted all of them.

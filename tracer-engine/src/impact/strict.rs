@@ -76,8 +76,8 @@ pub fn find_strict_plan(index: &mut Index, namespace: &Name, calls: &[PredictedC
 /// Returns the namespace's policy with its mode changed to STRICT, or a new policy if the namespace has none. Returns
 /// `None` if the namespace is STRICT already, by its own policy or by the mesh-wide policy.
 ///
-/// An existing policy must be changed, because Istio applies only the oldest policy without a selector. A second policy
-/// would have no effect.
+/// If a namespace has several policies without a selector, Istio applies only the oldest one. So an existing policy
+/// must be changed: adding a second policy would have no effect.
 fn strict_policy(index: &Index, namespace: &Name) -> Option<PeerAuthentication> {
     if namespace_mtls_mode(index, index.mesh_config(None), namespace).mode == MtlsMode::Strict {
         return None;

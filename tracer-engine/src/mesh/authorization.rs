@@ -152,7 +152,7 @@ pub(crate) fn check_custom<'a>(
         match (matched.decisive, known) {
             // Without a valid provider, the proxy denies every call that the policy matches (`getBadCustomDenyRules`).
             // By default, istiod allows only one provider for each workload. If the policies name several providers,
-            // none of these is valid.
+            // all of these providers count as invalid.
             (Some((policy, rule)), None) => {
                 decision.denied_by.get_or_insert(Denial { policy: &policy.key, rule: Some(rule) });
             }

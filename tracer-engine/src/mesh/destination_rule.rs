@@ -19,7 +19,7 @@ pub(crate) struct ClusterPolicy<'a> {
     /// The cluster has type ORIGINAL_DST (`loadBalancer.simple: PASSTHROUGH`).
     pub(crate) passthrough: bool,
     /// Whether the traffic policy for the whole host sets PASSTHROUGH. Policies for a subset or a port do not affect
-    /// this field. With this setting, automatic mTLS requires that all endpoints have the label
+    /// this field. If this field is `true`, the client uses automatic mTLS only if all endpoints have the label
     /// `security.istio.io/tlsMode: istio`.
     pub(crate) host_passthrough: bool,
     pub(crate) has_outlier_detection: bool,
@@ -45,9 +45,9 @@ impl<'a> MergedDestinationRule<'a> {
         };
         let is_private = |rule: &DestinationRule| is_private(&export(rule), &rule.key.namespace);
         // `is_local` decides which rules count in the search of the client's namespace. If the client is in the root
-        // namespace, only private rules count. A rule is private if it is exported only to its own namespace. The root
-        // namespace's other rules are mesh-wide defaults, so they must not override the rules in the service's
-        // namespace.
+        // namespace, only private rules count (rules that are exported only to their own namespace). The root
+        // namespace's other rules are mesh-wide defaults. They are searched last, so that they do not override the
+        // rules in the service's namespace.
         let is_local = |rule: &DestinationRule| match &rule.export_to {
             _ if client == root || rule.workload_selector.is_some() => is_private(rule),
             Some(ExportTo::Namespaces(named)) => named.iter().any(|name| &**name == "." || *name == rule.key.namespace),

@@ -55,7 +55,7 @@ pub(crate) fn changes_configuration(filter: &EnvoyFilter, used: &UsedConfigurati
     filter.patches.iter().any(|patch| applies(patch, used))
 }
 
-/// Returns whether the plugin handles this connection (`extension.go MatchListener`).
+/// Returns whether the plugin handles this connection (`MatchListener` in Istio's `extension.go`).
 pub(crate) fn handles_traffic(plugin: &WasmPlugin, used: &UsedConfiguration<'_>) -> bool {
     let is_handled = plugin.traffic.iter().any(|selector| {
         has_direction(selector.context, used)
@@ -94,8 +94,8 @@ fn matches_listener(patch: &EnvoyPatch, used: &UsedConfiguration<'_>) -> bool {
     // The filter chains of outbound calls have no destination port, so a patch with a `chain_port` can match only
     // inbound calls.
     let is_inbound = used.direction == PatchContext::SidecarInbound;
-    // Normally, the port of a patch must equal `used.port`. If the patch changes the listener itself, the port may also
-    // be the one on which a virtual listener listens, such as 15006 for `virtualInbound` (Istio's `listenerMatch`).
+    // Normally, the port of a patch must equal `used.port`. A patch that changes the listener itself may instead name
+    // the port of the virtual listener, such as 15006 for `virtualInbound` (Istio's `listenerMatch`).
     let own_port = virtual_listener_port(&used.listener).filter(|_| patch.target == PatchTarget::Listener);
     patch.name.as_ref().is_none_or(|name| **name == *used.listener)
         && patch.port.is_none_or(|port| used.port == Some(port) || own_port == Some(port))

@@ -45,7 +45,7 @@ pub enum Delta {
     /// An object that was added or changed, and has values that could not be read. The `Fact` lacks these values, and
     /// the `UnreadObject` lists them.
     UpsertPartly(Box<Fact>, UnreadObject),
-    /// The object no longer exists. For a `MeshConfig` or `ControlPlane`, the name in the key is the revision.
+    /// The object no longer exists. For a `MeshConfig` or `ControlPlane`, the name in the key is the Istio revision.
     Remove(Kind, ObjectKey),
     /// The initial list of this kind is complete.
     Synced(Kind),
@@ -54,7 +54,7 @@ pub enum Delta {
     OnDemand(OnDemandChange),
 }
 
-/// If facts are read on demand, the index knows only a part of the cluster. This type describes a change of that part.
+/// If facts are read on demand, the engine knows only a part of the cluster. This type describes a change of that part.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum OnDemandChange {
     /// All pods and EndpointSlices of this namespace are known from now on.
@@ -155,7 +155,7 @@ impl Delta {
         }
     }
 
-    /// Returns the values of the object that could not be read.
+    /// Returns the object's unreadable values, if it has any.
     pub fn unread(&self) -> Option<&UnreadObject> {
         match self {
             Delta::UpsertPartly(_, unread) => Some(unread),

@@ -6,7 +6,7 @@ use rustc_hash::FxHashMap as HashMap;
 use smallvec::SmallVec;
 use std::sync::Arc;
 
-/// Objects with the same key. Usually, there is only one.
+/// The objects that a map stores under one key. Usually, there is only one.
 pub(crate) type SharedObjects<T> = SmallVec<[Arc<T>; 1]>;
 
 /// A map from hosts to objects. A host is either an exact name or begins with the wildcard `*`.

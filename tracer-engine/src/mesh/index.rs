@@ -88,7 +88,8 @@ pub struct Index {
     wasm_plugins: NamespaceMap<WasmPlugin>,
     unread: UnreadObjects,
     missing_revisions: MissingRevisions,
-    /// The known part of the cluster, if facts are read on demand. `None`: everything is known.
+    /// The part of the cluster that has been read so far, if facts are read on demand. `None` if all facts are read up
+    /// front.
     known_part: Option<KnownPart>,
     typical_clients: TypicalClients,
 }
@@ -164,7 +165,8 @@ impl Index {
         pod
     }
 
-    /// Returns the pod if it is known. Unlike [`pod`](Self::pod), this never causes a [`FactRequest`].
+    /// Returns the pod if it is known. Unlike [`pod`](Self::pod), this never asks the daemon to read a missing pod from
+    /// the API server (see [`FactRequest`]).
     pub fn known_pod(&self, key: &ObjectKey) -> Option<&Arc<Pod>> {
         self.pods.get(&key.namespace)?.get(key)
     }
@@ -402,7 +404,7 @@ impl Index {
         &self.virtual_services.by_host
     }
 
-    /// Returns the routes of the Gateway API whose parent is `service`, including those that have no effect.
+    /// Returns the Gateway API routes that name `service` in their `parentRefs`, including routes that have no effect.
     pub(crate) fn gateway_routes_of(&self, service: &RegistryService) -> impl Iterator<Item = &RouteObject> + use<'_> {
         let kind = match service.registry {
             ServiceRegistry::Kubernetes => RouteParentKind::Service,

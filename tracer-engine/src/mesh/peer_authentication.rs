@@ -38,8 +38,8 @@ impl EffectiveMtlsMode<'_> {
         modes.into_iter().map(|mode| Self { mode, ..self }).collect()
     }
 
-    /// Returns whether both modes can be true at once. Two different guesses of `possible_modes` for the same `source`
-    /// cannot both be true.
+    /// Returns whether a simulation can assume both modes at once. For example, it cannot assume both STRICT and
+    /// DISABLE for the same `source`, although `possible_modes` may return both as guesses.
     pub(crate) fn is_consistent_with(self, other: EffectiveMtlsMode<'_>) -> bool {
         self.source != other.source || self.mode == other.mode
     }

@@ -8,7 +8,8 @@ pub enum Protocol {
     Http,
     /// HTTP/2 towards the application, such as `grpc`.
     Http2,
-    /// HTTP on a listener that does not inspect the first bytes. The listener's HTTP codec rejects other protocols.
+    /// Istio's `HTTP_PROXY`. The outbound listener assumes HTTP without inspecting the first bytes, and its HTTP codec
+    /// rejects other protocols.
     HttpProxy,
     Tcp,
     /// TLS that the proxy forwards as TCP, such as `https`. The SNI may select the filter chain.

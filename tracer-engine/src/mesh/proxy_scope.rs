@@ -1,5 +1,6 @@
 //! The configuration that one proxy can see. It depends on `exportTo`, the proxy's `Sidecar`, the discovery selectors
-//! and `serviceEntryVisibility`.
+//! and `serviceEntryVisibility`. In this module, "service" in lower case means a `RegistryService`: a Kubernetes
+//! Service, or one host of a ServiceEntry.
 
 use super::facts::{
     ControlPlane, EgressListener, Enrolment, ExportTo, IstioPort, LabelExpression, LabelOperator, LabelSelector,

@@ -1,8 +1,8 @@
 //! Rules that differ between releases of Istio, and the releases against which the simulation was checked.
 //!
-//! istiod generates the configuration of every proxy, so istiod's release decides each of these rules. In Istio's code,
-//! none of them tests the version of the proxy (`Proxy.VersionGreaterOrEqual`). For example, a proxy of version 1.30
-//! follows the rules of 1.31 as soon as istiod is upgraded to 1.31.
+//! istiod generates the configuration of every proxy, so istiod's release decides each of these rules. The version of
+//! the proxy does not matter: Istio's code for these rules never calls `Proxy.VersionGreaterOrEqual`. For example, a
+//! proxy of version 1.30 follows the rules of 1.31 as soon as istiod is upgraded to 1.31.
 //!
 //! This module has no rules for new settings, such as `ALLOW_ANY_DYNAMIC_DNS`. If a cluster has such a setting, the
 //! simulation assumes that istiod supports it.
@@ -63,8 +63,8 @@ impl IstioRelease {
         self.has_fix(&[[1, 31, 3]]) && (istiod.sends_unready_by_default || istiod.always_sends_unready)
     }
 
-    /// Returns whether a subset without a TLS mode inherits the mode of its DestinationRule when istiod decides on
-    /// mutual TLS for an endpoint (`tlsModeForDestinationRule`).
+    /// Returns whether a subset without a TLS mode inherits the top-level mode of its DestinationRule. This rule
+    /// affects only istiod's decision whether an endpoint gets mutual TLS (`tlsModeForDestinationRule`).
     pub(crate) fn inherits_tls_mode_in_subsets(self) -> bool {
         self >= Self([1, 31, 0])
     }

@@ -220,17 +220,17 @@ impl<'w, 'a> WaypointScope<'w, 'a> {
         })
     }
 
-    /// Returns the objects with routes for a Service, in the order in which the waypoint tries them
-    /// (`getVirtualServiceForWaypoint`). Only objects in the namespace of the waypoint or of the Service count. The
-    /// client's namespace does not matter.
+    /// Returns the objects that define routes for a Service, such as VirtualServices. They are in the order in which
+    /// the waypoint tries them (`getVirtualServiceForWaypoint`). Only objects in the namespace of the waypoint or of
+    /// the Service count. The client's namespace does not matter.
     fn find_routes(&self, service: &RegistryService) -> Vec<&'a HostRoutes> {
         let mut found = routes::find_matching_routes(&self.proxy, EgressScope { listener: None }, &service.hostname);
         found.retain(|routes| [&self.key.namespace, &service.key.namespace].contains(&&routes.key.namespace));
         found
     }
 
-    /// Returns the routes that a request to a Service may take, each with its object. The result is empty if the
-    /// Service has only the default route, which leads to its own endpoints.
+    /// Returns the routes that a request to a Service may take, each with the object that defines it. The result is
+    /// empty if the Service has only the default route, which leads to its own endpoints.
     ///
     /// A sidecar uses the routes of only one object. A waypoint tries the routes of all objects, one object after the
     /// other (`buildWaypointInboundHTTPRouteConfig`).

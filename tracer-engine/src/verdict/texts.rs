@@ -13,7 +13,7 @@ pub struct VerdictText {
     pub explanation: &'static str,
     /// Advice on what to do about it.
     pub remedy: &'static str,
-    /// The result that a fix by [`crate::fix`] must reach.
+    /// The result that the call must have after [`crate::fix`] has repaired it.
     pub fix_goal: FixGoal,
 }
 
@@ -37,9 +37,9 @@ pub fn reason_text(reason: Reason, cause: Option<Cause>) -> VerdictText {
 /// Returns the text of a reason and cause for calls to an address that no pod, node or Service has. Such a call has no
 /// destination pod, so the texts in `OUTSIDE_TEXTS` replace the usual advice about that pod.
 ///
-/// For a cause that does not depend on the destination address, returns the same text as [`reason_text`]. One example
-/// is a problem in the client's own pod. Another is an unrelated Service that has an HTTP port with the called port
-/// number.
+/// For a cause that does not depend on the destination address, returns the same text as [`reason_text`]. For example,
+/// `SidecarNotReady` is a problem in the client's own pod. And `NonHttpOnHttpNamedPort` depends on the called port
+/// number, which some Service declares as HTTP.
 pub fn reason_text_outside(reason: Reason, cause: Option<Cause>) -> VerdictText {
     // With this cause, a ServiceEntry matched. The text for `Passthrough` in `OUTSIDE_TEXTS` would be wrong, because it
     // states that no ServiceEntry has the address.

@@ -62,8 +62,8 @@ pub(super) fn check<'a, T: Trace>(
     let authentications =
         || request_authentication::find_policies(context.index, mesh, &pod.key.namespace, &pod.labels);
     let first_with_rules = || authentications().find(|policy| !policy.rules.is_empty()).map(|policy| &policy.key);
-    // In the remaining cases, policies are evaluated only for a sidecar, and only if the request is known. The request
-    // of an observed flow is unknown. If the policies are not evaluated, each of them becomes a caveat.
+    // From here on, evaluate the policies only if the pod has a sidecar and the request is known. Otherwise, each
+    // policy becomes a caveat. For example, the request of an observed flow is unknown.
     if context.call.request.is_none() || !has_sidecar {
         let doubts = policies.iter().map(|policy| (&policy.key, AccessDoubt::NotEvaluated)).collect();
         let unknown_token = if has_sidecar && is_http { first_with_rules() } else { None };
@@ -94,9 +94,9 @@ pub(super) fn check<'a, T: Trace>(
     combine(custom, token, decision, !is_http && path.sends == ClientBytes::Nothing)
 }
 
-/// Evaluates the policies of a pod in ambient mode. ztunnel decides before it reads a byte of the client. So the
-/// policies also apply to a client that sends nothing. They can be evaluated even for an observed flow, whose request
-/// is unknown.
+/// Evaluates the policies of a pod in ambient mode. ztunnel decides before it reads any bytes from the client. So the
+/// policies also apply to a client that sends nothing. For the same reason, this function does not need the request,
+/// and works for observed flows too, whose request is unknown.
 fn check_at_ztunnel<'a>(
     context: &CallContext<'a>,
     endpoint: &HopEndpoint<'a>,

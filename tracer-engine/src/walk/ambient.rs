@@ -94,8 +94,8 @@ fn find_upstream<'a>(context: &CallContext<'a>, service: Option<&'a Arc<Registry
 }
 
 /// Returns the Service that has the destination address, or else a ServiceEntry that has it. Among ServiceEntries, one
-/// in the client's namespace is preferred. ztunnel ignores a ServiceEntry that `serviceEntryVisibility` hides from the
-/// client.
+/// in the client's namespace is preferred. ztunnel ignores a ServiceEntry that the mesh setting
+/// `serviceEntryVisibility` hides from the client.
 fn find_service<'a>(context: &CallContext<'a>) -> Option<&'a Arc<RegistryService>> {
     if let AddressOwner::Service(service) = context.destination {
         return Some(service);

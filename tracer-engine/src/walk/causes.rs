@@ -52,7 +52,7 @@ pub(super) fn find_causes<'a>(
     }
 }
 
-/// Returns the causes that follow from the decisions before the choice of an Envoy cluster (steps S1 to S4 of
+/// Returns the causes that arise at the source, before its proxy chooses an Envoy cluster (steps S1 to S4 of
 /// `docs/classification.md`).
 pub(super) fn find_source_causes<'a>(
     context: &CallContext<'a>,

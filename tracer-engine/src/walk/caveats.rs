@@ -19,7 +19,9 @@ use crate::mesh::xds::inbound::DeclaringObject;
 use crate::mesh::xds::listener::ListenerBind;
 use std::sync::Arc;
 
-/// Adds the caveats about the source's pod and about each of `pods`. The path may end at any of `pods`.
+/// Adds caveats about the source's pod and about `pods`, the possible destinations of the call. A pod causes a caveat
+/// if the facts lack the mesh configuration of its revision, or if the simulation was not checked against its version
+/// of Istio.
 pub(super) fn add_caveats<'a, T: Trace>(
     context: &CallContext<'a>,
     path: &mut SourcePath<'_, T>,
@@ -292,8 +294,8 @@ fn outbound_configuration<'p, T>(
             subset: cluster.subset.as_deref().unwrap_or_default(),
         }
     });
-    // The outbound policy leads to one of three clusters. If the proxy answers an HTTP request itself, there is no
-    // cluster.
+    // If no listener or virtual host matches, `outboundTrafficPolicy` selects one of three Envoy clusters. If the
+    // policy blocks an HTTP request, the proxy answers the request itself and uses no cluster.
     let uses_dynamic_dns = || ProxyScope::new(context.index, pod, context.as_of).uses_dynamic_dns();
     let by_policy = match (opens_connection, decisions.took_http_chain) {
         (true, true) if uses_dynamic_dns() => Some("AllowAnyDynamicDNSCluster"),

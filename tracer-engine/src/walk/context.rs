@@ -1,4 +1,5 @@
-//! The state of a simulation: the call itself, and the decisions and steps of each path so far.
+//! The state of a simulation: the call itself, and the decisions and steps of each path so far. A path is one possible
+//! sequence of Istio's decisions for the call.
 
 use super::outcome::{Call, CallSource, Caveat, ClientBytes, Component, EnvoyCluster, Step};
 use crate::mesh::destination_rule::MergedDestinationRule;
@@ -46,7 +47,8 @@ pub(super) struct SourceDecisions<'a> {
     pub(super) capture: SourceCapture,
     /// The address that the accepting listener is bound to (S2).
     pub(super) bind: Option<ListenerBind>,
-    /// The proxy had no configuration for the destination's endpoint yet.
+    /// This path assumes that the destination's endpoint is so new that the source's proxy has no configuration for it
+    /// yet.
     pub(super) endpoint_too_new: bool,
     /// The listener has an HTTP filter chain.
     pub(super) has_http_chain: bool,

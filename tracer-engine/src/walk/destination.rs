@@ -49,8 +49,9 @@ pub(super) fn expand_unknown_mode<'a>(
     let Some(mode) = endpoint.pod.and_then(|pod| pod_mtls_mode(context.index, pod, endpoint.address.port)) else {
         return smallvec![endpoint.clone()];
     };
-    // The TLS choice of the client's proxy may depend on the same PeerAuthentication. If so, the simulation has already
-    // assumed a mode for that policy at the source, and must assume the same mode at the destination.
+    // The PeerAuthentication with the unknown mode may also decide whether the client's proxy uses mTLS. If so, the
+    // simulation has already assumed a mode for that policy at the source, and must assume the same mode at the
+    // destination.
     let is_consistent =
         |mode: &EffectiveMtlsMode<'_>| endpoint.tls_choice.is_none_or(|choice| choice.is_consistent_with(*mode));
     let modes = mode.possible_modes().into_iter().filter(is_consistent);

@@ -1,7 +1,7 @@
 //! The outbound policy `ALLOW_ANY_DYNAMIC_DNS`: where a sidecar sends an HTTP request whose Host has no virtual host.
 //!
 //! Envoy's dynamic forward proxy resolves the Host, and connects to the result. The address and port that the client
-//! called do not matter (`buildAllowAnyDFPCluster`).
+//! called do not matter (`buildAllowAnyDFPCluster` in istiod).
 
 use super::context::{CallContext, SourcePath, Trace};
 use super::hop::{self, HopEndpoint, SourceEnd, VisibleTarget};
@@ -153,7 +153,7 @@ fn look_up(scope: &ProxyScope<'_>, name: &str, aliases_left: usize) -> DnsAnswer
 
 /// Returns the addresses that DNS has for a Service, or for one of its pods. A headless Service has the addresses of
 /// its ready endpoints. The proxy asks DNS only for the address families (IPv4, IPv6) that its own pod has
-/// (`SelectDNSLookupFamily`).
+/// (`SelectDNSLookupFamily` in istiod).
 fn find_addresses(scope: &ProxyScope<'_>, service: &RegistryService, pod: Option<&str>) -> Vec<IpAddr> {
     let mut addresses: Vec<IpAddr> = if service.is_headless() || pod.is_some() {
         let endpoints = scope.index.endpoint_slices(&service.key).into_iter().flat_map(|slice| &slice.endpoints);

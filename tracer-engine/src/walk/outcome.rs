@@ -21,7 +21,8 @@ pub struct Call {
     pub sends: ClientBytes,
     /// The user ID of the client's socket. `None`: any user except the proxy's.
     ///
-    /// If the client is a gateway, the field has another meaning, and the number is ignored:
+    /// If the client is a gateway, the number is ignored. The field is then only a flag that shows what `sends`
+    /// contains:
     /// - `Some`: `sends` has the bytes as they left the gateway, after any encryption.
     /// - `None`: `sends` has the request before encryption, and the simulation decides how the gateway encrypts it.
     pub uid: Option<u32>,
@@ -212,7 +213,7 @@ pub enum ArrivalEnd {
     PolicyDenied,
     /// The destination's sidecar denies the call, because of an AuthorizationPolicy.
     AccessDenied,
-    /// The proxy answers 401, because a token of the request is not valid.
+    /// The proxy answers 401, because a JSON Web Token in the request is not valid.
     TokenRefused,
     /// A waypoint ends the call itself, and does not forward it. The outcome's reason shows why.
     NotForwarded,
@@ -262,7 +263,7 @@ pub enum Caveat {
     /// destination.
     WaypointPolicy(Box<Caveat>),
     /// The answer depends on a value that mesh-tracer cannot read. For some fields, such as an mTLS mode, the
-    /// simulation tries every valid value instead.
+    /// simulation tries every valid value in place of the unreadable one.
     Unread { object: Name, value: UnreadValue },
     /// The simulation needed a fact that is missing.
     Missing(String),
@@ -415,7 +416,7 @@ impl fmt::Display for Caveat {
 }
 
 impl Component {
-    /// Returns the public code, as in `steps[].at` and `ended_at`.
+    /// Returns the component's name in the JSON output, as in the fields `steps[].at` and `ended_at`.
     pub const fn code(self) -> &'static str {
         match self {
             Component::Source => "source",

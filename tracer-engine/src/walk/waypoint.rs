@@ -452,9 +452,9 @@ impl<'a> WaypointProxy<'_, 'a> {
             return source::connect_to_cluster(context, self.scope.proxy, path, cluster, reason, out);
         }
         let mut endpoints = cluster.endpoints(&self.scope.proxy, context.to);
-        // Only the mesh's default traffic policy can enable panic mode, in which Envoy also uses endpoints that are not
-        // ready. istiod does not apply this policy to the Services that the waypoint serves
-        // (`buildWaypointInboundVIPCluster`). So keep only the ready endpoints.
+        // `endpoints` includes endpoints that are not ready if a sidecar would be in panic mode. But panic mode
+        // requires the mesh's `defaultTrafficPolicy`, and istiod does not apply that policy to the Services that a
+        // waypoint serves (`buildWaypointInboundVIPCluster`). So keep only the ready endpoints.
         if let ClusterEndpoints::Balanced(all) = &mut endpoints {
             all.retain(|endpoint| endpoint.ready);
         }
@@ -498,8 +498,8 @@ impl<'a> WaypointProxy<'_, 'a> {
         }
     }
 
-    /// W4: forwards a call to the pod whose address the client called. The waypoint always uses HBONE for this (the
-    /// cluster `encap`).
+    /// W4: forwards a call to the pod whose address the client called. The waypoint always uses HBONE for this, through
+    /// its Envoy cluster named `encap`.
     fn connect_to_pod<T: Trace>(&self, mut path: SourcePath<'a, T>, out: &mut Outcomes) {
         let context = self.onward;
         let endpoints = hop::destination_endpoints(context, context.to, None);

@@ -1,5 +1,5 @@
-//! Ambient mode: flows that ztunnel carries, with the events that a kernel shows for a real ztunnel. ztunnel opens its
-//! sockets in the network namespaces of the pods. A tunnel between two ztunnels carries many connections, but the
+//! Ambient mode: flows that ztunnel carries. The tests generate the same kernel events as a real ztunnel. ztunnel opens
+//! its sockets in the network namespaces of the pods. A tunnel between two ztunnels carries many connections, but the
 //! tunnel's events do not show which ones.
 
 use crate::lab::{Cluster, Lab, endpoint, flows, ip, key};
@@ -315,8 +315,9 @@ fn reports_no_denial_at_the_destination_without_proof() {
     });
 }
 
-/// ztunnel does not connect to the application for a denied call. So the destination's kernel shows only ztunnel's port
-/// 15006, and the engine must infer the called port from the policy.
+/// ztunnel accepts plaintext on its own port 15006, whichever port the client called. For a denied call, ztunnel does
+/// not connect to the application, so no event on the destination's node shows the called port. The engine must infer
+/// this port from the policy.
 #[test]
 fn finds_the_denied_port_of_plaintext_at_the_destination() {
     let mut lab = Lab::new(denying(&["9000"]));

@@ -219,8 +219,8 @@ fn recognizes_a_token_that_the_sidecar_refuses() {
     for (answer, reason, end) in [
         (payloads::response(401, Some(false), None), Reason::TokenRefused, Component::DestinationProxy),
         (payloads::app_response(401), Reason::SourceUncaptured, Component::Application),
-        // The probes read only a part of this answer's headers. The sidecar's own 401 is so short that they would have
-        // read all its headers. So this 401 must come from the application.
+        // The probes read only a part of this answer's headers. A 401 from the sidecar is so short that the probes
+        // would have read all its headers. So this 401 must come from the application.
         (payloads::response(401, None, None), Reason::SourceUncaptured, Component::Application),
     ] {
         let mut lab = basic();

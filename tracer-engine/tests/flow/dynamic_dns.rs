@@ -32,7 +32,7 @@ fn a_silent_client_stalls_even_on_a_tcp_port() {
     check(&lab, CLIENT, DB, ["rejected", "server-first-stall", "source-sniffs", ""]);
 
     // If the engine's `stall_deadline` is longer than the proxy's timeout of 15 s, the proxy closes the connection
-    // before the engine reports the stall.
+    // before that deadline. The engine must still report the stall.
     let config = EngineConfig { stall_deadline: Duration::from_secs(20), ..EngineConfig::default() };
     let records = run_with(Engine::new(config), &lab.cluster, lab.wire.events.clone());
     let reasons: Vec<_> = flows(&records).iter().map(|flow| flow.verdict.reason).collect();

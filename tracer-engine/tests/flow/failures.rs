@@ -411,8 +411,9 @@ fn refuse_in_own_pod() -> Vec<Record> {
     lab.records_of(&[WEB])
 }
 
-/// Returns the records of a failed connect to a Service without endpoints. The Service selects a WorkloadEntry, but
-/// only proxies use WorkloadEntries. The client's pod has no proxy, and kube-proxy knows only EndpointSlices.
+/// Returns the records of a failed connect to a Service without endpoints. The Service selects a WorkloadEntry, which
+/// must not count as an endpoint here. The client's pod has no sidecar, so kube-proxy routes the call, and kube-proxy
+/// ignores WorkloadEntries.
 fn call_without_endpoints(error: ConnectError) -> Vec<Record> {
     let cluster = cluster().vip("search/empty", "10.96.0.9", &[], &[("http", 80, 8080)]);
     let mut lab = Lab::new(cluster.external_workload("search/empty", "10.9.0.1"));

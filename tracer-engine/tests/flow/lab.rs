@@ -140,8 +140,8 @@ impl Lab {
         let events = self.wire.events.iter().filter(|event| netns.contains(&event.socket.owner.netns));
         let records = run(&self.cluster, events.cloned().collect());
         let on_demand = self.records_on_demand(pods, |request| self.cluster.answer(request));
-        // The verdicts must be the same if the engine reads facts on demand. But such an engine must match sockets to
-        // flows before the facts arrive, so it may match them differently than an engine with all facts. If the verdict
+        // The verdicts must be the same if the engine reads facts on demand. But such an engine must group sockets into
+        // flows before the facts arrive, so its flows may differ from those of an engine with all facts. If the verdict
         // is undetermined, the two engines can therefore list different candidates. For such a verdict, only the class
         // is compared.
         let verdicts = |records| {
@@ -221,8 +221,8 @@ impl Lab {
             }
         };
         for event in events {
-            // At a tick, the engine can request facts. The answer must arrive before the next tick, so this loop passes
-            // the ticks to the engine one by one.
+            // A tick passes the current time to the engine, and can make the engine request facts. These facts must
+            // arrive before the next tick, so this loop passes the ticks one by one.
             while let Some(due) = engine.next_tick().filter(|due| *due < event.at) {
                 handle(engine, due, Input::Tick(due));
             }

@@ -146,9 +146,9 @@ fn keeps_a_stall_that_the_client_closes() {
 }
 
 /// The application has the proxy's user ID, so its connection is not captured. This connection stalls and gets a
-/// record. Later, the proxy captures another connection to the same destination. The engine now expects the proxy to
-/// connect to this destination, so it mistakes the first connection for one of the proxy's own. It must still report
-/// the end of the first connection.
+/// record. Later, the proxy captures another connection to the same destination. The first connection now looks as if
+/// the proxy had opened it, because it has the proxy's user ID and the destination of a captured connection. The engine
+/// must still report the end of the first connection.
 #[test]
 fn ends_a_stall_that_later_looks_like_a_proxys_connection() {
     let mut lab = mesh();
@@ -173,7 +173,7 @@ fn trap_20_ends_a_flow_with_a_missed_close() {
     lab.wire.send(&mut up, Sender::Client, &payloads::mesh_tls("es.search.svc.cluster.local", 9400));
     lab.wire.advance(Duration::from_mins(2));
     lab.wire.vanish(&app);
-    // The engine no longer knows the socket, so a second event has no effect.
+    // The first `vanish` made the engine forget the socket, so the second one has no effect.
     lab.wire.vanish(&app);
     let records = lab.records_of(&[FROM]);
     assert_eq!(flows(&records).len(), 1);
@@ -383,12 +383,14 @@ fn ignores_a_connection_of_the_proxy_for_a_flow_older_than_the_tracer() {
 }
 
 /// An overloaded proxy can need many seconds to forward the connections that it accepted before the tracer started. The
-/// engine must not mistake these late connections for those of an application with the proxy's user ID. So it remembers
-/// each thread with this user ID that connects right after the tracer's start. Later connections of such a thread count
-/// as the proxy's.
+/// engine then sees upstream connections without a parent. They look like calls of an application that has the proxy's
+/// user ID.
 ///
-/// The exception is a proxy that has accepted no connection. It has nothing to forward, so the thread must belong to an
-/// application.
+/// To distinguish the two cases, the engine remembers which threads with this user ID connect right after the tracer's
+/// start. These threads count as the proxy's, and so do their later connections.
+///
+/// This rule applies only if the proxy has accepted a connection. Otherwise the proxy has nothing to forward, so a
+/// thread that connects must belong to an application.
 #[test]
 fn ignores_late_connections_of_a_thread_that_was_busy_at_the_start() {
     for (has_accepted, worker, is_of_proxy) in [(true, 0, true), (true, 1, false), (false, 0, false)] {
@@ -514,8 +516,8 @@ fn keeps_candidates_for_an_unanswered_connection_older_than_the_tracer() {
 }
 
 /// If a connection is older than the tracer, its events are dated to the moment at which the tracer began to load its
-/// probes. Here, loading takes 3 seconds, longer than `EngineConfig::verdict_deadline`. The deadline must count from
-/// the end of loading, so that the verdict includes the close after 4 seconds.
+/// probes. Here, loading takes 3 seconds, longer than `EngineConfig::verdict_deadline`. The connection closes 1 second
+/// after the end of loading. The verdict includes this close only if the deadline counts from the end of loading.
 #[test]
 fn counts_the_deadline_of_an_older_connection_from_the_end_of_a_slow_start() {
     let mut lab = cart_mesh();

@@ -1,5 +1,5 @@
-//! Flows through a waypoint. The lab tests the usual cases in the mesh `tracer-lab/meshes/waypoint`, and this file
-//! tests the other cases.
+//! Flows through a waypoint. The usual cases are tested with real Envoys, in `tracer-daemon/tests/meshes/waypoint.rs`.
+//! This file tests the other cases.
 
 use crate::ambient::{connect_captured, connect_ztunnel, only_flow};
 use crate::lab::{Cluster, Lab, endpoint, flows, key};

@@ -270,7 +270,8 @@ fn matches_rules_as_ztunnel_does() {
         (rule_when(&[port(), namespace("app")]), false, false),
         // In ztunnel, `a*b` does not match the namespace `amb`. Envoy would accept a wildcard in the middle.
         (rule_from(&[namespace("a*b")]), false, false),
-        // istiod removes an ALLOW rule that has an HTTP condition. From a DENY rule, it removes only this condition.
+        // ztunnel cannot check HTTP conditions, such as the method. So istiod removes an ALLOW rule that has such a
+        // condition. From a DENY rule, istiod removes only the condition.
         (rule_to(&[&[port(), condition(A::Method, "POST")]]), false, true),
         (rule_to(&[&[port()], &[get()]]), false, true),
         (rule_from(&[namespace("amb"), condition(A::RemoteIp, "192.0.2.0/24")]), false, true),
@@ -331,8 +332,8 @@ fn names_the_rule_that_denies_a_call_in_a_tunnel() {
         mesh_with(policy(AuthorizationAction::Deny, rule_to(&[&[condition(Attribute::DestinationPort, "9000")]])));
     mesh.cluster_ip("amb/b", "10.96.0.7", &[("tcp", 80, 9000), ("tcp-other", 9000, 9001)], &["amb/b-0"]);
     for from in ["amb/a-0", "app/client"] {
-        // `request: None` marks an observed call, whose HTTP request is unknown. Here, the client even sends no bytes.
-        // The simulation can still evaluate the policy, because ztunnel decides before it reads any data.
+        // `request: None` marks an observed call, whose HTTP request is unknown. In this call, the client sends no
+        // bytes at all. The simulation can still evaluate the policy, because ztunnel decides before it reads any data.
         let observed = Call { request: None, ..call(from, "10.96.0.7:80", ClientBytes::Nothing) };
         let [outcome] = &explain(&mesh.index, &observed, Ktime(2))[..] else { panic!("several outcomes") };
         assert_eq!((outcome.reason, outcome.security), (Reason::AmbientPolicyDenied, Security::MutualTls), "{from}");

@@ -449,9 +449,8 @@ fn finds_the_port_of_a_selected_pod_by_its_name() {
     assert_eq!(endpoint(&mesh), ["10.0.0.2:7003"]);
 }
 
-/// Each item in the `endpoints` of a ServiceEntry has the fields of a WorkloadEntry. As for a WorkloadEntry, istiod
-/// assumes that the endpoint has a proxy if the item has a service account or the label `tlsMode: istio`
-/// (`getTLSModeFromWorkloadEntry`).
+/// Each item in the `endpoints` of a ServiceEntry has the fields of a WorkloadEntry. If the item has a service account
+/// or the label `tlsMode: istio`, istiod assumes that the endpoint has a proxy (`getTLSModeFromWorkloadEntry`).
 #[test]
 fn listed_endpoints_can_have_a_proxy() {
     let tls_mode = || [("security.istio.io/tlsMode".into(), "istio".into())].into_iter().collect();
@@ -515,7 +514,7 @@ fn only_proxies_know_workload_entries() {
 
 /// With the load balancer PASSTHROUGH in a DestinationRule, the proxy connects to the IP and port that the client
 /// called. The exception is a ServiceEntry with resolution NONE: its `targetPort` replaces the port
-/// (`PassthroughTargetPorts`).
+/// (`PassthroughTargetPorts` in istiod).
 #[test]
 fn only_resolution_none_changes_the_port_of_the_destination() {
     for (resolution, port) in [(ServiceEntryResolution::None, 7001), (ServiceEntryResolution::Static, 7000)] {
@@ -534,7 +533,7 @@ fn only_resolution_none_changes_the_port_of_the_destination() {
 
 /// A ServiceEntry and a Service in one namespace can have the same host. In that case, proxies still get listeners for
 /// the ports of the ServiceEntry. But they get Envoy clusters only for the ports of the Service
-/// (`appendSidecarServices`).
+/// (`appendSidecarServices` in istiod).
 #[test]
 fn the_clusters_of_a_service_replace_those_of_a_service_entry() {
     let mut mesh = Mesh::strict();
@@ -572,7 +571,7 @@ fn only_an_imported_service_replaces_the_clusters_of_a_service_entry() {
 
 /// If ServiceEntries of one namespace have the same host, they share their endpoints, and the `resolution` of the
 /// oldest applies. A younger ServiceEntry can add ports only if it has the same `resolution` and `exportTo` as the
-/// oldest (`canMergeServices`).
+/// oldest (`canMergeServices` in istiod).
 #[test]
 fn merges_service_entries_with_the_same_host() {
     let missing = Err(Reason::NoHealthyUpstream);

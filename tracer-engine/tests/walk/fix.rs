@@ -168,8 +168,9 @@ fn proposes_no_workload_policy_in_the_root_namespace() {
     assert_eq!(fix_call(&mut mesh, "legacy/plain", "10.0.0.30:9000", ClientBytes::Other), None);
 }
 
-/// A gateway exists to accept clients from outside the mesh, and it uses mutual TLS inside the mesh. So if the client
-/// or the destination is a gateway, a fix must never make a port accept plaintext.
+/// If the client or the destination is a gateway, a fix must never make a port accept plaintext. Such a change should
+/// not be needed: as a destination, a gateway is meant to accept clients from outside the mesh anyway. As a client, a
+/// gateway can use mutual TLS.
 #[test]
 fn does_not_accept_plaintext_for_a_gateway() {
     let mut mesh = Mesh::strict();
@@ -204,7 +205,8 @@ fn proposes_no_destination_rule_that_breaks_other_endpoints() {
     assert_eq!(fix_call(&mut mesh, "app/client", "10.0.0.2:9000", ClientBytes::Other), None, "db-1 demands mutual TLS");
 }
 
-/// The fix disables the rule's general TLS mode. Only port 9002 has a mode of its own and keeps mutual TLS.
+/// Only port 9000 needs plaintext, but the fix sets the DestinationRule's top-level TLS mode to DISABLE. This also
+/// affects ports 9001 and 9003. Port 9002 keeps mutual TLS, because the DestinationRule has a separate TLS mode for it.
 #[test]
 fn warns_about_every_port_that_loses_mutual_tls() {
     let mut mesh = Mesh::strict();

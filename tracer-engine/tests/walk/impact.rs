@@ -54,8 +54,8 @@ fn apply(fact: Fact) -> Delta {
     Delta::Upsert(Box::new(fact))
 }
 
-/// Evaluates a change for one call. Returns the effect on the call, the call's reason after the change, and what
-/// happens to each object in the change, such as `ObjectAction::Created`.
+/// Evaluates a change for one call. Returns the effect on the call, the reason in the call's verdict after the change,
+/// and the action for each object in the change, such as `ObjectAction::Created`.
 #[track_caller]
 fn impact(mesh: &mut Mesh, change: &[Delta], call: &Call) -> (Effect, Option<Reason>, Vec<ObjectAction>) {
     let before = CallPrediction::new(&mesh.index, call, AT);
@@ -372,8 +372,8 @@ fn makes_an_exception_for_every_workload_behind_a_service() {
 }
 
 /// No Service declares the port of this call. The client's proxy belongs to the Istio revision `canary`, whose mesh
-/// configuration is missing from the facts. According to the facts, the proxy may either block the call or forward it
-/// in plaintext.
+/// configuration is missing from the facts. So the proxy's `outboundTrafficPolicy` is unknown: the proxy may either
+/// block the call or forward it in plaintext.
 ///
 /// `find_strict_plan` gets only calls that work now, so it must assume that the proxy forwards the call in plaintext.
 /// STRICT would break such a call.

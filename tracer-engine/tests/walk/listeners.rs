@@ -386,8 +386,9 @@ fn follows_tls_routes_by_sni() {
         service.tls = vec![L4Route { matches: vec![matched], route: vec![destination("c", None)] }];
     });
     assert_eq!(mesh.reason("app/client", "10.0.0.2:8443", client_hello("a.example.com")), Reason::VirtualServiceTcp);
-    // The route's filter chain replaces the Service's filter chain. So the server name `b.org` matches no filter chain,
-    // and the outbound policy applies: `ALLOW_ANY` lets the client's TLS pass unchanged.
+    // The TLS route's filter chain replaces the Service's filter chain, and matches only `*.example.com`. So no filter
+    // chain matches the server name `b.org`, and the outbound policy applies: `ALLOW_ANY` lets the client's TLS pass
+    // unchanged.
     assert_eq!(mesh.reason("app/client", "10.0.0.2:8443", client_hello("b.org")), Reason::TlsWithoutMeshCertificate);
     assert_eq!(mesh.reason("app/client", "10.0.0.2:8443", ClientBytes::Nothing), Reason::ServerFirstStall);
 }
@@ -405,9 +406,9 @@ fn prefers_the_egress_listener_with_the_port() {
         sidecar.key = key("app/out");
         sidecar.egress = vec![listener(Some(9000), &["./c.app.svc.cluster.local"])];
     });
-    // This egress listener has the port 9000 and imports the headless Service `app/c`. So a call to any address on port
-    // 9000 uses the Envoy cluster of `app/c`, even a call to 10.0.0.2, which is not an endpoint of `app/c`. The proxy
-    // still connects to the address that the client called.
+    // The Sidecar object's egress listener has the port 9000 and imports the headless Service `app/c`. So a call to any
+    // address on port 9000 uses the Envoy cluster of `app/c`, even a call to 10.0.0.2, which is not an endpoint of
+    // `app/c`. The proxy still connects to the address that the client called.
     let outcome = mesh.walk_one("app/client", "10.0.0.2:9000", ClientBytes::Other);
     assert_eq!(
         outcome.path.hop.and_then(|hop| hop.cluster).map(|c| c.host).as_deref(),
@@ -479,8 +480,8 @@ fn an_address_range_creates_a_listener_for_all_addresses() {
     let outside = "203.0.113.7:8080";
     assert_eq!(mesh("TCP").reason("app/client", outside, ClientBytes::Other), Reason::Blackhole);
     assert_eq!(mesh("TCP").reason("app/client", "10.96.0.1:8080", http("web")), Reason::ServiceVip);
-    // Mongo cannot share a listener with HTTP. The ServiceEntry is older than `app/web`, so the listener is only for
-    // Mongo.
+    // Mongo cannot share a listener with HTTP, so the older service gets the listener for itself. Here, that is the
+    // ServiceEntry, and the HTTP port of `app/web` has no listener.
     assert_eq!(mesh("MONGO").reason("app/client", "10.96.0.1:8080", http("web")), Reason::Blackhole);
 
     let mut mesh = Mesh::strict();

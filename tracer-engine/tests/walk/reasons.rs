@@ -1,4 +1,5 @@
-//! A mesh for each reason and cause that the configuration can lead to.
+//! Tests each reason and cause that follows from the configuration alone. Each test case builds a small mesh and
+//! simulates a call in it.
 //!
 //! `tests/flow/failures.rs` tests the reasons that only observed connections can have.
 
@@ -319,8 +320,8 @@ fn covers_every_reason_and_cause() {
     // `walk` never returns the cause `ConfigurationTooNew`. `tests/flow/late_facts.rs` tests this cause.
     for (reason, cause, _) in reason_rows().filter(|(_, cause, _)| *cause != Some(Cause::ConfigurationTooNew)) {
         // `reason_rows` lists the texts for users, each with its reason and cause. Some texts have a reason but no
-        // cause. Such a text counts as covered if any test has this reason, because some reasons never occur without a
-        // cause.
+        // cause. We cannot require a test with exactly this combination, because some reasons always occur with a
+        // cause. So any test with the same reason covers such a text.
         let by_cause = cause.is_none() && covered.iter().any(|(own, _)| *own == reason);
         assert!(covered.contains(&(reason, cause)) || by_cause, "{reason} {cause:?} has no scenario");
     }

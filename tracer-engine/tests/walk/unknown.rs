@@ -283,7 +283,8 @@ fn names_unread_values_of_all_relevant_objects() {
     assert_eq!(fields, ["Pod app/client", "ServiceEntry app/entry"].map(|object| format!("{object}: spec.x")).into());
 }
 
-/// The names of the 256 valid routes sort before the name of the ignored route.
+/// The index uses at most 256 routes per Service (`MAX_ROUTES_PER_PARENT`). Here, valid routes reach this limit. One
+/// more route has an unread value, and its name sorts last. A caveat must still name this route.
 #[test]
 fn names_an_ignored_route_beside_many_valid_routes() {
     let mut mesh = Mesh::strict();

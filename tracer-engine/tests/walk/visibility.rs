@@ -84,8 +84,8 @@ fn hides_services_that_a_sidecar_excludes() {
         ("1.30.3", &["~/*"], false),
         ("1.30.3", &["data/*", "~/*"], true),
         ("1.31.0", &["data/*", "~/*"], false),
-        // Istio 1.30 rejects a `Sidecar` with `~data/*` as invalid. This `Sidecar` exists, so the engine assumes that
-        // istiod is really 1.31 or later, and applies the exclusion.
+        // Istio 1.30 would have rejected a `Sidecar` with `~data/*` as invalid. Because the `Sidecar` is in the
+        // cluster, the engine assumes that istiod is really 1.31 or later, and applies the exclusion.
         ("1.30.3", &["*/*", "~data/*"], false),
     ] {
         let mut mesh = mesh_with_export(None);

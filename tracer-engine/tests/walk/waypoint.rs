@@ -274,7 +274,8 @@ fn shows_its_own_identity_to_the_destination() {
     }
 }
 
-/// The destination's node sees only the waypoint's connection, so it simulates a call with the waypoint as the client.
+/// The destination's node sees only the waypoint's connection, so the daemon on that node simulates a call with the
+/// waypoint as the client.
 #[test]
 fn opens_a_tunnel_to_an_ambient_pod_as_a_gateway_does() {
     assert_eq!(mesh().security("shop/way-0", POD, http("x")), (Reason::FromGateway, Security::MutualTls));

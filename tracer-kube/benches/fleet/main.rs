@@ -295,8 +295,8 @@ impl FleetNode {
         self.index().pod_at(ip, clock::ktime()).is_some()
     }
 
-    /// Returns the kernel events of a call in plaintext. No Service declares the port, so the client's proxy forwards
-    /// the bytes unchanged.
+    /// Returns the kernel events of a plaintext call. No Service declares the port, so the client's proxy forwards the
+    /// bytes unchanged.
     fn call_events(&self, kind: CallKind, to: IpAddr, number: u32, at: Ktime) -> Vec<SocketEvent> {
         let to = Endpoint::new(to, UNDECLARED_PORT);
         let own_ip = pod_address(self.number);
@@ -385,8 +385,9 @@ impl FleetNode {
     }
 }
 
-/// Returns the number of the pod that a node calls. Most calls go to six namespaces, which depend on the node. Some go
-/// to namespaces that all nodes use, such as those of databases. A few go to random pods, like the calls of Prometheus.
+/// Returns the number of the pod that a node calls. Each node has its own set of six namespaces, which get most of its
+/// calls. Some calls go to namespaces that all nodes use, such as those of databases. A few go to random pods, like the
+/// calls of Prometheus.
 fn called_pod(node: u32, connection: u32) -> u32 {
     let mixed = (node * CONNECTIONS + connection).wrapping_mul(0x9e37_79b1) >> 8;
     let namespace = match connection % 20 {

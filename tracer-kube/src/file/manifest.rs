@@ -17,9 +17,9 @@ pub struct Manifests {
     pub deltas: Vec<Delta>,
     /// The number of objects that are not evaluated, by kind.
     pub ignored: BTreeMap<String, usize>,
-    /// Objects that are evaluated only in part, for one of two reasons. Either a value is too large, and only its
-    /// beginning is evaluated. Or the object is a Gateway API route whose rules istiod ignores, because one of them
-    /// uses an unsupported feature.
+    /// Objects that are evaluated only in part. If a value is too large, only its beginning is evaluated. If one rule
+    /// of a Gateway API route uses an unsupported feature, none of the route's rules is evaluated, because istiod
+    /// ignores them all.
     pub partly_read: Vec<UnreadObject>,
 }
 

@@ -64,8 +64,8 @@ pub(super) fn lower_tls_route(route: &object::TLSRoute, values: &mut ValueParser
 
 /// Returns `None` if none of the parents is a Service or ServiceEntry.
 ///
-/// The closure `rules` returns `None` if a rule is invalid. The route then becomes a fact without rules, so that an
-/// answer can still mention the route.
+/// The closure `rules` returns `None` if a rule is invalid. The route then becomes a fact without rules, so that
+/// `explain` can still name the route in a caveat.
 fn lower_route(
     metadata: &Metadata,
     parents: &[ParentReference],

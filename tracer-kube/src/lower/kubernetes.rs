@@ -73,7 +73,7 @@ fn prefers_near_endpoints(service: &object::Service) -> bool {
 }
 
 fn lower_service_kind(spec: &object::ServiceSpec, values: &mut ValueParser) -> ServiceKind {
-    // Each known type, and whether it is ExternalName.
+    // The valid values of `spec.type`. The boolean is true only for ExternalName.
     let types =
         [("", false), ("ClusterIP", false), ("NodePort", false), ("LoadBalancer", false), ("ExternalName", true)];
     if values.parse_enum("spec.type", &spec.r#type, &types) == Some(true) {

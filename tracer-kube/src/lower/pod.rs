@@ -63,9 +63,9 @@ fn lower_named_ports(spec: &PodSpec, values: &mut ValueParser) -> Vec<NamedPort>
     ports.filter_map(lower).collect()
 }
 
-/// Turns the fact of a pod back into an object, which is the reverse of lowering. The object looks as if the pod had
-/// ended: it has no addresses, node or ports. The inventory stores such objects, so that `impact` can evaluate the
-/// calls of a client workload after all its pods are gone.
+/// Reverses lowering: turns the fact of a pod back into a Kubernetes object. The object looks as if the pod had ended:
+/// it has no addresses, node or ports. The inventory stores such objects, so that `impact` can evaluate the calls of a
+/// client workload after all its pods are gone.
 pub fn raise_ended_pod(pod: &Pod) -> object::Pod {
     let Pod { key, host_network, labels, workload, template, enrolment, .. } = pod;
     let mut annotations = BTreeMap::new();
@@ -292,7 +292,8 @@ struct CaptureSetting<'t> {
     text: &'t str,
 }
 
-/// The argument or annotation that a setting comes from. Its name is formatted only if the setting is unreadable.
+/// The argument or annotation that a setting comes from. If the setting is unreadable, `Display` produces the name
+/// under which it is reported.
 #[derive(Clone, Copy)]
 enum CaptureField {
     Argument(char),
@@ -365,7 +366,8 @@ fn parse_list<T>(
     mut parse: impl FnMut(CaptureField, &str) -> Option<T>,
 ) -> Vec<T> {
     let Some(CaptureSetting { field, text }) = setting else { return Vec::new() };
-    // Like `istio-iptables`, we ignore `*` for the flags that take a plain list, for example in `-o *`.
+    // `*` means "all" only for `-i` and `-b` (see `parse_selection`). Like `istio-iptables`, we ignore `*` for the
+    // other flags, for example in `-o *`.
     list_items(text).filter(|item| *item != "*").filter_map(|item| parse(field, item)).collect()
 }
 

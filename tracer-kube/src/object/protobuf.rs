@@ -532,7 +532,7 @@ mod tests {
             panic!("not a slice");
         };
         assert_eq!(slice.endpoints[0].conditions.terminating, Some(false));
-        // The key of field 23 takes two bytes.
+        // Field 23 is encoded by hand, because the helper `bytes` supports only field numbers up to 15.
         let service = [metadata, bytes(2, [&[0xba, 1, 11][..], b"PreferClose"].concat())].concat();
         let Ok(Object::Service(service)) = ObjectKind::Service.decode_protobuf(&service) else {
             panic!("not a Service");

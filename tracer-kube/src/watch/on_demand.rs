@@ -83,8 +83,9 @@ pub(super) struct OnDemandWatch {
     lookups: JoinSet<(Lookup, Result<FoundPods, ApiError>)>,
     /// The addresses of all running look-ups.
     running_addresses: BTreeSet<IpAddr>,
-    /// The results of finished look-ups, while the namespaces of the found pods are still loading. When these
-    /// namespaces have loaded, the address is removed, and the engine gets the event `AddressResolved` for it.
+    /// The addresses whose look-up has finished, but whose pods are in namespaces that are still loading. When the
+    /// namespaces of an address have loaded, the address is removed, and the engine gets the event `AddressResolved`
+    /// for it.
     unresolved: FoundPods,
     waiting_namespaces: FairQueue<String>,
     followed: BTreeMap<String, FollowedNamespace>,

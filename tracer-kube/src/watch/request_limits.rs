@@ -60,7 +60,7 @@ impl<T: PartialEq> FairQueue<T> {
         Some((pod, request))
     }
 
-    /// Removes all wanted requests, and returns them with their pods.
+    /// Removes all requests that `is_wanted` accepts, and returns them with their pods.
     pub(super) fn remove_all(&mut self, is_wanted: impl Fn(&T) -> bool) -> Vec<(IpAddr, T)> {
         let mut removed = Vec::new();
         self.pods.retain_mut(|(pod, waiting)| {

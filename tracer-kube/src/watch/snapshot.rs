@@ -12,8 +12,7 @@ use tokio::sync::mpsc::channel;
 use tracer_engine::mesh::facts::Delta;
 use tracing::info;
 
-/// `read_once` gives up if it makes no progress for the time in its argument `patience`. This is how often it checks
-/// for progress within that time.
+/// The number of times that `read_once` checks for progress during its timeout `patience`.
 const CHECKS: u32 = 15;
 
 /// The facts of the whole cluster.

@@ -375,8 +375,8 @@ struct CountedStream {
     stream: TcpStream,
     stats: Arc<StreamStats>,
     /// Whether reading is blocked until the first write. hyper's HTTP/1 client reads before it writes, and sends no
-    /// request if the server has already closed the connection. But this client must always send its request. The
-    /// expected verdicts in each mesh's `calls.jsonl` were recorded with a client that did so.
+    /// request if the server has already closed the connection. But the expected verdicts in each mesh's `calls.jsonl`
+    /// were recorded with a client that always sent its request, so this client must do the same.
     writes_first: bool,
     /// The task whose read waits for the first write.
     waiting_reader: Option<task::Waker>,

@@ -42,7 +42,7 @@ pub enum Fault {
     Throttle {
         bytes: usize,
     },
-    /// Refuses streaming lists, like a server that does not support them.
+    /// Refuses streaming lists (watches with `sendInitialEvents`), like a server that does not support them.
     NoStreamingLists,
     /// Accepts streaming lists, but sends only an error event with the status 500, like a server with an old etcd.
     FailingStreamingLists,
@@ -157,8 +157,8 @@ impl ProxyShared {
             Fault::FailingNamespaces if path.contains("/namespaces/") && !path.contains("fieldSelector") => {
                 status_response(500, None)
             }
-            // Discovery must succeed, and its longest paths have the form `/apis/GROUP/VERSION`. A longer path is a
-            // request for objects.
+            // Fail only requests for objects, and let discovery succeed. The path of a request for objects is longer
+            // than `/apis/GROUP/VERSION`, the longest path of discovery.
             Fault::MissingKinds if path.starts_with("/apis/") && path.split('/').count() > 4 => {
                 status_response(404, None)
             }

@@ -1,4 +1,4 @@
-//! A simulated API server of a cluster with many nodes, each with a mesh-tracer daemon.
+//! A simulated API server of a cluster with many nodes, each with a mesh-tracer daemon. These daemons are the fleet.
 //!
 //! With `--all-nodes`, a mesh-tracer command asks the API server for the pods of the daemons. Then it runs
 //! `mesh-tracer relay` in each pod with an exec request, as `kubectl exec` does. This server answers both kinds of
@@ -31,8 +31,8 @@ use tokio_tungstenite::tungstenite::{Bytes as MessageBytes, Message};
 pub struct SimulatedDaemons {
     pub nodes: u32,
     /// Records as lines of JSON. The daemons of the last ten nodes each have a copy, and the other daemons have none.
-    /// Each record names a pod in its field `server`. The API server lists a replica of this pod on each of the ten
-    /// nodes.
+    /// The API server also lists the pods that the records name in their field `server`, with one replica on each of
+    /// these ten nodes.
     pub records: Vec<String>,
     /// The delay before a daemon answers an exec request. It simulates the time to start a process in a pod.
     pub exec_time: Duration,

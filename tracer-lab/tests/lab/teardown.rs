@@ -73,8 +73,9 @@ fn interrupt_when(is_far_enough: impl Fn(&Remains) -> bool) {
         assert_eq!(lab.try_wait().unwrap(), None, "tracer-lab ended before it could be interrupted");
     }
     kill_process(pid_of(&lab), Signal::INT).unwrap();
-    // `tracer-lab` must end by SIGINT. The cleanup kills the proxies, and the main thread notices that they have ended.
-    // The main thread must not treat this as a failure and exit with an error.
+    // On SIGINT, one thread of `tracer-lab` kills the proxies. The main thread, which is still starting the mesh, may
+    // mistake the killed proxies for a failed start. Even then, the process must end by SIGINT, and not with an error
+    // code.
     assert_eq!(lab.wait().unwrap().signal(), Some(Signal::INT.as_raw()));
     assert_eq!(find_remains(&runs), Remains::default());
 }

@@ -142,7 +142,8 @@ async fn an_ingress_drop_has_the_cookie_of_its_receiver() {
         let server = listener.accept().expect("a connection").0;
         reject_all_packets(&server);
         (&client).write_all(b"hello").expect("a write");
-        // SO_LINGER 0 closes the client at once, although the server's socket rejects all packets.
+        // A normal close would wait for an ACK, which never comes because the server's socket rejects all packets. With
+        // SO_LINGER 0, the client's socket closes at once.
         SockRef::from(&client).set_linger(Some(Duration::ZERO)).expect("an option");
     });
     trace.wait_for_ends(1, 0).await;
@@ -231,7 +232,8 @@ async fn counts_all_drops_but_limits_their_events() {
     let mut trace = Trace::of(&namespace);
     let by_netfilter: u64 = namespace.run(|| {
         allow_files(20_000);
-        // The address must be unique, because other tests cause drops too, and the counts do not show the namespace.
+        // The drop counts include the drops of other tests, which run in other network namespaces. So this test uses
+        // its own address, by which it recognizes its drops.
         let to = address("127.66.0.1:9");
         sh("iptables -A INPUT -p tcp -d 127.66.0.1 -j DROP");
         let clients: Vec<Socket> = (0..SYNS).map(|_| start_connect(to)).collect();

@@ -17,7 +17,7 @@ use tracer_engine::socket::{
 };
 use tracer_probes::{EventCounts, EventKind, HookState, KindCount, ProbeConfig, Probes};
 
-/// The time limit for expected events, longer than any kernel takes. Only a failing test waits that long.
+/// The maximum time to wait for expected events. Only a failing test waits that long.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A network namespace whose loopback interface is up. One thread is in the namespace, and runs the jobs of the test.
@@ -131,7 +131,7 @@ impl Trace {
         .await;
     }
 
-    /// Detaches the probes and reads the rest of the ring.
+    /// Detaches the probes and reads the remaining events from the ring buffer.
     pub(crate) fn detach(&mut self) {
         self.probes.detach();
         self.drain();

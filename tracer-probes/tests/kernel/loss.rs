@@ -125,11 +125,12 @@ async fn reports_a_refused_connect_of_an_untracked_socket_as_a_reset() {
 #[tokio::test]
 async fn a_namespace_with_many_sockets_leaves_room_for_others() {
     const NET: u8 = 5;
-    // The namespace `busy` opens 400 sockets. The probes track at most 64 of them: 32 in the array, and 32 in the
-    // overflow map. The other half of the overflow map stays free for other namespaces.
+    // The test opens 400 sockets in the network namespace `busy`. The probes track at most 64 of them: 32 in their
+    // array of sockets, and 32 in their overflow map. The other half of the overflow map stays free for other
+    // namespaces.
     //
-    // `SLOTS` must differ from the array sizes in `recovery.rs`. Each test there finds its array by the size alone, and
-    // could otherwise open the array of this test.
+    // `SLOTS` must differ from the array sizes in `recovery.rs`. Each test in that file finds its eBPF array by size.
+    // With equal sizes, it could open this test's array by mistake.
     const SLOTS: u32 = 32;
     let (busy, mut trace) = isolated_trace(NET, SLOTS);
     let quiet = Namespace::new();
@@ -213,7 +214,8 @@ async fn an_event_read_before_its_wakeup_does_not_hide_later_ones() {
         let held = namespace.run(|| open_together(NET, 1));
         trace.drain();
         assert_eq!(trace.events.len(), 2, "{}", trace.list());
-        // Delay the close until the reader is waiting, and epoll has found the ring empty and discarded the wakeup.
+        // Close the connection only after the reader has started to wait. By then, epoll has found the ring empty and
+        // has discarded the wakeup.
         let closing = async {
             for _ in 0..500 {
                 tokio::task::yield_now().await;

@@ -1,8 +1,9 @@
 //! Tests how the probes recover a change of a socket's state that they missed at first. They miss a change if the
-//! kernel skips the eBPF program for it, or does not report a close at all (trap 20 in `docs/kernel.md`).
+//! kernel skips the eBPF program that handles the change, or if the kernel closes a socket without any event (trap 20
+//! in `docs/kernel.md`).
 //!
-//! The kernel skips a program if an interrupt triggers it while it is already running on the same CPU. The next hook
-//! that sees the socket then reports the missed change.
+//! The kernel skips a program if an interrupt triggers the program while it is already running on the same CPU. The
+//! next hook that sees the socket then reports the missed change.
 //!
 //! The probes track each socket in a map, under the socket's cookie (the kernel's ID of the socket). The tests imitate
 //! a missed change by editing this map. A socket's "opening" is its `Connected` or `Accepted` event.
@@ -33,8 +34,8 @@ struct TracedConnection {
 }
 
 impl TracedConnection {
-    /// Opens a connection that is tracked in a socket map with 2 to the power of `net` slots. Each test must use a
-    /// different `net`, because `SocketMapEntry::open` finds the map by its number of slots.
+    /// Opens a connection in the network `127.8.{net}.0/24`. The probes track it in a socket map with `1 << net` slots.
+    /// Each test must use a different `net`, because `SocketMapEntry::open` finds the map by its number of slots.
     async fn new(net: u8) -> Self {
         loop {
             let mut connection = Self::open(net).await;
@@ -248,10 +249,9 @@ async fn reports_a_recovered_failure_without_an_error_as_gone() {
     assert_eq!(counts.of(EventKind::Connect).lost, 1, "{counts:?}");
 }
 
-/// The probes recover an opening when they see a packet of the socket. On an idle connection, the client's only packet
-/// after the opening is the last ACK of the handshake. The test cannot use that ACK, because the client sends it before
-/// the test can call `clear_opened`. So the test provokes a packet that looks the same: the client's answer to a TCP
-/// keep-alive.
+/// If the probes miss a client's opening, they recover it when the client sends the last ACK of the handshake. The test
+/// cannot use that ACK, because the client sends it before the test can call `clear_opened`. So the test makes the
+/// server send a TCP keep-alive. The client answers with an ACK that looks like the last ACK of the handshake.
 #[tokio::test]
 async fn recovers_a_clients_opening_when_it_acknowledges() {
     let mut connection = TracedConnection::new(12).await;

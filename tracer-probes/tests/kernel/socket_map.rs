@@ -1,6 +1,5 @@
 //! Access to the probes' map of tracked sockets. The kernel sometimes does not run a probe, or does not report a close
-//! (see `recovery.rs`). A test cannot provoke these failures, but it can edit the map so that it looks as if one had
-//! happened.
+//! (see `recovery.rs`). A test cannot provoke these failures, so it imitates their effect by editing the map.
 
 use std::fs;
 

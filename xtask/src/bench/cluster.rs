@@ -17,8 +17,9 @@ use crate::setup::{self, Part};
 use crate::shell;
 use crate::workspace::{Profile, Workspace};
 
-/// The number of pod changes that the benchmark makes per second, and in total.
+/// The number of pod changes that the benchmark makes per second.
 const CHANGES_PER_SECOND: u32 = 1000;
+/// The total number of pod changes while one daemon is measured.
 pub(super) const CHANGES: u32 = 20_000;
 
 /// The measured cost of one daemon. Times are in seconds, memory and data in bytes.

@@ -22,8 +22,8 @@ const PODS: u32 = 100_000;
 const SERVICES: u32 = 20_000;
 const CALLS: u32 = 100_000;
 /// The number of the port `tcp` in the generated Services. The generated calls to this port use mutual TLS. The calls
-/// to other ports are plaintext. They take `explain` longer, because it also searches for a fix that gives them mutual
-/// TLS.
+/// to other ports are plaintext. `explain` needs more time for a plaintext call, because it also searches for a fix
+/// that gives the call mutual TLS.
 const TCP_PORT: u16 = 9000;
 const STORM_CONNECTIONS: u32 = 100_000;
 /// The file with the output of the last command, in the folder of the benchmark.

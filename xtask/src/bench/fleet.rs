@@ -19,9 +19,9 @@ use crate::workspace::{Profile, Workspace};
 /// The number of runs of `why`.
 const QUESTIONS: usize = 5;
 
-/// The longest acceptable delay for a call to a pod that the daemon does not know yet. The limit applies to the 99th
-/// percentile of two delays. The first is the time until the daemon knows the pod. The second is the extra time until
-/// the verdict, compared with the median for calls to known pods.
+/// The longest acceptable delay for a call to a pod that the daemon does not know yet. For 99 % of such calls, the
+/// daemon must know the pod within this time. The same limit applies to the verdict: for 99 % of such calls, it may
+/// take at most this much longer than the median for calls to known pods.
 const MAX_DELAY_MS: f64 = 1000.0;
 
 /// Runs the benchmark. Returns whether every figure meets its bound.
@@ -79,8 +79,8 @@ fn measure_api_server(programs: &Path, server: &ApiServerProcess, report: &mut B
         slowest,
         Bound::AtMost(MAX_DELAY_MS),
     );
-    // If the destination does not answer, the verdict is due two seconds after the connection opened. After a reset,
-    // the verdict comes earlier.
+    // Report the two kinds of calls separately, because their verdicts take different times. After a reset, the verdict
+    // is possible at once. If the destination does not answer, the engine waits two seconds (`verdict_deadline`).
     for (kind, call) in [("reset", "a call that was reset"), ("silent", "a call without an answer")] {
         let usual = value(&format!("{kind}_usual_ms"))?;
         report.add(format!("time until the verdict on {call}, known pod, median"), "ms", Figure::new([usual]));

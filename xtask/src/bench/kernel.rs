@@ -37,8 +37,8 @@ const STEADY_DURATION: Duration = Duration::from_secs(30);
 const IDLE_DURATION: Duration = Duration::from_secs(10);
 const IDLE_MEASUREMENTS: usize = 3;
 
-/// The probes that are attached during a run. Each run measures a `tracer-lab` command, which this module calls the
-/// *work*. For example, `tracer-lab storm` opens and closes many connections.
+/// The probes that are attached during a run. Each run measures one `tracer-lab` command. In this module, that command
+/// is called the *work*. For example, `tracer-lab storm` opens and closes many connections.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ProbeSetup {
     Nothing,

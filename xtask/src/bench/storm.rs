@@ -1,7 +1,7 @@
 //! `cargo xtask bench storm`: measures how much tracers slow down new connections.
 //!
 //! A storm opens connections as fast as possible. The benchmark runs storms without a tracer, and beside each of three
-//! tracers in turn: mesh-tracer, tcplife and tcpstates.
+//! tracers in turn: mesh-tracer, tcplife and tcpstates. The last two are eBPF tools from the package `libbpf-tools`.
 
 use std::fs;
 use std::path::Path;
@@ -39,8 +39,8 @@ struct StormCost {
     tracer: f64,
 }
 
-/// Two costs to compare: one with a tracer, and one without. Both come from consecutive storms, because the speed of a
-/// machine changes over time.
+/// Two costs to compare: one with a tracer, and one without. The speed of a machine changes over time, so the costs are
+/// comparable only if their storms ran right after each other.
 #[derive(Clone, Copy, Debug)]
 struct StormPair {
     /// The cost of a storm beside a tracer.

@@ -23,8 +23,8 @@ const MAX_POLLS: u32 = 40;
 const REPLACEMENT_SECONDS: f64 = 45.0;
 
 /// Makes the mesh PERMISSIVE, and then applies the policies that `impact --strict` proposes. Returns the number of
-/// calls that work both before and after the policies are applied. The inner `Err` names the calls that failed, or
-/// reports that `impact` proposes no policies.
+/// calls that work both before and after the policies are applied. Returns `Ok(Err(message))` if some calls failed, or
+/// if `impact` proposes no policies.
 pub(super) fn check_strict_plan(
     mesh: &IstioMesh<'_>,
     calls: &[ExpectedCall],
@@ -45,11 +45,12 @@ pub(super) fn check_strict_plan(
         return Ok(Err(format!("impact proposes no policies: {}", answer["mesh"])));
     }
     let working: Vec<&ExpectedCall> = calls.iter().filter(|call| working.contains(&call.id)).collect();
-    // Envoy 1.40 may lose a request that arrives on an idle connection during the last second of the drain time. The
-    // earlier tests changed the configuration and left idle connections, so a request may get lost now. The first
-    // `call_during` therefore waits for one drain time and ignores failures. The second `call_during` applies the
-    // policies and counts failures. The policies start another drain, but by then the clients have been calling without
-    // a pause, so no connection is idle.
+    // Envoy 1.40 may lose a request that arrives on an idle connection during the last second of the drain time. This
+    // can happen now, because the earlier tests changed the configuration and left idle connections. So the first
+    // `call_during` waits until that drain is over, and ignores failures.
+    //
+    // The second `call_during` applies the policies and counts failures. The policies start another drain, but no
+    // connection is idle this time, because the clients call without a pause.
     call_during(mesh, &working, addresses, || {
         wait_for_replacement();
         Ok(())

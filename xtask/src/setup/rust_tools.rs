@@ -59,7 +59,8 @@ fn install_from_debian(workspace: &Workspace) -> Result<()> {
         bail!("Debian's rust-src {version} has no {}", source.display());
     }
     let target = library_folder(&sysroot()?);
-    // Copy the library instead of linking it, because `apt.remove` below deletes the unpacked package.
+    // Copy the source folder instead of creating a symlink to it, because `apt.remove` below deletes the unpacked
+    // package.
     let folder = target.parent().context("the library's path has no folder")?;
     fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
     let copy = folder.join("library.new");

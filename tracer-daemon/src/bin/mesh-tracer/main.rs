@@ -339,8 +339,8 @@ fn print_all(text: &[u8]) -> Result<CommandAnswer, CommandError> {
     Ok(CommandAnswer::Yes)
 }
 
-/// Returns the source that the arguments name. The default is the daemon of this machine. If this machine has no
-/// daemon, `kubectl mesh-tracer` asks the daemons of all nodes.
+/// Returns the source that the arguments name. The default is the daemon of this machine. If this machine has no daemon
+/// and the program runs as the plugin `kubectl mesh-tracer`, the default is the daemons of all nodes.
 ///
 /// `since` and `until` are the time range to read from a store.
 fn record_source(

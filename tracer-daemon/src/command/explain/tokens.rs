@@ -128,7 +128,7 @@ fn read_token(text: &str, key_sets: &BTreeSet<&Name>, rules: &[&JwtRule]) -> Opt
 /// AuthorizationPolicy, without the outer brackets. For example, `request.auth.claims[login][scope]` becomes
 /// `login][scope`.
 ///
-/// The claims that `word_lists` names are split at spaces. Nested claims are never split, as in Envoy
+/// If a claim's name is in `word_lists`, its value is split at spaces. Nested claims are never split, as in Envoy
 /// (`AuthenticatorImpl::setPayloadMetadata`).
 fn add_claims(
     prefix: &str,

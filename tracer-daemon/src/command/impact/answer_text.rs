@@ -21,7 +21,7 @@ const MAX_CAUSES: usize = 20;
 /// The largest number of clients that the text shows for each cause. JSON has more of them.
 const MAX_CLIENTS: usize = 6;
 
-/// The heading of each effect, in the order of the answer.
+/// The heading of each effect. The text lists the effects in this order.
 const HEADINGS: [(&str, &str); 6] = [
     ("breaks", "would be REJECTED"),
     ("decrypts", "would lose mutual TLS"),

@@ -222,7 +222,7 @@ impl SeenConnections {
             }
         }
         for (connection, stats) in by_destination {
-            // Two nodes may report one connection with different servers. For example, the client's node names a
+            // The two reports of one connection may name different servers. For example, the client's node names a
             // Service, and the server's node names the pod behind it. Such reports cannot be matched, so the connection
             // would count twice. To avoid this, skip the report of the server's node if any connection of this client
             // was reported from the client's side.

@@ -120,12 +120,13 @@ impl EvaluatedConnection {
         self.last_verdict.class == Class::Rejected
     }
 
-    /// Returns whether the prediction can be trusted. It always can if the client's node reported the connection.
+    /// Returns whether the prediction can be trusted. Returns `true` whenever the client's node reported the
+    /// connection.
     ///
     /// The server's node does not know which address the client connected to, because the client's proxy may have
     /// replaced the address. If only the server's node reported the connection, the simulated call may therefore be
-    /// wrong. The prediction is then trusted only if its reason before the change equals the reason of the last
-    /// observed flow.
+    /// wrong. To check the simulated call, this method compares two verdicts: the predicted verdict before the change,
+    /// and the verdict of the last observed flow. Both must have the same `reason`.
     fn is_prediction_reliable(&self) -> bool {
         let reason = self.before.as_ref().and_then(|before| before.verdict.reason);
         self.by_source || reason == self.last_verdict.reason
@@ -157,8 +158,8 @@ impl EvaluatedConnection {
     }
 }
 
-/// Groups the connections that the change affects. The second result has, for each group, the index in `connections` of
-/// the group's most frequent connection.
+/// Groups the connections that the change affects. Also returns one index into `connections` for each group. This index
+/// identifies the group's most frequent connection.
 pub(super) fn group_connections(connections: &[EvaluatedConnection]) -> (Vec<ImpactGroup>, Vec<usize>) {
     let mut groups: Vec<(ImpactGroup, usize)> = Vec::new();
     let mut positions: HashMap<GroupKey, usize> = HashMap::new();

@@ -37,7 +37,8 @@ pub(super) struct SearchResult {
     pub(super) oldest: Option<Timestamp>,
     /// The time of the newest line that was read.
     pub(super) newest: Option<Timestamp>,
-    /// Whether one of the lines is older than the time range. If so, the lines cover the range from its beginning.
+    /// Whether one of the lines is older than the time range. If so, the available records reach back to the beginning
+    /// of the range.
     pub(super) covers_beginning: bool,
     pub(super) lost: Loss,
     pub(super) invalid: u64,
@@ -189,7 +190,8 @@ impl SubjectFlows {
         });
         let report = LatestReport { time: record.time, problem, repeated };
         match self.reports.entry(flow) {
-            // If two records of a flow have the same time, keep the stored one, unless the new one is a revision.
+            // If two records of a flow have the same time, keep the stored one, unless the new one corrects an earlier
+            // verdict.
             Entry::Occupied(last) if last.get().time == record.time && record.revises.is_none() => {}
             Entry::Occupied(mut last) => drop(last.insert(report)),
             Entry::Vacant(entry) => drop(entry.insert(report)),
@@ -239,8 +241,8 @@ impl SubjectFlows {
     }
 
     /// If the subject is a Service, returns the workloads behind it, so that `why` can search for their flows too.
-    /// Leaves out a workload that has the same namespace and name as the Service, because the first search has already
-    /// matched that name.
+    /// Leaves out a workload that has the same namespace and name as the Service, because the search for the Service's
+    /// name already finds that workload.
     pub(super) fn backing_workloads(&self) -> BTreeSet<(String, String)> {
         self.backing_workloads.clone()
     }

@@ -90,8 +90,8 @@ impl FlowSummary {
         if flow.revises.is_none() {
             self.count += 1;
             if self.flow.revises.is_some() {
-                // The example so far is a record with a revised verdict. Replace it with this flow, or the whole
-                // summary would look like a revision of an earlier record.
+                // The summary is exported as its example, `self.flow`. The current example revises an earlier verdict,
+                // which would make the whole summary look like a revision. Use the new flow instead.
                 *self.flow = flow.clone();
             }
         }

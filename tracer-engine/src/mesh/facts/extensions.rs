@@ -72,7 +72,8 @@ pub struct WasmPlugin {
     pub selector: Option<Labels>,
     /// `targetRefs`. If there are any, the object applies to waypoints or gateways, and never to a sidecar.
     pub targets: Vec<PolicyTarget>,
-    /// The plugin handles connections (`type: NETWORK`). Plugins of all other types handle HTTP requests.
+    /// Whether the plugin has `type: NETWORK`, which means that it handles whole connections. Plugins of all other
+    /// types handle HTTP requests.
     pub is_network_filter: bool,
     /// The plugin handles traffic that matches at least one of these selectors. If the list is empty, the plugin
     /// handles all traffic.

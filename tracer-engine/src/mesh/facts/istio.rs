@@ -141,7 +141,7 @@ pub struct IngressListener {
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct EgressListener {
-    /// `None` for a listener on all ports. A listener on a Unix socket has the number 0, so it matches no call.
+    /// `None` for a listener on all ports. A listener on a Unix socket has the port number 0, so it matches no call.
     pub port: Option<IstioPort>,
     pub bind: Option<IpAddr>,
     /// Entries `namespace/dnsName`, as written.
@@ -156,7 +156,7 @@ pub struct VirtualService {
     /// Empty if this VirtualService is a delegate. A delegate's routes are used only if another VirtualService refers
     /// to the delegate.
     pub hosts: Vec<Name>,
-    /// If empty, the gateway is `mesh`.
+    /// An empty list means `mesh`, Istio's reserved name for all sidecars.
     pub gateways: Vec<Name>,
     pub export_to: Option<ExportTo>,
     pub http: Vec<HttpRoute>,

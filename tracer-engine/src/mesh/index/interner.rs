@@ -43,7 +43,8 @@ fn copy_name(name: &Name) -> Name {
 }
 
 impl Interner {
-    /// Replaces the values of a pod with shared ones. `name` is an existing copy of the pod's name, if there is one.
+    /// Replaces the values of a pod with shared ones. If an EndpointSlice in the index already holds the pod's name,
+    /// pass that string as `name`, so that the pod shares it.
     pub(super) fn intern_pod(&mut self, pod: &mut Pod, name: Option<Name>) {
         self.names.intern_in_place(&mut pod.key.namespace);
         pod.key.name = name.unwrap_or_else(|| copy_name(&pod.key.name));
@@ -63,8 +64,8 @@ impl Interner {
         });
     }
 
-    /// Replaces the values of an EndpointSlice with shared ones. For each endpoint, `names` has an existing copy of the
-    /// pod's name, if there is one.
+    /// Replaces the values of an EndpointSlice with shared ones. `names` has one entry per endpoint: the name of the
+    /// endpoint's pod if the index already holds that string, or else `None`.
     pub(super) fn intern_slice(&mut self, slice: &mut EndpointSlice, names: Vec<Option<Name>>) {
         self.names.intern_in_place(&mut slice.key.namespace);
         slice.key.name = copy_name(&slice.key.name);

@@ -1,4 +1,4 @@
-//! Facts on demand, which are read only when a look-up needs them.
+//! Facts on demand: facts that the daemon fetches from the API server only when a look-up in the [`Index`] needs them.
 //!
 //! The pods of a node connect to only a few namespaces of a large cluster. So the index has the pods and EndpointSlices
 //! of a namespace only while this node needs them for its connections. Services, Istio's configuration and the node's
@@ -29,9 +29,9 @@ pub enum FactRequest {
 /// How long the answer to a [`FactRequest::Address`] is valid for an address in a pod CIDR. After this time, a new pod
 /// may have the address.
 const POD_LOOKUP_LIFETIME: Duration = Duration::from_secs(4);
-/// How long the answer to a [`FactRequest::Address`] is valid for an address in a pod CIDR, if the network plugin
-/// ignores the pod CIDRs. The address then does not show on which node the pod runs. A request without a node is
-/// expensive, because the API server has to read all pods.
+/// The lifetime that replaces `POD_LOOKUP_LIFETIME` if the network plugin assigns addresses without regard to the
+/// nodes' pod CIDRs. A pod's address then does not show on which node the pod runs, so the API server has to read all
+/// pods to answer a request. The longer lifetime makes these expensive requests less frequent.
 const EXPENSIVE_LOOKUP_LIFETIME: Duration = Duration::from_secs(20);
 /// How long the answer to a [`FactRequest::Address`] is valid for an address outside of the pod CIDRs. Most such
 /// addresses belong to no pod, and a request for them is expensive.

@@ -25,12 +25,13 @@ const TOMBSTONE_LIFETIME: Duration = Duration::from_mins(5);
 /// address can have more owners than this limit.
 const MAX_OWNERS: usize = 16;
 
-/// The longest expected wait for a list of pods, in nanoseconds. With facts on demand, the daemon requests this list
-/// from the API server only after the start of a connection that needs these pods. The wait lasts from this start until
-/// the list arrives.
+/// The longest expected delay of a list of pods, in nanoseconds. With facts on demand, a connection starts first, and
+/// then the daemon asks the API server for the pods that it needs for the verdict. The delay is the time from the start
+/// of the connection to the arrival of the list.
 const LIST_DELAY: u64 = 10_000_000_000;
 
-/// The owner of an address at a point in time, without references to the index. Records show the owner in this form.
+/// The owner of an address at a point in time, as records show it. Unlike `AddressOwner`, it does not borrow from the
+/// index.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Attribution {
     Pod(PodIdentity),
@@ -139,9 +140,9 @@ impl AddressTable {
             } else {
                 // A pod from an initial list may be much older than the list, so its assignment starts at time 0.
                 //
-                // If the listed pod has already finished, the time of its end is unknown. If we took the arrival of the
-                // list as this time, the pod would count as live for the connection that caused the daemon to request
-                // the list. So assume an earlier end: `LIST_DELAY` before the list arrived.
+                // If the listed pod has already finished, we do not know when it finished. The daemon may have
+                // requested the list because of a connection that started up to `LIST_DELAY` ago. The pod should not
+                // count as live for that connection, so assume that it finished `LIST_DELAY` before the list arrived.
                 let (from, until) = if synced { (at, at) } else { (Ktime(0), Ktime(at.0.saturating_sub(LIST_DELAY))) };
                 self.histories.or_default(*ip).assign(from, until, pod);
             }
@@ -508,10 +509,9 @@ pub(super) enum ProcessOwner {
 
 /// The largest number of cgroups in the table. The older half is evicted when `CgroupTable` reaches this size.
 ///
-/// Eviction never removes the cgroup of a running pod. The entries come from `tracer_probes::cgroups`, which has a
-/// table of its own with half this size (`MAX_KNOWN`). Whenever that table is full, the module clears it and reports
-/// the cgroups of all running pods again. Each report renews the time of an entry, so these cgroups stay in the newer
-/// half of `CgroupTable`.
+/// Eviction never removes the cgroup of a running pod. The module `tracer_probes::cgroups` reports the cgroups to the
+/// engine. Each time it has seen `MAX_KNOWN` cgroups (half of `MAX_CGROUPS`), it reports the cgroups of all running
+/// pods again. This renews their entries in `CgroupTable` before they can fall into the older half.
 const MAX_CGROUPS: usize = 2 * 65_536;
 
 impl CgroupTable {
@@ -530,7 +530,8 @@ impl CgroupTable {
         }
     }
 
-    /// Evicts the older half. The id of a cgroup is never reused, so every new container adds an entry.
+    /// Evicts the older half of the entries. Without eviction, the table would grow forever, because every new
+    /// container has a cgroup with a new id.
     fn evict_older_half(&mut self) {
         let mut times: Vec<Ktime> = self.pods.values().map(|assignment| assignment.at).collect();
         let (_, median, _) = times.select_nth_unstable(MAX_CGROUPS / 2);

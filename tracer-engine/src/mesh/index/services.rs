@@ -173,7 +173,7 @@ impl ServiceTable {
         }
         remove_by_key(&mut self.selecting, &service.key.namespace, service);
         for (number, _) in tcp_node_ports(service) {
-            // Keep the entry if the node port belongs to another Service by now.
+            // Another Service may have taken over the node port. In that case, the port must stay in `node_ports`.
             if self.node_ports.get(&number).is_some_and(|known| Arc::ptr_eq(known, service)) {
                 self.node_ports.remove(&number);
             }

@@ -35,7 +35,8 @@ pub(super) struct VirtualServiceTable {
 #[derive(Debug, Default)]
 struct RoutesOfParent {
     objects: BTreeMap<RouteObject, Arc<GatewayRoute>>,
-    /// The routes that are in effect, followed by those that istiod ignores. Each group has its own limit.
+    /// The routes that are in effect, followed by those that istiod ignores. Each of the two groups has at most
+    /// `MAX_ROUTES_PER_PARENT` routes.
     listed: Vec<RouteObject>,
     linked: Vec<Arc<HostRoutes>>,
 }
@@ -113,7 +114,7 @@ impl VirtualServiceTable {
         self.parents.get(parent).into_iter().flat_map(|routes| &routes.listed)
     }
 
-    /// Converts the routes of a parent again, for example because its hosts changed.
+    /// Converts the routes of a parent into VirtualServices again, for example because the parent's hosts changed.
     pub(super) fn relink_parent(&mut self, parent: &ParentKey, entry_hosts: impl Fn(&ObjectKey) -> Vec<Name>) {
         let Some(mut routes) = self.parents.remove(parent) else { return };
         for linked in routes.linked.drain(..) {
@@ -227,7 +228,7 @@ impl VirtualServiceTable {
         }
     }
 
-    /// Returns the route itself, or the routes of its delegate. `root` is the VirtualService with this route.
+    /// Returns the route itself, or the routes of its delegate. `root` is the VirtualService that contains `route`.
     ///
     /// The result is empty if the delegate does not exist, or if its `exportTo` hides it from the namespace of `root`.
     /// Delegates of delegates are ignored, so there are no loops.

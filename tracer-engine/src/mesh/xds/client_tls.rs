@@ -63,8 +63,9 @@ pub(crate) enum TlsReason<'a> {
     Ambient(EndpointName<'a>),
 }
 
-/// Chooses the encryption for an ORIGINAL_DST cluster. The choice depends on the mTLS mode of the namespace, and on the
-/// tlsMode labels of *all* endpoints of the port (`buildUpstreamTLSSettings`, `BestEffortInferServiceMTLSMode`).
+/// Chooses the encryption for an ORIGINAL_DST cluster, which connects to the address that the client called. The choice
+/// depends on the mTLS mode of the namespace, and on the tlsMode labels of *all* endpoints of the port
+/// (`buildUpstreamTLSSettings`, `BestEffortInferServiceMTLSMode`).
 ///
 /// A Service that normally has load balancing also gets an ORIGINAL_DST cluster if a DestinationRule sets PASSTHROUGH.
 /// If the rule sets PASSTHROUGH only for a port or a subset of such a Service, the tlsMode labels are ignored.

@@ -38,9 +38,9 @@ impl<'a> OutboundCluster<'a> {
     /// Creates the cluster to which istiod's default route for a Service port leads. Returns `None` if there is no such
     /// cluster, for example for a UDP port (`buildOutboundClusters`).
     ///
-    /// If a namespace has several services with the same host, each of them can create a listener. But istiod chooses
-    /// one of these services for the host's clusters, and may merge the ports of others into it (see `MergedService`).
-    /// A port that is missing from the merged service has no cluster.
+    /// Several services, such as two ServiceEntries, can declare the same host. istiod builds the host's clusters from
+    /// only one of them, and may add ports of the others (see `MergedService`). If istiod does not add a port, that
+    /// port has no cluster, although it may have a listener.
     pub(crate) fn for_service(
         scope: &ProxyScope<'a>,
         service: &'a Arc<RegistryService>,
@@ -153,8 +153,9 @@ impl<'a> OutboundCluster<'a> {
     ///
     /// If several services in one namespace have the same host, istiod pools their endpoints (`EndpointShards`). Each
     /// endpoint belongs to a port of its service. A cluster takes an endpoint from the pool if that port has the same
-    /// name as the cluster's port (`BuildClusterLoadAssignment`). Exception: if the cluster's type is not EDS, the
-    /// ports of ServiceEntries are compared by number instead of by name (`CopyEndpoints`).
+    /// name as the cluster's port (`BuildClusterLoadAssignment`). Exception: if the cluster does not use Envoy's
+    /// endpoint discovery (EDS), as with resolution DNS, the ports of ServiceEntries are compared by number instead of
+    /// by name (`CopyEndpoints`).
     fn all_endpoints(&self, scope: &ProxyScope<'a>) -> Vec<ServiceEndpoint<'a>> {
         let by_number = self.service.resolution != ServiceResolution::ClientSideLb;
         let mut endpoints = Vec::new();

@@ -196,16 +196,20 @@ fn has_chain_per_endpoint(
         && scope.control_plane().shares_headless_listeners
 }
 
-/// Returns the Service ports whose endpoints have filter chains in the listener `0.0.0.0:port`. istiod creates a chain
-/// for every endpoint, but this function picks only one endpoint for each Service. It picks `to` if that is an endpoint
-/// of the Service, and otherwise an arbitrary endpoint.
+/// Returns the Service ports whose endpoints have filter chains in the listener `0.0.0.0:port`.
 ///
-/// The chain of an endpoint other than `to` never gets the connection to `to`, but it can still matter:
-/// - Its protocol can conflict with that of another Service (see `is_exclusive`). The listener then keeps only one of
-///   the two protocols.
-/// - Its routes can match other addresses, or make the listener wait for an SNI.
-/// - With `ALLOW_ANY_DYNAMIC_DNS`, a TCP listener on the port prevents the proxy from forwarding requests to the name
-///   in their Host header. The chain of any endpoint is enough to create this listener.
+/// istiod creates a chain for every endpoint of a Service, but the simulation builds the chain of only one endpoint.
+/// The field `cidr` of each candidate holds the address of this endpoint. If `to` is an endpoint of the Service, the
+/// address is that of `to`. Otherwise, it is that of an arbitrary endpoint.
+///
+/// The chain of an endpoint other than `to` does not match the address of `to`, but can still affect the connection:
+/// - The chain's protocol can conflict with the protocol of another Service (see `is_exclusive`). The listener then
+///   keeps only one of the two protocols.
+/// - A VirtualService for the endpoint's Service can add chains that match other addresses, or that make the listener
+///   wait for an SNI.
+/// - With the outbound policy `ALLOW_ANY_DYNAMIC_DNS`, the proxy forwards an HTTP request on a port without a listener
+///   to the name in its Host header. The chain of any endpoint creates a TCP listener on the port, which prevents this
+///   forwarding.
 ///
 /// The result includes a Service only if `to` is one of its endpoints, or if one of these cases applies. This avoids
 /// reading the endpoints of all other Services.
@@ -359,7 +363,7 @@ fn add_candidate<'a>(
 }
 
 impl<'a> OutboundListener<'a> {
-    /// Returns whether the listener or one of its filter chains exists only because the address is an endpoint of a
+    /// Returns whether the listener or one of its filter chains exists only because the destination is an endpoint of a
     /// Service.
     pub(crate) fn is_at_endpoint(&self) -> bool {
         self.has_endpoint_chain || self.bind == ListenerBind::Exact && self.first_service.addresses.is_empty()

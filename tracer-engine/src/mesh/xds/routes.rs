@@ -93,7 +93,8 @@ pub(crate) fn find_virtual_host<'a>(scope: &ProxyScope<'a>, port: u16, host: &st
     VirtualHost::CatchAll
 }
 
-/// Returns the only virtual host of a listener that belongs to one Service (`getVirtualHostsForSniffedServicePort`).
+/// Returns the virtual host for a listener that serves a single Service. Such a listener has only this virtual host,
+/// and uses it for every Host (`getVirtualHostsForSniffedServicePort`).
 pub(crate) fn find_own_virtual_host<'a>(
     scope: &ProxyScope<'a>,
     service: &'a Arc<RegistryService>,
@@ -121,7 +122,8 @@ struct RouteConfiguration<'s, 'a> {
 
 impl<'a> RouteConfiguration<'_, 'a> {
     /// Returns the virtual host of the Service that `name` refers to. `name` is a full host name, a short name such as
-    /// `web` or `web.shop`, or an IP address (the reverse of `generateVirtualHostDomains`).
+    /// `web` or `web.shop`, or an IP address. istiod generates these names from a Service
+    /// (`generateVirtualHostDomains`), and this function goes from the name back to the Service.
     fn find_service_host(&self, name: &str, headless_only: bool) -> Option<VirtualHost<'a>> {
         let index = self.scope.index;
         let is_eligible = |service: &&'a Arc<RegistryService>| !headless_only || service.is_headless();
@@ -293,8 +295,9 @@ fn find_exact_or_wildcard_routes<'a>(
 /// namespaces whose `exportTo` names the client's namespace. Public routes (`*`) come last. Within each group, the
 /// oldest comes first.
 ///
-/// Routes of the Gateway API in the client's namespace are an exception: they come first among the public routes. If
-/// the client has a `Sidecar`, they come first in every group (`VirtualServicesForGateway`, `SelectVirtualServices`).
+/// There is one exception to the order by age. Within the public group, Gateway API routes from the client's namespace
+/// come before all other routes. If the client has a `Sidecar`, this exception applies within each of the three groups
+/// (`VirtualServicesForGateway`, `SelectVirtualServices`).
 fn sort_by_precedence<'a>(
     scope: &ProxyScope<'a>,
     egress: EgressScope<'_>,

@@ -128,8 +128,8 @@ fn synthetic_cluster(pods: u32) -> SyntheticCluster {
     }
 }
 
-/// Changes `count` pods, about `rate` per second, but at least 20 per second. Each change sets the label `version` of a
-/// pod. The label's value contains `round`, so it differs from the values that earlier rounds have set.
+/// Changes `count` pods, about `rate` of them per second. A `rate` below 20 counts as 20. Each change sets the label
+/// `version` of a pod. The label's value contains `round`, so it differs from the values that earlier rounds have set.
 async fn churn_pods(
     server: &ApiServer,
     synthetic: SyntheticCluster,

@@ -88,7 +88,8 @@ export class FlowList {
     this.list.removeAttribute("aria-activedescendant");
     const count = this.pool.length;
     for (let position = first; position < first + count; position += 1) {
-      // `position % count` does not depend on the scroll offset, so a flow keeps its element while the user scrolls.
+      // The DOM elements in `pool` are reused. A flow's element depends only on the flow's position in the whole list,
+      // so a visible flow keeps the same element while the user scrolls.
       const row = this.pool[position % count];
       const flow = position < last ? this.flows[this.flows.length - 1 - position] : null;
       row.hidden = flow === null;
