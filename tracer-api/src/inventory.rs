@@ -116,9 +116,10 @@ pub struct SentPayload {
 
 /// A stand-in for the user ID of a gateway's proxy, because records do not contain the real ID. Any number would work.
 ///
-/// For a call from a gateway, the simulation uses the user ID only as a flag. With an ID, the call's first bytes are
-/// the bytes that left the proxy, such as a ClientHello. Without an ID, they are the request before encryption. A
-/// record contains the bytes that left the proxy, so a call that is made from a record needs an ID.
+/// For a call from a gateway, the simulation checks only whether the call has a user ID. If it has one, the simulation
+/// treats the call's first bytes as the bytes that left the proxy, such as a ClientHello. Otherwise, it treats them as
+/// the request before encryption. A record contains the bytes that left the proxy, so `Record::to_connection` must set
+/// a user ID.
 const GATEWAY_UID: u32 = 1337;
 
 impl InventoryLine {

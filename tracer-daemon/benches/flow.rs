@@ -1,4 +1,5 @@
-//! Creates flows for the benchmarks, between any number of workloads. The flows with even numbers are rejected.
+//! Creates flows for the benchmarks. Flow number `n` goes from workload `n` to workload `n + 1`. The flows with even
+//! numbers are rejected.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;

@@ -288,8 +288,8 @@ impl Daemon {
         })
     }
 
-    /// Waits until the daemon cannot continue, and returns the reason: the probes have failed, or the daemon can never
-    /// use this API server.
+    /// Waits until the daemon cannot continue, and returns the reason: either the probes have failed, or the connection
+    /// to the API server has failed with a permanent error, such as rejected credentials.
     pub async fn wait_for_error(&mut self) -> CommandError {
         let connected = self.connected.take();
         let refused = async {

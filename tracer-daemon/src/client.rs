@@ -254,7 +254,7 @@ impl AllNodesClient {
 
     /// Waits until another request may start. Dropping the permit frees the slot.
     pub(crate) async fn slot(&self) -> Option<SemaphorePermit<'_>> {
-        // The semaphore is never closed.
+        // `acquire` fails only if the semaphore is closed, which never happens.
         self.slots.acquire().await.ok()
     }
 

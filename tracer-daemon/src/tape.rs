@@ -37,7 +37,8 @@ use zstd::Encoder;
 /// The version of the format that is written. All older versions can be read.
 ///
 /// 1. Plain lines.
-/// 2. Compressed. The header also has `started` and `first_bytes`. Adjustments of the wall clock are inputs.
+/// 2. Compressed. The header also has `started` and `first_bytes`. A new kind of input reports an adjustment of the
+///    wall clock.
 /// 3. A new kind of input reports a socket that disappeared without a close event.
 pub const VERSION: u32 = 3;
 

@@ -1,11 +1,13 @@
 //! The sockets that the probes track: one entry per socket, from its connect or accept to its close.
 //!
-//! A cookie is the kernel's unique ID of a socket. The kernel assigns cookies in ascending order, in blocks of 4096 per
-//! CPU. Sockets that are open at the same time therefore rarely have the same low bits in their cookies. So the entries
-//! are in an array, with these low bits as the index. Unlike a hash map, an array needs neither a call of an eBPF
-//! helper nor a lock. If the slot of a new socket is already occupied, the socket goes to an overflow map.
+//! A cookie is the kernel's unique ID of a socket. Cookies are mostly consecutive numbers: each CPU reserves a block of
+//! 4096 numbers, and assigns them in ascending order. Consecutive numbers differ in their low bits, so two open sockets
+//! rarely have the same low bits. So the entries are in an array, with these low bits as the index. Unlike a hash map,
+//! an array needs neither a call of an eBPF helper nor a lock. If the slot of a new socket is already occupied, the
+//! socket goes to an overflow map.
 //!
-//! A third map holds sockets that are older than the probes and had no cookie when they were found.
+//! A third map holds sockets that were opened before the probes started, and that had no cookie when the probes found
+//! them.
 
 use core::ffi::c_void;
 use core::intrinsics::{AtomicOrdering, atomic_cxchg};
@@ -68,9 +70,9 @@ pub struct TrackedSocket {
     pub info: SocketInfo,
     /// Time at which the socket entered SYN_SENT; 0 for accepted and adopted sockets.
     pub since: u64,
-    /// Time at which the socket became ESTABLISHED. If the probes missed this moment, the field has the time at which a
-    /// later hook noticed the open socket. 0 if the socket is not open yet, or was already open when the probes adopted
-    /// it.
+    /// Time at which the socket became ESTABLISHED. If the probes were already tracking the socket but missed this
+    /// state change, the field has the time at which a later hook noticed it. 0 if the socket is not open yet, or if
+    /// the probes began to track it only after it was open.
     pub opened: u64,
     /// Sequence number of the next payload byte to report, for each direction. The index is `SENT` or `RECEIVED`
     /// (`tracer_common::direction`).

@@ -137,9 +137,9 @@ pub fn explain_flow(index: &Index, flow: &FlowRecord) -> Explanation {
     }
 }
 
-/// Returns the outcomes for the candidates of an observed flow, in the order of its record. A candidate can be a
-/// deviation, such as an application that does not listen. `simulated` has no outcome for a deviation, so this function
-/// creates an outcome without steps.
+/// Returns the outcomes for the candidates of an observed flow, in the order of `verdict.candidates`. A candidate can
+/// be a deviation, such as an application that does not listen. `simulated` has no outcome for a deviation, so this
+/// function creates an outcome without steps.
 fn list_recorded_outcomes(verdict: &Verdict, simulated: &[PossibleOutcome]) -> Vec<PossibleOutcome> {
     let first_hop = simulated.first().and_then(|outcome| outcome.hop.as_ref());
     let shared_hop = first_hop.filter(|_| simulated.iter().all(|outcome| outcome.hop.as_ref() == first_hop));
@@ -217,9 +217,11 @@ fn add_new(caveats: &mut Vec<Caveat>, more: impl IntoIterator<Item = Caveat>) {
     }
 }
 
-/// Returns two lists: the steps that all outcomes of all calls share, and the possible outcomes. If the verdict is
-/// certain, the list of steps has all steps of the first outcome, and not only the shared ones. In the list of
-/// outcomes, those with the same reason and causes are merged. Also adds the caveats of the outcomes to `caveats`.
+/// Returns the steps and the possible outcomes for an [`Explanation`]. Also adds the caveats of the outcomes to
+/// `caveats`.
+///
+/// If the verdict is certain, the returned steps are all steps of the first outcome. Otherwise, they are only the steps
+/// that all outcomes share. Outcomes with the same reason and causes are merged into one [`PossibleOutcome`].
 ///
 /// `calls` has several entries if only the destination of a flow was seen. Each is a call that the client may have
 /// made.
@@ -242,7 +244,7 @@ fn merge_outcomes(
         match merged.iter_mut().find(|known| known.reason == outcome.reason && known.causes == outcome.causes) {
             Some(known) => {
                 match when {
-                    // This is the only outcome of `call`, so the merged outcome needs no condition.
+                    // `call` has only this outcome, so the outcome occurs without any condition.
                     None => known.when.clear(),
                     Some(when) if known.when.is_empty() || known.when.contains(&when) => {}
                     Some(when) if known.when.len() < MAX_CONDITIONS => known.when.push(when),

@@ -338,11 +338,12 @@ impl<'i> FixPlan<'i> {
             return None;
         }
         let verdicts = typical_calls.into_iter().map(|call| (predict(&self.trial, &call, as_of), call));
-        // Below, `find_working_calls` compares the verdicts of each typical call with and without the proposal. A call
-        // that works with mutual TLS under the proposal cannot have become worse, so it needs no comparison.
+        // Below, `find_working_calls` simulates each typical call without the proposal, to see whether the proposal
+        // makes the call worse. The filter saves this work for calls that succeed with mutual TLS under the proposal,
+        // because that is the best possible result.
         //
-        // But `find_working_calls` also returns the calls that later proposals must not break. If the plan repairs
-        // several calls, later proposals may follow, so the function must get all typical calls.
+        // If the plan repairs several calls, the filter keeps all typical calls. More proposals may follow, and
+        // `find_working_calls` also lists the calls that these proposals must not break.
         let verdicts = verdicts.filter(|(verdict, _)| self.repairs_several || !FixGoal::MutualTls.is_met_by(verdict));
         let verdicts: Vec<(Verdict, Call)> = verdicts.collect();
         if !verdicts.is_empty() {
@@ -381,9 +382,10 @@ impl<'i> FixPlan<'i> {
         index
     }
 
-    /// Finds the objects that a call needs if it was repaired as a side effect of other repairs. Each entry of `groups`
-    /// has the objects that were accepted for one other call. Returns the first group that is enough to repair
-    /// `rejected`. If there is no such group, returns all accepted objects.
+    /// Finds the objects that `rejected` needs. Use it for a call that has no proposal of its own, because the objects
+    /// for other calls already repair it. Each entry of `groups` has the objects that were accepted for one other call.
+    /// Returns the first group that is enough to repair `rejected`. If there is no such group, returns all accepted
+    /// objects.
     fn find_sufficient_objects(&mut self, groups: &[Vec<usize>], rejected: &RejectedCall<'_>) -> Vec<usize> {
         let is_sufficient = |group: &&Vec<usize>| {
             self.trial.revert_to(0);
@@ -400,8 +402,7 @@ impl<'i> FixPlan<'i> {
 
 /// `find_typical_calls` collects calls pod by pod, and stops once it has at least this many.
 const MAX_TYPICAL_CALLS: usize = 256;
-/// The largest number of pods that `affected_pods` returns for workloads other than the destination of the call. It
-/// returns one pod per workload.
+/// The largest number of workloads that `affected_pods` covers in addition to the destination of the call.
 const MAX_OTHER_WORKLOADS: usize = 8;
 
 /// Returns calls that the proposal could break. For each affected pod, the result has a call like the rejected one, and

@@ -40,7 +40,7 @@ pub trait RoutePredictor {
     fn may_be_ztunnel(&mut self, socket: &Socket, at: Ktime) -> bool;
     /// Returns whether these cgroups are known to belong to different pods.
     fn are_of_different_pods(&mut self, one: CgroupId, other: CgroupId) -> bool;
-    /// Returns whether the proxy that accepted this flow has a route that explains a connection to `to` at `time`.
+    /// Returns whether the proxy that accepted this flow may connect to `to` at `time`, according to its routes.
     fn expects_connection(&mut self, flow: &FlowView<'_>, to: Endpoint, time: Ktime) -> bool;
     /// Returns whether the proxy may send this SNI when it connects to `to` for this flow, according to its routes.
     fn expects_sni(&mut self, flow: &FlowView<'_>, to: Endpoint, sni: &str) -> bool;
@@ -102,9 +102,9 @@ pub struct FlowLimits {
     /// connections that it accepted before the probes could see them. So every client socket with a proxy's user ID or
     /// with ztunnel's mark counts as a socket of the proxy.
     ///
-    /// After the period, the table assumes that a proxy opens connections only after it was seen to accept one. So if a
-    /// socket with ztunnel's mark appears before ztunnel has accepted a connection, the socket counts as an
-    /// application's.
+    /// After the period, the table assumes that it has seen the accept of every connection that a proxy forwards. So
+    /// until the table sees ztunnel accept a connection, it treats a socket with ztunnel's mark as a socket of an
+    /// application.
     pub proxies_known_from: Ktime,
 }
 
@@ -395,9 +395,11 @@ impl FlowTable {
         self.older_listeners.contains_key(&socket.remote.port).then_some(Side::Client)
     }
 
-    /// Returns the time until a new leg is classified. The time is short for a leg that a proxy opened. Such a leg is
-    /// classified on its own only if it has no parent. Waiting longer would not help, because the table looks for the
-    /// parent only once, at the leg's first event.
+    /// Returns the time until a new leg is classified.
+    ///
+    /// A leg that a proxy opened is normally classified together with its parent, so this delay matters only if the leg
+    /// has no parent. The delay for such a leg is short, because waiting cannot reveal a parent: the table looks for
+    /// one only at the leg's first event.
     fn first_delay(&self, key: LegKey, side: Side) -> Duration {
         match self.leg(key).and_then(|leg| leg.role(side)) {
             Some(SocketRole::Proxy | SocketRole::Local) => self.limits.settle,
@@ -475,7 +477,8 @@ impl FlowTable {
                 socket.established_at = Some(event.at);
                 self.join_sockets(key, side, *handshake, predictor);
             }
-            // The probes' map had no room for this socket, so some of its events may be missing.
+            // For a known socket, `Found` means that the probes have no room to track it. Some of its events may be
+            // missing.
             SocketChange::Found => socket.adopted = true,
             // The socket is already ESTABLISHED, or the change does not fit its side. `apply` handles `Listening`.
             SocketChange::Connected { .. } | SocketChange::Accepted { .. } | SocketChange::Listening => {}

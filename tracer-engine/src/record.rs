@@ -47,7 +47,7 @@ pub struct FlowRecord {
     pub verdict: Verdict,
     /// The component that accepted the flow, refused it, or could not be reached. `None` if several are possible.
     pub ended_at: Option<Component>,
-    /// A problem of a flow whose route worked.
+    /// A problem that the flow has although it reached the application, such as an answer that is not HTTP.
     pub symptom: Option<Symptom>,
     /// The initial sequence numbers of the leg between the pods. If they are unknown, those of the application's leg
     /// are used instead.
@@ -102,7 +102,7 @@ pub struct FlowEnd {
 }
 
 impl FlowEnd {
-    /// Returns the end record for a flow that ends as soon as it is reported, with a duration and byte counts of 0.
+    /// Returns the end record for a flow that ends as soon as it is reported. The duration and the byte counts are 0.
     /// Such a flow is either an unused tunnel, or a connection attempt from another node whose SYN this node dropped.
     pub(crate) fn immediate(record: &FlowRecord) -> Self {
         Self {
@@ -169,7 +169,8 @@ pub struct Party {
     pub ip: IpAddr,
     pub port: u16,
     pub identity: Attribution,
-    /// The Service whose address this is, or whose Envoy cluster the proxy chose.
+    /// The Service to which the client's proxy routed the flow. If no proxy chose a Service, this is the Service that
+    /// has this address or node port.
     pub service: Option<ObjectKey>,
 }
 

@@ -17,8 +17,8 @@ const DAEMONS: &str = "app.kubernetes.io/name=mesh-tracer";
 const RELAY: [&str; 2] = ["/mesh-tracer", "relay"];
 /// The maximum number of bytes that are read from the error output of `RELAY`. An error message has one or two lines.
 const MAX_ERROR_BYTES: u64 = 1024;
-/// The maximum number of pods that `Fleet::find_nodes` lists, and its timeout. Both are small, because the result is
-/// only a hint: it decides which daemons are asked first.
+/// The limits of `Fleet::find_nodes`: how many pods it lists, and how long it waits. Both limits are small, because the
+/// nodes that it finds are only a hint: their daemons are asked first.
 const MAX_HINT_PODS: u32 = 1000;
 const HINT_TIMEOUT: Duration = Duration::from_millis(400);
 

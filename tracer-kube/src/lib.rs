@@ -24,8 +24,8 @@ pub use object::{ClusterEvent, Object, ObjectKind, ObjectRef};
 pub struct IstioInstallation {
     /// Namespace of istiod and of its ConfigMaps.
     pub namespace: String,
-    /// The revisions whose ConfigMap is read. If the list is empty, all revisions are read from files, but only the
-    /// revision `default` is read from the API server.
+    /// The revisions whose ConfigMap is read. The meaning of an empty list depends on where the objects come from. For
+    /// YAML files, it means all revisions. For the API server, it means only the revision `default`.
     pub revisions: Vec<String>,
 }
 

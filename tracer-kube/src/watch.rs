@@ -95,7 +95,8 @@ pub enum WatchScope {
     Object(String),
     /// The objects of one namespace, whose facts are read on demand.
     Namespace(String),
-    /// Not a watch, but the requests that find a pod by its address.
+    /// The requests that look up a pod by its address. These requests are not a watch, but their state is reported as a
+    /// [`WatchState`] too.
     Lookups,
 }
 

@@ -142,8 +142,8 @@ fn outbound_rules(capture: &CaptureSettings) -> Vec<String> {
     rules
 }
 
-/// The source address of connections from a node to its own ambient pods, such as the kubelet's probes. istio-cni gives
-/// them this address, so that the rules inside the pod can recognize them and let them bypass ztunnel.
+/// The source address of connections from a node to its own ambient pods, such as the kubelet's probes. istio-cni sets
+/// this address, so that the rules inside the pod can recognize these connections and let them bypass ztunnel.
 const PROBE_ADDRESS: &str = "169.254.7.127";
 /// The netfilter mark of connections that ztunnel opens. When ztunnel connects to the application, it uses the client's
 /// IP as the source address. So the application's answers are addressed to the client. With this mark, the kernel

@@ -258,9 +258,9 @@ impl NodeHandle {
 
 /// Returns the path of a runc that works on this machine.
 ///
-/// If the machine's cgroup2 has no controllers, runc refuses to set limits. On such a machine, this function returns a
-/// script that runs `tracer-lab cluster-runc`. That subcommand removes the limits from the container's configuration,
-/// and then runs the real runc.
+/// If the machine's cgroup2 lacks the `cpu` controller, runc refuses to set limits. On such a machine, this function
+/// returns a script that runs `tracer-lab cluster-runc`. That subcommand removes the limits from the container's
+/// configuration, and then runs the real runc.
 fn runc_program(folder: &Path, tracer_lab: &Path, programs: &NodePrograms) -> Result<PathBuf> {
     let real = programs.runtime("runc");
     let controllers = isolation::cgroup2_mount()?.join("cgroup.controllers");

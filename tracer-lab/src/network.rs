@@ -106,8 +106,9 @@ fn podless_route_commands(ip: Ipv4Addr, route: PodlessRoute, links: &[String]) -
         // `netfilter_rules` drops the packets in the chain FORWARD. Only packets with a route reach this chain, so add
         // a route. The route's link does not matter, because the packets are dropped before they reach it.
         PodlessRoute::Filtered => links.iter().take(1).map(|link| format!("route add {ip}/32 dev {link}")).collect(),
-        // `netfilter_rules` marks every second packet, beginning with the first SYN. Marked packets are dropped, and
-        // the others get an ICMP error.
+        // The first SYN must be lost, and the second must get an ICMP error. For this, `netfilter_rules` marks the
+        // first, third, fifth packet and so on. Marked packets take the `blackhole` route, and the others take the
+        // `unreachable` route.
         PodlessRoute::Late => vec![
             format!("route add unreachable {ip}/32"),
             format!("route add blackhole {ip}/32 table {LOST_MARK}"),

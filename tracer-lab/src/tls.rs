@@ -207,7 +207,8 @@ impl WorkloadIdentity {
 
 /// A verifier that accepts every certificate that the mesh's authority has signed.
 ///
-/// It does not compare names: a SPIFFE identity is not a host name, and the lab's authority signs for one mesh only.
+/// It does not check the server's name, because the certificates contain a SPIFFE identity instead of a host name. The
+/// signature is enough, because the lab's authority signs certificates for only one mesh.
 #[derive(Debug)]
 struct MeshCertificateVerifier {
     provider: Arc<CryptoProvider>,

@@ -28,8 +28,8 @@ const PACING_INTERVAL_MS: u32 = 1;
 const MAX_UNACCEPTED: usize = 1024;
 /// The length of the accept queue. It is greater than `MAX_UNACCEPTED`, so that the queue is never full.
 ///
-/// If the queue were full, the kernel would drop the last ACK of a handshake. The client closes right after its
-/// connect, so the server might never get to accept that connection.
+/// If the queue were full, the kernel would drop the last ACK of a handshake. The client would still consider the
+/// connection open, and close it at once. The server might then never get that connection from `accept`.
 const ACCEPT_QUEUE: i32 = 4096;
 
 /// The cost of a connect storm. One process is both the client and the server.
@@ -109,8 +109,8 @@ pub struct StreamResult {
 const MESSAGE_SIZE: usize = 64;
 const CHUNK_SIZE: usize = 64 * 1024;
 
-/// Exchanges `messages` requests and answers. Each request waits for the previous answer, so each message is one
-/// packet, sometimes followed by a separate ACK.
+/// Exchanges `messages` requests and answers. The client waits for each answer before it sends the next request, so the
+/// kernel cannot merge messages. Each message is one packet, sometimes followed by a separate ACK.
 pub fn exchange_messages(messages: u64) -> Result<StreamResult> {
     measure_stream(messages, messages * 2 * MESSAGE_SIZE as u64, |mut client, mut server| {
         let answering = thread::spawn(move || {

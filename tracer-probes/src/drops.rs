@@ -159,7 +159,7 @@ const PREFIXES: [&str; 2] = ["SKB_DROP_REASON_", "SKB_"];
 /// Drop reasons that also occur in healthy connections. The probes neither count nor report these drops.
 ///
 /// The reasons stand for:
-/// - buffers that are freed without a reason, such as the last ACK of a close (trap 5)
+/// - packets that the kernel frees without naming a drop reason, such as the last ACK of a close (trap 5)
 /// - segments that repeat bytes already received: TCP keep-alives and unnecessary retransmissions
 /// - leftovers in the queue of a closed socket
 /// - segments for a socket that its application has closed

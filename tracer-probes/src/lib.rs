@@ -52,7 +52,8 @@ pub struct ProbeConfig {
     pub array: bool,
     /// Address ranges to trace from the start; empty to trace everything. `Probes::take_scope` allows later changes.
     pub scope: Vec<IpNet>,
-    /// Whether to attach programs that return at once. Benchmarks use this to measure what an empty program costs.
+    /// Whether the attached programs return at once, without doing any work. Benchmarks use this to measure what an
+    /// empty program costs.
     pub idle: bool,
 }
 
@@ -187,8 +188,9 @@ impl Probes {
         out[first_new..].sort_by_key(|event| !is_listener(event));
         for event in &mut out[first_new..] {
             if let KernelEvent::Socket(event) = event {
-                // Backdate the event. The ring may hold events that happened before this scan, but are read after it.
-                // `self.started` is earlier than all events in the ring, so the timestamps stay in order.
+                // The ring buffer may hold events from before this scan, and the caller will read them after the scan's
+                // events. To keep the timestamps in order, backdate the scan's events to `self.started`, which is
+                // earlier than all events in the ring buffer.
                 event.at = self.started;
             }
         }

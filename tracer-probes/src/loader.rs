@@ -43,15 +43,15 @@ const VMLINUX: &str = "/sys/kernel/btf/vmlinux";
 const KFREE_SKB: &str = "kfree_skb";
 /// The global of `tracer-ebpf` with the number of arguments that `kfree_skb` has.
 const KFREE_SKB_ARGUMENTS: &str = "KFREE_SKB__ARGUMENTS";
-/// The smallest number of arguments with which `kfree_skb` passes a drop reason: buffer, location, reason.
+/// The number of arguments that `kfree_skb` needs to pass a drop reason. The reason is the third argument, after the
+/// packet and the code location.
 const KFREE_SKB_WITH_REASON: u32 = 3;
 
 /// Everything that the loader needs from the kernel's BTF.
 ///
 /// The probes read fields of kernel structures, and the offsets of these fields differ between kernels. The loader
-/// writes the offsets into the probes' read-only globals, so the probes need no CO-RE relocations. If the kernel lacks
-/// an optional field, the probes run without the features that need this field. `Probes::missing_fields` lists such
-/// fields.
+/// looks the offsets up in the BTF, and writes them into the probes' read-only globals. If the kernel lacks an optional
+/// field, the probes run without the features that need this field. `Probes::missing_fields` lists such fields.
 pub(super) struct KernelLayout {
     /// Values of the probes' globals, by name.
     offsets: Vec<(&'static str, u32)>,
@@ -199,7 +199,8 @@ impl HookSet {
                 if let Some(RunStats { skipped, time }) = object.program(hook.program).and_then(read_run_stats) {
                     status.run_time = time;
                     status.missed = match hook.program {
-                        // The hooks of `STATE_RECOVERY` report the events of these skipped runs.
+                        // Nothing is missed: if the kernel skips this hook, the hooks in `STATE_RECOVERY` report the
+                        // state change instead.
                         hooks::STATE_CHANGES if recovers_states => 0,
                         _ => skipped,
                     };
@@ -226,15 +227,17 @@ impl std::fmt::Debug for HookSet {
 /// in `tracer-ebpf`. Loading fails if the object lacks one of the globals.
 fn load_object(config: &ProbeConfig, layout: &KernelLayout) -> Result<Ebpf, ProbeError> {
     let mut loader = EbpfLoader::new();
-    // The object has no CO-RE relocations, because field offsets are globals. So aya does not need the kernel's BTF.
+    // aya would use the kernel's BTF here for CO-RE relocations, which adapt field offsets to the running kernel. The
+    // probes have no such relocations, because they read the offsets from globals (see `KernelLayout`).
     loader.btf(None);
     let sockets = config.max_sockets.max(1);
-    // The probes keep the tracked sockets in the array `LIVE`. If a socket's slot is taken, the socket goes to the map
-    // `OVERFLOW`. One network namespace can use only half of this map (`live_sockets.rs` in tracer-ebpf). The map gets
-    // room for twice `max_sockets`, so that `max_sockets` sockets fit even if they are all in one namespace.
+    // The probes keep the tracked sockets in the array `LIVE`. The low bits of a socket's cookie (its ID) select its
+    // slot, so the length of the array must be a power of two. If this slot is taken, the socket goes to the map
+    // `OVERFLOW`.
+    //
+    // One network namespace can use only half of `OVERFLOW` (`live_sockets.rs` in tracer-ebpf). So this map gets room
+    // for twice `max_sockets`. Then `max_sockets` sockets fit even if they are all in one namespace.
     let overflow = sockets.saturating_mul(2);
-    // The low bits of a socket's cookie are the index into the array. So the length of the array must be a power of
-    // two.
     let slots = if config.array { sockets.next_power_of_two() } else { 1 };
     let mask = if config.array { slots - 1 } else { NO_SOCKET_ARRAY };
     loader.map_max_entries("EVENTS", config.ring_bytes);
@@ -311,8 +314,8 @@ fn attach_iterator(
     })
 }
 
-/// Loads a program that is attached to nothing, and runs it once. The run is a test: a kernel may accept the program
-/// and still refuse to run it.
+/// Loads a program that the daemon runs itself, instead of attaching it to a hook. Also runs the program once as a
+/// test, because a kernel may load it and still refuse to run it.
 fn load_on_demand(object: &mut Ebpf, hook: &Hook) -> Result<HookState, ProbeError> {
     let program: &mut RawTracePoint = find_program(object, hook)?;
     Ok(hook_state(hook, program.load().and_then(|()| run_program(program, EMPTY_SLICE))))

@@ -8,9 +8,9 @@ use std::borrow::Cow;
 use std::fmt::{self, Write};
 use std::marker::PhantomData;
 
-/// The limits for a line of JSON. `text`, the maximum length of a string, is large enough for any name or sentence that
-/// mesh-tracer writes. `field`, the maximum memory for one field, is unlimited, because the callers already limit the
-/// length of the whole line.
+/// The limits for a line of JSON. The maximum length of a string (`text`) is large enough for any name or sentence that
+/// mesh-tracer writes. The memory for one field (`field`) is unlimited, because the callers already limit the length of
+/// the whole line.
 const LIMITS: InputLimits = InputLimits { text: 4 * MESSAGE, field: usize::MAX };
 
 /// Parses JSON and cleans all of its strings.

@@ -148,8 +148,8 @@ pub(crate) fn write_files(workspace: &Workspace) -> Result<()> {
     Ok(())
 }
 
-/// Fails if a template on disk differs from the generated one. On success, returns an empty string, because this check
-/// has no remark for `cargo xtask check` to print.
+/// Fails if a template on disk differs from the generated one. The returned string is a remark that `cargo xtask check`
+/// prints for a successful check. Here it is always empty.
 pub(crate) fn check_files(workspace: &Workspace) -> Result<String> {
     for (file, text) in generate_templates(workspace)? {
         let current = fs::read_to_string(workspace.root().join(&file)).unwrap_or_default();

@@ -296,8 +296,8 @@ impl CallVerdicts {
         self.pairs.iter()
     }
 
-    /// Adds a record. It replaces the earlier record of the same call, with one exception: if the source reported the
-    /// earlier record, a record from the destination is ignored.
+    /// Stores a record as the latest record of its call. But a record from the destination never replaces a record from
+    /// the source.
     fn add_record(&mut self, record: Value) {
         let Some((_, latest)) = self.pairs.iter_mut().find(|(call, _)| call.matches_record(&record)) else { return };
         let from_source = |record: &Value| record["reporter"] == "source";

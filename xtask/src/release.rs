@@ -363,7 +363,7 @@ fn tool(workspace: &Workspace, name: &str) -> Command {
     command
 }
 
-/// Replaces a text. Fails if the text is missing.
+/// Replaces `from` with `to` in `text`. Fails if `text` does not contain `from`.
 fn replace(text: &str, from: &str, to: &str) -> Result<String> {
     ensure!(text.contains(from), "cannot find {from:?}");
     Ok(text.replace(from, to))

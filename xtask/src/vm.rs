@@ -98,8 +98,9 @@ const KERNEL_TESTS: &str = "tracer-probes tests/kernel";
 /// Runs the tests or `mesh-tracer check` on the requested kernels. Returns whether everything succeeded.
 pub(crate) fn run_in_guests(workspace: &Workspace, request: &VmRequest) -> Result<bool> {
     setup::ensure(workspace, &Part::VM)?;
-    // When cargo builds an integration test, it also builds the programs of the test's package. So we select the test
-    // `lab` to get the program `guest-init`, and the test `cli` to get `mesh-tracer`. We do not run these two tests.
+    // A guest needs the program `guest-init` as its first process. Cargo builds the programs of a package whenever it
+    // builds an integration test of that package. So we build the test `lab` to get `guest-init`, and the test `cli` to
+    // get `mesh-tracer`. We do not run these two tests.
     let test_target = if request.check { "cli" } else { "kernel" };
     let built = test_programs::build_tests(workspace, &["--test", test_target, "--test", "lab"])?;
     let mut kernels = fetch_kernels(workspace, &request.kernels)?;

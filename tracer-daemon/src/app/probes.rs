@@ -41,8 +41,8 @@ const COUNTS_INTERVAL: Duration = Duration::from_millis(200);
 /// the most expensive work.
 const IDLE_COUNTS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The interval at which the drop counters are read. The probes keep counting in the kernel between two reads, so no
-/// dropped packet is missed.
+/// The interval at which the probes' counts of dropped packets are read. The probes keep counting in the kernel between
+/// two reads, so no dropped packet is missed.
 const DROPS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The interval between two sweeps. A sweep checks whether the sockets that the probes track still exist. It takes less
@@ -51,8 +51,8 @@ const DROPS_INTERVAL: Duration = Duration::from_secs(1);
 const SWEEP_INTERVAL: Duration = Duration::from_mins(5);
 
 /// The time from a loss of events to the next sweep. It is short, because a flow whose close event was lost stays open
-/// until a sweep ends it. One sweep is usually enough instead of two, because the probes mark a socket as missing when
-/// its close event does not fit into the ring buffer.
+/// until a sweep ends it. Such a flow usually needs only one sweep instead of two: if a close event does not fit into
+/// the ring buffer, the probes mark the socket as if a first sweep had already failed to find it.
 const SWEEP_AFTER_LOSS: Duration = Duration::from_secs(1);
 
 impl ProbeForwarder {

@@ -56,8 +56,8 @@ struct StatusData {
     /// The number of events that were reported late, because the kernel had skipped the probe that normally reports
     /// them.
     late: u64,
-    /// The number of TCP segments that the kernel dropped, but that the probes only counted because of their rate limit
-    /// for events.
+    /// The number of dropped TCP segments for which the probes emitted no event, because the rate limit for such events
+    /// was reached.
     limited_drops: u64,
     facts: BTreeMap<Kind, KnownFacts>,
     istio: BTreeSet<IstioVersion>,

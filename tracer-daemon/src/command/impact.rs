@@ -138,7 +138,8 @@ pub fn impact_on_calls(
         lines.push(line);
     }
     let changed = ChangedFacts::new(index, &manifests.deltas, NOW).map_err(CommandError::input)?;
-    // Some parts of the change may not be evaluated. The answers have no field to list these parts, so log them.
+    // The change can have parts that `impact` does not evaluate, such as a new pod. The answers have no field to list
+    // these parts, so log them.
     for text in describe_gaps(changed.objects(), manifests) {
         warn!("{text}");
     }

@@ -197,8 +197,8 @@ impl PageServer {
             return full_response(StatusCode::PAYLOAD_TOO_LARGE, PLAIN_TEXT, "the manifests are too large\n");
         };
         let manifests = manifests.to_bytes();
-        // The evaluation continues even if the browser closes the connection. The guard of the lock moves into the
-        // blocking task, so that the lock is held until the evaluation ends.
+        // The evaluation continues even if the browser closes the connection. To hold the lock until the evaluation
+        // ends, the mutex guard `source` is moved into the blocking task.
         let (source, runtime) = (Arc::clone(&self.impact).lock_owned().await, Handle::current());
         // The evaluation takes seconds for a large cluster. It must not block this thread, which also serves the flows.
         let answer = tokio::task::spawn_blocking(move || {

@@ -60,8 +60,8 @@ pub(super) fn describe_reason<'c>(
     }
 }
 
-/// Returns `client -> server` in at most `width` columns. If one name is short, the other can have more than half
-/// of the width.
+/// Returns `client -> server` in at most `width` columns. If one name is short, the other can have more than half of
+/// the width.
 pub(super) fn join_endpoints(client: &str, server: &str, width: usize) -> String {
     const ARROW: &str = " -> ";
     let width = width.saturating_sub(ARROW.len());

@@ -36,7 +36,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) struct DaemonStream {
     lines: AnswerLines,
     follow: bool,
-    /// Whether the next line should be a status.
+    /// Whether the next line should be the daemon's `Status`. If the request asks for the status, it is the first line
+    /// of the answer.
     is_status_next: bool,
     /// The first line, if it was not a status. Older versions of the daemon do not send a status.
     first_line: Option<String>,
@@ -65,8 +66,8 @@ pub(crate) struct AllNodesStream {
     has_ended: bool,
 }
 
-/// The filter that selects the flows for progress messages. While some nodes have not answered, such a message shows
-/// the rejected flows so far: it names one and counts the others.
+/// The filter that selects the flows for progress messages. These messages are logged until all nodes have answered.
+/// Each message names one of the rejected flows that have arrived so far, and gives the number of the others.
 struct ProgressFilter(Option<Box<RecordTest>>);
 
 type RecordTest = dyn Fn(&Record) -> bool + Send;
@@ -268,8 +269,8 @@ async fn read_node(
             return;
         }
         member = nodes.wait_for_daemon(&member.node).await;
-        // Ask for the backlog, to get the records that the daemon emitted while this program was disconnected. If there
-        // were very many, some of them have already been evicted.
+        // Ask for the backlog, to get the records that the daemon emitted while this program was disconnected. The
+        // backlog has a limited size, so some of these records may be missing from it.
         request.backlog = Backlog::All;
         sent.is_backlog_repeated = true;
         info!("node {}: now reading from {}", member.node, member.pod);

@@ -45,7 +45,8 @@ pub struct RecordStore {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StoreUrl(Uri);
 
-/// The records of a store, sorted by time, with one report for each connection.
+/// The records of a store, sorted by time. If both the client's node and the server's node reported a connection, the
+/// stream has only one of the two records.
 #[derive(Debug)]
 pub(crate) struct StoreStream {
     url: StoreUrl,
@@ -173,7 +174,8 @@ impl StoreStream {
         };
         let line = SourceLine::new(text);
         // A record waits in `self.merger` for the other node's report of the same connection, which is at most
-        // `REPORT_DELAY` later. The lines arrive sorted by time, so records older than `complete` can stop waiting.
+        // `REPORT_DELAY` later. `complete` is the time of the current line minus this delay. The lines arrive sorted by
+        // time, so a record that is older than `complete` will get no further report, and can stop waiting.
         let complete = line.record().and_then(|record| record.time.checked_sub(REPORT_DELAY).ok());
         if line.record().is_some() {
             self.merger.add(line);

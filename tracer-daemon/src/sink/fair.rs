@@ -109,8 +109,8 @@ impl<O: Clone + Eq + Hash, T> FairStore<O, T> {
     }
 }
 
-/// The pod or node that owns a record. In every store and rate limit that pods share, a record counts towards the share
-/// of its owner.
+/// The pod or node that owns a record. Stores and rate limits count the records of each owner separately, so that one
+/// pod cannot crowd out the others.
 ///
 /// A pod cannot forge this identity. For an endpoint on this node, the socket's cgroup proves the identity. For a
 /// remote endpoint, a completed TCP handshake proves it, because the SYN-ACK would not reach a client with a forged
@@ -125,7 +125,7 @@ pub(super) enum RecordOwner {
 }
 
 impl RecordOwner {
-    /// Returns the owner of a record, which is the client if its identity is proven. If the client is unproven and the
+    /// Returns the owner of a record. If the client's identity is proven, the owner is the client. Otherwise, if the
     /// destination's node reported the flow, the owner is the server.
     pub(super) fn of(record: &FlowRecord) -> Self {
         let FlowRecord { reporter, client, server, handshake, .. } = record;

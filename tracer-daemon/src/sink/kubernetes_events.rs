@@ -28,8 +28,8 @@ const REPEAT_INTERVAL: Duration = Duration::from_mins(5);
 /// of the tokens, another pod still gets one or two Events.
 const AT_ONCE: usize = 25;
 const ONE_MORE: Duration = Duration::from_secs(10);
-/// The maximum number of rejection counters. Each `RejectionKey` has its own counter. A counter is charged to a
-/// `RecordOwner`, usually the rejected client's pod. At this limit, the owner with the most counters loses its oldest
+/// The maximum number of rejection counters. Each `RejectionKey` has its own counter. Each counter has an owner
+/// (`RecordOwner`), usually the rejected client's pod. At this limit, the owner with the most counters loses its oldest
 /// counter to make room.
 const COUNTED: usize = 1024;
 /// The length of the longest Event note that the Kubernetes API accepts (`NoteLengthLimit`,
@@ -42,8 +42,8 @@ pub struct EventCorrelator {
     node: Name,
     rejections: FairStore<RecordOwner, (RejectionKey, RejectionCount)>,
     tickets: HashMap<RejectionKey, Ticket>,
-    /// The tokens that were taken from the bucket (see `AT_ONCE`), one for each recent Event. Each token is charged to
-    /// a `RecordOwner`, usually the rejected client's pod.
+    /// The tokens that were taken from the bucket (see `AT_ONCE`), one for each recent Event. Each token is stored with
+    /// the `RecordOwner` that took it, usually the rejected client's pod.
     recent: FairStore<RecordOwner, ()>,
     refilled: Ktime,
 }

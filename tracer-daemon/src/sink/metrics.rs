@@ -56,8 +56,9 @@ pub fn register(options: &MetricsOptions) -> (FlowMetrics, DaemonMetrics, Arc<Ex
 #[derive(Debug)]
 pub struct Exposition {
     registry: Registry,
-    /// The time of the last scrape. If `FlowMetrics` evicts a series that was created after this time, no scrape has
-    /// read the series yet. `FlowMetrics` then adds its count to a shared series, so that the count is not lost.
+    /// The time of the last scrape. `FlowMetrics` needs this time when it evicts a series to stay within
+    /// `MetricsOptions::max_series`. If that series was created after the last scrape, its count was never read. To
+    /// keep the count, `FlowMetrics` adds it to a series that has `other` in place of the workload names.
     scraped: Arc<AtomicU64>,
 }
 

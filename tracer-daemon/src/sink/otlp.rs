@@ -40,7 +40,7 @@ const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 /// The time limit for delivering the last batches after the engine has ended.
 const LAST_DELIVERY: Duration = Duration::from_millis(1500);
 
-/// The part of the export on the engine's thread. It never waits.
+/// The part of the export that runs on the engine's thread. It never blocks.
 #[derive(Debug)]
 pub struct RecordExporter {
     sender: SyncSender<ExportMessage>,

@@ -47,7 +47,7 @@ impl<'c> Kubectl<'c> {
 
     /// Returns the pod of this application on this node.
     pub(crate) fn pod(&self, namespace: &str, app: &str, node: u8) -> Pod {
-        // The pods of mesh-tracer are in the namespace `mesh-tracer`, and have no label `app`.
+        // `namespace` and `app` are equal for the pods of mesh-tracer, which have no label `app`.
         let label = if namespace == app { "app.kubernetes.io/name" } else { "app" };
         let pods = self.run(&[
             "get",

@@ -153,8 +153,8 @@ async fn continues_after_a_connection_lost_within_an_object() {
     for after in [1, 100, 333, 1000] {
         proxy.set_fault(Fault::Cut { after });
         proxy.close_connections();
-        // The proxy cuts a response only when it reaches `after` bytes. The watch event about this pod may be the only
-        // data in the response, so pad the pod to make sure that the response is long enough.
+        // The proxy cuts a response after `after` bytes, so a shorter response is not cut. The watch event about this
+        // pod may be the only data in the response. Pad the pod to make the response long enough.
         let mut large = pod("trouble", &format!("cut-{after}"), "10.2.0.2");
         large["metadata"]["annotations"] = serde_json::json!({ "padding": "x".repeat(after) });
         server.etcd().put(&large).await.unwrap();
@@ -202,16 +202,17 @@ async fn requests_a_missing_kind_once_although_discovery_lists_it() {
         of_istio.map(|path| path.split('?').next().unwrap_or_default().to_owned()).collect::<Vec<_>>()
     };
     // The watcher finds Istio's kinds through API discovery, one after another. It then requests the objects of each
-    // kind, and gets a 404. Wait long enough for these requests. If the watcher retried without a delay, it would
-    // request the first kind repeatedly during this wait.
+    // kind, and the proxy answers with 404. Wait long enough for these requests. If the watcher retried without a
+    // delay, it would request the first kind repeatedly during this wait.
     let _nothing = tokio::time::timeout(Duration::from_secs(8), watcher.wait_until("never", |_| false)).await;
     let (all, distinct) = (lists(), BTreeSet::from_iter(lists()));
     assert!(distinct.len() > 5 && all.len() == distinct.len(), "{all:?}");
     watcher.stop().await;
 }
 
-/// If no object of a kind changes, its watch gets no events about objects. Only two signs show that such a watch works
-/// again: a bookmark arrives, or the server ends the watch normally at its timeout.
+/// After an error, the next event about an object normally shows that the watch works again. But if no object of a kind
+/// changes, no such event arrives. Then only two signs show the recovery: a bookmark arrives, or the server ends the
+/// watch normally at its timeout.
 #[tokio::test]
 async fn kinds_without_changes_recover_from_an_error() {
     // No other test changes objects on this server.

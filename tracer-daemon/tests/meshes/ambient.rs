@@ -70,8 +70,8 @@ fn check_tunnelled_calls_at_destination(run: &MeshRun) {
         // Skip calls in which a pod reaches itself through a Service. For these calls, the destination's node sees the
         // source too.
         let is_own_pod = result.receivers.iter().any(|pod| call.from == CallOrigin::Pod(pod.clone()));
-        // The destination's node notices a denied call only if the call opens a new tunnel, and no connection to the
-        // application follows. In this mesh, only the call `amb-denied-new-tunnel` meets both conditions.
+        // The destination's node can recognize a denied call only by an unused tunnel: a new tunnel that leads to no
+        // connection to the application. In this mesh, only the call `amb-denied-new-tunnel` leaves such a tunnel.
         let is_visible =
             call.truth.reason == "ambient-hbone" || is_refused_in_tunnel(record) || call.id == "amb-denied-new-tunnel";
         if is_visible && !is_own_pod {

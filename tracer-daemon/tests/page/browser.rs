@@ -118,7 +118,8 @@ fn shows_scrolls_and_filters_ten_thousand_flows_without_delays() {
     let other_requests: Vec<_> = tab.requested_urls().into_iter().filter(|url| !url.starts_with(&page.url)).collect();
     assert_eq!(other_requests, [""; 0], "the page sends requests only to its own server");
     assert_eq!(tab.errors(), [""; 0]);
-    // The limit applies to the processor time, because the elapsed time includes waiting for other processes.
+    // Compare `MAX_TASK` with each task's processor time. Its elapsed time would also include waiting for other
+    // processes.
     let tasks = tab.stop_task_timing();
     let longest = tasks.iter().map(|(processor, _)| *processor).fold(0.0, f64::max);
     let slow = tasks.iter().filter(|(_, elapsed)| *elapsed > MAX_TASK).count();

@@ -77,8 +77,8 @@ fn reports_a_connection_in_stream_metrics_and_journal() {
     assert!(String::from_utf8(follower.stderr).unwrap().contains(" 0 lost"));
 }
 
-/// A later daemon does not export the flows of an earlier one, so each daemon must export its last flows before it
-/// stops.
+/// After a restart, the daemon does not export the flows from before the restart. So it must export its last flows
+/// before it stops.
 #[test]
 fn the_last_flows_are_exported_before_the_end() {
     let (sender, requests) = std::sync::mpsc::sync_channel(1024);

@@ -28,8 +28,8 @@ const fn panel(
     Panel { title, about, unit, legend, query }
 }
 
-/// The prefixes of the PromQL expressions that would count a flow twice, because both the client's node and the
-/// server's node report it.
+/// The beginnings of the PromQL expressions that `Panel::expression` rewrites. Unchanged, they would count a flow
+/// twice, because both the client's node and the server's node report it.
 const COUNTED_BY_BOTH_NODES: [&str; 2] = ["rate(meshtracer_flows_total{", "rate(meshtracer_flow_rejections_total{"];
 
 impl Panel {
@@ -171,8 +171,8 @@ const COLUMNS: u32 = 24;
 const HEIGHT: u32 = 8;
 
 /// Labels of the metrics, each with the matching attribute of exported flows. The link from a series to its flows
-/// filters by these attributes. If a label has the placeholder `unknown` or `other` instead of a real name, the link
-/// finds no flows.
+/// filters by these attributes. In some series, a label has the placeholder `unknown` or `other` instead of a real
+/// name. The link of such a series finds no flows.
 const FLOW_LABELS: [(&str, &str); 6] = [
     ("class", "mesh_tracer.class"),
     ("reason", "mesh_tracer.reason"),

@@ -48,7 +48,7 @@ pub(super) type Candidates<'a> = SmallVec<[CandidateOutcome<'a>; 4]>;
 /// The state of the TLS handshake that the client's application began, according to the evidence.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum AppTls {
-    /// No TLS was seen. Predictions always have this value, because they have no evidence.
+    /// No TLS was seen. A call that is only simulated always has this value, because it has no evidence.
     #[default]
     Unseen,
     /// A ClientHello without an answer. It does not prove that the connection is encrypted.
@@ -251,16 +251,16 @@ impl DeviationHints {
         if self.invalid_request && (path.http_chain || path.reaches_envoy()) {
             deviations.push(Deviation::InvalidRequest);
         }
-        // Under `ALLOW_ANY_DYNAMIC_DNS`, the proxy looks up the request's Host in DNS, and this can fail. Such a
-        // request is recognized by its hop, which has neither a known address nor the Envoy cluster of a Service.
+        // Under `ALLOW_ANY_DYNAMIC_DNS`, the proxy looks up the request's Host in DNS, and this lookup can fail. The
+        // simulated hop of such a request has no known address and no Envoy cluster. `goes_by_host` checks for this.
         let goes_by_host = |hop: &Hop| hop.to == HopTarget::Unknown && hop.cluster.is_none();
         let can_lack_address = |hop: &Hop| self.dns_failed || self.unread_proxy_error && goes_by_host(hop);
         if path.http_chain && path.hop.as_ref().is_some_and(can_lack_address) {
             deviations.push(Deviation::ConnectFailed(Reason::NoHealthyUpstream));
         }
-        // If a call in an open tunnel ends without an answer, the tunnel may have broken, which counts as
-        // `ConnectFailed`. Skip this deviation if the simulation shows that ztunnel denies the call or a waypoint ends
-        // it. Such a call fails even in a working tunnel.
+        // If a call in an open tunnel ends without an answer, the tunnel may have broken. That counts as the deviation
+        // `ConnectFailed`. But if the simulation shows that ztunnel denies the call or a waypoint ends it, the call
+        // fails even in a working tunnel. So do not add the deviation in that case.
         let is_rejected_in_tunnel =
             self.used_open_tunnel && (end == Some(ArrivalEnd::PolicyDenied) || path.ends_at_waypoint());
         if self.app_refused && path.captured {
@@ -290,7 +290,7 @@ impl DeviationHints {
                 deviations.push(Deviation::RefusedByWaypoint(reason));
             }
         }
-        // The waypoint's connection to the destination is not a leg of the flow, so it can fail without any evidence.
+        // The flow has no leg from the waypoint to the destination, so no evidence shows whether that connect failed.
         if is_delivered && self.may_be_unreached && self.connect_failures.is_empty() {
             deviations.extend([Reason::Refused, Reason::TimedOut, Reason::Unreachable].map(Deviation::ConnectFailed));
         }
@@ -301,8 +301,8 @@ impl DeviationHints {
         self.kernel_reason.clone().filter(|_| matches!(reason, Reason::Dropped | Reason::Unreachable))
     }
 
-    /// Returns the security of a candidate. For a delivered call, the evidence can correct `Security::AppTls`: to
-    /// `Security::Unknown` if the ClientHello was not answered, and to `Security::None` if the answer was not TLS.
+    /// Returns the security of a candidate. If a delivered call has `Security::AppTls`, the evidence can override it.
+    /// An unanswered ClientHello gives `Security::Unknown`, and a non-TLS answer gives `Security::None`.
     pub(super) fn security(&self, candidate: &CandidateOutcome<'_>) -> Security {
         match (candidate.security(), self.app_tls) {
             (Security::AppTls, AppTls::Begun) if candidate.is_delivered() => Security::Unknown,
@@ -526,8 +526,8 @@ pub(crate) fn predicted_end(verdict: &Verdict, outcomes: &[Outcome]) -> Option<C
     common_component(components).filter(|_| !has_unknown_endpoint(verdict))
 }
 
-/// Returns whether the verdict is `undetermined` only because the owner of an endpoint's address is unknown
-/// (`require_known_endpoints`).
+/// Returns whether `require_known_endpoints` made the verdict `undetermined`, because the owner of the client's or the
+/// server's address is unknown.
 ///
 /// Such a verdict has exactly one candidate but no reason. Normally, a single candidate becomes the verdict's reason.
 fn has_unknown_endpoint(verdict: &Verdict) -> bool {

@@ -1,6 +1,7 @@
 //! Facts about a new pod arrive late: the pod may send traffic before the kubelet reports the pod's address. Until that
 //! report, the facts show either no owner for this address, or an earlier pod that has ended. The engine therefore
-//! waits up to ten seconds for the facts about a new pod. It makes no assumption about an address that stays unknown.
+//! waits up to ten seconds for the facts about a new pod. If no facts arrive in this time, the engine does not guess
+//! the owner of the address.
 
 use crate::flow::{FlowView, SocketRole};
 use crate::mesh::index::{AddressOwner, Index};

@@ -53,14 +53,16 @@ pub(super) fn rules_out(evidence: &Evidence<'_>, candidate: &CandidateOutcome<'_
         Evidence::ConnectFailed { by_proxy, .. } => {
             !matches!(candidate.deviation, Deviation::ConnectFailed(_)) || by_proxy && !path.captured
         }
-        // ztunnel may also try to open a tunnel to a pod that is gone, so `StalePodIp` stays possible.
+        // A tunnel rules out the candidates without HBONE. The exception is `StalePodIp`, which means that the called
+        // pod no longer exists: ztunnel may still try to open a tunnel to that pod's address.
         Evidence::Hbone => {
             path.hop.as_ref().is_none_or(|hop| hop.begins != HopBytes::Hbone)
                 && candidate.outcome.reason != Reason::StalePodIp
         }
         Evidence::NoPayload => candidate.deviation != Deviation::NoPayload,
         Evidence::AppMeshTls { continued } => by_app_mesh_tls(continued, candidate),
-        // These are inputs of the simulation, or show nothing about the route.
+        // These kinds of evidence rule out nothing. The simulation has already used them as inputs, or they show
+        // nothing about the route.
         Evidence::AppSent(_)
         | Evidence::AnswerNotHttp { .. }
         | Evidence::TunnelAccepted
@@ -80,7 +82,8 @@ fn by_missing_upstream(candidate: &CandidateOutcome<'_>) -> bool {
     path.captured && !is_pooled && path.hop.is_some()
 }
 
-/// Rules out candidates that do not lead to `to`, such as a blackhole or a stall at the source.
+/// Rules out candidates in which the source's proxy does not connect to the observed address `to`. Examples are a
+/// blackhole and a stall at the source.
 fn by_upstream_connect(to: Endpoint, candidate: &CandidateOutcome<'_>) -> bool {
     candidate.outcome.path.hop.as_ref().is_none_or(|hop| !can_lead_to(hop, to))
 }
@@ -165,8 +168,8 @@ fn by_response(from: Responder, head: HttpResponse, candidate: &CandidateOutcome
         Responder::SourceProxy | Responder::ProxyAfterZtunnel if !path.http_chain && path.proxy_answers.is_none() => {
             by_response(Responder::DestinationProxy, head, candidate)
         }
-        // `ProxyAfterZtunnel` is a waypoint here. It writes its own responses in the same cases as the source's
-        // sidecar, so the same rules apply to both.
+        // In this arm, `ProxyAfterZtunnel` means a waypoint. A waypoint writes its own responses in the same cases as
+        // the source's sidecar, so the same rules apply to both.
         Responder::SourceProxy | Responder::ProxyAfterZtunnel => match (path.proxy_answers, head.status) {
             (Some(status), _) => !candidate.is_as_simulated() || status != head.status,
             // The source's proxy answers 502 if the destination accepted the request, but did not answer with HTTP.
@@ -246,10 +249,10 @@ fn by_response_body(head: HttpResponse, candidate: &CandidateOutcome<'_>) -> boo
     match candidate.deviation {
         Deviation::AppNotListening => !is_connection_error || by_app || head.body == Some(ResponseBody::AccessDenied),
         Deviation::AuthorizationDenied => head.status != 403 || by_app,
-        // With `TokenRefused`, the destination's sidecar writes a 401. After the source's proxy has forwarded a 401,
-        // only the body could show whether that sidecar or the application wrote it. But the probes do not recognize
-        // the body of the sidecar's 401. So we assume that the application wrote the response, and rule out
-        // `TokenRefused`.
+        // With `TokenRefused`, the destination's sidecar writes a 401. But the application can write a 401 too. Once
+        // the source's proxy has forwarded the response, only its body could show which of the two wrote it, and the
+        // probes do not recognize the body of the sidecar's 401. So we assume that the application wrote the response,
+        // and rule out `TokenRefused`.
         Deviation::TokenRefused => true,
         _ if candidate.ends_with(ArrivalEnd::CodecError) => head.status != 400,
         _ => {
@@ -296,7 +299,8 @@ fn by_answer(tls: bool, http_status: Option<u16>, candidate: &CandidateOutcome<'
     }
 }
 
-/// Rules out candidates in which the destination's proxy does not connect to the application.
+/// Rules out candidates by the evidence that the destination's proxy connected to the application. `payload` describes
+/// the first bytes that the proxy forwarded on this connection.
 ///
 /// A connection to the application does not prove delivery. On a TCP chain, the proxy connects to the application
 /// first, and may reject the client afterwards because of the TLS handshake or a policy. Only forwarded payload proves

@@ -9,12 +9,12 @@ use crate::socket::{ConnectError, FinSender, HttpResponse, Payload, Reset, Respo
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// An upper limit for the length of two encrypted TLS alerts: one for an error, and one for the end (`close_notify`).
+/// An upper limit for the total length of two encrypted TLS alerts: an error alert and the final `close_notify`.
 const MAX_ALERT_BYTES: u64 = 64;
 /// Pod networks never split payloads that are shorter than this.
 const MIN_SEGMENT_BYTES: u16 = 1200;
 
-/// The circumstances on which the evidence depends, in addition to the flow.
+/// The inputs that `collect` needs in addition to the flow.
 #[derive(Clone, Copy, Debug)]
 pub struct CollectContext {
     pub now: Ktime,
@@ -217,7 +217,8 @@ pub fn arrival_port(flow: &FlowView<'_>) -> Option<u16> {
 }
 
 /// Returns the address of the pod that accepted this socket. Normally, this is the socket's local address. If the local
-/// address is a loopback address, the pod has connected to itself, so the remote address is the pod's.
+/// address is a loopback address, both ends of the connection are in the same pod. Then the socket's remote address is
+/// the address of the pod.
 fn pod_ip(server: &LegSocket) -> IpAddr {
     if server.socket.local.ip.is_loopback() { server.socket.remote.ip } else { server.socket.local.ip }
 }
@@ -269,8 +270,8 @@ fn may_answer_http(leg: &Leg) -> bool {
 fn responder(flow: &FlowView<'_>, head: HttpResponse) -> Responder {
     match (flow.is_captured(), head.upstream_service_time) {
         (_, Some(true)) => Responder::Upstream,
-        // In the remaining cases, the response lacks the header that Envoy adds when it forwards an HTTP response. If
-        // the header `server` names Envoy (`head.envoy`), a proxy therefore wrote the response itself.
+        // Envoy adds the header `x-envoy-upstream-service-time` to the responses that it forwards. If this header is
+        // missing, but the header `server` names Envoy (`head.envoy`), a proxy wrote the response itself.
         (true, Some(false)) if head.envoy && is_captured_by_ztunnel(flow) => Responder::ProxyAfterZtunnel,
         (true, Some(false)) if head.envoy => Responder::SourceProxy,
         (false, Some(false)) if head.envoy => Responder::DestinationProxy,
@@ -355,10 +356,12 @@ fn was_closed_by_client(leg: &Leg, socket: &LegSocket) -> bool {
 /// alert after its part of the handshake, and closes the connection.
 ///
 /// A close by the server does not prove such a rejection, because an HTTP server may also close after a normal
-/// response. So this function counts the bytes that the server sent after its first segment. More than
-/// `MAX_ALERT_BYTES` means that the server sent data. But if the first segment has `MIN_SEGMENT_BYTES` or more, the
-/// network may have split the server's handshake. The counted bytes may then be only the rest of the handshake, so the
-/// result is `None`.
+/// response. So this function counts the bytes that the server sent after its first segment. Up to `MAX_ALERT_BYTES`
+/// may be only alerts, and the result is `Some(false)`.
+///
+/// A higher count normally means that the server sent data. But if the first segment has `MIN_SEGMENT_BYTES` or more,
+/// the network may have split the server's handshake. The counted bytes may then be only the rest of the handshake, so
+/// the result is `None`.
 fn has_continued_after_tls(leg: &Leg) -> Option<bool> {
     let socket = leg.client.as_ref().or(leg.server.as_ref())?;
     let close = socket.closed?.close;

@@ -81,9 +81,9 @@ fn describe_ports(service: &RegistryService, ports: &[&RegistryPort]) -> String 
 
 /// Returns all ports of `service` that are affected if a proposal sets the TLS mode of `port` to `mode`.
 ///
-/// If `port` has no entry in the `portLevelSettings` of a user's rule, the proposal changes the rule's top-level
-/// `trafficPolicy.tls`. This affects every port without such an entry. If `mode` is DISABLE, it also affects the ports
-/// that have an entry without `tls` (see Istio's `trafficPolicyTLSModeForPort`).
+/// Usually only `port` is affected. But if the user wrote `rule`, and its `portLevelSettings` have no entry for `port`,
+/// the proposal changes the top-level `trafficPolicy.tls`. This affects every port without such an entry. If `mode` is
+/// DISABLE, it also affects the ports that have an entry without `tls` (see Istio's `trafficPolicyTLSModeForPort`).
 fn affected_ports<'a>(
     rule: &DestinationRule,
     service: &'a RegistryService,
@@ -127,10 +127,10 @@ fn rules_with_mode(rule: &DestinationRule, port: &RegistryPort, mode: ClientTlsM
     [change(true), change(false)]
 }
 
-/// Returns whether the rule comes from an earlier proposal. A later proposal may add an entry to `portLevelSettings`
-/// only in such a rule.
+/// Returns whether the rule comes from an earlier proposal. Proposals add entries to the `portLevelSettings` of
+/// proposed rules, but never to those of a rule that the user wrote.
 ///
-/// If a port has such an entry, Istio ignores the rule's top-level settings for that port, such as `connectionPool`. A
+/// If a port has an entry, Istio ignores the rule's top-level settings for that port, such as `connectionPool`. A
 /// proposed rule has no top-level settings, so nothing is lost. In a user's rule, the proposal would have to copy the
 /// top-level settings into the new entry, but the facts contain only some of them.
 fn is_proposed(rule: &DestinationRule) -> bool {
@@ -177,8 +177,10 @@ fn enforced_mode(context: &FixContext<'_>, pod: &Pod, endpoint: &ServiceEndpoint
 }
 
 /// Sets the mTLS mode of one port, in the workload's PeerAuthentication or in a new one that changes no other port.
-/// Returns nothing if the client or the destination is a gateway. As a destination, a gateway is meant to accept
-/// clients from outside the mesh. As a client, a gateway already uses mutual TLS inside the mesh.
+///
+/// Returns nothing if the client or the destination is a gateway, because a weaker mode is the wrong fix for such
+/// calls. A gateway that calls a pod can use mutual TLS. A gateway that is called takes its TLS settings from its
+/// Gateway object.
 pub(super) fn set_port_mtls_mode(context: &FixContext<'_>, mode: MtlsMode) -> Vec<Proposal> {
     let Some((pod, port)) = context.destination.filter(|(pod, _)| !pod.host_network && !context.has_gateway()) else {
         return Vec::new();

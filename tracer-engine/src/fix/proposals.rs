@@ -89,8 +89,8 @@ pub(super) struct FixContext<'a> {
     pub(super) destination: Option<(&'a Arc<Pod>, u16)>,
 }
 
-/// Returns where a connection to the address `to` arrives. If kube-proxy forwards this address, the result is the
-/// Service's first ready endpoint, or `None` if there is none. Any other address is returned unchanged.
+/// Returns where a connection to the address `to` arrives. If `to` is the cluster IP or a node port of a Service, the
+/// result is the Service's first ready endpoint, or `None` if there is none. Any other address is returned unchanged.
 fn first_endpoint(index: &Index, to: Endpoint, as_of: Ktime) -> Option<Endpoint> {
     let Some((service, port)) = index.forwarded_port(index.address_owner(to.ip, as_of), to.port) else {
         return Some(to);

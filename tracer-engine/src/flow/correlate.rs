@@ -46,16 +46,17 @@ pub(super) struct ProxyNetns {
     /// Legs that the proxy accepted from other pods, and that have no open local leg. They are the possible parents of
     /// the proxy's next local leg.
     inbounds: Vec<LegKey>,
-    /// The IDs of the proxy's threads. A thread is added when it opens a connection that has a possible parent. Shortly
-    /// after the probes start (until `FlowLimits::proxies_known_from`), no possible parent is required, because the
-    /// proxy may have accepted the parent before the probes could see it.
+    /// The IDs of the proxy's threads. An application can have the proxy's user ID, so a thread is added only when it
+    /// opens a connection that has a possible parent. The exception is the short time after the probes start (until
+    /// `FlowLimits::proxies_known_from`). In that time, the proxy may forward connections that it accepted before the
+    /// probes started. So the thread is added even if no possible parent is known.
     workers: SmallVec<[u32; 4]>,
     /// The proxy's cgroup, from the sockets that it accepted. `None` if it has accepted none.
     cgroup: Option<CgroupId>,
     /// The pod's addresses, one of each family.
     ips: SmallVec<[IpAddr; 2]>,
-    /// The original destinations of captured flows that have a record and are still open, each with the number of
-    /// flows. The proxy may connect to these destinations again for later requests.
+    /// The number of open flows to each address that the application called through this proxy. A flow counts only
+    /// after its record was emitted. The proxy may connect to these addresses again for later requests.
     open_destinations: FxHashMap<Endpoint, u32>,
 }
 
@@ -431,7 +432,7 @@ impl FlowTable {
         }
     }
 
-    /// Returns whether the proxy can have opened `child` because it accepted `parent`.
+    /// Returns whether the proxy may have opened the leg `child` in order to forward the accepted leg `parent`.
     fn may_be_parent(&self, parent: LegKey, child: LegKey, predictor: &mut impl RoutePredictor) -> bool {
         if self.root_of(parent) == child {
             return false;
@@ -481,8 +482,8 @@ impl FlowTable {
     }
 }
 
-/// Returns the role of the connection that a proxy opens for an accepted one. Returns `None` if the proxy opens none,
-/// or if the accepted connection is a tunnel, which carries many connections.
+/// Returns the role of the socket that a proxy opens to forward the `accepted` connection. Returns `None` if the proxy
+/// opens none, or if the accepted connection is a tunnel, which carries many connections.
 fn onward_role(accepted: &LegSocket) -> Option<SocketRole> {
     match accepted.role {
         SocketRole::Capture => Some(SocketRole::Proxy),

@@ -54,7 +54,7 @@ pub(super) struct DropTable {
     finished_attempts: HashMap<u32, Ktime>,
 }
 
-/// How long a drop is kept: longer than a kernel with default settings tries to connect.
+/// How long a drop is kept. This time exceeds the kernel's default timeout for a connection attempt.
 const RETENTION: Duration = Duration::from_secs(150);
 /// How long a SYN may wait in a queue before the kernel drops it.
 const MAX_QUEUE_TIME: Duration = Duration::from_secs(10);
@@ -200,7 +200,7 @@ mod tests {
                 segment: Segment::Other,
             };
             table.add(&dropped, Duration::from_secs(2));
-            // The flow of the first drop gets its verdict, so the drop is removed as in `remove_leg`.
+            // Remove the first drop at once, as `remove_leg` does when a flow gets its verdict.
             if seconds == 0 { table.drops.remove(&key).is_some() } else { table.drops.contains_key(&key) }
         };
         assert!(add_drop(0) && add_drop(100));

@@ -39,8 +39,8 @@ pub struct Leg {
     /// Whether this leg's parent or children are uncertain. For example, if a proxy opens a leg that has two possible
     /// parents, all three legs are ambiguous.
     pub ambiguous: bool,
-    /// Whether the proxy accepted this leg and later opened a connection for which no parent was found. That connection
-    /// may belong to this leg, so the absence of an upstream or local leg proves nothing.
+    /// Whether a proxy accepted this leg and later opened a connection for which no parent was found. That connection
+    /// may be a child of this leg. So even if this leg has no known children, the proxy may have forwarded it.
     pub unexplained: bool,
     /// The number of kernel events, of any flow, that were lost before this leg was first seen.
     pub(super) lost_before: u64,

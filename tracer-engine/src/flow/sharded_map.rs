@@ -77,8 +77,8 @@ mod tests {
         assert_eq!((map.get(&7), map.get(&8), map.len()), (None, Some(&8), 9_999));
     }
 
-    /// A cookie is the kernel's ID of a socket, and each CPU assigns cookies in sequence. If consecutive cookies fell
-    /// into a few shards, these shards would be large and slow to grow.
+    /// The engine uses cookies as keys. A cookie is the kernel's ID of a socket, and each CPU assigns cookies in
+    /// sequence. If consecutive cookies fell into a few shards, these shards would be large and slow to grow.
     #[test]
     fn spreads_consecutive_cookies_over_all_shards() {
         let mut map = ShardedMap::<u64, (), FxBuildHasher>::default();

@@ -2,8 +2,8 @@
 //!
 //! The values in a manifest replace all values that users have set in the existing object. Values from the API server,
 //! a controller or a webhook, such as creation times and cluster IPs, do not change. For a running pod, only the labels
-//! change. The labels decide whether the pod is in ambient mode. The EndpointSlices of a changed Service are computed
-//! as Kubernetes would write them.
+//! are taken from the manifest. New labels can move the pod into or out of ambient mode. The EndpointSlices of a
+//! changed Service are computed as Kubernetes would write them.
 
 use super::ChangedFacts;
 use crate::mesh::endpoint_controller::write_slices;
@@ -167,8 +167,8 @@ impl ChangedFacts<'_> {
         self.trial.remove(self.as_of, kind, key)
     }
 
-    /// Remembers the addresses of a Service that is about to be replaced or deleted. `leads_nowhere` needs them to
-    /// recognize a call to an address that the change has removed.
+    /// Remembers the addresses of a Service that is about to be replaced or deleted. With them,
+    /// `ChangedFacts::leads_nowhere` recognizes a call to an address that the change has removed.
     fn release_addresses(&mut self, service: &ObjectKey) {
         let addresses = self.trial.service(service).map(|service| service.addresses.clone()).unwrap_or_default();
         self.released.extend(addresses.iter().map(|address| address.addr().to_canonical()));
@@ -265,8 +265,8 @@ fn creation_time(index: &Index, kind: Kind, key: &ObjectKey) -> Option<Timestamp
     }
 }
 
-/// Returns a running pod with the labels of its manifest. While a pod runs, only its labels can change. The labels
-/// decide whether the pod is in ambient mode.
+/// Returns a running pod with the labels of its manifest. The rest of the manifest is ignored. New labels can move the
+/// pod into or out of ambient mode.
 fn merge_pod(index: &Index, current: &Pod, manifest: &Pod) -> Pod {
     let labels = merge_labels(&current.labels, &manifest.labels);
     let tls_mode_istio = labels.get("security.istio.io/tlsMode").is_some_and(|mode| *mode == "istio");

@@ -95,8 +95,8 @@ impl DistinctConnection {
         Self { client, server, port: to.port, sends, uid }
     }
 
-    /// Returns the call as it would be made now. `last_address` is the destination of the last connection. The call
-    /// goes to this address if it still belongs to the server's Service, or to a pod of the server's workload.
+    /// Returns the call as it would be made now. `last_address` is the address that the client called most recently.
+    /// The call goes to this address if the address still belongs to `self.server`.
     ///
     /// If the client and the server are the same workload, the call is between two different pods. The original
     /// connection was between two pods too, because the inventory omits a pod's calls to itself.

@@ -91,10 +91,13 @@ impl<'a> MergedDestinationRule<'a> {
         &self.rules[0].key
     }
 
-    /// Returns the policy for one Envoy cluster. The subset's policy has priority, and values that it does not set come
-    /// from the host's policy. Within each of these policies, the port's entry in `portLevelSettings` replaces the
-    /// top-level settings. If the subset's `portLevelSettings` have an entry for the port, the host's policy is not
-    /// used (`MergeSubsetTrafficPolicy`, `GetPortLevelTrafficPolicy`).
+    /// Returns the policy for one Envoy cluster (`MergeSubsetTrafficPolicy`, `GetPortLevelTrafficPolicy`).
+    ///
+    /// A rule can have a traffic policy for the whole host, and one for each subset. If such a policy has an entry for
+    /// `port` in `portLevelSettings`, this entry replaces the policy's top-level settings.
+    ///
+    /// The subset's policy has priority, and the host's policy fills in the values that the subset's policy does not
+    /// set. But if the subset's policy has an entry for `port`, the host's policy is not used.
     pub(crate) fn policy(&self, scope: &ProxyScope<'_>, port: u16, subset: Option<&str>) -> ClusterPolicy<'a> {
         let host = self.rules.iter().find_map(|rule| rule.traffic_policy.as_ref());
         let of_subset = subset.and_then(|name| self.subset(name)).and_then(|subset| subset.traffic_policy.as_ref());

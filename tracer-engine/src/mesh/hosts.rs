@@ -29,7 +29,8 @@ impl<T> Default for HostMap<T> {
 }
 
 impl<T> HostMap<T> {
-    /// Adds an object. `is_older` sorts the objects with the same host, because Istio tries the oldest first.
+    /// Adds an object. Objects with the same host are sorted by age, because Istio tries the oldest first. `is_older`
+    /// compares the ages of two objects.
     pub(crate) fn insert(&mut self, host: &Name, object: &Arc<T>, is_older: impl Fn(&T, &T) -> bool) {
         let entries = match host.strip_prefix('*') {
             Some(suffix) => {

@@ -85,7 +85,7 @@ impl<'a> ProxyScope<'a> {
         listeners.iter().map(|listener| EgressScope { listener: Some(listener) }).chain(default)
     }
 
-    /// Returns the egress listener whose Services provide the virtual hosts of a port (`GetEgressListenerForRDS`). This
+    /// Returns the egress listener whose services provide the virtual hosts of a port (`GetEgressListenerForRDS`). This
     /// is the listener for exactly this port, or else the listener without a port. Taking the first match is enough,
     /// because Istio requires a listener without a port to come last.
     pub(crate) fn egress_listener_for(&self, port: u16) -> Option<EgressScope<'a>> {
@@ -237,7 +237,8 @@ impl ServiceEntryVisibility {
         }
     }
 
-    /// Returns the visibility of a service (`VisibilityFor`). The setting does not limit Kubernetes Services.
+    /// Returns the visibility of a service (`VisibilityFor`). `serviceEntryVisibility` does not apply to Kubernetes
+    /// Services, so they are always public.
     fn of_service(&self, index: &Index, service: &RegistryService) -> Visibility {
         if service.registry == ServiceRegistry::Kubernetes {
             return Visibility::Public;
@@ -293,8 +294,9 @@ impl<'a> EgressScope<'a> {
         (!named.clone().any(|namespace| namespace == "*")).then_some(named)
     }
 
-    /// Returns whether this listener imports Services on all ports although it has a port. This is true for a Unix
-    /// socket (port 0) and for a generic HTTP proxy (`needsPortMatch`).
+    /// Returns whether this listener's port is ignored when services are imported. Normally, a listener with a port
+    /// imports only the services that have this port. The exceptions are a Unix socket (port 0) and a port with the
+    /// protocol `HTTP_PROXY` (`needsPortMatch`).
     fn imports_all_ports(self) -> bool {
         self.port().is_some_and(|port| port.number == 0 || port.protocol.eq_ignore_ascii_case("http_proxy"))
     }

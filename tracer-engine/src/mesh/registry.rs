@@ -260,9 +260,9 @@ impl RegistryService {
             && self.export_to == other.export_to
     }
 
-    /// Returns the sort key for services with the same host (`selectServices`). The preferred service comes first. The
-    /// criteria are, in this order: a Kubernetes Service before a ServiceEntry, a limited `exportTo` before a public
-    /// one, and an older service before a newer one.
+    /// Returns the sort key for services with the same host (`selectServices`). The preferred service comes first. A
+    /// Kubernetes Service is preferred to a ServiceEntry. In a tie, a service whose `exportTo` limits its visibility is
+    /// preferred to one that all namespaces see. If that is also a tie, the older service is preferred.
     pub(crate) fn order_within_host(&self) -> (bool, bool, (Timestamp, &str, &str)) {
         let is_public = matches!(self.export_to, None | Some(ExportTo::All));
         (self.registry != ServiceRegistry::Kubernetes, is_public, self.creation_order())

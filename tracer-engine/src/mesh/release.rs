@@ -4,8 +4,8 @@
 //! the proxy does not matter: Istio's code for these rules never calls `Proxy.VersionGreaterOrEqual`. For example, a
 //! proxy of version 1.30 follows the rules of 1.31 as soon as istiod is upgraded to 1.31.
 //!
-//! This module has no rules for new settings, such as `ALLOW_ANY_DYNAMIC_DNS`. If a cluster has such a setting, the
-//! simulation assumes that istiod supports it.
+//! Some settings, such as `ALLOW_ANY_DYNAMIC_DNS`, exist only in newer releases. This module has no rules for them: if
+//! a cluster uses such a setting, the simulation assumes that istiod supports it.
 
 use super::facts::{ControlPlane, Enrolment, Pod};
 use crate::net::Name;
@@ -43,9 +43,9 @@ impl IstioRelease {
         MinorRelease(self.0[0], self.0[1])
     }
 
-    /// Returns whether this release has a bug fix that Istio published in several minor releases. `first` lists the
-    /// first fixed version of each of them, in ascending order. For example, with `[1.30.5, 1.31.1]`, 1.30.6 has the
-    /// bug fix, but 1.31.0 lacks it. All later minor releases, such as 1.32, have it too.
+    /// Returns whether this release has a bug fix that Istio published in several minor releases. For each of these
+    /// minor releases, `first` lists the first version with the bug fix, in ascending order. For example, if `first` is
+    /// `[1.30.5, 1.31.1]`, then 1.30.6 and all versions from 1.31.1 on have the bug fix, but 1.31.0 lacks it.
     fn has_fix(self, first: &[[u32; 3]]) -> bool {
         let is_in_own_minor = |version: &[u32; 3]| Self(*version).minor() == self.minor() && self.0 >= *version;
         first.iter().any(is_in_own_minor) || first.last().is_some_and(|newest| self.0 >= *newest)
@@ -81,8 +81,8 @@ impl IstioRelease {
     }
 }
 
-/// Returns whether istiod treats an entry that starts with `~` as an exclusion of hosts. `entries` are the `hosts` of
-/// an egress listener in the `Sidecar` of `pod`.
+/// Returns whether istiod supports exclusions in the `hosts` of a `Sidecar`. An exclusion is an entry that starts with
+/// `~`, such as `~shop/*`. `entries` are the `hosts` of one egress listener in the `Sidecar` of `pod`.
 ///
 /// Exclusions exist since Istio 1.31 (`convertIstioListenerToWrapper`). Older releases accept `~/*`, but treat it as an
 /// entry that matches no host. They refuse a `Sidecar` with a namespace after the `~`, as in `~shop/*`. So if the
@@ -90,8 +90,8 @@ impl IstioRelease {
 pub(crate) fn excludes_egress_hosts(istiod: &ControlPlane, pod: &Pod, entries: &[Name]) -> bool {
     let exclusions = || entries.iter().filter_map(|entry| entry.strip_prefix('~'));
     // If istiod's version is unknown, `IstioRelease::of` returns the sidecar's version, but istiod may be newer. Before
-    // 1.31, users wrote `~` only in the entry `~/*`, to make a `Sidecar` import no hosts. So any other entry with a `~`
-    // suggests that istiod is at least 1.31.
+    // 1.31, users wrote `~` only in the entry `~/*`, to make a `Sidecar` import no hosts. So an entry such as
+    // `~/example.com` suggests that istiod is at least 1.31.
     let suggests_newer_istiod = || istiod.version.is_none() && exclusions().any(|rest| rest != "/*");
     IstioRelease::of(istiod, [pod]) >= IstioRelease([1, 31, 0])
         || exclusions().any(|rest| !rest.starts_with('/'))

@@ -151,8 +151,8 @@ mod tests {
 
     #[test]
     fn compares_text_as_envoy_does() {
-        // Each case has a condition, a value that matches, and a value that does not match. If the condition matches
-        // every path, no such mismatch exists, and the case has `""` instead.
+        // Each case has a condition, a value that matches, and a value that does not match. The last value is `""` if
+        // the condition matches every path.
         let cases = [
             (StringMatch::Exact("/a".into()), "/a", "/a/"),
             (StringMatch::Prefix("/a".into()), "/ab", "/b"),

@@ -88,8 +88,8 @@ fn requested_by_service(index: &Index, service: &RegistryService) -> Option<Obje
     // A waypoint's own Service has the waypoint's name. Calls to this Service do not go through the waypoint, even if
     // the namespace's label `istio.io/use-waypoint` requests it.
     let is_waypoint_itself = key == service.key && service.selector.get(GATEWAY_NAME).is_some();
-    // If `serviceEntryVisibility` hides a ServiceEntry from a namespace, the ServiceEntry cannot use a waypoint in that
-    // namespace.
+    // If the mesh setting `serviceEntryVisibility` hides a ServiceEntry from a namespace, the ServiceEntry cannot use a
+    // waypoint in that namespace.
     let visibility = index.mesh_config(None).service_entry_visibility.as_ref();
     let is_visible = visibility.is_none_or(|visibility| visibility.shows(index, service, &key.namespace));
     (is_visible && !is_waypoint_itself).then_some(key)
@@ -162,12 +162,13 @@ impl<'w, 'a> WaypointScope<'w, 'a> {
     /// Returns whether the waypoint waits for the client's first bytes on a TCP port with this number
     /// (`buildWaypointInternal`).
     ///
-    /// All Services of a waypoint share one listener. Only the port number decides whether this listener waits, and the
-    /// called Service does not matter. For example, suppose that one Service has HTTP on port 9000, and another Service
-    /// has TCP on port 9000. The waypoint then waits on calls to both Services.
+    /// A waypoint needs the first bytes to recognize HTTP or TLS. All its Services share one listener, which decides by
+    /// the port number alone whether to wait. For example, suppose that one Service has HTTP on port 9000, and another
+    /// Service has TCP on port 9000. The waypoint then waits for the first bytes of calls to the TCP Service too.
     ///
-    /// If the waypoint also serves calls to the IP of at least one pod, it waits on all ports. This function looks for
-    /// such a pod in only two namespaces: that of the waypoint, and that of the Service `called`.
+    /// If the waypoint also serves calls to the IP of at least one pod, it waits for the first bytes on every port.
+    /// This function looks for such a pod in only two namespaces: that of the waypoint, and that of the Service
+    /// `called`.
     pub(crate) fn inspects_tcp_port(&self, called: &RegistryService, number: u16) -> bool {
         let index = self.proxy.index;
         let needs_bytes = |port: &RegistryPort| {

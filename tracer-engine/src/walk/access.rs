@@ -53,8 +53,9 @@ pub(super) fn check<'a, T: Trace>(
     let scope = ProxyScope::new(context.index, pod, context.as_of);
     let mesh = scope.mesh;
     let policies: Vec<_> = authorization::find_policies(context.index, mesh, &pod.key.namespace, &pod.labels).collect();
-    // To evaluate ztunnel's policies, the application's port must be known. So skip a connection to `HBONE_PORT`, such
-    // as an observed tunnel from a gateway: the calls inside the tunnel can go to any port.
+    // ztunnel's policies can be evaluated only if the application's port is known. That port is unknown for a
+    // connection to `HBONE_PORT`, such as an observed tunnel from a gateway, because the calls inside the tunnel can go
+    // to any port.
     if arrival.arrival.by_ztunnel && endpoint.address.port != HBONE_PORT {
         return check_at_ztunnel(context, endpoint, mesh, &policies);
     }
@@ -62,8 +63,8 @@ pub(super) fn check<'a, T: Trace>(
     let authentications =
         || request_authentication::find_policies(context.index, mesh, &pod.key.namespace, &pod.labels);
     let first_with_rules = || authentications().find(|policy| !policy.rules.is_empty()).map(|policy| &policy.key);
-    // From here on, evaluate the policies only if the pod has a sidecar and the request is known. Otherwise, each
-    // policy becomes a caveat. For example, the request of an observed flow is unknown.
+    // From here on, evaluate the policies only if the pod has a sidecar and the request is known. Otherwise, add a
+    // caveat for each policy. An observed flow gets these caveats, because its HTTP request is unknown.
     if context.call.request.is_none() || !has_sidecar {
         let doubts = policies.iter().map(|policy| (&policy.key, AccessDoubt::NotEvaluated)).collect();
         let unknown_token = if has_sidecar && is_http { first_with_rules() } else { None };
@@ -95,8 +96,8 @@ pub(super) fn check<'a, T: Trace>(
 }
 
 /// Evaluates the policies of a pod in ambient mode. ztunnel decides before it reads any bytes from the client. So the
-/// policies also apply to a client that sends nothing. For the same reason, this function does not need the request,
-/// and works for observed flows too, whose request is unknown.
+/// policies also apply to a client that sends nothing, and the decision never depends on the HTTP request. This
+/// function therefore also works for an observed flow, whose request is unknown.
 fn check_at_ztunnel<'a>(
     context: &CallContext<'a>,
     endpoint: &HopEndpoint<'a>,

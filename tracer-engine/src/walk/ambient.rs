@@ -44,7 +44,7 @@ pub(super) fn simulate_source<T: Trace>(context: &CallContext<'_>, mut trace: T,
     // chosen pod, and a call to a pod's address does not pass the waypoint of the pod's Service.
     let waypoint = match service {
         Some(service) => find_service_waypoint(context.index, service),
-        // A ztunnel that does not know the pod yet does not know the pod's waypoint either.
+        // ztunnel has no configuration for the destination pod yet, so it cannot use the pod's waypoint.
         None if context.call.circumstances.outdated_ztunnel => None,
         None => context.destination_pod().and_then(|pod| find_pod_waypoint(context.index, pod)),
     };

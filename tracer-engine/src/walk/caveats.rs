@@ -43,7 +43,8 @@ pub(super) fn add_caveats<'a, T: Trace>(
     }
 }
 
-/// Adds a caveat for each unreadable value that the path depends on.
+/// Adds a caveat for each unreadable value that `path` depends on. A path is one way through Istio's decisions for the
+/// simulated call.
 ///
 /// The path may end at any of `endpoints`, and `arrival` describes what happens to the connection there.
 pub(super) fn add_unread_caveats<'a, T: Trace>(

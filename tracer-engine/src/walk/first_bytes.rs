@@ -24,8 +24,8 @@ pub(super) enum ChosenChain<'l, 'a> {
     CatchAll,
 }
 
-/// The maximum number of Hosts that are tried if the Host is not known. Thousands of Services may share a port, but
-/// most of their Hosts lead to the same few outcomes.
+/// If the Host of a request is not known, the call is simulated once for each possible Host. This is the maximum number
+/// of such Hosts. Thousands of Services may share a port, but most of their Hosts lead to the same few outcomes.
 const MAX_HOSTS: usize = 64;
 
 impl<'a> OutboundListener<'a> {

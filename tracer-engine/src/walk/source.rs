@@ -140,8 +140,8 @@ impl<'a> SourceProxy<'_, 'a> {
                 None => format!("no Service or ServiceEntry that {} can see creates one", self.scope.proxy.key),
             },
         );
-        // With ALLOW_ANY_DYNAMIC_DNS, the listener `virtualOutbound` inspects the first bytes of every connection,
-        // before it passes the connection to any other listener (`buildVirtualOutboundListener`).
+        // With the outbound policy ALLOW_ANY_DYNAMIC_DNS, the listener `virtualOutbound` inspects the first bytes of
+        // every connection, before it passes the connection to any other listener (`buildVirtualOutboundListener`).
         let inspects_all = self.scope.uses_dynamic_dns();
         for sends in possible_first_bytes(&self.scope, to, &self.context.call.sends, listener) {
             let mut path = SourcePath::new(self.context, sends, trace.clone(), SourceCapture::Sidecar);

@@ -31,8 +31,8 @@ fn a_silent_client_stalls_even_on_a_tcp_port() {
     lab.wire.close(&app, Sender::Server);
     check(&lab, CLIENT, DB, ["rejected", "server-first-stall", "source-sniffs", ""]);
 
-    // If the engine's `stall_deadline` is longer than the proxy's timeout of 15 s, the proxy closes the connection
-    // before that deadline. The engine must still report the stall.
+    // The proxy waits 15 s for the client's first bytes, and then closes the connection. The engine must report the
+    // stall even if its `stall_deadline` is longer than these 15 s.
     let config = EngineConfig { stall_deadline: Duration::from_secs(20), ..EngineConfig::default() };
     let records = run_with(Engine::new(config), &lab.cluster, lab.wire.events.clone());
     let reasons: Vec<_> = flows(&records).iter().map(|flow| flow.verdict.reason).collect();

@@ -18,7 +18,7 @@ const WEB: &str = "shop/web-0";
 const PLAIN: &str = "shop/plain-0";
 const DESTINATION: &str = "10.244.1.20:9300";
 
-/// A lab and the segments that its kernel dropped.
+/// A simulated cluster (`Lab`), and the TCP segments that its kernel dropped.
 struct DroppingKernel {
     lab: Lab,
     dropped: Vec<DroppedSegment>,

@@ -208,8 +208,8 @@ fn forgets_an_ended_pod_after_five_minutes() {
 }
 
 /// Runs an engine that reads facts on demand. Its node has only `CLIENT`, and `ADDRESS` is in the pod CIDR of another
-/// node. The engine has the facts in `known` from the start. `new_pod` is the time at which a pod appears on the API
-/// server, and the name of this pod.
+/// node. The engine has the facts in `known` from the start. If `new_pod` is `Some((time, name))`, the pod `name`
+/// appears on the API server at `time`, with the address `ADDRESS`.
 fn run_on_demand(lab: &Lab, known: &[Delta], new_pod: Option<(Ktime, &str)>) -> (Engine, Vec<Record>) {
     let pod_cidrs = ["10.244.1.24/29".parse().expect("a range")].into_iter().collect();
     let node = Fact::Node(Node { name: pod(OLD).node, addresses: [].into_iter().collect(), pod_cidrs });

@@ -166,7 +166,8 @@ fn exempts_clients_on_the_pods_own_node() {
     );
 }
 
-/// The annotations of a pod limit what ztunnel captures.
+/// By default, ztunnel captures a pod's DNS queries and its inbound plaintext connections. Annotations of the pod
+/// (`AmbientCapture`) can turn off each of the two.
 #[test]
 fn captures_dns_and_inbound_connections_by_default() {
     let mut mesh = mesh();
@@ -275,8 +276,8 @@ fn matches_rules_as_ztunnel_does() {
         (rule_to(&[&[port(), condition(A::Method, "POST")]]), false, true),
         (rule_to(&[&[port()], &[get()]]), false, true),
         (rule_from(&[namespace("amb"), condition(A::RemoteIp, "192.0.2.0/24")]), false, true),
-        // `from`, `to` and `when` are lists. If istiod removes all conditions from an item of such a list, the item
-        // never matches.
+        // A rule's `from`, `to` and `when` are lists of items, and each item has conditions. If istiod removes all
+        // conditions from an item, this item never matches.
         (rule_to(&[&[get()]]), false, false),
         (rule_from(&[negated(A::RequestPrincipal, "*")]), false, false),
         (rule_to(&[&[negated(A::DestinationPort, "no-number")]]), false, false),
@@ -332,8 +333,8 @@ fn names_the_rule_that_denies_a_call_in_a_tunnel() {
         mesh_with(policy(AuthorizationAction::Deny, rule_to(&[&[condition(Attribute::DestinationPort, "9000")]])));
     mesh.cluster_ip("amb/b", "10.96.0.7", &[("tcp", 80, 9000), ("tcp-other", 9000, 9001)], &["amb/b-0"]);
     for from in ["amb/a-0", "app/client"] {
-        // `request: None` marks an observed call, whose HTTP request is unknown. In this call, the client sends no
-        // bytes at all. The simulation can still evaluate the policy, because ztunnel decides before it reads any data.
+        // `request: None` means that the HTTP request is unknown, as for an observed call. The client also sends no
+        // first bytes. The simulation can still evaluate the policy, because ztunnel decides before it reads any data.
         let observed = Call { request: None, ..call(from, "10.96.0.7:80", ClientBytes::Nothing) };
         let [outcome] = &explain(&mesh.index, &observed, Ktime(2))[..] else { panic!("several outcomes") };
         assert_eq!((outcome.reason, outcome.security), (Reason::AmbientPolicyDenied, Security::MutualTls), "{from}");

@@ -336,8 +336,9 @@ fn keeps_a_running_pod_that_has_the_name_of_an_ended_pod() {
 /// STRICT. For example, the destination may reject its plaintext. Or the call may stall, because the client waits for
 /// the server to send first.
 ///
-/// The stall can be ruled out: a waiting client would already stall now, but this call works. So the plan needs only
-/// one exception to STRICT: a policy that accepts plaintext on the call's port.
+/// A client that waits would also stall without STRICT. But this call works, so its client does not wait. That leaves
+/// the rejected plaintext. The plan prevents this rejection with one exception to STRICT: a policy that accepts
+/// plaintext on the call's port.
 #[test]
 fn makes_an_exception_for_a_working_call_with_unknown_first_bytes() {
     let mut mesh = mesh();
@@ -375,8 +376,8 @@ fn makes_an_exception_for_every_workload_behind_a_service() {
 /// configuration is missing from the facts. So the proxy's `outboundTrafficPolicy` is unknown: the proxy may either
 /// block the call or forward it in plaintext.
 ///
-/// `find_strict_plan` gets only calls that work now, so it must assume that the proxy forwards the call in plaintext.
-/// STRICT would break such a call.
+/// But `find_strict_plan` gets only calls that are known to work now. So it must assume that the proxy does not block
+/// this call, and forwards it in plaintext. STRICT would break such a call.
 #[test]
 fn a_working_call_by_a_proxy_with_unknown_settings_can_break() {
     let mut mesh = mesh();

@@ -406,9 +406,10 @@ fn prefers_the_egress_listener_with_the_port() {
         sidecar.key = key("app/out");
         sidecar.egress = vec![listener(Some(9000), &["./c.app.svc.cluster.local"])];
     });
-    // The Sidecar object's egress listener has the port 9000 and imports the headless Service `app/c`. So a call to any
-    // address on port 9000 uses the Envoy cluster of `app/c`, even a call to 10.0.0.2, which is not an endpoint of
-    // `app/c`. The proxy still connects to the address that the client called.
+    // The Sidecar object's egress listener has the port 9000 and imports only the headless Service `app/c`. For this
+    // combination, istiod creates the listener `0.0.0.0:9000`. So a call to any address on port 9000 uses the Envoy
+    // cluster of `app/c`, even a call to 10.0.0.2, which is not an endpoint of `app/c`. Because the Service is
+    // headless, the proxy still connects to the address that the client called.
     let outcome = mesh.walk_one("app/client", "10.0.0.2:9000", ClientBytes::Other);
     assert_eq!(
         outcome.path.hop.and_then(|hop| hop.cluster).map(|c| c.host).as_deref(),
@@ -486,8 +487,8 @@ fn an_address_range_creates_a_listener_for_all_addresses() {
 
     let mut mesh = Mesh::strict();
     assert_eq!(mesh.reason("app/client", outside, ClientBytes::Nothing), Reason::Passthrough);
-    // With this ServiceEntry, the listener waits for the client's SNI. So a call stalls if the client waits for the
-    // server's first bytes.
+    // A TLS ServiceEntry makes the listener wait for the client's SNI, even for an address outside the range. So a call
+    // stalls if the client waits for the server's first bytes.
     mesh.service_entry("app/range", (8080, "TLS"), |entry| entry.addresses = vec![cidr("192.0.2.0/24")]);
     assert_eq!(mesh.reason("app/client", outside, ClientBytes::Nothing), Reason::ServerFirstStall);
     assert_eq!(mesh.reason("app/client", outside, ClientBytes::Other), Reason::Passthrough);

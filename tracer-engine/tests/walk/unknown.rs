@@ -284,7 +284,8 @@ fn names_unread_values_of_all_relevant_objects() {
 }
 
 /// The index uses at most 256 routes per Service (`MAX_ROUTES_PER_PARENT`). Here, valid routes reach this limit. One
-/// more route has an unread value, and its name sorts last. A caveat must still name this route.
+/// more route has an unread value, and comes after all valid routes in alphabetical order. A caveat must name this
+/// route although it is beyond the limit.
 #[test]
 fn names_an_ignored_route_beside_many_valid_routes() {
     let mut mesh = Mesh::strict();

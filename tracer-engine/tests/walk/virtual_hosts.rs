@@ -464,8 +464,9 @@ fn follows_a_chain_of_external_names() {
     assert_eq!(reason("a"), Reason::PlaintextToStrict, "no virtual host has this name");
 }
 
-/// In istiod, `GetDestinationCluster` follows an ExternalName Service only if the client can see this Service. It does
-/// not follow a chain of ExternalName Services.
+/// If the destination of a route is an ExternalName Service, istiod replaces it by the host that the Service points to
+/// (`GetDestinationCluster`). istiod does this only if the client can see the Service. It does this only once, so a
+/// chain of ExternalName Services is not resolved.
 #[test]
 fn a_route_follows_one_visible_external_name() {
     for (target, export_to, reason) in [
@@ -482,8 +483,8 @@ fn a_route_follows_one_visible_external_name() {
     }
 }
 
-/// An HTTP route follows an ExternalName Service only if this Service declares the port that the client called
-/// (`BuildSidecarOutboundVirtualHosts`).
+/// In an HTTP route, istiod resolves an ExternalName Service only if this Service declares the port that the client
+/// called (`BuildSidecarOutboundVirtualHosts`).
 #[test]
 fn an_http_route_follows_an_external_name_with_the_same_port() {
     for (port, reason) in [(80, Reason::ServiceVip), (8080, Reason::NoHealthyUpstream)] {

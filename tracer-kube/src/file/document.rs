@@ -137,8 +137,8 @@ pub(super) fn decode(
     })
 }
 
-/// Runs the second pass, which decodes the objects. It makes up to two attempts: the first attempt fails at a value of
-/// the wrong type, and the second attempt skips such values.
+/// Runs the second pass, which decodes the objects. The first attempt is strict: it fails if a value has the wrong
+/// type. After a failure, a second attempt skips such values.
 ///
 /// If both attempts fail, returns the error of the first attempt.
 fn decode_objects(

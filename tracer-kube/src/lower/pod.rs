@@ -280,7 +280,8 @@ fn strip_schedule(job: &str) -> Option<&str> {
 /// The arguments have priority, because `istio-iptables` created the pod's iptables rules from them. Istio's injector
 /// derives the arguments from the annotations and from settings of the mesh.
 struct CaptureSettings<'t> {
-    /// The values of all one-letter flags. mesh-tracer ignores `-k` and `-c`, which name network interfaces.
+    /// Each one-letter flag with its value. Some of them are never looked up, such as `-k` and `-c`, which name network
+    /// interfaces.
     arguments: Vec<(char, &'t str)>,
     annotations: &'t Annotations,
 }
@@ -292,8 +293,8 @@ struct CaptureSetting<'t> {
     text: &'t str,
 }
 
-/// The argument or annotation that a setting comes from. If the setting is unreadable, `Display` produces the name
-/// under which it is reported.
+/// The argument or annotation that a setting comes from. `Display` writes the name for messages about an unread value,
+/// such as `capture container: argument -p`.
 #[derive(Clone, Copy)]
 enum CaptureField {
     Argument(char),

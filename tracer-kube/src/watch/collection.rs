@@ -25,8 +25,8 @@ pub enum PodScope {
     All,
     /// The pods of one node.
     Node(String),
-    /// The pods of the named node. When a connection on that node needs the facts of a namespace, all pods of this
-    /// namespace are watched too.
+    /// The pods of the named node. If the daemon needs the facts of a namespace for a connection on that node, it also
+    /// watches all pods of this namespace.
     OnDemand(String),
 }
 
@@ -81,7 +81,7 @@ impl ApiCollection {
         Self { namespace: Some(namespace.to_owned()), ..Self::of_all_objects(kind) }
     }
 
-    /// Returns the kind and the scope under which the state of this collection is reported.
+    /// Returns the key that identifies this collection in reports about the state of its watch.
     pub(super) fn watched(&self) -> WatchedCollection {
         let scope = match self {
             Self { single: Some((_, name)), .. } => WatchScope::Object(name.clone()),
@@ -152,11 +152,13 @@ fn names_by_revision(istio: &IstioInstallation, prefix: &'static str) -> impl It
 
 /// Asks the API server which custom kinds (CRDs) it serves, and in which versions.
 ///
-/// The server's discovery API returns all kinds of an API group together. The result is cached for a short time. If the
-/// cached result lacks a kind, the kind counts as missing, and no new request is sent. So a cluster without Istio costs
-/// one request for each group instead of one for each kind.
+/// The server's discovery API returns all kinds of an API group together. The result is cached for a short time, but
+/// only to avoid repeated requests for missing kinds. If the cached result lacks a kind, the kind counts as missing,
+/// and no new request is sent. So in a cluster without Istio, discovery runs once for each group instead of once for
+/// each kind.
 ///
-/// If the cached result contains the kind, the group is requested again, to get the kind's current versions.
+/// The versions of an existing kind never come from the cache, because they may have changed. For such a kind,
+/// discovery always runs again.
 #[derive(Clone)]
 pub(super) struct ApiDiscovery {
     client: Client,

@@ -49,8 +49,8 @@ pub(super) struct ListWatch {
     /// requested in pages.
     failed_responses: u32,
     page_objects: u32,
-    /// Whether the server refused the last watch because its version was too old (410). The flag is cleared as soon as
-    /// a later watch works.
+    /// Whether the server refused the last watch with the status 410, because the requested resource version was too
+    /// old. The flag is cleared as soon as a later watch works.
     was_too_old: bool,
     state: ListWatchState,
 }
@@ -174,7 +174,7 @@ impl ListWatch {
         }
     }
 
-    /// Returns whether the server refused the last watch because its version was too old.
+    /// Returns whether the server refused the last watch because the requested resource version was too old.
     pub(super) fn was_too_old(&self) -> bool {
         self.was_too_old
     }
@@ -352,8 +352,8 @@ impl ListWatch {
         opened: Ktime,
         mut events: EventStream,
     ) -> Result<Option<ListWatchEvent>, ApiError> {
-        // The server may send nothing for the whole duration of the watch. `open_events` requests a random duration of
-        // up to twice `watch_duration`.
+        // If no object changes, the server may send nothing until the watch ends. That takes up to twice
+        // `watch_duration`, because `open_events` requests a random duration within this limit.
         let max_silence = 2 * self.requests.timing.watch_duration + self.requests.timing.idle_timeout;
         let event = match tokio::time::timeout(max_silence, events.next()).await {
             Ok(Some(Ok(event))) => event,

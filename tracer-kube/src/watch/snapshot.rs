@@ -12,7 +12,7 @@ use tokio::sync::mpsc::channel;
 use tracer_engine::mesh::facts::Delta;
 use tracing::info;
 
-/// The number of times that `read_once` checks for progress during its timeout `patience`.
+/// The number of times that `read_once` checks for progress within the duration of its parameter `patience`.
 const CHECKS: u32 = 15;
 
 /// The facts of the whole cluster.
@@ -138,8 +138,8 @@ impl Snapshot {
         }
     }
 
-    /// Returns whether at least one collection of this kind is forbidden, and all its other collections are complete.
-    /// Such a kind is never reported as synced, so `read_once` must stop waiting for it.
+    /// Returns whether this kind has at least one forbidden collection, and the kind's other collections are all
+    /// complete. Such a kind is never reported as synced, so `read_once` must stop waiting for it.
     fn is_partly_forbidden(&self, kind: ObjectKind, watch: &ClusterWatch) -> bool {
         let collections = ApiCollection::all(&watch.istio, &watch.pods);
         let states = || {

@@ -13,8 +13,8 @@ pub struct ApiTiming {
     pub max_backoff: Duration,
     /// The delay before the next request for a kind that the server does not serve, or that the daemon may not read.
     pub absent_retry: Duration,
-    /// The minimum time between two reads of the credentials. If the API server rejects credentials that were read less
-    /// than this time ago, the request fails without another read.
+    /// The minimum time between two reads of the credentials. If the API server rejects the credentials, they are
+    /// normally read again and the request is repeated. If the last read was too recent, the request fails instead.
     pub credentials_reload: Duration,
     /// The maximum time to wait for the next bytes of a response. For a watch, the limit is
     /// `idle_timeout + 2 * watch_duration`, because the server may send nothing for the whole duration of the watch.

@@ -68,7 +68,8 @@ fn run_program(port: &mut File, GuestProgram { name, argv }: &GuestProgram) -> R
     Ok(())
 }
 
-/// The file systems to mount, as pairs of type and mount point. `mount_all` also passes the type as the source.
+/// The file systems to mount, as pairs of type and mount point. These file systems have no device, so `mount_all`
+/// passes the type in place of a device name.
 const MOUNTS: [(&str, &str); 7] = [
     ("proc", "/proc"),
     ("sysfs", "/sys"),

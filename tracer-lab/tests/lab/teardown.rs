@@ -74,7 +74,7 @@ fn interrupt_when(is_far_enough: impl Fn(&Remains) -> bool) {
     }
     kill_process(pid_of(&lab), Signal::INT).unwrap();
     // On SIGINT, one thread of `tracer-lab` kills the proxies. The main thread, which is still starting the mesh, may
-    // mistake the killed proxies for a failed start. Even then, the process must end by SIGINT, and not with an error
+    // then conclude that the proxies failed to start. Even so, `tracer-lab` must end by SIGINT, and not with an error
     // code.
     assert_eq!(lab.wait().unwrap().signal(), Some(Signal::INT.as_raw()));
     assert_eq!(find_remains(&runs), Remains::default());

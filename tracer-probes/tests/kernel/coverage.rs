@@ -220,7 +220,8 @@ async fn reports_the_thread_that_called_connect() {
 async fn trap_16_reports_the_cgroup_of_a_socket_and_its_pod() {
     const UID: &str = "4d6f2a3c-0f1e-4c67-9b1d-2c8e5a7f9b10";
     // Like the kubelet, this test creates a cgroup for the pod, and in it a cgroup for a container. Both must exist
-    // before the first event, because `Probes::read` scans the cgroup directories when that event arrives.
+    // before the first event. At that event, `Probes::read` scans the cgroup directories to find the pod of each
+    // cgroup. It does not scan again for a while, so it could miss a cgroup that is created later.
     let pod = TestCgroup::new(&format!("pod{UID}"));
     let container = pod.create_child("5f1c");
     let id = CgroupId(fs::metadata(&container.0).expect("a cgroup").st_ino());

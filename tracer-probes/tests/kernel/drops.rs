@@ -28,8 +28,7 @@ fn sum_of<'a>(counts: impl IntoIterator<Item = &'a DropCount>, reason: &str) -> 
 }
 
 /// Calls `take_drop_counts` twice and returns both results. The probes count the drops for each pair of addresses, in a
-/// map that evicts pairs when it is full. `take_drop_counts` returns the drops of an evicted pair one call late, so a
-/// single call could miss them.
+/// map that evicts pairs when it is full. The drops of an evicted pair may appear only in the second result.
 fn read_drop_counts(trace: &mut Trace) -> Vec<DropCount> {
     let mut all = trace.probes.take_drop_counts(Ktime(1)).expect("counts");
     all.extend(trace.probes.take_drop_counts(Ktime(2)).expect("counts"));

@@ -125,9 +125,9 @@ async fn reports_a_refused_connect_of_an_untracked_socket_as_a_reset() {
 #[tokio::test]
 async fn a_namespace_with_many_sockets_leaves_room_for_others() {
     const NET: u8 = 5;
-    // The test opens 400 sockets in the network namespace `busy`. The probes track at most 64 of them: 32 in their
-    // array of sockets, and 32 in their overflow map. The other half of the overflow map stays free for other
-    // namespaces.
+    // The test opens 400 sockets in the network namespace `busy`. The probes have an array for 32 sockets, and an
+    // overflow map for another 64. One namespace may fill only half of this map. So the probes track at most 64 sockets
+    // of `busy`, and 32 entries of the map stay free for other namespaces.
     //
     // `SLOTS` must differ from the array sizes in `recovery.rs`. Each test in that file finds its eBPF array by size.
     // With equal sizes, it could open this test's array by mistake.
@@ -166,8 +166,8 @@ async fn tracks_sockets_that_share_a_slot() {
     let (namespace, mut trace) = isolated_trace(NET, 1024);
     // Each socket gets a number from the kernel, its cookie. Two sockets share one of the 1024 slots if their cookies
     // differ by a multiple of 1024. The test keeps one connection open, then opens and closes three others, and does
-    // this 500 times. So the cookies of the open sockets spread over at least 4000 numbers, and some of these sockets
-    // share a slot.
+    // this 500 times. That creates 4000 sockets, two for each connection. So the cookies of the open sockets spread
+    // over far more than 1024 numbers, and some of these sockets share a slot.
     let held =
         namespace.run(|| (0..PAIRS).map(|_| (open_together(NET, 1), drop(open_together(NET, 3)))).collect::<Vec<_>>());
     namespace.run(move || {
@@ -202,9 +202,9 @@ async fn reads_events_that_arrive_without_a_wakeup() {
     assert_eq!(trace.connected().len(), 2);
 }
 
-/// The probes wake the reader for the first event after a pause, and then not again for some time. If the reader takes
-/// this first event before the wakeup arrives, epoll discards the wakeup. The reader must still find the later events,
-/// which cause no wakeup.
+/// After a pause, the first event wakes the reader of the ring buffer. The events of the next 10 ms cause no wakeup. If
+/// the reader takes the first event before its wakeup arrives, epoll finds the ring empty and discards the wakeup. The
+/// reader then gets no wakeup at all, but must still find the later events.
 #[tokio::test]
 async fn an_event_read_before_its_wakeup_does_not_hide_later_ones() {
     const NET: u8 = 22;
@@ -231,7 +231,8 @@ async fn reports_all_sockets_of_a_deleted_namespace() {
     let namespace = Namespace::new();
     let mut trace = Trace::of(&namespace);
     let held = namespace.run(|| open_together(21, 10));
-    // The last thread of the namespace ends. Only the open sockets keep the namespace alive.
+    // Dropping `namespace` ends the only thread in the network namespace. After that, only the open sockets keep the
+    // namespace alive.
     drop(namespace);
     drop(held);
     trace.wait_for_ends(20, 0).await;

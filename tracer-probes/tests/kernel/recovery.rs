@@ -242,9 +242,9 @@ async fn recovers_a_failed_connect_with_the_error_that_the_kernel_kept() {
 async fn reports_a_recovered_failure_without_an_error_as_gone() {
     const DROP: &str = "iptables -A INPUT -p tcp --dport 9 -j DROP";
     let (recovered, counts) = recover_failed_connect(4, DROP, "iptables -F").await;
-    // After `iptables -F`, a retransmitted SYN got through, and was answered with a reset. But the entry that the test
-    // put back was copied before the reset, and does not show it. So the probes do not know the result of the connect,
-    // and count its `connect` event as lost.
+    // After `iptables -F`, a retransmitted SYN got through, and was answered with a reset. But `recover_failed_connect`
+    // had copied the socket's entry before the reset, and later restored this old copy. So the probes do not know the
+    // result of the connect, and count its `connect` event as lost.
     assert_eq!(recovered.change, SocketChange::Gone);
     assert_eq!(counts.of(EventKind::Connect).lost, 1, "{counts:?}");
 }
@@ -427,7 +427,8 @@ async fn does_not_report_an_accepted_socket_that_never_opened() {
     trace.wait_for_ends(2, 0).await;
 }
 
-/// If the kernel creates two sockets for one handshake, both have the same cookie.
+/// If the kernel creates two sockets for one handshake, both have the same cookie. The probes distinguish the two
+/// sockets by their memory addresses.
 #[tokio::test]
 async fn ignores_the_close_of_another_socket_with_the_same_cookie() {
     const NET: u8 = 3;

@@ -18,8 +18,8 @@ use crate::shell;
 const UNSEEN_CALL: &str = "strict  monitoring/prometheus  search/es-0:9300  tcp  reset  rejected";
 /// The maximum number of polls until istiod has updated every proxy. The pause between two polls is half a second.
 const MAX_POLLS: u32 = 40;
-/// The drain time of a proxy (Envoy's `--drain-time-s`). After a change of its configuration, the proxy closes the
-/// connections that were open before the change. This takes at most the drain time.
+/// The drain time of a proxy (Envoy's `--drain-time-s`). After a change of its configuration, a proxy drains its old
+/// connections: within this time, it closes those that were open before the change.
 const REPLACEMENT_SECONDS: f64 = 45.0;
 
 /// Makes the mesh PERMISSIVE, and then applies the policies that `impact --strict` proposes. Returns the number of
@@ -45,9 +45,10 @@ pub(super) fn check_strict_plan(
         return Ok(Err(format!("impact proposes no policies: {}", answer["mesh"])));
     }
     let working: Vec<&ExpectedCall> = calls.iter().filter(|call| working.contains(&call.id)).collect();
-    // Envoy 1.40 may lose a request that arrives on an idle connection during the last second of the drain time. This
-    // can happen now, because the earlier tests changed the configuration and left idle connections. So the first
-    // `call_during` waits until that drain is over, and ignores failures.
+    // Envoy 1.40 may lose a request that arrives on an idle connection during the last second of a drain (see
+    // `REPLACEMENT_SECONDS`). The proxies may be draining now, because the earlier tests changed the configuration.
+    // These tests also left idle connections. So the first `call_during` below only waits until that drain is over, and
+    // its failed calls are ignored.
     //
     // The second `call_during` applies the policies and counts failures. The policies start another drain, but no
     // connection is idle this time, because the clients call without a pause.

@@ -53,7 +53,7 @@ pub(super) const RELEASE_PROGRAMS: [CondaProgram; 3] = [
     },
     CondaProgram {
         name: "syft",
-        purpose: "which lists the contents of an image",
+        purpose: "which lists the crates in a program",
         package: Download {
             url: "https://conda.anaconda.org/conda-forge/linux-64/syft-1.44.0-hfc2019e_0.conda",
             sha256: "52dd0df33a38f6c4d226431bba6da36e6af9a7ed85d1f30c6909bb307bca5f90",

@@ -407,8 +407,8 @@ fn stdout(global: &GlobalArgs) -> AutoStream<StdoutLock<'static>> {
     AutoStream::new(io::stdout().lock(), global.color())
 }
 
-/// Returns stdout for answers. For JSON, `always_ansi` skips the filter that strips colour codes, because JSON contains
-/// none.
+/// Returns stdout for answers. `AutoStream` normally strips colour codes from the output if colours are off. JSON has
+/// no colour codes, so for JSON we skip this work with `always_ansi`.
 fn answer_stdout(global: &GlobalArgs, format: AnswerFormat) -> AutoStream<StdoutLock<'static>> {
     match format {
         AnswerFormat::Json => AutoStream::always_ansi(io::stdout().lock()),

@@ -265,8 +265,8 @@ impl SeenConnections {
                 format!("{} connections are missing, because their clients made too many different ones", self.evicted),
             );
         }
-        // Suggest `-A`, unless it was already used. With `-A`, either `has_all_nodes` is set, or `read_nodes` has added
-        // a limitation with the code `node` for each node that could not be read.
+        // Suggest the flag `-A` (read all nodes), unless it was already used. With `-A`, either `has_all_nodes` is set,
+        // or `read_nodes` has added a limitation with the code `node` for each node that could not be read.
         if !self.has_all_nodes && self.limitations.iter().all(|known| known.code != "node") {
             add(
                 "node",

@@ -29,7 +29,7 @@ pub(super) struct TimeRange {
 #[derive(Debug, Default)]
 pub(super) struct SearchResult {
     pub(super) flows: SubjectFlows,
-    /// The statuses that the daemons sent. Empty if the source is a recording, such as the journal.
+    /// The statuses that the daemons sent. Empty if the records come from a recording, such as the journal.
     pub(super) statuses: Vec<Status>,
     /// The number of daemons whose version is too old to send a status.
     pub(super) without_status: u64,

@@ -1,6 +1,6 @@
 //! Finds the reasons why an answer of `why` may be incomplete.
 //!
-//! An answer without failed flows is reliable only if the daemon was able to see all flows.
+//! For example, `why` may find no failed flow only because the daemon lost events, or was not running yet.
 
 use super::ALL_PODS;
 use super::flows::{SearchResult, TimeRange};

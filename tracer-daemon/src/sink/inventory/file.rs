@@ -62,8 +62,8 @@ pub struct InventoryWriter {
     thread: JoinHandle<()>,
 }
 
-/// The client whose lines `InventoryLines` is currently producing, with its pod and the connections that are not in a
-/// line yet.
+/// The client that `InventoryLines` is currently writing. The tuple holds the client, its pod, and its connections that
+/// are not written yet.
 type RemainingClient = (Peer, Option<Arc<Pod>>, Vec<(ConnectionKey, ConnectionStats)>);
 
 /// The lines of an inventory. The engine can add connections while the lines are written.

@@ -14,8 +14,9 @@ use tracer_engine::net::Ktime;
 use tracer_engine::record::{Attribution, FlowRecord, Party};
 use tracer_engine::walk::outcome::{ClientBytes, MaybeKnown};
 
-/// Each new distinct connection gets a summary of its own until an interval has this many summaries. After that, new
-/// connections share a summary if they have the same verdict and the same `RecordOwner` (usually the client's pod).
+/// The number of summaries in one interval up to which each distinct connection gets its own summary. Beyond this
+/// limit, new connections share a summary if they have the same verdict and the same `RecordOwner` (usually the
+/// client's pod).
 const MAX_SUMMARIES: usize = 2048;
 /// Like `MAX_SUMMARIES`, but for the summaries of one pod.
 const MAX_PER_POD: usize = 256;
@@ -90,8 +91,9 @@ impl FlowSummary {
         if flow.revises.is_none() {
             self.count += 1;
             if self.flow.revises.is_some() {
-                // The summary is exported as its example, `self.flow`. The current example revises an earlier verdict,
-                // which would make the whole summary look like a revision. Use the new flow instead.
+                // The summary's exported record is made from the example flow, `self.flow`. This example is a revision:
+                // it only corrects an earlier verdict. Replace it with the new flow, so that the whole summary does not
+                // look like a revision.
                 *self.flow = flow.clone();
             }
         }

@@ -49,7 +49,8 @@ fn vary(flow: &FlowRecord, number: u64) -> FlowRecord {
 fn the_queue_has_room_for_ten_minutes_of_rejected_flows() {
     const LIMIT: usize = 32 << 20;
     const SECONDS: u64 = 600;
-    /// The test creates flows for this many seconds, and repeats their batches to fill ten minutes.
+    /// The test encodes flows for only this many seconds, as one batch for each second. It then repeats these batches
+    /// to fill ten minutes.
     const DIFFERENT: u64 = 20;
     let flows = recorded_flows(|flow| flow.verdict.class == Class::Rejected);
     let mut batches = builder(LIMIT);

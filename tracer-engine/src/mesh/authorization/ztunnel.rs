@@ -72,10 +72,10 @@ impl RuleEvaluation<'_> {
         if remaining.peek().is_none() { Some(false) } else { all_match(remaining.map(|known| self.condition(known))) }
     }
 
-    /// Returns whether the client's namespace or principal has this value. Unlike Envoy, ztunnel allows `*` in a
-    /// namespace only at the start or the end (`stringToMatch`). ztunnel also ignores aliases of the trust domain. For
-    /// example, for a sidecar, `cluster.local` in a principal stands for every trust domain of the mesh. For ztunnel,
-    /// it matches only the trust domain with exactly this name.
+    /// Returns whether the client's namespace or principal matches the pattern `value`. Unlike Envoy, ztunnel allows
+    /// `*` only at the start or the end of a namespace pattern (`stringToMatch`). ztunnel also ignores aliases of the
+    /// trust domain. For example, if a policy names a principal in `cluster.local`, a sidecar matches this principal in
+    /// every trust domain of the mesh. ztunnel matches it only in the trust domain `cluster.local`.
     pub(super) fn matches_identity_in_ztunnel(&self, attribute: &Attribute, value: &str) -> bool {
         self.request.peer.is_some_and(|peer| match attribute {
             Attribute::SourceNamespace => matches_pattern(value, peer.namespace),

@@ -246,7 +246,7 @@ pub struct RouteDestination {
 /// The mesh configuration: the key `mesh` of the ConfigMap `istio` or `istio-REVISION` in the root namespace.
 #[derive(Clone, PartialEq, Debug)]
 pub struct MeshConfig {
-    /// `default` for the ConfigMap `istio`.
+    /// The Istio revision. It is `default` for the ConfigMap `istio`.
     pub revision: Name,
     pub root_namespace: Name,
     pub outbound: OutboundPolicy,
@@ -323,7 +323,7 @@ pub enum OutboundPolicy {
 /// The settings of istiod that change the configuration of sidecars. They come from istiod's Deployment.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ControlPlane {
-    /// `default` for the Deployment `istiod`.
+    /// The Istio revision. It is `default` for the Deployment `istiod`.
     pub revision: Name,
     /// The image tag as written, such as `1.30.3`.
     pub version: Option<Name>,

@@ -103,7 +103,7 @@ pub(super) struct NamespaceMap<T> {
 pub(crate) trait HasCreationTime: HasKey {
     fn created(&self) -> Timestamp;
 
-    /// Returns the sort key by which the oldest object comes first (`model.sortConfigByCreationTime`).
+    /// Returns a sort key that puts the oldest object first, like `model.sortConfigByCreationTime` in Istio.
     fn creation_order(&self) -> (Timestamp, &str, &str) {
         (self.created(), &self.key().name, &self.key().namespace)
     }

@@ -123,7 +123,8 @@ impl Index {
     /// Requests the pods and EndpointSlices of a namespace if they are unknown.
     pub(super) fn need_namespace(&self, namespace: &Name) {
         let Some(known) = &self.known_part else { return };
-        // Users and objects can name a namespace that does not exist. Only existing ones are requested.
+        // The name may come from a user or from a field of an object, so the namespace may not exist. Request it only
+        // if it exists.
         if !known.namespaces.contains(namespace) && self.namespaces.contains_key(namespace) {
             known.request(FactRequest::Namespace(namespace.clone()));
         }
@@ -240,7 +241,8 @@ impl Index {
             OnDemandChange::NamespaceKnown(namespace) => known.namespaces.insert(namespace.clone()),
             OnDemandChange::NamespaceForgotten(namespace) => {
                 known.namespaces.remove(namespace);
-                // The answers in `resolved` may depend on pods of this namespace.
+                // An entry in `resolved` means that the index has all pods with that address. This may no longer be
+                // true after the pods of this namespace are removed.
                 known.resolved.clear();
                 let own_node = known.own_node.clone();
                 // Remove the pods even if the namespace was not in `known.namespaces`. That set lists only completely

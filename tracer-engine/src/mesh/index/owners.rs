@@ -141,8 +141,9 @@ impl AddressTable {
                 // A pod from an initial list may be much older than the list, so its assignment starts at time 0.
                 //
                 // If the listed pod has already finished, we do not know when it finished. The daemon may have
-                // requested the list because of a connection that started up to `LIST_DELAY` ago. The pod should not
-                // count as live for that connection, so assume that it finished `LIST_DELAY` before the list arrived.
+                // requested the list because of a connection that started up to `LIST_DELAY` ago. If we assumed that
+                // the pod finished at `at`, it would count as the live owner of the address for that connection. To
+                // avoid this, assume that the pod finished `LIST_DELAY` before `at`.
                 let (from, until) = if synced { (at, at) } else { (Ktime(0), Ktime(at.0.saturating_sub(LIST_DELAY))) };
                 self.histories.or_default(*ip).assign(from, until, pod);
             }
@@ -307,7 +308,7 @@ pub(super) struct Assignment {
     from: Ktime,
     until: Option<Ktime>,
     /// Whether the pod can get the address back. This is true if the pod lost the address while the pod was still live.
-    /// Such a loss may be only a stale update from a watch that lags behind.
+    /// The update without the address may have been stale, because a watch can lag behind.
     can_resume: bool,
 }
 
@@ -342,7 +343,8 @@ impl AddressHistory {
                 known.pod = Arc::clone(pod);
             } else {
                 // `from` is 0 for a pod from an initial list, because a list does not show when the pod got its
-                // address. But the pod cannot have got the address before the previous owner was deleted.
+                // address. If the address had a previous owner that was deleted, start the assignment at that deletion
+                // instead.
                 let deleted = assignments.iter().filter(|previous| from == Ktime(0) && !previous.pod.gone);
                 let from = deleted.filter_map(|previous| previous.until).max().unwrap_or(from);
                 assignments.push(Assignment { pod: Arc::clone(pod), from, until, can_resume: false });
@@ -510,8 +512,8 @@ pub(super) enum ProcessOwner {
 /// The largest number of cgroups in the table. The older half is evicted when `CgroupTable` reaches this size.
 ///
 /// Eviction never removes the cgroup of a running pod. The module `tracer_probes::cgroups` reports the cgroups to the
-/// engine. Each time it has seen `MAX_KNOWN` cgroups (half of `MAX_CGROUPS`), it reports the cgroups of all running
-/// pods again. This renews their entries in `CgroupTable` before they can fall into the older half.
+/// engine. After every `MAX_CGROUPS / 2` cgroups (its constant `MAX_KNOWN`), that module reports the cgroups of all
+/// running pods again. This renews their entries in `CgroupTable` before they can fall into the older half.
 const MAX_CGROUPS: usize = 2 * 65_536;
 
 impl CgroupTable {

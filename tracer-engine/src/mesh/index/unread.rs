@@ -24,7 +24,8 @@ impl UnreadObjects {
         objects.insert(key, unread.clone()).as_ref() != Some(unread)
     }
 
-    /// Removes the unreadable values of an object. Returns whether anything changed.
+    /// Removes the entry of an object, so that it no longer counts as having unreadable values. Returns whether
+    /// anything changed.
     pub(super) fn clear(&mut self, kind: Kind, key: impl FnOnce() -> ObjectKey) -> bool {
         let Some(objects) = self.by_kind.get_mut(&kind) else { return false };
         let cleared = objects.remove(&key()).is_some();

@@ -125,8 +125,9 @@ fn build_listener<'a>(
 ///
 /// All Service ports with the protocol HTTP or HTTP/2 have the same effect on the listener `0.0.0.0:port`, so the
 /// result contains only one of them. Usually, any of them will do. But another Service may use the same port number for
-/// a protocol that conflicts with HTTP, such as MySQL. The listener then keeps the protocol that istiod adds first.
-/// Because the order matters in this case, the result contains the HTTP port that istiod adds first.
+/// a protocol that conflicts with HTTP, such as MySQL. istiod adds the Service ports to the listener one by one, and in
+/// a conflict the earlier port wins. So if a conflict is possible, the result contains the earliest HTTP port in
+/// istiod's order.
 fn find_candidates<'a>(
     scope: &ProxyScope<'a>,
     egress: EgressScope<'a>,
@@ -207,9 +208,9 @@ fn has_chain_per_endpoint(
 ///   keeps only one of the two protocols.
 /// - A VirtualService for the endpoint's Service can add chains that match other addresses, or that make the listener
 ///   wait for an SNI.
-/// - With the outbound policy `ALLOW_ANY_DYNAMIC_DNS`, the proxy forwards an HTTP request on a port without a listener
-///   to the name in its Host header. The chain of any endpoint creates a TCP listener on the port, which prevents this
-///   forwarding.
+/// - With the outbound policy `ALLOW_ANY_DYNAMIC_DNS`, the proxy forwards an HTTP request to the name in the Host
+///   header if the port has no listener. But istiod creates a TCP listener on the port as soon as one endpoint needs a
+///   chain, and this listener prevents the forwarding.
 ///
 /// The result includes a Service only if `to` is one of its endpoints, or if one of these cases applies. This avoids
 /// reading the endpoints of all other Services.
@@ -482,8 +483,9 @@ fn build_tcp_chains<'a>(
             }
         }
         if chains.is_empty() {
-            // A Service with an address range or without an address shares the listener `0.0.0.0:port` with others.
-            // Only the SNI distinguishes these Services. The chain of a single endpoint needs no SNI.
+            // If a Service has an address range or no address, it shares the listener `0.0.0.0:port` with other
+            // Services. Its chain then matches on the SNI, to distinguish it from these Services. A chain for a single
+            // endpoint needs no SNI, because it matches on the endpoint's address.
             let is_shared = cidr.is_some() || (service.addresses.is_empty() && bind == ListenerBind::Wildcard);
             let needs_sni = is_shared && !has_chain_per_endpoint(scope, egress, service, port);
             let names = needs_sni.then(|| service.hostname.clone()).into_iter().collect();
@@ -509,7 +511,7 @@ fn build_tcp_chains<'a>(
     chains
 }
 
-/// Returns whether a match applies to this proxy and port (`matchTLS`, `matchTCP`).
+/// Returns whether a `match` of a `tcp` or `tls` route applies to this proxy and port (`matchTLS`, `matchTCP`).
 fn l4_matches_source_and_port(scope: &ProxyScope<'_>, port: u16, matched: &L4Match) -> bool {
     (matched.gateways.is_empty() || matched.gateways.iter().any(|gateway| &**gateway == "mesh"))
         && matched.port.is_none_or(|own| own == port)

@@ -49,7 +49,8 @@ pub(crate) fn parse_ip_host(host: &str) -> Option<IpAddr> {
     }
 }
 
-/// Returns the most specific virtual host for a normalized `host` on the shared listener `0.0.0.0:port`.
+/// Returns the most specific virtual host for a normalized `host` on the listener `0.0.0.0:port`. This listener is
+/// shared: it can serve several Services that have this port.
 pub(crate) fn find_virtual_host<'a>(scope: &ProxyScope<'a>, port: u16, host: &str) -> VirtualHost<'a> {
     let Some(egress) = scope.egress_listener_for(port) else { return VirtualHost::CatchAll };
     let routes = RouteConfiguration { scope, egress, port, imports: EgressImports::new(*scope, egress) };
@@ -82,8 +83,8 @@ pub(crate) fn find_virtual_host<'a>(scope: &ProxyScope<'a>, port: u16, host: &st
         if let Some(virtual_host) = routes.choose_service(services.for_suffix(suffix).iter()) {
             return virtual_host;
         }
-        // A headless Service also matches the names of its pods, such as `db-0.db`. Envoy does not check whether this
-        // pod has the destination address.
+        // A headless Service also matches the names of its pods, such as `db-0.db`. Envoy does not check whether the
+        // client really connected to the IP of `db-0`.
         if character == '.'
             && let Some(virtual_host) = routes.find_service_host(&suffix[1..], true)
         {
@@ -361,7 +362,8 @@ fn route_actions(route: &HttpRoute) -> impl Iterator<Item = RouteAction<'_>> {
 
 /// Returns whether a match applies to this proxy and port (`sourceMatchHTTP`).
 fn matches_source_and_port(scope: &ProxyScope<'_>, port: u16, matched: &HttpMatch) -> bool {
-    // A waypoint does not know the client's labels, so istiod drops such a match (`waypointInboundRoute`).
+    // A waypoint does not know the client's labels, so istiod drops every match that has `sourceLabels`
+    // (`waypointInboundRoute`).
     if !matched.source_labels.is_empty() && scope.proxy.is_waypoint() {
         return false;
     }

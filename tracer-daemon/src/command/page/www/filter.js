@@ -62,7 +62,7 @@ export function compileFilter(text) {
     && [...alternatives.values()].every((terms) => terms.some((term) => matches(flow, term)));
 }
 
-/** Returns the filter `text`, followed by the `traffic:` terms of another filter, `from`. */
+/** Appends the `traffic:` terms of the filter `from` to the filter `text`, and returns the result. */
 export function withTrafficTerms(text, from) {
   return [text, ...from.split(/\s+/).filter((word) => /^-?traffic:/i.test(word))].join(" ");
 }

@@ -11,7 +11,7 @@ const EFFECTS = {
   encrypts: "would get mutual TLS", reroutes: "would take another route, or be rejected for another reason",
 };
 const MAX_GROUPS = 50;
-/** The largest number of clients shown for a group of affected connections. `fetchImpact` returns up to 20. */
+/** The largest number of clients shown for a group of affected connections. The server sends up to 20 per group. */
 const MAX_CALLERS = 5;
 
 /** Fills `view` on the first call. Later calls change nothing, so that the last answer stays visible. When the user
