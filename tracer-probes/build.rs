@@ -1,8 +1,9 @@
 //! Compiles `tracer-ebpf` and copies the object file into OUT_DIR. `src/loader.rs` embeds that file.
 //!
 //! This script calls cargo directly, instead of using the usual helper crate aya-build. That crate would work only if
-//! `tracer-ebpf` belonged to this workspace. But `tracer-ebpf` is a workspace of its own, because it is compiled for
-//! another target. Another drawback of aya-build is that it turns every line of cargo's progress output into a warning.
+//! `tracer-ebpf` belonged to this workspace. But `tracer-ebpf` is a workspace of its own, because it needs a `core`
+//! that is built from source, and cargo cannot set that for a single member of a workspace. Another drawback of
+//! aya-build is that it turns every line of cargo's progress output into a warning.
 
 #![expect(clippy::disallowed_methods, reason = "a build script's only input is its environment")]
 

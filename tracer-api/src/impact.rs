@@ -17,7 +17,8 @@ pub struct CallImpact {
     pub after: ImpactVerdict,
     /// `breaks`, `mends`, `encrypts`, `decrypts`, `reroutes`, `none` or `unknown`
     pub effect: Code,
-    /// The names of unknown fields in the call's input line. `impact` ignores these fields.
+    /// The names of the fields in the call's input line that have no effect: unknown fields, and fields that do not fit
+    /// the protocol, such as `sni` in an HTTP call.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ignored: Vec<String>,
 }

@@ -224,7 +224,7 @@ impl Classifier {
             let by_server = evidence.iter().any(|piece| matches!(piece, Evidence::EndedUnanswered { .. }));
             evidence.extend(tunnelled::find_end(index, flow, &outcomes, as_of, by_server).map(Evidence::Tunnelled));
         } else if tunnelled::is_failure_behind_waypoint(&evidence, &outcomes) {
-            // A waypoint answered that it could not reach the endpoint. Either the application refused a connection
+            // A waypoint answered that it could not reach the endpoint. Perhaps the application refused a connection
             // from the destination's ztunnel, or a policy denied the call. Add evidence only for a refusal. If ztunnel
             // opened no new connection to the application, that does not prove a denial: the waypoint may have sent the
             // request over a connection that was already open.

@@ -239,7 +239,7 @@ impl Evidence<'_> {
     }
 
     /// Returns this evidence as the record shows it. `root` is the kind of the flow's first leg: normally `App`, but
-    /// `Inbound` or `Local` if the flow was seen only at its destination.
+    /// `Inbound` or `Local` if the first socket that was seen belongs to the destination's proxy.
     pub fn to_line(&self, root: LegKind) -> EvidenceLine {
         use EvidenceKind as K;
         use LegKind as L;

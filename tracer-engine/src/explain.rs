@@ -374,7 +374,7 @@ fn destination_mtls_mode(index: &Index, to: Endpoint, as_of: Ktime) -> Option<Mt
     }
 }
 
-/// Returns the mTLS mode of a port, if it is known.
+/// Returns the mTLS mode of a port, if it is known. An unknown mode is reported separately, in a caveat.
 fn known_mode(index: &Index, pod: &Pod, port: u16) -> Option<MtlsMode> {
     pod_mtls_mode(index, pod, port).map(|effective| effective.mode).filter(|mode| *mode != MtlsMode::Unknown)
 }

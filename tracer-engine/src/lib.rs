@@ -50,8 +50,7 @@ pub struct Engine {
     /// The engine's current time: the latest timestamp among its inputs. Timestamps of facts do not count, because a
     /// fact can arrive before kernel events that are older than the fact.
     now: Ktime,
-    /// The time of the last cleanup of `index`. A cleanup removes the pods that gave up their address more than
-    /// `OWNER_LIFETIME` ago.
+    /// When outdated owners of addresses were last removed from `index` (see `OWNER_LIFETIME`).
     expired: Ktime,
 }
 

@@ -1,4 +1,4 @@
-//! Network namespaces and cgroups, which isolate the pods and nodes of a lab mesh.
+//! Network namespaces and cgroups, which isolate the pods and nodes of the lab's meshes and clusters.
 
 use std::fs::{self, File};
 use std::io::{self, Write};

@@ -329,8 +329,8 @@ fn client_ip(from: &TcpStream) -> Result<Ipv4Addr> {
 
 type HboneTunnel = SendRequest<Empty<Bytes>>;
 
-/// The proxy for the application's outbound connections. Connections to a waypoint or to an ambient pod use HBONE, on
-/// every destination port. All other connections are forwarded unchanged.
+/// The proxy for the application's outbound connections. Connections to an ambient pod, or to an address that has a
+/// waypoint, use HBONE on every destination port. All other connections are forwarded without a tunnel.
 struct OutboundProxy {
     workloads: ZtunnelWorkloads,
     tls: TlsConnector,

@@ -442,8 +442,8 @@ fn accepts_gzip<'a>(accept: impl Iterator<Item = &'a str>) -> bool {
 }
 
 /// Returns the format that an `Accept` header asks for (RFC 9110, section 12.5.1). Returns OpenMetrics if the header
-/// accepts it with at least the same quality (`q`) as plain text. In all other cases returns the classic Prometheus
-/// text format, which every client understands.
+/// lists it by name, with at least the same quality (`q`) as plain text. In all other cases returns the classic
+/// Prometheus text format, which every client understands.
 fn preferred_format<'a>(accept: impl Iterator<Item = &'a str>) -> ExpositionFormat {
     let mut open = 0.0_f32;
     let mut classic = 0.0_f32;

@@ -61,8 +61,8 @@ pub enum EngineQuestion {
 /// The answer of the engine, or `None` if the engine has ended.
 pub type PendingAnswer = Pin<Box<dyn Future<Output = Option<JsonLine>> + Send>>;
 
-/// The listening socket. At first it has a private path, `PATH.PID`. When the daemon is ready, `SocketFile::publish`
-/// renames the socket to `PATH`, where readers look for it.
+/// The listening socket. At first it has a private path, `PATH.PID`. `SocketFile::publish` renames the socket to
+/// `PATH`, where readers look for it.
 #[derive(Debug)]
 pub struct DaemonSocket {
     listener: UnixListener,

@@ -334,7 +334,8 @@ fn writes_an_event_for_repeated_rejections(kubectl: &Kubectl<'_>, from: &Pod, to
     let event = description.lines().find(|line| line.contains(":9999")).unwrap_or_else(|| panic!("{description}"));
     assert!(event.contains("Warning") && event.contains("demo/web"), "{event}");
     let tracer = kubectl.pod("mesh-tracer", "mesh-tracer", 1);
-    // The client runs on node 1. The daemon there must have written one Event for the refused calls.
+    // Ask the daemon on node 1, where the client runs. The server has no socket for a refused call, so on real nodes
+    // only the client's node reports the call. In this test, both nodes report it, because they share a kernel.
     let status = || kubectl.exec(&tracer, &["/mesh-tracer", "status"]);
     let has_events = |text: &String| text.contains("Kubernetes Events: ");
     let text = (0..80).map(|_| status()).find(has_events).unwrap_or_else(status);

@@ -315,7 +315,7 @@ async fn explains_the_flows_of_the_backlog() {
 }
 
 /// A client gets a fix in two steps. `Request::Calls` returns the call of each flow, and `Request::Fix` then takes
-/// these calls.
+/// these calls. The second request may go to any daemon, not only to the daemon that saw the flows.
 #[tokio::test]
 async fn returns_calls_that_a_fix_can_be_requested_for() {
     let served = Served::start();

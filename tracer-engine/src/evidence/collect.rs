@@ -271,7 +271,8 @@ fn responder(flow: &FlowView<'_>, head: HttpResponse) -> Responder {
     match (flow.is_captured(), head.upstream_service_time) {
         (_, Some(true)) => Responder::Upstream,
         // Envoy adds the header `x-envoy-upstream-service-time` to the responses that it forwards. If this header is
-        // missing, but the header `server` names Envoy (`head.envoy`), a proxy wrote the response itself.
+        // missing, but the header `server` names Envoy (`head.envoy`), a proxy wrote the response itself. Envoy sets
+        // `server` only if it handles the connection as HTTP.
         (true, Some(false)) if head.envoy && is_captured_by_ztunnel(flow) => Responder::ProxyAfterZtunnel,
         (true, Some(false)) if head.envoy => Responder::SourceProxy,
         (false, Some(false)) if head.envoy => Responder::DestinationProxy,

@@ -81,9 +81,10 @@ fn describe_ports(service: &RegistryService, ports: &[&RegistryPort]) -> String 
 
 /// Returns all ports of `service` that are affected if a proposal sets the TLS mode of `port` to `mode`.
 ///
-/// Usually only `port` is affected. But if the user wrote `rule`, and its `portLevelSettings` have no entry for `port`,
-/// the proposal changes the top-level `trafficPolicy.tls`. This affects every port without such an entry. If `mode` is
-/// DISABLE, it also affects the ports that have an entry without `tls` (see Istio's `trafficPolicyTLSModeForPort`).
+/// If `rule` comes from an earlier proposal, or has an entry for `port` in `portLevelSettings`, only `port` is
+/// affected. Otherwise, the proposal changes the top-level `trafficPolicy.tls`. This affects every port without such an
+/// entry. If `mode` is DISABLE, the result also has the ports with an entry without `tls` (see Istio's
+/// `trafficPolicyTLSModeForPort`).
 fn affected_ports<'a>(
     rule: &DestinationRule,
     service: &'a RegistryService,

@@ -265,8 +265,8 @@ fn creation_time(index: &Index, kind: Kind, key: &ObjectKey) -> Option<Timestamp
     }
 }
 
-/// Returns a running pod with the labels of its manifest. The rest of the manifest is ignored. New labels can move the
-/// pod into or out of ambient mode.
+/// Returns a running pod with the labels of its manifest. The rest of the manifest is ignored, because most of a
+/// running pod's spec cannot change. New labels can move the pod into or out of ambient mode.
 fn merge_pod(index: &Index, current: &Pod, manifest: &Pod) -> Pod {
     let labels = merge_labels(&current.labels, &manifest.labels);
     let tls_mode_istio = labels.get("security.istio.io/tlsMode").is_some_and(|mode| *mode == "istio");

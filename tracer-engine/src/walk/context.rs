@@ -56,8 +56,8 @@ pub(super) struct SourceDecisions<'a> {
     pub(super) inspects: bool,
     /// The connection took the HTTP filter chain (S3).
     pub(super) took_http_chain: bool,
-    /// Whether the Host matched a virtual host (S4). `NotCompared` if the listener belongs to one Service and uses its
-    /// routes for every Host.
+    /// Whether the Host matched a virtual host (S4). `NotCompared` unless the call is an HTTP request on a listener
+    /// that several Services share.
     pub(super) host: HostMatch,
     /// The routes that handled the connection, from a VirtualService or from the Gateway API.
     pub(super) routes: Option<&'a HostRoutes>,

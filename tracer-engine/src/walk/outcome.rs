@@ -26,9 +26,9 @@ pub struct Call {
     /// - `Some`: `sends` has the bytes as they left the gateway, after any encryption.
     /// - `None`: `sends` has the request before encryption, and the simulation decides how the gateway encrypts it.
     pub uid: Option<u32>,
-    /// The head of the request, with details such as its path and headers. It is known only for a call that the user
-    /// describes, for example to `explain`. It is `None` for observed flows, because mesh-tracer reads only the Host of
-    /// their requests.
+    /// The head of the request, with details such as its path and headers. It is set only for a call that was not
+    /// observed, such as a question to `explain`. It is `None` for observed flows, because mesh-tracer reads only the
+    /// Host of their requests.
     ///
     /// Without the head, the simulation follows every route that the request may take, and evaluates
     /// AuthorizationPolicies in only two places: in ztunnel, and in a waypoint that handles the call as TCP. All other

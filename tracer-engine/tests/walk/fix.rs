@@ -168,9 +168,8 @@ fn proposes_no_workload_policy_in_the_root_namespace() {
     assert_eq!(fix_call(&mut mesh, "legacy/plain", "10.0.0.30:9000", ClientBytes::Other), None);
 }
 
-/// If the client or the destination is a gateway, a fix must never make a port accept plaintext. Such a change should
-/// not be needed: as a destination, a gateway is meant to accept clients from outside the mesh anyway. As a client, a
-/// gateway can use mutual TLS.
+/// If the client or the destination is a gateway, a fix must never make a port accept plaintext. As a destination, a
+/// gateway takes its TLS settings from its Gateway object. As a client, a gateway can use mutual TLS.
 #[test]
 fn does_not_accept_plaintext_for_a_gateway() {
     let mut mesh = Mesh::strict();

@@ -238,8 +238,8 @@ impl Trace {
     }
 }
 
-/// Returns a namespace, and probes that trace only `127.8.<net>.0/24`. The probes track at most `max_sockets` sockets.
-/// With a wider scope, the sockets of other tests would use up this limit.
+/// Returns a namespace, and probes that trace only `127.8.<net>.0/24`. `max_sockets` sets the size of the probes'
+/// socket maps. With a wider scope, the sockets of other tests would fill small maps.
 pub(crate) fn isolated_trace(net: u8, max_sockets: u32) -> (Namespace, Trace) {
     let namespace = Namespace::new();
     let scope = vec![format!("127.8.{net}.0/24").parse().expect("a network")];

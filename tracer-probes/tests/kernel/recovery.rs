@@ -249,8 +249,8 @@ async fn reports_a_recovered_failure_without_an_error_as_gone() {
     assert_eq!(counts.of(EventKind::Connect).lost, 1, "{counts:?}");
 }
 
-/// If the probes miss a client's opening, they recover it when the client sends the last ACK of the handshake. The test
-/// cannot use that ACK, because the client sends it before the test can call `clear_opened`. So the test makes the
+/// If the probes miss the opening of an idle client, only the last ACK of the handshake can trigger the recovery. The
+/// test cannot use that ACK, because the client sends it before the test can call `clear_opened`. So the test makes the
 /// server send a TCP keep-alive. The client answers with an ACK that looks like the last ACK of the handshake.
 #[tokio::test]
 async fn recovers_a_clients_opening_when_it_acknowledges() {

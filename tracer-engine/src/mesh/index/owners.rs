@@ -343,8 +343,8 @@ impl AddressHistory {
                 known.pod = Arc::clone(pod);
             } else {
                 // `from` is 0 for a pod from an initial list, because a list does not show when the pod got its
-                // address. If the address had a previous owner that was deleted, start the assignment at that deletion
-                // instead.
+                // address. But the pod cannot have got the address before the previous owner was deleted, so start the
+                // assignment at that deletion.
                 let deleted = assignments.iter().filter(|previous| from == Ktime(0) && !previous.pod.gone);
                 let from = deleted.filter_map(|previous| previous.until).max().unwrap_or(from);
                 assignments.push(Assignment { pod: Arc::clone(pod), from, until, can_resume: false });
