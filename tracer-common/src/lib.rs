@@ -220,8 +220,8 @@ pub mod drop_reason {
 
     /// Length of the array that counts drops by reason.
     pub const SLOTS: u32 = 256;
-    /// The shared slot for all kernel reasons whose number is `OTHER` or higher. Only subsystems of the kernel, such as
-    /// Open vSwitch, use such high numbers.
+    /// The slot that all kernel reasons from number 254 upwards share. Only subsystems of the kernel, such as Open
+    /// vSwitch, use such high numbers.
     pub const OTHER: u32 = SLOTS - 2;
 
     /// Returns the slot that counts this reason.

@@ -337,7 +337,7 @@ fn close_body(socket: &TrackedSocket, sk: Sock, tcp: TcpSock, from: i32) -> Clos
 /// ACK of the handshake was lost or carries data, the program sees this payload on the *listener*. The same softirq
 /// then creates the child socket and moves it to ESTABLISHED on the same CPU. So the payload is stored per CPU.
 ///
-/// The stored payload belongs to a new child if the ports match, and the child expects the payload's sequence number
+/// The stored payload belongs to a new child if the ports match and the child expects the payload's sequence number
 /// next.
 #[repr(C)]
 pub struct EarlyPayload {

@@ -102,9 +102,8 @@ pub struct FlowLimits {
     /// connections that it accepted before the probes could see them. So every client socket with a proxy's user ID or
     /// with ztunnel's mark counts as a socket of the proxy.
     ///
-    /// After the period, the table assumes that it has seen the accept of every connection that a proxy forwards. So
-    /// until the table sees ztunnel accept a connection, it treats a socket with ztunnel's mark as a socket of an
-    /// application.
+    /// After the period, ztunnel's mark is trusted only once ztunnel has accepted a connection. A ztunnel that has
+    /// accepted nothing has nothing to forward, so the mark would come from an application.
     pub proxies_known_from: Ktime,
 }
 
@@ -114,11 +113,11 @@ pub(crate) const MAX_WAIT_FOR_FACTS: Duration = Duration::from_secs(5);
 /// that are still missing. When the facts arrive, the flow is classified at once.
 const FACTS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The extra time to wait for the socket that sent a dropped SYN. The table normally waits `verdict_deadline` for an
-/// event of that socket. It adds the extra time if the sender is a pod on this node that has a proxy.
+/// How much longer than `verdict_deadline` the table tries to find the client of a dropped SYN. This applies only if
+/// the SYN came from a pod on this node that has a proxy.
 ///
-/// The probes report nothing about the socket until the kernel retransmits the SYN. The retransmission normally comes
-/// after one second, but on a busy node it has taken more than two seconds.
+/// After such a drop, the probes do not report the client's socket until the kernel retransmits the SYN. The
+/// retransmission normally comes after one second, but on a busy node it has taken more than two seconds.
 const LATE_RETRANSMISSION: Duration = Duration::from_secs(3);
 
 /// The leg or flow that a socket belongs to.

@@ -148,7 +148,7 @@ codes! {
         NoLocalPort = "no-local-port",
         /// For `no-healthy-upstream`: a route leads to a Service, port or subset that does not exist.
         BackendMissing = "backend-missing",
-        /// For `no-healthy-upstream` and `stale-pod-ip`: the client's ztunnel has no working pod of the waypoint.
+        /// For `no-healthy-upstream` and `stale-pod-ip`: the destination's waypoint has no working pod.
         WaypointNotReady = "waypoint-not-ready",
         /// For `refused`: the client's own proxy did not listen.
         SidecarNotReady = "sidecar-not-ready",

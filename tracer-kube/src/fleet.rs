@@ -17,8 +17,8 @@ const DAEMONS: &str = "app.kubernetes.io/name=mesh-tracer";
 const RELAY: [&str; 2] = ["/mesh-tracer", "relay"];
 /// The maximum number of bytes that are read from the error output of `RELAY`. An error message has one or two lines.
 const MAX_ERROR_BYTES: u64 = 1024;
-/// The limits of `Fleet::find_nodes`: how many pods it lists, and how long it waits. Both limits are small, because the
-/// nodes that it finds are only a hint: their daemons are asked first.
+/// The limits of `Fleet::find_nodes`: how many pods it lists, and how long it waits. Its result only decides which
+/// nodes `why` asks first, so small limits are enough.
 const MAX_HINT_PODS: u32 = 1000;
 const HINT_TIMEOUT: Duration = Duration::from_millis(400);
 

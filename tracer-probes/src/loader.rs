@@ -43,8 +43,8 @@ const VMLINUX: &str = "/sys/kernel/btf/vmlinux";
 const KFREE_SKB: &str = "kfree_skb";
 /// The global of `tracer-ebpf` with the number of arguments that `kfree_skb` has.
 const KFREE_SKB_ARGUMENTS: &str = "KFREE_SKB__ARGUMENTS";
-/// The number of arguments that `kfree_skb` needs to pass a drop reason. The reason is the third argument, after the
-/// packet and the code location.
+/// `kfree_skb` passes a drop reason if it has at least this many arguments. The reason is the third argument, after
+/// the packet and the code location.
 const KFREE_SKB_WITH_REASON: u32 = 3;
 
 /// Everything that the loader needs from the kernel's BTF.

@@ -171,9 +171,8 @@ impl EngineThread {
                 memory::release_free();
             }
             EngineMessage::Lost(count) => {
-                // Give the loss the time of the latest input, not the current time. The engine first advances its time
-                // to `at`, and counts the loss only afterwards. With the current time, deadlines could expire in the
-                // first step, and the engine would make verdicts without knowing that events are missing.
+                // Give the loss the time of the latest input. A later time would let deadlines expire before the engine
+                // counts the loss. The engine would then make verdicts without knowing that events are missing.
                 let at = self.latest;
                 self.sinks.report_loss(at, count);
                 self.record(|| TapeInput::Lost { at, count });
@@ -349,8 +348,8 @@ pub(super) struct RecordSinks {
     to_cluster: ToCluster,
     status: Arc<DaemonStatus>,
     inventory: SharedInventory,
-    /// The inventory keeps one example pod for each client workload. This list has the workloads that still lack an
-    /// example, each with the name of a pod to use. `remember_clients` copies these pods into the inventory.
+    /// The client workloads that are new to the inventory, each with the name of one of its pods. `remember_clients`
+    /// looks these pods up, and stores them in the inventory as examples.
     new_clients: Vec<(Peer, ObjectKey)>,
     aggregator: FlowAggregator,
     batch: Vec<Arc<OutputRecord>>,

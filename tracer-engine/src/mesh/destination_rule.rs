@@ -23,9 +23,10 @@ pub(crate) struct ClusterPolicy<'a> {
     /// `security.istio.io/tlsMode: istio`.
     pub(crate) host_passthrough: bool,
     pub(crate) has_outlier_detection: bool,
-    /// The TLS mode from which istiod decides whether clients use mTLS for an endpoint (`trafficPolicyTLSModeForPort`).
-    /// It can differ from the mode in `tls`. For example, if the port's entry in `portLevelSettings` has no TLS mode,
-    /// this field falls back to the policy's top-level mode, but `tls` does not.
+    /// The TLS mode that istiod uses to choose the endpoints that get automatic mTLS (`trafficPolicyTLSModeForPort`).
+    ///
+    /// This mode is usually the one in `tls`. The two differ if the port's entry in `portLevelSettings` has no TLS
+    /// mode. Then `tls` is `None`, and this field has the policy's top-level mode.
     pub(crate) endpoint_mode: Option<ClientTlsMode>,
 }
 

@@ -78,10 +78,10 @@ fn identity_name(identity: &Attribution) -> String {
     }
 }
 
-/// Connects `from` to `ADDRESS`. The pod `at` has this address and answers.
-fn play_answered_call(lab: &mut Lab, from: &str, at: &str) -> Connection {
+/// Connects `from` to `ADDRESS`. The pod `server` has this address and answers.
+fn play_answered_call(lab: &mut Lab, from: &str, server: &str) -> Connection {
     let mut call = lab.connect(from, &format!("{ADDRESS}:80"));
-    lab.accept_at(&mut call, at);
+    lab.accept_at(&mut call, server);
     lab.wire.send(&mut call, Sender::Client, &payloads::OTHER);
     lab.wire.send(&mut call, Sender::Server, &payloads::OTHER);
     lab.wire.close(&call, Sender::Client);

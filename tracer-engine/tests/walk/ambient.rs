@@ -356,7 +356,7 @@ fn a_plaintext_client_has_no_identity_at_ztunnel() {
     assert_eq!(fix_call(&mut mesh, "legacy/plain", TO_B, ClientBytes::Other), None, "PERMISSIVE would not be enough");
     let by_address = rule_from(&[condition(Attribute::SourceIp, "10.0.0.9")]);
     let mesh = mesh_with(policy(AuthorizationAction::Deny, by_address));
-    assert_eq!(causes(&mesh), (Reason::AmbientPolicyDenied, vec![]), "the client would be denied in the mesh too");
+    assert_eq!(causes(&mesh), (Reason::AmbientPolicyDenied, vec![]), "joining the mesh would not help the client");
 }
 
 #[test]

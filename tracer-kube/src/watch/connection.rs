@@ -301,8 +301,8 @@ impl ApiConnection {
         tokio::time::timeout(self.timing.idle_timeout, client.send(request)).await.map_err(|_| timeout())?
     }
 
-    /// Reads the credentials again, and returns whether to repeat the request. `refused` identifies the credentials
-    /// that the server refused, by the time at which they were read (`CurrentClient::created`).
+    /// Reads the credentials again, and returns whether to repeat the request. `refused` is the time at which the
+    /// refused credentials were read (`CurrentClient::created`).
     ///
     /// If another task has already replaced these credentials, returns `true` without reading. If the refused
     /// credentials were read less than `ApiTiming::credentials_reload` ago, returns `false`.

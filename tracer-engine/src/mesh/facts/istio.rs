@@ -340,8 +340,8 @@ pub struct ControlPlane {
     /// `PILOT_AUTO_SEND_UNHEALTHY_ENDPOINTS`: proxies also get the endpoints that are not ready, unless a
     /// DestinationRule sets `minHealthPercent`.
     pub sends_unready_by_default: bool,
-    /// `PILOT_SEND_UNHEALTHY_ENDPOINTS`: proxies always get the endpoints that are not ready, but never send traffic to
-    /// them.
+    /// `PILOT_SEND_UNHEALTHY_ENDPOINTS`: proxies get the endpoints that are not ready, even if a DestinationRule sets
+    /// `minHealthPercent`. This setting also turns off panic mode.
     pub always_sends_unready: bool,
     /// `PILOT_ENABLE_HEADLESS_FILTER_CHAIN_LISTENER`: for a TCP port of a headless Service, each endpoint has a filter
     /// chain in the listener `0.0.0.0:port` instead of a listener of its own.

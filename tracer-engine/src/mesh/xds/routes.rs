@@ -186,12 +186,11 @@ impl<'a> RouteConfiguration<'_, 'a> {
         preferred.map(|(_, service, port, routes)| VirtualHost::Service { service, port, routes })
     }
 
-    /// Returns the VirtualService that creates a virtual host of its own for `host`. This is possible only if no
-    /// Service has both this host and the listener's port (`separateVSHostsAndServices`).
+    /// Returns the VirtualService that handles `host` if no Service has both this host and the listener's port
+    /// (`separateVSHostsAndServices`). Routes of the Gateway API do not count.
     ///
-    /// On port 80, every VirtualService with an `http` route for this proxy and port creates such a virtual host. On
-    /// any other port, the VirtualService must also list another host that belongs to a Service with that port. Routes
-    /// of the Gateway API never create such a virtual host.
+    /// The VirtualService needs an `http` route for this proxy and port. On port 80, that is enough. On all other
+    /// ports, the VirtualService needs a second host, and that host must have a Service with the port.
     fn find_host_without_service(&self, host: &str, virtual_services: &'a [Arc<HostRoutes>]) -> Option<&'a HostRoutes> {
         if virtual_services.is_empty() || self.has_service(host, |_| true) {
             return None;
@@ -291,14 +290,14 @@ fn find_exact_or_wildcard_routes<'a>(
         .unwrap_or_default()
 }
 
-/// Sorts routes as istiod does, into three groups by their `exportTo` (see `ExportTo::rank`). Private routes come
-/// first: they are in the client's namespace, and their `exportTo` names this namespace. Next come routes of other
-/// namespaces whose `exportTo` names the client's namespace. Public routes (`*`) come last. Within each group, the
-/// oldest comes first.
+/// Sorts routes as istiod does (`VirtualServicesForGateway`, `SelectVirtualServices`). The `exportTo` of a route puts
+/// it into one of three groups, in this order:
+/// 1. exported to the client's namespace, and defined there
+/// 2. exported to the client's namespace, and defined in another namespace
+/// 3. exported to `*`
 ///
-/// There is one exception to the order by age. Within the public group, Gateway API routes from the client's namespace
-/// come before all other routes. If the client has a `Sidecar`, this exception applies within each of the three groups
-/// (`VirtualServicesForGateway`, `SelectVirtualServices`).
+/// Within each group, the oldest route comes first. In group 3, Gateway API routes from the client's namespace come
+/// before even the oldest. If the client has a `Sidecar`, this preference applies in all three groups.
 fn sort_by_precedence<'a>(
     scope: &ProxyScope<'a>,
     egress: EgressScope<'_>,
