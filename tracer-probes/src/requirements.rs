@@ -63,13 +63,13 @@ fn suggest_fix(why: &str, restrictions: &[&str], release: &str) -> String {
             found => format!("run mesh-tracer without these restrictions ({})", found.join(", ")),
         };
     }
-    if parse_version(release) < (5, 15) {
-        return "use Linux 5.15 or later".to_owned();
-    }
     // EACCES can come from a security module or from the verifier. If it comes from the verifier, `why` also contains
     // the verifier's reason.
     if why.starts_with("EACCES") && !why.contains("verifier: ") {
         return "look in the audit log or dmesg for the security module that forbids it, such as SELinux".to_owned();
+    }
+    if parse_version(release) < (5, 15) {
+        return "use Linux 5.15 or later".to_owned();
     }
     format!("Linux {release} is new enough, so check its eBPF options (CONFIG_BPF_EVENTS=y) or report a bug")
 }
@@ -161,6 +161,7 @@ mod tests {
     fn suggests_a_newer_kernel_only_on_an_old_one() {
         let denied = "EACCES (Permission denied)";
         assert!(suggest_fix(denied, &[], "6.12.0").contains("SELinux"));
+        assert!(suggest_fix(denied, &[], "5.14.0").contains("SELinux"));
         let rejected = "EACCES (Permission denied); verifier: R1 invalid mem access 'scalar'";
         assert!(suggest_fix(rejected, &[], "5.15.0").starts_with("Linux 5.15.0 is new enough"));
         assert_eq!(suggest_fix(rejected, &[], "5.14.21"), "use Linux 5.15 or later");
