@@ -204,7 +204,7 @@ impl ClusterChange {
     /// Logs the unreadable values of the object.
     pub fn log_unread_values(&self) {
         if let Some(unread) = self.delta.unread() {
-            tracing::warn!("facts: {unread}; the rest of the object is used, so some verdicts may be wrong");
+            tracing::warn!("facts: {unread}; the rest of the object is used; verdicts that may be wrong get a note");
         }
     }
 }
