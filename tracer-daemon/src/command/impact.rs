@@ -288,7 +288,7 @@ fn describe_gaps(objects: &[ChangedObject], manifests: &Manifests) -> Vec<String
         match object.action {
             ObjectAction::NotFound => Some(format!("{name} does not exist, so nothing is deleted")),
             ObjectAction::NotEvaluated => {
-                Some(format!("{name} is not evaluated, because a new pod has no address yet"))
+                Some(format!("{name} is not evaluated, because it is new and has no address yet"))
             }
             _ => None,
         }

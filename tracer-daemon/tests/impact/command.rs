@@ -236,7 +236,7 @@ spec:
     for warning in [
         "WARN these objects are not evaluated, nor are their pods if they create any: Deployment (1)\n",
         "WARN Sidecar data/none does not exist, so nothing is deleted\n",
-        "WARN Pod data/new is not evaluated, because a new pod has no address yet\n",
+        "WARN Pod data/new is not evaluated, because it is new and has no address yet\n",
         "WARN HTTPRoute data/web: spec.rules has an unsupported filter, match or backend, so the route is ignored\n",
     ] {
         assert!(log.contains(warning), "{warning:?} is not in {log}");
