@@ -16,9 +16,8 @@ pub struct KernelField {
 
 const REQUIRED: Option<&str> = None;
 const NO_CGROUP: Option<&str> = Some("the pod that owns a socket in the host's network namespace");
-const NO_ICMP: Option<&str> = Some(
-    "the ICMP error that answered a SYN, if the application clears it by reading SO_ERROR before it closes the socket",
-);
+const NO_ICMP: Option<&str> =
+    Some("the ICMP error of a failed connect, in applications that read SO_ERROR before closing the socket");
 const NO_OPEN_SOCKETS: Option<&str> = Some("sockets that were open before the daemon started");
 const NO_ACCEPT_QUEUE: Option<&str> = Some("SYNs that a full accept queue drops");
 const NO_DROPS: Option<&str> = Some("dropped packets");

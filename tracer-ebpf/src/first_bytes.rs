@@ -24,12 +24,12 @@ use crate::ring::{self, EventContext};
 
 const PASS: i32 = 1;
 
-/// The highest value of `TrackedSocket::payload_state`. At this value, only one more segment of the HTTP/2 connection
-/// is reported.
+/// The highest value of `TrackedSocket::payload_state`. It means that three segments after HTTP/2's connection preface
+/// have been reported, and that the fourth will be the last.
 ///
-/// The probes report four segments after HTTP/2's connection preface, in order to capture the first HEADERS frame. Up
-/// to three segments can come before this frame: SETTINGS, the acknowledgement of the peer's SETTINGS, and the PING by
-/// which a gRPC server measures the bandwidth.
+/// The probes need these four segments to capture the first HEADERS frame. Up to three segments can come
+/// before this frame: SETTINGS, the acknowledgement of the peer's SETTINGS, and the PING by which a gRPC server
+/// measures the bandwidth.
 const HTTP2_LAST_SEGMENT: u8 = HTTP2_PREFACE_READ + 3;
 
 /// In the ring buffer, a `first bytes` event has one of three payload sizes: `SMALL`, `MEDIUM` and `MAX_FIRST_BYTES`.

@@ -339,7 +339,7 @@ impl<'i> FixPlan<'i> {
         }
         let verdicts = typical_calls.into_iter().map(|call| (predict(&self.trial, &call, as_of), call));
         // Below, `find_working_calls` simulates each typical call without the proposal, to see whether the proposal
-        // makes the call worse. The filter saves this work for calls that succeed with mutual TLS under the proposal,
+        // makes the call worse. The filter removes the calls that succeed with mutual TLS under the proposal,
         // because that is the best possible result.
         //
         // If the plan repairs several calls, the filter keeps all typical calls. More proposals may follow, and

@@ -476,8 +476,8 @@ impl FlowTable {
                 socket.established_at = Some(event.at);
                 self.join_sockets(key, side, *handshake, predictor);
             }
-            // For a known socket, `Found` means that the probes have no room to track it. Some of its events may be
-            // missing.
+            // The socket is already in the flow table, so here `Found` means that the probes have no room to track the
+            // socket. Some of its events may be missing.
             SocketChange::Found => socket.adopted = true,
             // The socket is already ESTABLISHED, or the change does not fit its side. `apply` handles `Listening`.
             SocketChange::Connected { .. } | SocketChange::Accepted { .. } | SocketChange::Listening => {}

@@ -19,7 +19,7 @@ use crate::clock;
 /// single destination the client would run out of ports after that many connections.
 const DESTINATIONS: u32 = 64;
 
-/// How often the client sleeps to limit its connections per second. Between two sleeps, it opens a batch of
+/// The client limits its connection rate by sleeping once per interval. Between two sleeps, it opens a batch of
 /// connections. A sleep before every connection would add so many system calls that they would distort the result.
 const PACING_INTERVAL_MS: u32 = 1;
 

@@ -75,7 +75,7 @@ pub(super) const GONE_SOCKET_SCAN: &str = "gone_sockets";
 /// ICMP error.
 pub(super) const RECEIVED_RESETS: &str = "tcp_receive_reset";
 
-/// `inet_sk_state_store`, through which every state change of a TCP socket goes: connect, accept, failure, close.
+/// Runs in `inet_sk_state_store`, at every state change of a TCP socket: connect, accept, failure, close.
 ///
 /// The change to SYN_SENT always happens in the thread that calls connect(2), so the probes record the thread's id at
 /// that moment. Later changes often happen in a softirq, where the current thread is unrelated to the socket. A
@@ -98,8 +98,9 @@ const SET_STATE: Hook = Hook {
 /// does not run for that accept. On a busy CPU, about one in several thousand state changes is skipped.
 ///
 /// The hook `tcp_cong_state_set` runs before the accept, and starts to track the new socket. If the kernel then skips
-/// the program for the accept, a later hook sees that the socket is tracked but was never reported. That hook reports
-/// the accept instead. It does so at the socket's next packet with payload, or at its close. Since 5.19.
+/// the program of `inet_sock_set_state` for the accept, a later hook sees that the socket is tracked but was never
+/// reported. That hook reports the accept instead. It does so at the socket's next packet with payload, or at its
+/// close. Since 5.19.
 const CONG_STATE_SET: Hook = Hook {
     name: "tcp_cong_state_set",
     program: "tcp_cong_state_set",

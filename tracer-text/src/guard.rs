@@ -311,8 +311,7 @@ impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Guarded<'_, A> {
     type Error = A::Error;
 
     /// Returns the next item if it fits into the memory limit. Otherwise, discards the item and the rest of the list.
-    /// If the limit is reached in the middle of an item, that item is discarded too, because parts of it may be
-    /// missing.
+    /// An item that was partly read when the limit was reached is not returned, because parts of it may be missing.
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
         let Self { inner, guard } = self;
         if !guard.is_full() {

@@ -50,7 +50,7 @@ fn deny(workspace: &Workspace) -> Result<String> {
     for mut cargo in [workspace.cargo(&["deny"]), ebpf_cargo(workspace, "deny")] {
         shell::run(cargo.args(["--log-level", "error", "check", "--config"]).arg(&config).args(what))?;
     }
-    Ok("without security advisories, because not every machine can reach their database".to_owned())
+    Ok("security advisories were not checked, because not every machine can reach their database".to_owned())
 }
 
 /// Runs the checks that need only the text of the files.

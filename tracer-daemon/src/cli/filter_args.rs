@@ -13,7 +13,7 @@ use tracer_engine::verdict::{Cause, Class, Reason};
 /// The filters as clap parses and documents them. This struct has a separate list for each flag, which loses the order
 /// among different flags. `read_filters` restores this order.
 #[derive(Debug, Args)]
-#[command(next_help_heading = "Filters (combined with \"or\" if repeated, with \"and\" if different)")]
+#[command(next_help_heading = "Filters (repeating a flag means \"or\", using different flags means \"and\")")]
 pub(super) struct FilterArgs {
     /// Negate the next filter
     #[arg(long, action = ArgAction::Append, num_args = 0, default_missing_value = "true", value_parser = clap::value_parser!(bool))]

@@ -287,8 +287,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The processor time that may be spent in one burst on rendering the metrics as text. When this budget is used up,
-/// rendering is limited to 1/`SHARE` of one processor.
+/// The budget of processor time for rendering the metrics as text. All of it may be spent at once. When this budget is
+/// used up, rendering is limited to 1/`SHARE` of one processor.
 const AT_ONCE: Duration = Duration::from_secs(2);
 const SHARE: u32 = 20;
 /// The number of bytes that are compressed or decompressed at once.
@@ -308,8 +308,7 @@ struct ScrapeRenderer {
 struct RenderState {
     open_metrics: Option<RenderedScrape>,
     classic: Option<RenderedScrape>,
-    /// The time at which the budget for rendering (`AT_ONCE` of processor time) is full again. The budget needs `SHARE`
-    /// seconds to regain one second of rendering.
+    /// The time at which the budget for rendering (`AT_ONCE` of processor time) is full again.
     refilled: Ktime,
 }
 

@@ -77,8 +77,7 @@ fn reports_a_connection_in_stream_metrics_and_journal() {
     assert!(String::from_utf8(follower.stderr).unwrap().contains(" 0 lost"));
 }
 
-/// After a restart, the daemon does not export the flows from before the restart. So it must export its last flows
-/// before it stops.
+/// A daemon must export its last flows before it stops, because the next daemon will not export them.
 #[test]
 fn the_last_flows_are_exported_before_the_end() {
     let (sender, requests) = std::sync::mpsc::sync_channel(1024);

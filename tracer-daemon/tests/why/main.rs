@@ -60,7 +60,7 @@ fn groups_failed_flows_by_cause_and_counts_all() {
     assert_eq!(answer["flows"], 6, "without the flows of other workloads");
     let first = &answer["troubles"][0];
     assert_eq!((&first["first"], &first["last"]), (&json!(time(1)), &json!(time(3))));
-    assert_eq!(first["examples"][0]["id"], "n1-1-3", "each pair of pods has one flow, so the newest pair is first");
+    assert_eq!(first["examples"][0]["id"], "n1-1-3", "among pairs with equal flow counts, the newest is first");
     assert_eq!(first["patch"], Value::Null);
     assert!(first["patch_unknown"].as_str().unwrap().contains("--facts or --kube"), "{first}");
 }

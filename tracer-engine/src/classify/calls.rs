@@ -101,9 +101,9 @@ pub(super) fn from_destination(index: &Index, flow: &FlowView<'_>, evidence: &Ev
     let cluster_host = cluster.filter(|_| sends == ClientBytes::Unknown).map(|cluster| cluster.host.into());
     let to_cluster_host =
         cluster_host.map(|host| ClientBytes::Http { http2: false, host: MaybeKnown::Known(Some(host)) });
-    // For a call from a gateway, `GATEWAY_UID` marks `sends` as the bytes after any encryption by the gateway. That is
-    // normally what the destination sees. But if the call came through a tunnel, `sends` is the decrypted request from
-    // inside the tunnel, so the call gets no user ID.
+    // For a call from a gateway, `GATEWAY_UID` marks `sends` as the bytes after any encryption by the gateway. The
+    // destination normally sees exactly these bytes. But if the call came through a tunnel, `sends` is the decrypted
+    // request from inside the tunnel, so the call gets no user ID.
     let is_tunnelled = flow.is_from_tunnel || flow.is_unused_tunnel;
     let by_gateway = client_pod.is_some_and(|pod| is_gateway(pod)) && !is_tunnelled;
     let app_uid = by_gateway.then_some(GATEWAY_UID);
@@ -138,8 +138,9 @@ fn find_arrival(flow: &FlowView<'_>) -> Option<(IpAddr, IpAddr, Option<u16>)> {
 /// Returns the call behind the socket `accepted`, assuming that the client called `port` of the accepting pod.
 ///
 /// The argument `sends` is the first payload as it arrived at the pod, so it has already passed the client's proxy. The
-/// simulation must not pass the payload through that proxy again. So the call gets the proxy's own user ID, whose
-/// connections the proxy does not capture. A call from a gateway gets `GATEWAY_UID` for the same purpose.
+/// simulation must not pass the payload through that proxy again. So the call gets the user ID of the client's sidecar.
+/// The sidecar does not capture connections of this user. A call from a gateway gets `GATEWAY_UID` for the same
+/// purpose.
 pub(super) fn to_accepting_pod(index: &Index, accepted: &Socket, at: Ktime, port: u16, sends: ClientBytes) -> Call {
     let from = source(index, accepted.remote.ip, at);
     let to = Endpoint::new(accepted.local.ip, port);

@@ -529,8 +529,8 @@ pub(crate) fn predicted_end(verdict: &Verdict, outcomes: &[Outcome]) -> Option<C
 /// Returns whether `require_known_endpoints` made the verdict `undetermined`, because the owner of the client's or the
 /// server's address is unknown.
 ///
-/// Such a verdict has exactly one candidate but no reason. In any other verdict, a single candidate becomes the reason,
-/// unless the flow is still connecting (`Classifier::classify_connecting`).
+/// Such a verdict has exactly one candidate but no reason. The only other verdicts of this form come from
+/// `Classifier::classify_connecting`, and they are never passed to this function.
 fn has_unknown_endpoint(verdict: &Verdict) -> bool {
     verdict.reason.is_none() && verdict.candidates.len() == 1
 }

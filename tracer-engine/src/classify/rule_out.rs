@@ -249,10 +249,10 @@ fn by_response_body(head: HttpResponse, candidate: &CandidateOutcome<'_>) -> boo
     match candidate.deviation {
         Deviation::AppNotListening => !is_connection_error || by_app || head.body == Some(ResponseBody::AccessDenied),
         Deviation::AuthorizationDenied => head.status != 403 || by_app,
-        // With `TokenRefused`, the destination's sidecar writes a 401. But the application can write a 401 too. Once
-        // the source's proxy has forwarded the response, only its body could show which of the two wrote it, and the
-        // probes do not recognize the body of the sidecar's 401. So we assume that the application wrote the response,
-        // and rule out `TokenRefused`.
+        // With `TokenRefused`, the destination's sidecar writes a 401. But the application can write a 401 too. These
+        // two responses differ only in their bodies once the source's proxy has forwarded them, and the probes do not
+        // recognize the body of the sidecar's 401. So we assume that the application wrote the response, and rule out
+        // `TokenRefused`.
         Deviation::TokenRefused => true,
         _ if candidate.ends_with(ArrivalEnd::CodecError) => head.status != 400,
         _ => {

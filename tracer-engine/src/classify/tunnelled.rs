@@ -52,9 +52,9 @@ pub(super) fn find_end(
     }
 }
 
-/// Returns the called port if all remaining candidates are denials by ztunnel on the same port. The destination's node
-/// has to infer the port from the candidates. For a denied call, ztunnel does not connect to the application, so the
-/// kernel sees only the tunnel's port.
+/// Returns the called port if all remaining candidates are denials by ztunnel on the same port. For a denied call,
+/// ztunnel does not connect to the application, so the destination's node sees only the tunnel's port. That node has to
+/// infer the called port from the candidates.
 pub(super) fn find_denied_port(remaining: &Candidates<'_>) -> Option<u16> {
     let mut ports = remaining.iter().map(|candidate| {
         let hop = candidate.outcome.path.hop.as_ref().filter(|_| candidate.ends_with(ArrivalEnd::PolicyDenied))?;

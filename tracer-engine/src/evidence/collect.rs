@@ -357,8 +357,8 @@ fn was_closed_by_client(leg: &Leg, socket: &LegSocket) -> bool {
 /// alert after its part of the handshake, and closes the connection.
 ///
 /// A close by the server does not prove such a rejection, because an HTTP server may also close after a normal
-/// response. So this function counts the bytes that the server sent after its first segment. Up to `MAX_ALERT_BYTES`
-/// may be only alerts, and the result is `Some(false)`.
+/// response. So this function counts the bytes that the server sent after its first segment. If the count is at most
+/// `MAX_ALERT_BYTES`, these bytes may be only alerts, and the result is `Some(false)`.
 ///
 /// A higher count normally means that the server sent data. But if the first segment has `MIN_SEGMENT_BYTES` or more,
 /// the network may have split the server's handshake. The counted bytes may then be only the rest of the handshake, so

@@ -83,7 +83,7 @@ fn describe_ports(service: &RegistryService, ports: &[&RegistryPort]) -> String 
 ///
 /// If `rule` comes from an earlier proposal, or has an entry for `port` in `portLevelSettings`, only `port` is
 /// affected. Otherwise, the proposal changes the top-level `trafficPolicy.tls`. This affects every port without such an
-/// entry. If `mode` is DISABLE, the result also has the ports with an entry without `tls` (see Istio's
+/// entry. If `mode` is DISABLE, the change also affects every port whose entry does not set `tls` (see Istio's
 /// `trafficPolicyTLSModeForPort`).
 fn affected_ports<'a>(
     rule: &DestinationRule,

@@ -17,8 +17,8 @@ pub type DropReasons = SmallVec<[(Name, u64); 1]>;
 pub struct ConnectionDrops {
     /// The time of the first drop.
     pub first: Ktime,
-    /// The client's address. Segments after the handshake do not show which side is the client. If `in_handshake` is
-    /// false, this field therefore has the sender of the first dropped segment.
+    /// The client's address. Segments after the handshake do not show which side is the client. So if `in_handshake` is
+    /// false, `client` is the sender of the first dropped segment.
     pub client: Endpoint,
     /// The server's address in the dropped segment. NAT may have changed it before the drop.
     pub server: Endpoint,

@@ -83,9 +83,9 @@ impl FlowTable {
         let Some((reported, end, provisional)) = self.view(root).and_then(|view| {
             let socket = view.primary_socket()?;
             // For an adopted socket, `is_captured` can be false although a proxy captured the connection. If the probes
-            // missed the handshake, only the addresses could link this socket to the proxy's socket. But the addresses
-            // differ, because iptables rewrote the destination. So assume that the flow is captured if a proxy has
-            // accepted any connection in the socket's network namespace.
+            // missed the handshake, no sequence numbers link this socket to the proxy's socket. The addresses do not
+            // match either, because iptables rewrote the destination. So assume that the flow is captured if a proxy
+            // has accepted any connection in the socket's network namespace.
             let may_be_captured = || socket.adopted && self.proxy_cgroup(socket.socket.owner.netns).is_some();
             let reported = ReportedFlow::new(&view, socket, verdict, view.is_captured() || may_be_captured());
             Some((reported, socket.end(), view.root.provisional))

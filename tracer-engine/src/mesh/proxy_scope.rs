@@ -140,8 +140,8 @@ impl<'a> ProxyScope<'a> {
         })
     }
 
-    /// Returns whether istiod knows this service when it builds the HTTP routes of the listener on `port`. The service
-    /// must be imported and must declare `port`, even if a route leads to another port of the service
+    /// Returns whether istiod takes this service into account when it builds the HTTP routes of the listener on `port`.
+    /// The service must be imported and must declare `port`, even if a route leads to another port of the service
     /// (`BuildSidecarOutboundVirtualHosts`).
     pub(crate) fn is_known_to_http_routes(&self, service: &RegistryService, port: u16) -> bool {
         let egress = self.egress_listener_for(port).filter(|_| service.port(port).is_some());

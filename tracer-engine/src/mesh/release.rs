@@ -69,8 +69,9 @@ impl IstioRelease {
         self >= Self([1, 31, 0])
     }
 
-    /// Returns whether istiod adds the TCP filter chains of a Service port with protocol detection to a listener that
-    /// already detects the protocol. Older releases ignore such a port (`buildSidecarOutboundListener`).
+    /// Returns whether several Service ports with protocol detection can add their TCP filter chains to the same
+    /// listener. Older releases ignore such a port if the listener already detects the protocol
+    /// (`buildSidecarOutboundListener`).
     pub(crate) fn merges_detected_ports(self) -> bool {
         self >= Self([1, 32, 0])
     }
@@ -90,7 +91,7 @@ impl IstioRelease {
 pub(crate) fn excludes_egress_hosts(istiod: &ControlPlane, pod: &Pod, entries: &[Name]) -> bool {
     let exclusions = || entries.iter().filter_map(|entry| entry.strip_prefix('~'));
     // If istiod's version is unknown, `IstioRelease::of` returns the sidecar's version, but istiod may be newer. Before
-    // 1.31, the only useful entry with a `~` was `~/*`, which makes a `Sidecar` import no hosts. So an entry such as
+    // 1.31, the only use of `~` was to write `~/*` as the sole entry, in order to import no hosts. So an entry such as
     // `~/example.com` suggests that istiod is at least 1.31.
     let suggests_newer_istiod = || istiod.version.is_none() && exclusions().any(|rest| rest != "/*");
     IstioRelease::of(istiod, [pod]) >= IstioRelease([1, 31, 0])

@@ -452,9 +452,9 @@ impl<'a> WaypointProxy<'_, 'a> {
             return source::connect_to_cluster(context, self.scope.proxy, path, cluster, reason, out);
         }
         let mut endpoints = cluster.endpoints(&self.scope.proxy, context.to);
-        // `endpoints` includes endpoints that are not ready if a sidecar would be in panic mode. But panic mode
-        // requires the mesh's `defaultTrafficPolicy`, and istiod does not apply that policy to the Services that a
-        // waypoint serves (`buildWaypointInboundVIPCluster`). So keep only the ready endpoints.
+        // `cluster.endpoints` follows the rules for sidecars: in panic mode, it also returns endpoints that are not
+        // ready. But panic mode requires the mesh's `defaultTrafficPolicy`, and istiod does not apply that policy to
+        // the Services that a waypoint serves (`buildWaypointInboundVIPCluster`). So keep only the ready endpoints.
         if let ClusterEndpoints::Balanced(all) = &mut endpoints {
             all.retain(|endpoint| endpoint.ready);
         }

@@ -133,8 +133,8 @@ fn attributes_a_client_behind_a_node_port_to_the_node() {
     let [probe, call] = flows(&records)[..] else { panic!("{records:#?}") };
     assert_eq!(probe.traffic, Traffic::Probe);
     assert_eq!((&call.client.identity, call.traffic), (&Attribution::Node("node-1".into()), Traffic::App), "{call:#?}");
-    // No event contains the application's port. The sidecar accepts the call on port 15006, and the test generates no
-    // connection from the sidecar to the application, as if the sidecar had reused an open one. But the pod's Services
-    // have only one target port, so the engine can take the port from the facts.
+    // The engine gets no event with the application's port. The sidecar accepts the call on port 15006, and the test
+    // generates no connection from the sidecar to the application, as if the sidecar had reused an open one. But the
+    // pod's Services have only one target port, so the engine can take the port from the facts.
     assert_eq!(call.server.port, 8080);
 }

@@ -386,8 +386,8 @@ fn ignores_a_connection_of_the_proxy_for_a_flow_older_than_the_tracer() {
 /// engine then sees upstream connections without a parent. They look like calls of an application that has the proxy's
 /// user ID.
 ///
-/// To distinguish the two cases, the engine remembers which threads with this user ID connect right after the tracer's
-/// start. These threads count as the proxy's, and so do their later connections.
+/// To distinguish the proxy from an application, the engine remembers which threads with this user ID connect right
+/// after the tracer's start. These threads count as the proxy's, and so do their later connections.
 ///
 /// This rule applies only if the proxy has accepted a connection. Otherwise the proxy has nothing to forward, so a
 /// thread that connects must belong to an application.

@@ -332,9 +332,9 @@ fn keeps_a_running_pod_that_has_the_name_of_an_ended_pod() {
     assert_eq!((&pod.workload, pod.gone), (&running.workload, false));
 }
 
-/// The call works now, but its first bytes are unknown. The simulation finds several ways in which it can fail under
-/// STRICT. For example, the destination may reject its plaintext. Or the call may stall, because the client waits for
-/// the server to send first.
+/// The call works now, but its first bytes are unknown. The simulation finds several ways in which the call can fail.
+/// For example, a STRICT destination may reject the call's plaintext. Or the call may stall, because the client waits
+/// for the server to send first.
 ///
 /// A client that waits would also stall without STRICT. But this call works, so its client does not wait. That leaves
 /// the rejected plaintext. The plan prevents this rejection with one exception to STRICT: a policy that accepts

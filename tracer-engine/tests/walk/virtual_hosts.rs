@@ -517,8 +517,8 @@ fn ignored_routes_of_the_gateway_api_do_not_count_towards_the_limit() {
     assert_eq!(mesh.reason("app/client", "192.0.2.7:8080", http("api.ext")), Reason::AnsweredByRoute);
 }
 
-/// A route of the Gateway API applies to a wildcard host of a ServiceEntry only if this ServiceEntry also has a host
-/// without a wildcard (`separateVSHostsAndServices`).
+/// Istio applies a route of the Gateway API to a ServiceEntry only if the ServiceEntry has at least one exact host
+/// (`separateVSHostsAndServices`). The route then applies to the ServiceEntry's wildcard hosts too.
 #[test]
 fn routes_of_the_gateway_api_apply_to_exact_hosts() {
     for (hosts, applies) in

@@ -8,7 +8,7 @@ use serde_json::{Error, Value};
 use serde_path_to_error::{Deserializer, Path, Segment, Track};
 use std::collections::HashMap;
 
-/// The number of repairs after which the next repairs remove larger parts of the object.
+/// Controls how much of an invalid object is removed at a time.
 ///
 /// Each failed attempt to decode an object is followed by a repair of the object. The first 16 repairs each correct or
 /// remove one invalid value. The next 16 each remove a second-level field, such as `metadata.labels`. All later repairs

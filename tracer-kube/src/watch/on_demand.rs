@@ -415,9 +415,9 @@ fn can_load(loading: &[IpAddr], pod: IpAddr) -> bool {
 /// An idle namespace is evicted first. If all are in use, the pod with the most namespaces loses one, but only if it
 /// has at least two more than `pod`. A namespace counts for the pod that first needed it.
 ///
-/// The purpose is to limit the harm from a pod that scans the cluster. Such a pod soon has the most namespaces, so it
-/// cannot evict those that other pods use. It is not allowed to evict its own active namespaces either. Otherwise the
-/// daemon would list the same namespaces again and again.
+/// The purpose is to limit the harm from a pod that scans the cluster. Such a pod soon has the most namespaces, and it
+/// cannot evict the active namespaces of pods that have fewer. It is not allowed to evict its own active namespaces
+/// either. Otherwise the daemon would list the same namespaces again and again.
 fn choose_eviction<'n>(usages: &[(&'n str, NamespaceUsage)], pod: IpAddr, now: Ktime) -> Option<&'n str> {
     let mut counts: BTreeMap<IpAddr, usize> = BTreeMap::new();
     for (_, usage) in usages {

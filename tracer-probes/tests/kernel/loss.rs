@@ -202,9 +202,9 @@ async fn reads_events_that_arrive_without_a_wakeup() {
     assert_eq!(trace.connected().len(), 2);
 }
 
-/// After a pause, the first event wakes the reader of the ring buffer. The events of the next 10 ms cause no wakeup. If
-/// the reader takes the first event before its wakeup arrives, epoll finds the ring empty and discards the wakeup. The
-/// reader then gets no wakeup at all, but must still find the later events.
+/// After a pause, the probes send a wakeup for the first event in the ring buffer. The events of the next 10 ms cause
+/// no wakeup. If the reader takes the first event before the wakeup arrives, epoll finds the ring empty and discards
+/// the wakeup. The reader then gets no wakeup at all, but must still find the later events.
 #[tokio::test]
 async fn an_event_read_before_its_wakeup_does_not_hide_later_ones() {
     const NET: u8 = 22;

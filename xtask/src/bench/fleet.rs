@@ -20,8 +20,8 @@ use crate::workspace::{Profile, Workspace};
 const QUESTIONS: usize = 5;
 
 /// The longest acceptable delay for a call to a pod that the daemon does not know yet. For 99 % of such calls, the
-/// daemon must know the pod within this time. The same limit applies to the verdict: for 99 % of such calls, it may
-/// take at most this much longer than the median for calls to known pods.
+/// daemon must know the pod within this time. The time until the verdict has a limit too: its 99th percentile for
+/// unknown pods may exceed its median for known pods by at most `MAX_DELAY_MS`.
 const MAX_DELAY_MS: f64 = 1000.0;
 
 /// Runs the benchmark. Returns whether every figure meets its bound.

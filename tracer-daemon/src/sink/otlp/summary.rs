@@ -14,9 +14,8 @@ use tracer_engine::net::Ktime;
 use tracer_engine::record::{Attribution, FlowRecord, Party};
 use tracer_engine::walk::outcome::{ClientBytes, MaybeKnown};
 
-/// The number of summaries in one interval up to which each distinct connection gets its own summary. Beyond this
-/// limit, new connections share a summary if they have the same verdict and the same `RecordOwner` (usually the
-/// client's pod).
+/// Each distinct connection gets its own summary until the interval has this many summaries. Beyond this limit, new
+/// connections share a summary if they have the same verdict and the same `RecordOwner` (usually the client's pod).
 const MAX_SUMMARIES: usize = 2048;
 /// Like `MAX_SUMMARIES`, but for the summaries of one pod.
 const MAX_PER_POD: usize = 256;

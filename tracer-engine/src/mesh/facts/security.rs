@@ -70,8 +70,8 @@ pub enum AuthorizationAction {
 }
 
 /// A rule of an AuthorizationPolicy. The rule matches if at least one item of `from`, at least one item of `to`, and
-/// all items of `when` match. An item of `from` or `to` is itself a list of conditions, which must all be met. An empty
-/// list always matches.
+/// all items of `when` match. An item of `from` or `to` is itself a list of conditions, which must all be met. If
+/// `from`, `to` or one of their items is empty, it matches every call.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct AuthorizationRule {
     pub from: Vec<Vec<AttributeMatch>>,

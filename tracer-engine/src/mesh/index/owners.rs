@@ -512,8 +512,8 @@ pub(super) enum ProcessOwner {
 /// The largest number of cgroups in the table. The older half is evicted when `CgroupTable` reaches this size.
 ///
 /// Eviction never removes the cgroup of a running pod. The module `tracer_probes::cgroups` reports the cgroups to the
-/// engine. After every `MAX_CGROUPS / 2` cgroups (its constant `MAX_KNOWN`), that module reports the cgroups of all
-/// running pods again. This renews their entries in `CgroupTable` before they can fall into the older half.
+/// engine. After every `cgroups::MAX_KNOWN` cgroups, that module reports the cgroups of all running pods again.
+/// `MAX_CGROUPS` is twice that number, so their entries are renewed before they can fall into the older half.
 const MAX_CGROUPS: usize = 2 * 65_536;
 
 impl CgroupTable {

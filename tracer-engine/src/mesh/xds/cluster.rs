@@ -152,10 +152,10 @@ impl<'a> OutboundCluster<'a> {
     /// Returns the endpoints, including those that are not ready.
     ///
     /// If several services in one namespace have the same host, istiod pools their endpoints (`EndpointShards`). Each
-    /// endpoint belongs to a port of its service. A cluster takes an endpoint from the pool if that port has the same
-    /// name as the cluster's port (`BuildClusterLoadAssignment`). Exception: if the cluster does not use Envoy's
-    /// endpoint discovery (EDS), as with resolution DNS, the ports of ServiceEntries are compared by number instead of
-    /// by name (`CopyEndpoints`).
+    /// endpoint belongs to a port of its service. A cluster takes an endpoint from the pool if the endpoint's port has
+    /// the same name as the cluster's port (`BuildClusterLoadAssignment`). Exception: if the cluster does not use
+    /// Envoy's endpoint discovery (EDS), as with resolution DNS, the ports of ServiceEntries are compared by number
+    /// instead of by name (`CopyEndpoints`).
     fn all_endpoints(&self, scope: &ProxyScope<'a>) -> Vec<ServiceEndpoint<'a>> {
         let by_number = self.service.resolution != ServiceResolution::ClientSideLb;
         let mut endpoints = Vec::new();

@@ -186,11 +186,11 @@ impl<'a> RouteConfiguration<'_, 'a> {
         preferred.map(|(_, service, port, routes)| VirtualHost::Service { service, port, routes })
     }
 
-    /// Returns the VirtualService that handles `host` if no Service has both this host and the listener's port
+    /// Returns the VirtualService that handles `host`. Returns `None` if `host` has a Service with the listener's port
     /// (`separateVSHostsAndServices`). Routes of the Gateway API do not count.
     ///
     /// The VirtualService needs an `http` route for this proxy and port. On port 80, that is enough. On all other
-    /// ports, the VirtualService needs a second host, and that host must have a Service with the port.
+    /// ports, the VirtualService must also list another host that does have a Service with the port.
     fn find_host_without_service(&self, host: &str, virtual_services: &'a [Arc<HostRoutes>]) -> Option<&'a HostRoutes> {
         if virtual_services.is_empty() || self.has_service(host, |_| true) {
             return None;

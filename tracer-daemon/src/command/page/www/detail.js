@@ -123,9 +123,9 @@ function drawPath(flow) {
   }
   boxes.push({ at: "application", name: flow.target, sub: "application", isSeen: flow.ended_at === "application" || flow.class !== "rejected" });
 
-  // `legsBetween` returns the entries of `flow.legs` for the line between two boxes. One line has two entries if the
-  // probes saw both sockets of its TCP connection: for example, `app` for the client's socket and `capture` for the
-  // socket that the proxy accepted. The entry for the accepted socket comes first.
+  // `legsBetween` returns the entries of `flow.legs` for the line between two boxes. A line stands for one TCP
+  // connection, but the two sockets of a connection can have separate entries: for example, `app` for the client's
+  // socket and `capture` for the socket that the proxy accepted. The entry for the accepted socket comes first.
   const legsBetween = (from, to) => {
     if (to.at === "source-proxy") return [capture, app];
     if (to.at === "destination-proxy") return from.at === "source-proxy" ? [inbound, upstream] : [inbound, app];
