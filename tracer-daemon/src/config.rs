@@ -205,8 +205,8 @@ pub fn has_no_daemon(socket: &Path) -> bool {
     socket == Path::new(DEFAULT_SOCKET) && !socket.exists()
 }
 
-/// Returns the API server through which a command reaches the daemons. A missing `--kube` is treated like `--kube`
-/// without a context name (see `kube_target`).
+/// Returns the API server through which a command reaches the daemons. Here, `--kube` is implied if the user did not
+/// pass it (see `kube_target`).
 pub fn api_server(mut kube: KubeArgs) -> ApiTarget {
     kube.kube.get_or_insert_default();
     kube_target(kube, true).unwrap_or(ApiTarget::InCluster)

@@ -208,8 +208,8 @@ pub fn report_close(mut cookie: u64, sk: Sock, tcp: TcpSock, from: i32) {
         // A listener's child that failed before its handshake was complete. It was never reported.
         None if from == SYN_RECV => return,
         None => {
-            // A socket that was opened before the probes started may have had no cookie at that time. The key of its
-            // entry is then the address of its `struct sock`.
+            // The kernel assigns a cookie only on request. If a socket had none yet when the probes started, the key of
+            // its entry is the address of its `struct sock`.
             if let Some(older) = live_sockets::find_older(sk.address()) {
                 cookie = older.cookie;
                 older
@@ -218,7 +218,7 @@ pub fn report_close(mut cookie: u64, sk: Sock, tcp: TcpSock, from: i32) {
                 if !adopted.adopt(sk, tcp.local_port()) {
                     return;
                 }
-                // Without an entry, nothing shows whether a RST or an ICMP error refused a connect. Assume a RST.
+                // Without an entry, a RST and an ICMP error look the same when they refuse a connect. Assume a RST.
                 adopted.reset_received = u8::from(from == SYN_SENT);
                 adopted
             }

@@ -23,7 +23,7 @@ static LAST_WAKEUP: SharedWord = SharedWord::new(0);
 
 /// Minimum time between two wakeups. A wakeup costs more than an event, so not every event wakes the daemon.
 ///
-/// The daemon also gets the events that cause no wakeup. After the daemon has emptied the ring, it waits a little
+/// An event that causes no wakeup still reaches the daemon. After the daemon has emptied the ring, it waits a little
 /// longer than `WAKEUP_INTERVAL_NS`, and checks the ring again (`SETTLE` in `ring.rs` of tracer-probes).
 const WAKEUP_INTERVAL_NS: u64 = 10_000_000;
 

@@ -342,8 +342,8 @@ impl<'i> FixPlan<'i> {
         // makes the call worse. The filter removes the calls that succeed with mutual TLS under the proposal,
         // because that is the best possible result.
         //
-        // If the plan repairs several calls, the filter keeps all typical calls. More proposals may follow, and
-        // `find_working_calls` also lists the calls that these proposals must not break.
+        // If the plan repairs several calls, the filter keeps all typical calls, because later proposals must not break
+        // the ones that work. `find_working_calls` turns those calls into requirements.
         let verdicts = verdicts.filter(|(verdict, _)| self.repairs_several || !FixGoal::MutualTls.is_met_by(verdict));
         let verdicts: Vec<(Verdict, Call)> = verdicts.collect();
         if !verdicts.is_empty() {

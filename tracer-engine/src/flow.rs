@@ -102,7 +102,7 @@ pub struct FlowLimits {
     /// connections that it accepted before the probes could see them. So every client socket with a proxy's user ID or
     /// with ztunnel's mark counts as a socket of the proxy.
     ///
-    /// After the period, ztunnel's mark is trusted only once ztunnel has accepted a connection. A ztunnel that has
+    /// After the period, ztunnel's mark is not trusted until ztunnel has accepted a connection. A ztunnel that has
     /// accepted nothing has nothing to forward, so the mark would come from an application.
     pub proxies_known_from: Ktime,
 }

@@ -171,8 +171,8 @@ impl EngineThread {
                 memory::release_free();
             }
             EngineMessage::Lost(count) => {
-                // Give the loss the time of the latest input. A later time would let deadlines expire before the engine
-                // counts the loss. The engine would then make verdicts without knowing that events are missing.
+                // The loss gets the timestamp of the latest input. A later time would let deadlines expire before the
+                // engine counts the loss. The engine would then make verdicts without knowing that events are missing.
                 let at = self.latest;
                 self.sinks.report_loss(at, count);
                 self.record(|| TapeInput::Lost { at, count });

@@ -30,7 +30,7 @@ pub struct RunArgs {
     pub facts: Vec<PathBuf>,
     #[command(flatten)]
     pub kube: KubeArgs,
-    /// Watch these pods, with --kube. `node`: only the pods of this node; other pods are known only from
+    /// Choose which pods --kube watches. `node`: only the pods of this node; other pods are known only from
     /// EndpointSlices. `on-demand`: also all pods in the namespaces that this node's connections use. `all`: every
     /// pod of the cluster
     #[arg(long, value_name = "PODS", default_value = "on-demand")]
@@ -70,8 +70,8 @@ pub struct RunArgs {
     /// undetermined
     #[arg(long, value_name = "ON|OFF", default_value = "on")]
     pub first_bytes: Switch,
-    /// Report the verdict at most this long after a connection is established. It can take longer if a proxy is still
-    /// connecting, a pod is missing from the facts, or neither side has sent data
+    /// Set the time limit for a verdict, counted from when the connection is established. The verdict can come later if
+    /// a proxy is still connecting, a pod is missing from the facts, or neither side has sent data
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = parse_duration)]
     pub verdict_deadline: Duration,
     /// Report a connection as stalled after this time without data
@@ -144,7 +144,7 @@ pub struct ExplainArgs {
     /// Set the destination: IP:PORT, or [IPv6]:PORT
     #[arg(long, value_name = "IP:PORT", requires = "from", help_heading = "Possible call")]
     pub to: Option<String>,
-    /// Set what the client sends first [default: show the result for each of these values]
+    /// Set what the client sends first [default: show the result for each possible value]
     #[arg(long, value_name = "WHAT", requires = "from", help_heading = "Possible call")]
     pub send: Option<ClientProtocol>,
     /// Set the Host header, or :authority with http2

@@ -123,7 +123,7 @@ fn check_cgroup2(path: Option<&Path>) -> Requirement {
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     let Some(path) = find_cgroup2(&mounts) else {
         let fix =
-            "mount it (mount -t cgroup2 none /sys/fs/cgroup/unified); in a pod, add the host's as a hostPath volume";
+            "run `mount -t cgroup2 none /sys/fs/cgroup/unified`; in a pod, add the host's cgroup2 as a hostPath volume";
         let state = RequirementState::Degraded { fix: fix.to_owned() };
         return requirement("cgroup2", state, "not mounted: first bytes are not reported");
     };

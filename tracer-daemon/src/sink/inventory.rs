@@ -26,8 +26,8 @@ use tracer_engine::walk::outcome::Call;
 
 /// The number of distinct connections that a daemon keeps. They take up to 10 MB.
 pub const MAX_CONNECTIONS: usize = 50_000;
-/// The memory budget for first bytes, in bytes per connection. A single connection may use more, because only the total
-/// is limited: it must not exceed `capacity * SENT_BYTES_SIZE`. Connections with equal first bytes share one copy.
+/// The first bytes of all connections together may use `capacity * SENT_BYTES_SIZE` bytes of memory. Connections with
+/// equal first bytes share one copy.
 const SENT_BYTES_SIZE: usize = 64;
 /// A connection leaves the inventory if it had no flow for this long.
 const LIFETIME: SignedDuration = SignedDuration::from_hours(30 * 24);
@@ -279,8 +279,8 @@ impl Inventory {
         // own, and a flood of such addresses could evict the connections of workloads.
         //
         // A limit per client is too coarse if most clients have only one connection: a limit of 1 then evicts almost
-        // nothing, and a limit of 0 evicts everything. So if there are fewer than two connections per client, all
-        // clients go into `sharing`. `shares_limit` tests this condition, and counts all address-only clients as one
+        // nothing, and a limit of 0 evicts everything. So if there are fewer than two connections per client on average
+        // (`shares_limit`), all clients go into `sharing`. In this average, the address-only clients count as one
         // client.
         let addresses = self.clients.keys().filter(|peer| matches!(peer, Peer::Address(_))).count();
         let shares_limit = self.clients.len() - addresses.saturating_sub(1) > before / 2;

@@ -47,7 +47,7 @@ impl<'c> Kubectl<'c> {
 
     /// Returns the pod of this application on this node.
     pub(crate) fn pod(&self, namespace: &str, app: &str, node: u8) -> Pod {
-        // The pods of mesh-tracer use a different label. Their namespace has the same name as the application.
+        // The condition `namespace == app` identifies the pods of mesh-tracer, which use a different label.
         let label = if namespace == app { "app.kubernetes.io/name" } else { "app" };
         let pods = self.run(&[
             "get",

@@ -104,7 +104,7 @@ fn keeps_rare_connections_when_it_is_full() {
 }
 
 #[test]
-fn evicts_the_newest_connection_although_all_others_have_the_same_age() {
+fn evicts_a_new_connection_to_keep_older_ones() {
     let (web, mut inventory) = (workload("shop", "web"), Inventory::new(1000, begin()));
     for port in 1..1000 {
         add(&mut inventory, &web, port, "db.data", begin());

@@ -66,7 +66,7 @@ pub(crate) const ROWS: [(&str, &[Panel]); 4] = [
         &[
             panel(
                 "Flows by class",
-                "Connections by verdict, without probes and scrapes.",
+                "Connections by verdict, without health checks and scrapes.",
                 "cps",
                 "{{class}}",
                 r#"sum by (class) (rate(meshtracer_flows_total{traffic="app",destination_workload_namespace=~"$namespace"}[$__rate_interval]))"#,

@@ -87,13 +87,13 @@ fn write_undetermined(document: &mut String) -> fmt::Result {
     let VerdictText { explanation, remedy, .. } = undetermined_text();
     writeln!(
         document,
-        "\n## undetermined\n\nClass `undetermined` without a reason. {explanation} The record lists them as candidates.\n"
+        "\n## undetermined\n\nClass `undetermined` without a reason. {explanation} The record lists these routes as candidates.\n"
     )?;
     writeln!(document, "**What to do.** {remedy}")?;
     let VerdictText { explanation, remedy, .. } = rejected_text();
     writeln!(
         document,
-        "\n## unknown\n\nClass `rejected` without a reason. Metrics and alerts have `reason=\"unknown\"`. {explanation} The record lists them as candidates.\n"
+        "\n## unknown\n\nClass `rejected` without a reason. Metrics and alerts have `reason=\"unknown\"`. {explanation} The record lists these reasons as candidates.\n"
     )?;
     writeln!(document, "**What to do.** {remedy}")
 }
@@ -298,7 +298,7 @@ fn diagnosis(reason: Reason) -> Diagnosis {
             None,
         ),
         R::ServerFirstStall => (
-            "None while the connection stalls. Afterwards, if the destination's proxy waited: source `0 -` (TCP) on `PassthroughCluster` and `0 -` on the destination's listener, both without bytes.",
+            "None while the connection stalls. If the destination's proxy waited, both proxies log a line without bytes when the connection ends. Source: `0 -` (TCP) on `PassthroughCluster`. Destination: `0 -` on its listener.",
             &[LISTENER, INBOUND, SLICES],
             Some(Alert::Rejected),
         ),

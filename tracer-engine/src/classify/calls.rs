@@ -103,7 +103,7 @@ pub(super) fn from_destination(index: &Index, flow: &FlowView<'_>, evidence: &Ev
         cluster_host.map(|host| ClientBytes::Http { http2: false, host: MaybeKnown::Known(Some(host)) });
     // For a call from a gateway, `GATEWAY_UID` marks `sends` as the bytes after any encryption by the gateway. The
     // destination normally sees exactly these bytes. But if the call came through a tunnel, `sends` is the decrypted
-    // request from inside the tunnel, so the call gets no user ID.
+    // request from inside the tunnel, so the call does not get `GATEWAY_UID`.
     let is_tunnelled = flow.is_from_tunnel || flow.is_unused_tunnel;
     let by_gateway = client_pod.is_some_and(|pod| is_gateway(pod)) && !is_tunnelled;
     let app_uid = by_gateway.then_some(GATEWAY_UID);

@@ -17,7 +17,7 @@ pub(super) fn rules_out(evidence: &Evidence<'_>, candidate: &CandidateOutcome<'_
     let path = &candidate.outcome.path;
     // `AppNotReached` means that the proxy's connect to the application failed without a RST, for example by a timeout.
     // The evidence `LocalFailed` shows exactly such a failure, so it never rules out this candidate. For all other
-    // evidence, the candidate is treated like `AppNotListening`, where the connect fails with a RST.
+    // evidence, the candidate is treated like `AppNotListening`.
     if let Deviation::AppNotReached(_) = candidate.deviation {
         let not_listening = CandidateOutcome { deviation: Deviation::AppNotListening, ..*candidate };
         return !matches!(evidence, Evidence::LocalFailed(_)) && rules_out(evidence, &not_listening);
@@ -89,8 +89,8 @@ fn by_upstream_connect(to: Endpoint, candidate: &CandidateOutcome<'_>) -> bool {
 }
 
 /// Rules out candidates that cannot arrive at this pod and port. An `OriginalDst` hop leads to the address that the
-/// client called. If the called address differs from the pod's address `ip`, the candidate stays possible: the called
-/// address may belong to a Service for which kube-proxy chose this pod.
+/// client called. Even if that address is not `ip`, a candidate with this hop stays possible, because the client may
+/// have called a Service for which kube-proxy chose this pod.
 fn by_arrival(ip: IpAddr, port: Option<u16>, candidate: &CandidateOutcome<'_>) -> bool {
     let path = &candidate.outcome.path;
     // The connection arrived from the address of the simulated client. This rules out a path through a waypoint,
@@ -249,9 +249,9 @@ fn by_response_body(head: HttpResponse, candidate: &CandidateOutcome<'_>) -> boo
     match candidate.deviation {
         Deviation::AppNotListening => !is_connection_error || by_app || head.body == Some(ResponseBody::AccessDenied),
         Deviation::AuthorizationDenied => head.status != 403 || by_app,
-        // With `TokenRefused`, the destination's sidecar writes a 401. But the application can write a 401 too. These
-        // two responses differ only in their bodies once the source's proxy has forwarded them, and the probes do not
-        // recognize the body of the sidecar's 401. So we assume that the application wrote the response, and rule out
+        // With `TokenRefused`, the destination's sidecar writes a 401. But the application can write a 401 too. At the
+        // client, only the body could tell the two responses apart, and the probes do not recognize the body that the
+        // destination's sidecar writes. So we assume that the application wrote the response, and rule out
         // `TokenRefused`.
         Deviation::TokenRefused => true,
         _ if candidate.ends_with(ArrivalEnd::CodecError) => head.status != 400,

@@ -273,8 +273,7 @@ impl FlowTable {
     ///
     /// ztunnel normally uses the client's IP as the source address of this leg, which shows whether the client is on
     /// this node. For a call through a waypoint, the source address is the waypoint's IP instead. The client then
-    /// counts as a pod of this node only if the waypoint runs on this node, and all tunnels into the waypoint come from
-    /// pods of this node.
+    /// counts as a pod of another node if the waypoint runs on another node or has an open tunnel from another node.
     pub(super) fn is_from_other_node(&self, leg: &Leg) -> bool {
         let is_on_this_node = |ip: &IpAddr| self.pods.contains_key(ip);
         leg.client.as_ref().is_some_and(|client| {

@@ -98,8 +98,8 @@ impl DistinctConnection {
     /// Returns the call as it would be made now. `last_address` is the address that the client called most recently.
     /// The call goes to this address if the address still belongs to `self.server`.
     ///
-    /// If the client and the server are the same workload, the call is between two different pods. The original
-    /// connection was between two pods too, because the inventory omits a pod's calls to itself.
+    /// If the client and the server are the same workload, the call is between two different pods. The inventory omits
+    /// a pod's calls to itself, so we know that the original connection was between two pods too.
     pub fn to_call(
         &self,
         index: &Index,

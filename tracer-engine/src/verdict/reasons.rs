@@ -76,7 +76,7 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
         "The client has no sidecar and sent plaintext, but the destination requires mutual TLS."
         "Inject a sidecar into the client, or set `portLevelMtls` to PERMISSIVE for this port of the destination." Delivered,
     PlaintextToStrict / WorkloadPolicyIgnoredByClient:
-        "The client's proxy follows the mTLS mode of the Service's namespace and sent plaintext, but a policy for the workload, the port or the pod's own namespace requires mutual TLS."
+        "The client's proxy follows the mTLS mode of the Service's namespace and sent plaintext, but the destination pod requires mutual TLS because of a policy for its workload, port or namespace."
         "Add a DestinationRule with ISTIO_MUTUAL for the Service's host and port, or set the mode for the whole namespace of the Service." MutualTls,
     PlaintextToStrict / DestinationRuleDisable:
         "A DestinationRule disables TLS to this host, but the destination requires mutual TLS."
@@ -131,7 +131,7 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
         "Declare the port as `tcp-...` in a headless Service, so that the application's TLS runs inside the mesh's mutual TLS, or set `portLevelMtls` to PERMISSIVE for this port of the destination." Delivered,
     TlsWithoutMeshCertificate / DestinationRule:
         "A DestinationRule, or `outboundTrafficPolicy.tls` in the mesh configuration, makes the client's proxy use TLS without a mesh certificate, but the destination requires one."
-        "Set `trafficPolicy.tls.mode: ISTIO_MUTUAL` in that DestinationRule; without one, send a Host that has a route." MutualTls,
+        "If the cause is a DestinationRule, set `trafficPolicy.tls.mode: ISTIO_MUTUAL` in it; if the cause is the mesh configuration, send a Host that has a route." MutualTls,
     TlsToHttpPort:
         "The application sent TLS to a port that the Service declares as HTTP, so no filter chain of the destination's proxy matched."
         "Name the Service port `https-...` or `tls-...`, or let the client send plain HTTP." Delivered,
@@ -142,7 +142,7 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
         "Envoy does not accept the Host, the method or the headers of this HTTP request, so a proxy answered 400 or 431."
         "Send exactly one Host header, with a name or an address and at most a port, and check the request's method and headers.",
     IdentityMismatch:
-        "The pod's certificate names a service account that no endpoint of the Service in the Host header uses, so the client's proxy closed the connection."
+        "The Host header names a Service, but no endpoint of that Service has the service account in the destination pod's certificate, so the client's proxy closed the connection."
         "Connect to a pod of that Service, or send the name of the pod's own Service as Host.",
     MtlsNotTerminated:
         "The client's proxy used mutual TLS on a port where no proxy terminates it."
@@ -236,7 +236,7 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
         "Declare the port as `tcp-...` and set its `portLevelMtls` to DISABLE, or use mutual TLS: inject a sidecar into the client, and declare the port as `tcp-...` in a headless Service." Delivered,
     ServerFirstStall / WaypointSniffs:
         "The server sends first, but the waypoint waits for the client's first bytes to detect the protocol."
-        "Name the port `tcp-...` in every Service of the waypoint that has this port number, and use a waypoint that serves only Services.",
+        "Give each port with this number a name like `tcp-...` in all Services that use the waypoint, and use a waypoint that serves only Services.",
     ServerFirstStall / HttpCodec:
         "The server sends first, but the port is declared as HTTP, so a proxy waits for a request."
         "Name the Service port `tcp-...` or after its protocol, or set its `appProtocol` to `tcp`." Delivered,

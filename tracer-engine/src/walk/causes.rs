@@ -133,9 +133,9 @@ fn find_unknown_destination_causes<'a>(context: &CallContext<'a>, decisions: &So
     let is_target_port =
         service_ports.iter().any(|(_, port, target)| *target == number && port.number != number && !port.is_datagram());
     let is_declared = headless.clone().any(|(service, _, _)| is_visible(service));
-    // If one of the destination pod's Services has a virtual host in the source's proxy on the called port, the port is
-    // correct and only the Host header is wrong. In that case, `TargetPortDialled` is not a cause, even if the port is
-    // also the target port of some Service port.
+    // On the called port, the source's proxy may have a virtual host for one of the destination pod's Services. Then
+    // the port is correct and only the Host header is wrong. In that case, `TargetPortDialled` is not a cause, even if
+    // the port is also the target port of some Service port.
     let has_virtual_host = matches!(decisions.host, HostMatch::DestinationIp | HostMatch::Unmatched)
         && service_ports.iter().any(|(service, port, _)| {
             port.number == number && port.protocol.is_http_or_sniffed() && is_visible(service)

@@ -309,8 +309,8 @@ fn outbound_configuration<'p, T>(
         cluster.or(by_policy.map(|name| UsedCluster { name: name.to_owned(), service: None, port: None, subset: "" }));
     // Normally, a call passes through HTTP filters only if it has a `route_configuration`. The exception is a request
     // that the listener `virtualOutbound` handles as HTTP, which happens with ALLOW_ANY_DYNAMIC_DNS. Such a request has
-    // no `route_configuration`, because istiod applies no EnvoyFilter to the routes of this listener
-    // (`buildAllowAnyDynamicDNSHTTPFilterChain`).
+    // no `route_configuration`: this field holds only routes that an EnvoyFilter can patch, and istiod never patches
+    // the routes of this listener (`buildAllowAnyDynamicDNSHTTPFilterChain`).
     let is_catch_all_request = decisions.took_http_chain && decisions.by_outbound_policy;
     UsedConfiguration {
         direction: PatchContext::SidecarOutbound,

@@ -30,8 +30,8 @@ pub struct Call {
     /// observed, such as a question to `explain`. It is `None` for observed flows, because mesh-tracer reads only the
     /// Host of their requests.
     ///
-    /// Without the head, the simulation follows every route that the request may take, and evaluates
-    /// AuthorizationPolicies in only two places: in ztunnel, and in a waypoint that handles the call as TCP. All other
+    /// Without the head, the simulation follows every route that the request may take. It then evaluates only the
+    /// AuthorizationPolicies of ztunnel and those of a waypoint that handles the call as TCP. All other
     /// AuthorizationPolicies become caveats, and the evidence of the flow shows whether they denied the call.
     pub request: Option<Arc<RequestHead>>,
     pub circumstances: Circumstances,

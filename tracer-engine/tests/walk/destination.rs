@@ -223,7 +223,7 @@ fn declares_only_the_ingress_ports_of_a_sidecar_object() {
     assert_eq!(
         arrival_end(&mesh, HTTP, ClientBytes::Other),
         ArrivalEnd::Delivered,
-        "the Service's HTTP port is undeclared"
+        "the Sidecar object's ingress list replaces the Service's ports"
     );
 }
 
@@ -407,7 +407,7 @@ fn denies_a_call_by_the_policies_of_the_destination() {
         assert_eq!(
             silent.caveats.is_empty(),
             !is_denied,
-            "{case}: a policy denies a call only when the client sends, so a silent call has just a caveat"
+            "{case}: a policy denies a call only after the client has sent data, so a silent call has just a caveat"
         );
     }
 }

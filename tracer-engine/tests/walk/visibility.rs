@@ -279,7 +279,7 @@ fn uses_one_namespace_for_each_host() {
     declare(&mut mesh, "one/more", 1004, "api.example.com");
     assert_eq!([1001, 1002, 1004].map(|port| reaches(&mesh, port)), [true, false, true]);
     declare(&mut mesh, "app/api", 1003, "api.example.com");
-    assert_eq!([1001, 1002, 1003].map(|port| reaches(&mesh, port)), [false, false, true], "the client's own counts");
+    assert_eq!([1001, 1002, 1003].map(|port| reaches(&mesh, port)), [false, false, true], "client's namespace wins");
 
     let host = "web.shop.svc.cluster.local";
     declare(&mut mesh, "one/web", 2001, host);

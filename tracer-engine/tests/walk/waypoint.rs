@@ -432,7 +432,7 @@ fn names_an_unchecked_istiod_without_any_sidecar() {
 /// With `--pods node`, the facts lack the pods of other nodes. If the waypoint runs on another node, only the
 /// EndpointSlice of its Service shows that the waypoint has a ready pod.
 #[test]
-fn is_not_called_unready_if_only_its_pod_is_unknown() {
+fn is_not_reported_as_unready_if_only_its_pod_is_unknown() {
     let mut mesh = mesh();
     mesh.upsert(Fact::Namespace(Namespace {
         name: "shop".into(),

@@ -10,6 +10,7 @@ pub struct ApiTiming {
     /// The delay after the first failure. Each further failure doubles the delay. If a watch ends less than
     /// `min_backoff` after it was opened, this also counts as a failure.
     pub min_backoff: Duration,
+    /// The limit of the doubling. The random part comes on top, so a delay can be twice as long.
     pub max_backoff: Duration,
     /// The delay before the next request for a kind that the server does not serve, or that the daemon may not read.
     pub absent_retry: Duration,

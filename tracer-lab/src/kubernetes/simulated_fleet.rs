@@ -31,8 +31,8 @@ use tokio_tungstenite::tungstenite::{Bytes as MessageBytes, Message};
 pub struct SimulatedDaemons {
     pub nodes: u32,
     /// Records as lines of JSON. The daemons of the last ten nodes each have a copy, and the other daemons have none.
-    /// The API server also lists the pods that the records name in their field `server`, with one replica on each of
-    /// these ten nodes.
+    /// If a pod appears in the field `server` of a record, the API server lists ten replicas of this pod, one on each
+    /// of these nodes.
     pub records: Vec<String>,
     /// The delay before a daemon answers an exec request. It simulates the time to start a process in a pod.
     pub exec_time: Duration,

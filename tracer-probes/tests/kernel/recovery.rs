@@ -382,7 +382,7 @@ async fn trap_20_reports_a_socket_without_a_close_event_as_gone() {
     entry.store(cookie);
     assert_eq!(scan(&mut trace), [0; 0], "a socket is reported only after two scans");
     assert_eq!(scan(&mut trace), [cookie]);
-    assert!(!closed_entry.load(cookie), "the socket's slot is still occupied");
+    assert!(!closed_entry.load(cookie), "the scan must free the socket's slot");
     assert_eq!(scan(&mut trace), [0; 0], "no socket is reported twice");
 
     // The sockets in `held` are still tracked.

@@ -307,8 +307,8 @@ pub(super) struct Assignment {
     pod: Arc<Pod>,
     from: Ktime,
     until: Option<Ktime>,
-    /// Whether the pod can get the address back. This is true if the pod lost the address while the pod was still live.
-    /// The update without the address may have been stale, because a watch can lag behind.
+    /// Whether the pod can get the address back. This is true if an update showed the pod as live but without the
+    /// address. That update may have been stale, because a watch can lag behind.
     can_resume: bool,
 }
 
@@ -512,8 +512,9 @@ pub(super) enum ProcessOwner {
 /// The largest number of cgroups in the table. The older half is evicted when `CgroupTable` reaches this size.
 ///
 /// Eviction never removes the cgroup of a running pod. The module `tracer_probes::cgroups` reports the cgroups to the
-/// engine. After every `cgroups::MAX_KNOWN` cgroups, that module reports the cgroups of all running pods again.
-/// `MAX_CGROUPS` is twice that number, so their entries are renewed before they can fall into the older half.
+/// engine. Whenever the number of cgroups that it knows reaches `MAX_KNOWN`, that module forgets them and reports the
+/// cgroups of all running pods again. `MAX_CGROUPS` is twice that number, so their entries are renewed before they can
+/// fall into the older half.
 const MAX_CGROUPS: usize = 2 * 65_536;
 
 impl CgroupTable {

@@ -68,7 +68,7 @@ pub(crate) enum TlsReason<'a> {
 /// (`buildUpstreamTLSSettings`, `BestEffortInferServiceMTLSMode`).
 ///
 /// A Service that normally has load balancing also gets an ORIGINAL_DST cluster if a DestinationRule sets PASSTHROUGH.
-/// If the rule sets PASSTHROUGH only for a port or a subset of such a Service, the tlsMode labels are ignored.
+/// For such a Service, the tlsMode labels count only if the rule sets PASSTHROUGH for the whole host.
 pub(crate) fn choose_for_original_dst<'a>(
     scope: &ProxyScope<'a>,
     cluster: &OutboundCluster<'a>,

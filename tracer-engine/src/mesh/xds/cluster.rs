@@ -144,7 +144,8 @@ impl<'a> OutboundCluster<'a> {
         }
         let istiod = scope.control_plane();
         // With `PILOT_SEND_UNHEALTHY_ENDPOINTS`, or for a Service with a traffic distribution, istiod always sends all
-        // endpoints. In these cases, istiod sets the threshold to 0 (`ForcesSupportUnhealthyEndpoints`).
+        // endpoints. But the proxy never uses the unready ones, because istiod also sets the threshold to 0
+        // (`ForcesSupportUnhealthyEndpoints`).
         let is_disabled = istiod.always_sends_unready || self.service.prefers_near_endpoints;
         if istiod.sends_unready_by_default && !is_disabled { scope.mesh.min_health_percent } else { 0 }
     }

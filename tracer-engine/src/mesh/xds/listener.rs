@@ -203,7 +203,7 @@ fn has_chain_per_endpoint(
 /// The field `cidr` of each candidate holds the address of this endpoint. If `to` is an endpoint of the Service, the
 /// address is that of `to`. Otherwise, it is that of an arbitrary endpoint.
 ///
-/// The chain of an endpoint other than `to` does not match the address of `to`, but can still affect the connection:
+/// The chain of this arbitrary endpoint does not match the called address, but can still affect the connection:
 /// - The chain's protocol can conflict with the protocol of another Service (see `is_exclusive`). The listener then
 ///   keeps only one of the two protocols.
 /// - A VirtualService for the endpoint's Service can add chains that match other addresses, or that make the listener

@@ -296,8 +296,8 @@ fn find_exact_or_wildcard_routes<'a>(
 /// 2. exported to the client's namespace, and defined in another namespace
 /// 3. exported to `*`
 ///
-/// Within each group, the oldest route comes first. In group 3, Gateway API routes from the client's namespace come
-/// before even the oldest. If the client has a `Sidecar`, this preference applies in all three groups.
+/// Within group 3, Gateway API routes from the client's namespace come first. If the client has a `Sidecar`, this
+/// preference applies in all three groups. Routes that are still tied are sorted from oldest to newest.
 fn sort_by_precedence<'a>(
     scope: &ProxyScope<'a>,
     egress: EgressScope<'_>,

@@ -18,7 +18,7 @@ pub(super) struct FleetArgs {
     /// Give the last ten daemons the records of this journal
     #[arg(long, value_name = "FILE")]
     journal: PathBuf,
-    /// Delay the start of each process in a pod by this many milliseconds
+    /// Delay each exec request to a pod by this many milliseconds
     #[arg(long, default_value_t = 100)]
     exec_milliseconds: u64,
     /// Write the kubeconfig to this file
