@@ -13,11 +13,10 @@ pub const MODE: u32 = 0o600;
 
 /// Opens a file with `options`. A new file gets the permissions `mode`.
 ///
-/// Symbolic links are refused, because another user could create one to choose which file is opened. As an exception,
-/// links below `/dev` and `/proc` are allowed, because shells pass pipes as links, such as `/dev/fd/63`. One risk
-/// remains: `/dev/shm` is below `/dev` too, and other users can create links there.
+/// Symbolic links are refused, because another user could create one to choose which file is opened. Links to file
+/// descriptors are allowed, because shells pass pipes that way, such as `/dev/fd/63`.
 pub fn open(path: &Path, mode: u32, options: &mut OpenOptions) -> io::Result<File> {
-    let follow_links = ["/dev", "/proc"].iter().any(|folder| path.starts_with(folder));
+    let follow_links = is_descriptor_link(path);
     let flags = if follow_links { OFlags::empty() } else { OFlags::NOFOLLOW };
     options.mode(mode).custom_flags(flags.bits().cast_signed()).open(path).map_err(|error| {
         if error.raw_os_error() == Some(Errno::LOOP.raw_os_error()) && !follow_links {
@@ -27,10 +26,18 @@ pub fn open(path: &Path, mode: u32, options: &mut OpenOptions) -> io::Result<Fil
     })
 }
 
+/// Returns whether the path is one of the system's names for a file descriptor. The prefix `/dev` is not enough,
+/// because every user can create links in `/dev/shm`.
+fn is_descriptor_link(path: &Path) -> bool {
+    let parts: Vec<&str> = path.to_str().unwrap_or_default().split('/').collect();
+    matches!(parts[..], ["", "dev", "stdin" | "stdout" | "stderr"] | ["", "dev", "fd", _] | ["", "proc", _, "fd", _])
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use std::fs;
+    use std::os::fd::AsRawFd;
     use std::os::unix::fs::{PermissionsExt, symlink};
 
     #[test]
@@ -45,5 +52,19 @@ mod tests {
         assert!(error.to_string().contains("symbolic link"), "{error}");
         assert!(!dir.path().join("target").exists());
         open(Path::new("/dev/stdin"), MODE, OpenOptions::new().read(true)).unwrap();
+    }
+
+    #[test]
+    fn refuses_a_link_in_shared_memory_but_follows_a_link_to_a_pipe() {
+        let dir = tempfile::tempdir_in("/dev/shm").unwrap();
+        let link = dir.path().join("link");
+        symlink(dir.path().join("target"), &link).unwrap();
+        let error = open(&link, MODE, OpenOptions::new().create(true).append(true)).unwrap_err();
+        assert!(error.to_string().contains("symbolic link"), "{error}");
+        let (_reader, writer) = io::pipe().unwrap();
+        for folder in ["/dev/fd", "/proc/self/fd"] {
+            let path = format!("{folder}/{}", writer.as_raw_fd());
+            open(Path::new(&path), MODE, OpenOptions::new().append(true)).unwrap();
+        }
     }
 }
