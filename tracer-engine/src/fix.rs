@@ -339,8 +339,8 @@ impl<'i> FixPlan<'i> {
         }
         let verdicts = typical_calls.into_iter().map(|call| (predict(&self.trial, &call, as_of), call));
         // Below, `find_working_calls` simulates each typical call without the proposal, to see whether the proposal
-        // makes the call worse. The filter removes the calls that succeed with mutual TLS under the proposal,
-        // because that is the best possible result.
+        // makes the call worse. A call that succeeds with mutual TLS under the proposal cannot have become worse, so
+        // the `filter` below removes it.
         //
         // If the plan repairs several calls, the filter keeps all typical calls, because later proposals must not break
         // the ones that work. `find_working_calls` turns those calls into requirements.

@@ -476,8 +476,9 @@ impl FlowTable {
                 socket.established_at = Some(event.at);
                 self.join_sockets(key, side, *handshake, predictor);
             }
-            // The socket is already in the flow table, so here `Found` means that the probes have no room to track the
-            // socket. Some of its events may be missing.
+            // `Found` reports a socket that was open before the probes started, or one that they have no room to track.
+            // Only the second case applies to a socket that is already in the flow table. Some of the socket's events
+            // may be missing.
             SocketChange::Found => socket.adopted = true,
             // The socket is already ESTABLISHED, or the change does not fit its side. `apply` handles `Listening`.
             SocketChange::Connected { .. } | SocketChange::Accepted { .. } | SocketChange::Listening => {}

@@ -178,9 +178,9 @@ const ERROR_REPORT: Hook = Hook {
 
 /// `kfree_skb_reason`, for every discarded packet buffer, with the kernel's reason.
 ///
-/// No other hook sees all of these drops: packets that netfilter or routing drops, and packets that are dropped because
-/// no socket matches or the receive queue is full. Most discarded buffers are harmless, for example the last ACK of a
-/// healthy close (trap 5). The program needs only two comparisons to ignore such a buffer.
+/// A packet can be dropped by netfilter, by routing, because no socket matches, or because the receive queue is full.
+/// No other hook sees all four cases. Most discarded buffers are harmless, for example the last ACK of a healthy close
+/// (trap 5). The program needs only two comparisons to ignore such a buffer.
 ///
 /// A packet that is dropped on arrival usually has no socket yet, so its connection is identified by the packet's
 /// addresses (trap 6). Since 6.11, the kernel also passes the receiving socket.

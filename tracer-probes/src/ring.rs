@@ -153,8 +153,9 @@ const BATCH: usize = 1024;
 /// within these 10 ms arrive without a wakeup, so `EventRing` checks the ring again afterwards.
 ///
 /// `EventRing` also checks again after every read that found events, because a wakeup can get lost. If a read takes an
-/// event before the event's wakeup arrives, epoll finds the ring empty and discards the wakeup. The probes still send
-/// no new wakeup for 10 ms, so without the check, the events of these 10 ms would remain in the ring.
+/// event before the event's wakeup arrives, epoll finds the ring empty and discards the wakeup. The probes do not know
+/// this, and wait at least 10 ms before they send the next wakeup. Without the check, the events of these 10 ms would
+/// remain in the ring.
 const SETTLE: Duration = Duration::from_millis(15);
 
 impl EventRing {

@@ -114,9 +114,9 @@ fn counts_recent_connections_like_all_others() {
                 let Some(flow) = record.flow() else { continue };
                 let at = record.time() + SignedDuration::from_hours(round);
                 let pods = (plain.add_flow(flow, at), shared.add_flow(flow, at));
-                // If an inventory still needs an example pod for the client's workload, `add_flow` returns the key of
-                // the client's pod, so that the caller can supply that pod. Both inventories must return the same key,
-                // except that `SharedInventory` returns `None` for a connection that is in its cache.
+                // `add_flow` returns the key of the client's pod if the inventory still needs a copy of that pod. Both
+                // inventories must return the same key, except that `SharedInventory` returns `None` for a connection
+                // that is in its cache.
                 assert!(pods.0 == pods.1 || pods.1.is_none(), "{pods:?}");
             }
             // `lock` moves the counts from the cache to the inventory.

@@ -235,7 +235,7 @@ fn diagnosis(reason: Reason) -> Diagnosis {
             None,
         ),
         R::PlaintextToStrict => (
-            "Destination, the listener's own line: `0 NR filter_chain_not_found`, downstream transport failure `TLS_error…HTTP_REQUEST` (received HTTP) or `…WRONG_VERSION_NUMBER` (other bytes). Source: `503 UC upstream_reset_before_response_started{connection_termination}` (HTTP chain) or `0 UR` (TCP chain), on `PassthroughCluster` or on the `outbound|PORT||SERVICE` of a Service without mutual TLS.",
+            "Destination: the listener logs `0 NR filter_chain_not_found` with downstream transport failure `TLS_error…HTTP_REQUEST` (received HTTP) or `…WRONG_VERSION_NUMBER` (other bytes). Source: `503 UC upstream_reset_before_response_started{connection_termination}` (HTTP chain) or `0 UR` (TCP chain), on `PassthroughCluster` or on the `outbound|PORT||SERVICE` of a Service without mutual TLS.",
             &[DESCRIBE, POLICIES, LISTENER, SLICES, CLIENT_LOG],
             Some(Alert::Rejected),
         ),
@@ -245,7 +245,7 @@ fn diagnosis(reason: Reason) -> Diagnosis {
             Some(Alert::Rejected),
         ),
         R::TlsToHttpPort => (
-            "Destination, the listener's own line: `0 NR filter_chain_not_found` without a transport failure. Source: `0 UR` (TCP) on `PassthroughCluster`.",
+            "Destination: the listener logs `0 NR filter_chain_not_found` without a transport failure. Source: `0 UR` (TCP) on `PassthroughCluster`.",
             &[INBOUND, SLICES, SERVER_LOG],
             Some(Alert::Rejected),
         ),

@@ -39,8 +39,9 @@ pub(super) fn rules_out(evidence: &Evidence<'_>, candidate: &CandidateOutcome<'_
         Evidence::LocalRefused => {
             !(candidate.deviation == Deviation::AppNotListening || candidate.ends_with(ArrivalEnd::HandshakeFails))
         }
-        // Besides `AppNotReached` (see above), two candidates explain this evidence: the client closed at once, or its
-        // TLS handshake failed. In both cases, the destination's proxy abandons its connect to the application.
+        // Besides `AppNotReached` (see above), two candidates explain `LocalFailed`: the client closed at once
+        // (`NoPayload`), or its TLS handshake failed. In both cases, the destination's proxy abandons its connect to
+        // the application.
         Evidence::LocalFailed(_) => {
             !(candidate.deviation == Deviation::NoPayload || candidate.ends_with(ArrivalEnd::HandshakeFails))
         }
@@ -173,8 +174,9 @@ fn by_response(from: Responder, head: HttpResponse, candidate: &CandidateOutcome
         Responder::SourceProxy | Responder::ProxyAfterZtunnel => match (path.proxy_answers, head.status) {
             (Some(status), _) => !candidate.is_as_simulated() || status != head.status,
             // The source's proxy answers 502 if the destination accepted the request, but did not answer with HTTP.
-            // Such a 502 has a body that describes the error. A 502 with an empty body does not show delivery: the
-            // proxy sends it because of its configuration, for example for an unknown Host under REGISTRY_ONLY.
+            // Such a 502 has a body that describes the error. A 502 with an empty body shows that the request was not
+            // delivered: the proxy sends this response because of its configuration, for example for an unknown Host
+            // under REGISTRY_ONLY.
             (None, 502) => !candidate.is_delivered() || head.empty_body == Some(true),
             // The proxy found no address for the Host, so it did not try to connect.
             (None, 503) if head.body == Some(ResponseBody::DnsFailure) => {

@@ -285,8 +285,8 @@ fn show_ip(name: &Name, destination: IpAddr) -> Name {
 }
 
 /// Restores deleted client pods in `index`, so that their connections can still be evaluated. `ended` contains the
-/// copies of client pods that an inventory has kept. A pod is skipped if its workload already had a pod in `index`, or
-/// if `index` has a pod of the same name. Each added pod is marked as gone and has no address.
+/// copies of client pods that an inventory has kept. A copy is skipped if its name is already taken in `index`, or if
+/// its workload had a pod in `index` before this function started. Each added pod is marked as gone and has no address.
 pub fn restore_ended_pods<'p>(index: &mut Index, ended: impl IntoIterator<Item = &'p Arc<Pod>>, as_of: Ktime) {
     let known = WorkloadPods::new(index);
     for pod in ended {

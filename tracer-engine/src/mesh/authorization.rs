@@ -464,7 +464,7 @@ fn matches_glob(pattern: &str, text: &str) -> bool {
 }
 
 /// Returns whether a path matches a pattern. In the pattern, `{*}` stands for one segment that is not empty. `{**}`
-/// stands for one or more segments, which may be empty.
+/// stands for one or more segments, and each of these segments may be empty.
 fn matches_path(pattern: &str, path: &str) -> bool {
     let has_placeholder = |text: &str| text.contains("{*}") || text.contains("{**}");
     if !has_placeholder(pattern) {

@@ -61,8 +61,8 @@ pub enum OnDemandChange {
     NamespaceKnown(Name),
     /// The pods and EndpointSlices of this namespace are no longer watched.
     NamespaceForgotten(Name),
-    /// The daemon has finished searching for the pods with this address. Either no pod has the address, or the engine
-    /// now knows the namespaces of all pods that have it (see `NamespaceKnown`).
+    /// The daemon has finished searching for the pods with this address. Either no pod has the address, or
+    /// `NamespaceKnown` now applies to the namespace of each pod that has it.
     AddressResolved(IpAddr),
 }
 

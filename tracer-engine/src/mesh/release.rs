@@ -85,9 +85,9 @@ impl IstioRelease {
 /// Returns whether istiod supports exclusions in the `hosts` of a `Sidecar`. An exclusion is an entry that starts with
 /// `~`, such as `~shop/*`. `entries` are the `hosts` of one egress listener in the `Sidecar` of `pod`.
 ///
-/// Exclusions exist since Istio 1.31 (`convertIstioListenerToWrapper`). Older releases accept `~/*`, but treat it as an
-/// entry that matches no host. They refuse a `Sidecar` with a namespace after the `~`, as in `~shop/*`. So if the
-/// cluster has such a `Sidecar`, istiod is at least 1.31.
+/// Exclusions exist since Istio 1.31 (`convertIstioListenerToWrapper`). Older releases refuse an entry with a namespace
+/// after the `~`, so `~shop/*` proves that istiod is at least 1.31. In contrast, `~/*` proves nothing: older releases
+/// accept it as an entry that matches no host.
 pub(crate) fn excludes_egress_hosts(istiod: &ControlPlane, pod: &Pod, entries: &[Name]) -> bool {
     let exclusions = || entries.iter().filter_map(|entry| entry.strip_prefix('~'));
     // If istiod's version is unknown, `IstioRelease::of` returns the sidecar's version, but istiod may be newer. Before

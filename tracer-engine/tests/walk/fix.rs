@@ -174,9 +174,8 @@ fn proposes_no_workload_policy_in_the_root_namespace() {
 fn does_not_accept_plaintext_for_a_gateway() {
     let mut mesh = Mesh::strict();
     mesh.pod_with("edge/ingress", "10.0.0.40", |pod| pod.enrolment = Enrolment::Gateway.into());
-    // If the client is a gateway, `uid` is only a flag: with `Some`, the call's first bytes are those that the gateway
-    // sent, after any encryption (see `Call::uid`). Here, these bytes are an HTTP request, so the gateway has sent
-    // plaintext.
+    // This call stands for an HTTP request that left the gateway as plaintext. With `uid: None`, the simulation would
+    // decide whether the gateway encrypts the request (see `Call::uid`).
     let call = Call { uid: Some(1337), ..call("edge/ingress", "10.0.0.2:9000", http("shop.example.com")) };
     let verdict = predict(&mesh.index, &call, Ktime(2));
     let rejected = RejectedCall::new(&call, &verdict, Ktime(2)).expect("STRICT rejects plaintext");
