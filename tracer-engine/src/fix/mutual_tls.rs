@@ -13,7 +13,9 @@ use crate::mesh::facts::{
 use crate::mesh::hosts::resolve_short_name;
 use crate::mesh::index::{ServiceEndpoint, TlsModeLabel};
 use crate::mesh::peer_authentication::port_mtls_mode;
+use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::registry::{RegistryPort, RegistryService};
+use crate::mesh::xds::cluster::OutboundCluster;
 use std::sync::Arc;
 
 /// Proposes that clients use the TLS mode `mode` for the called host. The proposal changes the host's DestinationRule.
@@ -41,7 +43,7 @@ pub(super) fn set_client_tls_mode(context: &FixContext<'_>, mode: ClientTlsMode)
         let Some(rule) = merged.host_rule().filter(names_service).filter(|_| cluster.subset.is_none()) else {
             return Vec::new();
         };
-        let ports = affected_ports(rule, service, port, mode);
+        let ports = affected_ports(&scope, rule, service, port);
         let accepted = ports.iter().all(|port| is_accepted_by_endpoints(context, service, port, mode));
         return if accepted {
             rules_with_mode(rule, port, mode).map(|rule| vec![object(rule, &ports)]).into()
@@ -79,24 +81,25 @@ fn describe_ports(service: &RegistryService, ports: &[&RegistryPort]) -> String 
     format!("ports {} of {}", numbers.join(", "), service.hostname)
 }
 
-/// Returns all ports of `service` that are affected if a proposal sets the TLS mode of `port` to `mode`.
+/// Returns all ports of `service` that are affected if a proposal sets the TLS mode of `port`.
 ///
 /// If `rule` comes from an earlier proposal, or has an entry for `port` in `portLevelSettings`, only `port` is
 /// affected. Otherwise, the proposal changes the top-level `trafficPolicy.tls`. This affects every port without such an
-/// entry. If `mode` is DISABLE, the change also affects every port whose entry does not set `tls` (see Istio's
+/// entry. It also affects a port with load balancing whose entry does not set `tls` (see Istio's
 /// `trafficPolicyTLSModeForPort`).
 fn affected_ports<'a>(
+    scope: &ProxyScope<'a>,
     rule: &DestinationRule,
-    service: &'a RegistryService,
+    service: &'a Arc<RegistryService>,
     port: &'a RegistryPort,
-    mode: ClientTlsMode,
 ) -> Vec<&'a RegistryPort> {
     if is_proposed(rule) || find_port_settings(rule, port).is_some() {
         return vec![port];
     }
-    let uses_general_mode = |port: &RegistryPort| {
-        find_port_settings(rule, port).is_none_or(|settings| mode == ClientTlsMode::Disable && settings.tls.is_none())
-    };
+    let is_balanced =
+        |port| OutboundCluster::for_service(scope, service, port).is_some_and(|cluster| !cluster.keeps_destination());
+    let uses_general_mode =
+        |port| find_port_settings(rule, port).is_none_or(|settings| settings.tls.is_none() && is_balanced(port));
     service.ports.iter().filter(|port| !port.is_datagram() && uses_general_mode(port)).collect()
 }
 

@@ -4,6 +4,7 @@
 //! commands to the cluster's objects, and checks that the rejected calls work afterwards.
 
 use crate::mesh::{Mesh, addr, app_label, call, client_hello, http, key, tls};
+use smallvec::smallvec;
 use tracer_engine::classify::predict;
 use tracer_engine::fix::{Fix, ObjectChange, RejectedCall, find_fix};
 use tracer_engine::mesh::facts::*;
@@ -204,24 +205,46 @@ fn proposes_no_destination_rule_that_breaks_other_endpoints() {
     assert_eq!(fix_call(&mut mesh, "app/client", "10.0.0.2:9000", ClientBytes::Other), None, "db-1 demands mutual TLS");
 }
 
-/// Only port 9000 needs plaintext, but the fix sets the DestinationRule's top-level TLS mode to DISABLE. This also
-/// affects ports 9001 and 9003. Port 9002 keeps mutual TLS, because the DestinationRule has a separate TLS mode for it.
+/// Only port 9000 needs plaintext, but the fix sets the DestinationRule's top-level TLS mode to DISABLE. Port 9002 has
+/// a TLS mode of its own. Port 9003 has settings without a TLS mode, so the fix affects it only with load balancing.
 #[test]
 fn warns_about_every_port_that_loses_mutual_tls() {
+    let ports = [("tcp-a", 9000), ("tcp-b", 9001), ("tcp-c", 9002), ("tcp-d", 9003)];
+    for (kind, to, affected) in [
+        (ServiceKind::Headless, "10.0.0.2:9000", "9000, 9001"),
+        (ServiceKind::ClusterIp(smallvec![addr("10.96.0.1")]), "10.96.0.1:9000", "9000, 9001, 9003"),
+    ] {
+        let mut mesh = Mesh::strict();
+        mesh.mtls_mode("istio-system", MtlsMode::Permissive);
+        mesh.service("app/db", kind, &ports, &["app/db-0"], |_| {});
+        mesh.change_capture("app/db-0", |capture| capture.exclude_inbound_ports.push(9000));
+        let mutual = || TrafficPolicy { tls: Some(tls(ClientTlsMode::IstioMutual)), ..TrafficPolicy::default() };
+        mesh.destination_rule_with("app/db", "db", |rule| {
+            let port_level = vec![(9002, mutual()), (9003, TrafficPolicy::default())];
+            rule.traffic_policy = Some(TrafficPolicy { port_level, ..mutual() });
+        });
+        let (changes, _) = fix_call(&mut mesh, "app/client", to, ClientBytes::Other).expect("a fix");
+        let warning = format!("clients will send plaintext to ports {affected} of db.app.svc.cluster.local");
+        assert_eq!(weakenings(&changes), [warning]);
+        mesh.peer_authentication("app/own", Some("db"), MtlsMode::Permissive, &[(9003, MtlsMode::Strict)]);
+        let has_fix = fix_call(&mut mesh, "app/client", to, ClientBytes::Other).is_some();
+        assert_eq!(has_fix, !affected.contains("9003"), "{to}: 9003 requires mutual TLS");
+    }
+}
+
+/// A top-level ISTIO_MUTUAL would also apply to port 9001, whose sidecar accepts only plaintext.
+#[test]
+fn does_not_turn_on_mutual_tls_for_a_port_that_disables_it() {
     let mut mesh = Mesh::strict();
-    mesh.mtls_mode("istio-system", MtlsMode::Permissive);
-    mesh.headless("app/db", &[("tcp-a", 9000), ("tcp-b", 9001), ("tcp-c", 9002), ("tcp-d", 9003)], &["app/db-0"]);
-    mesh.change_capture("app/db-0", |capture| capture.exclude_inbound_ports.push(9000));
-    let mutual = || TrafficPolicy { tls: Some(tls(ClientTlsMode::IstioMutual)), ..TrafficPolicy::default() };
+    mesh.cluster_ip("app/db", "10.96.0.1", &[("tcp-a", 9000), ("tcp-b", 9001)], &["app/db-0"]);
+    mesh.peer_authentication("app/own", Some("db"), MtlsMode::Strict, &[(9001, MtlsMode::Disable)]);
     mesh.destination_rule_with("app/db", "db", |rule| {
-        let port_level = vec![(9002, mutual()), (9003, TrafficPolicy::default())];
-        rule.traffic_policy = Some(TrafficPolicy { port_level, ..mutual() });
+        let (tls, port_level) = (Some(tls(ClientTlsMode::Disable)), vec![(9001, TrafficPolicy::default())]);
+        rule.traffic_policy = Some(TrafficPolicy { tls, port_level, ..TrafficPolicy::default() });
     });
-    let (changes, _) = fix_call(&mut mesh, "app/client", "10.0.0.2:9000", ClientBytes::Other).expect("a fix");
-    let warning = "clients will send plaintext to ports 9000, 9001, 9003 of db.app.svc.cluster.local";
-    assert_eq!(weakenings(&changes), [warning]);
-    mesh.peer_authentication("app/own", Some("db"), MtlsMode::Permissive, &[(9003, MtlsMode::Strict)]);
-    assert_eq!(fix_call(&mut mesh, "app/client", "10.0.0.2:9000", ClientBytes::Other), None, "9003 demands mutual TLS");
+    let fix = fix_call(&mut mesh, "app/client", "10.96.0.1:9000", ClientBytes::Other);
+    let mut changes = fix.iter().flat_map(|(changes, _)| changes);
+    assert!(!changes.any(|change| matches!(change.after, Fact::DestinationRule(_))), "{fix:?}");
 }
 
 #[test]
