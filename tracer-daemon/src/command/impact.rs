@@ -26,8 +26,8 @@ use tracer_api::{
 };
 use tracer_engine::fix::{ObjectChange, RejectedCall};
 use tracer_engine::impact::{
-    CallPrediction, ChangedFacts, ChangedObject, Effect, ObjectAction, PredictedCall, StrictPlan, find_strict_plan,
-    restore_ended_pods,
+    CallPrediction, ChangedFacts, ChangedObject, Effect, ObjectAction, PredictedCall, StrictPlan, UnresolvedPeer,
+    find_strict_plan, restore_ended_pods,
 };
 use tracer_engine::mesh::facts::{Delta, Enrolment, Kind, MtlsMode};
 use tracer_engine::mesh::index::Index;
@@ -451,7 +451,15 @@ fn find_strict_scope(
     };
     let changes: Vec<ObjectChange> = exceptions.into_iter().chain(policy).filter(|_| unsolved.is_empty()).collect();
     let Fix { patch, commands, .. } = Fix::for_changes(&changes);
-    let count = calls.len() as u64;
+    // A connection without a call cannot be simulated, so the policies may lack an exception for it.
+    let is_unresolved = |connection: &&EvaluatedConnection| {
+        matches!(connection.call, Err(UnresolvedPeer::Client(_) | UnresolvedPeer::Replica(_)))
+            && !connection.has_failed()
+            && name.is_none_or(|name| connection.connection.server.namespace() == *name)
+    };
+    let unresolved = connections.iter().filter(is_unresolved).count();
+    let count = (calls.len() + unresolved) as u64;
+    let undecided = if strict == "already" { 0 } else { undecided.len() + unresolved };
     for connection in &mut *connections {
         connection.effect = Effect::None;
     }
@@ -464,7 +472,7 @@ fn find_strict_scope(
         strict: strict.into(),
         connections: count,
         blockers: group_connections(connections).0,
-        undecided: undecided.len() as u64,
+        undecided: undecided as u64,
         patch: patch.filter(|patch| !patch.is_empty()),
         commands,
     }

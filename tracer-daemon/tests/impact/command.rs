@@ -40,6 +40,19 @@ fn run_basic(args: &[&str], manifests: &str) -> (Option<i32>, String, String) {
     (status.code(), text(stdout), text(stderr))
 }
 
+/// The tape has two distinct connections from `web-0` to `web-1`. Without `web-1`, they cannot be simulated.
+#[test]
+fn strict_counts_calls_to_a_missing_replica_as_undecided() {
+    let cluster = fs::read_to_string(crate_path("../tracer-lab/meshes/basic/cluster.yaml")).expect("the facts");
+    let objects = cluster.split("---\n").filter(|object| !object.contains("kind: Pod\nmetadata:\n  name: web-1\n"));
+    let (_, text, error) =
+        run_basic(&["--facts", "-", "--strict", "-o", "json"], &objects.collect::<Vec<_>>().join("---\n"));
+    let answer: Value = serde_json::from_str(&text).expect(&error);
+    let data = &answer["namespaces"][0];
+    assert_eq!((&data["namespace"], &data["connections"]), (&json!("data"), &json!(58)), "{text}");
+    assert_eq!((&data["undecided"], &answer["mesh"]["undecided"]), (&json!(2), &json!(2)), "{text}");
+}
+
 #[test]
 fn the_readme_shows_real_answers() {
     let readme = fs::read_to_string(crate_path("../README.md")).expect("the README");
