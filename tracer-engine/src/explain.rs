@@ -117,7 +117,7 @@ pub fn explain_flow(index: &Index, flow: &FlowRecord) -> Explanation {
     }
     let found: Vec<_> = found.iter().map(|(call, outcomes)| (*call, &outcomes[..])).collect();
     let (steps, mut possible_outcomes) = merge_outcomes(index, verdict, &found, *as_of, &mut caveats);
-    if !verdict.candidates.is_empty() {
+    if !verdict.candidates.is_empty() && !is_outdated {
         possible_outcomes = list_recorded_outcomes(verdict, &possible_outcomes);
     }
     if is_outdated {

@@ -273,6 +273,24 @@ fn reports_facts_that_have_changed_since_the_flow() {
     );
 }
 
+/// The recorded candidates belong to the old facts. The caveat promises steps that use the current facts.
+#[test]
+fn omits_the_recorded_candidates_if_the_facts_have_changed() {
+    let (mut engine, flows) = replay_tape("basic");
+    for key in engine.index().keys(Kind::Service) {
+        engine.handle(Input::Facts { at: Ktime(u64::MAX), delta: Delta::Remove(Kind::Service, key) }, &mut |_| {});
+    }
+    let mut outdated = 0;
+    for flow in flows.iter().filter(|flow| !flow.verdict.candidates.is_empty()) {
+        let answer = ExplainAnswer::for_flow(&explain_flow(engine.index(), flow), flow, &origin());
+        if answer.caveats.iter().any(|caveat| caveat.starts_with("the facts have changed")) {
+            outdated += 1;
+            assert!(answer.candidates.iter().all(|path| &*path.reason != "app-not-listening"), "{answer:#?}");
+        }
+    }
+    assert!(outdated > 0, "no flow with candidates depends on a Service");
+}
+
 // Invalid questions.
 
 /// Answers a batch in which the invalid `line` stands between two valid lines. Returns the id and the error for the
