@@ -174,7 +174,8 @@ fn count_drop(header: &SegmentHeader, reason: u32) {
 fn take_allowance(netns: u32, now: u64) -> bool {
     let second = now / SECOND_NS;
     if let Some(allowance) = ALLOWANCES.get_ptr_mut(netns) {
-        // SAFETY: an entry of a map, read and written word by word.
+        // SAFETY: `allowance` points to an entry of a map. Each field is one machine word, so a race between CPUs
+        // cannot leave a field half written.
         unsafe {
             if (*allowance).second != second {
                 (*allowance).second = second;

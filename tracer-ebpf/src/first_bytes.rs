@@ -24,8 +24,8 @@ use crate::ring::{self, EventContext};
 
 const PASS: i32 = 1;
 
-/// The highest value of `TrackedSocket::payload_state`. It means that three segments after HTTP/2's connection preface
-/// have been reported, and that the fourth will be the last.
+/// The highest value of `TrackedSocket::payload_state`. It means that the probes have reported HTTP/2's connection
+/// preface and three further segments. They will report a fourth segment and then stop.
 ///
 /// The probes need these four segments to capture the first HEADERS frame. Up to three segments can come
 /// before this frame: SETTINGS, the acknowledgement of the peer's SETTINGS, and the PING by which a gRPC server

@@ -49,9 +49,8 @@ static MAX_OVERFLOW: Global<u32> = Global::new(0);
 
 /// Number of entries in `OVERFLOW` per network namespace.
 ///
-/// A namespace can fill at most half of the space that the other namespaces leave free in `OVERFLOW`. For example, the
-/// first namespace can fill half of `OVERFLOW`, and the next namespace can fill half of the rest. This leaves room for
-/// further namespaces.
+/// One namespace alone can fill half of `OVERFLOW`. A second namespace can fill half of the rest, and so on. This
+/// leaves room for further namespaces.
 #[map]
 static OVERFLOW_BY_NS: LruHashMap<u32, u64> = LruHashMap::with_max_entries(4096, 0);
 

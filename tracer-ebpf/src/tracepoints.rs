@@ -58,8 +58,9 @@ impl StateChange {
         match self {
             Self::Connecting => track_connecting(ctx, cookie, sk, tcp),
             Self::Accepted if connection::report_accept(ctx, cookie, sk, tcp) => {}
-            // `Accepted` gets here if no listener created the socket. The socket then went from SYN_SENT to SYN_RECV to
-            // ESTABLISHED, because both sides connected at the same time, or because the socket connected to itself.
+            // A connect can look like an accept: the socket goes from SYN_SENT to SYN_RECV to ESTABLISHED if both sides
+            // connect at the same time, or if the socket connects to itself. `report_accept` then returns false,
+            // because no listener created the socket.
             Self::Connected | Self::Accepted => connection::report_connect(cookie, sk, tcp),
             Self::Closed { from } => connection::report_close(cookie, sk, tcp, from),
         }

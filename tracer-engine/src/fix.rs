@@ -340,10 +340,10 @@ impl<'i> FixPlan<'i> {
         let verdicts = typical_calls.into_iter().map(|call| (predict(&self.trial, &call, as_of), call));
         // Below, `find_working_calls` simulates each typical call without the proposal, to see whether the proposal
         // makes the call worse. A call that succeeds with mutual TLS under the proposal cannot have become worse, so
-        // the `filter` below removes it.
+        // the `filter` below normally removes it.
         //
-        // If the plan repairs several calls, the filter keeps all typical calls, because later proposals must not break
-        // the ones that work. `find_working_calls` turns those calls into requirements.
+        // With `repairs_several`, the filter removes nothing, because later proposals must not break a typical call
+        // that works. `find_working_calls` turns each working call into a requirement.
         let verdicts = verdicts.filter(|(verdict, _)| self.repairs_several || !FixGoal::MutualTls.is_met_by(verdict));
         let verdicts: Vec<(Verdict, Call)> = verdicts.collect();
         if !verdicts.is_empty() {
@@ -405,8 +405,8 @@ const MAX_TYPICAL_CALLS: usize = 256;
 /// The largest number of workloads that `affected_pods` covers in addition to the destination of the call.
 const MAX_OTHER_WORKLOADS: usize = 8;
 
-/// Returns calls that the proposal could break. For each affected pod, the result has a call like the rejected one, and
-/// calls with typical first bytes to the pod's Services. Each of these calls is made from several clients.
+/// Returns calls that the proposal could break. For each affected pod, the result has a call like the rejected one. It
+/// also has calls to the pod's Services, with typical first bytes. Each of these calls is made from several clients.
 fn find_typical_calls(context: &FixContext<'_>, proposal: &[AcceptedObject]) -> Vec<Call> {
     let changes_pods = proposal.iter().any(|object| matches!(object.fact, Fact::Pod(_)));
     let mut typical: Vec<Call> = Vec::new();

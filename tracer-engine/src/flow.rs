@@ -476,9 +476,8 @@ impl FlowTable {
                 socket.established_at = Some(event.at);
                 self.join_sockets(key, side, *handshake, predictor);
             }
-            // `Found` reports a socket that was open before the probes started, or one that they have no room to track.
-            // Only the second case applies to a socket that is already in the flow table. Some of the socket's events
-            // may be missing.
+            // The engine already knows this socket, so `Found` means that the probes have no room for it in their maps.
+            // Some of the socket's events may be missing.
             SocketChange::Found => socket.adopted = true,
             // The socket is already ESTABLISHED, or the change does not fit its side. `apply` handles `Listening`.
             SocketChange::Connected { .. } | SocketChange::Accepted { .. } | SocketChange::Listening => {}

@@ -146,8 +146,8 @@ impl RecordExporter {
 
     /// Returns whether a flow is exported as a record of its own.
     ///
-    /// This is the case if `self.full` contains the flow's class. It is also the case if `self.full` contains the class
-    /// of the flow's previous record. The collector already has that record, so it must also get the new record, which
+    /// This is the case for the classes that `self.full` lists. It is also the case if the flow has a previous record
+    /// with one of these classes. The collector already has that record, so it must also get the new record, which
     /// corrects the previous one.
     ///
     /// A flow has a previous record in two cases: its verdict was revised, or its client had to repeat the SYN. In the

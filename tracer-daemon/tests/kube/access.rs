@@ -166,7 +166,7 @@ async fn bind_roles(user: &ServiceAccount) {
 /// The certificate of an authority that did not sign the certificate of the API server.
 const OTHER_CA: &str = include_str!("other-ca.crt");
 
-/// A verb, `group/resource`, a namespace and a name. `*` stands for all namespaces or all names.
+/// A verb, a resource (as `group/resource`), a namespace and a name. `*` stands for all namespaces or all names.
 type Permission = (String, String, String, String);
 
 #[test]

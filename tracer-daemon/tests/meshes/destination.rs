@@ -33,8 +33,9 @@ fn names_the_route_if_an_application_without_a_proxy_resets() {
 /// not check the verdicts of such a daemon.
 ///
 /// The daemon must keep running until the destinations' proxies have given up on all calls. But the test stops the
-/// daemon as soon as the last call ends. A client's sidecar could end that call too early, by giving up before the
-/// destination's proxy does. To prevent this, the last call comes from a client without a sidecar.
+/// daemon as soon as the last call ends. If that call's client had a sidecar, the sidecar could give up before the
+/// destination's proxy, and the daemon would be stopped too early. To prevent this, the last call comes from a client
+/// without a sidecar.
 #[test]
 fn reports_a_full_accept_queue_behind_a_sidecar() {
     let run = run_scenario("full-queue");

@@ -101,10 +101,10 @@ fn aggregated_records_have_time_count_and_differences() {
         (last.at, repeated),
         (at(11), Some(Repetition { count: 10, since: at(2), various: DifferingFields::default() }))
     );
-    // The allowance grows by one record each second, and the record that the group emitted at 1001 ms did not count
-    // against it. So at 2000 ms, the allowance is two records. Three flows arrive at this time, and the first two are
-    // emitted immediately. The third flow waits for the group's next record. The pause between a group's records
-    // doubles each time: the group emitted at 1 ms and at 1001 ms, so its next record is due at 3001 ms.
+    // The allowance grows by one each second. The group's record at 1001 ms did not reduce the allowance. So the
+    // allowance is two records at 2000 ms. Three flows arrive at this time, and the first two are emitted immediately.
+    // The third flow waits for the group's next record. The pause between a group's records doubles each time: the
+    // group emitted at 1 ms and at 1001 ms, so its next record is due at 3001 ms.
     aggregated.take((0..3).map(|_| flow(2000, "busy", 80)));
     aggregated.tick_until(3000);
     assert_eq!(aggregated.emitted.len(), 3);

@@ -13,8 +13,8 @@ use tracer_engine::net::Ktime;
 use tracer_engine::record::{DropsRecord, FlowEnd, FlowId, FlowOutcome, FlowRecord, Record};
 use tracer_engine::verdict::{Cause, Class, Reason, Security};
 
-/// Name, type and labels of each metric. The letter `F` stands for all labels in the constant `F` below. These labels
-/// identify a flow's endpoints.
+/// Name, type and labels of each metric. In this string, "F" is short for the labels that identify a flow's endpoints.
+/// The next constant lists them.
 pub(crate) const CONTRACT: &str = "
 meshtracer_flows_total counter F class reason connection_security_policy traffic
 meshtracer_flow_rejections_total counter F reason cause

@@ -101,15 +101,15 @@ pub(super) fn from_destination(index: &Index, flow: &FlowView<'_>, evidence: &Ev
     let cluster_host = cluster.filter(|_| sends == ClientBytes::Unknown).map(|cluster| cluster.host.into());
     let to_cluster_host =
         cluster_host.map(|host| ClientBytes::Http { http2: false, host: MaybeKnown::Known(Some(host)) });
-    // For a call from a gateway, `GATEWAY_UID` marks `sends` as the bytes after any encryption by the gateway. The
-    // destination normally sees exactly these bytes. But if the call came through a tunnel, `sends` is the decrypted
-    // request from inside the tunnel, so the call does not get `GATEWAY_UID`.
+    // `GATEWAY_UID` is only a flag. It means that `sends` has the bytes as they left the gateway. The destination
+    // normally sees exactly these bytes. But if the call came through a tunnel, `sends` is the decrypted request from
+    // inside the tunnel, so the call does not get `GATEWAY_UID`.
     let is_tunnelled = flow.is_from_tunnel || flow.is_unused_tunnel;
     let by_gateway = client_pod.is_some_and(|pod| is_gateway(pod)) && !is_tunnelled;
     let app_uid = by_gateway.then_some(GATEWAY_UID);
-    // If a connection to an ambient pod comes from a node's address, the node has only forwarded it, for example from a
-    // node port. The node's own connections, such as the kubelet's probes, have another source address, because
-    // istio-cni rewrites it. For pods outside ambient mode, `forwarded_by_node` has no effect.
+    // istio-cni rewrites the source address of a node's own connections to an ambient pod, such as the kubelet's
+    // probes. So a connection that still has a node's address was only forwarded by the node, for example from a node
+    // port. For pods outside ambient mode, `forwarded_by_node` has no effect.
     let forwarded_by_node = matches!(index.address_owner(client_ip, as_of), AddressOwner::Node(_));
     let by_tunnel = is_tunnelled || port == Some(HBONE_PORT);
     let circumstances = Circumstances { outdated_ztunnel: !by_tunnel, forwarded_by_node, ..Circumstances::default() };
@@ -239,7 +239,7 @@ fn possible_destinations(index: &Index, arrived: ArrivedConnection<'_>) -> Small
     let mut destinations = SmallVec::new();
     destinations.extend(port.map(|port| Endpoint::new(ip, port)));
     // The chosen Envoy cluster may have the type ORIGINAL_DST, which connects to the address that the client called. In
-    // that case, the client called the pod's own address, on the port in the cluster's name.
+    // that case, the client called the pod's own address, on `cluster.port`.
     if let Some(cluster) = cluster {
         add_destination(&mut destinations, Endpoint::new(ip, cluster.port));
     }

@@ -126,9 +126,8 @@ impl RoutePredictor for FactsPredictor<'_> {
         // In three cases, assume without a simulation that the proxy connects to the application:
         // - The probes do not read payloads.
         // - Mesh TLS hides the payload.
-        // - The client is on this node and has sent payload. A simulation would check whether the call leads to the
-        //   application's `port`, but `FlowTable::may_be_parent` has already compared `port` with the port that the
-        //   client called.
+        // - The client is on this node and has sent payload. No simulation is needed, because the client's socket shows
+        //   the called port, and `FlowTable::may_be_parent` has already compared it with `port`.
         let is_hidden = |payload: &Payload| matches!(payload, Payload::ClientHello(hello) if hello.is_mesh());
         if !self.first_bytes || payload.is_some_and(|payload| is_hidden(payload) || flow.root.client.is_some()) {
             return true;

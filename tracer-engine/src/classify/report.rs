@@ -322,8 +322,8 @@ pub(crate) fn chosen_service<'a>(outcomes: impl Iterator<Item = &'a Outcome>) ->
 /// then be inferred only if all Services of the pod have the same single target port.
 ///
 /// With ztunnel, the connect is missing for another reason: ztunnel opens no connection for a call that it denies. The
-/// denied call may have gone to a port that no Service declares. So the Services are ignored if there is a sign of a
-/// denial: the flow is an unused tunnel, or a policy of the pod refers to specific ports. The result is then
+/// denied call may have gone to a port that no Service declares. So the Services are ignored if such a denial is
+/// plausible: either the flow is an unused tunnel, or a policy of the pod refers to specific ports. The result is then
 /// `denied_port`: the only port on which the policies deny this client.
 ///
 /// Returns the port, and a text that explains the inference.

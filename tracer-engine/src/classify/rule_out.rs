@@ -89,9 +89,8 @@ fn by_upstream_connect(to: Endpoint, candidate: &CandidateOutcome<'_>) -> bool {
     candidate.outcome.path.hop.as_ref().is_none_or(|hop| !can_lead_to(hop, to))
 }
 
-/// Rules out candidates that cannot arrive at this pod and port. An `OriginalDst` hop leads to the address that the
-/// client called. Even if that address is not `ip`, a candidate with this hop stays possible, because the client may
-/// have called a Service for which kube-proxy chose this pod.
+/// Rules out candidates that cannot arrive at the pod's `ip` and `port`. An `OriginalDst` hop to a different IP stays
+/// possible, because that IP may belong to a Service for which kube-proxy chose this pod.
 fn by_arrival(ip: IpAddr, port: Option<u16>, candidate: &CandidateOutcome<'_>) -> bool {
     let path = &candidate.outcome.path;
     // The connection arrived from the address of the simulated client. This rules out a path through a waypoint,
@@ -264,8 +263,8 @@ fn by_response_body(head: HttpResponse, candidate: &CandidateOutcome<'_>) -> boo
     }
 }
 
-/// Rules out candidates by the first answer to the client, in two cases: the answer is not HTTP, or it is an HTTP
-/// response to a client that did not send HTTP. `http_status` is set only in the second case.
+/// Rules out candidates by the first answer to the client. This function is called in two cases: the answer is not
+/// HTTP, or it is an HTTP response to a client that did not send HTTP. `http_status` is set only in the second case.
 fn by_answer(tls: bool, http_status: Option<u16>, candidate: &CandidateOutcome<'_>) -> bool {
     let path = &candidate.outcome.path;
     if path.proxy_answers.is_some_and(|status| candidate.is_as_simulated() && Some(status) == http_status) {

@@ -85,8 +85,8 @@ fn describe_ports(service: &RegistryService, ports: &[&RegistryPort]) -> String 
 ///
 /// If `rule` comes from an earlier proposal, or has an entry for `port` in `portLevelSettings`, only `port` is
 /// affected. Otherwise, the proposal changes the top-level `trafficPolicy.tls`. This affects every port without such an
-/// entry. It also affects a port with load balancing whose entry does not set `tls` (see Istio's
-/// `trafficPolicyTLSModeForPort`).
+/// entry. Another port that does have an entry is affected too, if the port uses load balancing and the entry does not
+/// set `tls` (see Istio's `trafficPolicyTLSModeForPort`).
 fn affected_ports<'a>(
     scope: &ProxyScope<'a>,
     rule: &DestinationRule,

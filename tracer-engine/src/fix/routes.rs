@@ -219,8 +219,8 @@ fn export_to_client(scope: &ProxyScope<'_>, service: &RegistryService) -> Option
 }
 
 /// Adds the Service to the hosts of the egress listener in the client's `Sidecar`. Returns `None` if there are several
-/// listeners, or if the listener has a port or address. The YAML of the fix contains only the hosts of each listener,
-/// so applying it would remove the listeners' ports and addresses.
+/// listeners. Also returns `None` if the listener has a port or address, because the YAML of a fix would lose them: it
+/// contains only the listener's hosts.
 fn add_to_sidecar_egress(scope: &ProxyScope<'_>, service: &Arc<RegistryService>) -> Option<Proposal> {
     let mut sidecar = Sidecar::clone(scope.sidecar?);
     let [listener] = &mut sidecar.egress[..] else { return None };

@@ -272,8 +272,9 @@ impl FlowTable {
     /// through a tunnel, so this leg is all that this node sees of the connection.
     ///
     /// ztunnel normally uses the client's IP as the source address of this leg, which shows whether the client is on
-    /// this node. For a call through a waypoint, the source address is the waypoint's IP instead. The client then
-    /// counts as a pod of another node if the waypoint runs on another node or has an open tunnel from another node.
+    /// this node. For a call through a waypoint, the source address is the waypoint's IP instead. The engine must then
+    /// guess. It assumes that the client is on this node only if the waypoint is on this node and all open tunnels to
+    /// the waypoint come from this node.
     pub(super) fn is_from_other_node(&self, leg: &Leg) -> bool {
         let is_on_this_node = |ip: &IpAddr| self.pods.contains_key(ip);
         leg.client.as_ref().is_some_and(|client| {

@@ -82,10 +82,10 @@ impl FlowTable {
         let mut ended = SmallVec::new();
         let Some((reported, end, provisional)) = self.view(root).and_then(|view| {
             let socket = view.primary_socket()?;
-            // For an adopted socket, `is_captured` can be false although a proxy captured the connection. If the probes
-            // missed the handshake, no sequence numbers link this socket to the proxy's socket. The addresses do not
-            // match either, because iptables rewrote the destination. So assume that the flow is captured if a proxy
-            // has accepted any connection in the socket's network namespace.
+            // `is_captured` is true only if this socket was linked to the proxy's socket. For an adopted socket, the
+            // link can be missing: the probes may have missed the handshake with its sequence numbers, and the
+            // addresses do not match because iptables rewrote the destination. So assume that the flow of an adopted
+            // socket is captured if a proxy has accepted any connection in the socket's network namespace.
             let may_be_captured = || socket.adopted && self.proxy_cgroup(socket.socket.owner.netns).is_some();
             let reported = ReportedFlow::new(&view, socket, verdict, view.is_captured() || may_be_captured());
             Some((reported, socket.end(), view.root.provisional))
@@ -170,8 +170,8 @@ impl FlowTable {
     /// Removes the legs of a flow. Their open sockets stay in `FlowTable::sockets` as `Ignored`, so that a later event
     /// does not start a new flow.
     ///
-    /// For an open flow with a record, pass its index in `FlowTable::reported` as `reported`. The primary socket then
-    /// becomes `Reported` instead, so that its close event ends the flow.
+    /// If the flow is open and has a record, the last argument must be the index of the flow's `ReportedFlow`. The
+    /// primary socket then becomes `Reported` instead, so that its close event ends the flow.
     fn remove_legs(&mut self, root: LegKey, reported: Option<u32>) {
         let mut keys: SmallVec<[LegKey; 8]> = SmallVec::from_slice(&[root]);
         let mut next = 0;

@@ -76,7 +76,7 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
         "The client has no sidecar and sent plaintext, but the destination requires mutual TLS."
         "Inject a sidecar into the client, or set `portLevelMtls` to PERMISSIVE for this port of the destination." Delivered,
     PlaintextToStrict / WorkloadPolicyIgnoredByClient:
-        "The client's proxy follows the mTLS mode of the Service's namespace and sent plaintext, but the destination pod requires mutual TLS because of a policy for its workload, port or namespace."
+        "The client's proxy sent plaintext because it follows the mTLS mode of the Service's namespace, but the destination pod requires mutual TLS because it has a more specific policy or is in another namespace."
         "Add a DestinationRule with ISTIO_MUTUAL for the Service's host and port, or set the mode for the whole namespace of the Service." MutualTls,
     PlaintextToStrict / DestinationRuleDisable:
         "A DestinationRule disables TLS to this host, but the destination requires mutual TLS."
@@ -187,7 +187,7 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
         "A VirtualService, HTTPRoute or GRPCRoute matches this Host, but none of its routes matches the request, so the client's proxy or a waypoint answered 404."
         "Add a route without a match at the end, or correct the matches.",
     AnsweredByRoute:
-        "The route for this request is a redirect or a fixed response, or has no destination with a weight, so the client's proxy or a waypoint answered the request itself."
+        "The client's proxy or a waypoint answered the request itself, because the matching route has a redirect, a fixed response, or no destination with a weight above 0."
         "If that is not intended, correct that route of the VirtualService or HTTPRoute.",
     NoHealthyUpstream:
         "The Service that the proxy chose lacks this port or has no ready endpoint for it, so the client's proxy or a waypoint answered 503 or closed the connection."
@@ -202,7 +202,7 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
         "The destination has a waypoint, but the waypoint has no ready pod, so the client's ztunnel closed the connection."
         "Check the pods of the waypoint that the label `istio.io/use-waypoint` names, and why they are not ready.",
     Blackhole:
-        "No route matches this address, so the client's proxy closed the connection, as it does under REGISTRY_ONLY and always for its own port 15001."
+        "The client's proxy closed the connection, either because no route matches this address under REGISTRY_ONLY, or because the client called the proxy's own port 15001."
         "Declare the destination in a Service or ServiceEntry that the client can see, or set ALLOW_ANY in the client's `Sidecar`; if the port is 15001, use another port." Delivered,
     Blackhole / NonHttpOnHttpNamedPort:
         "The port is named as HTTP, but the client sent something else, so the client's proxy closes the connection under REGISTRY_ONLY."

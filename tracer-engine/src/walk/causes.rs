@@ -135,7 +135,7 @@ fn find_unknown_destination_causes<'a>(context: &CallContext<'a>, decisions: &So
     let is_declared = headless.clone().any(|(service, _, _)| is_visible(service));
     // On the called port, the source's proxy may have a virtual host for one of the destination pod's Services. Then
     // the port is correct and only the Host header is wrong. In that case, `TargetPortDialled` is not a cause, even if
-    // the port is also the target port of some Service port.
+    // `is_target_port` is true.
     let has_virtual_host = matches!(decisions.host, HostMatch::DestinationIp | HostMatch::Unmatched)
         && service_ports.iter().any(|(service, port, _)| {
             port.number == number && port.protocol.is_http_or_sniffed() && is_visible(service)

@@ -21,8 +21,7 @@ pub struct Call {
     pub sends: ClientBytes,
     /// The user ID of the client's socket. `None`: any user except the proxy's.
     ///
-    /// If the client is a gateway, the number is ignored. The field is then only a flag that shows what `sends`
-    /// contains:
+    /// If the client is a gateway, the user ID does not matter, so `uid` is reused as a flag for what `sends` contains:
     /// - `Some`: `sends` has the bytes as they left the gateway, after any encryption.
     /// - `None`: `sends` has the request before encryption, and the simulation decides how the gateway encrypts it.
     pub uid: Option<u32>,

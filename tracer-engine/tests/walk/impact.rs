@@ -336,7 +336,7 @@ fn keeps_a_running_pod_that_has_the_name_of_an_ended_pod() {
 /// For example, a STRICT destination may reject the call's plaintext. Or the call may stall, because the client waits
 /// for the server to send first.
 ///
-/// A client that waits would also stall without STRICT. But this call works, so its client does not wait. That leaves
+/// A client that waits would stall even without STRICT. But this call works, so its client does not wait. That leaves
 /// the rejected plaintext. The plan prevents this rejection with one exception to STRICT: a policy that accepts
 /// plaintext on the call's port.
 #[test]

@@ -262,8 +262,8 @@ pub(crate) fn kernel_version() -> (u32, u32) {
     numbers.next().zip(numbers.next()).expect("two numbers")
 }
 
-/// Asserts that the condition `holds` is true if the running kernel is at least `version`, and false if it is older.
-/// The second check detects a `version` that is higher than necessary.
+/// Asserts that the argument `holds` is true if the running kernel is at least `version`, and false if it is older. The
+/// second check detects a `version` that is higher than necessary.
 pub(crate) fn assert_since(version: (u32, u32), holds: bool, what: &str) {
     let running = kernel_version();
     assert_eq!(holds, running >= version, "{what}: since {version:?}, this is {running:?}");

@@ -126,8 +126,8 @@ async fn reports_a_refused_connect_of_an_untracked_socket_as_a_reset() {
 async fn a_namespace_with_many_sockets_leaves_room_for_others() {
     const NET: u8 = 5;
     // The test opens 400 sockets in the network namespace `busy`. The probes have an array for 32 sockets, and an
-    // overflow map for another 64. One namespace may fill only half of this map. So the probes track at most 64 sockets
-    // of `busy`, and 32 entries of the map stay free for other namespaces.
+    // overflow map for another 64. One namespace may fill only half of this map. So the probes track at most 32 + 32
+    // sockets of `busy`, and 32 entries of the map stay free for other namespaces.
     //
     // `SLOTS` must differ from the array sizes in `recovery.rs`. Each test in that file finds its eBPF array by size.
     // With equal sizes, it could open this test's array by mistake.

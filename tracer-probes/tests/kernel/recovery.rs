@@ -250,9 +250,9 @@ async fn reports_a_recovered_failure_without_an_error_as_gone() {
 }
 
 /// A client becomes ESTABLISHED before it sends the last ACK of the handshake. If the probes miss this change of state
-/// and the client stays idle, only that ACK can trigger the recovery. The test cannot use that ACK, because the client
-/// sends it before the test can call `clear_opened`. So the test makes the server send a TCP keep-alive. The client
-/// answers with an ACK that looks like the last ACK of the handshake.
+/// and the client stays idle, the recovery relies on that ACK. The test has to imitate the ACK, because the client
+/// sends the real one before the test can call `clear_opened`. So the test makes the server send a TCP keep-alive. The
+/// client answers with an ACK that looks like the last ACK of the handshake.
 #[tokio::test]
 async fn recovers_a_clients_opening_when_it_acknowledges() {
     let mut connection = TracedConnection::new(12).await;

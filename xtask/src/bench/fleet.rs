@@ -20,8 +20,8 @@ use crate::workspace::{Profile, Workspace};
 const QUESTIONS: usize = 5;
 
 /// The longest acceptable delay for a call to a pod that the daemon does not know yet. For 99 % of such calls, the
-/// daemon must know the pod within this time. Also, 99 % of these calls must get their verdict at most `MAX_DELAY_MS`
-/// later than the median call to a known pod.
+/// daemon must know the pod within this time. The time until the verdict has a bound too: the median time for calls to
+/// known pods, plus `MAX_DELAY_MS`. 99 % of the calls to unknown pods must meet this bound.
 const MAX_DELAY_MS: f64 = 1000.0;
 
 /// Runs the benchmark. Returns whether every figure meets its bound.

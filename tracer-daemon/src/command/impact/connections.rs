@@ -262,7 +262,7 @@ impl SeenConnections {
         if self.evicted > 0 {
             add(
                 "evicted",
-                format!("{} connections are missing, because their clients made too many different ones", self.evicted),
+                format!("{} connections are missing, because they were evicted from a full inventory", self.evicted),
             );
         }
         // Suggest the flag `-A` (read all nodes), unless it was already used. With `-A`, either `has_all_nodes` is set,

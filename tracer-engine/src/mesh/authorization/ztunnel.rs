@@ -74,8 +74,8 @@ impl RuleEvaluation<'_> {
 
     /// Returns whether the client's namespace or principal matches the pattern `value`. Unlike Envoy, ztunnel allows
     /// `*` only at the start or the end of a namespace pattern (`stringToMatch`). ztunnel also ignores aliases of the
-    /// trust domain. For example, if a policy names a principal in `cluster.local`, a sidecar matches this principal in
-    /// every trust domain of the mesh. ztunnel matches it only in the trust domain `cluster.local`.
+    /// trust domain. For example, ztunnel takes `cluster.local` in a principal literally, whereas a sidecar treats it
+    /// as an alias for every trust domain of the mesh.
     pub(super) fn matches_identity_in_ztunnel(&self, attribute: &Attribute, value: &str) -> bool {
         self.request.peer.is_some_and(|peer| match attribute {
             Attribute::SourceNamespace => matches_pattern(value, peer.namespace),

@@ -513,8 +513,8 @@ pub(super) enum ProcessOwner {
 ///
 /// Eviction never removes the cgroup of a running pod. The module `tracer_probes::cgroups` reports the cgroups to the
 /// engine. Whenever the number of cgroups that it knows reaches `MAX_KNOWN`, that module forgets them and reports the
-/// cgroups of all running pods again. `MAX_CGROUPS` is twice that number, so their entries are renewed before they can
-/// fall into the older half.
+/// cgroups of all running pods again. `MAX_CGROUPS` is twice `MAX_KNOWN`, so the entries of running pods are renewed
+/// before they can fall into the older half.
 const MAX_CGROUPS: usize = 2 * 65_536;
 
 impl CgroupTable {

@@ -130,7 +130,7 @@ impl Index {
     pub(crate) fn missing_revisions(&self) -> impl Iterator<Item = UnreadObject> {
         let root = self.mesh_config(None).root_namespace.clone();
         self.missing_revisions.pods.keys().map(move |revision| {
-            // The output puts `field` before `why`: "the whole object is not read."
+            // This text starts in mid-sentence, because the output puts "the whole object" in front of it.
             let why = format!(
                 "is not read. For pods of revision {revision}, mesh-tracer uses the ConfigMap istio and treats the mesh's outbound policy as unknown. Add {revision} to --revisions"
             );

@@ -209,8 +209,8 @@ impl<'a> ClientTlsChoice<'a> {
         Self { encryption, reason, namespace_mode, endpoint_mode }
     }
 
-    /// Returns `false` if `mode` contradicts an mTLS mode that this choice assumes. For example, if the mode of a
-    /// PeerAuthentication is unknown, this choice may assume STRICT for it while `mode` assumes DISABLE.
+    /// Returns `false` if `mode` contradicts an mTLS mode that this choice assumes. For example, the two may be
+    /// different guesses for the same unreadable PeerAuthentication, such as STRICT and DISABLE.
     pub(crate) fn is_consistent_with(&self, mode: EffectiveMtlsMode<'_>) -> bool {
         [self.namespace_mode, self.endpoint_mode].into_iter().flatten().all(|own| own.is_consistent_with(mode))
     }

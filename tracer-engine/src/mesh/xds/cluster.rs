@@ -134,10 +134,10 @@ impl<'a> OutboundCluster<'a> {
     /// result 0 means that the proxy never uses unready endpoints.
     ///
     /// The proxy uses unready endpoints only if two conditions hold: istiod sends them to the proxy
-    /// (`supportsUnhealthyEndpoints`), and the cluster has a `minHealthPercent` (`applyOutlierDetection`). If
-    /// `minHealthPercent` comes from a DestinationRule, istiod omits the unready endpoints. If it comes from the mesh
-    /// configuration, istiod sends them (`applyDefaultTrafficPolicy`). So only the value in the mesh configuration
-    /// counts here.
+    /// (`supportsUnhealthyEndpoints`), and the cluster has a `minHealthPercent` (`applyOutlierDetection`). A
+    /// `minHealthPercent` in a DestinationRule meets the second condition but breaks the first: istiod then omits the
+    /// unready endpoints. A `minHealthPercent` in the mesh configuration meets both (`applyDefaultTrafficPolicy`). So
+    /// only the value in the mesh configuration counts here.
     fn panic_threshold(&self, scope: &ProxyScope<'a>) -> u8 {
         if scope.mesh.min_health_percent == 0 || self.policy.is_some_and(|policy| policy.has_outlier_detection) {
             return 0;
@@ -237,8 +237,9 @@ impl<'a> OutboundCluster<'a> {
 
 /// Returns whether so few endpoints are ready that Envoy ignores readiness (`LoadBalancerBase::isHostSetInPanic`).
 ///
-/// Envoy assumes that each endpoint can carry 140% of its share. It panics only if the ready endpoints still cannot
-/// carry the whole load (`recalculatePerPriorityPanic`). For example, 3 ready endpoints of 4 are always enough.
+/// Two conditions must hold. The percentage of ready endpoints is below `threshold`. And the ready endpoints cannot
+/// carry the whole load, even if each carries 140% of its share (`recalculatePerPriorityPanic`). For example, 3 ready
+/// endpoints of 4 are always enough.
 fn is_in_panic(endpoints: &[ServiceEndpoint<'_>], threshold: u8) -> bool {
     let ready = || endpoints.iter().filter(|endpoint| endpoint.ready).count();
     threshold > 0 && ready() * 100 < endpoints.len() * usize::from(threshold) && ready() * 140 < endpoints.len() * 100

@@ -189,8 +189,9 @@ impl<'a> RouteConfiguration<'_, 'a> {
     /// Returns the VirtualService that handles `host`. Returns `None` if `host` has a Service with the listener's port
     /// (`separateVSHostsAndServices`). Routes of the Gateway API do not count.
     ///
-    /// The VirtualService needs an `http` route for this proxy and port. On port 80, that is enough. On all other
-    /// ports, the VirtualService must also list another host that does have a Service with the port.
+    /// The VirtualService needs an `http` route for this proxy and port. Unless the listener's port is 80, the
+    /// VirtualService must also list a second host besides `host`, and this second host must have a Service with the
+    /// listener's port.
     fn find_host_without_service(&self, host: &str, virtual_services: &'a [Arc<HostRoutes>]) -> Option<&'a HostRoutes> {
         if virtual_services.is_empty() || self.has_service(host, |_| true) {
             return None;

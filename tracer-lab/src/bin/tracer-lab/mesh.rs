@@ -112,7 +112,7 @@ pub(crate) struct ExecArgs {
     /// Choose the run, if several meshes are running
     #[arg(long)]
     run: Option<String>,
-    /// Run the program with this user and group ID. With 1337, the proxy's ID, its connections bypass the sidecar
+    /// Run the program with this user and group ID. With the proxy's ID (1337), the program bypasses the sidecar
     #[arg(long, default_value_t = 0)]
     uid: u32,
     /// Run this program with its arguments
