@@ -23,6 +23,10 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// of that report.
 pub(super) fn lookup_time(index: &Index, flow: &FlowView<'_>) -> Ktime {
     let started_at = flow.root.started_at();
+    // This is the usual case, and it needs no look-up of an address.
+    if !index.have_addresses_changed_since(started_at) {
+        return started_at;
+    }
     let late_report =
         |ip: IpAddr| index.next_assignment(ip, started_at).filter(|reported| reported.since(started_at) <= MAX_DELAY);
     active_addresses(flow).into_iter().filter_map(late_report).max().unwrap_or(started_at)
@@ -37,15 +41,16 @@ pub(super) fn next_check(index: &Index, flow: &FlowView<'_>, now: Ktime, pods_of
         return None;
     }
     let socket = &flow.primary_socket()?.socket;
-    let (as_of, active) = (lookup_time(index, flow), active_addresses(flow));
+    let as_of = lookup_time(index, flow);
+    let is_active = |ip: IpAddr| active_addresses(flow).contains(&ip.to_canonical());
     let may_be_reported = |ip: IpAddr, occupant: AddressOwner<'_>| match occupant {
         AddressOwner::Unknown(UnknownReason::PodNotSeenYet | UnknownReason::FactsNotSynced) => true,
-        AddressOwner::Tombstone(_) => active.contains(&ip.to_canonical()),
+        AddressOwner::Tombstone(_) => is_active(ip),
         _ => false,
     };
     let remote = socket.remote.ip.to_canonical();
     let is_remote_expected = pods_of_all_nodes && may_be_reported(remote, index.address_owner(remote, as_of));
-    if is_remote_expected && active.contains(&remote) {
+    if is_remote_expected && is_active(remote) {
         // If facts are read on demand, the new pod may be in a namespace that is not watched. No watch event reports
         // such a pod, so ask the API server for the pods with this address.
         index.need_pods_at(remote, now);

@@ -328,6 +328,11 @@ impl Index {
         self.addresses.next_assignment(ip, at)
     }
 
+    /// Returns whether any address may have changed its owner after `at`.
+    pub(crate) fn have_addresses_changed_since(&self, at: Ktime) -> bool {
+        self.addresses.has_changed_since(at)
+    }
+
     /// Returns whether a pod got the address less than `MAX_PUSH_DELAY` before `at`. If so, proxies may have no
     /// configuration for this pod yet.
     pub(crate) fn is_recently_assigned(&self, ip: IpAddr, at: Ktime) -> bool {

@@ -116,6 +116,8 @@ impl AddressOwner<'_> {
 #[derive(Default, Debug)]
 pub(super) struct AddressTable {
     histories: IpMap<AddressHistory>,
+    /// The last time at which a pod got or gave up an address. No assignment starts later.
+    changed_at: Ktime,
     /// hostNetwork pods by their node's addresses.
     host_network: IpMap<SmallVec<[Arc<Pod>; 1]>>,
     /// hostNetwork pods by uid. They can connect from any address of their node, even from one that no Kubernetes
@@ -131,6 +133,7 @@ impl AddressTable {
     /// Makes the pod the owner of its addresses. The pod became known at `at`. `synced` is false if the pod comes from
     /// an initial list instead of a watch event. Such a pod may have existed long before `at`.
     pub(super) fn assign(&mut self, at: Ktime, pod: &Arc<Pod>, synced: bool) {
+        self.changed_at = self.changed_at.max(at);
         if pod.host_network && !pod.gone {
             self.host_network_by_uid.insert(pod.uid, Arc::clone(pod));
         }
@@ -153,6 +156,7 @@ impl AddressTable {
     /// Ends the assignment of the pod's addresses. `next` is the updated pod, or `None` if the pod was deleted. The
     /// addresses that `next` still has stay assigned.
     pub(super) fn release(&mut self, at: Ktime, pod: &Arc<Pod>, next: Option<&Pod>) {
+        self.changed_at = self.changed_at.max(at);
         let kept = next.map_or(&[][..], |next| &next.ips[..]);
         let can_resume = next.is_some_and(|next| !next.gone);
         for ip in pod.ips.iter().filter(|ip| !kept.contains(ip)) {
@@ -255,6 +259,10 @@ impl AddressTable {
     /// was in use at that time.
     pub(super) fn next_assignment(&self, ip: IpAddr, at: Ktime) -> Option<Ktime> {
         self.histories.get(ip)?.next_assignment(at)
+    }
+
+    pub(super) fn has_changed_since(&self, at: Ktime) -> bool {
+        self.changed_at > at
     }
 
     /// Returns whether the address was assigned so shortly before `at` that a proxy may not know the pod yet.
