@@ -148,7 +148,8 @@ codes! {
         NoLocalPort = "no-local-port",
         /// For `no-healthy-upstream`: a route leads to a Service, port or subset that does not exist.
         BackendMissing = "backend-missing",
-        /// For `no-healthy-upstream` and `stale-pod-ip`: the destination's waypoint has no working pod.
+        /// For `no-healthy-upstream`: the destination's waypoint has no ready pod. For `stale-pod-ip`: the client's
+        /// ztunnel connected to a deleted pod of the waypoint.
         WaypointNotReady = "waypoint-not-ready",
         /// For `refused`: the client's own proxy did not listen.
         SidecarNotReady = "sidecar-not-ready",

@@ -156,7 +156,7 @@ const GATEWAY_API: &str = "gateway.networking.k8s.io";
 
 // Watches start in the order of these rows, and objects read from files are reported in the same order. Kinds with few
 // objects come first, and pods come last. Pods, namespaces and nodes have the lowest `field_kib`, because their fields
-// are normally small and a user can create very many of these objects.
+// are normally small and a user with permission to create such objects can create very many.
 declare_kinds! {
     Namespace -> Namespace { group: CORE, plural: "namespaces", namespaced: false, required: &[], field_kib: 16 }
     Node -> Node { group: CORE, plural: "nodes", namespaced: false, required: &[], field_kib: 16 }

@@ -171,7 +171,7 @@ impl EngineThread {
                 memory::release_free();
             }
             EngineMessage::Lost(count) => {
-                // The loss gets the timestamp of the latest input. A later time would let deadlines expire before the
+                // The loss gets the timestamp of the latest input. A later time could let deadlines expire before the
                 // engine counts the loss. The engine would then make verdicts without knowing that events are missing.
                 let at = self.latest;
                 self.sinks.report_loss(at, count);
@@ -348,8 +348,8 @@ pub(super) struct RecordSinks {
     to_cluster: ToCluster,
     status: Arc<DaemonStatus>,
     inventory: SharedInventory,
-    /// The client workloads that are new to the inventory, each with the name of one of its pods. `remember_clients`
-    /// looks these pods up, and stores them in the inventory as examples.
+    /// The client workloads for which the inventory has no example pod yet, each with the name of one of its pods.
+    /// `remember_clients` looks these pods up, and stores them in the inventory.
     new_clients: Vec<(Peer, ObjectKey)>,
     aggregator: FlowAggregator,
     batch: Vec<Arc<OutputRecord>>,

@@ -25,8 +25,8 @@ pub(crate) struct ClusterPolicy<'a> {
     pub(crate) has_outlier_detection: bool,
     /// The TLS mode that istiod uses to choose the endpoints that get automatic mTLS (`trafficPolicyTLSModeForPort`).
     ///
-    /// This mode is usually the one in `tls`. The two differ if the port's entry in `portLevelSettings` has no TLS
-    /// mode. Then `tls` is `None`, and this field has the policy's top-level mode.
+    /// This mode is usually the one in `tls`. The two can differ, for example if the port's entry in
+    /// `portLevelSettings` has no TLS mode. Then `tls` is `None`, and this field has the policy's top-level mode.
     pub(crate) endpoint_mode: Option<ClientTlsMode>,
 }
 

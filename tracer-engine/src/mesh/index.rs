@@ -328,7 +328,7 @@ impl Index {
         self.addresses.next_assignment(ip, at)
     }
 
-    /// Returns whether any address may have changed its owner after `at`.
+    /// Returns whether a pod may have got or given up an address after `at`.
     pub(crate) fn have_addresses_changed_since(&self, at: Ktime) -> bool {
         self.addresses.has_changed_since(at)
     }

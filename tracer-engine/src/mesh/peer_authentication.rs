@@ -39,7 +39,7 @@ impl EffectiveMtlsMode<'_> {
     }
 
     /// Returns whether a simulation can assume both modes at once. For example, it cannot assume both STRICT and
-    /// DISABLE for the same policy, although `possible_modes` may return both as guesses.
+    /// DISABLE for the same `source`, although `possible_modes` may return both as guesses.
     pub(crate) fn is_consistent_with(self, other: EffectiveMtlsMode<'_>) -> bool {
         self.source != other.source || self.mode == other.mode
     }

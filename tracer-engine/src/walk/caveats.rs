@@ -308,9 +308,9 @@ fn outbound_configuration<'p, T>(
     let cluster =
         cluster.or(by_policy.map(|name| UsedCluster { name: name.to_owned(), service: None, port: None, subset: "" }));
     // Normally, a call passes through HTTP filters only if it has a `route_configuration`. The exception is a request
-    // that the listener `virtualOutbound` handles as HTTP, which happens with ALLOW_ANY_DYNAMIC_DNS. An EnvoyFilter
-    // cannot patch the routes of this listener (`buildAllowAnyDynamicDNSHTTPFilterChain`), so the simulation does not
-    // record them in `decisions.route_configuration`.
+    // that the listener `virtualOutbound` handles as HTTP, which happens with ALLOW_ANY_DYNAMIC_DNS. istiod applies
+    // no route patches of an EnvoyFilter to this listener (`buildAllowAnyDynamicDNSHTTPFilterChain`), so the simulation
+    // does not record its routes in `decisions.route_configuration`.
     let is_catch_all_request = decisions.took_http_chain && decisions.by_outbound_policy;
     UsedConfiguration {
         direction: PatchContext::SidecarOutbound,

@@ -453,9 +453,9 @@ impl<'a> WaypointProxy<'_, 'a> {
         }
         let mut endpoints = cluster.endpoints(&self.scope.proxy, context.to);
         // `cluster.endpoints` follows the rules for sidecars: in panic mode, it also returns endpoints that are not
-        // ready. But a waypoint never uses panic mode for the Services that it serves. Only the mesh's
-        // `defaultTrafficPolicy` can enable this mode, and istiod does not apply that policy to these Services
-        // (`buildWaypointInboundVIPCluster`). So keep only the ready endpoints.
+        // ready. But a proxy uses such endpoints only because of the mesh's `defaultTrafficPolicy`, and istiod does not
+        // apply that policy to the Services that a waypoint serves (`buildWaypointInboundVIPCluster`). So keep only the
+        // ready endpoints.
         if let ClusterEndpoints::Balanced(all) = &mut endpoints {
             all.retain(|endpoint| endpoint.ready);
         }

@@ -341,7 +341,7 @@ pub struct ControlPlane {
     /// DestinationRule sets `minHealthPercent`.
     pub sends_unready_by_default: bool,
     /// `PILOT_SEND_UNHEALTHY_ENDPOINTS`: proxies get the endpoints that are not ready, even if a DestinationRule sets
-    /// `minHealthPercent`. This setting also turns off panic mode.
+    /// `minHealthPercent`. Proxies never send traffic to them, because this setting also turns off panic mode.
     pub always_sends_unready: bool,
     /// `PILOT_ENABLE_HEADLESS_FILTER_CHAIN_LISTENER`: for a TCP port of a headless Service, each endpoint has a filter
     /// chain in the listener `0.0.0.0:port` instead of a listener of its own.

@@ -116,7 +116,7 @@ impl AddressOwner<'_> {
 #[derive(Default, Debug)]
 pub(super) struct AddressTable {
     histories: IpMap<AddressHistory>,
-    /// The last time at which a pod got or gave up an address. No assignment starts later.
+    /// The latest time passed to `assign` or `release`, even if no address changed. No assignment starts later.
     changed_at: Ktime,
     /// hostNetwork pods by their node's addresses.
     host_network: IpMap<SmallVec<[Arc<Pod>; 1]>>,

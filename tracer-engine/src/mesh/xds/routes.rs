@@ -186,8 +186,8 @@ impl<'a> RouteConfiguration<'_, 'a> {
         preferred.map(|(_, service, port, routes)| VirtualHost::Service { service, port, routes })
     }
 
-    /// Returns the VirtualService that handles `host`. Returns `None` if `host` has a Service with the listener's port
-    /// (`separateVSHostsAndServices`). Routes of the Gateway API do not count.
+    /// Returns the VirtualService that creates a virtual host of its own for `host`. Returns `None` if `host` has a
+    /// Service with the listener's port (`separateVSHostsAndServices`). Routes of the Gateway API do not count.
     ///
     /// The VirtualService needs an `http` route for this proxy and port. Unless the listener's port is 80, the
     /// VirtualService must also list a second host besides `host`, and this second host must have a Service with the
