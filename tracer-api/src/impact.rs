@@ -152,7 +152,7 @@ pub struct StrictAnswer {
 pub struct StrictScope {
     /// Null for the whole mesh.
     pub namespace: Option<Name>,
-    /// `already`, `yes`, `with-exceptions`, `no`, or `unknown` if no connection was seen
+    /// `already`, `yes`, `with-exceptions`, `no`, or `unknown` if no connection could be simulated
     pub strict: Code,
     /// The number of distinct connections that were seen.
     pub connections: u64,

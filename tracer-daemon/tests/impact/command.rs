@@ -45,8 +45,10 @@ fn run_basic(args: &[&str], manifests: &str) -> (Option<i32>, String, String) {
 fn strict_counts_calls_to_a_missing_replica_as_undecided() {
     let cluster = fs::read_to_string(crate_path("../tracer-lab/meshes/basic/cluster.yaml")).expect("the facts");
     let objects = cluster.split("---\n").filter(|object| !object.contains("kind: Pod\nmetadata:\n  name: web-1\n"));
-    let (_, text, error) =
-        run_basic(&["--facts", "-", "--strict", "-o", "json"], &objects.collect::<Vec<_>>().join("---\n"));
+    let facts = objects.collect::<Vec<_>>().join("---\n");
+    let (_, text, _) = run_basic(&["--facts", "-", "--strict"], &facts);
+    assert!(text.contains("These policies may break the connections that are not predictable."), "{text}");
+    let (_, text, error) = run_basic(&["--facts", "-", "--strict", "-o", "json"], &facts);
     let answer: Value = serde_json::from_str(&text).expect(&error);
     let data = &answer["namespaces"][0];
     assert_eq!((&data["namespace"], &data["connections"]), (&json!("data"), &json!(58)), "{text}");

@@ -178,7 +178,8 @@ fn write_strict(answer: &StrictAnswer, columns: usize, out: &mut String) -> fmt:
         "already" => "the mesh is STRICT",
         "yes" => "the whole mesh can be STRICT today",
         "with-exceptions" => "the whole mesh can be STRICT today, with exceptions",
-        "unknown" => "no connection was seen, so nothing can be predicted",
+        "unknown" if mesh.connections == 0 => "no connection was seen, so nothing can be predicted",
+        "unknown" => "no connection can be simulated, so nothing can be predicted",
         _ => "the whole mesh cannot be STRICT today",
     };
     write_wrapped(summary, "", columns, Some(BOLD), out)?;
@@ -200,7 +201,12 @@ fn write_strict(answer: &StrictAnswer, columns: usize, out: &mut String) -> fmt:
     let policies: Vec<&StrictScope> = if mesh.commands.is_empty() { namespaces.iter().collect() } else { vec![mesh] };
     let commands: Vec<&String> = policies.iter().flat_map(|scope| &scope.commands).collect();
     if !commands.is_empty() {
-        writeln!(out, "\n{BOLD}These policies break nothing that was seen. Apply them in this order:{BOLD:#}\n")?;
+        let promise = if policies.iter().any(|scope| scope.undecided > 0) {
+            "These policies may break the connections that are not predictable."
+        } else {
+            "These policies break nothing that was seen."
+        };
+        writeln!(out, "\n{BOLD}{promise} Apply them in this order:{BOLD:#}\n")?;
         commands.iter().try_for_each(|command| writeln!(out, "{command}"))?;
     }
     write_limitations(unknown, columns, out)
