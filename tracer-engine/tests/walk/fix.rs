@@ -237,14 +237,17 @@ fn warns_about_every_port_that_loses_mutual_tls() {
 fn does_not_turn_on_mutual_tls_for_a_port_that_disables_it() {
     let mut mesh = Mesh::strict();
     mesh.cluster_ip("app/db", "10.96.0.1", &[("tcp-a", 9000), ("tcp-b", 9001)], &["app/db-0"]);
-    mesh.peer_authentication("app/own", Some("db"), MtlsMode::Strict, &[(9001, MtlsMode::Disable)]);
     mesh.destination_rule_with("app/db", "db", |rule| {
         let (tls, port_level) = (Some(tls(ClientTlsMode::Disable)), vec![(9001, TrafficPolicy::default())]);
         rule.traffic_policy = Some(TrafficPolicy { tls, port_level, ..TrafficPolicy::default() });
     });
-    let fix = fix_call(&mut mesh, "app/client", "10.96.0.1:9000", ClientBytes::Other);
-    let mut changes = fix.iter().flat_map(|(changes, _)| changes);
-    assert!(!changes.any(|change| matches!(change.after, Fact::DestinationRule(_))), "{fix:?}");
+    let mut changes_the_rule = |mode| {
+        mesh.peer_authentication("app/own", Some("db"), MtlsMode::Strict, &[(9001, mode)]);
+        let fix = fix_call(&mut mesh, "app/client", "10.96.0.1:9000", ClientBytes::Other);
+        fix.iter().flat_map(|(changes, _)| changes).any(|change| matches!(change.after, Fact::DestinationRule(_)))
+    };
+    assert!(changes_the_rule(MtlsMode::Permissive));
+    assert!(!changes_the_rule(MtlsMode::Disable));
 }
 
 #[test]
