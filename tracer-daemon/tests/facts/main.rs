@@ -2,8 +2,8 @@
 
 mod files;
 mod invalid_input;
-mod istio;
-mod kubernetes;
+mod istio_objects;
+mod kubernetes_objects;
 
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;

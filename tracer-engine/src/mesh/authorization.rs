@@ -19,7 +19,7 @@ use std::net::IpAddr;
 #[derive(Clone, Debug)]
 pub(crate) struct AccessRequest<'a> {
     /// The identity in the client's mesh certificate. `None`: the client has no such certificate.
-    pub(crate) peer: Option<Peer<'a>>,
+    pub(crate) peer: Option<ClientIdentity<'a>>,
     pub(crate) source: Option<IpAddr>,
     /// Whether the proxy is a waypoint. A waypoint checks the call on an internal listener, whose connections have no
     /// IP address of their own. So `ipBlocks` and `source.ip` match no client, but `remoteIpBlocks` and `remote.ip`
@@ -34,16 +34,16 @@ pub(crate) struct AccessRequest<'a> {
 
 /// The identity of a client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Peer<'a> {
+pub(crate) struct ClientIdentity<'a> {
     pub(crate) trust_domain: &'a str,
     pub(crate) namespace: &'a str,
     pub(crate) account: &'a str,
 }
 
-impl Peer<'_> {
+impl ClientIdentity<'_> {
     /// Returns the identity as policies write it, such as `cluster.local/ns/shop/sa/web`.
     fn principal(self) -> String {
-        let Peer { trust_domain, namespace, account } = self;
+        let ClientIdentity { trust_domain, namespace, account } = self;
         format!("{trust_domain}/ns/{namespace}/sa/{account}")
     }
 }
@@ -307,7 +307,7 @@ impl RuleEvaluation<'_> {
     fn value(&self, attribute: &Attribute, value: &str) -> MaybeMatch {
         let AccessRequest { peer, source, at_waypoint, destination, sni, http } = self.request;
         let in_range = |ip: IpAddr| parse_range(value).is_some_and(|range| range.contains(&ip));
-        let of_peer = |matches: &dyn Fn(Peer<'_>) -> bool| Some(peer.is_some_and(matches));
+        let of_peer = |matches: &dyn Fn(ClientIdentity<'_>) -> bool| Some(peer.is_some_and(matches));
         let http = http.as_ref();
         let head = http.and_then(|http| http.head);
         match attribute {
@@ -361,7 +361,7 @@ impl RuleEvaluation<'_> {
 
     /// Returns whether a principal, such as `cluster.local/ns/shop/sa/web`, stands for this client. In a principal,
     /// `cluster.local` and all trust domains of the mesh are interchangeable (`ReplaceTrustDomainAliases`).
-    fn matches_principal(&self, value: &str, peer: Peer<'_>) -> bool {
+    fn matches_principal(&self, value: &str, peer: ClientIdentity<'_>) -> bool {
         let (trust_domain, identity) = (peer.trust_domain, peer.principal());
         if matches_pattern(value, &identity) {
             return true;

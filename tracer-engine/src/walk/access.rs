@@ -6,7 +6,9 @@ use super::destination::ArrivalDecision;
 use super::first_bytes::sni_of;
 use super::hop::HopEndpoint;
 use super::outcome::{ArrivalEnd, CallSource, Caveat, ClientBytes, Component, DestinationArrival, MaybeKnown};
-use crate::mesh::authorization::{self, AccessDecision, AccessDoubt, AccessRequest, Denial, HttpAccess, Peer};
+use crate::mesh::authorization::{
+    self, AccessDecision, AccessDoubt, AccessRequest, ClientIdentity, Denial, HttpAccess,
+};
 use crate::mesh::facts::{AuthorizationPolicy, Enrolment, MeshConfig, MtlsMode, ObjectKey, Pod};
 use crate::mesh::index::AddressOwner;
 use crate::mesh::protocol::ListenerProtocol;
@@ -183,10 +185,10 @@ pub(super) fn reads_http<T>(
 }
 
 /// Returns the identity in the client's mesh certificate, or `None` if the client sends no such certificate.
-pub(super) fn find_peer<'a>(context: &CallContext<'a>, encryption: HopEncryption) -> Option<Peer<'a>> {
+pub(super) fn find_peer<'a>(context: &CallContext<'a>, encryption: HopEncryption) -> Option<ClientIdentity<'a>> {
     let source = context.source?;
     let has_certificate = matches!(encryption, HopEncryption::MeshTls | HopEncryption::Hbone);
-    has_certificate.then(|| Peer {
+    has_certificate.then(|| ClientIdentity {
         trust_domain: &ProxyScope::new(context.index, source, context.as_of).mesh.trust_domain,
         namespace: &source.key.namespace,
         account: &source.template.service_account,

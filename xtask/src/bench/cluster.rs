@@ -47,7 +47,7 @@ pub(crate) fn run_cluster_bench(workspace: &Workspace, pods: u32, json: Option<&
     fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
 
     println!("Only the engine:\n");
-    shell::run(&mut workspace.cargo(&["bench", "--locked", "-p", "tracer-engine", "--bench", "cluster"]))?;
+    shell::run(&mut workspace.cargo(&["bench", "--locked", "-p", "tracer-engine", "--bench", "index"]))?;
     println!("\nStarting a Kubernetes API with {pods} pods and {} Services.", pods / 5);
     let mut server = ApiServerProcess::start(workspace, &programs, &["--pods", &pods.to_string()])?;
     // This first run only fills the API server's caches, so it is not part of the result.

@@ -46,7 +46,7 @@ impl FlowSummaries {
     }
 
     pub(super) fn add(&mut self, flow: &FlowRecord) {
-        let key = self.hasher.hash_one(ConnectionKey(flow));
+        let key = self.hasher.hash_one(HashedFlow(flow));
         if let Some(summary) = self.summaries.get_mut(&key) {
             return summary.add(flow);
         }
@@ -108,12 +108,12 @@ impl FlowSummary {
 }
 
 /// A flow, hashed by its distinct connection and its verdict.
-struct ConnectionKey<'f>(&'f FlowRecord);
+struct HashedFlow<'f>(&'f FlowRecord);
 
 /// A flow, hashed only by its verdict.
 struct VerdictKey<'f>(&'f FlowRecord);
 
-impl Hash for ConnectionKey<'_> {
+impl Hash for HashedFlow<'_> {
     fn hash<H: Hasher>(&self, state: &mut H) {
         let FlowRecord { client, server, simulation, .. } = self.0;
         VerdictKey(self.0).hash(state);
