@@ -61,6 +61,7 @@ fn check_text(workspace: &Workspace, tally: &mut Tally) {
     };
     let rust = || files.iter().filter(|(path, _)| path.extension().is_some_and(|end| end == "rs"));
     tally.run_item("files", || report(rust().flat_map(|(path, text)| file_findings(path, text)).collect()));
+    tally.run_item("names", || report(find_repeated_names(rust().map(|(path, text)| (&**path, &**text)))));
     tally.run_item("references", || {
         let references = CitedDocuments::new(files.iter().map(|(path, text)| (&**path, &**text)));
         report(rust().flat_map(|(path, text)| references.findings(path, text)).collect())
@@ -188,6 +189,41 @@ impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}: {}", self.file.display(), self.line, self.rule)
     }
+}
+
+/// The largest number of Rust files that may have the same name.
+const MAX_SAME_FILE_NAME: usize = 5;
+
+/// Finds file names that occur too often in the repository, and type names that occur twice in the sources of a crate.
+fn find_repeated_names<'a>(files: impl Iterator<Item = (&'a Path, &'a str)>) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    let mut file_names = BTreeMap::new();
+    let mut types = BTreeMap::new();
+    for (file, text) in files {
+        let name = file.file_name().unwrap_or_default().to_string_lossy();
+        let count = file_names.entry(name.clone()).or_insert(0);
+        *count += 1;
+        // Cargo prescribes the names `main.rs` and `lib.rs`.
+        if *count > MAX_SAME_FILE_NAME && !["main.rs", "lib.rs"].contains(&&*name) {
+            findings.push(Finding::new(file, 1, format!("{count} files are called {name}; rename one of them")));
+        }
+        let Some(sources) = file.ancestors().find(|folder| folder.ends_with("src")) else { continue };
+        for (index, line) in text.lines().enumerate() {
+            let Some(name) = find_declared_type(line) else { continue };
+            if let Some(other) = types.insert((sources, name), file) {
+                let rule = format!("{} also has a type `{name}`; rename one of them", other.display());
+                findings.push(Finding::new(file, index + 1, rule));
+            }
+        }
+    }
+    findings
+}
+
+/// Returns the name of the struct, enum or trait that the line declares. Skips indented declarations, which are local.
+fn find_declared_type(line: &str) -> Option<&str> {
+    let mut words = line.split(' ').skip_while(|word| word.starts_with("pub"));
+    words.next().filter(|keyword| ["struct", "enum", "trait"].contains(keyword))?;
+    words.next()?.split(|letter: char| !letter.is_alphanumeric()).next().filter(|name| !name.is_empty())
 }
 
 /// Checks one Rust file: its opening `//!` comment, its name, its length, and the rules in `FORBIDDEN`.
@@ -370,6 +406,23 @@ mod tests {
         assert_eq!(judge("x/src/utils.rs", "//! x").len(), 1);
         assert_eq!(judge("x/src/a/mod.rs", "//! x").len(), 1);
         assert_eq!(judge("x/src/a.rs", "//! x"), [""; 0]);
+    }
+
+    #[test]
+    fn finds_repeated_names_of_files_and_types() {
+        let find = |files: &[(&str, &str)]| -> Vec<String> {
+            let files = files.iter().map(|(path, text)| (Path::new(path), *text));
+            find_repeated_names(files).iter().map(ToString::to_string).collect()
+        };
+        let peer = ("x/src/a.rs", "pub enum Peer {");
+        assert_eq!(
+            find(&[peer, ("x/src/b/c.rs", "//! x\npub(crate) struct Peer<'a> {")]),
+            ["x/src/b/c.rs:2: x/src/a.rs also has a type `Peer`; rename one of them"]
+        );
+        assert_eq!(find(&[peer, ("y/src/b.rs", "struct Peer;"), ("x/tests/c.rs", "struct Peer;")]), [""; 0]);
+        assert_eq!(find(&[("x/a.rs", ""); 5]), [""; 0]);
+        assert_eq!(find(&[("x/a.rs", ""); 6]), ["x/a.rs:1: 6 files are called a.rs; rename one of them"]);
+        assert_eq!(find(&[("x/main.rs", ""); 6]), [""; 0]);
     }
 
     #[test]
