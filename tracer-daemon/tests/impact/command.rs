@@ -47,7 +47,7 @@ fn strict_counts_calls_to_a_missing_replica_as_undecided() {
     let objects = cluster.split("---\n").filter(|object| !object.contains("kind: Pod\nmetadata:\n  name: web-1\n"));
     let facts = objects.collect::<Vec<_>>().join("---\n");
     let (_, text, _) = run_basic(&["--facts", "-", "--strict"], &facts);
-    assert!(text.contains("These policies may break the connections that are not predictable."), "{text}");
+    assert!(text.contains("These policies may break the connections that are not predictable. Check those"), "{text}");
     let (_, text, error) = run_basic(&["--facts", "-", "--strict", "-o", "json"], &facts);
     let answer: Value = serde_json::from_str(&text).expect(&error);
     let data = &answer["namespaces"][0];

@@ -201,12 +201,12 @@ fn write_strict(answer: &StrictAnswer, columns: usize, out: &mut String) -> fmt:
     let policies: Vec<&StrictScope> = if mesh.commands.is_empty() { namespaces.iter().collect() } else { vec![mesh] };
     let commands: Vec<&String> = policies.iter().flat_map(|scope| &scope.commands).collect();
     if !commands.is_empty() {
-        let promise = if policies.iter().any(|scope| scope.undecided > 0) {
-            "These policies may break the connections that are not predictable."
+        let heading = if policies.iter().any(|scope| scope.undecided > 0) {
+            "These policies may break the connections that are not predictable. Check those first, then apply in this order:"
         } else {
-            "These policies break nothing that was seen."
+            "These policies break nothing that was seen. Apply them in this order:"
         };
-        writeln!(out, "\n{BOLD}{promise} Apply them in this order:{BOLD:#}\n")?;
+        writeln!(out, "\n{BOLD}{heading}{BOLD:#}\n")?;
         commands.iter().try_for_each(|command| writeln!(out, "{command}"))?;
     }
     write_limitations(unknown, columns, out)
