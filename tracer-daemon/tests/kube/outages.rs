@@ -288,8 +288,10 @@ async fn requests_pages_if_the_server_has_no_streaming_lists() {
     watcher.stop().await;
 }
 
+/// If a streaming list fails, the watcher falls back to an ordinary list. The failure may be temporary, so the next
+/// relist must use streaming again.
 #[tokio::test]
-async fn requests_ordinary_lists_if_streaming_lists_end_with_an_error() {
+async fn falls_back_to_an_ordinary_list_and_returns_to_streaming() {
     let server = shared_server().await;
     let proxy = FaultProxy::start(server.admin()).await.unwrap();
     proxy.set_fault(Fault::FailingStreamingLists);
@@ -297,19 +299,6 @@ async fn requests_ordinary_lists_if_streaming_lists_end_with_an_error() {
     let mut watcher = TestWatcher::start(cluster_watch(), connection);
     watcher.wait_until_synced().await;
     check_watch(server, &mut watcher, "after-error-event").await;
-    watcher.stop().await;
-}
-
-/// If a streaming list fails, the watcher falls back to an ordinary list. The failure may be temporary, so the next
-/// relist must use streaming again.
-#[tokio::test]
-async fn returns_to_streaming_lists_after_an_ordinary_list() {
-    let server = shared_server().await;
-    let proxy = FaultProxy::start(server.admin()).await.unwrap();
-    proxy.set_fault(Fault::FailingStreamingLists);
-    let connection = connect(write_kubeconfig(server, &account(), &proxy.url()).await).await;
-    let mut watcher = TestWatcher::start(cluster_watch(), connection);
-    watcher.wait_until_synced().await;
     let before = proxy.requests().len();
     // The proxy answers every request with the status 410. When a watch gets this status, the watcher relists without
     // reporting an error. The relist gets the status 410 too, and the watcher reports this second error.
