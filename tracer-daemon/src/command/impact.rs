@@ -451,11 +451,12 @@ fn find_strict_scope(
     };
     let changes: Vec<ObjectChange> = exceptions.into_iter().chain(policy).filter(|_| unsolved.is_empty()).collect();
     let Fix { patch, commands, .. } = Fix::for_changes(&changes);
-    // A connection without a call cannot be simulated, so the policies may lack an exception for it.
+    // If a connection's client is missing from the facts, the connection cannot be simulated. The policies may then
+    // lack an exception for it.
     let is_unresolved = |connection: &&EvaluatedConnection| {
         matches!(connection.call, Err(UnresolvedPeer::Client(_) | UnresolvedPeer::Replica(_)))
             && !connection.has_failed()
-            && name.is_none_or(|name| connection.connection.server.namespace() == *name)
+            && name.is_none_or(|name| connection.connection.server_namespace(index) == Some(name))
     };
     let unresolved = connections.iter().filter(is_unresolved).count();
     let count = (calls.len() + unresolved) as u64;

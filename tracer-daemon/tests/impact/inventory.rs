@@ -1,11 +1,13 @@
 //! The inventory of distinct connections: what it keeps, how much room it takes, and its file.
 
 use jiff::{SignedDuration, Timestamp};
+use serde_json::{Value, json};
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::collections::HashMap;
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 use tracer_daemon::sink::inventory::file::{InventoryError, InventoryLines, read_file, write_file};
 use tracer_daemon::sink::inventory::{ConnectionStats, Inventory, LastVerdict, MAX_CONNECTIONS, SharedInventory};
@@ -160,6 +162,32 @@ fn connections(inventory: &Inventory) -> Connections {
 fn save(path: &Path, inventory: Inventory, node: &str) {
     let lines = InventoryLines::new(&SharedInventory::new(inventory), node.into(), begin() + DAY);
     write_file(path, lines).expect("a new file");
+}
+
+/// The client `shop/gone` is missing from the facts, so its call cannot be simulated. The call's destination is a node,
+/// which has no namespace. But the node forwards the call to a Service in the namespace `data`.
+#[test]
+fn strict_counts_an_unresolved_call_to_a_node_port_for_the_namespace_of_its_service() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let (file, service) = (folder.path().join("inventory"), folder.path().join("service.yaml"));
+    let mut inventory = Inventory::new(10, begin());
+    add_to(&mut inventory, &workload("shop", "gone"), Peer::Node("node-1".into()), 30080, "node-1", begin());
+    save(&file, inventory, "node-1");
+    let manifest = "
+apiVersion: v1
+kind: Service
+metadata: {name: public, namespace: data}
+spec: {type: NodePort, clusterIP: 10.96.9.9, selector: {app: web}, ports: [{port: 80, nodePort: 30080}]}
+";
+    fs::write(&service, manifest).expect("a new file");
+    let cluster = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tracer-lab/meshes/basic/cluster.yaml");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_mesh-tracer"));
+    command.args(["impact", "--strict", "-o", "json", "--inventory"]).arg(file);
+    let output = command.arg("--facts").arg(cluster).arg("--facts").arg(service).output().expect("mesh-tracer runs");
+    let answer: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
+    let rows = answer["namespaces"].as_array().expect("a list");
+    let undecided: Vec<_> = rows.iter().map(|row| json!([row["namespace"], row["undecided"]])).collect();
+    assert_eq!(undecided, [json!(["data", 1]), json!(["shop", 0])]);
 }
 
 /// Returns a pod from the facts of a cluster.

@@ -2,7 +2,7 @@
 //! are gone. A weekly job, for example, has no pod for most of the week.
 
 use crate::mesh::facts::{Delta, Fact, Kind, ObjectKey, Pod, PodIps, Workload};
-use crate::mesh::index::Index;
+use crate::mesh::index::{AddressOwner, Index};
 use crate::net::{Endpoint, Ktime, Name};
 use crate::record::{Attribution, DataplaneMode, PodIdentity};
 use crate::walk::outcome::{Call, CallSource, Circumstances, ClientBytes, MaybeKnown};
@@ -139,6 +139,17 @@ impl DistinctConnection {
             request: None,
             circumstances: Circumstances::default(),
         })
+    }
+
+    /// Returns the namespace of the server. For a call to a NodePort, this is the namespace of the port's Service.
+    pub fn server_namespace<'a>(&'a self, index: &'a Index) -> Option<&'a Name> {
+        match &self.server {
+            Peer::Workload { namespace, .. } | Peer::Service(ObjectKey { namespace, .. }) => Some(namespace),
+            Peer::Node(node) => {
+                index.forwarded_port(AddressOwner::Node(node), self.port).map(|(service, _)| &service.key.namespace)
+            }
+            Peer::Address(_) | Peer::Outside => None,
+        }
     }
 }
 
