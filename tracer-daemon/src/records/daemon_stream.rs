@@ -277,16 +277,17 @@ async fn read_node(
     }
 }
 
-/// The records and loss notices that a node has already sent. After a reconnect, the node sends most of them again with
-/// its backlog.
+/// The lines that a node has already sent. After a reconnect, the node sends most of them again with its backlog.
 struct SentRecords {
     /// After a reconnect, records older than this time are skipped. Either the node has already sent them, or the first
     /// request did not ask for them.
     since: Timestamp,
+    /// Whether the node has sent a line with a time. Invalid lines have none.
+    has_sent_time: bool,
     /// Hashes of the newest lines.
     hashes: HashSet<u64>,
     /// The same hashes in the order of arrival, with the times of the lines.
-    order: VecDeque<(u64, Timestamp)>,
+    order: VecDeque<(u64, Option<Timestamp>)>,
     hasher: RandomState,
     /// Whether this program has reconnected to the node. If so, the backlog can contain records that were already sent.
     is_backlog_repeated: bool,
@@ -297,6 +298,7 @@ impl SentRecords {
     fn new(backlog: Backlog) -> Self {
         Self {
             since: if backlog == Backlog::All { Timestamp::MIN } else { clock::wall() },
+            has_sent_time: false,
             hashes: HashSet::new(),
             order: VecDeque::new(),
             hasher: RandomState::new(),
@@ -306,14 +308,17 @@ impl SentRecords {
 
     /// Adds a line. Returns whether it was sent before or is older than `since`.
     fn add(&mut self, line: &SourceLine) -> bool {
-        let Some(time) = line.time() else { return false };
-        if self.order.is_empty() && !self.is_backlog_repeated {
+        let time = line.time();
+        if let Some(time) = time
+            && !std::mem::replace(&mut self.has_sent_time, true)
+            && !self.is_backlog_repeated
+        {
             // `since` is from the clock of this machine, which may be ahead of the node's clock. New records would then
             // look too old, so move `since` back to the time of the first line.
             self.since = self.since.min(time);
         }
         let hash = self.hasher.hash_one(&line.text);
-        if time < self.since || !self.hashes.insert(hash) {
+        if time.is_some_and(|time| time < self.since) || !self.hashes.insert(hash) {
             return true;
         }
         self.order.push_back((hash, time));
@@ -321,7 +326,7 @@ impl SentRecords {
             && let Some((oldest, oldest_time)) = self.order.pop_front()
         {
             self.hashes.remove(&oldest);
-            self.since = self.since.max(oldest_time);
+            self.since = self.since.max(oldest_time.unwrap_or(Timestamp::MIN));
         }
         false
     }
@@ -410,5 +415,15 @@ mod tests {
         let mut without_backlog = SentRecords::new(Backlog::None);
         without_backlog.is_backlog_repeated = true;
         assert!(without_backlog.add(&first), "this is older than the request");
+    }
+
+    #[test]
+    fn recognizes_invalid_lines_that_a_node_sends_again() {
+        let [first, second] = [1, 2].map(|id| SourceLine::new(format!(r#"{{"version":"v2","id":{id}}}"#)));
+        let mut sent = SentRecords::new(Backlog::All);
+        assert!(!sent.add(&first), "this is new");
+        sent.is_backlog_repeated = true;
+        assert!(sent.add(&first), "this was sent before");
+        assert!(!sent.add(&second), "this is another line");
     }
 }
