@@ -105,7 +105,7 @@ impl KernelLayout {
             match (offset, without) {
                 (Some(_), _) => {}
                 (None, Some(without)) => missing.push(FieldStatus { structure, path, without }),
-                (None, None) => return Err(ProbeError::RequiredField { structure, path }),
+                (None, None) => return Err(ProbeError::required_field(structure, path)),
             }
         }
         let reasons = DropReasons::read(&types);

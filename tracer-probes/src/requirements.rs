@@ -21,8 +21,8 @@ pub enum ProbeError {
     NoBtf(String),
     #[error("cannot attach the required hook {hook}: {why}; {fix}")]
     RequiredHook { hook: &'static str, why: String, fix: String },
-    #[error("cannot load the probes: the kernel's struct {structure} has no field {path}; use Linux 5.15 or later")]
-    RequiredField { structure: &'static str, path: &'static str },
+    #[error("cannot load the probes: the kernel's struct {structure} has no field {path}; {fix}")]
+    RequiredField { structure: &'static str, path: &'static str, fix: String },
     #[error("cannot create a ring buffer of {0} bytes: the size must be a power of two between 4096 and 1073741824")]
     RingSize(u32),
     #[error("cannot {what}: {why}")]
@@ -38,6 +38,10 @@ impl ProbeError {
     pub(super) fn required_hook(hook: &'static str, why: String) -> Self {
         let fix = suggest_fix(&why, &find_restrictions(), &kernel_release());
         Self::RequiredHook { hook, why, fix }
+    }
+
+    pub(super) fn required_field(structure: &'static str, path: &'static str) -> Self {
+        Self::RequiredField { structure, path, fix: suggest_upgrade_or(&kernel_release(), "report a bug") }
     }
 
     pub(super) fn failed(what: &'static str) -> impl Fn(String) -> Self {
@@ -68,10 +72,15 @@ fn suggest_fix(why: &str, restrictions: &[&str], release: &str) -> String {
     if why.starts_with("EACCES") && !why.contains("verifier: ") {
         return "look in the audit log or dmesg for the security module that forbids it, such as SELinux".to_owned();
     }
+    suggest_upgrade_or(release, "check its eBPF options (CONFIG_BPF_EVENTS=y) or report a bug")
+}
+
+/// Suggests a newer kernel if `release` is too old. For a supported release, suggests `other_fix`.
+fn suggest_upgrade_or(release: &str, other_fix: &str) -> String {
     if parse_version(release) < (5, 15) {
         return "use Linux 5.15 or later".to_owned();
     }
-    format!("Linux {release} is new enough, so check its eBPF options (CONFIG_BPF_EVENTS=y) or report a bug")
+    format!("Linux {release} is new enough, so {other_fix}")
 }
 
 const NET_ADMIN: (u32, &str) = (12, "NET_ADMIN");
