@@ -181,11 +181,10 @@ fn check_hooks(cgroup2: Option<PathBuf>) -> Vec<Requirement> {
         match &hook.state {
             HookState::Attached => requirement(name, RequirementState::Met, "attached"),
             HookState::Off => requirement(name, RequirementState::Skipped, "disabled"),
+            // This hook is optional. If a required hook is absent, `Probes::load` fails.
             HookState::Absent { why } => {
                 let fix = format!("resolve this error; until then, mesh-tracer does not report: {}", hook.without);
-                let state =
-                    if hook.required { RequirementState::Unmet { fix } } else { RequirementState::Degraded { fix } };
-                requirement(name, state, why)
+                requirement(name, RequirementState::Degraded { fix }, why)
             }
         }
     });
