@@ -170,8 +170,9 @@ impl EventCorrelator {
     /// Returns whether this daemon leaves the Event to the daemon on the destination's node. This is the case if the
     /// connection reached a pod on another node, because the daemon there sees the rejection too.
     ///
-    /// Returns `false` for every call to a Service address. Such a call can therefore cause two Events: this daemon
-    /// writes an Event about the Service, and the daemon on the destination's node may write another about the pod.
+    /// A duplicate Event is better than a missing one, so two kinds of calls can get an Event from both daemons:
+    /// - A call to a Service address. This daemon's Event is about the Service, and the other is about the pod.
+    /// - A failed connect. The other daemon sees it only if that node's kernel reports the dropped SYN.
     fn is_reported_by_other_node(&self, record: &FlowRecord) -> bool {
         let FlowRecord { reporter, server, legs, .. } = record;
         let has_destination_legs = legs.iter().any(|leg| matches!(leg.kind, LegKind::Inbound | LegKind::Local));

@@ -102,7 +102,7 @@ fn ignores_probes_other_classes_and_unchanged_revisions() {
 /// daemon on the client's node writes it. Here, the facts place the destination's pod on `n1`, and the daemon under
 /// test runs on `n2`.
 #[test]
-fn only_one_of_two_daemons_reports_a_call() {
+fn leaves_the_event_to_the_node_that_the_call_reached() {
     assert!(events_on_node("n2", (0..3).map(rejected_at)).is_empty(), "the connection reached the pod on n1");
     let never_arrived = |second| {
         let mut record = rejected_at(second);
