@@ -249,10 +249,13 @@ fn observe_shows_all_nodes(kubectl: &Kubectl<'_>, first: &Pod, second: &Pod) {
 
 /// `observe -f` shows only new flows, so the test repeats a call until a flow appears.
 fn observe_follows_all_nodes(kubectl: &Kubectl<'_>, first: &Pod, second: &Pod) {
+    let (_, earlier, errors) = kubectl.run_plugin(&["observe", "-A", "--output=json", "--ip", &second.ip]);
+    assert!(!earlier.is_empty(), "the test needs earlier flows: {errors}");
     let calls = kubectl.call_repeatedly(first, &format!("http://{}:8080/", second.ip));
     let line = kubectl.spawn_plugin(&["observe", "-A", "-f", "--output=json", "--ip", &second.ip]).first_line();
     let record: Value = serde_json::from_str(&line).unwrap();
     assert_eq!([&record["client"]["pod"], &record["server"]["pod"]], [&*first.name, &*second.name], "{record}");
+    assert!(!earlier.contains(&record["id"].to_string()), "this flow is not new: {record}");
     drop(calls);
 }
 
