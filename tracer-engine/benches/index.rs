@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Instant;
 use tracer_engine::mesh::facts::{
-    CaptureRules, Delta, EndpointSlice, Enrolment, Fact, InterceptionMode, Kind, Labels, Namespace, Node, ObjectKey,
-    Pod, PodTemplate, PodUid, Selection, Service, ServiceKind, ServicePort, SidecarProxy, SliceEndpoint, SlicePort,
-    TargetPort, Timestamp, Transport, Workload,
+    CaptureRules, Delta, EndpointSlice, Enrolment, Fact, InterceptionMode, Kind, Labels, NamedPort, Namespace, Node,
+    ObjectKey, Pod, PodTemplate, PodUid, Selection, Service, ServiceKind, ServicePort, SidecarProxy, SliceEndpoint,
+    SlicePort, TargetPort, Timestamp, Transport, Workload,
 };
 use tracer_engine::mesh::index::Index;
 use tracer_engine::net::{Ktime, Name};
@@ -194,6 +194,9 @@ fn pod(number: u32) -> Fact {
     } else {
         pod_labels.push(("pod-template-hash", &hash));
     }
+    let named_ports = [("http", 8080), ("http-envoy-prom", 15090)]
+        .map(|(name, number)| NamedPort { name: name.into(), number, transport: Transport::Tcp })
+        .into();
     Fact::Pod(Pod {
         key: ObjectKey { namespace: namespace_name(service).into(), name: name.as_str().into() },
         uid: PodUid::from(&*format!("{number:08x}-0000-4000-8000-{number:012x}")),
@@ -207,7 +210,7 @@ fn pod(number: u32) -> Fact {
         workload: Workload { kind: "Deployment".into(), name: app.as_str().into() },
         enrolment: Arc::new(Enrolment::Sidecar(sidecar())),
         tls_mode_istio: true,
-        template: Arc::new(PodTemplate { service_account: app.as_str().into(), named_ports: Vec::new() }),
+        template: Arc::new(PodTemplate { service_account: app.as_str().into(), named_ports }),
     })
 }
 

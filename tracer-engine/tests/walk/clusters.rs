@@ -443,7 +443,7 @@ fn finds_the_port_of_a_selected_pod_by_its_name() {
     assert_eq!(endpoint(&mesh), ["10.0.0.2:7001"]);
     let named = |name: &str, number, transport| NamedPort { name: name.into(), number, transport };
     mesh.pod_with("app/db-0", "10.0.0.2", |pod| {
-        let named_ports = vec![named("p", 7002, Transport::Udp), named("p", 7003, Transport::Tcp)];
+        let named_ports = [named("p", 7002, Transport::Udp), named("p", 7003, Transport::Tcp)].into();
         pod.template = Arc::new(PodTemplate { named_ports, ..PodTemplate::default() });
     });
     assert_eq!(endpoint(&mesh), ["10.0.0.2:7003"]);

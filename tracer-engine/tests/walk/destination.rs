@@ -73,7 +73,7 @@ fn finds_the_inbound_port_of_a_selected_pod_by_its_name() {
         entry.ports[0].target = Some(7001);
     });
     mesh.pod_with("app/db-0", "10.0.0.2", |pod| {
-        let named_ports = vec![NamedPort { name: "p".into(), number: 7003, transport: Transport::Tcp }];
+        let named_ports = [NamedPort { name: "p".into(), number: 7003, transport: Transport::Tcp }].into();
         pod.template = Arc::new(PodTemplate { named_ports, ..PodTemplate::default() });
     });
     let ends = [7001, 7003].map(|port| arrival_end(&mesh, port, ClientBytes::Other));

@@ -147,7 +147,7 @@ fn resolves_named_target_ports_of_pods() {
     let mut mesh = mesh();
     let port = NamedPort { name: "transport".into(), number: 9300, transport: Transport::Tcp };
     mesh.pod_with("data/cache-0", "10.0.0.4", |pod| {
-        pod.template = std::sync::Arc::new(PodTemplate { named_ports: vec![port], ..PodTemplate::default() });
+        pod.template = std::sync::Arc::new(PodTemplate { named_ports: [port].into(), ..PodTemplate::default() });
     });
     let Fact::Service(mut by_name) = service("data/cache", ServiceKind::Headless, "tcp", "cache") else {
         panic!("a Service")

@@ -43,7 +43,7 @@ pub(super) fn lower_pod(pod: &object::Pod, values: &mut ValueParser) -> Pod {
 }
 
 fn lower_template(spec: &PodSpec, values: &mut ValueParser) -> PodTemplate {
-    let named_ports = lower_named_ports(spec, values);
+    let named_ports = lower_named_ports(spec, values).into();
     match &*spec.service_account_name {
         "" => PodTemplate { named_ports, ..PodTemplate::default() },
         name => PodTemplate { service_account: to_name(name), named_ports },
@@ -425,7 +425,7 @@ mod tests {
             workload: workload(kind, if kind == "Pod" { "backup-29312345-x7k2p" } else { "backup" }),
             enrolment: Arc::new(enrolment),
             tls_mode_istio: false,
-            template: Arc::new(PodTemplate { service_account: "backup".into(), named_ports: Vec::new() }),
+            template: Arc::new(PodTemplate { service_account: "backup".into(), named_ports: Arc::default() }),
         }
     }
 

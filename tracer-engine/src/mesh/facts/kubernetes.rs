@@ -50,7 +50,7 @@ pub struct Pod {
 pub struct PodTemplate {
     pub service_account: Name,
     /// The container ports that a `targetPort` can name.
-    pub named_ports: Vec<NamedPort>,
+    pub named_ports: Arc<[NamedPort]>,
 }
 
 /// A container port with a name.
@@ -79,7 +79,7 @@ pub struct Workload {
 
 impl Default for PodTemplate {
     fn default() -> Self {
-        Self { service_account: "default".into(), named_ports: Vec::new() }
+        Self { service_account: "default".into(), named_ports: Arc::default() }
     }
 }
 

@@ -17,6 +17,7 @@ pub(super) struct Interner {
     labels: InternPool<LabelPairs>,
     ports: InternPool<Arc<[RegistryPort]>>,
     slice_ports: InternPool<Arc<[SlicePort]>>,
+    named_ports: InternPool<Arc<[NamedPort]>>,
     /// The ways in which pods take part in the mesh. A cluster has only a few distinct values, because most sidecars
     /// have the same settings.
     enrolments: InternPool<Arc<Enrolment>>,
@@ -56,11 +57,11 @@ impl Interner {
         pod.labels.own = self.intern_pod_labels(pod);
         pod.enrolment = self.enrolments.get_or_insert(&pod.enrolment, Arc::clone);
         let names = &mut self.names;
-        let mut intern_port = |port: &NamedPort| NamedPort { name: names.intern(&port.name), ..port.clone() };
         pod.template = self.templates.get_or_insert(&pod.template, |template| {
             let PodTemplate { service_account, named_ports } = &**template;
-            let named_ports = named_ports.iter().map(&mut intern_port).collect();
-            Arc::new(PodTemplate { service_account: copy_name(service_account), named_ports })
+            let intern_port = |port: &NamedPort| NamedPort { name: names.intern(&port.name), ..port.clone() };
+            let named_ports = self.named_ports.get_or_insert(named_ports, |all| all.iter().map(intern_port).collect());
+            Arc::new(PodTemplate { service_account: names.intern(service_account), named_ports })
         });
     }
 
