@@ -38,7 +38,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
 
     let directory = out.join("ebpf");
-    let flags = [
+    let mut flags = vec![
         "-Cdebuginfo=2".to_owned(),
         "-Clink-arg=--btf".to_owned(),
         // Version 3 of the BPF instruction set has compare-and-swap, which `tracer-ebpf/src/live_sockets.rs` needs for
@@ -46,6 +46,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         "-Ctarget-cpu=v3".to_owned(),
         format!("--cfg=bpf_target_arch=\"{}\"", env::var("CARGO_CFG_TARGET_ARCH")?),
     ];
+    // `cargo xtask image` sets flags that replace this machine's paths. The eBPF programs need these flags too.
+    let outer_flags = env::var("CARGO_ENCODED_RUSTFLAGS").unwrap_or_default();
+    flags.extend(outer_flags.split('\x1f').filter(|flag| flag.starts_with("--remap-path-prefix=")).map(str::to_owned));
     let mut cargo = toolchain_command("cargo", &ebpf);
     // Variables such as CARGO_PROFILE_RELEASE_OPT_LEVEL would override the profile in `tracer-ebpf/Cargo.toml`. The
     // kernel's eBPF verifier accepts the probes only if they are built with that profile.

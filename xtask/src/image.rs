@@ -1,8 +1,6 @@
 //! `cargo xtask image`: the container image of mesh-tracer, which contains only one static program.
 //!
-//! The image is reproducible: packing the same program always gives the same bytes. The program itself is reproducible
-//! only if the checkout has the same path, because the debug information of the eBPF programs contains the paths of
-//! their sources.
+//! Packing the same program always gives the same bytes, and the program contains no paths of this machine.
 //!
 //! The image is written as a tar archive in the OCI format, which `ctr images import`, `podman load` and `skopeo`
 //! accept.
@@ -30,6 +28,9 @@ pub(crate) enum Architecture {
 /// The maximum size of an archive in bytes. The limit is low, because every node of a large cluster downloads the
 /// image.
 const MAX_SIZE: u64 = 15_000_000;
+
+/// The paths that the program contains instead of the real paths of the checkout, cargo's sources and the toolchain.
+const FIXED_PATHS: [&str; 3] = ["/mesh-tracer", "/cargo", "/rust"];
 
 impl Architecture {
     pub(crate) const HERE: Self = if cfg!(target_arch = "aarch64") { Self::Arm64 } else { Self::Amd64 };
@@ -110,18 +111,20 @@ pub(crate) enum Linking {
     Dynamic,
 }
 
-/// Builds `mesh-tracer` without symbols. Outside its eBPF programs, the result contains no paths of this machine.
-/// `cargo auditable` embeds a list of the program's crates, for vulnerability scanners.
+/// Builds `mesh-tracer` without symbols. `cargo auditable` embeds a list of the program's crates, for vulnerability
+/// scanners.
 pub(crate) fn build_program(workspace: &Workspace, architecture: Architecture, linking: Linking) -> Result<PathBuf> {
     setup::ensure(workspace, &architecture.required_parts())?;
     let target = architecture.rust_target();
     let variable = |name: &str| format!("CARGO_TARGET_{}_{name}", target.to_uppercase().replace('-', "_"));
     let home = shell::cargo_home().context("cannot find cargo's sources: set CARGO_HOME or HOME")?;
+    let sysroot = shell::read_output(Command::new("rustc").args(["--print", "sysroot"]).current_dir(workspace.root()))?;
+    let real_paths = [workspace.root(), &home, Path::new(sysroot.trim())];
     let build_folder = workspace.target_folder()?.join("image/build");
     let mut cargo = workspace.cargo(&["auditable", "rustc", "--release", "--locked", "--package", "tracer-daemon"]);
     cargo.args(["--bin", "mesh-tracer"]);
     cargo.args(["--target", target]).arg("--target-dir").arg(&build_folder);
-    remap_paths(&mut cargo, workspace.root(), &home);
+    remap_paths(&mut cargo, real_paths);
     cargo.env("CARGO_PROFILE_RELEASE_STRIP", "symbols").env("CARGO_PROFILE_RELEASE_DEBUG", "false");
     if architecture == Architecture::Arm64 && architecture != Architecture::HERE {
         cargo.env(variable("LINKER"), "aarch64-linux-gnu-gcc");
@@ -134,20 +137,33 @@ pub(crate) fn build_program(workspace: &Workspace, architecture: Architecture, l
     };
     shell::run(cargo.args(["--", "-C", linking_flag]))?;
     let program = build_folder.join(target).join("release/mesh-tracer");
+    let bytes = fs::read(&program).with_context(|| format!("cannot read {}", program.display()))?;
+    if let Some(folder) = find_real_path(&bytes, real_paths) {
+        bail!("{} contains the path {} of this machine", program.display(), folder.display());
+    }
     if linking == Linking::Static {
         check_static(&program)?;
     }
     Ok(program)
 }
 
-/// Makes the compiler replace the paths of the checkout and of cargo's sources with fixed paths.
+/// Makes the compiler replace `real_paths` with `FIXED_PATHS`.
 ///
 /// Cargo takes the compiler's flags from only one source, and ignores the others. This function therefore sets
 /// `CARGO_ENCODED_RUSTFLAGS`, which has precedence over all other sources, such as the user's `RUSTFLAGS`.
-fn remap_paths(cargo: &mut Command, checkout: &Path, cargo_home: &Path) {
-    let flags = [(checkout, "/mesh-tracer"), (cargo_home, "/cargo")]
-        .map(|(from, to)| format!("--remap-path-prefix={}={to}", from.display()));
-    cargo.env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"));
+fn remap_paths(cargo: &mut Command, real_paths: [&Path; 3]) {
+    let flags =
+        real_paths.iter().zip(FIXED_PATHS).map(|(from, to)| format!("--remap-path-prefix={}={to}", from.display()));
+    cargo.env("CARGO_ENCODED_RUSTFLAGS", flags.collect::<Vec<_>>().join("\x1f"));
+}
+
+/// Returns the first of `real_paths` that the program still contains.
+fn find_real_path<'a>(program: &[u8], real_paths: [&'a Path; 3]) -> Option<&'a Path> {
+    let text = String::from_utf8_lossy(program);
+    // The paths of source files are stored one after the other, and each ends with a zero byte.
+    let is_in_program = |folder: &Path| text.contains(&format!("\0{}", folder.join("").display()));
+    let is_fixed = |folder: &Path| FIXED_PATHS.map(Path::new).contains(&folder);
+    real_paths.into_iter().find(|folder| !is_fixed(folder) && is_in_program(folder))
 }
 
 /// Fails if the program needs a dynamic loader, which the image does not contain.
@@ -310,9 +326,23 @@ mod tests {
     #[test]
     fn remaps_paths_with_the_variable_that_overrides_rustflags() {
         let mut cargo = Command::new("cargo");
-        remap_paths(&mut cargo, Path::new("/my mesh"), Path::new("/crates"));
+        remap_paths(&mut cargo, ["/my mesh", "/crates", "/tools"].map(Path::new));
         let (_, flags) = cargo.get_envs().find(|(name, _)| *name == "CARGO_ENCODED_RUSTFLAGS").unwrap();
-        assert_eq!(flags.unwrap(), "--remap-path-prefix=/my mesh=/mesh-tracer\x1f--remap-path-prefix=/crates=/cargo");
+        assert_eq!(
+            flags.unwrap(),
+            "--remap-path-prefix=/my mesh=/mesh-tracer\x1f--remap-path-prefix=/crates=/cargo\x1f--remap-path-prefix=/tools=/rust"
+        );
+    }
+
+    #[test]
+    fn finds_paths_that_were_not_replaced() {
+        let find =
+            |program: &str, checkout| find_real_path(program.as_bytes(), [checkout, "/c/", "/tools"].map(Path::new));
+        assert_eq!(find("\0/src/tracer-ebpf", "/src"), Some(Path::new("/src")));
+        assert_eq!(find("\0/tools/lib/map.rs", "/src"), Some(Path::new("/tools")));
+        assert_eq!(find("\0/c/registry", "/src"), Some(Path::new("/c")));
+        assert_eq!(find("\0/mesh-tracer/tracer-ebpf/src/main.rs", "/src"), None);
+        assert_eq!(find("\0/mesh-tracer/tracer-ebpf/src/main.rs", "/mesh-tracer"), None);
     }
 
     #[test]
