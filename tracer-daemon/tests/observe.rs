@@ -72,7 +72,7 @@ fn hides_probes_and_scrapes_by_default() {
     assert_eq!(stdout(&output).lines().count(), 1);
     assert_eq!(
         summary(&output),
-        "1 shown, 2 hidden (probes, scrapes and the control plane; show them with --all), 0 lost"
+        "1 shown, 2 hidden (health checks, scrapes and the control plane; show them with --all), 0 lost"
     );
     let output = observe(file.path(), &["--all"]);
     assert_eq!(stdout(&output).lines().count(), 3);

@@ -95,7 +95,8 @@ enum Task {
     Check,
     /// Run the kernel tests on other kernels, each in a virtual machine
     Vm {
-        /// Choose a kernel, or `all` supported ones. Linux 5.10 is unsupported, so its one test expects an error
+        /// Choose a kernel, or `all` supported ones. Linux 5.10 is unsupported: choose it to test that mesh-tracer
+        /// refuses to start
         #[arg(long, default_value = "all", value_parser = kernel_parser())]
         kernel: KernelSelection,
         /// Use a kernel from these Debian packages. Image and modules may be separate packages

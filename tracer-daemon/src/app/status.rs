@@ -375,6 +375,7 @@ impl DaemonStatus {
 fn describe_problem(watched: &WatchedCollection, state: &WatchState) -> Option<String> {
     let is_istiod = watched.kind.fact_kind() == Kind::ControlPlane;
     let assumes_defaults = is_istiod && matches!(state, WatchState::Forbidden { .. });
-    let consequence = if assumes_defaults { "; until then, istiod's default settings are assumed" } else { "" };
+    let consequence =
+        if assumes_defaults { "; until this is fixed, istiod's default settings are assumed" } else { "" };
     Some(format!("{watched}: {}{consequence}", state.problem()?))
 }

@@ -167,7 +167,7 @@ impl fmt::Display for ObserveSummary {
             write!(f, " for {} flows", shown + folded)?;
         }
         if *hidden > 0 {
-            write!(f, ", {hidden} hidden (probes, scrapes and the control plane; show them with --all)")?;
+            write!(f, ", {hidden} hidden (health checks, scrapes and the control plane; show them with --all)")?;
         }
         if *invalid > 0 {
             write!(f, ", {} skipped", count(*invalid, "invalid line"))?;

@@ -136,7 +136,7 @@ async fn is_ready_but_degraded_if_a_kind_is_forbidden() {
     let line = text.lines().find(|line| line.contains("Deployment istiod: cannot be read"));
     let line = line.unwrap_or_else(|| panic!("no line about istiod: {text}"));
     assert!(line.contains("resources: [deployments]"), "{line}");
-    assert!(line.ends_with("until then, istiod's default settings are assumed"), "{line}");
+    assert!(line.ends_with("until this is fixed, istiod's default settings are assumed"), "{line}");
     assert_eq!(text.matches("default settings").count(), 1, "{text}");
     daemon.stop();
 }

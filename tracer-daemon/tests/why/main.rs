@@ -191,7 +191,9 @@ fn hides_and_counts_probes_by_default() {
     let file = journal(&[record(&Flow { traffic: "probe", ..REJECTED })]);
     let text = stdout(&why(file.path(), &["shop/web-0"]));
     assert!(
-        text.contains("not shown: 1 flow with problems (probes, scrapes and the control plane; show them with --all)"),
+        text.contains(
+            "not shown: 1 flow with problems (from health checks, scrapes and the control plane; show them with --all)"
+        ),
         "{text}"
     );
     assert_eq!(problems(&answer(&why(file.path(), &["shop/web-0", "--all", "-o", "json"]))).len(), 1);

@@ -250,7 +250,7 @@ fn diagnosis(reason: Reason) -> Diagnosis {
             Some(Alert::Rejected),
         ),
         R::NotHttpOnHttpPort => (
-            "The proxy that answered: `400 DPE http1.codec_error`, and `0 DPE` on its listener. For an invalid Host: `400` with details of the header. If only the destination's proxy parses HTTP, the source logs `0 -` (TCP) on `PassthroughCluster`.",
+            "The proxy that answered: `400 DPE http1.codec_error`, and `0 DPE` on its listener. An invalid Host gives `400`, and the log's field for details refers to the header. If only the destination's proxy parses HTTP, the source logs `0 -` (TCP) on `PassthroughCluster`.",
             &[SHARED_LISTENER, INBOUND, SLICES, SERVER_LOG],
             Some(Alert::Rejected),
         ),
@@ -383,7 +383,7 @@ fn diagnosis(reason: Reason) -> Diagnosis {
             None,
         ),
         R::FactsContradictEvidence => (
-            "Compare the lines of both proxies for this connection. Cluster and flags show whether the facts or the evidence are right.",
+            "Compare the lines of both proxies for this connection. Their upstream cluster and response flags show whether the facts or the evidence are right.",
             &[
                 "mesh-tracer status   # the age of the facts, and lost events",
                 CLIENT_LOG,

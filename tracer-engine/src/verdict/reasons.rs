@@ -76,7 +76,7 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
         "The client has no sidecar and sent plaintext, but the destination requires mutual TLS."
         "Inject a sidecar into the client, or set `portLevelMtls` to PERMISSIVE for this port of the destination." Delivered,
     PlaintextToStrict / WorkloadPolicyIgnoredByClient:
-        "The client's proxy sent plaintext because it follows the mTLS mode of the Service's namespace, but the destination pod requires mutual TLS because it has a more specific policy or is in another namespace."
+        "The mTLS mode of the Service's namespace made the client's proxy send plaintext, but a different policy applies to the destination pod and requires mutual TLS."
         "Add a DestinationRule with ISTIO_MUTUAL for the Service's host and port, or set the mode for the whole namespace of the Service." MutualTls,
     PlaintextToStrict / DestinationRuleDisable:
         "A DestinationRule disables TLS to this host, but the destination requires mutual TLS."
@@ -142,7 +142,7 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
         "Envoy does not accept the Host, the method or the headers of this HTTP request, so a proxy answered 400 or 431."
         "Send exactly one Host header, with a name or an address and at most a port, and check the request's method and headers.",
     IdentityMismatch:
-        "The Host header names a Service, but no endpoint of that Service has the service account in the destination pod's certificate, so the client's proxy closed the connection."
+        "The Host header names a Service, but the destination pod runs as a different service account than all endpoints of that Service, so the client's proxy closed the connection."
         "Connect to a pod of that Service, or send the name of the pod's own Service as Host.",
     MtlsNotTerminated:
         "The client's proxy used mutual TLS on a port where no proxy terminates it."
@@ -236,7 +236,7 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
         "Declare the port as `tcp-...` and set its `portLevelMtls` to DISABLE, or use mutual TLS: inject a sidecar into the client, and declare the port as `tcp-...` in a headless Service." Delivered,
     ServerFirstStall / WaypointSniffs:
         "The server sends first, but the waypoint waits for the client's first bytes to detect the protocol."
-        "Give each port with this number a name like `tcp-...` in all Services that use the waypoint, and use a waypoint that serves only Services.",
+        "In every Service that uses the waypoint, name the port with this call's port number `tcp-...`; also label the waypoint `istio.io/waypoint-for: service`.",
     ServerFirstStall / HttpCodec:
         "The server sends first, but the port is declared as HTTP, so a proxy waits for a request."
         "Name the Service port `tcp-...` or after its protocol, or set its `appProtocol` to `tcp`." Delivered,

@@ -104,8 +104,8 @@ fn build_report(outputs: &[Value]) -> Result<BenchReport> {
         figure("bytes_per_flow_both")?,
         Bound::AtMost(400.0),
     );
-    report.add("longest time for one input while a million flows open", "ms", figure("longest_open_ms")?);
-    report.add("longest time for one input while a million flows close", "ms", figure("longest_close_ms")?);
+    report.add("longest time for one input while opening a million flows", "ms", figure("longest_open_ms")?);
+    report.add("longest time for one input while closing a million flows", "ms", figure("longest_close_ms")?);
     report.add("longest time for one input with 400,000 deadlines at once", "ms", figure("longest_expiry_ms")?);
     Ok(report)
 }

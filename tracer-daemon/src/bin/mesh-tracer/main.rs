@@ -296,7 +296,7 @@ fn run_page(args: PageArgs, global: &GlobalArgs) -> Result<CommandAnswer, Comman
     let PageArgs { listen, since, until, source, nodes, facts: FactsArgs { facts, istio_namespace, revisions } } = args;
     if facts.iter().any(|path| path.as_os_str() == "-") {
         return Err(CommandError::input(anyhow!(
-            "cannot use --facts -, because the page reads the facts again for each change; use a file"
+            "cannot use --facts -, because the page reads the facts more than once; use a file"
         )));
     }
     let (facts, own_cluster) = (find_facts(facts, &nodes)?, config::own_cluster(&nodes.kube));

@@ -40,7 +40,7 @@ fn write_answer(answer: &WhyAnswer, columns: usize, out: &mut String) -> fmt::Re
     write_wrapped(&range, "", columns, Some(DIM), out)?;
     if *hidden > 0 {
         let text = format!(
-            "not shown: {} with problems (probes, scrapes and the control plane; show them with --all)",
+            "not shown: {} with problems (from health checks, scrapes and the control plane; show them with --all)",
             count(*hidden, "flow")
         );
         write_wrapped(&text, "", columns, Some(DIM), out)?;
