@@ -116,10 +116,8 @@ pub struct SentPayload {
 
 /// A stand-in for the user ID of a gateway's proxy, because records do not contain the real ID. Any number would work.
 ///
-/// For a call from a gateway, the simulation checks only whether the call has a user ID. If it has one, the simulation
-/// treats the call's first bytes as the bytes that left the proxy, such as a ClientHello. Otherwise, it treats them as
-/// the request before encryption. A record contains the bytes that left the proxy, so `Record::to_connection` must set
-/// a user ID.
+/// A record has the bytes that left the gateway, after any encryption. The simulation treats the bytes that way only if
+/// the call has a user ID (see `Call::uid`).
 const GATEWAY_UID: u32 = 1337;
 
 impl InventoryLine {

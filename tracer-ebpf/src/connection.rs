@@ -218,7 +218,8 @@ pub fn report_close(mut cookie: u64, sk: Sock, tcp: TcpSock, from: i32) {
                 if !adopted.adopt(sk, tcp.local_port()) {
                     return;
                 }
-                // Without an entry, a RST and an ICMP error look the same when they refuse a connect. Assume a RST.
+                // The socket was not tracked, so we cannot know whether a RST or an ICMP error refused the connect.
+                // Assume a RST.
                 adopted.reset_received = u8::from(from == SYN_SENT);
                 adopted
             }

@@ -24,12 +24,11 @@ use crate::ring::{self, EventContext};
 
 const PASS: i32 = 1;
 
-/// The highest value of `TrackedSocket::payload_state`. It means that the probes have reported HTTP/2's connection
-/// preface and three further segments. They will report a fourth segment and then stop.
+/// The `TrackedSocket::payload_state` in which one more HTTP/2 segment will be reported. In all, the probes report the
+/// connection preface and up to four further segments.
 ///
-/// The probes need these four segments to capture the first HEADERS frame. Up to three segments can come
-/// before this frame: SETTINGS, the acknowledgement of the peer's SETTINGS, and the PING by which a gRPC server
-/// measures the bandwidth.
+/// The goal is to capture the first HEADERS frame. Up to three segments can come between the preface and this frame:
+/// SETTINGS, the acknowledgement of the peer's SETTINGS, and the PING by which a gRPC server measures the bandwidth.
 const HTTP2_LAST_SEGMENT: u8 = HTTP2_PREFACE_READ + 3;
 
 /// In the ring buffer, a `first bytes` event has one of three payload sizes: `SMALL`, `MEDIUM` and `MAX_FIRST_BYTES`.

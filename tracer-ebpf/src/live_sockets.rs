@@ -316,8 +316,8 @@ pub fn assign_cookie() -> u64 {
     ASSIGNED_COOKIE | ASSIGNED_COOKIES.add(1)
 }
 
-/// Inserts a socket into `OLDER_SOCKETS`. If there is no room, the socket's close is still reported, but with a cookie
-/// from the kernel instead of `cookie`.
+/// Inserts a socket into `OLDER_SOCKETS`. If there is no room, `cookie` is not stored. The socket's close is still
+/// reported, but with a different cookie, which the kernel assigns.
 #[inline(always)]
 pub fn insert_older(cookie: u64, socket: &mut TrackedSocket) {
     socket.cookie = cookie;

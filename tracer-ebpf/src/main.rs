@@ -2,8 +2,8 @@
 //! event means.
 //!
 //! The programs ignore some state changes of a socket, such as ESTABLISHED to CLOSE_WAIT. Such a change costs only a
-//! few comparisons. Every other change needs a lookup in the array of tracked sockets, and usually causes at most one
-//! event. A socket usually has these events: `connect` or `accept`, `first bytes` for each direction, and `close`.
+//! few comparisons. The remaining changes need a lookup in the array of tracked sockets. A socket usually has these
+//! events: `connect` or `accept`, `first bytes` for each direction, and `close`.
 //!
 //! - `tracepoints`: the programs on TCP's tracepoints. They notice that a socket connects, opens, is reset or closes.
 //! - `connection`: builds the events for the programs in `tracepoints`. It also recovers missed events. An event is

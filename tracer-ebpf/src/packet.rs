@@ -142,7 +142,8 @@ pub fn flags_without_payload(ctx: &SkBuffContext) -> Option<u32> {
     /// Offset of the byte in the TCP header whose upper four bits are the header's length in 32-bit words. The next
     /// byte has the flags.
     const WORDS: usize = 12;
-    // SAFETY: the verifier rewrites both reads into loads of the packet's own pointers.
+    // SAFETY: the kernel provides `data` and `data_end` in the context. The verifier rewrites both reads into loads of
+    // the pointers to the start and the end of the packet's linear part.
     let (begin, end) = unsafe { ((*ctx.skb.skb).data as usize, (*ctx.skb.skb).data_end as usize) };
     if begin + V4 + FIXED > end {
         return None;

@@ -224,10 +224,10 @@ impl Classifier {
             let by_server = evidence.iter().any(|piece| matches!(piece, Evidence::EndedUnanswered { .. }));
             evidence.extend(tunnelled::find_end(index, flow, &outcomes, as_of, by_server).map(Evidence::Tunnelled));
         } else if tunnelled::is_failure_behind_waypoint(&evidence, &outcomes) {
-            // A waypoint answered that it could not reach the endpoint. Perhaps the application refused a connection
-            // from the destination's ztunnel, or a policy denied the call. Add evidence only for a refusal. If ztunnel
-            // opened no new connection to the application, that does not prove a denial: the waypoint may have sent the
-            // request over a connection that was already open.
+            // A waypoint answered that it could not reach the endpoint. If the application refused a connection from
+            // the destination's ztunnel, add this evidence. If ztunnel opened no connection to the application, add
+            // nothing, because there are two explanations: a policy denied the call, or the request used an earlier
+            // connection to the application.
             let end = tunnelled::find_end(index, flow, &outcomes, as_of, false);
             evidence.extend(end.filter(|end| *end == TunnelledEnd::Refused).map(Evidence::Tunnelled));
         }
@@ -367,8 +367,10 @@ fn reporter(index: &Index, flow: &FlowView<'_>) -> Option<Reporter> {
     }
 }
 
-/// Returns whether a waypoint has opened this socket as a tunnel to a pod of the mesh. A connect that fails is not a
-/// tunnel: it gets a record, because no other record shows why the waypoint cannot reach the pod.
+/// Returns whether a waypoint has opened this socket as a tunnel to a pod of the mesh. Such tunnels get no record.
+///
+/// A failed connect must get a record, to show why the waypoint cannot reach the pod. The result is therefore `false`
+/// if the connect failed.
 fn is_tunnel_of_waypoint(index: &Index, client: &LegSocket) -> bool {
     let may_be_in_mesh = || match index.address_owner(client.socket.remote.ip, client.started_at) {
         AddressOwner::Pod(pod) => *pod.enrolment != Enrolment::None,

@@ -116,8 +116,8 @@ pub enum Evidence<'a> {
     },
     /// The connection uses an HBONE tunnel.
     Hbone,
-    /// Whether the destination's ztunnel forwarded the tunnelled calls of the client's pod to the application, and
-    /// whether the application accepted them.
+    /// The result of the client's tunnelled calls at the destination: whether ztunnel forwarded them, and whether the
+    /// application accepted them.
     Tunnelled(TunnelledEnd),
     /// The connection was established, and neither side sent any payload within [`CollectContext::stall_deadline`].
     Silent,

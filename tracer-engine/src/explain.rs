@@ -223,8 +223,7 @@ fn add_new(caveats: &mut Vec<Caveat>, more: impl IntoIterator<Item = Caveat>) {
 /// If the verdict is certain, the returned steps are all steps of the first outcome. Otherwise, they are only the steps
 /// that all outcomes share. Outcomes with the same reason and causes are merged into one [`PossibleOutcome`].
 ///
-/// `calls` has several entries if only the destination of a flow was seen. Each is a call that the client may have
-/// made.
+/// If the client's sockets were not seen, `calls` has every call that the client may have made.
 fn merge_outcomes(
     index: &Index,
     verdict: &Verdict,

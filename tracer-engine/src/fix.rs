@@ -342,8 +342,8 @@ impl<'i> FixPlan<'i> {
         // makes the call worse. A call that succeeds with mutual TLS under the proposal cannot have become worse, so
         // the `filter` below normally removes it.
         //
-        // With `repairs_several`, the filter removes nothing, because later proposals must not break a typical call
-        // that works. `find_working_calls` turns each working call into a requirement.
+        // With `repairs_several`, `find_working_calls` has a second job: it turns each working call into a requirement
+        // for later proposals. It needs all calls for that, so the filter removes nothing.
         let verdicts = verdicts.filter(|(verdict, _)| self.repairs_several || !FixGoal::MutualTls.is_met_by(verdict));
         let verdicts: Vec<(Verdict, Call)> = verdicts.collect();
         if !verdicts.is_empty() {
@@ -382,10 +382,9 @@ impl<'i> FixPlan<'i> {
         index
     }
 
-    /// Finds the objects that `rejected` needs. Use it for a call that has no proposal of its own, because the objects
-    /// for other calls already repair it. Each entry of `groups` has the objects that were accepted for one other call.
-    /// Returns the first group that is enough to repair `rejected`. If there is no such group, returns all accepted
-    /// objects.
+    /// Finds the objects that `rejected` needs. This call has no proposal of its own: the objects for other calls
+    /// already repair it. Each entry of `groups` has the objects that were accepted for one other call. Returns the
+    /// first group that is enough to repair `rejected`. If there is no such group, returns all accepted objects.
     fn find_sufficient_objects(&mut self, groups: &[Vec<usize>], rejected: &RejectedCall<'_>) -> Vec<usize> {
         let is_sufficient = |group: &&Vec<usize>| {
             self.trial.revert_to(0);
@@ -462,7 +461,7 @@ fn find_working_calls(index: &Index, verdicts: Vec<(Verdict, Call)>, as_of: Ktim
 }
 
 /// Returns the pod with the called address, and the pod that receives the connection if that is another one. Also
-/// returns one pod of each other workload that an object of the proposal selects.
+/// returns one pod of every further workload that the proposal's objects select.
 fn affected_pods<'a>(context: &FixContext<'a>, proposal: &[AcceptedObject]) -> Vec<&'a Arc<Pod>> {
     let mut pods: Vec<&Arc<Pod>> = context.called_pod.into_iter().collect();
     pods.extend(context.destination.map(|(pod, _)| pod).filter(|pod| context.called_pod != Some(pod)));

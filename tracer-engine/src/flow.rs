@@ -275,8 +275,7 @@ impl FlowTable {
         self.leg(root).map(|leg| FlowView::new(self, leg))
     }
 
-    /// Returns whether the flow has reached its first or third SYN retransmission since this method last checked the
-    /// flow.
+    /// Returns `true` once after the flow's first SYN retransmission, and once more after its third.
     pub fn take_retransmission(&mut self, root: LegKey) -> bool {
         let Some(count) = self.view(root).map(|flow| flow.retransmits()) else { return false };
         let Some(leg) = self.leg_mut(root) else { return false };
@@ -476,8 +475,8 @@ impl FlowTable {
                 socket.established_at = Some(event.at);
                 self.join_sockets(key, side, *handshake, predictor);
             }
-            // The engine already knows this socket, so `Found` means that the probes have no room for it in their maps.
-            // Some of the socket's events may be missing.
+            // `Found` normally announces a socket that is older than the tracer. For a socket that the engine already
+            // knows, it means that the probes have no room to track the socket. Some events may then be missing.
             SocketChange::Found => socket.adopted = true,
             // The socket is already ESTABLISHED, or the change does not fit its side. `apply` handles `Listening`.
             SocketChange::Connected { .. } | SocketChange::Accepted { .. } | SocketChange::Listening => {}

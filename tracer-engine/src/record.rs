@@ -78,7 +78,7 @@ pub struct FlowRecord {
 /// `explain` can repeat the simulation later.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Simulation {
-    /// The simulated point in time. It decides who owns each address.
+    /// The simulated point in time. An address can pass from pod to pod, so its owner is looked up as of this time.
     pub as_of: Ktime,
     /// The simulated calls. There is exactly one if the source's sockets were seen. If only the destination's sockets
     /// were seen, the address that the client connected to is unknown: it could be the pod's IP or a Service's IP. In

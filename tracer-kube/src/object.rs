@@ -83,8 +83,8 @@ struct KindSchema {
     field_kib: usize,
 }
 
-/// Declares [`ObjectKind`] and [`Object`] from one row for each kind: `Kind -> Fact { schema }`. `Kind` is also the
-/// name of the struct that holds an object of that kind.
+/// Declares [`ObjectKind`] and [`Object`] from one row for each kind, such as `Pod -> Pod { ... }`. The first name is
+/// the struct that holds the object, and the second is the kind of its fact.
 macro_rules! declare_kinds {
     ($($kind:ident -> $fact:ident { $($field:ident: $value:expr),+ $(,)? })+) => {
         /// A kind of object that is read.

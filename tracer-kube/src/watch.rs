@@ -89,7 +89,7 @@ pub struct WatchedCollection {
 /// The part of a kind's objects that one watch covers.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum WatchScope {
-    /// The objects of the whole cluster. For pods, this can also mean all pods of one node ([`PodScope`]).
+    /// The objects of the whole cluster. A watch of pods may be limited to one node by [`PodScope`].
     All,
     /// The single object with this name.
     Object(String),

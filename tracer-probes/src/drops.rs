@@ -42,8 +42,8 @@ pub(super) struct DropCounter {
     pairs: StdHashMap<DropMapKey, u64>,
     /// A copy of `DropMaps::reasons` from the last call of `take_counts`, summed over all CPUs.
     totals: PerReason<u64>,
-    /// For each reason, the number of drops that are in the totals but have not been found in any pair yet. The number
-    /// can be negative: the pairs are read after the totals, so the pairs can include newer drops.
+    /// For each reason, the number of drops that are in the totals, but have been neither found in a pair nor reported
+    /// yet. The number can be negative: the pairs are read after the totals, so the pairs can include newer drops.
     unassigned: PerReason<i64>,
 }
 
@@ -145,8 +145,8 @@ impl DropCounter {
 pub struct DropReasons(Arc<[(u32, Name)]>);
 
 /// The name of `drop_reason::LISTEN_OVERFLOW`: a SYN was dropped because the listener's accept queue was full.
-/// mesh-tracer defines this reason itself, because the kernel gives no reason for such a SYN. Newer kernels use this
-/// name for a similar drop: the queue is full when the last ACK of a handshake arrives.
+/// mesh-tracer defines this reason itself, because the kernel gives no reason for such a SYN. Newer kernels use the
+/// same name for another packet: the last ACK of a handshake.
 const LISTEN_OVERFLOW_NAME: &str = "TCP_LISTEN_OVERFLOW";
 
 /// The kernel's enumerations of drop reasons. Some subsystems have their own enumeration, with a separate range of

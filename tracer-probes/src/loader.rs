@@ -235,8 +235,8 @@ fn load_object(config: &ProbeConfig, layout: &KernelLayout) -> Result<Ebpf, Prob
     // slot, so the length of the array must be a power of two. If this slot is taken, the socket goes to the map
     // `OVERFLOW`.
     //
-    // One network namespace can use only half of `OVERFLOW` (`live_sockets.rs` in tracer-ebpf). So this map gets room
-    // for twice `max_sockets`. Then `max_sockets` sockets fit even if they are all in one namespace.
+    // One network namespace can use only half of `OVERFLOW` (`live_sockets.rs` in tracer-ebpf). All sockets may be in
+    // the same namespace, so the map gets twice the configured size.
     let overflow = sockets.saturating_mul(2);
     let slots = if config.array { sockets.next_power_of_two() } else { 1 };
     let mask = if config.array { slots - 1 } else { NO_SOCKET_ARRAY };

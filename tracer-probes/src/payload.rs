@@ -109,7 +109,7 @@ mod tests {
             host(b"POST /a HTTP/1.1\r\nX: y\r\nhost: web.shop:8080\r\n\r\n{}").as_deref(),
             Some("web.shop:8080")
         );
-        assert_eq!(host(b"PURGE /a HTTP/1.1\r\nA: b\r\n"), None, "a Host may follow");
+        assert_eq!(host(b"PURGE /a HTTP/1.1\r\nA: b\r\n"), None, "the head is cut off, so the Host is unknown");
     }
 
     /// The engine simulates Envoy's routing, so it needs the Host exactly as Envoy reads it.

@@ -94,7 +94,8 @@ pub struct EventCounts {
     /// Dropped segments that were counted but got no event, because their network namespace exceeded the rate limit of
     /// events.
     pub rate_limited: u64,
-    /// State changes that a later hook reported, because the kernel had skipped the program that normally reports them.
+    /// State changes that were reported late. If the kernel skips a run of a probe, the next probe that sees the socket
+    /// reports the missed change.
     pub recovered: u64,
     /// How often the kernel skipped a probe: the sum of `HookStatus::missed`, without the probe for dropped segments.
     pub missed: u64,

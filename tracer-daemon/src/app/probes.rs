@@ -51,8 +51,8 @@ const DROPS_INTERVAL: Duration = Duration::from_secs(1);
 const SWEEP_INTERVAL: Duration = Duration::from_mins(5);
 
 /// The time from a loss of events to the next sweep. It is short, because a flow whose close event was lost stays open
-/// until a sweep ends it. One sweep is usually enough: if a close event does not fit into the ring buffer, the probes
-/// mark the socket, and this mark counts as the first of the two sweeps.
+/// until a sweep ends it. The probes mark a socket if its close event did not fit into the ring buffer. The flow of a
+/// marked socket ends at the next sweep, without waiting for a second one.
 const SWEEP_AFTER_LOSS: Duration = Duration::from_secs(1);
 
 impl ProbeForwarder {

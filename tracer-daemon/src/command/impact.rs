@@ -451,8 +451,8 @@ fn find_strict_scope(
     };
     let changes: Vec<ObjectChange> = exceptions.into_iter().chain(policy).filter(|_| unsolved.is_empty()).collect();
     let Fix { patch, commands, .. } = Fix::for_changes(&changes);
-    // If a connection's client is missing from the facts, the connection cannot be simulated. The policies may then
-    // lack an exception for it.
+    // A connection cannot be simulated if one of its pods is missing from the facts: the client, or the second of two
+    // replicas. The policies may then lack an exception for it.
     let is_unresolved = |connection: &&EvaluatedConnection| {
         matches!(connection.call, Err(UnresolvedPeer::Client(_) | UnresolvedPeer::Replica(_)))
             && !connection.has_failed()

@@ -76,7 +76,7 @@ const MAX_MANIFESTS: usize = 16 << 20;
 #[derive(Debug)]
 pub struct PageOptions {
     pub source: RecordSource,
-    /// The source of the connections and facts with which the page's Impact tab evaluates manifests.
+    /// The place from which the page's Impact tab reads connections and facts.
     pub impact: ImpactSource,
     /// Port 0 means any free port.
     pub listen: SocketAddr,

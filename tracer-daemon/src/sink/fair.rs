@@ -21,8 +21,8 @@ pub(super) struct FairStore<O, T> {
     next: u64,
     values: BTreeMap<Ticket, (O, T)>,
     owners: HashMap<O, BTreeSet<Ticket>>,
-    /// One entry for each owner: the number of its values, and the ticket of its oldest value. The last entry belongs
-    /// to the owner with the most values, so its ticket identifies the next value to evict.
+    /// One entry for each owner: the number of its values, and the ticket of its oldest value. The set is sorted by
+    /// this number, so the last entry holds the ticket of the next value to evict.
     sizes: BTreeSet<(usize, Reverse<Ticket>)>,
 }
 

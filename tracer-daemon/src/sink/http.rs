@@ -287,9 +287,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The budget of processor time for rendering the metrics as text. All of it may be spent at once. When this budget is
-/// used up, rendering is limited to 1/`SHARE` of one processor.
+/// The budget of processor time for rendering the metrics as text. All of it may be spent at once. The budget refills
+/// slowly (see `SHARE`).
 const AT_ONCE: Duration = Duration::from_secs(2);
+/// In the long run, rendering gets at most one twentieth of a processor.
 const SHARE: u32 = 20;
 /// The number of bytes that are compressed or decompressed at once.
 const CHUNK: usize = 16 << 10;

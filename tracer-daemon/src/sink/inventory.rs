@@ -274,9 +274,9 @@ impl Inventory {
     /// of the inventory.
     fn evict_some(&mut self) -> u64 {
         let before = self.len;
-        // The list `sharing` below holds clients that share one limit, as if they were a single client. Clients that
-        // are known only by an address always go into this list. Otherwise each new address could keep as many
-        // connections as a workload, and a flood of such addresses could evict the connections of workloads.
+        // The clients in the list `sharing` below are treated as a single client: their connections are added up.
+        // Clients that are known only by an address always go into this list. Otherwise each new address could keep as
+        // many connections as a workload, and a flood of such addresses could evict the connections of workloads.
         //
         // A limit per client is too coarse if most clients have only one connection: a limit of 1 then evicts almost
         // nothing, and a limit of 0 evicts everything. So if there are fewer than two connections per client on average

@@ -116,8 +116,8 @@ impl Journal {
         }
     }
 
-    /// Adds a line that could not be written to `self.unreported`. A record counts as one lost record. If the line is
-    /// itself a notice of a loss, the numbers in that notice are added instead, so that the next notice includes them.
+    /// Counts a lost line in `self.unreported`. A record counts as one lost record. If the line is itself a notice of a
+    /// loss, the numbers in that notice are added instead, so that the next notice includes them.
     fn add_unreported(&mut self, line: &JsonLine) {
         let notice = line.contains(LOSS_TEXT).then(|| tracer_api::read_line(line));
         let Loss { events, records } = match notice {

@@ -273,7 +273,8 @@ fn reports_facts_that_have_changed_since_the_flow() {
     );
 }
 
-/// The recorded candidates belong to the old facts. The caveat promises steps that use the current facts.
+/// `explain` shows steps for the current facts. The recorded candidates belong to the old facts, so they must not
+/// appear.
 #[test]
 fn omits_the_recorded_candidates_if_the_facts_have_changed() {
     let (mut engine, flows) = replay_tape("basic");

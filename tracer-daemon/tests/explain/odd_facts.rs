@@ -201,7 +201,7 @@ fn reads_a_mesh_configuration_with_unknown_values() {
     assert_eq!(
         unread_values(&answer),
         [expected],
-        "the hop may depend on the trust domain, but not on the outbound policy"
+        "only trustDomain is relevant to this call, so the answer must not mention outboundTrafficPolicy"
     );
     let answer = send_request(&[mesh], "10.0.0.3");
     assert_eq!(class_and_reasons(&answer), ("undetermined", vec!["passthrough", "no-virtual-host"]));

@@ -191,7 +191,7 @@ fn ignores_routes_for_gateways_and_invalid_routes() {
     assert_eq!(unread.len(), 1, "{unread:?}");
 }
 
-/// The API server adds defaults to each HTTPRoute, for example the status 302 to a redirect. Manifests lack these
+/// The API server adds defaults to each HTTPRoute. For example, a redirect gets the status 302. Manifests lack these
 /// defaults, so mesh-tracer adds them.
 #[test]
 fn routes_in_manifests_get_the_defaults_of_the_api_server() {

@@ -399,9 +399,9 @@ fn reads_the_status_of_a_pod() {
     assert_eq!(old.ips.len(), 1, "podIP is read if podIPs is missing");
 }
 
-/// mesh-tracer finds the sockets of a pod by the uid in the path of the pod's cgroup. For a static pod, which the
-/// kubelet starts from a file, this uid differs from `metadata.uid`. The kubelet writes the cgroup's uid into two
-/// annotations: `config.mirror` and `config.hash`.
+/// mesh-tracer finds the sockets of a pod by the pod's Kubernetes uid, which is in the path of the pod's cgroup. For a
+/// static pod, which the kubelet starts from a file, this uid differs from `metadata.uid`. The kubelet writes the
+/// cgroup's uid into two annotations: `config.mirror` and `config.hash`.
 ///
 /// A user could set `config.hash` to the uid of another pod, and so claim the sockets of that pod. `config.mirror` is
 /// safe: if a user adds this annotation to a normal pod, the kubelet deletes the pod.

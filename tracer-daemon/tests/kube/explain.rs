@@ -180,7 +180,7 @@ fn first_difference(one: &str, other: &str) -> String {
     different.map_or_else(|| "one has more answers".to_owned(), |(one, other)| format!("\n{one}\n{other}"))
 }
 
-/// Deletes a namespace, unless every test server has it. `Etcd::clear` does not delete namespaces.
+/// Deletes a namespace, unless the API server has had it from its start. `Etcd::clear` does not delete namespaces.
 async fn delete_namespace(etcd: &Etcd, namespace: &Value) {
     if !SERVER_OBJECTS.contains(&namespace["metadata"]["name"].as_str().unwrap()) {
         etcd.delete(namespace).await.unwrap();

@@ -131,8 +131,8 @@ async fn reports_an_address_that_no_pod_has() {
     let mut watcher = start_watcher(server).await;
     assert!(matches!(watcher.find_owner(ip("10.3.9.9")).await, Attribution::Unknown(_)));
     watcher.wait_until("an answer", |w| w.is_resolved(ip("10.3.9.9"))).await;
-    // The result of a look-up expires, because a new pod may get the address. A second call of `find_owner` would see
-    // an expired result, because `find_owner` uses a time far in the future. So call `resolve` with the current time.
+    // Call `resolve` with the current time, because the result of a look-up expires. `find_owner` would ask for a time
+    // far in the future.
     assert_eq!(watcher.index.resolve(ip("10.3.9.9"), watcher.now()), Attribution::External);
     watcher.stop().await;
 }

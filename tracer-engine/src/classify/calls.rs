@@ -108,8 +108,8 @@ pub(super) fn from_destination(index: &Index, flow: &FlowView<'_>, evidence: &Ev
     let by_gateway = client_pod.is_some_and(|pod| is_gateway(pod)) && !is_tunnelled;
     let app_uid = by_gateway.then_some(GATEWAY_UID);
     // istio-cni rewrites the source address of a node's own connections to an ambient pod, such as the kubelet's
-    // probes. So a connection that still has a node's address was only forwarded by the node, for example from a node
-    // port. For pods outside ambient mode, `forwarded_by_node` has no effect.
+    // probes. If a connection still has a node's address, the node did not open it. The node forwarded it, for example
+    // from a node port. For pods outside ambient mode, `forwarded_by_node` has no effect.
     let forwarded_by_node = matches!(index.address_owner(client_ip, as_of), AddressOwner::Node(_));
     let by_tunnel = is_tunnelled || port == Some(HBONE_PORT);
     let circumstances = Circumstances { outdated_ztunnel: !by_tunnel, forwarded_by_node, ..Circumstances::default() };
@@ -138,9 +138,9 @@ fn find_arrival(flow: &FlowView<'_>) -> Option<(IpAddr, IpAddr, Option<u16>)> {
 /// Returns the call behind the socket `accepted`, assuming that the client called `port` of the accepting pod.
 ///
 /// The argument `sends` is the first payload as it arrived at the pod, so it has already passed the client's proxy. The
-/// simulation must not pass the payload through that proxy again. So the call gets the user ID of the client's sidecar.
-/// The sidecar does not capture connections of this user. A call from a gateway gets `GATEWAY_UID` for the same
-/// purpose.
+/// simulation must not pass the payload through that proxy again. To bypass the proxy, this function pretends that the
+/// client has the sidecar's user ID, whose connections are never captured. A call from a gateway gets `GATEWAY_UID` for
+/// the same purpose.
 pub(super) fn to_accepting_pod(index: &Index, accepted: &Socket, at: Ktime, port: u16, sends: ClientBytes) -> Call {
     let from = source(index, accepted.remote.ip, at);
     let to = Endpoint::new(accepted.local.ip, port);

@@ -68,8 +68,8 @@ pub(super) struct DeviationHints {
     denied_by_message: bool,
     /// Whether the answer was 401.
     token_refused: bool,
-    /// Whether the call ended without an answer, or a proxy answered 503. Either can mean that a waypoint could not
-    /// connect to the destination.
+    /// Whether a waypoint may have failed to connect to the destination. There are two signs of this: the call ended
+    /// without an answer, or a proxy answered 503.
     may_be_unreached: bool,
     app_mtls: bool,
     no_payload: bool,

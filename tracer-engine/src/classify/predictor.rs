@@ -126,8 +126,8 @@ impl RoutePredictor for FactsPredictor<'_> {
         // In three cases, assume without a simulation that the proxy connects to the application:
         // - The probes do not read payloads.
         // - Mesh TLS hides the payload.
-        // - The client is on this node and has sent payload. No simulation is needed, because the client's socket shows
-        //   the called port, and `FlowTable::may_be_parent` has already compared it with `port`.
+        // - The client is on this node and has sent payload. In this case, the caller (`FlowTable::may_be_parent`) has
+        //   a better check: it compares `port` with the port that the client called.
         let is_hidden = |payload: &Payload| matches!(payload, Payload::ClientHello(hello) if hello.is_mesh());
         if !self.first_bytes || payload.is_some_and(|payload| is_hidden(payload) || flow.root.client.is_some()) {
             return true;
@@ -142,7 +142,7 @@ impl RoutePredictor for FactsPredictor<'_> {
         let Some(call) = call else { return false };
         let outcomes = self.cache.outcomes(self.index, &call, flow.root.started_at());
         let mut as_sent = outcomes.iter().filter(is_as_sent).peekable();
-        // `as_sent` has the outcomes in which the client's bytes leave the client's pod unchanged. If a payload was
+        // `as_sent` has the outcomes in which no proxy in the client's pod changes the client's bytes. If a payload was
         // seen but there is no such outcome, the simulation does not describe this connection. In that case, assume
         // that the destination's proxy connects to the application.
         let is_unexpected = payload.is_some() && as_sent.peek().is_none();

@@ -321,10 +321,12 @@ pub(crate) fn chosen_service<'a>(outcomes: impl Iterator<Item = &'a Outcome>) ->
 /// to the application shows this port. If the proxy reuses an open connection, there is no such connect. The port can
 /// then be inferred only if all Services of the pod have the same single target port.
 ///
-/// With ztunnel, the connect is missing for another reason: ztunnel opens no connection for a call that it denies. The
-/// denied call may have gone to a port that no Service declares. So the Services are ignored if such a denial is
-/// plausible: either the flow is an unused tunnel, or a policy of the pod refers to specific ports. The result is then
-/// `denied_port`: the only port on which the policies deny this client.
+/// With ztunnel, a missing connect can also mean that a policy denied the call. A denied call may have gone to any
+/// port, even to one that no Service declares. So the Services are ignored in two cases that make a denial plausible:
+/// - The flow is an unused tunnel.
+/// - A policy of the pod names specific ports.
+///
+/// In these cases, the result is `denied_port`: the only port on which the policies deny this client.
 ///
 /// Returns the port, and a text that explains the inference.
 fn inferred_port(index: &Index, flow: &FlowView<'_>, denied_port: Option<u16>) -> Option<(u16, &'static str)> {

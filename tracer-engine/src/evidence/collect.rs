@@ -196,8 +196,8 @@ fn local_failure<'a>(flow: &FlowView<'a>, local: &Leg) -> Option<Evidence<'a>> {
     Some(Evidence::LocalFailed(LocalFailure { error, to, has_waited, drop_reason }))
 }
 
-/// Returns whether the destination's proxy closed its connections to the client and to the application without
-/// forwarding what the client had sent.
+/// Returns whether the destination's proxy dropped the client's request: the proxy sent nothing to the application, and
+/// closed both of its connections.
 fn has_dropped_request(flow: &FlowView<'_>, local: &Leg) -> bool {
     let sent_nothing =
         local.client.as_ref().and_then(|client| client.closed).is_some_and(|closed| closed.close.sent == 0);

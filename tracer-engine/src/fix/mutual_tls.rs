@@ -84,9 +84,9 @@ fn describe_ports(service: &RegistryService, ports: &[&RegistryPort]) -> String 
 /// Returns all ports of `service` that are affected if a proposal sets the TLS mode of `port`.
 ///
 /// If `rule` comes from an earlier proposal, or has an entry for `port` in `portLevelSettings`, only `port` is
-/// affected. Otherwise, the proposal changes the top-level `trafficPolicy.tls`. This affects every port without such an
-/// entry. Another port that does have an entry is affected too, if the port uses load balancing and the entry does not
-/// set `tls` (see Istio's `trafficPolicyTLSModeForPort`).
+/// affected. Otherwise, the proposal changes the top-level `trafficPolicy.tls`. This affects two kinds of ports:
+/// - ports without an entry in `portLevelSettings`
+/// - load-balanced ports whose entry does not set `tls` (see Istio's `trafficPolicyTLSModeForPort`)
 fn affected_ports<'a>(
     scope: &ProxyScope<'a>,
     rule: &DestinationRule,

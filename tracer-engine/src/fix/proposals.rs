@@ -99,8 +99,8 @@ fn first_endpoint(index: &Index, to: Endpoint, as_of: Ktime) -> Option<Endpoint>
     endpoints.iter().find(|endpoint| endpoint.ready).map(|endpoint| Endpoint::new(endpoint.ip, endpoint.port))
 }
 
-/// The creation time of proposed objects. Istio prefers older objects, so a proposed object never takes precedence over
-/// an existing one.
+/// The creation time of proposed objects: the latest possible time. Istio prefers older objects, so a proposed object
+/// never takes precedence over an existing one.
 pub(super) const PROPOSAL_TIME: Timestamp = Timestamp(u32::MAX);
 
 /// The maximum length of a Service's name.

@@ -89,7 +89,7 @@ fn add_port(context: &FixContext<'_>, old: &Service) -> Proposal {
     vec![Fact::Service(new).into()]
 }
 
-/// Returns an `exportTo` with the client's namespace if the mesh hides Services from other namespaces by default.
+/// Returns an `exportTo` with the client's namespace, if the mesh's default `exportTo` may hide the Service.
 fn export_if_hidden(context: &FixContext<'_>, pod: &Pod) -> Option<ExportTo> {
     let scope = context.client_scope()?;
     let client: &Name = &scope.proxy.key.namespace;

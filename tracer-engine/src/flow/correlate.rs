@@ -47,10 +47,10 @@ pub(super) struct ProxyNetns {
     /// the proxy's next local leg.
     inbounds: Vec<LegKey>,
     /// The IDs of the proxy's threads. The user ID does not prove that a thread belongs to the proxy, because an
-    /// application can have the same user ID. So a thread is added only when it opens a connection that has a possible
-    /// parent. The exception is the short time after the probes start (until `FlowLimits::proxies_known_from`). In that
-    /// time, the proxy may forward connections that it accepted before the probes started. So the thread is added even
-    /// if no possible parent is known.
+    /// application can have the same user ID. So a thread is added only when it seems to forward a connection that the
+    /// proxy has accepted.
+    ///
+    /// In the first seconds after the probes start, the user ID alone is enough (see `FlowLimits::proxies_known_from`).
     workers: SmallVec<[u32; 4]>,
     /// The proxy's cgroup, from the sockets that it accepted. `None` if it has accepted none.
     cgroup: Option<CgroupId>,

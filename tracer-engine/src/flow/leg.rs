@@ -51,9 +51,9 @@ pub struct Leg {
     pub(super) retransmits_reported: u8,
     /// When the flow began to wait for missing facts that its verdict needs.
     pub(super) lacks_facts_since: Option<Ktime>,
-    /// The index of this flow in `FlowTable::reported`, while the flow's verdict can be revised. During this time, the
-    /// flow's legs stay in the table. Only the verdict `server-first-stall` can be revised: the stall ends if the
-    /// client sends its first bytes after all.
+    /// Set on the root leg as long as the flow's verdict can be revised. The value is the flow's index in
+    /// `FlowTable::reported`. During this time, the flow's legs stay in the table. Only the verdict
+    /// `server-first-stall` can be revised: the stall ends if the client sends its first bytes after all.
     pub(super) provisional: Option<u32>,
 }
 

@@ -82,10 +82,10 @@ impl FlowTable {
         let mut ended = SmallVec::new();
         let Some((reported, end, provisional)) = self.view(root).and_then(|view| {
             let socket = view.primary_socket()?;
-            // `is_captured` is true only if this socket was linked to the proxy's socket. For an adopted socket, the
-            // link can be missing: the probes may have missed the handshake with its sequence numbers, and the
-            // addresses do not match because iptables rewrote the destination. So assume that the flow of an adopted
-            // socket is captured if a proxy has accepted any connection in the socket's network namespace.
+            // For an adopted socket, `is_captured` can be wrongly false, because the socket cannot always be matched
+            // with the proxy's socket: the probes may have missed the handshake, and iptables has rewritten the
+            // destination address. So also count an adopted socket as captured if a proxy has accepted any connection
+            // in its network namespace.
             let may_be_captured = || socket.adopted && self.proxy_cgroup(socket.socket.owner.netns).is_some();
             let reported = ReportedFlow::new(&view, socket, verdict, view.is_captured() || may_be_captured());
             Some((reported, socket.end(), view.root.provisional))

@@ -1,8 +1,8 @@
 //! The role of a socket in a flow, such as the application's client socket or a socket that a proxy accepted.
 //!
-//! A socket belongs to a proxy only if the proxy's container opened it. We check this by comparing cgroup IDs, if the
-//! probes could read them. The socket's mark (`SO_MARK`), the user ID and the ALPN are not enough, because an
-//! application can use the same values as a proxy ([`ProxyLookalike`]).
+//! A socket belongs to a proxy only if the proxy's container opened it. The socket's cgroup ID shows the container,
+//! unless the probes could not read this ID. The socket's mark (`SO_MARK`), the user ID and the ALPN are not enough,
+//! because an application can use the same values as a proxy ([`ProxyLookalike`]).
 
 use super::leg::Side;
 use crate::net::{CgroupId, HBONE_PORT, INBOUND_PORT, OUTBOUND_PORT};

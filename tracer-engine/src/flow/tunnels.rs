@@ -91,7 +91,7 @@ impl TunnelTable {
         }
     }
 
-    /// Returns whether `pod` has open tunnels, and `is_match` is true for the client address of each tunnel.
+    /// Returns whether the clients of all tunnels into `pod` satisfy `is_match`. Returns `false` if no tunnel is open.
     pub(super) fn has_only_clients(&self, pod: IpAddr, is_match: impl FnMut(&IpAddr) -> bool) -> bool {
         self.open.get(&pod).is_some_and(|clients| clients.keys().all(is_match))
     }

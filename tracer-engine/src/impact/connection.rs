@@ -296,8 +296,8 @@ fn show_ip(name: &Name, destination: IpAddr) -> Name {
 }
 
 /// Restores deleted client pods in `index`, so that their connections can still be evaluated. `ended` contains the
-/// copies of client pods that an inventory has kept. A copy is skipped if its name is already taken in `index`, or if
-/// its workload had a pod in `index` before this function started. Each added pod is marked as gone and has no address.
+/// copies of client pods that an inventory has kept. A copy is skipped if its name is taken, or if the cluster still
+/// has a pod of its workload. Each added pod is marked as gone and has no address.
 pub fn restore_ended_pods<'p>(index: &mut Index, ended: impl IntoIterator<Item = &'p Arc<Pod>>, as_of: Ktime) {
     let known = WorkloadPods::new(index);
     for pod in ended {

@@ -23,7 +23,7 @@ pub(crate) struct UsedConfiguration<'a> {
     pub(crate) sni: Option<Name>,
     /// Whether the connection passes through the HTTP filters.
     pub(crate) has_http_filters: bool,
-    /// `None` if the connection uses no route configuration that a patch can change.
+    /// `None` if the connection uses no route configuration that an EnvoyFilter can change.
     pub(crate) routes: Option<UsedRoutes>,
     /// `None` if the proxy opens no connection.
     pub(crate) cluster: Option<UsedCluster<'a>>,

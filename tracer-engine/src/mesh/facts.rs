@@ -61,8 +61,8 @@ pub enum OnDemandChange {
     NamespaceKnown(Name),
     /// The pods and EndpointSlices of this namespace are no longer watched.
     NamespaceForgotten(Name),
-    /// The daemon has finished searching for the pods with this address. Either no pod has the address, or
-    /// `NamespaceKnown` now applies to the namespace of each pod that has it.
+    /// The daemon has finished searching for the pods with this address. If it found any, it has also read their
+    /// namespaces (see `NamespaceKnown`).
     AddressResolved(IpAddr),
 }
 

@@ -322,8 +322,8 @@ impl Index {
         }
     }
 
-    /// Returns the first time after `at` at which the address was assigned to a pod. Returns `None` if the address was
-    /// in use at `at`, or if it has been free ever since.
+    /// Returns the time of the address's first assignment to a pod after `at`. Returns `None` if the address was in use
+    /// at `at`, or if it has been free ever since.
     pub(crate) fn next_assignment(&self, ip: IpAddr, at: Ktime) -> Option<Ktime> {
         self.addresses.next_assignment(ip, at)
     }

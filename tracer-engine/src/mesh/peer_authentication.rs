@@ -38,8 +38,8 @@ impl EffectiveMtlsMode<'_> {
         modes.into_iter().map(|mode| Self { mode, ..self }).collect()
     }
 
-    /// Returns whether a simulation can assume both modes at once. For example, it cannot assume both STRICT and
-    /// DISABLE for the same `source`, although `possible_modes` may return both as guesses.
+    /// Returns whether a simulation can assume both modes at once. For example, one policy cannot set both STRICT and
+    /// DISABLE, although `possible_modes` may return both as guesses.
     pub(crate) fn is_consistent_with(self, other: EffectiveMtlsMode<'_>) -> bool {
         self.source != other.source || self.mode == other.mode
     }

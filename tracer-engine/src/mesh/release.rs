@@ -86,13 +86,13 @@ impl IstioRelease {
 /// `~`, such as `~shop/*`. `entries` are the `hosts` of one egress listener in the `Sidecar` of `pod`.
 ///
 /// Exclusions exist since Istio 1.31 (`convertIstioListenerToWrapper`). Older releases refuse an entry with a namespace
-/// after the `~`, so `~shop/*` proves that istiod is at least 1.31. In contrast, `~/*` proves nothing: older releases
-/// accept it as an entry that matches no host.
+/// after the `~`, so `~shop/*` proves that istiod is at least 1.31. In contrast, `~/*` proves nothing: in older
+/// releases, it is the documented way to import no hosts.
 pub(crate) fn excludes_egress_hosts(istiod: &ControlPlane, pod: &Pod, entries: &[Name]) -> bool {
     let exclusions = || entries.iter().filter_map(|entry| entry.strip_prefix('~'));
-    // If istiod's version is unknown, `IstioRelease::of` returns the sidecar's version, but istiod may be newer. Before
-    // 1.31, the only use of `~` was to write `~/*` as the sole entry, in order to import no hosts. So an entry such as
-    // `~/example.com` suggests that istiod is at least 1.31.
+    // If istiod's version is unknown, `IstioRelease::of` returns the sidecar's version, but istiod may be newer. An
+    // entry such as `~/example.com` is a hint that istiod is at least 1.31: in older releases, it has no effect, so a
+    // user would have no reason to write it.
     let suggests_newer_istiod = || istiod.version.is_none() && exclusions().any(|rest| rest != "/*");
     IstioRelease::of(istiod, [pod]) >= IstioRelease([1, 31, 0])
         || exclusions().any(|rest| !rest.starts_with('/'))

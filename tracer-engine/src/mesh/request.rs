@@ -151,8 +151,8 @@ mod tests {
 
     #[test]
     fn compares_text_as_envoy_does() {
-        // Each case has a condition, a value that matches, and a value that does not match. The last value is `""` if
-        // the condition matches every path.
+        // Each case has a condition, a value that matches, and a value that does not match. A condition that matches
+        // every path has no counter-example, so `""` is a placeholder.
         let cases = [
             (StringMatch::Exact("/a".into()), "/a", "/a/"),
             (StringMatch::Prefix("/a".into()), "/ab", "/b"),

@@ -167,8 +167,7 @@ impl<'w, 'a> WaypointScope<'w, 'a> {
     /// Service has TCP on port 9000. The waypoint then waits for the first bytes of calls to the TCP Service too.
     ///
     /// If the waypoint also serves calls to the IP of at least one pod, it waits for the first bytes on every port.
-    /// This function looks for such a pod in only two namespaces: that of the waypoint, and that of the Service
-    /// `called`.
+    /// This function looks for such a pod in only two namespaces: the waypoint's and the called Service's.
     pub(crate) fn inspects_tcp_port(&self, called: &RegistryService, number: u16) -> bool {
         let index = self.proxy.index;
         let needs_bytes = |port: &RegistryPort| {

@@ -38,11 +38,11 @@ pub fn reason_text(reason: Reason, cause: Option<Cause>) -> VerdictText {
 /// destination pod, so the texts in `OUTSIDE_TEXTS` replace the usual advice about that pod.
 ///
 /// For a cause that does not depend on the destination address, returns the same text as [`reason_text`]. For example,
-/// `SidecarNotReady` is a problem in the client's own pod. And `NonHttpOnHttpNamedPort` depends on the called port
-/// number, which some Service declares as HTTP.
+/// `SidecarNotReady` is a problem in the client's own pod. `NonHttpOnHttpNamedPort` can occur for any address, if
+/// some Service declares the called port number as HTTP.
 pub fn reason_text_outside(reason: Reason, cause: Option<Cause>) -> VerdictText {
-    // With this cause, a ServiceEntry matched. The text for `Passthrough` in `OUTSIDE_TEXTS` would be wrong, because it
-    // states that no ServiceEntry has the address.
+    // `ServiceEntryNone` means that a ServiceEntry matched. The text for `Passthrough` in `OUTSIDE_TEXTS` would be
+    // wrong, because it states that no ServiceEntry has the address.
     if (reason, cause) == (Reason::Passthrough, Some(Cause::ServiceEntryNone)) {
         return OUTSIDE_SERVICE_ENTRY;
     }

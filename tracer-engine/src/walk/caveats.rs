@@ -307,10 +307,9 @@ fn outbound_configuration<'p, T>(
     let by_policy = by_policy.filter(|_| decisions.by_outbound_policy);
     let cluster =
         cluster.or(by_policy.map(|name| UsedCluster { name: name.to_owned(), service: None, port: None, subset: "" }));
-    // Normally, a call passes through HTTP filters only if it has a `route_configuration`. The exception is a request
-    // that the listener `virtualOutbound` handles as HTTP, which happens with ALLOW_ANY_DYNAMIC_DNS. istiod applies
-    // no route patches of an EnvoyFilter to this listener (`buildAllowAnyDynamicDNSHTTPFilterChain`), so the simulation
-    // does not record its routes in `decisions.route_configuration`.
+    // With ALLOW_ANY_DYNAMIC_DNS, the listener `virtualOutbound` handles requests as HTTP. Such a request passes
+    // through HTTP filters, although `decisions.route_configuration` is `None`. The simulation leaves this field empty
+    // because istiod applies no route patches to that listener (`buildAllowAnyDynamicDNSHTTPFilterChain`).
     let is_catch_all_request = decisions.took_http_chain && decisions.by_outbound_policy;
     UsedConfiguration {
         direction: PatchContext::SidecarOutbound,

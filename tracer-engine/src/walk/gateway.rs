@@ -28,10 +28,9 @@ pub(super) fn simulate<T: Trace>(context: &CallContext<'_>, gateway: &ObjectKey,
         let hello = parse_mesh_hello(&sends);
         let payloads = hello.as_ref().map_or_else(|| vec![sends.clone()], |hello| hello.payloads.clone());
         let uses_mesh_tls = |endpoint: &HopEndpoint<'_>| {
-            // `sends` can have two meanings here, and `Call::uid` marks which one applies. If `uid` is set, `sends` has
-            // the bytes that left the gateway, so `hello` shows whether the gateway used mesh mTLS. If `uid` is `None`,
-            // `sends` has the request before encryption. In that case, we assume mesh mTLS if the destination pod has
-            // the label `security.istio.io/tlsMode: istio`.
+            // If `Call::uid` is set, `sends` has the bytes that left the gateway, so `hello` shows whether the gateway
+            // used mesh mTLS. If `uid` is `None`, `sends` has the request before encryption. In that case, we assume
+            // mesh mTLS if the destination pod has the label `security.istio.io/tlsMode: istio`.
             let by_auto_mtls = context.call.uid.is_none() && endpoint.pod.is_some_and(|pod| pod.tls_mode_istio);
             hello.is_some() || by_auto_mtls
         };

@@ -286,9 +286,9 @@ fn evaluate_endpoint<'a, T: Trace>(
     };
     let causes = match (reason, payload) {
         (Reason::NotHttpOnHttpPort, PayloadKind::InvalidHttp) => Causes::from_slice(&[Cause::InvalidRequest]),
-        // If a policy refuses a call, the call usually gets no causes, because `find_causes` explains why a call is
-        // plaintext, not why a policy refuses it. But if `lacks_only_identity` is set, plaintext is the problem:
-        // ztunnel denies the call only because a connection outside a tunnel carries no client identity.
+        // `find_causes` explains why a call is plaintext. If a policy refuses the call, the plaintext is usually not to
+        // blame, so the call gets no causes. But ztunnel may deny a call only because plaintext carries no client
+        // identity (`lacks_only_identity`). Then the causes are useful.
         _ if access.refusal.is_some() && !access.lacks_only_identity => Causes::new(),
         _ => causes::find_causes(context, &path.decisions, endpoint, &decision, reason),
     };

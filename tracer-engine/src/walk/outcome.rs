@@ -21,7 +21,7 @@ pub struct Call {
     pub sends: ClientBytes,
     /// The user ID of the client's socket. `None`: any user except the proxy's.
     ///
-    /// If the client is a gateway, the user ID does not matter, so `uid` is reused as a flag for what `sends` contains:
+    /// For a call from a gateway, this field has a different meaning:
     /// - `Some`: `sends` has the bytes as they left the gateway, after any encryption.
     /// - `None`: `sends` has the request before encryption, and the simulation decides how the gateway encrypts it.
     pub uid: Option<u32>,
@@ -29,8 +29,8 @@ pub struct Call {
     /// observed, such as a question to `explain`. It is `None` for observed flows, because mesh-tracer reads only the
     /// Host of their requests.
     ///
-    /// Without the head, the simulation follows every route that the request may take. It then evaluates only the
-    /// AuthorizationPolicies of ztunnel and those of a waypoint that handles the call as TCP. All other
+    /// Without the head, the simulation follows every route that the request may take. It also evaluates only two kinds
+    /// of AuthorizationPolicies: those of ztunnel, and those of a waypoint that handles the call as TCP. All other
     /// AuthorizationPolicies become caveats, and the evidence of the flow shows whether they denied the call.
     pub request: Option<Arc<RequestHead>>,
     pub circumstances: Circumstances,

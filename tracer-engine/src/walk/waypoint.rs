@@ -313,8 +313,8 @@ impl<'a> WaypointProxy<'_, 'a> {
                 let release = scope.proxy.release();
                 (token, Some(HttpAccess { authority: host_of(&path.sends), head: Some(head), token, release }))
             }
-            // The request is unknown, as for every observed flow. Without the request, the policies cannot be
-            // evaluated, so each of them becomes a caveat.
+            // For an observed flow, only the Host of the request is known. Without the method, path and other headers,
+            // the policies cannot be evaluated, so each of them becomes a caveat.
             (true, None) => {
                 return AccessCheck {
                     doubts: policies.iter().map(|policy| (&policy.key, AccessDoubt::NotEvaluated)).collect(),
@@ -453,9 +453,8 @@ impl<'a> WaypointProxy<'_, 'a> {
         }
         let mut endpoints = cluster.endpoints(&self.scope.proxy, context.to);
         // `cluster.endpoints` follows the rules for sidecars: in panic mode, it also returns endpoints that are not
-        // ready. But a proxy uses such endpoints only because of the mesh's `defaultTrafficPolicy`, and istiod does not
-        // apply that policy to the Services that a waypoint serves (`buildWaypointInboundVIPCluster`). So keep only the
-        // ready endpoints.
+        // ready. A waypoint never uses them, because istiod does not apply the mesh's panic threshold (in
+        // `defaultTrafficPolicy`) to a waypoint's Services (`buildWaypointInboundVIPCluster`).
         if let ClusterEndpoints::Balanced(all) = &mut endpoints {
             all.retain(|endpoint| endpoint.ready);
         }

@@ -11,9 +11,9 @@ use tracer_engine::socket::{ConnectError, HttpResponse, Payload, ResponseBody, U
 use tracer_engine::verdict::{Reason, Symptom};
 use tracer_engine::walk::outcome::Component;
 
-/// Returns three answers that an HTTP proxy rejects: a request that a TCP echo server sends back, the greeting of a
-/// mail server, and an HTTP response with an invalid header. The probes do not check whether headers are valid, so the
-/// third answer is represented by an ordinary 200 response.
+/// Returns three answers that an HTTP proxy rejects: the echo of its own request, the greeting of a mail server, and an
+/// HTTP response with an invalid header. The probes do not check whether headers are valid, so the third answer is
+/// represented by an ordinary 200 response.
 fn non_http_answers() -> [Payload; 3] {
     [payloads::http("echoed"), payloads::OTHER, payloads::direct_response(200)]
 }

@@ -140,7 +140,7 @@ impl Lab {
         let events = self.wire.events.iter().filter(|event| netns.contains(&event.socket.owner.netns));
         let records = run(&self.cluster, events.cloned().collect());
         let on_demand = self.records_on_demand(pods, |request| self.cluster.answer(request));
-        // The verdicts must be the same if the engine reads facts on demand. But such an engine must group sockets into
+        // The verdicts must be the same if the engine reads facts on demand. But such an engine groups sockets into
         // flows before the facts arrive, so its flows may differ from those of an engine with all facts. If the verdict
         // is undetermined, the two engines can therefore list different candidates. For such a verdict, only the class
         // is compared.

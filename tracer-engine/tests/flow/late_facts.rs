@@ -257,7 +257,7 @@ fn finds_the_successor_of_a_deleted_pod_in_a_namespace_that_is_not_watched() {
 }
 
 #[test]
-fn notes_that_a_deleted_pod_may_be_unknown_only_if_facts_are_read_on_demand() {
+fn only_an_on_demand_engine_notes_that_a_deleted_pod_may_be_unknown() {
     let mut lab = lab();
     let call = lab.connect(CLIENT, "10.244.1.30:80");
     lab.wire.fail(&call, ConnectError::TimedOut);

@@ -515,10 +515,10 @@ fn keeps_candidates_for_an_unanswered_connection_older_than_the_tracer() {
     }
 }
 
-/// If a connection is older than the tracer, its events are dated to the moment at which the tracer began to load its
-/// probes. Here, loading takes 3 seconds, longer than `EngineConfig::verdict_deadline`. The deadline must count from
-/// the end of loading. The connection closes 1 second after loading, which is within the deadline. So the verdict must
-/// take the close into account.
+/// The tracer finds the sockets that were open before it started. The events for these sockets carry the time at which
+/// the tracer began to load its probes. Here, loading takes 3 seconds, longer than `EngineConfig::verdict_deadline`.
+/// The deadline must count from the end of loading. The connection closes 1 second after the end of loading, which is
+/// within the deadline. So the verdict must take the close into account.
 #[test]
 fn counts_the_deadline_of_an_older_connection_from_the_end_of_a_slow_start() {
     let mut lab = cart_mesh();

@@ -1,5 +1,5 @@
-//! Calls in the meshes `basic`, `strict` and `registry_only`. Calls in these meshes that fail, or whose answer is not
-//! HTTP, have more tests in `answers.rs`.
+//! Calls in the meshes `basic`, `strict` and `registry_only`. `answers.rs` has more tests of failed calls, and of
+//! answers that are not HTTP.
 //!
 //! The last argument of `check` is the expected verdict: class, reason, cause and security. An empty cause or security
 //! is not checked.

@@ -276,8 +276,8 @@ fn matches_rules_as_ztunnel_does() {
         (rule_to(&[&[port(), condition(A::Method, "POST")]]), false, true),
         (rule_to(&[&[port()], &[get()]]), false, true),
         (rule_from(&[namespace("amb"), condition(A::RemoteIp, "192.0.2.0/24")]), false, true),
-        // A rule's `from`, `to` and `when` are lists of items, and each item has conditions. If istiod removes all
-        // conditions from an item, this item never matches.
+        // A rule's `from`, `to` and `when` are lists of items, and each item has conditions. In `when`, each condition
+        // is an item of its own. If istiod removes all conditions from an item, this item never matches.
         (rule_to(&[&[get()]]), false, false),
         (rule_from(&[negated(A::RequestPrincipal, "*")]), false, false),
         (rule_to(&[&[negated(A::DestinationPort, "no-number")]]), false, false),

@@ -61,8 +61,8 @@ fn decides_on_plaintext_and_application_tls_by_port_and_mode() {
     }
 }
 
-/// A ServiceEntry selects the pod, and a container port of the pod has the same name as the ServiceEntry's port. In
-/// this case, the ServiceEntry's protocol applies to the container port, not to the `targetPort`.
+/// A ServiceEntry selects the pod. The entry's HTTP port is named `p` and has the `targetPort` 7001. The pod's
+/// container port 7003 is named `p` too. The name wins, so the proxy expects HTTP on 7003.
 #[test]
 fn finds_the_inbound_port_of_a_selected_pod_by_its_name() {
     let mut mesh = mesh_with_mode(Permissive);

@@ -175,8 +175,8 @@ fn proposes_no_workload_policy_in_the_root_namespace() {
 fn does_not_accept_plaintext_for_a_gateway() {
     let mut mesh = Mesh::strict();
     mesh.pod_with("edge/ingress", "10.0.0.40", |pod| pod.enrolment = Enrolment::Gateway.into());
-    // This call stands for an HTTP request that left the gateway as plaintext. With `uid: None`, the simulation would
-    // decide whether the gateway encrypts the request (see `Call::uid`).
+    // This call stands for an HTTP request that left the gateway as plaintext. `uid` must be `Some`, or the simulation
+    // would let the gateway encrypt the request (see `Call::uid`).
     let call = Call { uid: Some(1337), ..call("edge/ingress", "10.0.0.2:9000", http("shop.example.com")) };
     let verdict = predict(&mesh.index, &call, Ktime(2));
     let rejected = RejectedCall::new(&call, &verdict, Ktime(2)).expect("STRICT rejects plaintext");
@@ -206,7 +206,8 @@ fn proposes_no_destination_rule_that_breaks_other_endpoints() {
 }
 
 /// Only port 9000 needs plaintext, but the fix sets the DestinationRule's top-level TLS mode to DISABLE. Port 9002 has
-/// a TLS mode of its own. Port 9003 has settings without a TLS mode, so the fix affects it only with load balancing.
+/// a TLS mode of its own. Port 9003 has settings without a TLS mode. In a ClusterIP Service, Istio applies the
+/// top-level mode to port 9003. In a headless Service, Istio does not.
 #[test]
 fn warns_about_every_port_that_loses_mutual_tls() {
     let ports = [("tcp-a", 9000), ("tcp-b", 9001), ("tcp-c", 9002), ("tcp-d", 9003)];

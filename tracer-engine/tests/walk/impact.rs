@@ -332,13 +332,13 @@ fn keeps_a_running_pod_that_has_the_name_of_an_ended_pod() {
     assert_eq!((&pod.workload, pod.gone), (&running.workload, false));
 }
 
-/// The call works now, but its first bytes are unknown. The simulation finds several ways in which the call can fail.
-/// For example, a STRICT destination may reject the call's plaintext. Or the call may stall, because the client waits
-/// for the server to send first.
+/// The call works now, but its first bytes are unknown. Under STRICT, the simulation finds several ways in which the
+/// call can fail. For example, the destination may reject the call's plaintext. Or the call may stall, because the
+/// client waits for the server to send first.
 ///
-/// A client that waits would stall even without STRICT. But this call works, so its client does not wait. That leaves
-/// the rejected plaintext. The plan prevents this rejection with one exception to STRICT: a policy that accepts
-/// plaintext on the call's port.
+/// A client that waits would stall even without STRICT. But this call works, so its client does not wait. Only the
+/// rejection is a real risk. The plan prevents it with one exception to STRICT: a policy that accepts plaintext on the
+/// call's port.
 #[test]
 fn makes_an_exception_for_a_working_call_with_unknown_first_bytes() {
     let mut mesh = mesh();

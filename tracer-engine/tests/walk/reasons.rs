@@ -319,8 +319,8 @@ fn covers_every_reason_and_cause() {
         ROWS.iter().map(|(reason, cause, _)| (*reason, *cause)).chain(TESTED_WITH_EVENTS).collect();
     // `walk` never returns the cause `ConfigurationTooNew`. `tests/flow/late_facts.rs` tests this cause.
     for (reason, cause, _) in reason_rows().filter(|(_, cause, _)| *cause != Some(Cause::ConfigurationTooNew)) {
-        // Some reasons always come with a cause. So if `cause` is `None`, it is enough that some test has the same
-        // reason.
+        // `reason_rows` has a row without a cause for every reason, even if the reason never occurs alone. Any test of
+        // the reason covers that row.
         let by_cause = cause.is_none() && covered.iter().any(|(own, _)| *own == reason);
         assert!(covered.contains(&(reason, cause)) || by_cause, "{reason} {cause:?} has no scenario");
     }

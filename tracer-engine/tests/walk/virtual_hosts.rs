@@ -14,7 +14,7 @@ use tracer_engine::walk::outcome::{Call, Caveat, ClientBytes, MaybeKnown};
 use tracer_engine::walk::walk;
 
 /// Returns a mesh with three Services on port 9200: `app/es` is headless, `app/web` and `other/web` have a ClusterIP.
-/// The only pod of all three is `app/db-0` (10.0.0.2).
+/// All three Services have the same single pod, `app/db-0` (10.0.0.2).
 fn mesh_with_shared_port() -> Mesh {
     let mut mesh = Mesh::strict();
     mesh.headless("app/es", &[("http", 9200)], &["app/db-0"]);

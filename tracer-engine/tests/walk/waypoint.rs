@@ -337,7 +337,7 @@ fn tries_the_routes_of_all_objects_in_its_namespace() {
     assert_eq!(
         endpoints(&get("/next")),
         ["10.0.0.22:8081"],
-        "a destination without a port has the Service's only port"
+        "the route names no port, so the Service's only port is used"
     );
 }
 

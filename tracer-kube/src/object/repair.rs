@@ -10,10 +10,10 @@ use std::collections::HashMap;
 
 /// Controls how much of an invalid object is removed at a time.
 ///
-/// Each failed attempt to decode an object is followed by a repair of the object. The first 16 repairs each correct or
-/// remove one invalid value. The next 16 each remove a second-level field, such as `metadata.labels`. All later repairs
-/// remove a top-level field, such as `spec`. If every repair handled only one value, a hostile object with thousands of
-/// invalid values would be decoded thousands of times.
+/// Each failed attempt to decode an object is followed by a repair of the object. In the first 16 attempts, a repair
+/// changes only one invalid value. In the next 16, it removes a second-level field, such as `metadata.labels`. After
+/// that, it removes a top-level field, such as `spec`. If every repair handled only one value, a hostile object with
+/// thousands of invalid values would be decoded thousands of times.
 const ATTEMPTS: usize = 16;
 
 /// One step of a path to a value.

@@ -152,10 +152,9 @@ fn names_by_revision(istio: &IstioInstallation, prefix: &'static str) -> impl It
 
 /// Asks the API server which custom kinds (CRDs) it serves, and in which versions.
 ///
-/// The server's discovery API returns all kinds of an API group together. The result is cached for a short time, but
-/// only to avoid repeated requests for kinds that are not installed. If the cached result lacks a kind, the kind counts
-/// as not installed, and no new request is sent. So in a cluster without Istio, discovery runs once for each group
-/// instead of once for each kind.
+/// The server's discovery API returns all kinds of an API group together. For a short time, the daemon remembers which
+/// kinds were missing from the result, and does not ask for them again. So in a cluster without Istio, discovery runs
+/// once for each group instead of once for each kind.
 ///
 /// The versions of an existing kind never come from the cache, because they may have changed. For such a kind,
 /// discovery always runs again.

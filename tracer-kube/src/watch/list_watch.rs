@@ -1,8 +1,8 @@
 //! Lists one collection of objects, such as all Services. Then watches the collection for changes, starting at the
 //! resource version of the list.
 //!
-//! A list has one of three forms. A *streaming list* is a watch in which the server first sends all existing objects.
-//! An *ordinary list* arrives either in one response, or in pages.
+//! There are two kinds of lists. A *streaming list* is a watch in which the server first sends all existing objects. An
+//! *ordinary list* arrives either in one response, or in pages.
 //!
 //! After an error, a watch continues from the last version that it received. The collection is listed again only if its
 //! list was interrupted, or if the server no longer has the changes since that version.

@@ -31,8 +31,7 @@ use tokio_tungstenite::tungstenite::{Bytes as MessageBytes, Message};
 pub struct SimulatedDaemons {
     pub nodes: u32,
     /// Records as lines of JSON. The daemons of the last ten nodes each have a copy, and the other daemons have none.
-    /// If a pod appears in the field `server` of a record, the API server lists ten replicas of this pod, one on each
-    /// of these nodes.
+    /// Each of the ten nodes also gets a replica of every destination pod in the records.
     pub records: Vec<String>,
     /// The delay before a daemon answers an exec request. It simulates the time to start a process in a pod.
     pub exec_time: Duration,

@@ -60,8 +60,8 @@ fn authority_of_target(target: &str) -> Option<&str> {
 /// Returns the Host as Envoy sees it.
 ///
 /// The values of several Host headers are joined by commas. Invalid UTF-8 becomes U+FFFD, which no valid authority
-/// contains. Returns an empty name if a complete head has no Host. Returns `None` if the head is cut off before a Host,
-/// or if the Host has no value.
+/// contains. `Some("")` means that the head certainly has no Host header. `None` means that the Host is unknown: the
+/// head is cut off before the header, or the header has no value.
 fn host_header(headers: &[Header<'_>], is_complete: bool) -> Option<Name> {
     let hosts = headers.iter().filter(|header| header.name.eq_ignore_ascii_case("host"));
     let values: Vec<_> = hosts.map(|header| String::from_utf8_lossy(header.value)).collect();

@@ -263,7 +263,7 @@ pub(crate) fn kernel_version() -> (u32, u32) {
 }
 
 /// Asserts that the argument `holds` is true if the running kernel is at least `version`, and false if it is older. The
-/// second check detects a `version` that is higher than necessary.
+/// test therefore also fails if a feature works on kernels before `version`.
 pub(crate) fn assert_since(version: (u32, u32), holds: bool, what: &str) {
     let running = kernel_version();
     assert_eq!(holds, running >= version, "{what}: since {version:?}, this is {running:?}");

@@ -203,8 +203,8 @@ async fn reads_events_that_arrive_without_a_wakeup() {
 }
 
 /// After a pause, the probes send a wakeup for the first event in the ring buffer. The events of the next 10 ms cause
-/// no wakeup. If the reader takes the first event before the wakeup arrives, epoll finds the ring empty and discards
-/// the wakeup. The reader then gets no wakeup at all, but must still find the later events.
+/// no wakeup. The daemon may already be awake, and take the first event before the wakeup arrives. Then epoll finds the
+/// ring empty and discards the wakeup. The daemon gets no wakeup at all, but must still find the later events.
 #[tokio::test]
 async fn an_event_read_before_its_wakeup_does_not_hide_later_ones() {
     const NET: u8 = 22;

@@ -19,9 +19,10 @@ use crate::workspace::{Profile, Workspace};
 /// The number of runs of `why`.
 const QUESTIONS: usize = 5;
 
-/// The longest acceptable delay for a call to a pod that the daemon does not know yet. For 99 % of such calls, the
-/// daemon must know the pod within this time. The time until the verdict has a bound too: the median time for calls to
-/// known pods, plus `MAX_DELAY_MS`. 99 % of the calls to unknown pods must meet this bound.
+/// The longest acceptable delay for a call to a pod that the daemon does not know yet. It applies to the 99th
+/// percentile of two figures:
+/// - the time until the daemon knows the pod
+/// - the extra time until the verdict, compared with a typical call to a known pod
 const MAX_DELAY_MS: f64 = 1000.0;
 
 /// Runs the benchmark. Returns whether every figure meets its bound.

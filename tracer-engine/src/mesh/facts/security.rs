@@ -70,8 +70,8 @@ pub enum AuthorizationAction {
 }
 
 /// A rule of an AuthorizationPolicy. The rule matches if at least one item of `from`, at least one item of `to`, and
-/// all items of `when` match. An item of `from` or `to` is itself a list of conditions, which must all be met. If
-/// `from`, `to` or one of their items is empty, it matches every call.
+/// all items of `when` match. An item of `from` or `to` is itself a list of conditions, which must all be met. An empty
+/// `from` matches every source, and an empty `to` every operation. An item without conditions always matches.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct AuthorizationRule {
     pub from: Vec<Vec<AttributeMatch>>,

@@ -307,9 +307,9 @@ impl Index {
 }
 
 impl Trial<'_> {
-    /// Adds or replaces an object. If the object is a pod, it must keep its uid and addresses, because a trial cannot
-    /// undo a change of these. The index keeps a history of the pods that have had each address, and a new entry would
-    /// stay in this history after the trial.
+    /// Adds or replaces an object. The caller must not change the uid or the addresses of a pod, because a trial cannot
+    /// undo such a change. The index keeps a history of the pods that have had each address, and a new entry would stay
+    /// in this history after the trial.
     pub(crate) fn apply(&mut self, at: Ktime, fact: &Fact) {
         self.remember(at, fact.kind(), &fact.key());
         self.index.unread.clear(fact.kind(), || fact.key());

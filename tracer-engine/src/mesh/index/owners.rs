@@ -116,7 +116,8 @@ impl AddressOwner<'_> {
 #[derive(Default, Debug)]
 pub(super) struct AddressTable {
     histories: IpMap<AddressHistory>,
-    /// The latest time passed to `assign` or `release`, even if no address changed. No assignment starts later.
+    /// The latest time passed to `assign` or `release`, even if no address changed. All stored owners got their
+    /// addresses at or before this time.
     changed_at: Ktime,
     /// hostNetwork pods by their node's addresses.
     host_network: IpMap<SmallVec<[Arc<Pod>; 1]>>,
@@ -519,10 +520,9 @@ pub(super) enum ProcessOwner {
 
 /// The largest number of cgroups in the table. The older half is evicted when `CgroupTable` reaches this size.
 ///
-/// Eviction never removes the cgroup of a running pod. The module `tracer_probes::cgroups` reports the cgroups to the
-/// engine. Whenever the number of cgroups that it knows reaches `MAX_KNOWN`, that module forgets them and reports the
-/// cgroups of all running pods again. `MAX_CGROUPS` is twice `MAX_KNOWN`, so the entries of running pods are renewed
-/// before they can fall into the older half.
+/// Eviction never removes the cgroup of a running pod. The module `tracer_probes::cgroups` reports all running pods
+/// again whenever it has seen 65,536 cgroups (its `MAX_KNOWN`). This table is twice as large, so the entries of running
+/// pods are renewed before they fall into the older half.
 const MAX_CGROUPS: usize = 2 * 65_536;
 
 impl CgroupTable {

@@ -108,8 +108,8 @@ impl VirtualServiceTable {
         true
     }
 
-    /// Returns the routes of the Gateway API with this parent: all that are in effect, and up to
-    /// `MAX_ROUTES_PER_PARENT` that istiod ignores.
+    /// Returns the routes of the Gateway API with this parent, including those that istiod ignores (see
+    /// `RoutesOfParent::listed`).
     pub(super) fn routes_of_parent(&self, parent: &ParentKey) -> impl Iterator<Item = &RouteObject> + use<'_> {
         self.parents.get(parent).into_iter().flat_map(|routes| &routes.listed)
     }

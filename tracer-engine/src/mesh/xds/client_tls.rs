@@ -68,7 +68,7 @@ pub(crate) enum TlsReason<'a> {
 /// (`buildUpstreamTLSSettings`, `BestEffortInferServiceMTLSMode`).
 ///
 /// A Service that normally has load balancing also gets an ORIGINAL_DST cluster if a DestinationRule sets PASSTHROUGH.
-/// For such a Service, the tlsMode labels count only if the rule sets PASSTHROUGH for the whole host.
+/// If the rule sets it only for a port or a subset, and not for the whole host, the tlsMode labels are ignored.
 pub(crate) fn choose_for_original_dst<'a>(
     scope: &ProxyScope<'a>,
     cluster: &OutboundCluster<'a>,

@@ -133,11 +133,12 @@ impl<'a> OutboundCluster<'a> {
     /// Returns the percentage of ready endpoints below which the proxy also uses the endpoints that are not ready. The
     /// result 0 means that the proxy never uses unready endpoints.
     ///
-    /// The proxy uses unready endpoints only if two conditions hold: istiod sends them to the proxy
-    /// (`supportsUnhealthyEndpoints`), and the cluster has a `minHealthPercent` (`applyOutlierDetection`). A
-    /// `minHealthPercent` in a DestinationRule meets the second condition but breaks the first: istiod then omits the
-    /// unready endpoints. A `minHealthPercent` in the mesh configuration meets both (`applyDefaultTrafficPolicy`). So
-    /// only the value in the mesh configuration counts here.
+    /// The threshold is the `minHealthPercent` of the mesh configuration (`applyDefaultTrafficPolicy`).
+    ///
+    /// If a DestinationRule has `outlierDetection`, the result is 0. There are two cases:
+    /// - The rule has no `minHealthPercent`. istiod then sets the threshold to 0 (`applyOutlierDetection`).
+    /// - The rule has a `minHealthPercent` above 0. istiod then sends no unready endpoints to the proxy
+    ///   (`supportsUnhealthyEndpoints`).
     fn panic_threshold(&self, scope: &ProxyScope<'a>) -> u8 {
         if scope.mesh.min_health_percent == 0 || self.policy.is_some_and(|policy| policy.has_outlier_detection) {
             return 0;

@@ -33,8 +33,8 @@ pub(crate) struct OutboundListener<'a> {
     /// The protocol of the listener. It can change each time another Service port is merged into the listener
     /// (`outboundListenerEntry.protocol`).
     merged_protocol: Protocol,
-    /// Whether the listener has a filter chain that exists only because the destination is an endpoint of a Service.
-    /// Only a listener on `0.0.0.0:port` can have such a chain (see `has_chain_per_endpoint`).
+    /// Whether the called address is an endpoint of a Service, and has its own filter chain in this listener. Only a
+    /// listener on `0.0.0.0:port` can have such a chain (see `has_chain_per_endpoint`).
     has_endpoint_chain: bool,
 }
 
@@ -200,20 +200,18 @@ fn has_chain_per_endpoint(
 /// Returns the Service ports whose endpoints have filter chains in the listener `0.0.0.0:port`.
 ///
 /// istiod creates a chain for every endpoint of a Service, but the simulation builds the chain of only one endpoint.
-/// The field `cidr` of each candidate holds the address of this endpoint. If `to` is an endpoint of the Service, the
-/// address is that of `to`. Otherwise, it is that of an arbitrary endpoint.
+/// It uses the called address if that is an endpoint of the Service, and an arbitrary endpoint otherwise. The field
+/// `cidr` of each candidate holds the chosen address.
 ///
 /// The chain of this arbitrary endpoint does not match the called address, but can still affect the connection:
 /// - The chain's protocol can conflict with the protocol of another Service (see `is_exclusive`). The listener then
 ///   keeps only one of the two protocols.
 /// - A VirtualService for the endpoint's Service can add chains that match other addresses, or that make the listener
 ///   wait for an SNI.
-/// - With the outbound policy `ALLOW_ANY_DYNAMIC_DNS`, the proxy forwards an HTTP request to the name in the Host
-///   header if the port has no listener. But istiod creates a TCP listener on the port as soon as one endpoint needs a
-///   chain, and this listener prevents the forwarding.
+/// - The chain makes istiod create a TCP listener on the port. With the outbound policy `ALLOW_ANY_DYNAMIC_DNS`, this
+///   listener prevents the proxy from forwarding an HTTP request to the name in its Host header.
 ///
-/// The result includes a Service only if `to` is one of its endpoints, or if one of these cases applies. This avoids
-/// reading the endpoints of all other Services.
+/// The result omits Services that cannot affect the call. This avoids reading their endpoints.
 fn find_endpoint_chain_candidates<'a>(
     scope: &ProxyScope<'a>,
     egress: EgressScope<'a>,

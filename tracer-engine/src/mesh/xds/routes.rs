@@ -189,9 +189,8 @@ impl<'a> RouteConfiguration<'_, 'a> {
     /// Returns the VirtualService that creates a virtual host of its own for `host`. Returns `None` if `host` has a
     /// Service with the listener's port (`separateVSHostsAndServices`). Routes of the Gateway API do not count.
     ///
-    /// The VirtualService needs an `http` route for this proxy and port. Unless the listener's port is 80, the
-    /// VirtualService must also list a second host besides `host`, and this second host must have a Service with the
-    /// listener's port.
+    /// The VirtualService needs an `http` route for this proxy and port. On port 80, that is enough. On any other port,
+    /// the VirtualService must also list a host that, unlike `host`, does have a Service with the listener's port.
     fn find_host_without_service(&self, host: &str, virtual_services: &'a [Arc<HostRoutes>]) -> Option<&'a HostRoutes> {
         if virtual_services.is_empty() || self.has_service(host, |_| true) {
             return None;
