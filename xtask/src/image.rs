@@ -118,8 +118,8 @@ pub(crate) fn build_program(workspace: &Workspace, architecture: Architecture, l
     let target = architecture.rust_target();
     let variable = |name: &str| format!("CARGO_TARGET_{}_{name}", target.to_uppercase().replace('-', "_"));
     let home = shell::cargo_home().context("cannot find cargo's sources: set CARGO_HOME or HOME")?;
-    let sysroot = shell::read_output(Command::new("rustc").args(["--print", "sysroot"]).current_dir(workspace.root()))?;
-    let real_paths = [workspace.root(), &home, Path::new(sysroot.trim())];
+    let sysroot = shell::sysroot()?;
+    let real_paths = [workspace.root(), &home, &sysroot];
     let build_folder = workspace.target_folder()?.join("image/build");
     let mut cargo = workspace.cargo(&["auditable", "rustc", "--release", "--locked", "--package", "tracer-daemon"]);
     cargo.args(["--bin", "mesh-tracer"]);

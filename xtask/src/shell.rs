@@ -49,6 +49,11 @@ pub(crate) fn kubebuilder_assets() -> Option<PathBuf> {
     assets.filter(|assets| !assets.is_empty()).map(PathBuf::from)
 }
 
+/// Returns the folder of the Rust toolchain.
+pub(crate) fn sysroot() -> Result<PathBuf> {
+    Ok(PathBuf::from(read_output(Command::new("rustc").args(["--print", "sysroot"]))?.trim()))
+}
+
 /// Returns the folder in which cargo keeps its downloads.
 pub(crate) fn cargo_home() -> Option<PathBuf> {
     #[expect(clippy::disallowed_methods, reason = "only this file of xtask reads the environment")]

@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail};
 use super::debian::{self, DebianProgram, PrivateApt};
 use super::downloads::{self, Download};
 use super::{InstallStamp, cargo_install, move_into_place, remove_leftover};
-use crate::shell;
+use crate::shell::{self, sysroot};
 use crate::workspace::Workspace;
 
 /// The Debian suites that may have `rust-src` for the Rust version in `rust-toolchain.toml`. The Rust of Debian's
@@ -30,11 +30,6 @@ pub(super) fn install_rust_src(workspace: &Workspace) -> Result<()> {
     }
     eprintln!("setup: rustup cannot install rust-src; using Debian's package of the same compiler");
     install_from_debian(workspace)
-}
-
-/// Returns the folder of the toolchain.
-fn sysroot() -> Result<PathBuf> {
-    Ok(PathBuf::from(shell::read_output(Command::new("rustc").args(["--print", "sysroot"]))?.trim()))
 }
 
 fn library_folder(sysroot: &Path) -> PathBuf {
