@@ -282,11 +282,9 @@ struct SentRecords {
     /// After a reconnect, records older than this time are skipped. Either the node has already sent them, or the first
     /// request did not ask for them.
     since: Timestamp,
-    /// Whether the node has sent a line with a time. Invalid lines have none.
-    has_sent_time: bool,
     /// Hashes of the newest lines.
     hashes: HashSet<u64>,
-    /// The same hashes in the order of arrival, with the times of the lines.
+    /// The same hashes in the order of arrival, with the times of the lines. An invalid line has no time.
     order: VecDeque<(u64, Option<Timestamp>)>,
     hasher: RandomState,
     /// Whether this program has reconnected to the node. If so, the backlog can contain records that were already sent.
@@ -298,7 +296,6 @@ impl SentRecords {
     fn new(backlog: Backlog) -> Self {
         Self {
             since: if backlog == Backlog::All { Timestamp::MIN } else { clock::wall() },
-            has_sent_time: false,
             hashes: HashSet::new(),
             order: VecDeque::new(),
             hasher: RandomState::new(),
@@ -310,8 +307,8 @@ impl SentRecords {
     fn add(&mut self, line: &SourceLine) -> bool {
         let time = line.time();
         if let Some(time) = time
-            && !std::mem::replace(&mut self.has_sent_time, true)
             && !self.is_backlog_repeated
+            && self.order.iter().all(|(_, earlier)| earlier.is_none())
         {
             // `since` is from the clock of this machine, which may be ahead of the node's clock. New records would then
             // look too old, so move `since` back to the time of the first line.
@@ -415,6 +412,14 @@ mod tests {
         let mut without_backlog = SentRecords::new(Backlog::None);
         without_backlog.is_backlog_repeated = true;
         assert!(without_backlog.add(&first), "this is older than the request");
+    }
+
+    #[test]
+    fn accepts_new_lines_of_a_node_whose_clock_is_behind() {
+        let loss = Loss { events: 3, records: 0 }.to_line("2020-01-01T10:00:00Z".parse().unwrap(), &"n1".into());
+        let mut sent = SentRecords::new(Backlog::None);
+        assert!(!sent.add(&SourceLine::new("an invalid line".to_owned())));
+        assert!(!sent.add(&SourceLine::new(loss.to_string())), "the first line with a time is always new");
     }
 
     #[test]
