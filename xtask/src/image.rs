@@ -139,7 +139,8 @@ pub(crate) fn build_program(workspace: &Workspace, architecture: Architecture, l
     let program = build_folder.join(target).join("release/mesh-tracer");
     let bytes = fs::read(&program).with_context(|| format!("cannot read {}", program.display()))?;
     if let Some(folder) = find_real_path(&bytes, real_paths) {
-        bail!("{} contains the path {} of this machine", program.display(), folder.display());
+        let (program, folder) = (program.display(), folder.display());
+        bail!("cannot release {program}: it contains the path {folder}; look for a build script that embeds this path");
     }
     if linking == Linking::Static {
         check_static(&program)?;
@@ -160,7 +161,8 @@ fn remap_paths(cargo: &mut Command, real_paths: [&Path; 3]) {
 /// Returns the first of `real_paths` that the program still contains.
 fn find_real_path<'a>(program: &[u8], real_paths: [&'a Path; 3]) -> Option<&'a Path> {
     let text = String::from_utf8_lossy(program);
-    // The paths of source files are stored one after the other, and each ends with a zero byte.
+    // Search only at the start of a string, which usually follows a zero byte. Otherwise a checkout in `/src` would
+    // match every path that contains `/src/`.
     let is_in_program = |folder: &Path| text.contains(&format!("\0{}", folder.join("").display()));
     let is_fixed = |folder: &Path| FIXED_PATHS.map(Path::new).contains(&folder);
     real_paths.into_iter().find(|folder| !is_fixed(folder) && is_in_program(folder))
