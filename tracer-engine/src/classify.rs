@@ -15,7 +15,9 @@ pub use report::Classification;
 pub(crate) use report::{called_party, chosen_service, connect_outcome, unmatched_syn_record};
 
 use crate::evidence::{CollectContext, Evidence, EvidenceList, awaits_http_answer, collect};
-use crate::flow::{FlowView, LegSocket, SocketRole, TunnelledEnd, is_inbound_passthrough, is_nodes_own_client};
+use crate::flow::{
+    FlowView, LegSocket, MAX_CONNECT_TIME, SocketRole, TunnelledEnd, is_inbound_passthrough, is_nodes_own_client,
+};
 use crate::mesh::facts::{AmbientCapture, Enrolment};
 use crate::mesh::index::{AddressOwner, Index};
 use crate::net::{HBONE_PORT, Ktime};
@@ -39,6 +41,8 @@ pub struct ClassifierConfig {
     /// The time at which the probes were attached. For a flow that was established earlier, `verdict_deadline` is
     /// counted from this time. Attaching can take seconds, so the deadline could otherwise pass before the engine reads
     /// the flow's events.
+    ///
+    /// If a sidecar or an ambient pod accepted a connection before this time, the destination's side gets no record.
     pub attached: Ktime,
     /// How long an established connection must be without any payload before it counts as stalled.
     pub stall_deadline: Duration,
@@ -66,10 +70,6 @@ pub enum Decision {
     /// Keep the reported verdict.
     Unchanged,
 }
-
-/// An upper bound for the duration of a connection attempt: the kernel gives up earlier. If an older attempt looks
-/// unfinished, its last event was lost.
-const MAX_CONNECT_TIME: Duration = Duration::from_mins(5);
 
 /// How long a flow waits for an expected upstream leg, even after the verdict deadline. This is a little more than the
 /// ten seconds for which a proxy tries to connect.
@@ -101,7 +101,7 @@ impl Classifier {
         if flow.is_unused_tunnel {
             return self.classify_unused_tunnel(index, flow, now);
         }
-        let Some(reporter) = reporter(index, flow) else { return Decision::NotAFlow };
+        let Some(reporter) = reporter(index, flow, self.config.attached) else { return Decision::NotAFlow };
         if flow.is_connecting() {
             let is_lost = now.since(flow.root.started_at()) >= MAX_CONNECT_TIME;
             return if is_lost { Decision::NotAFlow } else { Decision::Wait(None) };
@@ -170,7 +170,7 @@ impl Classifier {
         flow: &FlowView<'_>,
         now: Ktime,
     ) -> Option<Box<Classification>> {
-        let analysis = self.analyze_as(index, flow, reporter(index, flow)?, now, false);
+        let analysis = self.analyze_as(index, flow, reporter(index, flow, self.config.attached)?, now, false);
         let remaining = analysis.remaining();
         // Even if all candidates are rejections, the class is `undetermined`, because the SYN may still be answered.
         let verdict = Verdict { class: Class::Undetermined, ..undetermined(&remaining, &analysis.hints) };
@@ -180,7 +180,7 @@ impl Classifier {
     /// Classifies a flow that still has no record when the engine stops. No more events will come, so the verdict is
     /// based on the evidence so far.
     pub fn classify_last(&mut self, index: &Index, flow: &FlowView<'_>, now: Ktime) -> Option<Box<Classification>> {
-        let reporter = reporter(index, flow)?;
+        let reporter = reporter(index, flow, self.config.attached)?;
         if flow.has_provisional_verdict || flow.is_connecting() {
             return None;
         }
@@ -196,7 +196,7 @@ impl Classifier {
         flow: &'v FlowView<'a>,
         now: Ktime,
     ) -> Option<FlowAnalysis<'a, 'v>> {
-        Some(self.analyze_as(index, flow, reporter(index, flow)?, now, false))
+        Some(self.analyze_as(index, flow, reporter(index, flow, self.config.attached)?, now, false))
     }
 
     fn analyze_as<'a, 'v>(
@@ -343,8 +343,11 @@ pub fn predict_from(index: &Index, call: &Call, as_of: Ktime, outcomes: &[Outcom
 }
 
 /// Returns the side from which this node reports the flow. `None` for a proxy's own connection, a tunnel, or a leg that
-/// is only a part of a flow.
-fn reporter(index: &Index, flow: &FlowView<'_>) -> Option<Reporter> {
+/// is only a part of a flow. `attached` is the time at which the last probe was attached.
+fn reporter(index: &Index, flow: &FlowView<'_>, attached: Ktime) -> Option<Reporter> {
+    // A client's socket opens before the server's socket, so the probes can start between the two. The client of such
+    // an accept may be a proxy on this node, although the probes saw no connect.
+    let may_be_older = |server: &LegSocket| server.adopted || server.started_at < attached;
     match (flow.root.client.as_ref(), flow.root.server.as_ref()) {
         (Some(client), _) => match client.role {
             SocketRole::Proxy if flow.root.ambiguous || flow.is_proxy_internal || client.adopted => None,
@@ -358,8 +361,8 @@ fn reporter(index: &Index, flow: &FlowView<'_>) -> Option<Reporter> {
             // application.
             SocketRole::Inbound if server.socket.local.port == HBONE_PORT => None,
             SocketRole::Accepted if server.socket.local.port == HBONE_PORT && is_in_waypoint(index, server) => None,
-            SocketRole::Inbound if !server.adopted => Some(Reporter::Destination),
-            SocketRole::Accepted if server.adopted && is_behind_ztunnel(index, server) => None,
+            SocketRole::Inbound if !may_be_older(server) => Some(Reporter::Destination),
+            SocketRole::Accepted if may_be_older(server) && is_behind_ztunnel(index, server) => None,
             SocketRole::Accepted if !is_from_this_node(server.socket.remote.ip) => Some(Reporter::Destination),
             _ => None,
         },

@@ -107,6 +107,10 @@ pub struct FlowLimits {
     pub proxies_known_from: Ktime,
 }
 
+/// An upper bound for the duration of a connection attempt: the kernel gives up earlier. If an older attempt looks
+/// unfinished, its last event was lost.
+pub(crate) const MAX_CONNECT_TIME: Duration = Duration::from_mins(5);
+
 /// How long a flow waits for facts on demand. A healthy API server answers in a fraction of a second.
 pub(crate) const MAX_WAIT_FOR_FACTS: Duration = Duration::from_secs(5);
 /// How often a flow that waits for facts is classified again. Each time, the engine can repeat its request for facts

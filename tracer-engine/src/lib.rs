@@ -93,6 +93,8 @@ pub struct EngineConfig {
     /// that the proxy accepts. But just after this time, a proxy may still forward connections that it accepted before
     /// the probes could see them. So for a short period (`PROXY_DISCOVERY`), the engine assumes that every socket with
     /// a proxy's user ID or with ztunnel's socket mark belongs to a proxy.
+    ///
+    /// The classifier uses this time too (see [`ClassifierConfig::attached`]).
     pub attached: Option<Ktime>,
     /// The largest number of flows that already have a record and are still open. Beyond this limit, flows are evicted.
     pub max_open_flows: usize,

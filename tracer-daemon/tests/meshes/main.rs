@@ -15,18 +15,18 @@ mod score;
 #[path = "../explain/kubectl_simulator.rs"]
 mod kubectl_simulator;
 mod mesh_run;
+mod start;
 mod waypoint;
 
 use kubectl_simulator::ClusterObjects;
 use mesh_run::{MeshRun, is_refused_in_tunnel, replay_pod};
-use score::{Score, client_address};
+use score::Score;
 use serde_json::Value;
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
-use tracer_api::{Evidence, Record};
+use tracer_api::Record;
 use tracer_lab::prometheus::Prometheus;
 use tracer_lab::{Call, Mesh, MeshOptions};
 
@@ -91,62 +91,6 @@ fn reports_stale_facts_that_contradict_the_kernel() {
     let seen = seen.unwrap_or_else(|| panic!("what the kernel showed is not in {record:?}"));
     assert_eq!(seen.says, "mesh mTLS, SNI outbound_.6379_._.redis.data.svc.cluster.local");
     assert_eq!(counted, r#"meshtracer_contradictions_total{reason="plaintext-to-strict"} 1"#);
-}
-
-const SIDECAR_CALLS: [&str; 7] =
-    ["auto-http-podip", "tcp-tcp", "http-svc", "undeclared-http", "undeclared-tcp", "tcp-off", "n-tcp"];
-const ZTUNNEL_CALLS: [&str; 6] =
-    ["amb-http", "amb-tcp-pooled", "amb-to-permissive", "amb-off", "plain-to-permissive", "plain-to-strict"];
-
-#[test]
-fn starts_during_sidecar_traffic_without_false_records() {
-    check_restarts("basic", &SIDECAR_CALLS);
-}
-
-#[test]
-fn starts_during_ztunnel_traffic_without_false_records() {
-    check_restarts("ambient", &ZTUNNEL_CALLS);
-}
-
-/// Starts the daemon twenty times. Each record must belong to one call, with a verdict that is right or undetermined. A
-/// daemon must not report a call twice, except to revise its verdict. A call that is open during a restart may still
-/// have two records: one from the old daemon, and one from the new daemon.
-fn check_restarts(mesh: &str, calls: &[&str]) {
-    let run = MeshRun::with_restarts(mesh, calls, 20);
-    let mut score = Score::new(mesh, "twenty starts");
-    let mut checked = BTreeMap::new();
-    let mut invented = Vec::new();
-    // Skip records of connections whose SYN is still unanswered, because they have no verdict yet.
-    for record in run.app_records().filter(|record| record.outcome != "still-connecting") {
-        // Skip connections that the kernel did not redirect to the proxy. This happens if a client gets a source port
-        // that a proxy has used before: the kernel mistakes the client's new connection for the proxy's old connection.
-        let uncaptured = |seen: &Evidence| seen.says == "not captured by a proxy";
-        if record.reason.as_deref() == Some("facts-contradict-evidence") && record.evidence.iter().any(uncaptured) {
-            continue;
-        }
-        let Some(tested) = run.calls.iter().find(|tested| tested.has_record(record)) else {
-            invented.push(format!("no call: {record:?}"));
-            continue;
-        };
-        // Successive calls to one destination can have the same source port. Only `handshake` (the initial sequence
-        // numbers) distinguishes these calls.
-        let connection = (client_address(record), record.server.ip, record.server.port, &record.handshake);
-        let connection = (connection, daemon_of(record));
-        let earlier = checked.insert(connection, record).filter(|_| record.revises.is_none());
-        match earlier {
-            Some(earlier) => invented.push(format!("the same call twice: {earlier:?}\nand {record:?}")),
-            None => score.check_not_wrong(tested, record),
-        }
-    }
-    println!("{} records of {} calls", checked.len(), run.calls.len());
-    assert!(!checked.is_empty(), "no daemon reported a call, so nothing was checked");
-    assert!(invented.is_empty(), "records without a call, or of a call reported before:\n{}", invented.join("\n"));
-    assert_none_wrong([score], &run);
-}
-
-/// Returns the part of a record's id that identifies the daemon: the node and the start time.
-fn daemon_of(record: &Record) -> &str {
-    record.id.rsplit_once('-').map_or(&*record.id, |(daemon, _)| daemon)
 }
 
 /// A real Prometheus scrapes the daemon, and answers a query like those of a dashboard. The answer must show the

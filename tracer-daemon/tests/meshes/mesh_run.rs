@@ -3,6 +3,7 @@
 //! tests also replay the tape as if only one pod ran on the node.
 
 use crate::score::client_address;
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -14,7 +15,7 @@ use std::time::Duration;
 use tracer_api::{Line, Record};
 use tracer_daemon::command::replay::replay;
 use tracer_daemon::replay::Replay;
-use tracer_daemon::tape::{TapeError, TapeHeader, TapeInput, TapeReader};
+use tracer_daemon::tape::{TapeHeader, TapeInput, TapeReader};
 use tracer_engine::net::NetNs;
 use tracer_engine::socket::KernelEvent;
 use tracer_lab::refusal::{BpfCommand, BpfRefusal};
@@ -99,6 +100,7 @@ impl MeshRun {
         let daemon = Daemon::start(folder, &mesh.facts(), flags);
         let calls = choose(&mesh);
         let results = mesh.call_all(&calls, interval).unwrap_or_else(|error| panic!("{error:#}"));
+        wait_until_closed(&mesh, &results);
         let calls = calls.into_iter().zip(results).map(|(call, result)| TestedCall { call, result }).collect();
         let pods = mesh.pods().iter().map(|pod| PodNetns {
             name: pod.name().clone(),
@@ -159,9 +161,9 @@ impl MeshRun {
         Self { calls, pods: Vec::new(), tape, journal, _alone: alone }
     }
 
-    /// Returns the records of connections that applications opened.
-    pub(crate) fn app_records(&self) -> impl Iterator<Item = &Record> {
-        self.journal.iter().filter(|record| record.traffic == "app")
+    /// Returns the records of a run from `with_restarts`, the oldest first.
+    pub(crate) fn records(&self) -> &[Record] {
+        &self.journal
     }
 
     /// Makes one call while the daemon has stale facts. `edit` turns the YAML of the real facts into the stale facts.
@@ -232,6 +234,25 @@ impl MeshRun {
         let lines = zstd::decode_all(compressed).expect("a whole frame");
         fs::write(folder.join("input.jsonl"), lines).expect("tests/tapes can be written");
         fs::write(folder.join("expected.jsonl"), replay_tape(&self.tape)).expect("tests/tapes can be written");
+    }
+}
+
+/// Waits until no client socket in a pod is in the state LAST_ACK, so that the tape gets the close of such a socket.
+///
+/// The kernel sometimes drops a FIN that arrives while the server's socket closes. The client's socket then stays in
+/// LAST_ACK until it has sent the FIN again, about 200 ms after the call has returned.
+fn wait_until_closed(mesh: &Mesh, results: &[CallResult]) {
+    let clients: BTreeSet<String> = results.iter().filter_map(|result| Some(result.local?.to_string())).collect();
+    for pod in mesh.pods() {
+        let is_closed = || {
+            let mut ss = Command::new("ss");
+            let listed = ss.args(["-N", pod.netns_name(), "-Htn", "state", "last-ack"]).output().expect("ss runs");
+            assert!(listed.status.success(), "ss failed: {}", String::from_utf8_lossy(&listed.stderr));
+            // The columns are two queue lengths, the local address and the remote address.
+            let listed = String::from_utf8_lossy(&listed.stdout);
+            !listed.lines().filter_map(|line| line.split_whitespace().nth(2)).any(|local| clients.contains(local))
+        };
+        assert!((0..10_000).any(|_| is_closed()), "a client in {} stays in LAST_ACK", pod.name());
     }
 }
 
@@ -383,20 +404,29 @@ fn replay_tape(tape: &Path) -> String {
 }
 
 fn replay_filtered(tape: &Path, edit: impl Fn(&mut TapeHeader), keep: impl Fn(&TapeInput) -> bool) -> Vec<Record> {
+    let (mut header, mut inputs) = read_tape(tape);
+    edit(&mut header);
+    inputs.retain(keep);
+    replay_inputs(&header, inputs)
+}
+
+pub(crate) fn read_tape(tape: &Path) -> (TapeHeader, Vec<TapeInput>) {
     let file = File::open(tape).unwrap_or_else(|error| panic!("no tape {}: {error}", tape.display()));
     let mut reader = TapeReader::open(BufReader::new(file)).expect("a tape");
-    let mut header = reader.header().clone();
-    edit(&mut header);
-    let kept = |input: &Result<TapeInput, TapeError>| input.as_ref().is_ok_and(&keep) || input.is_err();
-    let replay = Replay::new(&header, reader.by_ref().filter(kept));
-    let mut records: Vec<Record> = replay
-        .map(|record| record.expect("every line of the tape can be read"))
+    let inputs = reader.by_ref().map(|input| input.expect("every line of the tape can be read")).collect();
+    assert_eq!(reader.cut(), None, "{} is cut", tape.display());
+    (reader.header().clone(), inputs)
+}
+
+/// Returns the records that these inputs produce, the latest first.
+pub(crate) fn replay_inputs(header: &TapeHeader, inputs: Vec<TapeInput>) -> Vec<Record> {
+    let mut records: Vec<Record> = Replay::new(header, inputs.into_iter().map(Ok))
+        .map(|record| record.expect("no input is an error"))
         .filter_map(|record| match tracer_api::read_line(record.line()).expect("our own line") {
             Line::Record(record) => Some(*record),
             Line::Lost(_) => None,
         })
         .collect();
-    assert_eq!(reader.cut(), None, "{} is cut", tape.display());
     // The last record of a flow has the final verdict. Reverse the records, so that the tests find this record first.
     records.reverse();
     records

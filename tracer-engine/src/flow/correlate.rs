@@ -10,7 +10,7 @@ use super::leg::{FirstBytes, Leg, LegKey, LegSocket, Side};
 use super::role::{self, SocketRole};
 use super::sharded_map::ShardedMap;
 use super::tunnels::AttemptEnd;
-use super::{FlowTable, RoutePredictor, SocketState};
+use super::{FlowTable, MAX_CONNECT_TIME, RoutePredictor, SocketState};
 use crate::net::{CgroupId, Endpoint, HBONE_PORT, Ktime, NetNs};
 use crate::socket::{Handshake, Payload, Socket};
 use rustc_hash::FxHashMap;
@@ -314,7 +314,11 @@ impl FlowTable {
     /// connection, for a connection pool, and to retry a flow that already has its verdict.
     pub(super) fn is_proxy_internal(&self, leg: &Leg) -> bool {
         let Some(client) = &leg.client else { return false };
-        if role::has_ztunnel_mark(&client.socket) || client.started_at < self.limits.proxies_known_from {
+        // If the socket has no thread ID, the probes saw only the end of its connect, and `started_at` is that time.
+        // The connect may have begun before the probes started. The margin must be limited, because a pod can also
+        // cause a missing thread ID by filling its share of the probes' maps.
+        let margin = if client.socket.owner.tid == 0 { MAX_CONNECT_TIME } else { Duration::ZERO };
+        if role::has_ztunnel_mark(&client.socket) || client.started_at < self.limits.proxies_known_from + margin {
             return true;
         }
         let is_mesh_tls = |first: &FirstBytes| matches!(&first.payload, Payload::ClientHello(hello) if hello.is_mesh());

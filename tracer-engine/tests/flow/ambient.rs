@@ -2,7 +2,7 @@
 //! its sockets in the network namespaces of the pods. A tunnel between two ztunnels carries many connections, but the
 //! tunnel's events do not show which ones.
 
-use crate::lab::{Cluster, Lab, endpoint, flows, ip, key};
+use crate::lab::{Cluster, Lab, endpoint, flows, ip, key, run_attached_at};
 use crate::wire::{Connection, Process, Sender, payloads};
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -114,6 +114,20 @@ pub(crate) fn only_flow(records: &[Record]) -> &FlowRecord {
 fn assert_verdict(flow: &FlowRecord, reason: Reason, cause: Option<Cause>, security: Security) {
     let verdict = &flow.verdict;
     assert_eq!((verdict.reason, verdict.cause(), verdict.security), (Some(reason), cause, security), "{flow:#?}");
+}
+
+/// The probes see the application accept a connection, but no connect of ztunnel. While they are being attached, the
+/// connect may have been just before them. Later, the connection must have bypassed ztunnel.
+#[test]
+fn ignores_an_accept_that_may_come_from_ztunnel_at_the_start() {
+    for (is_attaching, expected) in [(true, 0), (false, 1)] {
+        let mut lab = lab(MtlsMode::Strict);
+        let mut local = connect_to_app(&mut lab, CLIENT, 9000);
+        lab.wire.send(&mut local, Sender::Client, &payloads::OTHER);
+        lab.wire.events.retain(|event| event.socket.cookie != local.client.cookie);
+        let attached = if is_attaching { lab.wire.now } else { lab.wire.events[0].at };
+        assert_eq!(flows(&run_attached_at(attached, lab)).len(), expected, "is attaching: {is_attaching}");
+    }
 }
 
 #[test]

@@ -251,6 +251,12 @@ pub(crate) fn run(cluster: &Cluster, events: Vec<SocketEvent>) -> Vec<Record> {
     run_with(Engine::new(EngineConfig::default()), cluster, events)
 }
 
+/// Same as `run`, for a tracer whose last probe was attached at `attached`.
+pub(crate) fn run_attached_at(attached: Ktime, lab: Lab) -> Vec<Record> {
+    let engine = Engine::new(EngineConfig { attached: Some(attached), ..EngineConfig::default() });
+    run_with(engine, &lab.cluster, lab.wire.events)
+}
+
 /// Same as `run`, with an engine that has other settings.
 pub(crate) fn run_with(mut engine: Engine, cluster: &Cluster, mut events: Vec<SocketEvent>) -> Vec<Record> {
     events.sort_by_key(|event| event.at);

@@ -4,8 +4,8 @@
 //! In the tests `trap_20_...`, the kernel does not report the close of a socket (trap 20 in `docs/kernel.md`).
 //! `Wire::vanish` simulates such a missed close.
 
-use crate::lab::{Cluster, Lab, endpoint, flows, run, run_with};
-use crate::wire::{Connection, Sender, payloads};
+use crate::lab::{Cluster, Lab, endpoint, flows, run, run_attached_at};
+use crate::wire::{Connection, Process, Sender, payloads};
 use std::time::Duration;
 use tracer_engine::mesh::facts::MtlsMode;
 use tracer_engine::net::Ktime;
@@ -407,16 +407,45 @@ fn ignores_late_connections_of_a_thread_that_was_busy_at_the_start() {
         forward(&mut lab, 0);
         lab.wire.advance(Duration::from_secs(10));
         forward(&mut lab, worker);
-        let engine = Engine::new(EngineConfig { attached: Some(lab.wire.events[0].at), ..EngineConfig::default() });
-        let records = run_with(engine, &lab.cluster, lab.wire.events);
+        let records = run_attached_at(lab.wire.events[0].at, lab);
         assert_eq!(has_proxy_uid_record(&records), !is_of_proxy, "worker {worker}, has accepted: {has_accepted}");
+    }
+}
+
+/// The probes see the accept of a sidecar's upstream connection, but not its connect. While they are being attached, the
+/// connect may have been just before them. Later, the client must be on another node.
+#[test]
+fn ignores_an_accept_whose_connect_may_be_older_than_the_probes() {
+    for (is_attaching, expected) in [(true, 0), (false, 1)] {
+        let mut lab = mesh();
+        let mut up = lab.connect_upstream(FROM, "10.244.1.21:9200", AT);
+        lab.wire.send(&mut up, Sender::Client, &payloads::mesh_tls("es.search.svc.cluster.local", 9200));
+        lab.wire.events.retain(|event| event.socket.cookie != up.client.cookie);
+        let attached = if is_attaching { lab.wire.now } else { lab.wire.events[0].at };
+        assert_eq!(flows(&run_attached_at(attached, lab)).len(), expected, "is attaching: {is_attaching}");
+    }
+}
+
+/// A sidecar waits ten seconds for an answer to its SYN. If the tracer starts in this time, it sees only the failure,
+/// without a thread ID. Long after the start, a missing thread ID must not hide a connect.
+#[test]
+fn ignores_a_connect_of_the_proxy_that_began_before_the_tracer() {
+    for (has_thread, seconds, expected) in [(false, 5, 0), (true, 5, 1), (false, 600, 1)] {
+        let mut lab = mesh();
+        let attached = lab.wire.now;
+        lab.wire.advance(Duration::from_secs(seconds));
+        let proxy = lab.proxy_process(FROM, 0);
+        let tid = if has_thread { proxy.tid } else { 0 };
+        let up = lab.wire.connect(Process { tid, ..proxy }, endpoint("10.244.1.99:9300"));
+        lab.wire.fail(&up, ConnectError::Abandoned);
+        assert_eq!(flows(&run_attached_at(attached, lab)).len(), expected, "after {seconds} s, thread {tid}");
     }
 }
 
 #[test]
 fn ignores_loopback_connections() {
     let mut lab = mesh();
-    let process = crate::wire::Process { ip: crate::lab::ip("127.0.0.1"), ..lab.app_process(FROM) };
+    let process = Process { ip: crate::lab::ip("127.0.0.1"), ..lab.app_process(FROM) };
     let mut app = lab.wire.connect(process, endpoint("127.0.0.1:15000"));
     let (at, from) = (process, app.client.local);
     lab.wire.accept(&mut app, at, endpoint("127.0.0.1:15000"), from);
@@ -527,8 +556,7 @@ fn counts_the_deadline_of_an_older_connection_from_the_end_of_a_slow_start() {
     let attached = lab.wire.events[0].at + Duration::from_secs(3);
     lab.wire.advance(Duration::from_secs(4));
     lab.wire.close(&app, Sender::Server);
-    let engine = Engine::new(EngineConfig { attached: Some(attached), ..EngineConfig::default() });
-    let records = run_with(engine, &lab.cluster, lab.wire.events);
+    let records = run_attached_at(attached, lab);
     let [flow] = flows(&records)[..] else { panic!("not one flow: {records:#?}") };
     let verdict = &flow.verdict;
     assert!(verdict.candidates.iter().any(|candidate| candidate.reason == Reason::AppNotListening), "{verdict:?}");
