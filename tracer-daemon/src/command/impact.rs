@@ -456,7 +456,7 @@ fn find_strict_scope(
     let is_unresolved = |connection: &&EvaluatedConnection| {
         matches!(connection.call, Err(UnresolvedPeer::Client(_) | UnresolvedPeer::Replica(_)))
             && !connection.has_failed()
-            && name.is_none_or(|name| connection.connection.server_namespace(index) == Some(name))
+            && name.is_none_or(|name| connection.server_namespace.as_ref() == Some(name))
     };
     let unresolved = connections.iter().filter(is_unresolved).count();
     let count = (calls.len() + unresolved) as u64;

@@ -164,10 +164,10 @@ fn save(path: &Path, inventory: Inventory, node: &str) {
     write_file(path, lines).expect("a new file");
 }
 
-/// The client `shop/gone` is missing from the facts, so its call cannot be simulated. The call's destination is a node,
-/// which has no namespace. But the node forwards the call to a Service in the namespace `data`.
-#[test]
-fn strict_counts_an_unresolved_call_to_a_node_port_for_the_namespace_of_its_service() {
+/// Runs `impact` for one call from `shop/gone` to a NodePort, and returns the rows of the answer's `namespaces`. The
+/// call's destination is a node, which has no namespace. But the node forwards the call to a Service in the namespace
+/// `data`, which is in the file `service.yaml`.
+fn namespaces_of_node_port_call(args: &[&str]) -> Vec<Value> {
     let folder = tempfile::tempdir().expect("a folder");
     let (file, service) = (folder.path().join("inventory"), folder.path().join("service.yaml"));
     let mut inventory = Inventory::new(10, begin());
@@ -182,12 +182,25 @@ spec: {type: NodePort, clusterIP: 10.96.9.9, selector: {app: web}, ports: [{port
     fs::write(&service, manifest).expect("a new file");
     let cluster = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tracer-lab/meshes/basic/cluster.yaml");
     let mut command = Command::new(env!("CARGO_BIN_EXE_mesh-tracer"));
-    command.args(["impact", "--strict", "-o", "json", "--inventory"]).arg(file);
+    command.current_dir(&folder).arg("impact").args(args).args(["-o", "json", "--inventory"]).arg(file);
     let output = command.arg("--facts").arg(cluster).arg("--facts").arg(service).output().expect("mesh-tracer runs");
     let answer: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
-    let rows = answer["namespaces"].as_array().expect("a list");
+    answer["namespaces"].as_array().expect("a list").clone()
+}
+
+/// The client is missing from the facts, so its call cannot be simulated.
+#[test]
+fn strict_counts_an_unresolved_call_to_a_node_port_for_the_namespace_of_its_service() {
+    let rows = namespaces_of_node_port_call(&["--strict"]);
     let undecided: Vec<_> = rows.iter().map(|row| json!([row["namespace"], row["undecided"]])).collect();
     assert_eq!(undecided, [json!(["data", 1]), json!(["shop", 0])]);
+}
+
+#[test]
+fn counts_a_call_to_a_node_port_for_the_namespace_of_its_service() {
+    let rows = namespaces_of_node_port_call(&["-f", "service.yaml"]);
+    let pairs: Vec<_> = rows.iter().map(|row| json!([row["from"], row["to"]])).collect();
+    assert_eq!(pairs, [json!(["shop", "data"])]);
 }
 
 /// Returns a pod from the facts of a cluster.

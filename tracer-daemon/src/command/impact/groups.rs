@@ -23,6 +23,8 @@ const MAX_NAMED_SERVERS: usize = 5;
 /// A distinct connection, with its predicted verdicts before and after the change.
 pub(super) struct EvaluatedConnection {
     pub(super) connection: DistinctConnection,
+    /// The server's namespace before the change. The change may delete the Service behind a NodePort.
+    pub(super) server_namespace: Option<Name>,
     pub(super) count: u64,
     pub(super) last: Timestamp,
     last_verdict: LastVerdict,
@@ -72,6 +74,7 @@ impl EvaluatedConnection {
             before: call.as_ref().ok().map(|call| CallPrediction::new(index, call, as_of)),
             after: None,
             effect: Effect::None,
+            server_namespace: connection.server_namespace(index).cloned(),
             count: stats.count.into(),
             last: stats.last(),
             last_verdict: stats.verdict,
@@ -198,9 +201,10 @@ pub(super) fn group_connections(connections: &[EvaluatedConnection]) -> (Vec<Imp
 /// Counts the connections between each pair of namespaces, by their effect and by their class after the change.
 pub(super) fn group_by_namespace(connections: &[EvaluatedConnection]) -> Vec<NamespaceImpact> {
     let mut edges: BTreeMap<(Effect, Name, Name, Class), (u64, u64)> = BTreeMap::new();
-    for EvaluatedConnection { connection, count, after, effect, last_verdict, .. } in connections {
+    for EvaluatedConnection { connection, server_namespace, count, after, effect, last_verdict, .. } in connections {
         let class = after.as_ref().map_or(last_verdict.class, |after| after.verdict.class);
-        let key = (*effect, connection.client.namespace(), connection.server.namespace(), class);
+        let to = server_namespace.clone().unwrap_or_else(|| connection.server.namespace());
+        let key = (*effect, connection.client.namespace(), to, class);
         let (connections, flows) = edges.entry(key).or_default();
         *connections += 1;
         *flows += count;
