@@ -236,7 +236,7 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
         "Declare the port as `tcp-...` and set its `portLevelMtls` to DISABLE, or use mutual TLS: inject a sidecar into the client, and declare the port as `tcp-...` in a headless Service." Delivered,
     ServerFirstStall / WaypointSniffs:
         "The server sends first, but the waypoint waits for the client's first bytes to detect the protocol."
-        "Give each port with this number a name like `tcp-...` in all Services that use the waypoint, and use a waypoint that serves only Services.",
+        "Give each port with this number a name like `tcp-...` in all Services that use the waypoint, and use a waypoint that serves only Services; calls to pod IPs then bypass the waypoint's policies.",
     ServerFirstStall / HttpCodec:
         "The server sends first, but the port is declared as HTTP, so a proxy waits for a request."
         "Name the Service port `tcp-...` or after its protocol, or set its `appProtocol` to `tcp`." Delivered,
