@@ -407,7 +407,10 @@ fn replay_filtered(tape: &Path, edit: impl Fn(&mut TapeHeader), keep: impl Fn(&T
     let (mut header, mut inputs) = read_tape(tape);
     edit(&mut header);
     inputs.retain(keep);
-    replay_inputs(&header, inputs)
+    let mut records = replay_inputs(&header, inputs);
+    // The last record of a flow has the final verdict. Reverse the records, so that the tests find this record first.
+    records.reverse();
+    records
 }
 
 pub(crate) fn read_tape(tape: &Path) -> (TapeHeader, Vec<TapeInput>) {
@@ -418,16 +421,13 @@ pub(crate) fn read_tape(tape: &Path) -> (TapeHeader, Vec<TapeInput>) {
     (reader.header().clone(), inputs)
 }
 
-/// Returns the records that these inputs produce, the latest first.
+/// Returns the records that these inputs produce, the oldest first.
 pub(crate) fn replay_inputs(header: &TapeHeader, inputs: Vec<TapeInput>) -> Vec<Record> {
-    let mut records: Vec<Record> = Replay::new(header, inputs.into_iter().map(Ok))
+    Replay::new(header, inputs.into_iter().map(Ok))
         .map(|record| record.expect("no input is an error"))
         .filter_map(|record| match tracer_api::read_line(record.line()).expect("our own line") {
             Line::Record(record) => Some(*record),
             Line::Lost(_) => None,
         })
-        .collect();
-    // The last record of a flow has the final verdict. Reverse the records, so that the tests find this record first.
-    records.reverse();
-    records
+        .collect()
 }

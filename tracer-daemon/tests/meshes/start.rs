@@ -65,8 +65,7 @@ fn check_simulated_starts(mesh: &str, calls: &[&str]) {
         header.engine.attached = Some(start + ATTACHING);
         // In a pod without hostPID, the daemon cannot list the sockets that are open at its start.
         for found in [Vec::new(), list_open_sockets(&inputs, start)] {
-            let mut records = replay_inputs(&header, inputs_after(&inputs, start, found));
-            records.reverse();
+            let records = replay_inputs(&header, inputs_after(&inputs, start, found));
             checked += check_records(&run.calls, &records, &mut score);
         }
     }
