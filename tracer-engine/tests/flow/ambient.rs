@@ -116,8 +116,8 @@ fn assert_verdict(flow: &FlowRecord, reason: Reason, cause: Option<Cause>, secur
     assert_eq!((verdict.reason, verdict.cause(), verdict.security), (Some(reason), cause, security), "{flow:#?}");
 }
 
-/// The probes see the application accept a connection, but no connect of ztunnel. While they are being attached, the
-/// connect may have been just before them. Later, the connection must have bypassed ztunnel.
+/// The probes see the application accept a connection, but no connect of ztunnel. During the tracer's start, the probes
+/// may have missed that connect. After the start, a missing connect shows that the connection bypassed ztunnel.
 #[test]
 fn ignores_an_accept_that_may_come_from_ztunnel_at_the_start() {
     for (is_attaching, expected) in [(true, 0), (false, 1)] {

@@ -412,8 +412,8 @@ fn ignores_late_connections_of_a_thread_that_was_busy_at_the_start() {
     }
 }
 
-/// The probes see the accept of a sidecar's upstream connection, but not its connect. While they are being attached, the
-/// connect may have been just before them. Later, the client must be on another node.
+/// The probes see the accept of a sidecar's upstream connection, but not its connect. During the tracer's start, the
+/// probes may have missed that connect. After the start, a missing connect shows that the client is on another node.
 #[test]
 fn ignores_an_accept_whose_connect_may_be_older_than_the_probes() {
     for (is_attaching, expected) in [(true, 0), (false, 1)] {
