@@ -352,7 +352,7 @@ fn check_counts_the_objects_of_a_file() {
 
 #[test]
 fn check_shows_which_connections_would_be_traced() {
-    let cluster = concat!(env!("CARGO_MANIFEST_DIR"), "/../tracer-lab/meshes/demo/cluster.yaml");
+    let cluster = concat!(env!("CARGO_MANIFEST_DIR"), "/../testing/lab/meshes/demo/cluster.yaml");
     let scope = |node: &str| {
         let output = mesh_tracer(&["check", "--facts", cluster, "--node-name", node]).output().unwrap();
         let text = stdout(&output);
@@ -439,7 +439,7 @@ fn explain_requires_one_question_and_facts() {
 
 #[test]
 fn explain_prints_the_verdict_and_sets_the_exit_status() {
-    let demo = concat!(env!("CARGO_MANIFEST_DIR"), "/../tracer-lab/meshes/demo/cluster.yaml");
+    let demo = concat!(env!("CARGO_MANIFEST_DIR"), "/../testing/lab/meshes/demo/cluster.yaml");
     let question = ["explain", "--facts", demo, "--from", "search/es-0", "--to", "10.244.1.21:9300", "--send", "tcp"];
     let output = run(&question);
     assert_eq!(output.status.code(), Some(0), "a rejected call must not fail without --fail-on: {}", stderr(&output));

@@ -91,7 +91,7 @@ const CLUSTERS: [&str; 6] = [
     "tests/truth/virtual-service-allow",
     "tests/truth/service-entry-allow",
     "tests/truth/sidecar-ingress",
-    "../tracer-lab/meshes/demo",
+    "../testing/lab/meshes/demo",
 ];
 /// The number of objects that are tested for each kind.
 const OBJECTS_PER_KIND: usize = 3;

@@ -137,7 +137,7 @@ fn predicts_calls_of_newer_releases() {
 #[test]
 fn predicts_every_call_of_the_lab() {
     let mut clusters: Vec<Cluster> =
-        cluster_folders("../tracer-lab/meshes", 7).iter().map(|folder| read_cluster(folder)).collect();
+        cluster_folders("../testing/lab/meshes", 7).iter().map(|folder| read_cluster(folder)).collect();
     // Skip the calls `idle` and `unborn`, which go to waypoints without a pod. Their verdicts depend on whether the
     // waypoint ever had a ready pod. Only the waypoint's Gateway object shows this, and Gateways are not among the
     // facts.
@@ -149,7 +149,7 @@ fn predicts_every_call_of_the_lab() {
 
 #[test]
 fn has_the_right_candidate_if_the_first_bytes_are_unknown() {
-    let folders = cluster_folders("tests/truth", 40).into_iter().chain(cluster_folders("../tracer-lab/meshes", 7));
+    let folders = cluster_folders("tests/truth", 40).into_iter().chain(cluster_folders("../testing/lab/meshes", 7));
     let (mut checked, mut missing) = (0, String::new());
     for cluster in folders.map(|folder| read_cluster(&folder)) {
         for (call_line, expected) in cluster.calls.iter().filter(|(_, expected)| !expected.is_observed()) {
@@ -176,7 +176,7 @@ fn has_the_right_candidate_if_the_first_bytes_are_unknown() {
 #[test]
 fn predicts_the_same_with_facts_on_demand() {
     let folders =
-        [("tests/truth", 40), ("tests/truth-next", 24), ("tests/truth-releases", 16), ("../tracer-lab/meshes", 7)];
+        [("tests/truth", 40), ("tests/truth-next", 24), ("tests/truth-releases", 16), ("../testing/lab/meshes", 7)];
     let (mut checked, mut wrong) = (0, String::new());
     for cluster in
         folders.iter().flat_map(|(parent, count)| cluster_folders(parent, *count)).map(|it| read_cluster(&it))

@@ -182,7 +182,7 @@ impl BenchEnvironment {
         let programs = workspace.build_programs(Profile::Release, &["mesh-tracer", "tracer-lab"])?;
         let folder = workspace.target_folder()?.join(folder);
         fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
-        let facts = workspace.root().join("tracer-lab/meshes/demo/cluster.yaml");
+        let facts = workspace.root().join("testing/lab/meshes/demo/cluster.yaml");
         let no_facts = folder.join("nothing.yaml");
         fs::write(&no_facts, "apiVersion: v1\nkind: List\nitems: []\n")
             .context("cannot write an empty list of facts")?;

@@ -134,7 +134,7 @@ struct Forbidden {
 
 const FORBIDDEN: [Forbidden; 3] = [
     Forbidden {
-        folders: &["tracer-engine/src"],
+        folders: &["crates/tracer-engine/src"],
         texts: &[
             "std::env",
             "std::fs",
@@ -152,13 +152,13 @@ const FORBIDDEN: [Forbidden; 3] = [
         why: "the engine has no clock, no I/O and no lock, so that the same inputs give the same records",
     },
     Forbidden {
-        folders: &["tracer-kube/src", "tracer-probes/src"],
+        folders: &["crates/tracer-kube/src", "crates/tracer-probes/src"],
         texts: &["Name::from(", "ArcStr::from("],
         except: &[],
         why: "the string may come from a hostile pod, so clean it with the functions of tracer-text",
     },
     Forbidden {
-        folders: &["tracer-api/src", "tracer-daemon/src", "tracer-kube/src", "tracer-probes/src"],
+        folders: &["crates/tracer-api/src", "tracer-daemon/src", "crates/tracer-kube/src", "crates/tracer-probes/src"],
         texts: &[
             "serde_json::from_str",
             "serde_json::from_slice",
@@ -166,7 +166,7 @@ const FORBIDDEN: [Forbidden; 3] = [
             "serde_json::Deserializer",
         ],
         // These modules pass objects to `ObjectKind::decode`, which cleans their strings.
-        except: &["tracer-kube/src/file", "tracer-kube/src/watch"],
+        except: &["crates/tracer-kube/src/file", "crates/tracer-kube/src/watch"],
         why: "this JSON is untrusted, so use tracer_text::read_json",
     },
 ];
@@ -436,11 +436,11 @@ mod tests {
 
     #[test]
     fn rejects_a_clock_in_the_engine_and_unguarded_json() {
-        let clock = judge("tracer-engine/src/a.rs", "//! x\nuse std::time::Instant;\n");
-        assert!(clock[0].starts_with("tracer-engine/src/a.rs:2: no `std::time::Instant` here"), "{clock:?}");
+        let clock = judge("crates/tracer-engine/src/a.rs", "//! x\nuse std::time::Instant;\n");
+        assert!(clock[0].starts_with("crates/tracer-engine/src/a.rs:2: no `std::time::Instant` here"), "{clock:?}");
         assert_eq!(judge("tracer-daemon/src/a.rs", "//! x\nlet a = serde_json::from_str(b);\n").len(), 1);
-        assert_eq!(judge("tracer-kube/src/file.rs", "//! x\nlet a = serde_json::from_str(b);\n"), [""; 0]);
-        assert_eq!(judge("tracer-kube/src/a.rs", "//! x\n// Name::from(b)\n"), [""; 0]);
+        assert_eq!(judge("crates/tracer-kube/src/file.rs", "//! x\nlet a = serde_json::from_str(b);\n"), [""; 0]);
+        assert_eq!(judge("crates/tracer-kube/src/a.rs", "//! x\n// Name::from(b)\n"), [""; 0]);
     }
 
     #[test]

@@ -36,7 +36,7 @@ pub(crate) fn run_demo(workspace: &Workspace, keep: bool, kube: bool) -> Result<
     }
     let programs = workspace.build_programs(Profile::Dev, &["mesh-tracer", "tracer-lab"])?;
     let elapsed = shell::start_stopwatch();
-    let mesh = workspace.root().join("tracer-lab/meshes/demo");
+    let mesh = workspace.root().join("testing/lab/meshes/demo");
     let expected = count_calls(&mesh)?;
     let folder = create_demo_folder(workspace)?;
 
@@ -191,7 +191,7 @@ fn table_row(call: &LabCall, record: Option<&Value>) -> [String; 4] {
     ]
 }
 
-/// The id of each call of `tracer-lab/meshes/demo`, and the real situation that the call represents.
+/// The id of each call of `testing/lab/meshes/demo`, and the real situation that the call represents.
 const STORIES: [(&str, &str); 17] = [
     ("prometheus-plain", "Prometheus without a sidecar scrapes a pod's IP"),
     ("prometheus-declared", "Prometheus with a sidecar scrapes a pod's IP, on a port that a headless Service declares"),
@@ -484,7 +484,7 @@ mod tests {
 
     #[test]
     fn every_call_has_a_story() {
-        let file = Workspace::current().root().join("tracer-lab/meshes/demo/calls.jsonl");
+        let file = Workspace::current().root().join("testing/lab/meshes/demo/calls.jsonl");
         let text = fs::read_to_string(file).unwrap();
         let calls = text.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
         let ids: Vec<_> = calls.map(|call| call["id"].as_str().unwrap().to_owned()).collect();

@@ -1,5 +1,5 @@
 //! A real Istio on the cluster of `cargo xtask cluster up`: istiod, injected sidecars, and the calls of
-//! `tracer-lab/istio/calls.txt`.
+//! `testing/lab/istio/calls.txt`.
 //!
 //! `cargo xtask cluster test-istio` makes these calls. For each call, three descriptions must agree: the client's
 //! result, mesh-tracer's record, and the access log of the client's proxy (if the client has a proxy).
@@ -280,7 +280,7 @@ fn verdict_of(record: &Value) -> [&str; 3] {
     ["class", "reason", "cause"].map(|key| record[key].as_str().unwrap_or("-"))
 }
 
-/// Returns whether an application answered, judging by the result that `tracer-lab/istio/app` prints.
+/// Returns whether an application answered, judging by the result that `testing/lab/istio/app` prints.
 fn is_success(got: &str) -> bool {
     got.starts_with("200") || got == "answer"
 }
@@ -405,7 +405,7 @@ mod tests {
 
     #[test]
     fn parses_every_call() {
-        let text = include_str!("../../tracer-lab/istio/calls.txt");
+        let text = include_str!("../../testing/lab/istio/calls.txt");
         let calls: Vec<_> = text.lines().filter_map(ExpectedCall::parse).collect();
         let lines = text.lines().filter(|line| !line.starts_with('#') && !line.trim().is_empty()).count();
         assert_eq!(calls.len(), lines);

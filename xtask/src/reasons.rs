@@ -9,7 +9,7 @@ use crate::chart;
 use crate::shell;
 use crate::workspace::Workspace;
 
-/// The generated files. The program `reasons` (in `tracer-engine/examples/`) prints their text. Each entry has the path
+/// The generated files. The program `reasons` (in `crates/tracer-engine/examples/`) prints their text. Each entry has the path
 /// of a file and the program's arguments for that file.
 const GENERATED_FILES: [(&str, &[&str]); 2] =
     [("docs/reasons.md", &[]), ("manifests/components/prometheus-operator/rules.yaml", &["rules"])];

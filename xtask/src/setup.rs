@@ -4,8 +4,10 @@
 //! expect them. Each part is built in a separate folder and then moved into place, so an interrupted setup can simply
 //! run again.
 
+pub(crate) mod client_targets;
 pub(crate) mod istio;
 pub(crate) mod kernel;
+pub(crate) mod linters;
 pub(crate) mod rust_tools;
 mod conda_programs;
 mod debian;

@@ -87,7 +87,7 @@ fn run_test_program(workspace: &Workspace, test_program: &TestProgram, full: boo
     }
 }
 
-/// Runs the kernel tests (`tracer-probes/tests/kernel`) again in virtual machines, with the oldest and the newest
+/// Runs the kernel tests (`crates/tracer-probes/tests/kernel`) again in virtual machines, with the oldest and the newest
 /// supported kernel. With `full`, it also uses the kernels in between. Returns the number of ignored tests.
 fn run_kernel_tests(workspace: &Workspace, built: &BuiltTests, full: bool, tally: &mut Tally) -> usize {
     println!("\n-- kernel tests in virtual machines");

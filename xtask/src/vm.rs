@@ -1,4 +1,4 @@
-//! `cargo xtask vm`: runs the kernel tests (`tracer-probes/tests/kernel`) on other kernels, each in its own virtual
+//! `cargo xtask vm`: runs the kernel tests (`crates/tracer-probes/tests/kernel`) on other kernels, each in its own virtual
 //! machine.
 //!
 //! These virtual machines are called guests. Each guest boots a real Debian kernel on an emulated processor, and runs

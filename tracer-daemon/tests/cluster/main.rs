@@ -418,7 +418,7 @@ fn documented_commands_work(kubectl: &Kubectl<'_>, first: &Pod, second: &Pod) {
     script += "kill $D\nwait $D\n";
     let folder = kubectl.folder().join("pages");
     fs::create_dir_all(&folder).unwrap();
-    let facts = crate_path("../tracer-lab/meshes/demo/cluster.yaml");
+    let facts = crate_path("../testing/lab/meshes/demo/cluster.yaml");
     fs::copy(facts, folder.join("cluster.yaml")).unwrap();
     // The input for the documented `impact` command. The pods in the namespace `demo` are not in a mesh, so this change
     // breaks nothing.

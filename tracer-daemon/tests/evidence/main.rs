@@ -8,7 +8,7 @@
 
 mod connections;
 #[expect(dead_code, reason = "the engine's own tests use more of it")]
-#[path = "../../../tracer-engine/tests/flow/wire.rs"]
+#[path = "../../../crates/tracer-engine/tests/flow/wire.rs"]
 mod wire;
 
 use connections::SimulatedCall;

@@ -22,7 +22,7 @@ use tracer_engine::{Engine, EngineConfig, Input};
 const VALID: &str = r#"{"id":"good","from":"search/es-0","to":"10.244.1.21:9300","send":"tcp"}"#;
 
 fn demo() -> Explainer {
-    create_explainer(&crate_path("../tracer-lab/meshes/demo/cluster.yaml"))
+    create_explainer(&crate_path("../testing/lab/meshes/demo/cluster.yaml"))
 }
 
 fn question(from: &str, to: &str, send: Option<&str>, host: Option<&str>) -> CallQuestion {
@@ -442,7 +442,7 @@ fn a_question_keeps_a_long_token() {
 /// PeerAuthentication that allows plaintext on the port would only make the pod less secure.
 #[test]
 fn offers_no_fix_for_a_kubelets_probe_of_an_ambient_pod() {
-    let mut explainer = create_explainer(&crate_path("../tracer-lab/meshes/ambient/cluster.yaml"));
+    let mut explainer = create_explainer(&crate_path("../testing/lab/meshes/ambient/cluster.yaml"));
     let question = |from: &str| json!({"from": from, "to": "10.244.1.81:8080", "send": "http", "host": "x"});
     let questions = format!("{}\n{}", question("192.0.2.1"), question("monitoring/prometheus-0"));
     let (answers, _) = answer_batch(&mut explainer, &questions);

@@ -25,7 +25,7 @@ struct FixedCall {
 /// Returns the folders of all clusters of the tests and of the lab.
 fn cluster_folders() -> Vec<PathBuf> {
     let entries_of = |path: &str| fs::read_dir(crate_path(path)).expect("the clusters are there");
-    let entries = entries_of("tests/truth").chain(entries_of("../tracer-lab/meshes"));
+    let entries = entries_of("tests/truth").chain(entries_of("../testing/lab/meshes"));
     let mut folders: Vec<PathBuf> = entries.map(|entry| entry.expect("an entry can be read").path()).collect();
     folders.retain(|folder| folder.is_dir());
     folders.sort();

@@ -102,7 +102,7 @@ fn a_store_gives_the_same_prediction_as_a_journal() {
     let journal = tape_folder("basic").join("expected.jsonl");
     let lines = fs::read_to_string(&journal).unwrap();
     let (address, _queries) = fake_store(lines.lines().map(|line| json!({ "_msg": line }).to_string()).collect());
-    let facts = tape_folder("basic").join("../../../../tracer-lab/meshes/basic/cluster.yaml");
+    let facts = tape_folder("basic").join("../../../../testing/lab/meshes/basic/cluster.yaml");
     // Compare only the row of the namespace `data`. The rest of the output differs: with a journal, `impact` also warns
     // that connections of other nodes are missing.
     let find_row = |source: &[&str]| {
@@ -134,7 +134,7 @@ fn stdin_gives_the_same_answers_as_a_journal() {
     // For the Service `search/es-http`, `why` reads the records twice: once to find the workloads behind the Service,
     // and once to find the flows of these workloads. This must also work with stdin, which can be read only once.
     for command in [&["why", "search/es-http"][..], &["why"], &["observe", "-o", "wide"], &["impact", "--strict"]] {
-        let facts = tape_folder("basic").join("../../../../tracer-lab/meshes/basic/cluster.yaml");
+        let facts = tape_folder("basic").join("../../../../testing/lab/meshes/basic/cluster.yaml");
         let more = match command[0] {
             "impact" => vec!["--facts", facts.to_str().unwrap()],
             _ => RANGE.to_vec(),

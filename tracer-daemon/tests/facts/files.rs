@@ -246,7 +246,7 @@ fn remembers_the_objects_of_a_pipe() {
 fn cluster_files() -> Vec<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut files = Vec::new();
-    for (folder, minimum) in [("../tracer-lab/meshes", 4), ("tests/truth", 40)] {
+    for (folder, minimum) in [("../testing/lab/meshes", 4), ("tests/truth", 40)] {
         let entries = std::fs::read_dir(root.join(folder)).expect("the clusters are in the repository");
         let clusters = entries.map(|entry| entry.expect("an entry").path().join("cluster.yaml"));
         let clusters: Vec<_> = clusters.filter(|cluster| cluster.exists()).collect();

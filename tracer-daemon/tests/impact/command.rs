@@ -34,7 +34,7 @@ fn run(args: &[&str], stdin: &str) -> Output {
 /// Evaluates the impact of manifests on the connections of the tape `basic`. Returns the exit status, the standard
 /// output and the error output.
 fn run_basic(args: &[&str], manifests: &str) -> (Option<i32>, String, String) {
-    let tape = ["--tape", "tracer-daemon/tests/tapes/basic/input.jsonl"];
+    let tape = ["--tape", "testing/data/tapes/basic/input.jsonl"];
     let Output { status, stdout, stderr } = run(&[&tape[..], args].concat(), manifests);
     let text = |bytes| String::from_utf8(bytes).expect("text");
     (status.code(), text(stdout), text(stderr))
@@ -43,7 +43,7 @@ fn run_basic(args: &[&str], manifests: &str) -> (Option<i32>, String, String) {
 /// The tape has two distinct connections from `web-0` to `web-1`. Without `web-1`, they cannot be simulated.
 #[test]
 fn strict_counts_calls_to_a_missing_replica_as_undecided() {
-    let cluster = fs::read_to_string(crate_path("../tracer-lab/meshes/basic/cluster.yaml")).expect("the facts");
+    let cluster = fs::read_to_string(crate_path("../testing/lab/meshes/basic/cluster.yaml")).expect("the facts");
     let objects = cluster.split("---\n").filter(|object| !object.contains("kind: Pod\nmetadata:\n  name: web-1\n"));
     let facts = objects.collect::<Vec<_>>().join("---\n");
     let (_, text, _) = run_basic(&["--facts", "-", "--strict"], &facts);
@@ -212,7 +212,7 @@ data: {mesh: 'protocolDetectionTimeout: soon'}
 
 #[test]
 fn evaluates_calls_without_a_daemon() {
-    let changes = "tracer-daemon/tests/impact/changes/mesh-strict";
+    let changes = "testing/data/changes/mesh-strict";
     let [facts, calls, change] = ["cluster.yaml", "calls.jsonl", "change.yaml"].map(|file| format!("{changes}/{file}"));
     let output = run(&["--facts", &facts, "--calls", &calls, "-f", &change, "-o", "json"], "");
     let text = String::from_utf8(output.stdout).expect("text");
@@ -242,7 +242,7 @@ spec:
   parentRefs: [{group: '', kind: Service, name: web}]
   rules: [{filters: [{type: ExtensionRef, extensionRef: {group: example.com, kind: Filter, name: a}}]}]
 ";
-    let changes = "tracer-daemon/tests/impact/changes/mesh-strict";
+    let changes = "testing/data/changes/mesh-strict";
     let [facts, calls] = ["cluster.yaml", "calls.jsonl"].map(|file| format!("{changes}/{file}"));
     let args = ["--facts", &facts, "--calls", &calls, "-f", "-", "--delete", "Sidecar", "data/none", "-o", "json"];
     let Output { status, stdout, stderr } = run(&args, manifests);

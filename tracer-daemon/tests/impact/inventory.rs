@@ -180,7 +180,7 @@ metadata: {name: public, namespace: data}
 spec: {type: NodePort, clusterIP: 10.96.9.9, selector: {app: web}, ports: [{port: 80, nodePort: 30080}]}
 ";
     fs::write(&service, manifest).expect("a new file");
-    let cluster = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tracer-lab/meshes/basic/cluster.yaml");
+    let cluster = Path::new(env!("CARGO_MANIFEST_DIR")).join("../testing/lab/meshes/basic/cluster.yaml");
     let mut command = Command::new(env!("CARGO_BIN_EXE_mesh-tracer"));
     command.current_dir(&folder).arg("impact").args(args).args(["-o", "json", "--inventory"]).arg(file);
     let output = command.arg("--facts").arg(cluster).arg("--facts").arg(service).output().expect("mesh-tracer runs");

@@ -83,7 +83,7 @@ fn run_scenario(scenario: &str) -> MeshRun {
 
 /// Writes the files of the variant into `folder`.
 fn write_mesh(folder: &Path) {
-    let basic = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tracer-lab/meshes/basic");
+    let basic = Path::new(env!("CARGO_MANIFEST_DIR")).join("../testing/lab/meshes/basic");
     let read = |name: &str| fs::read_to_string(basic.join(name)).expect("a file of the mesh `basic`");
     let write = |name: &str, text: &str| fs::write(folder.join(name), text).expect("a file");
     let policy = json!({

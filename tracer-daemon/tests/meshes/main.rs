@@ -133,7 +133,7 @@ fn all_commands_of_why_together_repair_its_calls() {
         commands.retain(|command| !new.contains(command));
         commands.extend(new);
     }
-    let mesh = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tracer-lab/meshes/demo");
+    let mesh = Path::new(env!("CARGO_MANIFEST_DIR")).join("../testing/lab/meshes/demo");
     let read = |name: &str| fs::read_to_string(mesh.join(name)).expect("the demo is there");
     let folder = tempfile::tempdir().expect("a folder");
     let file = |name: &str, text: &str| {

@@ -34,7 +34,7 @@ fn header() -> TapeHeader {
 
 /// A tape with most kinds of inputs, and the list of its inputs.
 static RECORDED: LazyLock<(Vec<u8>, Vec<TapeInput>)> = LazyLock::new(|| {
-    let demo = concat!(env!("CARGO_MANIFEST_DIR"), "/../tracer-lab/meshes/demo/cluster.yaml");
+    let demo = concat!(env!("CARGO_MANIFEST_DIR"), "/../testing/lab/meshes/demo/cluster.yaml");
     let mut files = FactFiles::open(&[demo.into()], IstioInstallation::default()).expect("facts");
     let at = Ktime(7);
     let mut inputs: Vec<_> = files.load().expect("readable facts").into_iter().take(9).collect();

@@ -18,14 +18,14 @@ use crate::workspace::Workspace;
 
 /// The files that the benchmark changes, one in each crate whose rebuild it measures.
 const CHANGED_FILES: [&str; 8] = [
-    "tracer-common/src/lib.rs",
-    "tracer-engine/src/lib.rs",
-    "tracer-text/src/lib.rs",
-    "tracer-probes/src/lib.rs",
-    "tracer-kube/src/lib.rs",
-    "tracer-api/src/lib.rs",
+    "crates/tracer-common/src/lib.rs",
+    "crates/tracer-engine/src/lib.rs",
+    "crates/tracer-text/src/lib.rs",
+    "crates/tracer-probes/src/lib.rs",
+    "crates/tracer-kube/src/lib.rs",
+    "crates/tracer-api/src/lib.rs",
     "tracer-daemon/src/lib.rs",
-    "tracer-lab/src/lib.rs",
+    "testing/lab/src/lib.rs",
 ];
 /// The longest acceptable build times in seconds, on two cores.
 const MAX_FIRST_BUILD: f64 = 240.0;

@@ -130,7 +130,7 @@ fn measure_real_daemon(
 /// delays each start by 100 ms.
 fn measure_questions(workspace: &Workspace, programs: &Path, folder: &Path, report: &mut BenchReport) -> Result<()> {
     let kubeconfig = folder.join("kubeconfig");
-    let journal = workspace.root().join("tracer-daemon/tests/tapes/basic/expected.jsonl");
+    let journal = workspace.root().join("testing/data/tapes/basic/expected.jsonl");
     let mut fleet = Command::new(programs.join("tracer-lab"));
     fleet.arg("fleet").arg("--journal").arg(journal).arg("--kubeconfig").arg(&kubeconfig);
     let mut fleet = fleet.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().context("cannot start tracer-lab")?;

@@ -2,7 +2,7 @@
 //! programs are compiled from the unmodified Go module of Istio.
 //!
 //! The image of the sidecars contains the standard Envoy instead of Istio's own build of Envoy. The standard Envoy
-//! lacks a few of Istio's filters, so `tracer-lab/istio/istio.yaml` turns these filters off.
+//! lacks a few of Istio's filters, so `testing/lab/istio/istio.yaml` turns these filters off.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -24,7 +24,7 @@ const MODULE: &str = "istio.io/istio";
 const GATEWAY_API_MODULE: &str = "sigs.k8s.io/gateway-api";
 /// The folder below `.setup/istio` with the definitions of the Gateway API's resources.
 pub(crate) const GATEWAY_API_FOLDER: &str = "gateway-api";
-/// The tag of the images `pilot` and `proxyv2`, as in `istio.yaml`. The tag is only a name: `tracer-lab/istio/go.mod`
+/// The tag of the images `pilot` and `proxyv2`, as in `istio.yaml`. The tag is only a name: `testing/lab/istio/go.mod`
 /// selects the version of Istio.
 const ISTIO_TAG: &str = "1.32.0";
 pub(crate) const IMAGES: [&str; 4] = ["app", "dns", "pilot", "proxyv2"];
@@ -152,7 +152,7 @@ pub(crate) fn istio_folder(workspace: &Workspace) -> PathBuf {
 }
 
 pub(crate) fn source_folder(workspace: &Workspace) -> PathBuf {
-    workspace.root().join("tracer-lab/istio")
+    workspace.root().join("testing/lab/istio")
 }
 
 /// Returns a `go` command for the module in `folder`. The command ignores the user's Go workspace.

@@ -32,7 +32,7 @@ fn folder(workspace: &Workspace) -> PathBuf {
 }
 
 fn source_folder(workspace: &Workspace) -> PathBuf {
-    workspace.root().join("tracer-lab/store")
+    workspace.root().join("testing/lab/store")
 }
 
 fn stamp(workspace: &Workspace) -> Result<InstallStamp> {

@@ -2,7 +2,7 @@
 //!
 //! A guest has two serial ports. The first is the console of its kernel. The second carries the guest's *report*: the
 //! output of the guest's programs, mixed with status lines. The status lines begin with `guest: `, and come from the
-//! guest's init process (`tracer-lab/src/bin/guest-init.rs`).
+//! guest's init process (`testing/lab/src/bin/guest-init.rs`).
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, ErrorKind, Write};

@@ -6,7 +6,7 @@
 //!
 //! A new hook needs its program in `tracer-ebpf/src`, a row in `HOOKS`, and its first kernel version in
 //! `tests/kernel/loading.rs`. If the hook reports a new kind of event, add the event's format to
-//! `tracer-common/src/lib.rs`, and decode it in `decode.rs`.
+//! `crates/tracer-common/src/lib.rs`, and decode it in `decode.rs`.
 //!
 //! The probes use BTF tracepoints, iterators, cgroup programs and one raw tracepoint program, because every kernel
 //! since 5.15 has them. They use neither kprobes nor fentry, which some kernels lack.

@@ -1,5 +1,5 @@
 //! Waypoints: which calls go through a waypoint, and what it decides. The usual cases are checked with a real Envoy, in
-//! the mesh `tracer-lab/meshes/waypoint`.
+//! the mesh `testing/lab/meshes/waypoint`.
 
 use crate::mesh::*;
 use tracer_engine::mesh::facts::*;

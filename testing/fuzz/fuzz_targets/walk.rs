@@ -14,7 +14,7 @@ use tracer_kube::{IstioInstallation, read_facts};
 
 thread_local! {
     static EXPLAINER: RefCell<Explainer> = RefCell::new({
-        let facts = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../tracer-lab/meshes/demo/cluster.yaml"));
+        let facts = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../testing/lab/meshes/demo/cluster.yaml"));
         let facts = read_facts(&[facts], &IstioInstallation::default()).expect("facts of the demo");
         Explainer::new(ClusterSnapshot::new(facts.deltas, Vec::new(), ""))
     });

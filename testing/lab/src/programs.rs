@@ -31,7 +31,7 @@ pub(crate) fn locate_tracer_lab() -> Result<PathBuf> {
 const REQUIRED: [(&str, &str); 2] = [("ip", "iproute2"), ("iptables-restore", "iptables")];
 
 /// Envoy, as `cargo xtask setup` unpacks it from a Python wheel.
-const ENVOY: &str = "../.setup/envoy/envoy/_bin/envoy";
+const ENVOY: &str = "../../.setup/envoy/envoy/_bin/envoy";
 
 /// Fails if this process is not root or a system program is missing.
 pub(crate) fn check_requirements() -> Result<()> {
@@ -65,9 +65,9 @@ pub(crate) fn locate_envoy(given: Option<&Path>) -> Result<PathBuf> {
 
 /// The folder with the programs of Kubernetes and etcd. They have the same file names as in envtest, the test library
 /// of controller-runtime.
-const KUBERNETES: &str = "../.setup/kubernetes/bin";
+const KUBERNETES: &str = "../../.setup/kubernetes/bin";
 /// Istio's CustomResourceDefinitions.
-const CRDS: &str = "../.setup/kubernetes/istio-crds.yaml";
+const CRDS: &str = "../../.setup/kubernetes/istio-crds.yaml";
 
 /// The programs of a Kubernetes API without nodes.
 pub(crate) struct ApiServerPrograms {
@@ -96,7 +96,7 @@ impl ApiServerPrograms {
 
 /// Returns the folder in which `cargo xtask setup` installs stand-alone programs, such as helm.
 pub(crate) fn tools_folder() -> PathBuf {
-    checkout_path("../.setup/bin")
+    checkout_path("../../.setup/bin")
 }
 
 /// Returns the path of the file with Istio's CustomResourceDefinitions. The file may be missing.
@@ -110,11 +110,11 @@ fn checkout_path(path: &str) -> PathBuf {
 }
 
 /// containerd, its shim, ctr and runc, as Debian builds them.
-const RUNTIME: &str = "../.setup/node/bin";
+const RUNTIME: &str = "../../.setup/node/bin";
 /// The CNI plugins, as Debian builds them.
-const CNI: &str = "../.setup/node/cni";
+const CNI: &str = "../../.setup/node/cni";
 /// An image of busybox, for the sandboxes of pods and for test applications.
-const BUSYBOX: &str = "../.setup/node/busybox.tar";
+const BUSYBOX: &str = "../../.setup/node/busybox.tar";
 
 /// The programs that run on a node of a whole Kubernetes cluster.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::kubernetes::wait_until;
 
 /// The folder in which `cargo xtask test --full` installs both programs.
-const INSTALLED: &str = "../.setup/store";
+const INSTALLED: &str = "../../.setup/store";
 
 #[derive(Debug)]
 pub struct LogStore {

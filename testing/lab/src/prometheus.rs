@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::clock;
 
 /// The folder in which `cargo xtask setup` installs Prometheus.
-const INSTALLED: &str = "../.setup/prometheus";
+const INSTALLED: &str = "../../.setup/prometheus";
 
 /// Nanoseconds between two queries of `wait_for_result`.
 const QUERY_INTERVAL: u64 = 50_000_000;

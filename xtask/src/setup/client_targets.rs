@@ -1,0 +1,1 @@
+//! The compilers for the client on macOS and Windows, and Wine.

@@ -1,0 +1,1 @@
+//! The linters for Go, JavaScript and shell scripts.
