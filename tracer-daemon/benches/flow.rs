@@ -3,14 +3,14 @@
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
-use tracer_engine::mesh::facts::{ObjectKey, Workload};
-use tracer_engine::net::{Endpoint, Ktime, Name};
 use tracer_engine::record::{
     Attribution, DataplaneMode, FlowId, FlowOutcome, FlowRecord, Party, PodIdentity, Reporter, SeenFrom, Simulation,
     Traffic, VerdictScope,
 };
-use tracer_engine::verdict::{Basis, Cause, Class, Reason, Security, Verdict};
-use tracer_engine::walk::outcome::{Call, CallSource, Circumstances, ClientBytes, Component, MaybeKnown};
+use tracer_istio::mesh::facts::{ObjectKey, Workload};
+use tracer_istio::net::{Endpoint, Ktime, Name};
+use tracer_istio::verdict::{Basis, Cause, Class, Reason, Security, Verdict};
+use tracer_istio::walk::outcome::{Call, CallSource, Circumstances, ClientBytes, Component, MaybeKnown};
 
 pub(crate) fn flow(number: usize) -> FlowRecord {
     let identity = |number: usize| {

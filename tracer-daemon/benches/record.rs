@@ -7,12 +7,13 @@ use flow::flow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tracer_api::Origin;
-use tracer_daemon::sink::aggregate::FlowAggregator;
-use tracer_daemon::sink::inventory::{Inventory, MAX_CONNECTIONS, SharedInventory};
+use tracer_daemon::sink::RecordHub;
 use tracer_daemon::sink::metrics::{self, MetricsOptions};
-use tracer_daemon::sink::{OutputRecord, RecordHub};
-use tracer_engine::net::Ktime;
 use tracer_engine::record::Record;
+use tracer_istio::net::Ktime;
+use tracer_recording::aggregate::FlowAggregator;
+use tracer_recording::inventory::{Inventory, MAX_CONNECTIONS, SharedInventory};
+use tracer_recording::output::OutputRecord;
 use tracer_system::clock::Epoch;
 
 const ROUNDS: usize = 11;

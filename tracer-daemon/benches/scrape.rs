@@ -10,9 +10,10 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tracer_daemon::lifecycle::{Readiness, Shutdown};
-use tracer_daemon::sink::http::{HttpListener, HttpState};
+use tracer_daemon::server::http::HttpState;
 use tracer_daemon::sink::metrics::{self, Exposition, MetricsOptions};
 use tracer_engine::record::Record;
+use tracer_program::http_listener::HttpListener;
 
 /// The limit on the number of series. The bench records the same number of flows. Each flow creates at least one
 /// series, so the limit is reached.
@@ -32,7 +33,7 @@ fn main() {
     let listener = runtime.block_on(HttpListener::bind(SocketAddr::from(([127, 0, 0, 1], 0)))).expect("a port");
     let address = listener.address().expect("an address");
     runtime.spawn(
-        listener.serve(HttpState { metrics: exposition, ready: Readiness::new(), live: Arc::new(|| true) }, stop),
+        HttpState { metrics: exposition, ready: Readiness::new(), live: Arc::new(|| true) }.serve(listener, stop),
     );
     for (name, headers) in [
         ("as Prometheus asks (OpenMetrics, gzip)", "accept: application/openmetrics-text\r\naccept-encoding: gzip\r\n"),

@@ -13,17 +13,13 @@ mod probes;
 mod status;
 
 use crate::config::{DaemonConfig, FactsConfig, JournalConfig};
-use crate::exit::CommandError;
 use crate::lifecycle::{Readiness, StopSignal};
-use crate::sink::http::{HttpListener, HttpState};
-use crate::sink::inventory::file::{InventoryError, InventoryWriter};
-use crate::sink::inventory::{self, Inventory, MAX_CONNECTIONS, SharedInventory};
+use crate::server::http::HttpState;
+use crate::server::socket::{self, DaemonSocket, EngineQuestion, PendingAnswer, SocketFile, SocketState};
+use crate::sink::RecordHub;
 use crate::sink::journal::Journal;
 use crate::sink::metrics::{self, MetricsOptions};
 use crate::sink::otlp::{self, ExportTasks};
-use crate::sink::socket::{self, DaemonSocket, EngineQuestion, PendingAnswer, SocketFile, SocketState};
-use crate::sink::{OutputRecord, RecordHub};
-use crate::tape::{TapeFile, TapeHeader, TapeRecorder};
 use cluster::{ClusterForwarder, ConnectResult, FactDemands, FileFactsForwarder, ToCluster, event_queue};
 use engine::{EngineMessage, EngineThread, RecordSinks};
 use probes::{ProbeForwarder, ScopeUpdater};
@@ -36,13 +32,19 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::JoinHandle as Task;
 use tracer_api::Origin;
-use tracer_engine::mesh::facts::Delta;
-use tracer_engine::net::Ktime;
 use tracer_engine::{Engine, EngineConfig};
-use tracer_kube::ClusterChange;
+use tracer_istio::mesh::facts::Delta;
+use tracer_istio::net::Ktime;
 use tracer_kube::event::EventWriter;
 use tracer_kube::watch::{ApiTarget, ClusterWatch};
+use tracer_objects::ClusterChange;
 use tracer_probes::{ProbeConfig, ProbeError, Probes};
+use tracer_program::exit::CommandError;
+use tracer_program::http_listener::HttpListener;
+use tracer_recording::inventory::file::{InventoryError, InventoryWriter};
+use tracer_recording::inventory::{self, Inventory, MAX_CONNECTIONS, SharedInventory};
+use tracer_recording::output::OutputRecord;
+use tracer_recording::tape::{TapeFile, TapeHeader, TapeRecorder};
 use tracer_system::clock::{self, Epoch};
 use tracer_system::process;
 use tracing::{error, info, warn};
@@ -282,7 +284,7 @@ impl Daemon {
             inventory: inventory_writer,
             export,
             socket: tokio::spawn(socket::serve(socket, socket_state, stop.clone())),
-            http: tokio::spawn(listener.serve(http_state, stop.clone())),
+            http: tokio::spawn(http_state.serve(listener, stop.clone())),
             hub,
             status,
         })

@@ -1,10 +1,6 @@
-//! The settings of the daemon. The module `cli` reads them from the command line and the config file. This module
+//! The settings of the daemon. `tracer-cli` reads them from the command line and the config file. This module
 //! validates them before the daemon opens any file or socket.
 
-use crate::cli::{
-    DEFAULT_SOCKET, KubeArgs, OtelVariable, OtelVariables, OtlpArgs, RunArgs, Switch, TracedConnections, WatchedPods,
-};
-use crate::http_client::{ClientIdentity, TlsFiles};
 use crate::sink::journal::JournalTarget;
 use hyper::Uri;
 use hyper::header::{HeaderMap, HeaderName, HeaderValue};
@@ -15,11 +11,15 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tracer_engine::EngineConfig;
-use tracer_engine::net::Name;
-use tracer_engine::verdict::Class;
-use tracer_kube::IstioInstallation;
+use tracer_istio::net::Name;
+use tracer_istio::verdict::Class;
 use tracer_kube::watch::{ApiTarget, ApiTiming, ClusterWatch, PodScope};
+use tracer_objects::IstioInstallation;
 use tracer_probes::ProbeConfig;
+use tracer_program::daemon_args::{RunArgs, Switch, TracedConnections, WatchedPods};
+use tracer_program::http_client::{ClientIdentity, TlsFiles};
+use tracer_program::otlp_args::{OtelVariable, OtelVariables, OtlpArgs};
+use tracer_program::source::{FactsSource, SourceError};
 use tracer_system::process;
 
 #[derive(Clone, Debug)]
@@ -41,13 +41,6 @@ pub struct DaemonConfig {
     pub events: bool,
     /// The settings of the OpenTelemetry export. `None` if no collector is configured.
     pub otlp: Option<OtlpConfig>,
-}
-
-/// The source of facts that the user chose with `--facts` or `--kube`.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum FactsSource {
-    Files(Vec<PathBuf>),
-    Cluster(ApiTarget),
 }
 
 /// The source of the daemon's facts. For a cluster, it includes the settings for watching the API server.
@@ -74,12 +67,8 @@ pub enum ScopeConfig {
 
 #[derive(PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ConfigError {
-    #[error(
-        "no facts are given; use --kube, or --facts FILE with the output of `kubectl get pods,services,... -o yaml`"
-    )]
-    NoFacts,
-    #[error("--facts cannot be used with --kube")]
-    FactsTwice,
+    #[error(transparent)]
+    Source(#[from] SourceError),
     #[error("--pods=node requires --kube")]
     NodePodsWithoutKube,
     #[error("--events requires --kube")]
@@ -184,53 +173,6 @@ impl FactsConfig {
     /// Returns whether facts about other nodes are read only when a connection needs them.
     pub fn is_on_demand(&self) -> bool {
         matches!(self, Self::Cluster { watch, .. } if matches!(watch.pods, PodScope::OnDemand(_)))
-    }
-}
-
-impl FactsSource {
-    /// Chooses the source from `--facts` and `--kube`.
-    pub fn new(facts: Vec<PathBuf>, kube: KubeArgs) -> Result<Self, ConfigError> {
-        match kube_target(kube, facts.is_empty()) {
-            Some(_) if !facts.is_empty() => Err(ConfigError::FactsTwice),
-            None if facts.is_empty() => Err(ConfigError::NoFacts),
-            None => Ok(Self::Files(facts)),
-            Some(target) => Ok(Self::Cluster(target)),
-        }
-    }
-}
-
-/// Returns whether `socket` is the default path and does not exist. In that case, probably no daemon runs on this
-/// machine.
-pub fn has_no_daemon(socket: &Path) -> bool {
-    socket == Path::new(DEFAULT_SOCKET) && !socket.exists()
-}
-
-/// Returns the API server through which a command reaches the daemons. Here, `--kube` is implied if the user did not
-/// pass it (see `kube_target`).
-pub fn api_server(mut kube: KubeArgs) -> ApiTarget {
-    kube.kube.get_or_insert_default();
-    kube_target(kube, true).unwrap_or(ApiTarget::InCluster)
-}
-
-/// Returns the API server of the cluster in which this program runs, if it runs in a pod.
-pub fn own_cluster(kube: &KubeArgs) -> Option<ApiTarget> {
-    kube.kubernetes_service_host.as_ref().map(|_| ApiTarget::InCluster)
-}
-
-/// Returns the API server that the options select. Returns `None` if they select none.
-///
-/// - `--kube=CONTEXT` selects this context of the kubeconfig.
-/// - `--kube` without a context name selects the current context of the kubeconfig. But if the program runs in a pod
-///   and KUBECONFIG is not set, it selects the API server of the pod's cluster.
-/// - With neither `--kube` nor `--facts`, a program in a pod also uses the API server of the pod's cluster.
-fn kube_target(kube: KubeArgs, has_no_files: bool) -> Option<ApiTarget> {
-    let KubeArgs { kube, kubernetes_service_host, kubeconfig } = kube;
-    let in_pod = kubernetes_service_host.is_some();
-    match kube {
-        Some(context) if !context.is_empty() => Some(ApiTarget::Kubeconfig { file: None, context: Some(context) }),
-        Some(_) if !in_pod || kubeconfig.is_some() => Some(ApiTarget::Kubeconfig { file: None, context: None }),
-        Some(_) => Some(ApiTarget::InCluster),
-        None => (in_pod && has_no_files).then_some(ApiTarget::InCluster),
     }
 }
 
@@ -408,11 +350,11 @@ impl fmt::Debug for Collector {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::{Cli, Command};
+    use clap::{Args, FromArgMatches};
 
     fn config(args: &[&str], variables: &[(&str, &str)]) -> Result<Option<OtlpConfig>, OtlpConfigError> {
-        let args = ["mesh-tracer", "run"].iter().chain(args).map(Into::into);
-        let Command::Run(run) = Cli::parse_all(args).unwrap().command else { panic!("the command is not run") };
+        let matches = RunArgs::augment_args(clap::Command::new("run")).get_matches_from(["run"].iter().chain(args));
+        let run = RunArgs::from_arg_matches(&matches).unwrap();
         let find =
             |name: &str| variables.iter().find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned());
         OtlpConfig::new(OtlpArgs { variables: OtelVariables::read(find), ..run.otlp })

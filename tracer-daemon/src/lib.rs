@@ -1,16 +1,11 @@
-//! The parts of `mesh-tracer`: the daemon and all commands. The program in `src/bin/mesh-tracer` starts them, and the
-//! tests use them directly.
+//! The commands of `mesh-tracer` that need Linux: the daemon (`run`) and `check`. `tracer-cli` starts them.
 
 pub mod lifecycle;
-pub mod exit;
-pub mod cli;
 pub mod config;
-mod decompressor;
-pub mod tape;
 pub mod sink;
-pub mod replay;
+pub mod server;
 pub mod app;
-mod client;
-mod http_client;
-pub mod records;
-pub mod command;
+pub mod run;
+pub mod check;
+#[cfg(test)]
+mod recorded_flows;

@@ -9,14 +9,14 @@ use jiff::Timestamp;
 use sha2::{Digest, Sha256};
 use std::net::IpAddr;
 use std::time::Duration;
-use tracer_engine::mesh::facts::{Kind, ObjectKey, Workload};
-use tracer_engine::net::Name;
 use tracer_engine::record::{
     self as engine, Attribution, DataplaneMode, EvidenceKind, FlowId, FlowOutcome, FlowRecord, LegKind, PodIdentity,
     Reporter, ResetBy, SeenFrom, Traffic, UnknownReason, VerdictScope,
 };
 use tracer_engine::socket::Handshake;
-use tracer_engine::verdict::{self, Verdict, VerdictText};
+use tracer_istio::mesh::facts::{Kind, ObjectKey, Workload};
+use tracer_istio::net::Name;
+use tracer_istio::verdict::{self, Verdict, VerdictText};
 use tracer_system::clock::Epoch;
 
 /// The identity of the daemon that writes a record.

@@ -5,13 +5,13 @@ use crate::{Code, Evidence, Fix, JsonLine, Origin, Server, Symptom, VERSION};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::net::{IpAddr, Ipv4Addr};
-use tracer_engine::explain::{self, Explanation};
-use tracer_engine::mesh::facts::ObjectKey;
-use tracer_engine::mesh::peer_authentication::mode_name;
-use tracer_engine::net::{Endpoint, Name};
 use tracer_engine::record::{FlowRecord, Party};
-use tracer_engine::verdict::{Verdict, VerdictText};
-use tracer_engine::walk::outcome;
+use tracer_istio::explain::{self, Explanation};
+use tracer_istio::mesh::facts::ObjectKey;
+use tracer_istio::mesh::peer_authentication::mode_name;
+use tracer_istio::net::{Endpoint, Name};
+use tracer_istio::verdict::{Verdict, VerdictText};
+use tracer_istio::walk::outcome;
 use tracer_text::{commands, lines, read_json, read_question};
 
 /// One question of a batch, which is the input of `explain --batch`. Each question is a line such as
@@ -339,7 +339,7 @@ impl ExplainAnswer {
 
     /// Adds the patch that repairs the call, and its commands.
     #[must_use]
-    pub fn with_fix(self, fix: &tracer_engine::fix::Fix) -> Self {
+    pub fn with_fix(self, fix: &tracer_istio::fix::Fix) -> Self {
         let Fix { patch, patched, commands, lowers_protection } = Fix::new(fix);
         Self { patch, patched, commands, lowers_protection, ..self }
     }

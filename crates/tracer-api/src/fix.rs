@@ -14,12 +14,12 @@ use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::net::{IpAddr, SocketAddr};
-use tracer_engine::fix::ObjectChange;
-use tracer_engine::mesh::facts::{Fact, Kind, ObjectKey};
-use tracer_engine::net::{Endpoint, Name};
 use tracer_engine::record::FlowRecord;
-use tracer_engine::verdict::{Cause, Reason, Verdict};
-use tracer_engine::walk::outcome::{Call, CallSource, Circumstances, ClientBytes, MaybeKnown};
+use tracer_istio::fix::ObjectChange;
+use tracer_istio::mesh::facts::{Fact, Kind, ObjectKey};
+use tracer_istio::net::{Endpoint, Name};
+use tracer_istio::verdict::{Cause, Reason, Verdict};
+use tracer_istio::walk::outcome::{Call, CallSource, Circumstances, ClientBytes, MaybeKnown};
 use tracer_text::{commands, lines, read_json, shell_word};
 
 /// The fix of one call. [`crate::ExplainAnswer`] describes the fields.
@@ -132,7 +132,7 @@ enum ObservedName {
 }
 
 impl Fix {
-    pub(super) fn new(fix: &tracer_engine::fix::Fix) -> Self {
+    pub(super) fn new(fix: &tracer_istio::fix::Fix) -> Self {
         let Some(repair) = fix.repairs.iter().flatten().next() else { return Self::default() };
         let objects: Vec<FixObject> = fix.changes.iter().filter_map(FixObject::new).collect();
         Self::from_objects(objects.iter(), (&repair.then).into())
@@ -165,7 +165,7 @@ impl Fix {
 
 impl Fixes {
     /// Converts the engine's fix. `caveats` has one list for each call.
-    pub fn new(fix: &tracer_engine::fix::Fix, caveats: Vec<Vec<String>>) -> Self {
+    pub fn new(fix: &tracer_istio::fix::Fix, caveats: Vec<Vec<String>>) -> Self {
         let (mut objects, mut indexes) = (Vec::new(), Vec::new());
         for change in &fix.changes {
             let object = FixObject::new(change);
@@ -385,7 +385,7 @@ impl From<ObservedName> for MaybeKnown<Option<Name>> {
 mod tests {
     use super::*;
     use std::process::Command;
-    use tracer_engine::mesh::facts::{
+    use tracer_istio::mesh::facts::{
         Labels, ObjectKey, Service, ServiceKind, ServicePort, TargetPort, Timestamp, Transport,
     };
 

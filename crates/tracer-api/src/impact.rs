@@ -6,8 +6,8 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
-use tracer_engine::impact::{CallPrediction, Effect};
-use tracer_engine::net::Name;
+use tracer_istio::impact::{CallPrediction, Effect};
+use tracer_istio::net::Name;
 
 /// The impact of a change on one call in the file of `impact --calls`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]

@@ -10,11 +10,11 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::net::IpAddr;
-use tracer_engine::impact::{DistinctConnection, Peer, SentBytes, SentKind};
-use tracer_engine::mesh::facts::{ObjectKey, Workload};
-use tracer_engine::net::{Endpoint, Name};
 use tracer_engine::record::DataplaneMode;
-use tracer_engine::walk::outcome::ClientBytes;
+use tracer_istio::impact::{DistinctConnection, Peer, SentBytes, SentKind};
+use tracer_istio::mesh::facts::{ObjectKey, Workload};
+use tracer_istio::net::{Endpoint, Name};
+use tracer_istio::walk::outcome::ClientBytes;
 use tracer_text::read_json;
 
 /// One line of an inventory.

@@ -5,7 +5,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 use std::sync::Arc;
-use tracer_engine::net::Name;
+use tracer_istio::net::Name;
 use tracer_text::read_json;
 
 /// A line of JSON with its newline. All sinks and readers share one copy.

@@ -4,7 +4,7 @@ use crate::record::{LOSS_TEXT, json_line};
 use crate::{FailedCall, JsonLine};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use tracer_engine::net::Name;
+use tracer_istio::net::Name;
 use tracer_text::{describe_json_error, read_json};
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]

@@ -5,7 +5,7 @@ use crate::record::json_line;
 use crate::{Candidate, Code, Fix, JsonLine};
 use jiff::Timestamp;
 use serde::Serialize;
-use tracer_engine::net::Name;
+use tracer_istio::net::Name;
 
 /// The problems of one pod, workload or Service in a time range.
 #[derive(Clone, PartialEq, Debug, Serialize)]

@@ -17,12 +17,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 use tracer_engine::classify::{Classifier, ClassifierConfig, Decision};
 use tracer_engine::flow::{FlowLimits, FlowTable};
-use tracer_engine::mesh::facts::MtlsMode;
-use tracer_engine::mesh::index::Index;
-use tracer_engine::net::{Cookie, Ktime};
 use tracer_engine::record::Record;
 use tracer_engine::socket::{SocketChange, SocketEvent};
 use tracer_engine::{Engine, EngineConfig, Input};
+use tracer_istio::mesh::facts::MtlsMode;
+use tracer_istio::mesh::index::Index;
+use tracer_istio::net::{Cookie, Ktime};
 use wire::{Connection, Sender, payloads};
 
 /// The number of pairs of a client pod and a server pod.

@@ -9,22 +9,15 @@ mod report;
 mod rule_out;
 mod tunnelled;
 
-pub(crate) use candidates::predicted_end;
 pub use predictor::FactsPredictor;
 pub use report::Classification;
-pub(crate) use report::{called_party, chosen_service, connect_outcome, unmatched_syn_record};
+pub(crate) use report::{connect_outcome, unmatched_syn_record};
 
 use crate::evidence::{CollectContext, Evidence, EvidenceList, awaits_http_answer, collect};
 use crate::flow::{
     FlowView, LegSocket, MAX_CONNECT_TIME, SocketRole, TunnelledEnd, is_inbound_passthrough, is_nodes_own_client,
 };
-use crate::mesh::facts::{AmbientCapture, Enrolment};
-use crate::mesh::index::{AddressOwner, Index};
-use crate::net::{HBONE_PORT, Ktime};
 use crate::record::Reporter;
-use crate::verdict::{Basis, CandidateReason, Cause, Causes, Class, Reason, Security, Verdict};
-use crate::walk::outcome::{Call, CallSource, Outcome};
-use crate::walk::walk;
 use calls::Calls;
 use candidates::{CandidateOutcome, Candidates, Deviation, DeviationHints};
 use predictor::OutcomeCache;
@@ -32,6 +25,12 @@ use smallvec::SmallVec;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use tracer_istio::mesh::facts::{AmbientCapture, Enrolment};
+use tracer_istio::mesh::index::{AddressOwner, Index};
+use tracer_istio::net::{HBONE_PORT, Ktime};
+use tracer_istio::verdict::naming::{self, require_known_endpoints};
+use tracer_istio::verdict::{Basis, Cause, Class, Reason, Verdict};
+use tracer_istio::walk::outcome::Outcome;
 
 #[derive(Clone, Copy, Debug)]
 pub struct ClassifierConfig {
@@ -323,25 +322,6 @@ impl FlowAnalysis<'_, '_> {
     }
 }
 
-/// Predicts the verdict for a call from the facts alone, without evidence.
-pub fn predict(index: &Index, call: &Call, as_of: Ktime) -> Verdict {
-    predict_from(index, call, as_of, &walk(index, call, as_of))
-}
-
-/// Same as `predict`, for a call whose outcomes are already simulated.
-pub fn predict_from(index: &Index, call: &Call, as_of: Ktime, outcomes: &[Outcome]) -> Verdict {
-    let candidates: Candidates<'_> =
-        outcomes.iter().map(|outcome| CandidateOutcome { outcome, deviation: Deviation::None }).collect();
-    let source_ip = match &call.from {
-        CallSource::Ip(ip) => Some(*ip),
-        CallSource::Pod(_) => None,
-    };
-    let has_unknown_endpoint =
-        source_ip.into_iter().chain([call.to.ip]).any(|ip| late_facts::is_unknown(index, ip, as_of));
-    let verdict = name_verdict(&candidates, &DeviationHints::default(), Basis::Predicted);
-    require_known_endpoints(verdict, has_unknown_endpoint)
-}
-
 /// Returns the side from which this node reports the flow. `None` for a proxy's own connection, a tunnel, or a leg that
 /// is only a part of a flow. `attached` is the time at which the last probe was attached.
 fn reporter(index: &Index, flow: &FlowView<'_>, attached: Ktime) -> Option<Reporter> {
@@ -429,31 +409,6 @@ fn common_reason(candidates: &Candidates<'_>) -> Option<Reason> {
     candidates.iter().all(|candidate| candidate.reason() == reason).then_some(reason)
 }
 
-fn name_verdict(candidates: &Candidates<'_>, hints: &DeviationHints, basis: Basis) -> Verdict {
-    let Some(reason) = common_reason(candidates) else { return undetermined(candidates, hints) };
-    Verdict {
-        class: reason.class(),
-        reason: Some(reason),
-        causes: merged_causes(candidates, hints),
-        kernel: hints.kernel_reason(reason),
-        security: common_security(candidates, hints),
-        basis,
-        candidates: Vec::new(),
-    }
-}
-
-/// Changes the class `unmeshed` to `undetermined` if the owner of the client's or the server's address is unknown. That
-/// owner may be a pod of the mesh.
-fn require_known_endpoints(verdict: Verdict, has_unknown_endpoint: bool) -> Verdict {
-    let Verdict { class: Class::Unmeshed, reason: Some(reason), .. } = verdict else { return verdict };
-    if !has_unknown_endpoint {
-        return verdict;
-    }
-    let candidates = vec![CandidateReason { reason, cause: verdict.causes.first().copied() }];
-    let (class, causes, basis) = (Class::Undetermined, Causes::new(), Basis::Predicted);
-    Verdict { class, reason: None, causes, candidates, security: Security::Unknown, basis, ..verdict }
-}
-
 /// Returns the verdict for evidence that rules out every outcome. This happens if the facts are outdated, or if
 /// mesh-tracer has a bug. The simulated outcomes become the verdict's candidates, so that the record also shows what
 /// the facts predict.
@@ -462,46 +417,11 @@ fn contradiction(simulated: &Candidates<'_>, hints: &DeviationHints) -> Verdict 
     Verdict { class: Class::Undetermined, reason, ..undetermined(simulated, hints) }
 }
 
-/// Returns a verdict without a reason. Its class is `rejected` if all candidates are rejections.
+fn name_verdict(candidates: &Candidates<'_>, hints: &DeviationHints, basis: Basis) -> Verdict {
+    let verdict = naming::name_verdict(hints.describe(candidates), basis);
+    Verdict { kernel: verdict.reason.and_then(|reason| hints.kernel_reason(reason)), ..verdict }
+}
+
 fn undetermined(remaining: &Candidates<'_>, hints: &DeviationHints) -> Verdict {
-    let mut candidates: Vec<CandidateReason> = Vec::new();
-    for candidate in remaining {
-        let cause = hints.causes(candidate).first().copied();
-        let candidate = CandidateReason { reason: candidate.reason(), cause };
-        if !candidates.contains(&candidate) {
-            candidates.push(candidate);
-        }
-    }
-    let is_rejected =
-        !candidates.is_empty() && candidates.iter().all(|candidate| candidate.reason.class() == Class::Rejected);
-    Verdict {
-        class: if is_rejected { Class::Rejected } else { Class::Undetermined },
-        reason: None,
-        causes: Causes::new(),
-        kernel: None,
-        security: common_security(remaining, hints),
-        basis: Basis::Predicted,
-        candidates,
-    }
-}
-
-/// Returns the causes of all candidates without duplicates, the most specific first. The causes of each candidate are
-/// already in this order, so sorting is needed only if two candidates have different causes.
-fn merged_causes(candidates: &Candidates<'_>, hints: &DeviationHints) -> Causes {
-    let mut causes_of_each = candidates.iter().map(|candidate| hints.causes(candidate));
-    let mut merged = causes_of_each.next().unwrap_or_default();
-    for causes in causes_of_each {
-        if causes != merged {
-            merged.extend(causes);
-            merged.sort_unstable();
-            merged.dedup();
-        }
-    }
-    merged
-}
-
-fn common_security(candidates: &Candidates<'_>, hints: &DeviationHints) -> Security {
-    let mut security_of_each = candidates.iter().map(|candidate| hints.security(candidate));
-    let Some(first) = security_of_each.next() else { return Security::Unknown };
-    if security_of_each.all(|security| security == first) { first } else { Security::Unknown }
+    naming::undetermined(hints.describe(remaining))
 }

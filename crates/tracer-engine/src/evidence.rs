@@ -6,12 +6,12 @@ mod collect;
 pub use collect::{CollectContext, arrival_port, awaits_http_answer, collect, has_non_http_answer};
 
 use crate::flow::{ProxyLookalike, TunnelledEnd};
-use crate::net::{Endpoint, Name};
 use crate::record::{EvidenceKind, EvidenceLine, LegKind};
 use crate::socket::{ConnectError, HttpResponse, Payload, ResponseBody, Unreachable};
 use smallvec::SmallVec;
 use std::borrow::Cow;
 use std::net::IpAddr;
+use tracer_istio::net::{Endpoint, Name};
 
 /// The kernel's drop reason for a SYN to a port without a listener. The kernel also answers with a RST, so the flow
 /// counts as refused, and not as dropped.

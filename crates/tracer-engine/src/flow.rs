@@ -13,11 +13,10 @@ mod tunnels;
 pub use drops::{ConnectionDrops, DropReasons};
 pub use leg::{ConnectFailure, FirstBytes, FlowView, Leg, LegKey, LegSocket, Side, SocketClosed};
 pub use reported::{EndReason, EndedFlow, ReportedVerdict};
-pub use role::{ProxyLookalike, ProxySettings, SocketRole, ZTUNNEL_MARK, is_inbound_passthrough, is_nodes_own_client};
+pub use role::{ProxyLookalike, ProxySettings, SocketRole, is_inbound_passthrough, is_nodes_own_client};
 use tunnels::AttemptEnd;
 pub use tunnels::{TunnelTable, TunnelledEnd};
 
-use crate::net::{CgroupId, Cookie, Endpoint, Ktime, NetNs};
 use crate::socket::{ConnectError, Direction, DroppedSegment, Payload, Socket, SocketChange, SocketEvent};
 use correlate::{HalfLegs, ProxyNetns};
 use drops::DropTable;
@@ -30,6 +29,7 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::net::IpAddr;
 use std::time::Duration;
+use tracer_istio::net::{CgroupId, Cookie, Endpoint, Ktime, NetNs};
 
 /// Uses the facts to answer questions about proxies and their routes.
 pub trait RoutePredictor {

@@ -8,36 +8,29 @@
 //!   example `Attribution::Unknown(PodNotSeenYet)`.
 //! - It does not use serde, Kubernetes types or a wire format, so its types can change while the public JSON stays the
 //!   same.
-//! - [`flow`] does not know the facts, and [`mesh`] and [`walk`] do not know the flows. [`classify`] combines flows and
-//!   facts. [`walk`] simulates a call without a flow, so `explain` can use the same simulation.
+//! - [`flow`] does not know the facts, and `tracer_istio` does not know the flows. [`classify`] combines both.
 
-pub mod net;
 pub mod socket;
 pub mod flow;
-pub mod mesh;
-pub mod verdict;
-pub mod walk;
 pub mod evidence;
 pub mod classify;
 pub mod explain;
-pub mod fix;
-pub mod impact;
 pub mod record;
 mod missing_facts;
 
 use classify::{Classifier, ClassifierConfig, Decision};
-use fix::{Fix, RejectedCall};
 use flow::{EndReason, EndedFlow, FlowChange, FlowLimits, FlowTable, LegKey, ReportedVerdict};
-use mesh::facts::{Delta, Kind};
-use mesh::index::{ConfigHistory, FactRequest, Index};
 use missing_facts::MissingFacts;
-use net::{Ktime, Name};
 use record::{Attribution, DropsRecord, FactsRecord, FlowEnd, FlowId, FlowOutcome, Record};
 use socket::{CgroupOwner, DropCount, DroppedSegment, KernelEvent, Socket, SocketChange, SocketEvent};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
-use verdict::Verdict;
+use tracer_istio::fix::{Fix, RejectedCall};
+use tracer_istio::mesh::facts::{Delta, Kind};
+use tracer_istio::mesh::index::{ConfigHistory, FactRequest, Index};
+use tracer_istio::net::{Ktime, Name};
+use tracer_istio::verdict::Verdict;
 
 /// The state machine that computes records from inputs.
 #[derive(Debug)]
@@ -246,7 +239,7 @@ impl Engine {
 
     /// Finds the objects that together repair all these calls. The facts stay unchanged.
     pub fn fix(&mut self, calls: &[RejectedCall<'_>]) -> Fix {
-        fix::find_fix(&mut self.index, calls)
+        tracer_istio::fix::find_fix(&mut self.index, calls)
     }
 
     fn apply_socket_event(&mut self, event: &SocketEvent, emit: &mut impl FnMut(Record)) {

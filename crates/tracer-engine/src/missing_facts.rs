@@ -2,12 +2,12 @@
 //! was requested, and which flows wait for it.
 
 use crate::flow::{LegKey, MAX_WAIT_FOR_FACTS};
-use crate::mesh::facts::OnDemandChange;
-use crate::mesh::index::FactRequest;
-use crate::net::Ktime;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::time::Duration;
+use tracer_istio::mesh::facts::OnDemandChange;
+use tracer_istio::mesh::index::FactRequest;
+use tracer_istio::net::Ktime;
 
 /// The shortest time between two requests for the same fact. A request may have to be repeated, because the API server
 /// may not know the address of a new pod yet.

@@ -1,17 +1,18 @@
 //! Records: the engine's output. `tracer-api` converts them to the public JSON, `tracer-daemon` to metrics.
 
-pub use crate::mesh::index::{Attribution, DataplaneMode, PodIdentity, UnknownReason};
+pub use tracer_istio::mesh::index::{Attribution, DataplaneMode, PodIdentity, UnknownReason};
+pub use tracer_istio::party::Party;
 
-use crate::mesh::facts::{Kind, ObjectKey, UnreadObject};
-use crate::mesh::index::FactRequest;
-use crate::net::{Endpoint, Ktime, Name};
 use crate::socket::Handshake;
-use crate::verdict::{CandidateReason, Class, Reason, Symptom, Verdict};
-use crate::walk::outcome::{Call, Component};
 use smallvec::SmallVec;
 use std::borrow::Cow;
 use std::net::IpAddr;
 use std::time::Duration;
+use tracer_istio::mesh::facts::{Kind, UnreadObject};
+use tracer_istio::mesh::index::FactRequest;
+use tracer_istio::net::{Endpoint, Ktime, Name};
+use tracer_istio::verdict::{CandidateReason, Class, Reason, Symptom, Verdict};
+use tracer_istio::walk::outcome::{Call, Component};
 
 /// Any record that the engine emits.
 #[derive(Clone, PartialEq, Debug)]
@@ -119,13 +120,6 @@ impl FlowEnd {
     }
 }
 
-impl Party {
-    /// Returns whether no pod, node or Service has this address.
-    pub fn is_outside(&self) -> bool {
-        self.identity == Attribution::External
-    }
-}
-
 /// A count of dropped packets with the same reason, source and destination. The count is exact, and includes packets
 /// that no flow record mentions.
 #[derive(Clone, PartialEq, Debug)]
@@ -161,17 +155,6 @@ pub struct FlowId(pub u64);
 pub enum Reporter {
     Source,
     Destination,
-}
-
-/// The client or server of a flow: an address and the object that has it.
-#[derive(Clone, PartialEq, Debug)]
-pub struct Party {
-    pub ip: IpAddr,
-    pub port: u16,
-    pub identity: Attribution,
-    /// The Service to which the client's proxy routed the flow. If no proxy chose a Service, this is the Service that
-    /// has this address or node port.
-    pub service: Option<ObjectKey>,
 }
 
 /// Whether the tracer saw the connection from its start.

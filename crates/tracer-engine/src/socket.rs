@@ -1,8 +1,10 @@
 //! Kernel events: what happened to sockets, segments and cgroups. They come from `tracer_probes`, or from a tape.
 
-use crate::net::{CgroupId, Cookie, Endpoint, Ktime, Name, NetNs};
+pub use tracer_istio::net::CgroupOwner;
+
 use smallvec::SmallVec;
 use std::net::IpAddr;
+use tracer_istio::net::{CgroupId, Cookie, Endpoint, Ktime, Name, NetNs, SocketOrigin};
 
 /// Any event that the probes report.
 #[derive(Clone, PartialEq, Debug)]
@@ -43,6 +45,12 @@ pub struct Socket {
     pub local: Endpoint,
     pub remote: Endpoint,
     pub owner: SocketOwner,
+}
+
+impl Socket {
+    pub fn origin(&self) -> SocketOrigin {
+        SocketOrigin { ip: self.local.ip, mark: self.owner.mark, cgroup: self.owner.cgroup }
+    }
 }
 
 /// The process and network namespace that a socket belongs to. The probes read these values when a thread calls
@@ -134,18 +142,6 @@ pub struct DropCount {
     /// Source and destination; `None` if they are unknown or if the probes had no room to count this pair separately.
     pub between: Option<(IpAddr, IpAddr)>,
     pub count: u64,
-}
-
-/// The pod that a cgroup belongs to. The kubelet names a pod's cgroup after the pod's UID. Usually, this event precedes
-/// all events of the cgroup's sockets. But it can also arrive after them, because the daemon searches for new cgroups
-/// only a few times per second.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct CgroupOwner {
-    pub at: Ktime,
-    pub cgroup: CgroupId,
-    /// The pod's UID, which is normally its `metadata.uid`. For a static pod, it is the value of the annotation
-    /// `kubernetes.io/config.mirror`. `None` if the cgroup belongs to the node and not to a pod.
-    pub pod: Option<Name>,
 }
 
 /// The reason why a connect failed. Most variants stand for an errno that the kernel stored in the socket's field

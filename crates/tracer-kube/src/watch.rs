@@ -34,9 +34,6 @@ pub(crate) use rbac::RbacRule;
 pub use snapshot::{ClusterFacts, ClusterReadError};
 pub use timing::ApiTiming;
 
-use crate::IstioInstallation;
-use crate::lower::Relist;
-use crate::object::{ClusterEvent, ObjectKind, ObjectRef};
 use collection::{ApiCollection, ApiDiscovery};
 use on_demand::OnDemandWatch;
 use std::collections::BTreeMap;
@@ -45,7 +42,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use tokio::sync::mpsc::{Receiver, Sender};
 use tokio::task::JoinSet;
-use tracer_engine::net::Ktime;
+use tracer_istio::net::Ktime;
+use tracer_objects::IstioInstallation;
+use tracer_objects::Relist;
+use tracer_objects::object::{ClusterEvent, ObjectKind, ObjectRef};
 use tracer_system::clock;
 use watcher::{CollectionWatcher, SyncCounter};
 

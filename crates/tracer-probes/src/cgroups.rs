@@ -10,8 +10,8 @@ use std::os::unix::fs::{DirEntryExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tracer_engine::net::{CgroupId, Ktime, Name};
 use tracer_engine::socket::{CgroupOwner, KernelEvent};
+use tracer_istio::net::{CgroupId, Ktime, Name};
 use tracer_system::clock;
 
 /// A cache of the pod that owns each cgroup. A scan of the cgroup directories fills it.
@@ -177,8 +177,8 @@ fn unescape(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tracer_engine::net::{Cookie, Endpoint};
     use tracer_engine::socket::{Socket, SocketChange, SocketEvent, SocketOwner};
+    use tracer_istio::net::{Cookie, Endpoint};
 
     const UID: &str = "0c8a1d1e-3b7e-4d5a-9c8f-6b1f0a2d3e4f";
 

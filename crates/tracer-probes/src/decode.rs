@@ -12,11 +12,11 @@ use tracer_common::{
     AcceptBody, CloseBody, ConnectBody, DropBody, Event, EventHeader, FirstBytesBody, OpenBody, SocketInfo,
     SynRetransmitBody, TCP_LISTEN, close_flags, connect_flags, direction, kind, tcp_flags,
 };
-use tracer_engine::net::{CgroupId, Cookie, Endpoint, Ktime, NetNs};
 use tracer_engine::socket::{
     Close, ConnectError, Direction, DroppedSegment, FinSender, Handshake, KernelEvent, Reset, Segment, Socket,
     SocketChange, SocketEvent, SocketOwner, Unreachable,
 };
+use tracer_istio::net::{CgroupId, Cookie, Endpoint, Ktime, NetNs};
 
 use super::drops::DropReasons;
 use super::payload;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use aya::Pod;
 use aya::maps::{HashMap, MapData, MapError, PerCpuArray};
 use tracer_common::{DropKey, drop_reason};
-use tracer_engine::net::{Ktime, Name};
 use tracer_engine::socket::DropCount;
+use tracer_istio::net::{Ktime, Name};
 
 use super::btf::KernelTypes;
 use super::scope::parse_address;

@@ -19,8 +19,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use ipnet::IpNet;
-use tracer_engine::net::Ktime;
 use tracer_engine::socket::{DropCount, KernelEvent, SocketChange};
+use tracer_istio::net::Ktime;
 use tracer_system::clock;
 use tracer_system::memory;
 

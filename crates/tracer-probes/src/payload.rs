@@ -27,8 +27,8 @@ mod tests {
     use super::{parse, parse_continuation};
     use loona_hpack::Encoder;
     use proptest::prelude::*;
-    use tracer_engine::net::Name;
     use tracer_engine::socket::{ClientHello, HttpResponse, Payload, ResponseBody};
+    use tracer_istio::net::Name;
 
     fn host(bytes: &[u8]) -> Option<Name> {
         match parse(bytes) {

@@ -2,8 +2,7 @@
 //! kernel times, which are readings of the monotonic clock. [`Epoch`] converts kernel times into dates.
 
 use jiff::Timestamp;
-use rustix::time::{ClockId, Timespec, clock_gettime};
-use tracer_engine::net::Ktime;
+use tracer_istio::net::Ktime;
 
 /// The wall time at which the kernel's monotonic clock was zero. Adding a kernel time to this value gives a date.
 ///
@@ -15,18 +14,18 @@ pub struct Epoch {
 
 /// Returns the time of the monotonic clock, which the probes use too (`bpf_ktime_get_ns`).
 pub fn ktime() -> Ktime {
-    Ktime(nanos(clock_gettime(ClockId::Monotonic)).try_into().unwrap_or_default())
+    Ktime(monotonic_nanos().try_into().unwrap_or_default())
 }
 
 /// Returns the time of the wall clock.
 pub fn wall() -> Timestamp {
-    timestamp(nanos(clock_gettime(ClockId::Realtime)))
+    timestamp(wall_nanos())
 }
 
 impl Epoch {
     pub fn now() -> Self {
-        let monotonic = nanos(clock_gettime(ClockId::Monotonic));
-        Self { nanos: nanos(clock_gettime(ClockId::Realtime)) - monotonic }
+        let monotonic = monotonic_nanos();
+        Self { nanos: wall_nanos() - monotonic }
     }
 
     /// Returns the epoch for a known boot time, such as that of the machine that recorded a tape.
@@ -46,8 +45,29 @@ impl Epoch {
     }
 }
 
-fn nanos(time: Timespec) -> i128 {
+#[expect(clippy::disallowed_methods, reason = "this module reads the clocks")]
+fn wall_nanos() -> i128 {
+    match std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH) {
+        Ok(after) => after.as_nanos().cast_signed(),
+        Err(before) => -before.duration().as_nanos().cast_signed(),
+    }
+}
+
+#[cfg(target_os = "linux")]
+fn monotonic_nanos() -> i128 {
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
     i128::from(time.tv_sec) * 1_000_000_000 + i128::from(time.tv_nsec)
+}
+
+/// Other systems have no probes, so the clock may start anywhere. It starts at one day, because callers use `Ktime(0)`
+/// for "long ago".
+#[cfg(not(target_os = "linux"))]
+fn monotonic_nanos() -> i128 {
+    use std::sync::LazyLock;
+    use std::time::{Duration, Instant};
+    #[expect(clippy::disallowed_methods, reason = "this module reads the clocks")]
+    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+    (START.elapsed() + Duration::from_hours(24)).as_nanos().cast_signed()
 }
 
 /// Converts nanoseconds into a date, clamped to the range of `Timestamp`. So records have a date even if the clock is

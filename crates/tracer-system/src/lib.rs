@@ -1,7 +1,10 @@
-//! Access to the operating system: clocks, the allocator, the resources that this process uses, and files that only
-//! their owner can read.
+//! Access to the operating system: clocks, the identity of files, and files that only their owner can read. On Linux,
+//! also the allocator and the resources that this process uses.
 
 pub mod clock;
-pub mod memory;
+pub mod file_id;
 pub mod private_file;
+#[cfg(target_os = "linux")]
+pub mod memory;
+#[cfg(target_os = "linux")]
 pub mod process;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::LazyLock;
 
 use libfuzzer_sys::fuzz_target;
-use tracer_kube::{IstioInstallation, read_facts};
+use tracer_objects::{IstioInstallation, read_facts};
 
 static FILE: LazyLock<PathBuf> =
     LazyLock::new(|| std::env::temp_dir().join(format!("mesh-tracer-fuzz-{}.yaml", std::process::id())));

@@ -8,9 +8,9 @@ use std::sync::LazyLock;
 use std::task::{Context, Poll, Waker};
 
 use libfuzzer_sys::fuzz_target;
-use tracer_daemon::command::RecordFormat;
-use tracer_daemon::command::observe::{ObserveOptions, observe};
-use tracer_daemon::records::{Filters, RecordSource};
+use tracer_cli::command::RecordFormat;
+use tracer_cli::command::observe::{ObserveOptions, observe};
+use tracer_cli::records::{Filters, RecordSource};
 use tracer_fuzz::assert_controls_no_terminal;
 
 static FILE: LazyLock<PathBuf> =

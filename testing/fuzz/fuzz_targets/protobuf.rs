@@ -2,7 +2,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use tracer_kube::ObjectKind;
+use tracer_objects::ObjectKind;
 
 fuzz_target!(|bytes: &[u8]| {
     for kind in ObjectKind::ALL {

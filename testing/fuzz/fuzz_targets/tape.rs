@@ -2,8 +2,8 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use tracer_daemon::replay::Replay;
-use tracer_daemon::tape::TapeReader;
+use tracer_recording::replay::Replay;
+use tracer_recording::tape::TapeReader;
 
 /// The start of a zstd frame. The fuzzer would hardly find these bytes by chance.
 const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];

@@ -6,15 +6,15 @@ use std::cell::RefCell;
 use std::path::PathBuf;
 
 use libfuzzer_sys::fuzz_target;
-use tracer_daemon::command::AnswerFormat;
-use tracer_daemon::command::explain::{CallQuestion, Explainer, explain_call};
-use tracer_daemon::command::facts::ClusterSnapshot;
+use tracer_cli::command::AnswerFormat;
+use tracer_cli::command::explain::{CallQuestion, Explainer, explain_call};
+use tracer_cli::command::facts::ClusterSnapshot;
 use tracer_fuzz::assert_controls_no_terminal;
-use tracer_kube::{IstioInstallation, read_facts};
+use tracer_objects::{IstioInstallation, read_facts};
 
 thread_local! {
     static EXPLAINER: RefCell<Explainer> = RefCell::new({
-        let facts = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../testing/lab/meshes/demo/cluster.yaml"));
+        let facts = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../../testing/lab/meshes/demo/cluster.yaml"));
         let facts = read_facts(&[facts], &IstioInstallation::default()).expect("facts of the demo");
         Explainer::new(ClusterSnapshot::new(facts.deltas, Vec::new(), ""))
     });

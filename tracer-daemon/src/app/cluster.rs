@@ -2,7 +2,6 @@
 
 use super::engine::EngineMessage;
 use super::status::DaemonStatus;
-use crate::exit::CommandError;
 use crate::lifecycle::{ReadinessBlock, StopSignal};
 use crate::sink::kubernetes_events::{EventCorrelator, InvolvedObject, RejectionEvent};
 use std::collections::{BTreeSet, HashMap};
@@ -15,15 +14,16 @@ use tokio::runtime::Builder;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::sync::oneshot;
 use tokio::time::MissedTickBehavior;
-use tracer_engine::mesh::index::FactRequest;
-use tracer_engine::net::{Ktime, Name};
 use tracer_engine::record::{Attribution, FlowRecord};
+use tracer_istio::mesh::index::FactRequest;
+use tracer_istio::net::{Ktime, Name};
 use tracer_kube::event::{EventError, EventWriter, RegardingKind, WarningEvent};
 use tracer_kube::watch::{
     ApiConnection, ApiTarget, ClusterWatch, ConnectError, FactDemand, WAITING_UPDATES, WatchState, WatchUpdate,
     new_activity,
 };
-use tracer_kube::{ClusterChange, ClusterEvent, FactFiles, FactsError, IstioInstallation, ObjectKind};
+use tracer_objects::{ClusterChange, ClusterEvent, FactFiles, FactsError, IstioInstallation, ObjectKind};
+use tracer_program::exit::CommandError;
 use tracer_system::clock::Epoch;
 use tracing::{debug, info, warn};
 
@@ -375,7 +375,7 @@ fn to_warning(event: RejectionEvent) -> WarningEvent {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replay::recorded_flows;
+    use crate::recorded_flows::recorded_flows;
 
     #[test]
     fn reports_the_namespaces_of_pods_and_services() {

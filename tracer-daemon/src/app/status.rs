@@ -15,11 +15,11 @@ use tracer_api::{
     EventCount, FactsStatus, Hook, IstioVersion, KubernetesEventCounts, MemoryUsage, Origin, PublicCode, RecordCounts,
     Status, VERSION,
 };
-use tracer_engine::mesh::facts::{ControlPlane, Kind};
-use tracer_engine::net::Ktime;
 use tracer_engine::record::FactsRecord;
-use tracer_kube::ObjectKind;
+use tracer_istio::mesh::facts::{ControlPlane, Kind};
+use tracer_istio::net::Ktime;
 use tracer_kube::watch::{ActivityByKind, WatchActivity, WatchScope, WatchState, WatchedCollection};
+use tracer_objects::ObjectKind;
 use tracer_probes::{EventCounts, EventKind, FieldStatus, HookState, HookStatus};
 use tracer_system::clock::{self, Epoch};
 use tracer_system::process::ProcessUsage;

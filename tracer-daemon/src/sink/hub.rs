@@ -3,13 +3,13 @@
 //! Both use a limited amount of memory. The backlog keeps `BACKLOG` records. If a reader falls more than `LAG` records
 //! behind, it misses its oldest unread records.
 
-use super::OutputRecord;
-use super::fair::{FairStore, RecordOwner};
 use jiff::Timestamp;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::broadcast::{self, Receiver, Sender};
 use tracer_api::{JsonLine, Loss, Origin, Refusal};
+use tracer_recording::fair::{FairStore, RecordOwner};
+use tracer_recording::output::OutputRecord;
 use tracer_system::clock;
 
 /// The number of records in the backlog.
@@ -39,7 +39,7 @@ struct HubState {
 
 /// A guard that counts one reader in `RecordHub::readers` until the guard is dropped.
 #[derive(Debug)]
-pub(super) struct ReaderGuard(Arc<RecordHub>);
+pub struct ReaderGuard(Arc<RecordHub>);
 
 impl RecordHub {
     pub fn new(origin: Arc<Origin>) -> Arc<Self> {
@@ -54,7 +54,7 @@ impl RecordHub {
         })
     }
 
-    pub(super) fn origin(&self) -> &Origin {
+    pub fn origin(&self) -> &Origin {
         &self.origin
     }
 
@@ -76,7 +76,7 @@ impl RecordHub {
     }
 
     /// Searches the backlog for the flow with this `id`, and returns its latest record.
-    pub(super) fn find(&self, id: &str) -> Result<Arc<OutputRecord>, Refusal> {
+    pub fn find(&self, id: &str) -> Result<Arc<OutputRecord>, Refusal> {
         let refused = |error: String| Refusal { error };
         let Some(flow) = self.origin.parse_record_id(id) else {
             return Err(refused(format!(
@@ -103,19 +103,19 @@ impl RecordHub {
 
     /// Returns the backlog and a receiver of all later records. Together they have no gap and no duplicates. The
     /// receiver is `None` once the hub is closed.
-    pub(super) fn subscribe(&self) -> (Vec<Arc<OutputRecord>>, Option<Receiver<Arc<OutputRecord>>>) {
+    pub fn subscribe(&self) -> (Vec<Arc<OutputRecord>>, Option<Receiver<Arc<OutputRecord>>>) {
         let state = self.lock();
         (state.backlog.iter().cloned().collect(), state.sender.as_ref().map(Sender::subscribe))
     }
 
     /// Returns a notice that a reader has missed this many records, and adds the number to `self.skipped`. A notice of
     /// zero records has another meaning: it marks the end of the backlog or of the stream.
-    pub(super) fn loss_notice(&self, records: u64) -> JsonLine {
+    pub fn loss_notice(&self, records: u64) -> JsonLine {
         self.skipped.fetch_add(records, Ordering::Relaxed);
         Loss { events: 0, records }.to_line(clock::wall(), &self.origin.node)
     }
 
-    pub(super) fn add_reader(self: &Arc<Self>) -> ReaderGuard {
+    pub fn add_reader(self: &Arc<Self>) -> ReaderGuard {
         self.readers.fetch_add(1, Ordering::Relaxed);
         ReaderGuard(Arc::clone(self))
     }

@@ -4,9 +4,7 @@
 //! the journal later gets a notice that reports how many were lost. If a failed write leaves an incomplete line in a
 //! file, this line is removed. If the line cannot be removed, a newline separates it from the next record.
 
-use super::OutputRecord;
 use jiff::{SignedDuration, Timestamp};
-use std::ffi::OsString;
 use std::fmt;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -17,6 +15,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::thread::{self, JoinHandle};
 use tracer_api::{JsonLine, LOSS_TEXT, Line, Loss};
+use tracer_recording::journal::predecessor;
+use tracer_recording::output::OutputRecord;
 use tracer_system::private_file;
 use tracing::{info, warn};
 
@@ -396,13 +396,6 @@ impl RotatingFile {
         self.is_torn = !is_clean || (self.is_torn && complete_bytes == 0);
         Err(PartialWrite { written, error })
     }
-}
-
-/// Returns the path of the rotated file, `FILE.1`.
-pub fn predecessor(path: &Path) -> PathBuf {
-    let mut name = OsString::from(path);
-    name.push(".1");
-    name.into()
 }
 
 fn open_for_append(path: &Path, mode: u32) -> io::Result<File> {

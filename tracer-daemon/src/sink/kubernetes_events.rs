@@ -3,15 +3,15 @@
 //!
 //! This module decides which Events are written and how often. `tracer_kube::event` writes them.
 
-use super::fair::{FairStore, RecordOwner, Ticket};
 use jiff::Timestamp;
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::time::Duration;
-use tracer_engine::mesh::facts::ObjectKey;
-use tracer_engine::net::{Ktime, Name};
 use tracer_engine::record::{Attribution, FlowOutcome, FlowRecord, LegKind, Party, Reporter, Traffic};
-use tracer_engine::verdict::{Class, VerdictText};
+use tracer_istio::mesh::facts::ObjectKey;
+use tracer_istio::net::{Ktime, Name};
+use tracer_istio::verdict::{Class, VerdictText};
+use tracer_recording::fair::{FairStore, RecordOwner, Ticket};
 use tracer_system::clock::Epoch;
 
 /// How many times the same rejection (the same `RejectionKey`) must happen before its first Event is written. Fewer

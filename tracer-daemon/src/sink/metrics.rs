@@ -23,7 +23,7 @@ use prometheus_client::registry::{Registry, Unit};
 use std::fmt::{self, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use tracer_engine::net::Name;
+use tracer_istio::net::Name;
 use tracer_system::clock;
 use tracer_system::process::ProcessUsage;
 

@@ -10,9 +10,7 @@ mod delivery;
 mod log_record;
 mod summary;
 
-use super::OutputRecord;
 use crate::config::OtlpConfig;
-use crate::http_client::HttpClient;
 use delivery::{BatchContent, BatchQueue, Delivery};
 use log_record::{BatchEncoder, to_log_record};
 use opentelemetry_proto::tonic::logs::v1::LogRecord;
@@ -24,9 +22,11 @@ use std::time::Duration;
 use summary::FlowSummaries;
 use tokio::task::JoinHandle as Task;
 use tracer_api::{ExportStatus, Loss, Origin};
-use tracer_engine::net::Ktime;
 use tracer_engine::record::FlowRecord;
-use tracer_engine::verdict::Class;
+use tracer_istio::net::Ktime;
+use tracer_istio::verdict::Class;
+use tracer_program::http_client::HttpClient;
+use tracer_recording::output::OutputRecord;
 use tracer_system::clock::Epoch;
 use tracing::warn;
 

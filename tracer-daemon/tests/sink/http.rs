@@ -9,9 +9,10 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 use tracer_daemon::lifecycle::{Readiness, ReadinessBlock, Shutdown};
-use tracer_daemon::sink::http::{HttpListener, HttpState, ListenError};
+use tracer_daemon::server::http::HttpState;
 use tracer_daemon::sink::metrics::{self, MetricsOptions};
 use tracer_engine::record::Record;
+use tracer_program::http_listener::{HttpListener, ListenError};
 
 struct Served {
     address: SocketAddr,
@@ -40,7 +41,7 @@ async fn served() -> Served {
         let alive = Arc::clone(&alive);
         move || alive.load(Relaxed)
     };
-    tokio::spawn(listener.serve(HttpState { metrics: exposition, ready, live: Arc::new(live) }, stop));
+    tokio::spawn(HttpState { metrics: exposition, ready, live: Arc::new(live) }.serve(listener, stop));
     Served { address, alive, block, _shutdown: shutdown }
 }
 

@@ -7,8 +7,9 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 use tracer_api::{JsonLine, Line};
-use tracer_daemon::sink::OutputRecord;
-use tracer_daemon::sink::journal::{Journal, JournalTarget, predecessor};
+use tracer_daemon::sink::journal::{Journal, JournalTarget};
+use tracer_recording::journal::predecessor;
+use tracer_recording::output::OutputRecord;
 
 fn open(path: &Path, size: u64) -> Journal {
     Journal::open(JournalTarget::File(path.to_owned()), size).unwrap()

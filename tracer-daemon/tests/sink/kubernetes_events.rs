@@ -3,9 +3,9 @@
 use crate::sample::{epoch, key, pod, rejected};
 use std::time::Duration;
 use tracer_daemon::sink::kubernetes_events::{EventCorrelator, InvolvedObject, RejectionEvent};
-use tracer_engine::net::Ktime;
 use tracer_engine::record::{Attribution, FlowOutcome, FlowRecord, LegKind, LegRecord, Traffic, UnknownReason};
-use tracer_engine::verdict::{Class, Reason};
+use tracer_istio::net::Ktime;
+use tracer_istio::verdict::{Class, Reason};
 
 /// Returns the record of a call that is rejected `second` seconds after a fixed start time.
 fn rejected_at(second: u64) -> FlowRecord {

@@ -2,13 +2,15 @@
 
 #![expect(clippy::unwrap_used, reason = "in a test an unwrap is an assertion with a line number")]
 
-mod aggregate;
+mod collector;
 mod dashboard;
+mod delivery;
 mod http;
+mod http_server;
 mod journal;
 mod kubernetes_events;
 mod metrics;
 mod prometheus;
-mod record;
+#[path = "../../../crates/tracer-recording/tests/recording/sample.rs"]
 mod sample;
 mod socket;

@@ -8,10 +8,10 @@ use std::time::Duration;
 use tracer_daemon::sink::metrics::{
     self, DaemonMetrics, EventStage, Exposition, ExpositionFormat, FlowMetrics, MetricsOptions,
 };
-use tracer_engine::mesh::facts::Kind;
-use tracer_engine::net::Ktime;
 use tracer_engine::record::{DropsRecord, FlowEnd, FlowId, FlowOutcome, FlowRecord, Record};
-use tracer_engine::verdict::{Cause, Class, Reason, Security};
+use tracer_istio::mesh::facts::Kind;
+use tracer_istio::net::Ktime;
+use tracer_istio::verdict::{Cause, Class, Reason, Security};
 
 /// Name, type and labels of each metric. In this string, "F" is short for the labels that identify a flow's endpoints.
 /// The next constant lists them.

@@ -10,9 +10,10 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use tracer_daemon::lifecycle::{Readiness, Shutdown};
-use tracer_daemon::sink::http::{HttpListener, HttpState};
+use tracer_daemon::server::http::HttpState;
 use tracer_daemon::sink::metrics::ExpositionFormat;
 use tracer_lab::prometheus::{Prometheus, locate_program};
+use tracer_program::http_listener::HttpListener;
 
 fn promtool(args: &[&str], folder: &Path, input: &str) -> String {
     let mut promtool = Command::new(locate_program("promtool").unwrap());
@@ -86,7 +87,7 @@ async fn a_real_prometheus_reads_every_family() {
     let listener = HttpListener::bind(SocketAddr::from(([127, 0, 0, 1], 0))).await.unwrap();
     let at = listener.address().unwrap();
     let state = HttpState { metrics: filled(), ready: Readiness::new(), live: Arc::new(|| true) };
-    tokio::spawn(listener.serve(state, stop));
+    tokio::spawn(state.serve(listener, stop));
     tokio::task::spawn_blocking(move || {
         let folder = tempfile::tempdir().unwrap();
         assert!(rules(folder.path())["groups"].is_array());

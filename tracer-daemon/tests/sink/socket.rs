@@ -14,13 +14,14 @@ use tracer_api::{
     CallLookup, Calls, IstioVersion, Line, Loss, MemoryUsage, RecordCounts, Request, SearchTexts, Status,
 };
 use tracer_daemon::lifecycle::{Readiness, Shutdown};
-use tracer_daemon::sink::inventory::{Inventory, SharedInventory};
-use tracer_daemon::sink::socket::{BindError, DaemonSocket, EngineQuestion, PendingAnswer, SocketState, serve};
-use tracer_daemon::sink::{OutputRecord, RecordHub};
-use tracer_engine::mesh::facts::ObjectKey;
-use tracer_engine::net::{Endpoint, Ktime};
+use tracer_daemon::server::socket::{BindError, DaemonSocket, EngineQuestion, PendingAnswer, SocketState, serve};
+use tracer_daemon::sink::RecordHub;
 use tracer_engine::record::FlowId;
-use tracer_engine::walk::outcome::{Call, CallSource, Circumstances, ClientBytes, MaybeKnown};
+use tracer_istio::mesh::facts::ObjectKey;
+use tracer_istio::net::{Endpoint, Ktime};
+use tracer_istio::walk::outcome::{Call, CallSource, Circumstances, ClientBytes, MaybeKnown};
+use tracer_recording::inventory::{Inventory, SharedInventory};
+use tracer_recording::output::OutputRecord;
 
 struct Served {
     dir: tempfile::TempDir,

@@ -3,12 +3,12 @@
 //! only some of them.
 
 use serde_json::{Map, Value, json};
-use tracer_engine::mesh::facts::{
+use tracer_istio::mesh::facts::{
     ClientTls, ClientTlsMode, DestinationRule, ExportTo, Fact, Labels, MtlsMode, PeerAuthentication, Pod, Service,
     ServiceEntry, ServiceEntryResolution, ServiceKind, ServicePort, Sidecar, TargetPort, TrafficPolicy, Transport,
 };
-use tracer_engine::mesh::peer_authentication::mode_name;
-use tracer_engine::net::Name;
+use tracer_istio::mesh::peer_authentication::mode_name;
+use tracer_istio::net::Name;
 
 /// The difference between two versions of an object.
 #[derive(Debug, Default)]

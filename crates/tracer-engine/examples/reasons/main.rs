@@ -1,4 +1,4 @@
-//! Prints `docs/reasons.md`: a section for each reason, with the texts of [`tracer_engine::verdict`].
+//! Prints `docs/reasons.md`: a section for each reason, with the texts of [`tracer_istio::verdict`].
 //!
 //! With the argument `rules`, it prints the Prometheus rules instead. `cargo xtask reasons` writes both files, and
 //! `cargo xtask check` checks that they are up to date.
@@ -8,7 +8,7 @@ mod alerts;
 use alerts::Alert;
 use std::fmt::{self, Write as _};
 use std::io::{self, Write as _};
-use tracer_engine::verdict::{
+use tracer_istio::verdict::{
     Cause, Class, FixGoal, Reason, Symptom, VerdictText, causes_of, drop_reasons, reason_text, rejected_text,
     undetermined_text,
 };

@@ -6,16 +6,16 @@
 use super::late_facts;
 use crate::evidence::{Evidence, EvidenceList, arrival_port};
 use crate::flow::{FirstBytes, FlowView, LegSocket, SocketRole};
-use crate::mesh::authorization;
-use crate::mesh::facts::{Attribute, Enrolment, Pod, VirtualService};
-use crate::mesh::hosts::resolve_short_name;
-use crate::mesh::index::{AddressOwner, Index};
-use crate::mesh::xds::cluster::ClusterSni;
-use crate::net::{Endpoint, HBONE_PORT, Ktime, Name};
 use crate::socket::{Payload, Socket};
-use crate::walk::outcome::{Call, CallSource, Circumstances, ClientBytes, MaybeKnown};
 use smallvec::SmallVec;
 use std::net::IpAddr;
+use tracer_istio::mesh::authorization;
+use tracer_istio::mesh::facts::{Attribute, Enrolment, Pod, VirtualService};
+use tracer_istio::mesh::hosts::resolve_short_name;
+use tracer_istio::mesh::index::{AddressOwner, Index};
+use tracer_istio::mesh::xds::cluster::ClusterSni;
+use tracer_istio::net::{Endpoint, HBONE_PORT, Ktime, Name};
+use tracer_istio::walk::outcome::{Call, CallSource, Circumstances, ClientBytes, MaybeKnown};
 
 pub(super) type Calls = SmallVec<[Call; 1]>;
 
@@ -58,7 +58,7 @@ pub(super) fn from_source(
     let as_of = late_facts::lookup_time(index, flow);
     // The user ID matters only for a gateway, or if the application runs with the user ID of the proxy.
     let has_proxy_uid = client.role == SocketRole::Proxy || client.lookalike.is_some();
-    let pod = match index.socket_owner(&client.socket, as_of) {
+    let pod = match index.socket_owner(client.socket.origin(), as_of) {
         AddressOwner::Pod(pod) => Some(pod),
         _ => None,
     };

@@ -4,14 +4,16 @@
 
 use crate::evidence::{Evidence, EvidenceList, HopSecurity, LocalFailure, LocalPayload, NO_SOCKET, Responder};
 use crate::flow::TunnelledEnd;
-use crate::mesh::facts::Kind;
-use crate::mesh::index::{AddressOwner, Index};
-use crate::net::{Endpoint, Ktime, Name};
 use crate::socket::{ConnectError, Payload, ResponseBody, Unreachable};
-use crate::verdict::{Cause, Causes, Reason, Security, Verdict};
-use crate::walk::outcome::{ArrivalEnd, Caveat, ClientBytes, Component, Hop, HopBytes, HopTarget, Outcome};
 use smallvec::SmallVec;
 use std::net::IpAddr;
+use tracer_istio::mesh::facts::Kind;
+use tracer_istio::mesh::index::{AddressOwner, Index};
+use tracer_istio::net::{Endpoint, Ktime, Name};
+use tracer_istio::predict::common_component;
+use tracer_istio::verdict::naming::{PossibleEnd, has_unknown_endpoint};
+use tracer_istio::verdict::{Cause, Causes, Reason, Security, Verdict};
+use tracer_istio::walk::outcome::{ArrivalEnd, Caveat, ClientBytes, Component, Hop, HopBytes, HopTarget, Outcome};
 
 /// A way in which a flow can deviate from its simulated outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -296,6 +298,15 @@ impl DeviationHints {
         }
     }
 
+    /// Returns the reason, the causes and the security of each candidate.
+    pub(super) fn describe(&self, candidates: &Candidates<'_>) -> impl Iterator<Item = PossibleEnd> + Clone {
+        candidates.iter().map(|candidate| PossibleEnd {
+            reason: candidate.reason(),
+            causes: self.causes(candidate),
+            security: self.security(candidate),
+        })
+    }
+
     /// Returns the kernel's reason why this flow got no connection: a drop reason or an errno.
     pub(super) fn kernel_reason(&self, reason: Reason) -> Option<Name> {
         self.kernel_reason.clone().filter(|_| matches!(reason, Reason::Dropped | Reason::Unreachable))
@@ -518,26 +529,6 @@ pub(super) fn end_component(
     }
     let components = remaining.iter().map(|candidate| component_of_candidate(candidate, evidence));
     common_component(components).filter(|_| !has_unknown_endpoint(verdict))
-}
-
-/// Returns the component where a call is predicted to end.
-pub(crate) fn predicted_end(verdict: &Verdict, outcomes: &[Outcome]) -> Option<Component> {
-    let components = outcomes.iter().map(|outcome| Some(outcome.ended_at()));
-    common_component(components).filter(|_| !has_unknown_endpoint(verdict))
-}
-
-/// Returns whether `require_known_endpoints` made the verdict `undetermined`, because the owner of the client's or the
-/// server's address is unknown.
-///
-/// Such a verdict has exactly one candidate but no reason. The only other verdicts of this form come from
-/// `Classifier::classify_connecting`, and they are never passed to this function.
-fn has_unknown_endpoint(verdict: &Verdict) -> bool {
-    verdict.reason.is_none() && verdict.candidates.len() == 1
-}
-
-fn common_component(mut components: impl Iterator<Item = Option<Component>>) -> Option<Component> {
-    let first = components.next()??;
-    components.all(|component| component == Some(first)).then_some(first)
 }
 
 fn component_of_candidate(candidate: &CandidateOutcome<'_>, evidence: &EvidenceList<'_>) -> Option<Component> {

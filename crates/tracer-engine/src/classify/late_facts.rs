@@ -4,13 +4,14 @@
 //! the owner of the address.
 
 use crate::flow::{FlowView, SocketRole};
-use crate::mesh::index::{AddressOwner, Index};
-use crate::net::Ktime;
 use crate::record::UnknownReason;
 use crate::socket::Socket;
 use smallvec::SmallVec;
 use std::net::IpAddr;
 use std::time::Duration;
+use tracer_istio::mesh::index::{AddressOwner, Index};
+use tracer_istio::net::Ktime;
+use tracer_istio::predict::is_unknown;
 
 /// How late a pod can be reported: the kubelet writes a pod's status at least every ten seconds.
 const MAX_DELAY: Duration = Duration::from_secs(10);
@@ -55,7 +56,8 @@ pub(super) fn next_check(index: &Index, flow: &FlowView<'_>, now: Ktime, pods_of
         // such a pod, so ask the API server for the pods with this address.
         index.need_pods_at(remote, now);
     }
-    let is_expected = is_remote_expected || may_be_reported(socket.local.ip, index.socket_owner(socket, as_of));
+    let is_expected =
+        is_remote_expected || may_be_reported(socket.local.ip, index.socket_owner(socket.origin(), as_of));
     is_expected.then(|| latest.min(now + CHECK_INTERVAL))
 }
 
@@ -69,14 +71,10 @@ pub(super) fn may_be_unseen_pod(index: &Index, flow: &FlowView<'_>, ip: IpAddr, 
         && !active_addresses(flow).contains(&ip)
 }
 
-/// Returns whether the owner of this address is unknown.
-pub(super) fn is_unknown(index: &Index, ip: IpAddr, as_of: Ktime) -> bool {
-    matches!(index.address_owner(ip.to_canonical(), as_of), AddressOwner::Unknown(_))
-}
-
 /// Returns whether the owner of at least one of the socket's two addresses is unknown.
 pub(super) fn has_unknown_endpoint(index: &Index, socket: &Socket, as_of: Ktime) -> bool {
-    matches!(index.socket_owner(socket, as_of), AddressOwner::Unknown(_)) || is_unknown(index, socket.remote.ip, as_of)
+    matches!(index.socket_owner(socket.origin(), as_of), AddressOwner::Unknown(_))
+        || is_unknown(index, socket.remote.ip, as_of)
 }
 
 /// Returns the flow's addresses that sent traffic. Each of them was in use during the flow, even if the facts show only

@@ -4,16 +4,16 @@
 use super::calls;
 use super::candidates::can_lead_to;
 use crate::flow::{FlowView, ProxySettings, RoutePredictor};
-use crate::mesh::facts::{Enrolment, InterceptionMode, Pod};
-use crate::mesh::index::{AddressOwner, Index};
-use crate::net::{CgroupId, Endpoint, Ktime};
 use crate::socket::{Payload, Socket};
-use crate::walk::outcome::{ArrivalEnd, Call, ClientBytes, HopBytes, Outcome};
-use crate::walk::walk;
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 use std::net::IpAddr;
 use std::sync::Arc;
+use tracer_istio::mesh::facts::{Enrolment, InterceptionMode, Pod};
+use tracer_istio::mesh::index::{AddressOwner, Index};
+use tracer_istio::net::{CgroupId, Endpoint, Ktime};
+use tracer_istio::walk::outcome::{ArrivalEnd, Call, ClientBytes, HopBytes, Outcome};
+use tracer_istio::walk::walk;
 
 /// How many calls the cache holds before it is cleared. Without a limit, a client that sends a new Host in each request
 /// could fill the memory.
@@ -86,7 +86,8 @@ impl RoutePredictor for FactsPredictor<'_> {
             AddressOwner::Unknown(_) => true,
             AddressOwner::Service(_) | AddressOwner::Node(_) | AddressOwner::External => false,
         };
-        !self.index.is_opened_by_its_pod(socket) && (is_ambient(socket.local.ip) || is_ambient(socket.remote.ip))
+        !self.index.is_opened_by_its_pod(socket.origin())
+            && (is_ambient(socket.local.ip) || is_ambient(socket.remote.ip))
     }
 
     fn are_of_different_pods(&mut self, one: CgroupId, other: CgroupId) -> bool {

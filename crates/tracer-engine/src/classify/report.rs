@@ -4,20 +4,21 @@ use super::calls::{Calls, ports_in_policies};
 use super::candidates::{CandidateOutcome, Candidates, end_component};
 use super::{late_facts, tunnelled};
 use crate::evidence::{EvidenceList, NO_SOCKET, arrival_port, has_non_http_answer};
-use crate::flow::{ConnectionDrops, FlowView, Leg, LegSocket, Side, SocketRole, ZTUNNEL_MARK, is_inbound_passthrough};
-use crate::mesh::facts::{Enrolment, ObjectKey, Pod};
-use crate::mesh::index::{AddressOwner, Index};
-use crate::mesh::registry::CLUSTER_SUFFIX;
-use crate::net::{Endpoint, Ktime, Name};
+use crate::flow::{ConnectionDrops, FlowView, Leg, LegSocket, Side, SocketRole, is_inbound_passthrough};
 use crate::record::{
     Attribution, DataplaneMode, DropSummary, EvidenceKind, EvidenceLine, FlowId, FlowOutcome, FlowRecord, LegKind,
     LegRecord, Party, Reporter, ResetBy, SeenFrom, Simulation, Traffic, VerdictScope,
 };
 use crate::socket::{ConnectError, Payload};
-use crate::verdict::{Basis, CandidateReason, Cause, Causes, Class, Reason, Security, Symptom, Verdict};
-use crate::walk::outcome::{Component, Outcome};
 use smallvec::SmallVec;
 use std::net::{IpAddr, Ipv4Addr};
+use tracer_istio::mesh::facts::{Enrolment, ObjectKey, Pod};
+use tracer_istio::mesh::index::{AddressOwner, Index};
+use tracer_istio::net::ZTUNNEL_MARK;
+use tracer_istio::net::{Endpoint, Ktime, Name};
+use tracer_istio::party::{called_party, chosen_service, party};
+use tracer_istio::verdict::{Basis, CandidateReason, Cause, Causes, Class, Reason, Security, Symptom, Verdict};
+use tracer_istio::walk::outcome::Component;
 
 /// The port of a sidecar's health checks.
 const HEALTH_PORT: u16 = 15021;
@@ -134,14 +135,14 @@ impl Classification {
             text: format!("port {port} is inferred: {why}").into(),
         });
         let client_socket = flow.root.client.as_ref();
-        let client_owner = client_socket.map(|socket| index.socket_owner(&socket.socket, as_of));
+        let client_owner = client_socket.map(|socket| index.socket_owner(socket.socket.origin(), as_of));
         let client = party(client, client_owner.unwrap_or_else(|| index.address_owner(client.ip, as_of)), None);
         // A proxy may forward the connection to another address than the client called, for example from a Service's
         // address to a pod. The record must name the owner of the called address. So use the owner of the accepting
         // socket only if that socket has the called address.
         let accepted =
             flow.hop().and_then(|hop| hop.server.as_ref()).filter(|socket| socket.socket.local.ip == server.ip);
-        let server_owner = accepted.map(|socket| index.socket_owner(&socket.socket, as_of));
+        let server_owner = accepted.map(|socket| index.socket_owner(socket.socket.origin(), as_of));
         let server_owner = server_owner.unwrap_or_else(|| index.address_owner(server.ip, as_of));
         let unseen_pod_line = late_facts::may_be_unseen_pod(index, flow, server.ip, server_owner).then(|| {
             let text = "no pod has this address now; a deleted pod may have had it, but --pods=on-demand sees \
@@ -306,17 +307,6 @@ fn scope(flow: &FlowView<'_>) -> VerdictScope {
     if requests.next().is_some() { VerdictScope::FirstRequest } else { VerdictScope::Connection }
 }
 
-/// Returns the Service to which the proxy routes the call, if it is the same in all of these outcomes.
-pub(crate) fn chosen_service<'a>(outcomes: impl Iterator<Item = &'a Outcome>) -> Option<ObjectKey> {
-    let mut clusters = outcomes.map(|outcome| outcome.path.hop.as_ref()?.cluster.as_ref());
-    let first = clusters.next()??;
-    if !clusters.all(|other| other.is_some_and(|cluster| cluster.host == first.host)) {
-        return None;
-    }
-    let (name, namespace) = first.host.strip_suffix(CLUSTER_SUFFIX)?.split_once('.')?;
-    Some(ObjectKey { namespace: namespace.into(), name: name.into() })
-}
-
 /// Infers the destination port of a flow that was seen only at the destination's proxy. Normally, the proxy's connect
 /// to the application shows this port. If the proxy reuses an open connection, there is no such connect. The port can
 /// then be inferred only if all Services of the pod have the same single target port.
@@ -360,27 +350,6 @@ fn endpoints(flow: &FlowView<'_>, inferred_port: Option<u16>) -> (Endpoint, Endp
         }
         (None, None) => (unspecified, unspecified),
     }
-}
-
-/// Returns the client or server with this endpoint. `service` is the Service that a proxy chose.
-fn party(endpoint: Endpoint, owner: AddressOwner<'_>, service: Option<ObjectKey>) -> Party {
-    let vip_service = match &owner {
-        AddressOwner::Service(service) => Some(service.key.clone()),
-        _ => None,
-    };
-    Party { ip: endpoint.ip, port: endpoint.port, identity: owner.attribution(), service: service.or(vip_service) }
-}
-
-/// Returns the server of a record. `service` is the Service that a proxy chose. If `service` is `None` and the client
-/// called the address or node port of a Service, the result names the called Service.
-pub(crate) fn called_party(
-    index: &Index,
-    endpoint: Endpoint,
-    owner: AddressOwner<'_>,
-    service: Option<ObjectKey>,
-) -> Party {
-    let forwarded = || index.forwarded_port(owner, endpoint.port).map(|(service, _)| service.key.clone());
-    party(endpoint, owner, service.or_else(forwarded))
 }
 
 fn flow_outcome(flow: &FlowView<'_>, verdict: &Verdict) -> FlowOutcome {

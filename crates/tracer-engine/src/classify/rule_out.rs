@@ -6,11 +6,11 @@ use super::candidates::{
 };
 use crate::evidence::{Evidence, HopSecurity, LocalPayload, Responder};
 use crate::flow::TunnelledEnd;
-use crate::net::Endpoint;
 use crate::socket::{HttpResponse, ResponseBody};
-use crate::verdict::Reason;
-use crate::walk::outcome::{ArrivalEnd, ClientBytes, Hop, HopBytes, HopTarget};
 use std::net::IpAddr;
+use tracer_istio::net::Endpoint;
+use tracer_istio::verdict::Reason;
+use tracer_istio::walk::outcome::{ArrivalEnd, ClientBytes, Hop, HopBytes, HopTarget};
 
 /// Returns whether this evidence contradicts the candidate.
 pub(super) fn rules_out(evidence: &Evidence<'_>, candidate: &CandidateOutcome<'_>) -> bool {

@@ -6,14 +6,14 @@ use super::calls::UNDECLARED_PORT;
 use super::candidates::Candidates;
 use crate::evidence::{Evidence, EvidenceList, Responder};
 use crate::flow::{FlowView, TunnelledEnd};
-use crate::mesh::facts::Enrolment;
-use crate::mesh::index::Index;
-use crate::net::{Endpoint, Ktime};
 use crate::socket::ResponseBody;
-use crate::walk::outcome::{ArrivalEnd, Caveat, HopBytes, HopTarget, Outcome};
 use smallvec::{SmallVec, smallvec};
 use std::net::IpAddr;
 use std::sync::Arc;
+use tracer_istio::mesh::facts::Enrolment;
+use tracer_istio::mesh::index::Index;
+use tracer_istio::net::{Endpoint, Ktime};
+use tracer_istio::walk::outcome::{ArrivalEnd, Caveat, HopBytes, HopTarget, Outcome};
 
 /// Returns what ztunnel at the destination did with this flow, if that is certain. `by_server` is set if the server's
 /// side ended the connection.

@@ -2,12 +2,13 @@
 //! lost.
 
 use super::{Evidence, EvidenceList, HopSecurity, LocalFailure, LocalPayload, NO_SOCKET, Responder};
-use crate::flow::{FirstBytes, FlowView, Leg, LegSocket, Side, SocketRole, TunnelledEnd, ZTUNNEL_MARK};
-use crate::net::{Endpoint, HBONE_PORT, Ktime};
+use crate::flow::{FirstBytes, FlowView, Leg, LegSocket, Side, SocketRole, TunnelledEnd};
 use crate::record::LegKind;
 use crate::socket::{ConnectError, FinSender, HttpResponse, Payload, Reset, ResponseBody};
 use std::net::IpAddr;
 use std::time::Duration;
+use tracer_istio::net::ZTUNNEL_MARK;
+use tracer_istio::net::{Endpoint, HBONE_PORT, Ktime};
 
 /// An upper limit for the total length of two encrypted TLS alerts: an error alert and the final `close_notify`.
 const MAX_ALERT_BYTES: u64 = 64;

@@ -11,13 +11,13 @@ use super::role::{self, SocketRole};
 use super::sharded_map::ShardedMap;
 use super::tunnels::AttemptEnd;
 use super::{FlowTable, MAX_CONNECT_TIME, RoutePredictor, SocketState};
-use crate::net::{CgroupId, Endpoint, HBONE_PORT, Ktime, NetNs};
 use crate::socket::{Handshake, Payload, Socket};
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 use std::collections::hash_map::RandomState;
 use std::net::IpAddr;
 use std::time::Duration;
+use tracer_istio::net::{CgroupId, Endpoint, HBONE_PORT, Ktime, NetNs};
 
 /// The largest difference between the opening times of a connection's two sockets. Usually, the difference is shorter
 /// than a round trip.

@@ -3,11 +3,11 @@
 //! fails.
 
 use super::leg::{Leg, LegSocket};
-use crate::net::{Cookie, Endpoint, Ktime, Name};
 use crate::socket::{DroppedSegment, Segment};
 use smallvec::SmallVec;
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
+use tracer_istio::net::{Cookie, Endpoint, Ktime, Name};
 
 /// The kernel's drop reasons, each with the number of segments.
 pub type DropReasons = SmallVec<[(Name, u64); 1]>;
@@ -182,7 +182,7 @@ fn endpoints_key(a: Endpoint, b: Endpoint) -> DropKey {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::net::NetNs;
+    use tracer_istio::net::NetNs;
 
     #[test]
     fn keeps_a_later_drop_between_the_same_endpoints() {

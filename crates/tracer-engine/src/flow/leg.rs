@@ -5,9 +5,9 @@ use super::FlowTable;
 use super::drops::ConnectionDrops;
 use super::role::{ProxyLookalike, SocketRole};
 use super::tunnels::TunnelTable;
-use crate::net::Ktime;
 use crate::socket::{Close, ConnectError, Handshake, Payload, Reset, Socket};
 use smallvec::SmallVec;
+use tracer_istio::net::Ktime;
 
 /// The key of a leg in the `FlowTable`. `serial` is never reused, so the key of a removed leg finds nothing.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

@@ -7,12 +7,12 @@
 
 use super::leg::{FlowView, Leg, LegKey, LegSocket, Side};
 use super::{FlowTable, SocketState};
-use crate::net::{Cookie, Endpoint, Ktime, NetNs};
 use crate::record::Reporter;
 use crate::socket::{Close, ConnectError, Reset, SocketChange, SocketEvent};
-use crate::verdict::{Class, Reason};
 use smallvec::SmallVec;
 use std::time::Duration;
+use tracer_istio::net::{Cookie, Endpoint, Ktime, NetNs};
+use tracer_istio::verdict::{Class, Reason};
 
 /// The part of a verdict that the table remembers until the flow ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

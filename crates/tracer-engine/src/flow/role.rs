@@ -5,10 +5,11 @@
 //! because an application can use the same values as a proxy ([`ProxyLookalike`]).
 
 use super::leg::Side;
-use crate::net::{CgroupId, HBONE_PORT, INBOUND_PORT, OUTBOUND_PORT};
 use crate::socket::{Direction, Payload, Socket, SocketChange};
 use smallvec::SmallVec;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use tracer_istio::net::ZTUNNEL_MARK;
+use tracer_istio::net::{CgroupId, HBONE_PORT, INBOUND_PORT, OUTBOUND_PORT};
 
 /// The purpose of a socket, judged by owner, ports and addresses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -49,8 +50,6 @@ pub struct ProxySettings {
     pub transparent: bool,
 }
 
-/// The mark of all sockets of ztunnel: listeners, accepted sockets and client sockets.
-pub const ZTUNNEL_MARK: u32 = 0x539;
 /// The port of the DNS server in ztunnel, and in a sidecar's agent. DNS over TCP is redirected to it.
 const DNS_PROXY_PORT: u16 = 15053;
 /// The source addresses that istio-cni gives to a node's own connections to its ambient pods, such as the kubelet's

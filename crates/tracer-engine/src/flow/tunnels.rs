@@ -2,11 +2,11 @@
 //! connections. It shows only the tunnel itself, and the connections that ztunnel opens to the application. When
 //! ztunnel connects to the application, it uses the client's address as the source address.
 
-use crate::net::{Endpoint, HBONE_PORT, Ktime};
 use crate::socket::{SocketChange, SocketEvent};
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 use std::net::IpAddr;
+use tracer_istio::net::{Endpoint, HBONE_PORT, Ktime};
 
 /// The result of the tunnelled connections from one client pod to one port of a pod on this node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -159,8 +159,8 @@ impl LatestAttempts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::net::Cookie;
     use crate::socket::{Socket, SocketOwner};
+    use tracer_istio::net::Cookie;
 
     fn endpoint(last: u8, port: u16) -> Endpoint {
         Endpoint::new(IpAddr::from([10, 0, 0, last]), port)

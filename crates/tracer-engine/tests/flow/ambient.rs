@@ -6,13 +6,13 @@ use crate::lab::{Cluster, Lab, endpoint, flows, ip, key, run_attached_at};
 use crate::wire::{Connection, Process, Sender, payloads};
 use std::net::Ipv4Addr;
 use std::time::Duration;
-use tracer_engine::mesh::facts::{
-    Attribute, AttributeMatch, AuthorizationAction, AuthorizationPolicy, AuthorizationRule, Fact, MtlsMode,
-};
-use tracer_engine::net::Endpoint;
 use tracer_engine::record::{FlowOutcome, FlowRecord, Record, Reporter, Traffic};
 use tracer_engine::socket::{ConnectError, Payload};
-use tracer_engine::verdict::{Basis, Cause, Class, Reason, Security};
+use tracer_istio::mesh::facts::{
+    Attribute, AttributeMatch, AuthorizationAction, AuthorizationPolicy, AuthorizationRule, Fact, MtlsMode,
+};
+use tracer_istio::net::Endpoint;
+use tracer_istio::verdict::{Basis, Cause, Class, Reason, Security};
 
 const CLIENT: &str = "amb/api-0";
 const SERVER: &str = "amb/db-0";

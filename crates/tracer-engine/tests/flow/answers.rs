@@ -5,11 +5,11 @@ use crate::lab::{ExpectedVerdict, Lab, check, endpoint, flows, key};
 use crate::meshes::{CLIENT, DB, DB_HOST, NOMESH, basic, close_all, registry_only, strict};
 use crate::wire::{Sender, payloads};
 use std::time::Duration;
-use tracer_engine::mesh::facts::{Fact, JwtRule, RequestAuthentication};
 use tracer_engine::record::{EvidenceKind, FlowOutcome, LegKind, Record};
 use tracer_engine::socket::{ConnectError, HttpResponse, Payload, ResponseBody, Unreachable};
-use tracer_engine::verdict::{Reason, Symptom};
-use tracer_engine::walk::outcome::Component;
+use tracer_istio::mesh::facts::{Fact, JwtRule, RequestAuthentication};
+use tracer_istio::verdict::{Reason, Symptom};
+use tracer_istio::walk::outcome::Component;
 
 /// Returns three answers that an HTTP proxy rejects: the echo of its own request, the greeting of a mail server, and an
 /// HTTP response with an invalid header. The probes do not check whether headers are valid, so the third answer is

@@ -6,11 +6,11 @@ use crate::wire::{Connection, Sender, payloads};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
-use tracer_engine::mesh::facts::MtlsMode;
-use tracer_engine::net::Endpoint;
 use tracer_engine::record::{FlowRecord, LegKind, Record, Reporter};
 use tracer_engine::socket::Payload;
-use tracer_engine::verdict::Reason;
+use tracer_istio::mesh::facts::MtlsMode;
+use tracer_istio::net::Endpoint;
+use tracer_istio::verdict::Reason;
 
 const FROM: &str = "search/es-0";
 const AT: &str = "search/es-1";

@@ -6,8 +6,8 @@
 use crate::lab::{Cluster, Lab, SHORT_WAIT, check};
 use crate::wire::{Sender, payloads};
 use std::time::Duration;
-use tracer_engine::mesh::facts::MtlsMode;
 use tracer_engine::socket::{ConnectError, ResponseBody, Unreachable};
+use tracer_istio::mesh::facts::MtlsMode;
 
 fn demo() -> Lab {
     let cluster = Cluster::new(&["istio-system", "monitoring", "search", "data", "shop"])

@@ -4,10 +4,10 @@ use crate::lab::{Cluster, Lab, check, flows, run_with};
 use crate::meshes::close_all;
 use crate::wire::{Sender, payloads};
 use std::time::Duration;
-use tracer_engine::mesh::facts::OutboundPolicy;
 use tracer_engine::socket::ResponseBody;
-use tracer_engine::verdict::Reason;
 use tracer_engine::{Engine, EngineConfig};
+use tracer_istio::mesh::facts::OutboundPolicy;
+use tracer_istio::verdict::Reason;
 
 const CLIENT: &str = "shop/cart-0";
 const DB: &str = "shop/db-0";

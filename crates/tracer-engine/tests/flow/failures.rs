@@ -5,12 +5,12 @@ use crate::lab::{Cluster, Lab, endpoint, flows, ip};
 use crate::wire::{Connection, Process, Sender, payloads};
 use std::collections::BTreeSet;
 use std::time::Duration;
-use tracer_engine::mesh::facts::{Delta, Fact, MtlsMode};
-use tracer_engine::net::{Endpoint, Ktime, NetNs};
 use tracer_engine::record::{Attribution, FlowOutcome, FlowRecord, Record, Reporter};
 use tracer_engine::socket::{ConnectError, DropCount, DroppedSegment, Segment, Unreachable};
-use tracer_engine::verdict::{Basis, Cause, Class, Reason, reason_rows};
 use tracer_engine::{Engine, EngineConfig, Input};
+use tracer_istio::mesh::facts::{Delta, Fact, MtlsMode};
+use tracer_istio::net::{Endpoint, Ktime, NetNs};
+use tracer_istio::verdict::{Basis, Cause, Class, Reason, reason_rows};
 
 const OLD: &str = "shop/old-0";
 const ES: &str = "search/es-0";

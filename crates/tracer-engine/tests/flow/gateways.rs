@@ -3,12 +3,12 @@
 use crate::lab::{Cluster, Lab, check, endpoint, flows};
 use crate::wire::{Process, Sender, payloads};
 use std::time::Duration;
-use tracer_engine::mesh::facts::MtlsMode;
-use tracer_engine::net::{CgroupId, Ktime, NetNs};
 use tracer_engine::record::{Attribution, Traffic};
 use tracer_engine::socket::{CgroupOwner, Payload, ResponseBody};
-use tracer_engine::verdict::Reason;
 use tracer_engine::{Engine, EngineConfig, Input};
+use tracer_istio::mesh::facts::MtlsMode;
+use tracer_istio::net::{CgroupId, Ktime, NetNs};
+use tracer_istio::verdict::Reason;
 
 const GATEWAY: &str = "istio-ingress/ingress-0";
 const WEB: &str = "shop/web-0";

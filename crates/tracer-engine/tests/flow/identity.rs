@@ -4,12 +4,12 @@
 
 use crate::lab::{Cluster, Lab, SHORT_WAIT, endpoint, flows, ip, run};
 use crate::wire::{Connection, Sender, payloads};
-use tracer_engine::mesh::facts::{Fact, MtlsMode};
-use tracer_engine::net::{CgroupId, Endpoint, Ktime, NetNs};
 use tracer_engine::record::{Attribution, EvidenceKind, FlowRecord, Record, Traffic};
 use tracer_engine::socket::{CgroupOwner, DroppedSegment, Payload, Segment};
-use tracer_engine::verdict::{Basis, Class, Reason, Security};
 use tracer_engine::{Engine, EngineConfig, Input};
+use tracer_istio::mesh::facts::{Fact, MtlsMode};
+use tracer_istio::net::{CgroupId, Endpoint, Ktime, NetNs};
+use tracer_istio::verdict::{Basis, Class, Reason, Security};
 
 const WEB: &str = "shop/web-0";
 const DB: &str = "data/db-0";

@@ -7,19 +7,19 @@ use smallvec::SmallVec;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
-use tracer_engine::mesh::facts::{
+use tracer_engine::record::{FlowRecord, Record, Reporter};
+use tracer_engine::socket::{ConnectError, Payload, SocketEvent};
+use tracer_engine::{Engine, EngineConfig, Input};
+use tracer_istio::mesh::facts::{
     AmbientCapture, AuthorizationAction, AuthorizationPolicy, CaptureRules, Delta, EndpointSlice, Enrolment, ExportTo,
     ExternalWorkload, Fact, InterceptionMode, Kind, Labels, MeshConfig, MtlsMode, Namespace, Node, ObjectKey,
     OnDemandChange, OutboundPolicy, PeerAuthentication, Pod, PodUid, Selection, Service, ServiceKind, ServicePort,
     SidecarProxy, SliceEndpoint, SlicePort, TargetPort, Timestamp, Transport, Workload, WorkloadEntry,
 };
-use tracer_engine::mesh::index::FactRequest;
-use tracer_engine::net::{Endpoint, Ktime, Name, NetNs};
-use tracer_engine::record::{FlowRecord, Record, Reporter};
-use tracer_engine::socket::{ConnectError, Payload, SocketEvent};
-use tracer_engine::verdict::Class;
-use tracer_engine::walk::outcome::Component;
-use tracer_engine::{Engine, EngineConfig, Input};
+use tracer_istio::mesh::index::FactRequest;
+use tracer_istio::net::{Endpoint, Ktime, Name, NetNs};
+use tracer_istio::verdict::Class;
+use tracer_istio::walk::outcome::Component;
 
 /// The pods of a cluster and their network.
 pub(crate) struct Lab {

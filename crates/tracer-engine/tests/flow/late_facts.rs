@@ -3,13 +3,13 @@
 use crate::lab::{Cluster, Lab, flows, key};
 use crate::wire::{Connection, Sender, payloads};
 use std::time::Duration;
-use tracer_engine::mesh::facts::{Delta, Fact, Kind, MtlsMode, Node, OnDemandChange, Pod};
-use tracer_engine::mesh::index::FactRequest;
-use tracer_engine::net::Ktime;
 use tracer_engine::record::{Attribution, FlowRecord, Record, UnknownReason};
 use tracer_engine::socket::{ConnectError, SocketEvent};
-use tracer_engine::verdict::{Cause, Class, Reason};
 use tracer_engine::{Engine, EngineConfig, Input};
+use tracer_istio::mesh::facts::{Delta, Fact, Kind, MtlsMode, Node, OnDemandChange, Pod};
+use tracer_istio::mesh::index::FactRequest;
+use tracer_istio::net::Ktime;
+use tracer_istio::verdict::{Cause, Class, Reason};
 
 const OLD: &str = "search/old-0";
 const NEW: &str = "search/new-0";

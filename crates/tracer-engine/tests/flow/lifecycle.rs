@@ -7,13 +7,13 @@
 use crate::lab::{Cluster, Lab, endpoint, flows, run, run_attached_at};
 use crate::wire::{Connection, Process, Sender, payloads};
 use std::time::Duration;
-use tracer_engine::mesh::facts::MtlsMode;
-use tracer_engine::net::Ktime;
 use tracer_engine::record::{FlowOutcome, Record, Reporter, SeenFrom};
 use tracer_engine::socket::{ConnectError, SocketChange};
-use tracer_engine::verdict::{Basis, Cause, Class, Reason};
-use tracer_engine::walk::outcome::Component;
 use tracer_engine::{Engine, EngineConfig, Input};
+use tracer_istio::mesh::facts::MtlsMode;
+use tracer_istio::net::Ktime;
+use tracer_istio::verdict::{Basis, Cause, Class, Reason};
+use tracer_istio::walk::outcome::Component;
 
 const FROM: &str = "search/es-0";
 const AT: &str = "search/es-1";

@@ -6,6 +6,7 @@ mod answers;
 mod correlation;
 mod demo;
 mod dynamic_dns;
+mod evidence;
 mod failures;
 mod gateways;
 mod identity;

@@ -7,8 +7,8 @@
 use crate::lab::{Cluster, Lab, SHORT_WAIT, check, endpoint};
 use crate::wire::{Connection, Sender, payloads};
 use std::time::Duration;
-use tracer_engine::mesh::facts::MtlsMode;
 use tracer_engine::socket::{Payload, ResponseBody};
+use tracer_istio::mesh::facts::MtlsMode;
 
 pub(crate) const CLIENT: &str = "shop/client";
 pub(crate) const NOMESH: &str = "shop/nomesh";

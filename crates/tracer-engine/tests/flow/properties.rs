@@ -7,14 +7,14 @@ use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
-use tracer_engine::mesh::facts::MtlsMode;
-use tracer_engine::net::{CgroupId, Cookie, Endpoint, Ktime, NetNs};
 use tracer_engine::record::Record;
 use tracer_engine::socket::{
     Close, ConnectError, Direction, DropCount, DroppedSegment, FinSender, Handshake, Payload, Reset, Segment, Socket,
     SocketChange, SocketEvent, SocketOwner, Unreachable,
 };
 use tracer_engine::{Engine, EngineConfig, Input};
+use tracer_istio::mesh::facts::MtlsMode;
+use tracer_istio::net::{CgroupId, Cookie, Endpoint, Ktime, NetNs};
 
 /// The number of pod pairs, each with one call.
 const PAIRS: usize = 6;

@@ -4,10 +4,10 @@
 use crate::ambient::{connect_captured, connect_ztunnel, only_flow};
 use crate::lab::{Cluster, Lab, endpoint, flows, key};
 use crate::wire::{Sender, payloads};
-use tracer_engine::mesh::facts::{Fact, PolicyTarget, RequestAuthentication};
 use tracer_engine::socket::{ConnectError, Payload, ResponseBody};
-use tracer_engine::verdict::Reason;
-use tracer_engine::walk::outcome::Component;
+use tracer_istio::mesh::facts::{Fact, PolicyTarget, RequestAuthentication};
+use tracer_istio::verdict::Reason;
+use tracer_istio::walk::outcome::Component;
 
 const CLIENT: &str = "amb/api-0";
 const WAYPOINT: &str = "amb/way-0";

@@ -3,11 +3,11 @@
 
 use std::net::IpAddr;
 use std::time::Duration;
-use tracer_engine::net::{CgroupId, Cookie, Endpoint, Ktime, NetNs};
 use tracer_engine::socket::{
     Close, ConnectError, Direction, FinSender, Handshake, Payload, Reset, Socket, SocketChange, SocketEvent,
     SocketOwner,
 };
+use tracer_istio::net::{CgroupId, Cookie, Endpoint, Ktime, NetNs};
 
 /// The simulated network, with all kernel events so far.
 pub(crate) struct Wire {
@@ -209,8 +209,8 @@ impl Wire {
 
 /// First payloads as real clients and proxies send them.
 pub(crate) mod payloads {
-    use tracer_engine::net::Name;
     use tracer_engine::socket::{ClientHello, HttpResponse, Payload, ResponseBody};
+    use tracer_istio::net::Name;
 
     pub(crate) fn http(host: &str) -> Payload {
         Payload::Http1 { host: Some(host.into()) }

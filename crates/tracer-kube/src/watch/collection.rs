@@ -3,15 +3,15 @@
 use super::connection::{ApiConnection, ApiError};
 use super::timing::ApiTiming;
 use super::{WatchScope, WatchedCollection};
-use crate::IstioInstallation;
-use crate::object::{ObjectKind, ObjectRef};
 use hyper::Request;
 use kube::Client;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::Mutex;
-use tracer_engine::net::Ktime;
+use tracer_istio::net::Ktime;
+use tracer_objects::IstioInstallation;
+use tracer_objects::object::{ObjectKind, ObjectRef};
 use tracer_system::clock;
 use tracer_text::read_json;
 

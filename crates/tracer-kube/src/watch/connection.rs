@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tower::{BoxError, ServiceBuilder, ServiceExt};
-use tracer_engine::net::Ktime;
+use tracer_istio::net::Ktime;
 use tracer_system::clock;
 use tracer_text::{describe_yaml_error, message};
 use tracing::{info, warn};

@@ -11,7 +11,6 @@ use super::collection::ApiCollection;
 use super::connection::{ApiError, ApiErrorKind};
 use super::response::{ApiResponse, ObjectStream};
 use super::timing::{ApiTiming, add_jitter};
-use crate::object::{ClusterEvent, Object, ObjectKind, ObjectRef, ProtobufMessage};
 use futures_util::{Stream, StreamExt};
 use kube::Client;
 use kube::api::{ListParams, WatchEvent, WatchParams};
@@ -20,7 +19,8 @@ use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 use std::collections::VecDeque;
 use std::pin::Pin;
-use tracer_engine::net::Ktime;
+use tracer_istio::net::Ktime;
+use tracer_objects::object::{ClusterEvent, Object, ObjectKind, ObjectRef, ProtobufMessage};
 use tracer_system::clock;
 use tracing::debug;
 

@@ -5,10 +5,10 @@
 //! add.
 
 use super::collection::{ApiCollection, PodScope, config_map_names, deployment_names};
-use crate::IstioInstallation;
-use crate::object::ObjectKind;
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
+use tracer_objects::IstioInstallation;
+use tracer_objects::object::ObjectKind;
 
 /// One rule of a role.
 #[derive(Clone, PartialEq, Eq, Debug)]

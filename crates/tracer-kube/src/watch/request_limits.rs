@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::time::Duration;
-use tracer_engine::net::Ktime;
+use tracer_istio::net::Ktime;
 
 /// The number of requests that may wait for each pod.
 const MAX_WAITING_PER_POD: usize = 64;

@@ -1,7 +1,6 @@
 //! Responses of the API server to list requests. They may be compressed, and they may be protobuf instead of JSON.
 
 use super::connection::{ApiError, ApiErrorKind};
-use crate::object::{ProtobufList, ProtobufMessage, ResponseContent};
 use flate2::write::GzDecoder;
 use http_body_util::BodyExt;
 use hyper::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE, HeaderValue, RETRY_AFTER};
@@ -12,6 +11,7 @@ use kube::core::Status;
 use serde::Deserialize;
 use std::io::Write;
 use std::time::Duration;
+use tracer_objects::object::{ProtobufList, ProtobufMessage, ResponseContent};
 
 /// The maximum size of an object in a response. This is far above the API server's own limit for an object.
 const MAX_OBJECT_BYTES: usize = 16 << 20;

@@ -3,13 +3,13 @@
 use super::collection::ApiCollection;
 use super::connection::{ApiConnection, ConnectError};
 use super::{ClusterWatch, WAITING_UPDATES, WatchState, WatchUpdate, WatchedCollection, new_activity};
-use crate::lower::ClusterChange;
-use crate::object::{ClusterEvent, ObjectKind, ObjectRef};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::channel;
-use tracer_engine::mesh::facts::Delta;
+use tracer_istio::mesh::facts::Delta;
+use tracer_objects::ClusterChange;
+use tracer_objects::object::{ClusterEvent, ObjectKind, ObjectRef};
 use tracing::info;
 
 /// The number of times that `read_once` checks for progress within the duration of its parameter `patience`.

@@ -7,8 +7,6 @@ use super::list_watch::{ListWatch, ListWatchEvent, ReceivedObject};
 use super::rbac::RbacRule;
 use super::timing::{ApiTiming, Backoff, add_jitter};
 use super::{WatchState, WatchUpdate};
-use crate::lower::{KeySet, Relist};
-use crate::object::ClusterEvent;
 use kube::Client;
 use std::sync::Arc;
 use std::sync::atomic::{
@@ -18,6 +16,8 @@ use std::sync::atomic::{
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::sync::mpsc::Sender;
+use tracer_objects::object::ClusterEvent;
+use tracer_objects::{KeySet, Relist};
 use tracing::{info, warn};
 
 /// Watches one collection and sends its updates.

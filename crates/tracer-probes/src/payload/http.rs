@@ -8,8 +8,8 @@ use std::borrow::Cow;
 use std::str;
 
 use httparse::{EMPTY_HEADER, Header};
-use tracer_engine::net::Name;
 use tracer_engine::socket::{HttpResponse, Payload, ResponseBody};
+use tracer_istio::net::Name;
 
 /// Maximum number of headers to parse: Envoy's default limit.
 const MAX_HEADERS: usize = 100;

@@ -5,8 +5,8 @@
 //! `docs/kernel.md`). With a post-quantum key share, a ClientHello has 1.5 to 2.2 kB.
 
 use smallvec::SmallVec;
-use tracer_engine::net::Name;
 use tracer_engine::socket::{ClientHello, MAX_PROTOCOLS, Payload};
+use tracer_istio::net::Name;
 
 const ALERT: u8 = 21;
 const HANDSHAKE: u8 = 22;

@@ -9,8 +9,8 @@ use std::net::{Ipv6Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
 use socket2::{Domain, SockRef, Socket, Type};
-use tracer_engine::net::Endpoint;
 use tracer_engine::socket::{Close, ConnectError, FinSender, Reset, SocketChange, Unreachable};
+use tracer_istio::net::Endpoint;
 
 use crate::harness::{Namespace, Trace, address, black_hole, handshake, set_option, sh, tcp4};
 

@@ -12,8 +12,8 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use ipnet::IpNet;
-use tracer_engine::net::{CgroupId, Ktime};
 use tracer_engine::socket::{SocketChange, SocketOwner};
+use tracer_istio::net::{CgroupId, Ktime};
 use tracer_probes::{EventKind, ProbeConfig};
 
 use crate::harness::{Namespace, Trace, allow_files, set_option, sh, tcp4};

@@ -8,8 +8,8 @@ use std::os::fd::AsRawFd;
 use std::time::Duration;
 
 use socket2::{SockRef, Socket, TcpKeepalive};
-use tracer_engine::net::Ktime;
 use tracer_engine::socket::{ConnectError, DropCount, DroppedSegment, Segment, SocketChange};
+use tracer_istio::net::Ktime;
 
 use crate::harness::{Namespace, Trace, address, allow_files, assert_since, black_hole, sh, tcp4};
 

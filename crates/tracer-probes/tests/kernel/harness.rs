@@ -10,11 +10,11 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use socket2::{Domain, Socket, Type};
-use tracer_engine::net::{Cookie, NetNs};
 use tracer_engine::socket::{
     CgroupOwner, Close, ConnectError, Direction, DroppedSegment, Handshake, KernelEvent, Payload, SocketChange,
     SocketEvent,
 };
+use tracer_istio::net::{Cookie, NetNs};
 use tracer_probes::{EventCounts, EventKind, HookState, KindCount, ProbeConfig, Probes};
 
 /// The maximum time to wait for expected events. Only a failing test waits that long.

@@ -13,8 +13,8 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
-use tracer_engine::net::Cookie;
 use tracer_engine::socket::{ConnectError, Direction, FinSender, Reset, SocketChange, SocketEvent, Unreachable};
+use tracer_istio::net::Cookie;
 use tracer_probes::{EventCounts, EventKind};
 
 use crate::harness::{Namespace, Trace, address, assert_conserved, handshake, isolated_trace, set_option, sh, tcp4};

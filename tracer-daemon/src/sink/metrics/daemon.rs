@@ -9,7 +9,7 @@ use prometheus_client::registry::{Registry, Unit};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tracer_api::PublicCode;
-use tracer_engine::mesh::facts;
+use tracer_istio::mesh::facts;
 
 #[derive(Clone, Debug)]
 pub struct DaemonMetrics {

@@ -6,7 +6,6 @@
 //! than A. To make room, one of B's series is evicted. A flow that gets no series of its own is counted in a *shared
 //! series*, in which all workload names are replaced by `other`. Idle series expire.
 
-use super::super::fair::{FairStore, RecordOwner, Ticket};
 use super::labels::{
     self, AttributionLabels, ByteLabels, DropLabels, FlowLabels, LabelValue, MetricLabels, OverflowLabels, PeerLabels,
     ReasonLabels, RejectionLabels, ResetLabels, RevisionLabels, RouteLabels,
@@ -27,9 +26,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tracer_api::PublicCode;
-use tracer_engine::net::{Ktime, Name};
 use tracer_engine::record::{Attribution, DropsRecord, FlowEnd, FlowId, FlowOutcome, FlowRecord, Record, Reporter};
-use tracer_engine::verdict::{self, Class};
+use tracer_istio::net::{Ktime, Name};
+use tracer_istio::verdict::{self, Class};
+use tracer_recording::fair::{FairStore, RecordOwner, Ticket};
 
 /// A series without an update for this long expires.
 const IDLE: Duration = Duration::from_mins(15);

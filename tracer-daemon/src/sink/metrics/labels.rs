@@ -6,9 +6,9 @@ use arcstr::literal;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder};
 use std::borrow::Cow;
 use tracer_api::PublicCode;
-use tracer_engine::net::Name;
 use tracer_engine::record::{Attribution, FlowRecord, Party};
-use tracer_engine::verdict::Security;
+use tracer_istio::net::Name;
+use tracer_istio::verdict::Security;
 
 /// The placeholder for a label value that the record lacks, such as the workload of an external client.
 pub(super) const UNKNOWN: &str = "unknown";

@@ -4,7 +4,6 @@
 
 use super::ExportCounts;
 use crate::config::Collector;
-use crate::http_client::HttpClient;
 use flate2::read::GzDecoder;
 use http_body_util::{BodyExt, Collected, Full, Limited};
 use hyper::body::Bytes;
@@ -20,6 +19,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
+use tracer_program::http_client::HttpClient;
 use tracer_system::clock;
 use tracer_text::message;
 use tracing::{info, warn};

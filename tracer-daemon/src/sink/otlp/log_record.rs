@@ -4,7 +4,6 @@
 //! are for searching. Their names are from OpenTelemetry's semantic conventions, or begin with `mesh_tracer`.
 
 use super::delivery::{Batch, BatchContent};
-use crate::sink::OutputRecord;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use jiff::Timestamp;
@@ -16,6 +15,7 @@ use opentelemetry_proto::tonic::resource::v1::Resource;
 use prost::Message;
 use std::io::Write;
 use tracer_api::{Client, Loss, Origin, Record, Server};
+use tracer_recording::output::OutputRecord;
 
 const SCOPE: &str = "mesh-tracer";
 

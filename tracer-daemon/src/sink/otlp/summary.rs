@@ -4,15 +4,15 @@
 //! A node can have 20,000 flows a second, and the engine's thread counts them here. This is fast, because most flows
 //! only update an existing summary.
 
-use crate::sink::aggregate::{DifferingFields, Repetition};
-use crate::sink::fair::RecordOwner;
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash, Hasher, RandomState};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
-use tracer_engine::net::Ktime;
 use tracer_engine::record::{Attribution, FlowRecord, Party};
-use tracer_engine::walk::outcome::{ClientBytes, MaybeKnown};
+use tracer_istio::net::Ktime;
+use tracer_istio::walk::outcome::{ClientBytes, MaybeKnown};
+use tracer_recording::aggregate::{DifferingFields, Repetition};
+use tracer_recording::fair::RecordOwner;
 
 /// Each distinct connection gets its own summary until the interval has this many summaries. Beyond this limit, new
 /// connections share a summary if they have the same verdict and the same `RecordOwner` (usually the client's pod).

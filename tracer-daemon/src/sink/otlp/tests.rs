@@ -2,11 +2,11 @@
 //! `tests/export`.
 
 use super::*;
-use crate::replay::recorded_flows;
+use crate::recorded_flows::recorded_flows;
 use std::net::{IpAddr, Ipv4Addr};
 use tracer_engine::record::{Attribution, FlowId};
 use tracer_engine::socket::Handshake;
-use tracer_engine::walk::outcome::{Call, ClientBytes, MaybeKnown};
+use tracer_istio::walk::outcome::{Call, ClientBytes, MaybeKnown};
 
 fn origin() -> Arc<Origin> {
     Arc::new(Origin { node: "n1".into(), started: "2026-11-23T09:00:00Z".parse().unwrap() })
@@ -101,7 +101,7 @@ fn summaries_count_every_flow_and_their_number_is_bounded() {
         }
     }
     let all = summaries.take_all();
-    let count = |(_, repeated): &(_, Option<crate::sink::aggregate::Repetition>)| repeated.map_or(1, |r| r.count);
+    let count = |(_, repeated): &(_, Option<tracer_recording::aggregate::Repetition>)| repeated.map_or(1, |r| r.count);
     assert!(all.len() <= flows.len() && all.len() > 5, "{}", all.len());
     assert_eq!(all.iter().map(count).sum::<u64>(), 3 * flows.len() as u64);
 

@@ -1,0 +1,317 @@
+//! The answer of `explain`: the verdict on a call with the steps that lead to it, every outcome that is still possible,
+//! and the caveats. Plain data, which `tracer-api` encodes.
+
+use crate::mesh::facts::{Enrolment, Kind, MtlsMode, ObjectKey, Pod};
+use crate::mesh::index::{AddressOwner, Index};
+use crate::mesh::index::{Attribution, PodIdentity, UnknownReason};
+use crate::mesh::peer_authentication::pod_mtls_mode;
+use crate::net::{Endpoint, Ktime, Name};
+use crate::party::Party;
+use crate::party::{called_party, chosen_service};
+use crate::predict::{predict_from, predicted_end};
+use crate::verdict::{Causes, Reason, Security, Verdict};
+use crate::walk;
+use crate::walk::outcome::{
+    Call, CallSource, Caveat, ClientBytes, Component, EnvoyCluster, Hop, HopBytes, HopTarget, MaybeKnown, Outcome, Step,
+};
+use std::net::IpAddr;
+
+/// The verdict on a call, with the decisions of Istio that lead to it.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Explanation {
+    pub from: Caller,
+    pub to: Party,
+    /// The mTLS mode of the destination port. `None` if no proxy enforces one, or if the mode is uncertain.
+    pub mtls: Option<MtlsMode>,
+    pub verdict: Verdict,
+    /// The component at which the call ends, as in a record.
+    pub ended_at: Option<Component>,
+    /// The steps to the outcome. If the verdict is uncertain, only the steps that all outcomes share.
+    pub steps: Vec<Step>,
+    /// The possible outcomes. Outcomes with the same reason and causes are merged.
+    pub outcomes: Vec<PossibleOutcome>,
+    pub caveats: Vec<Caveat>,
+}
+
+/// The client of a call.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Caller {
+    /// `None` for a pod without an address.
+    pub ip: Option<IpAddr>,
+    pub identity: Attribution,
+}
+
+/// An outcome that the call may have.
+#[derive(Clone, PartialEq, Debug)]
+pub struct PossibleOutcome {
+    pub reason: Reason,
+    pub causes: Causes,
+    pub security: Security,
+    /// The conditions that lead to this outcome, such as `the client sends TLS`. Any one of them is enough. Empty if
+    /// the facts allow no other outcome, or if the condition is unknown.
+    pub when: Vec<String>,
+    /// The steps that follow [`Explanation::steps`].
+    pub steps: Vec<Step>,
+    /// The connection that leaves the source. `None` if there is none.
+    pub hop: Option<NextHop>,
+}
+
+/// The connection that leaves the source, and the pods to which it may lead.
+#[derive(Clone, PartialEq, Debug)]
+pub struct NextHop {
+    /// The proxy chooses one of these addresses. Empty if the address is unknown, for example because the proxy
+    /// resolves a DNS name.
+    pub to: Vec<(Endpoint, Option<ObjectKey>)>,
+    pub cluster: Option<EnvoyCluster>,
+    /// The SNI of mesh mTLS.
+    pub sni: Option<Name>,
+}
+
+/// The reason why a call cannot be explained.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ExplainError {
+    UnknownPod(ObjectKey),
+}
+
+/// The largest number of conditions that are listed for one outcome. A port may have routes for thousands of Hosts, and
+/// each Host can be a condition.
+const MAX_CONDITIONS: usize = 8;
+
+/// Explains what Istio would do with this call, from the facts alone.
+pub fn explain(index: &Index, call: &Call, as_of: Ktime) -> Result<Explanation, ExplainError> {
+    let from = find_caller(index, &call.from, as_of)?;
+    let outcomes = walk::explain(index, call, as_of);
+    let verdict = predict_from(index, call, as_of, &outcomes);
+    let mut caveats = find_fact_caveats(index, call, as_of);
+    let (steps, possible_outcomes) = merge_outcomes(index, &verdict, &[(call, &outcomes)], as_of, &mut caveats);
+    Ok(Explanation {
+        from,
+        to: called_party(index, call.to, index.address_owner(call.to.ip, as_of), chosen_service(outcomes.iter())),
+        mtls: destination_mtls_mode(index, call.to, as_of),
+        ended_at: predicted_end(&verdict, &outcomes),
+        verdict,
+        steps,
+        outcomes: possible_outcomes,
+        caveats,
+    })
+}
+
+/// Returns the caveats for an observed call, according to the current facts. `reason` is the reason in its record.
+pub fn find_caveats(index: &Index, call: &Call, reason: Reason, as_of: Ktime) -> Vec<Caveat> {
+    let outcomes = walk::walk(index, call, as_of);
+    let mut caveats = find_fact_caveats(index, call, as_of);
+    if !outcomes.iter().any(|outcome| outcome.reason == reason) {
+        caveats.insert(
+            0,
+            Caveat::Missing(
+                "the facts have changed since this flow, and the same call would now have another result".to_owned(),
+            ),
+        );
+    }
+    add_new(&mut caveats, outcomes.into_iter().flat_map(|outcome| outcome.caveats));
+    caveats
+}
+
+/// Adds the caveats that are not in the list yet.
+pub fn add_new(caveats: &mut Vec<Caveat>, more: impl IntoIterator<Item = Caveat>) {
+    for caveat in more {
+        if !caveats.iter().any(|known| caveat.repeats(known)) {
+            caveats.push(caveat);
+        }
+    }
+}
+
+/// Returns the steps and the possible outcomes for an [`Explanation`]. Also adds the caveats of the outcomes to
+/// `caveats`.
+///
+/// If the verdict is certain, the returned steps are all steps of the first outcome. Otherwise, they are only the steps
+/// that all outcomes share. Outcomes with the same reason and causes are merged into one [`PossibleOutcome`].
+///
+/// If the client's sockets were not seen, `calls` has every call that the client may have made.
+pub fn merge_outcomes(
+    index: &Index,
+    verdict: &Verdict,
+    calls: &[(&Call, &[Outcome])],
+    as_of: Ktime,
+    caveats: &mut Vec<Caveat>,
+) -> (Vec<Step>, Vec<PossibleOutcome>) {
+    let all = || calls.iter().flat_map(|(_, outcomes)| *outcomes);
+    let first = all().next().map_or(&[][..], |outcome| &outcome.steps);
+    let shared = if verdict.candidates.is_empty() { first.len() } else { count_shared_steps(all()) };
+    let mut merged: Vec<PossibleOutcome> = Vec::new();
+    for (call, outcome, is_only) in
+        calls.iter().flat_map(|(call, outcomes)| outcomes.iter().map(|outcome| (*call, outcome, outcomes.len() == 1)))
+    {
+        add_new(caveats, outcome.caveats.iter().cloned());
+        let when = (!is_only).then(|| describe_condition(index, call, outcome, as_of));
+        match merged.iter_mut().find(|known| known.reason == outcome.reason && known.causes == outcome.causes) {
+            Some(known) => {
+                match when {
+                    // `call` has only this outcome, so the outcome occurs without any condition.
+                    None => known.when.clear(),
+                    Some(when) if known.when.is_empty() || known.when.contains(&when) => {}
+                    Some(when) if known.when.len() < MAX_CONDITIONS => known.when.push(when),
+                    Some(_) => {}
+                }
+                if known.security != outcome.security {
+                    known.security = Security::Unknown;
+                }
+            }
+            None => merged.push(PossibleOutcome {
+                reason: outcome.reason,
+                causes: outcome.causes.clone(),
+                security: outcome.security,
+                when: when.into_iter().collect(),
+                steps: outcome.steps.get(shared..).unwrap_or_default().to_vec(),
+                hop: outcome.path.hop.as_ref().map(|hop| NextHop::new(index, hop, as_of)),
+            }),
+        }
+    }
+    (first[..shared].to_vec(), merged)
+}
+
+fn find_caller(index: &Index, from: &CallSource, as_of: Ktime) -> Result<Caller, ExplainError> {
+    match from {
+        CallSource::Ip(ip) => Ok(Caller { ip: Some(*ip), identity: index.resolve(ip.to_canonical(), as_of) }),
+        CallSource::Pod(key) => {
+            let pod = index.pod(key).ok_or_else(|| ExplainError::UnknownPod(key.clone()))?;
+            Ok(Caller { ip: pod.ips.first().copied(), identity: Attribution::Pod(PodIdentity::of(pod)) })
+        }
+    }
+}
+
+/// Returns how many steps all outcomes have in common before they differ.
+fn count_shared_steps<'o>(mut outcomes: impl Iterator<Item = &'o Outcome>) -> usize {
+    let Some(first) = outcomes.next() else { return 0 };
+    let count_equal = |other: &Outcome| first.steps.iter().zip(&other.steps).take_while(|(a, b)| a == b).count();
+    outcomes.map(count_equal).min().unwrap_or(first.steps.len())
+}
+
+impl std::fmt::Display for ExplainError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            ExplainError::UnknownPod(key) => write!(f, "pod {key} is not among the facts"),
+        }
+    }
+}
+
+impl NextHop {
+    fn new(index: &Index, hop: &Hop, as_of: Ktime) -> Self {
+        let addresses: &[Endpoint] = match &hop.to {
+            HopTarget::OriginalDst(address) => std::slice::from_ref(address),
+            HopTarget::OneOf(addresses) => addresses,
+            HopTarget::Unknown => &[],
+        };
+        let sni = match &hop.begins {
+            HopBytes::MeshTls { sni, .. } => Some(sni.clone()),
+            HopBytes::Tls | HopBytes::Hbone | HopBytes::AsSent => None,
+        };
+        let with_pod = |address: &Endpoint| (*address, index.pod_at(address.ip, as_of).map(|pod| pod.key.clone()));
+        Self { to: addresses.iter().map(with_pod).collect(), cluster: hop.cluster.clone(), sni }
+    }
+}
+
+/// Describes the condition under which a call has this outcome. If the client's first bytes are unknown, the condition
+/// names the bytes that lead to this outcome, such as `the client sends TLS`. If the first bytes are known, the
+/// condition names what the proxy does.
+fn describe_condition(index: &Index, call: &Call, outcome: &Outcome, as_of: Ktime) -> String {
+    if has_unknown_bytes(&call.sends) {
+        return describe_first_bytes(&outcome.sends);
+    }
+    match outcome.path.hop.as_ref().filter(|_| !outcome.path.ends_at_waypoint()) {
+        Some(Hop { to: HopTarget::OneOf(endpoints), .. }) => {
+            let names: Vec<String> =
+                endpoints.iter().map(|address| describe_endpoint(index, *address, as_of)).collect();
+            format!("the proxy chooses {}", names.join(" or "))
+        }
+        Some(Hop { cluster: Some(cluster), .. }) => format!("the request takes the route to {}", cluster.host),
+        Some(_) if outcome.path.by_waypoint => "the waypoint forwards the call".to_owned(),
+        Some(_) => "the proxy forwards the bytes unchanged".to_owned(),
+        None => match (outcome.reason, outcome.path.proxy_answers) {
+            (Reason::NoRoute | Reason::NoVirtualHost, _) => "no route matches".to_owned(),
+            (_, Some(status)) => format!("the proxy itself answers {status}"),
+            (_, None) => "the proxy opens no connection to the destination".to_owned(),
+        },
+    }
+}
+
+fn has_unknown_bytes(sends: &ClientBytes) -> bool {
+    matches!(
+        sends,
+        ClientBytes::Unknown
+            | ClientBytes::Http { host: MaybeKnown::Unknown, .. }
+            | ClientBytes::Tls { sni: MaybeKnown::Unknown, .. }
+    )
+}
+
+fn describe_first_bytes(sends: &ClientBytes) -> String {
+    match sends {
+        ClientBytes::Unknown => "the client sends anything".to_owned(),
+        ClientBytes::Nothing => "the client sends nothing first".to_owned(),
+        ClientBytes::Other => "the client sends neither HTTP nor TLS".to_owned(),
+        ClientBytes::Http { host: MaybeKnown::Known(Some(host)), .. } => {
+            format!("the client sends HTTP with Host {host}")
+        }
+        ClientBytes::Http { .. } => "the client sends HTTP with any other Host".to_owned(),
+        ClientBytes::Tls { sni: MaybeKnown::Known(Some(sni)), .. } => format!("the client sends TLS with SNI {sni}"),
+        ClientBytes::Tls { .. } => "the client sends TLS".to_owned(),
+    }
+}
+
+fn describe_endpoint(index: &Index, address: Endpoint, as_of: Ktime) -> String {
+    index.pod_at(address.ip, as_of).map_or_else(|| address.to_string(), |pod| format!("{} ({address})", pod.key))
+}
+
+/// Returns the mTLS mode of the destination port. Returns `None` for a Service whose endpoints have different modes.
+pub fn destination_mtls_mode(index: &Index, to: Endpoint, as_of: Ktime) -> Option<MtlsMode> {
+    match index.address_owner(to.ip, as_of) {
+        AddressOwner::Pod(pod) => known_mode(index, pod, to.port),
+        owner @ (AddressOwner::Service(_) | AddressOwner::Node(_)) => {
+            let (service, port) = index.forwarded_port(owner, to.port)?;
+            let endpoints = index.endpoints(service, port, as_of);
+            let mut modes = endpoints.iter().map(|endpoint| known_mode(index, endpoint.pod?, endpoint.port));
+            let first = modes.next()??;
+            modes.all(|mode| mode == Some(first)).then_some(first)
+        }
+        _ => None,
+    }
+}
+
+/// Returns the mTLS mode of a port, if it is known. An unknown mode is reported separately, in a caveat.
+fn known_mode(index: &Index, pod: &Pod, port: u16) -> Option<MtlsMode> {
+    pod_mtls_mode(index, pod, port).map(|effective| effective.mode).filter(|mode| *mode != MtlsMode::Unknown)
+}
+
+/// Returns a caveat for each missing fact on which the answer depends.
+pub fn find_fact_caveats(index: &Index, call: &Call, as_of: Ktime) -> Vec<Caveat> {
+    let mut caveats = Vec::new();
+    if index.count_objects(Kind::MeshConfig) == 0 {
+        let what = "the mesh configuration (ConfigMap istio) is not among the facts; Istio's defaults are assumed";
+        caveats.push(Caveat::Missing(what.to_owned()));
+    }
+    let source = match &call.from {
+        CallSource::Pod(key) => index.pod(key),
+        CallSource::Ip(ip) => index.pod_at(ip.to_canonical(), as_of),
+    };
+    let destination = match index.address_owner(call.to.ip, as_of) {
+        AddressOwner::Pod(pod) => Some(pod),
+        AddressOwner::Unknown(UnknownReason::AddressNotUnique) => {
+            caveats.push(Caveat::Missing(format!("several pods have the address {}", call.to.ip)));
+            None
+        }
+        AddressOwner::Unknown(_) => {
+            caveats.push(Caveat::Missing(format!("the pod with the address {} is not among the facts", call.to.ip)));
+            None
+        }
+        _ => None,
+    };
+    for pod in source.into_iter().chain(destination) {
+        let Enrolment::Sidecar(sidecar) = &*pod.enrolment else { continue };
+        let Some(revision) = sidecar.revision.as_deref().filter(|revision| *revision != "default") else { continue };
+        if index.mesh_config(Some(revision)).revision != *revision {
+            caveats.push(Caveat::missing_revision(&pod.key, revision));
+        }
+    }
+    caveats.dedup();
+    caveats
+}

@@ -1,0 +1,17 @@
+//! The model of Istio: what will happen to this call?
+//!
+//! Rules for this crate:
+//! - It has no clock, no I/O and no lock, so the same facts give the same answer.
+//! - It knows calls and facts, but no flows and no kernel events. `tracer-engine` combines both.
+//! - It does not use serde, Kubernetes types or a wire format, so its types can change while the public JSON stays the
+//!   same.
+
+pub mod net;
+pub mod verdict;
+pub mod mesh;
+pub mod walk;
+pub mod party;
+pub mod predict;
+pub mod explain;
+pub mod fix;
+pub mod impact;

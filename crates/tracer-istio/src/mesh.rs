@@ -1,0 +1,45 @@
+//! The state of the cluster, and the rules by which Istio turns this state into the configuration of one proxy.
+//!
+//! `crate::walk` simulates a call with the rules below. In the table, S1 to S6 (at the source) and D1 and D2 (at the
+//! destination) are steps in `docs/classification.md`.
+//!
+//! | module | rule |
+//! |---|---|
+//! | `facts`, `index` | the cluster's objects as plain values, and an index of them |
+//! | `hosts` | host names with wildcards |
+//! | `capture` | S1 and D1: iptables rules that redirect connections to a sidecar |
+//! | `protocol` | the protocol of a port, from `appProtocol` or its name |
+//! | `registry` | Services and ServiceEntries as one kind of service |
+//! | `proxy_scope` | what one proxy can see: `exportTo`, `Sidecar`, discovery selectors |
+//! | `gateway_api` | routes of the Gateway API for Services |
+//! | `release` | rules that differ between releases of Istio |
+//! | `request` | the head of a request, and how routes and policies match it |
+//! | `peer_authentication` | which mTLS mode a workload enforces |
+//! | `request_authentication`, `authorization` | which requests a workload accepts |
+//! | `extensions` | the EnvoyFilters and WasmPlugins that change the configuration of a call |
+//! | `destination_rule` | the traffic policy that a client's proxy applies to a destination |
+//! | `endpoint_controller` | the EndpointSlices that Kubernetes writes for a Service |
+//! | `waypoint` | the waypoint in front of a pod or Service in ambient mode, and its routes and policies |
+//! | `xds` | listeners, routes and clusters that istiod pushes to a proxy (S2 to S6, D2) |
+//!
+//! Many comments in these modules end with a name in parentheses, such as `buildDestination`. This is the function or
+//! file in Istio's source code that implements the described rule.
+
+pub mod authorization;
+pub mod capture;
+pub(crate) mod destination_rule;
+pub(crate) mod endpoint_controller;
+pub(crate) mod extensions;
+pub mod facts;
+pub(crate) mod gateway_api;
+pub mod hosts;
+pub mod index;
+pub mod peer_authentication;
+pub mod protocol;
+pub mod proxy_scope;
+pub mod registry;
+pub(crate) mod release;
+pub mod request;
+pub(crate) mod request_authentication;
+pub(crate) mod waypoint;
+pub mod xds;

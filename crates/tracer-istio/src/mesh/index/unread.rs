@@ -1,0 +1,141 @@
+//! Gaps in the facts: unread values of objects, and missing mesh configurations of Istio revisions.
+
+use super::Index;
+use super::maps::ObjectMap;
+use crate::mesh::facts::{Enrolment, Fact, Kind, ObjectKey, Pod, UnreadObject, UnreadValue};
+use crate::net::Name;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The objects with unreadable values. A kind without such objects has no entry.
+#[derive(Debug, Default)]
+pub(super) struct UnreadObjects {
+    by_kind: BTreeMap<Kind, BTreeMap<ObjectKey, UnreadObject>>,
+}
+
+impl UnreadObjects {
+    fn get(&self, kind: Kind, key: &ObjectKey) -> Option<&UnreadObject> {
+        self.by_kind.get(&kind)?.get(key)
+    }
+
+    /// Records the unreadable values of an object. Returns whether anything changed.
+    pub(super) fn set(&mut self, kind: Kind, key: ObjectKey, unread: &UnreadObject) -> bool {
+        let objects = self.by_kind.entry(kind).or_default();
+        objects.insert(key, unread.clone()).as_ref() != Some(unread)
+    }
+
+    /// Removes the entry of an object, so that it no longer counts as having unreadable values. Returns whether
+    /// anything changed.
+    pub(super) fn clear(&mut self, kind: Kind, key: impl FnOnce() -> ObjectKey) -> bool {
+        let Some(objects) = self.by_kind.get_mut(&kind) else { return false };
+        let cleared = objects.remove(&key()).is_some();
+        if objects.is_empty() {
+            self.by_kind.remove(&kind);
+        }
+        cleared
+    }
+}
+
+impl Index {
+    /// Returns the objects of this kind with values that could not be read.
+    pub fn unread_objects(&self, kind: Kind) -> impl ExactSizeIterator<Item = &UnreadObject> {
+        static NONE: BTreeMap<ObjectKey, UnreadObject> = BTreeMap::new();
+        self.unread.by_kind.get(&kind).unwrap_or(&NONE).values()
+    }
+
+    pub(crate) fn has_unread(&self) -> bool {
+        !self.unread.by_kind.is_empty()
+    }
+
+    /// Returns the unreadable values of an object.
+    pub(crate) fn unread_of(&self, kind: Kind, key: &ObjectKey) -> Option<&UnreadObject> {
+        self.unread.get(kind, key)
+    }
+
+    /// Returns whether exactly these values of the object are recorded as unreadable.
+    pub(super) fn has_unread_values(&self, fact: &Fact, values: &[UnreadValue]) -> bool {
+        let known = self.unread.by_kind.get(&fact.kind()).and_then(|objects| objects.get(&fact.key()));
+        known.map_or(&[][..], |known| &known.values) == values
+    }
+}
+
+/// The revision whose mesh configuration is in the ConfigMap `istio`. This revision never counts as missing: if the
+/// ConfigMap does not exist, Istio's defaults apply.
+const DEFAULT_REVISION: &str = "default";
+/// The largest number of revisions in `MissingRevisions`. A real mesh has two or three, but the annotations of pods can
+/// name any number of revisions.
+const MAX_REVISIONS: usize = 20;
+
+/// The revisions whose mesh configuration is unknown, with the number of their pods.
+#[derive(Debug, Default)]
+pub(super) struct MissingRevisions {
+    pods: BTreeMap<Name, usize>,
+}
+
+impl MissingRevisions {
+    /// Removes a revision whose mesh configuration became known.
+    pub(super) fn remove(&mut self, revision: &Name) {
+        self.pods.remove(revision);
+    }
+}
+
+impl Index {
+    /// Counts a new pod if the mesh configuration of its revision is unknown.
+    pub(super) fn add_revision_of(&mut self, pod: &Pod) {
+        let Some(revision) = self.missing_revision(pod) else { return };
+        let pods = &mut self.missing_revisions.pods;
+        if let Some(count) = pods.get_mut(revision) {
+            *count += 1;
+        } else if pods.len() < MAX_REVISIONS {
+            pods.insert(revision.clone(), 1);
+        }
+    }
+
+    /// Reverses `add_revision_of` for a pod that is removed or replaced.
+    pub(super) fn remove_revision_of(&mut self, pod: &Pod) {
+        let Some(revision) = self.missing_revision(pod) else { return };
+        if let Some(count) = self.missing_revisions.pods.get_mut(revision) {
+            *count -= 1;
+            if *count == 0 {
+                self.missing_revisions.pods.remove(revision);
+            }
+        }
+    }
+
+    /// Counts the pods of a revision whose mesh configuration was deleted.
+    pub(super) fn recount_revision(&mut self, revision: &Name) {
+        let has_revision = |pod: &&Arc<Pod>| self.missing_revision(pod) == Some(revision);
+        let count = self.pods.values().flat_map(ObjectMap::iter).filter(has_revision).count();
+        if count > 0 {
+            self.missing_revisions.pods.insert(revision.clone(), count);
+        }
+    }
+
+    /// Returns the revision of this pod if the mesh configuration of that revision is unknown. For such a pod, the
+    /// default mesh configuration is used.
+    pub(crate) fn missing_revision<'p>(&self, pod: &'p Pod) -> Option<&'p Name> {
+        let Enrolment::Sidecar(proxy) = &*pod.enrolment else { return None };
+        proxy
+            .revision
+            .as_ref()
+            .filter(|revision| ***revision != *DEFAULT_REVISION && !self.mesh_configs.contains_key(*revision))
+    }
+
+    pub fn count_missing_revisions(&self) -> usize {
+        self.missing_revisions.pods.len()
+    }
+
+    /// Returns an `UnreadObject` for each missing mesh configuration, so that records can list it like other unreadable
+    /// objects.
+    pub fn missing_revisions(&self) -> impl Iterator<Item = UnreadObject> {
+        let root = self.mesh_config(None).root_namespace.clone();
+        self.missing_revisions.pods.keys().map(move |revision| {
+            // This text starts in mid-sentence, because the output puts "the whole object" in front of it.
+            let why = format!(
+                "is not read. For pods of revision {revision}, mesh-tracer uses the ConfigMap istio and treats the mesh's outbound policy as unknown. Add {revision} to --revisions"
+            );
+            let value = UnreadValue { field: "the whole object".into(), value: "".into(), why: why.into() };
+            UnreadObject { object: format!("ConfigMap {root}/istio-{revision}").into(), values: vec![value] }
+        })
+    }
+}

@@ -1,0 +1,279 @@
+//! The verdict on a flow: class, reason, causes and security.
+//!
+//! Each of these values has a code, such as `plaintext-to-strict`. The codes appear in records, metrics and `explain`,
+//! so they are a public contract. From version 1.0 on, codes can be added, but not renamed or removed. A new reason
+//! needs:
+//! - a variant of [`Reason`] and its class, below
+//! - a text in `verdict/reasons.rs`
+//! - a description in `examples/reasons`, which generates `docs/reasons.md`
+//! - a test case that ends with this reason, in `tests/walk/reasons.rs` or `tests/flow`
+
+pub mod naming;
+mod reasons;
+mod texts;
+
+pub use texts::{
+    FixGoal, VerdictText, causes_of, drop_reason_text, drop_reasons, reason_rows, reason_text, reason_text_outside,
+    rejected_text, still_connecting_text, undetermined_text,
+};
+
+use crate::net::Name;
+use smallvec::SmallVec;
+
+/// Declares an enum whose variants each have one public code.
+macro_rules! codes {
+    ($(#[$meta:meta])* $name:ident { $($(#[$vmeta:meta])* $variant:ident = $code:literal,)* }) => {
+        $(#[$meta])*
+        #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
+        pub enum $name { $($(#[$vmeta])* $variant,)* }
+
+        impl $name {
+            pub const ALL: &'static [$name] = &[$($name::$variant,)*];
+
+            /// Returns the public code, as in `docs/reasons.md`.
+            pub const fn code(self) -> &'static str {
+                match self { $($name::$variant => $code,)* }
+            }
+
+            pub fn from_code(code: &str) -> Option<Self> {
+                Self::ALL.iter().copied().find(|v| v.code() == code)
+            }
+        }
+
+        impl std::fmt::Display for $name {
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                f.pad(self.code())
+            }
+        }
+    };
+}
+
+codes! {
+    /// How a connection was routed and whether it got through (`docs/classification.md#classes`).
+    Class {
+        MeshRouted = "mesh-routed",
+        HeadlessFallback = "headless-fallback",
+        OpaqueTcp = "opaque-tcp",
+        Rejected = "rejected",
+        Unmeshed = "unmeshed",
+        Undetermined = "undetermined",
+    }
+}
+
+codes! {
+    /// The route that a call took, or the error that ended it. Each reason belongs to one class.
+    Reason {
+        AnyHost = "any-host",
+        HostMatched = "host-matched",
+        HostBalanced = "host-balanced",
+        ServiceVip = "service-vip",
+        ServiceEntryTakeover = "service-entry-takeover",
+        ToGateway = "to-gateway",
+        FromGateway = "from-gateway",
+        HeadlessTcp = "headless-tcp",
+        HeadlessTcpBalanced = "headless-tcp-balanced",
+        ServiceVipTcp = "service-vip-tcp",
+        VirtualServiceTcp = "virtual-service-tcp",
+        AmbientHbone = "ambient-hbone",
+        DnsProxy = "dns-proxy",
+        PlaintextToStrict = "plaintext-to-strict",
+        TlsWithoutMeshCertificate = "tls-without-mesh-certificate",
+        TlsToHttpPort = "tls-to-http-port",
+        NotHttpOnHttpPort = "not-http-on-http-port",
+        IdentityMismatch = "identity-mismatch",
+        MtlsNotTerminated = "mtls-not-terminated",
+        NoVirtualHost = "no-virtual-host",
+        NoRoute = "no-route",
+        AnsweredByRoute = "answered-by-route",
+        NoHealthyUpstream = "no-healthy-upstream",
+        Blackhole = "blackhole",
+        NoPayload = "no-payload",
+        ServerFirstStall = "server-first-stall",
+        AmbientPolicyDenied = "ambient-policy-denied",
+        AuthorizationDenied = "authorization-denied",
+        TokenRefused = "token-refused",
+        AppNotListening = "app-not-listening",
+        Refused = "refused",
+        TimedOut = "timed-out",
+        Unreachable = "unreachable",
+        Abandoned = "abandoned",
+        Dropped = "dropped",
+        StalePodIp = "stale-pod-ip",
+        Passthrough = "passthrough",
+        SourceUncaptured = "source-uncaptured",
+        AppMtls = "app-mtls",
+        SelfCall = "self",
+        NotInMesh = "not-in-mesh",
+        FactsContradictEvidence = "facts-contradict-evidence",
+        FactsMissing = "facts-missing",
+    }
+}
+
+codes! {
+    /// The detail behind a [`Reason`]: why a call failed, why no route of the mesh applied, or why the call had no
+    /// mutual TLS. The more specific causes come first.
+    Cause {
+        ProxyUid = "proxy-uid",
+        SourcePortExcluded = "source-port-excluded",
+        SourceRangeExcluded = "source-range-excluded",
+        SourceNotInMesh = "source-not-in-mesh",
+        WorkloadPolicyIgnoredByClient = "workload-policy-ignored-by-client",
+        DestinationRuleDisable = "destination-rule-disable",
+        AutoMtlsOff = "auto-mtls-off",
+        ServiceEntryNone = "service-entry-none",
+        MixedHeadlessEndpoints = "mixed-headless-endpoints",
+        EndpointWithoutLabel = "endpoint-without-label",
+        NonHttpOnHttpNamedPort = "non-http-on-http-named-port",
+        HttpNamedHeadlessPort = "http-named-headless-port",
+        TargetPortDialled = "target-port-dialled",
+        NodePortDialled = "node-port-dialled",
+        ServiceNotVisible = "service-not-visible",
+        HostIsPodIp = "host-is-pod-ip",
+        HostUnknown = "host-unknown",
+        PortUndeclared = "port-undeclared",
+        AmbientToSidecar = "ambient-to-sidecar",
+        SidecarToAmbient = "sidecar-to-ambient",
+        EndpointTooNew = "endpoint-too-new",
+        /// The proxy did not have the latest configuration yet.
+        ConfigurationTooNew = "configuration-too-new",
+        InboundPortExcluded = "inbound-port-excluded",
+        LabelWithoutSidecar = "label-without-sidecar",
+        DestinationRule = "destination-rule",
+        AppTls = "app-tls",
+        SourceSniffs = "source-sniffs",
+        DestinationSniffs = "destination-sniffs",
+        WaypointSniffs = "waypoint-sniffs",
+        HttpCodec = "http-codec",
+        /// For `not-http-on-http-port`: HTTP that Envoy's codec rejects.
+        InvalidRequest = "invalid-request",
+        NoLocalPort = "no-local-port",
+        /// For `no-healthy-upstream`: a route leads to a Service, port or subset that does not exist.
+        BackendMissing = "backend-missing",
+        /// For `no-healthy-upstream`: the destination's waypoint has no ready pod. For `stale-pod-ip`: the client's
+        /// ztunnel connected to a deleted pod of the waypoint.
+        WaypointNotReady = "waypoint-not-ready",
+        /// For `refused`: the client's own proxy did not listen.
+        SidecarNotReady = "sidecar-not-ready",
+        /// For `refused`: kube-proxy rejected the connection.
+        NoReadyEndpoint = "no-ready-endpoint",
+        /// For `refused`: the SYN was answered with an ICMP error instead of a RST.
+        IcmpPortUnreachable = "icmp-port-unreachable",
+    }
+}
+
+codes! {
+    /// The encryption between the pods.
+    Security {
+        MutualTls = "mutual-tls",
+        Tls = "tls",
+        AppTls = "app-tls",
+        None = "none",
+        Unknown = "unknown",
+    }
+}
+
+codes! {
+    /// The origin of a verdict: kernel events, or a simulation on the facts.
+    Basis {
+        Observed = "observed",
+        Predicted = "predicted",
+    }
+}
+
+codes! {
+    /// A problem of a call that was delivered. It does not change the verdict.
+    Symptom {
+        AnswerNotHttp = "answer-not-http",
+    }
+}
+
+/// Causes, the most specific first.
+pub type Causes = SmallVec<[Cause; 3]>;
+
+/// The result of a flow or of a simulated call.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Verdict {
+    pub class: Class,
+    /// `None` if the reason is uncertain.
+    pub reason: Option<Reason>,
+    pub causes: Causes,
+    /// The kernel's reason for a failed connection: a drop reason or an errno. The record lists it before the causes.
+    pub kernel: Option<Name>,
+    pub security: Security,
+    pub basis: Basis,
+    /// The reasons that are still possible. If the class is `rejected`, all of them are rejections.
+    pub candidates: Vec<CandidateReason>,
+}
+
+/// A reason that is still possible, with its most specific cause.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct CandidateReason {
+    pub reason: Reason,
+    pub cause: Option<Cause>,
+}
+
+impl Reason {
+    pub const fn class(self) -> Class {
+        use Reason as R;
+        match self {
+            R::HostMatched
+            | R::HostBalanced
+            | R::ServiceVip
+            | R::ServiceEntryTakeover
+            | R::ToGateway
+            | R::FromGateway
+            | R::DnsProxy => Class::MeshRouted,
+            R::AnyHost => Class::HeadlessFallback,
+            R::HeadlessTcp | R::HeadlessTcpBalanced | R::ServiceVipTcp | R::VirtualServiceTcp | R::AmbientHbone => {
+                Class::OpaqueTcp
+            }
+            R::PlaintextToStrict
+            | R::TlsWithoutMeshCertificate
+            | R::TlsToHttpPort
+            | R::NotHttpOnHttpPort
+            | R::IdentityMismatch
+            | R::MtlsNotTerminated
+            | R::NoVirtualHost
+            | R::NoRoute
+            | R::AnsweredByRoute
+            | R::NoHealthyUpstream
+            | R::Blackhole
+            | R::ServerFirstStall
+            | R::AmbientPolicyDenied
+            | R::AuthorizationDenied
+            | R::TokenRefused
+            | R::AppNotListening
+            | R::Refused
+            | R::TimedOut
+            | R::Unreachable
+            | R::Abandoned
+            | R::Dropped
+            | R::StalePodIp => Class::Rejected,
+            R::Passthrough | R::SourceUncaptured | R::AppMtls | R::SelfCall | R::NotInMesh => Class::Unmeshed,
+            R::NoPayload | R::FactsContradictEvidence | R::FactsMissing => Class::Undetermined,
+        }
+    }
+}
+
+impl Verdict {
+    /// Returns the most specific cause.
+    pub fn cause(&self) -> Option<Cause> {
+        self.causes.first().copied()
+    }
+
+    /// Returns the kernel's reason, if there is one, and then the public codes of all causes, the most specific first.
+    pub fn cause_codes(&self) -> impl Iterator<Item = &str> {
+        self.kernel.as_deref().into_iter().chain(self.causes.iter().map(|cause| cause.code()))
+    }
+
+    /// Returns the text for users. `is_outside` means that no pod, node or Service has the destination address.
+    pub fn text(&self, is_outside: bool) -> VerdictText {
+        match (self.reason, self.kernel.as_deref()) {
+            (Some(Reason::Dropped), Some(kernel)) => drop_reason_text(kernel),
+            (Some(reason), _) if is_outside => reason_text_outside(reason, self.cause()),
+            (Some(reason), _) => reason_text(reason, self.cause()),
+            (None, _) if self.class == Class::Rejected => rejected_text(),
+            (None, _) => undetermined_text(),
+        }
+    }
+}

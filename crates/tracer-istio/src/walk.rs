@@ -1,0 +1,61 @@
+//! Simulates one connection through Istio: from the client's application, through the proxies, up to the server's
+//! application.
+//!
+//! The simulation follows the steps of `docs/classification.md`. Each step applies a rule of `crate::mesh`. If an input
+//! is unknown, such as the client's first bytes, the simulation follows one path for each possibility. Every path ends
+//! in one [`Outcome`](outcome::Outcome).
+//!
+//! | step | decision | simulated by | rule |
+//! |---|---|---|---|
+//! | S1 | Does a proxy capture the connection? | `source::simulate` | `mesh::capture` |
+//! | S2 | Which listener accepts it? | `SourceProxy::choose_listener` | `mesh::xds::listener` |
+//! | S3 | Does the listener wait for the first bytes? | `SourceProxy::choose_filter_chain` | `first_bytes` |
+//! | S4 | Which virtual host matches? | `SourceProxy::choose_virtual_host` | `mesh::xds::routes` |
+//! | S5 | Which address does the proxy connect to? | `SourceProxy::connect_to_cluster` | `mesh::xds::cluster` |
+//! | S6 | How is that connection secured? | `SourceProxy::connect_to_cluster` | `mesh::xds::client_tls`, `mesh::destination_rule` |
+//! | D1 | Does a proxy capture it at the destination? | `destination::simulate` | `mesh::capture` |
+//! | D2 | Which filter chain matches? | `destination::simulate` | `mesh::xds::inbound`, `mesh::peer_authentication` |
+//! | D2 | Do the policies of the destination allow it? | `access::check` | `mesh::authorization`, `mesh::request_authentication` |
+//! | D3 | Does the application accept it? | assumed; the evidence decides | `tracer_engine::classify` |
+//!
+//! S2 to S6 describe sources with a sidecar. The modules `ambient` and `gateway` simulate sources that are in ambient
+//! mode or are gateways. The module `waypoint` simulates a waypoint between ztunnel and the destination (W1 to W4). The
+//! module `hop` turns the end of a path into an outcome. It uses the modules `causes` and `caveats` for the details.
+//! The module `dynamic_dns` replaces S5 and S6 if a sidecar looks up the request's Host in DNS and connects to the
+//! result.
+
+pub mod outcome;
+
+mod context;
+mod source;
+mod first_bytes;
+mod dynamic_dns;
+mod gateway;
+mod ambient;
+mod waypoint;
+mod hop;
+mod destination;
+mod access;
+mod causes;
+mod caveats;
+
+use crate::mesh::index::Index;
+use crate::net::Ktime;
+use context::{CallContext, NoSteps, RecordedSteps, Trace};
+use outcome::{Call, Outcomes};
+
+/// Returns every outcome that the facts allow for this call. The field `steps` of each outcome stays empty.
+pub fn walk(index: &Index, call: &Call, as_of: Ktime) -> Outcomes {
+    simulate::<NoSteps>(index, call, as_of)
+}
+
+/// Returns the same outcomes as [`walk`], each with the steps that lead to it.
+pub fn explain(index: &Index, call: &Call, as_of: Ktime) -> Outcomes {
+    simulate::<RecordedSteps>(index, call, as_of)
+}
+
+fn simulate<T: Trace>(index: &Index, call: &Call, as_of: Ktime) -> Outcomes {
+    let mut outcomes = Outcomes::new();
+    source::simulate(&CallContext::new(index, call, as_of), T::default(), &mut outcomes);
+    outcomes
+}

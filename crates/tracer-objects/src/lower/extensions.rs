@@ -1,0 +1,86 @@
+//! Lowers EnvoyFilters and WasmPlugins.
+
+use super::security::{lower_selector, lower_targets};
+use super::values::{to_labels, to_object_key, to_pattern};
+use crate::object;
+use tracer_istio::mesh::facts::{self, PatchContext, PatchTarget, TrafficSelector};
+use tracer_istio::net::Name;
+
+pub(super) fn lower_envoy_filter(filter: &object::EnvoyFilter) -> facts::EnvoyFilter {
+    let object::EnvoyFilter { metadata, spec } = filter;
+    let object::EnvoyFilterSpec { workload_selector, target_refs, config_patches } = spec;
+    facts::EnvoyFilter {
+        key: to_object_key(metadata),
+        selector: workload_selector.as_ref().map(|selector| to_labels(&selector.labels)),
+        targets: lower_targets(None, target_refs),
+        patches: config_patches.iter().map(lower_patch).collect(),
+    }
+}
+
+fn lower_patch(patch: &object::EnvoyPatch) -> facts::EnvoyPatch {
+    let object::EnvoyPatch { apply_to, r#match, patch } = patch;
+    let object::EnvoyMatch { context, proxy, listener, route_configuration, cluster } = r#match;
+    let target = match &**apply_to {
+        "LISTENER" | "LISTENER_FILTER" | "FILTER_CHAIN" => PatchTarget::Listener,
+        "NETWORK_FILTER" => PatchTarget::NetworkFilter,
+        "HTTP_FILTER" => PatchTarget::HttpFilter,
+        "ROUTE_CONFIGURATION" | "VIRTUAL_HOST" | "HTTP_ROUTE" => PatchTarget::Route,
+        "CLUSTER" if patch.operation != "ADD" => PatchTarget::Cluster,
+        // By themselves, these patches affect no call: they add an Envoy cluster, define configuration for other
+        // patches, or change settings of the proxy process.
+        "CLUSTER" | "EXTENSION_CONFIG" | "BOOTSTRAP" => PatchTarget::Unused,
+        _ => PatchTarget::Other,
+    };
+    let context = match &**context {
+        "SIDECAR_INBOUND" => PatchContext::SidecarInbound,
+        "SIDECAR_OUTBOUND" => PatchContext::SidecarOutbound,
+        "GATEWAY" | "WAYPOINT" => PatchContext::Gateway,
+        _ => PatchContext::Any,
+    };
+    let (name, port) = match target {
+        PatchTarget::Route => (&route_configuration.name, route_configuration.port_number),
+        PatchTarget::Cluster => (&cluster.name, cluster.port_number),
+        _ => (&listener.name, listener.port_number),
+    };
+    facts::EnvoyPatch {
+        target,
+        context,
+        proxy_version: to_optional_pattern(&proxy.proxy_version),
+        port: to_optional_port(port),
+        name: to_optional_pattern(name),
+        chain_port: to_optional_port(listener.filter_chain.destination_port),
+        chain_sni: to_optional_pattern(&listener.filter_chain.sni),
+        virtual_host: to_optional_pattern(&route_configuration.vhost.name),
+        service: to_optional_pattern(&cluster.service),
+        subset: to_optional_pattern(&cluster.subset),
+    }
+}
+
+pub(super) fn lower_wasm_plugin(plugin: &object::WasmPlugin) -> facts::WasmPlugin {
+    let object::WasmPlugin { metadata, spec } = plugin;
+    let object::WasmPluginSpec { selector, target_ref, target_refs, r#type, r#match } = spec;
+    let traffic = r#match.iter().map(|traffic| TrafficSelector {
+        context: match &*traffic.mode {
+            "CLIENT" => PatchContext::SidecarOutbound,
+            "SERVER" => PatchContext::SidecarInbound,
+            _ => PatchContext::Any,
+        },
+        ports: traffic.ports.iter().filter_map(|port| to_optional_port(port.number)).collect(),
+    });
+    facts::WasmPlugin {
+        key: to_object_key(metadata),
+        selector: lower_selector(selector.as_ref()),
+        targets: lower_targets(target_ref.as_ref(), target_refs),
+        is_network_filter: r#type == "NETWORK",
+        traffic: traffic.collect(),
+    }
+}
+
+fn to_optional_pattern(text: &str) -> Option<Name> {
+    (!text.is_empty()).then(|| to_pattern(text))
+}
+
+/// Returns `None` if `number` is 0 or is not a valid port. A missing field has the value 0.
+fn to_optional_port(number: i64) -> Option<u16> {
+    u16::try_from(number).ok().filter(|port| *port != 0)
+}

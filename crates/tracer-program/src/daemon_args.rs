@@ -1,0 +1,121 @@
+//! The arguments of `run` and `check`. Their doc comments are the text of `--help`, which is the same on every system.
+
+use crate::otlp_args::OtlpArgs;
+use crate::socket::DEFAULT_SOCKET;
+use crate::source::KubeArgs;
+use crate::values::{SizeArg, parse_duration};
+use clap::{Args, ValueEnum};
+use ipnet::IpNet;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+// The arguments of `run`. Each can also be set as a key in the configuration file, except `--config` and the hidden
+// arguments.
+#[derive(Debug, Args)]
+pub struct RunArgs {
+    /// Read the cluster's objects from YAML or JSON, as `kubectl get -o yaml` prints it: a file, a directory, or - for
+    /// stdin. May be repeated
+    #[arg(long, value_name = "FILE|DIR|-")]
+    pub facts: Vec<PathBuf>,
+    #[command(flatten)]
+    pub kube: KubeArgs,
+    /// Choose which pods --kube watches. `node`: only the pods of this node; other pods are known only from
+    /// EndpointSlices. `on-demand`: also all pods in the namespaces that this node's connections use. `all`: every
+    /// pod of the cluster
+    #[arg(long, value_name = "PODS", default_value = "on-demand")]
+    pub pods: WatchedPods,
+    /// Write records as JSON lines to a file, or to stdout with - [default: no journal]
+    #[arg(long, value_name = "FILE|-")]
+    pub journal: Option<PathBuf>,
+    /// Limit the size of the journal and its predecessor FILE.1 together
+    #[arg(long, value_name = "SIZE", default_value = "256MiB")]
+    pub journal_size: SizeArg,
+    /// Keep the connections of the last 30 days in this file, for `impact` [default: only in memory]
+    #[arg(long, value_name = "FILE")]
+    pub inventory: Option<PathBuf>,
+    /// Record all inputs for `mesh-tracer replay`, for example for a bug report. The file contains no payload, and its
+    /// size is not limited
+    #[arg(long, value_name = "FILE")]
+    pub tape: Option<PathBuf>,
+    /// Serve /metrics, /livez and /readyz on this address
+    #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:9464")]
+    pub listen: SocketAddr,
+    /// Create the socket for `observe`, `why` and other commands at this path
+    #[arg(long, value_name = "PATH", default_value = DEFAULT_SOCKET)]
+    pub socket: PathBuf,
+    /// Set the name of this node, as in the cluster [default: the host's name]
+    #[arg(long, value_name = "NAME", env = "NODE_NAME")]
+    pub node_name: Option<String>,
+    /// Trace only pods with these addresses. May be repeated [default: the podCIDRs and the pods of this node]
+    #[arg(long, value_name = "CIDR")]
+    pub pod_cidr: Vec<IpNet>,
+    /// Trace only connections of pods, or all connections of the node
+    #[arg(long, value_name = "SCOPE", default_value = "pods")]
+    pub scope: TracedConnections,
+    /// Set the mount point of the host's cgroup2 [default: as in /proc/self/mountinfo]
+    #[arg(long, value_name = "PATH")]
+    pub cgroup: Option<PathBuf>,
+    /// Read the first bytes of each connection, to find the protocol and the Host. Without them, more verdicts are
+    /// undetermined
+    #[arg(long, value_name = "ON|OFF", default_value = "on")]
+    pub first_bytes: Switch,
+    /// Set the time limit for a verdict, counted from when the connection is established. The verdict can come later if
+    /// a proxy is still connecting, a pod is missing from the facts, or neither side has sent data
+    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = parse_duration)]
+    pub verdict_deadline: Duration,
+    /// Report a connection as stalled after this time without data
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_duration)]
+    pub stall_deadline: Duration,
+    /// Set the namespace of istiod and its ConfigMaps
+    #[arg(long, value_name = "NAMESPACE", default_value = "istio-system")]
+    pub istio_namespace: String,
+    /// Read the mesh configuration of these Istio revisions, separated by commas [default: with --kube, the revision
+    /// `default`; with --facts, all revisions]
+    #[arg(long, value_name = "LIST", value_delimiter = ',')]
+    pub revisions: Vec<String>,
+    /// Write Kubernetes Events for repeated rejections, so that `kubectl describe` shows them. Requires --kube and the
+    /// role of `rbac --events`
+    #[arg(long, value_name = "ON|OFF", num_args = 0..=1, default_value = "off", default_missing_value = "on")]
+    pub events: Switch,
+    #[command(flatten)]
+    pub otlp: OtlpArgs,
+    /// Attach probes that do nothing, to measure the cost of attaching them
+    #[arg(long, hide = true)]
+    pub idle_probes: bool,
+    /// Read settings from a TOML file, whose keys have the names of these flags. Flags have priority
+    #[arg(long, value_name = "FILE")]
+    pub config: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+pub struct CheckArgs {
+    /// Set the mount point of the host's cgroup2 [default: as in /proc/self/mountinfo]
+    #[arg(long, value_name = "PATH")]
+    pub cgroup: Option<PathBuf>,
+    /// Set the name of this node in the facts [default: the host's name]
+    #[arg(long, value_name = "NAME", env = "NODE_NAME")]
+    pub node_name: Option<String>,
+    /// Check whether these facts are readable: a file, a directory, or - for stdin. May be repeated
+    #[arg(long, value_name = "FILE|DIR|-")]
+    pub facts: Vec<PathBuf>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub enum TracedConnections {
+    Pods,
+    All,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub enum WatchedPods {
+    OnDemand,
+    All,
+    Node,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub enum Switch {
+    On,
+    Off,
+}

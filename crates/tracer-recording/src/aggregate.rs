@@ -1,0 +1,302 @@
+//! Limits the number of records for a pod that opens very many connections: similar flows become one record with a
+//! count. A port scan therefore takes only a bounded share of the journal and of the backlog.
+//!
+//! A full record describes one flow. Each pod has an allowance of full records, which works like a token bucket: it
+//! holds up to `AT_ONCE` records, and gains one each second. When the allowance is used up, the pod's further flows are
+//! grouped by their workloads, port and reason. The first flow of a group is reported immediately. The later flows are
+//! counted, and the count is reported at growing intervals.
+//!
+//! This module reads no clock. It takes the time from the records and from the argument of `FlowAggregator::tick`, so
+//! that the replay of a tape emits the same lines.
+
+use super::fair::RecordOwner;
+use super::fair::{FairStore, Ticket};
+use std::collections::HashMap;
+use std::hash::{BuildHasher, Hash, RandomState};
+use std::net::IpAddr;
+use std::time::Duration;
+use tracer_engine::record::{Attribution, FlowRecord, Party, Traffic};
+use tracer_istio::net::Ktime;
+use tracer_istio::verdict::{Class, Reason};
+
+/// The largest allowance of a pod, in full records. The allowance gains one record per `ONE_MORE`.
+const AT_ONCE: u32 = 2048;
+const ONE_MORE: Duration = Duration::from_secs(1);
+/// The maximum number of groups, for all pods together.
+const GROUPS: usize = 512;
+/// The pause between two records of a group starts at `FIRST_PAUSE`. It doubles with each record, up to
+/// `LONGEST_PAUSE`.
+const FIRST_PAUSE: Duration = Duration::from_secs(1);
+const LONGEST_PAUSE: Duration = Duration::from_mins(10);
+/// The shortest interval between two scans of all groups in `FlowAggregator::tick`.
+const STEP: Duration = Duration::from_millis(100);
+/// The time that a group waits for another flow after its pause is over. If no flow arrives, the group is removed.
+const IDLE: Duration = Duration::from_mins(10);
+
+/// The flows that a record stands for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Repetition {
+    /// The number of flows, including the one that the record describes.
+    pub count: u64,
+    /// Time of the first flow. The record has the time of the last one.
+    pub since: Ktime,
+    pub various: DifferingFields,
+}
+
+/// The fields that differ among the flows of a record.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct DifferingFields {
+    pub client: bool,
+    pub server: bool,
+    pub port: bool,
+}
+
+/// A callback for the records that the aggregator emits. The second argument is present if a record stands for several
+/// flows.
+pub type Emit<'e> = dyn FnMut(Box<FlowRecord>, Option<Repetition>) + 'e;
+
+/// Emits each flow as a record of its own, or as a part of a group.
+#[derive(Debug)]
+pub struct FlowAggregator {
+    /// For each pod, the time at which its allowance is back at `AT_ONCE`.
+    refilled: HashMap<RecordOwner, Ktime>,
+    groups: FairStore<RecordOwner, FlowGroup>,
+    tickets: HashMap<u64, Ticket>,
+    hasher: RandomState,
+    /// The next time at which a group must emit a record or be removed.
+    due: Option<Ktime>,
+}
+
+/// A group of similar flows. Its key is a hash of `CoarseKey` and usually also of `FineKey`.
+#[derive(Debug)]
+struct FlowGroup {
+    key: u64,
+    /// The record that waits for the end of the pause: the latest flow, and the count of all flows not reported yet.
+    held: Option<(Box<FlowRecord>, Repetition)>,
+    /// The earliest time for the next record.
+    next: Ktime,
+    pause: Duration,
+}
+
+/// The first part of a group's key. If a pod has too many groups, for example because it scans ports, its new groups
+/// use only this part.
+#[derive(Hash)]
+struct CoarseKey<'r> {
+    owner: &'r RecordOwner,
+    class: Class,
+    reason: Option<Reason>,
+    revises: Option<(Class, Option<Reason>)>,
+    is_interim: bool,
+    /// Whether the client repeated its SYN. The OpenTelemetry export may send flows with a repeated SYN one by one, and
+    /// other flows in summaries (`RecordExporter::is_full`). A group must therefore not mix the two kinds.
+    repeated_syn: bool,
+}
+
+/// The second part of a group's key.
+#[derive(Hash)]
+struct FineKey<'r> {
+    client: PeerKey<'r>,
+    server: PeerKey<'r>,
+    port: u16,
+    cause: Option<&'r str>,
+    traffic: Traffic,
+}
+
+#[derive(Hash)]
+enum PeerKey<'r> {
+    Workload(&'r str, &'r str),
+    Service(&'r str, &'r str),
+    Node(&'r str),
+    Address(IpAddr),
+    /// All clients outside the cluster count as one.
+    External,
+}
+
+impl FlowAggregator {
+    pub fn new() -> Self {
+        Self {
+            refilled: HashMap::new(),
+            groups: FairStore::new(GROUPS),
+            tickets: HashMap::new(),
+            hasher: RandomState::new(),
+            due: None,
+        }
+    }
+
+    /// Takes a flow with its verdict.
+    pub fn take_flow(&mut self, record: Box<FlowRecord>, emit: &mut Emit<'_>) {
+        self.take(record, false, emit);
+    }
+
+    /// Takes the interim report of a connect whose SYN is still unanswered. The report is either emitted immediately or
+    /// dropped; it never waits in a group. Dropping it is safe, because the flow is reported again with its verdict.
+    pub fn take_interim(&mut self, record: Box<FlowRecord>, emit: &mut Emit<'_>) {
+        self.take(record, true, emit);
+    }
+
+    /// Returns when the next `tick` is due.
+    pub fn next_tick(&self) -> Option<Ktime> {
+        self.due
+    }
+
+    /// Emits the records that are due by `now`.
+    pub fn tick(&mut self, now: Ktime, emit: &mut Emit<'_>) {
+        if self.due.is_none_or(|due| due > now) {
+            return;
+        }
+        let mut ended = Vec::new();
+        for (ticket, group) in self.groups.iter_mut().filter(|(_, group)| group.due() <= now) {
+            if group.held.is_none() {
+                ended.push((group.key, ticket));
+            }
+            group.emit(emit);
+            group.schedule_next(now);
+        }
+        for (key, ticket) in ended {
+            self.groups.remove(ticket);
+            self.tickets.remove(&key);
+        }
+        self.due = self.groups.iter().map(FlowGroup::due).min().map(|due| due.max(now + STEP));
+    }
+
+    /// Emits all records that wait in their groups.
+    pub fn drain(&mut self, emit: &mut Emit<'_>) {
+        for (_, group) in self.groups.iter_mut() {
+            group.emit(emit);
+        }
+    }
+
+    fn take(&mut self, record: Box<FlowRecord>, is_interim: bool, emit: &mut Emit<'_>) {
+        self.tick(record.at, emit);
+        let owner = RecordOwner::of(&record);
+        if self.charge(&owner, record.at) {
+            return emit(record, None);
+        }
+        let key = self.group_key(&owner, &record, is_interim);
+        let known = self.tickets.get(&key).copied();
+        let ticket = known.unwrap_or_else(|| self.add_group(owner, key, emit));
+        let Some(group) = self.groups.get_mut(ticket) else { return emit(record, None) };
+        group.take(record, is_interim, emit);
+        let due = group.due();
+        self.due = Some(self.due.map_or(due, |earliest| earliest.min(due)));
+    }
+
+    /// Takes one full record from the allowance of a pod. Returns `false` if the allowance is used up.
+    fn charge(&mut self, owner: &RecordOwner, at: Ktime) -> bool {
+        let Some(refilled) = self.refilled.get_mut(owner) else {
+            // Before the table grows, remove the pods whose allowance is back at `AT_ONCE`. This changes nothing for
+            // them, because a pod without an entry also starts at `AT_ONCE`.
+            if self.refilled.len() == self.refilled.capacity() {
+                self.refilled.retain(|_, refilled| *refilled > at);
+            }
+            self.refilled.insert(owner.clone(), at + ONE_MORE);
+            return true;
+        };
+        let next = (*refilled).max(at) + ONE_MORE;
+        let is_allowed = next.since(at) <= ONE_MORE * AT_ONCE;
+        if is_allowed {
+            *refilled = next;
+        }
+        is_allowed
+    }
+
+    /// Returns the key of a flow's group. If a pod has too many groups, its further flows are grouped only by
+    /// `CoarseKey`.
+    fn group_key(&self, owner: &RecordOwner, record: &FlowRecord, is_interim: bool) -> u64 {
+        let FlowRecord { client, server, verdict, traffic, revises, .. } = record;
+        let coarse = CoarseKey {
+            owner,
+            class: verdict.class,
+            reason: verdict.reason,
+            revises: *revises,
+            is_interim,
+            repeated_syn: record.syn_retransmits > 0,
+        };
+        let fine = FineKey {
+            client: PeerKey::of(client).unwrap_or(PeerKey::External),
+            server: PeerKey::of(server).unwrap_or(PeerKey::Address(server.ip)),
+            port: server.port,
+            cause: verdict.cause_codes().next(),
+            traffic: *traffic,
+        };
+        let key = self.hasher.hash_one((&coarse, &fine));
+        if self.tickets.contains_key(&key) || self.groups.has_room(owner) { key } else { self.hasher.hash_one(coarse) }
+    }
+
+    fn add_group(&mut self, owner: RecordOwner, key: u64, emit: &mut Emit<'_>) -> Ticket {
+        let group = FlowGroup { key, held: None, next: Ktime(0), pause: FIRST_PAUSE };
+        let (ticket, evicted) = self.groups.push(owner, group);
+        if let Some(mut evicted) = evicted {
+            self.tickets.remove(&evicted.key);
+            evicted.emit(emit);
+        }
+        self.tickets.insert(key, ticket);
+        ticket
+    }
+}
+
+impl Default for FlowAggregator {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl FlowGroup {
+    fn take(&mut self, record: Box<FlowRecord>, is_interim: bool, emit: &mut Emit<'_>) {
+        match &mut self.held {
+            None if record.at >= self.next => {
+                self.schedule_next(record.at);
+                emit(record, None);
+            }
+            _ if is_interim => {}
+            None => {
+                let repeated = Repetition { count: 1, since: record.at, various: DifferingFields::default() };
+                self.held = Some((record, repeated));
+            }
+            Some((last, repeated)) => {
+                repeated.count += 1;
+                repeated.various.compare(last, &record);
+                *last = record;
+            }
+        }
+    }
+
+    /// Returns the time at which the group must emit its waiting record. Without such a record, returns the time at
+    /// which the group is removed.
+    fn due(&self) -> Ktime {
+        if self.held.is_some() { self.next } else { self.next + IDLE }
+    }
+
+    fn emit(&mut self, emit: &mut Emit<'_>) {
+        if let Some((record, repeated)) = self.held.take() {
+            emit(record, (repeated.count > 1).then_some(repeated));
+        }
+    }
+
+    fn schedule_next(&mut self, now: Ktime) {
+        self.next = now + self.pause;
+        self.pause = (self.pause * 2).min(LONGEST_PAUSE);
+    }
+}
+
+impl DifferingFields {
+    pub fn compare(&mut self, one: &FlowRecord, other: &FlowRecord) {
+        self.client |= one.client.ip != other.client.ip;
+        self.server |= one.server.ip != other.server.ip;
+        self.port |= one.server.port != other.server.port;
+    }
+}
+
+impl<'r> PeerKey<'r> {
+    /// Returns `None` for an address that does not belong to a known pod, Service or node.
+    fn of(party: &'r Party) -> Option<Self> {
+        match (&party.identity, &party.service) {
+            (Attribution::Pod(identity) | Attribution::Tombstone(identity), _) => {
+                Some(Self::Workload(&identity.pod.namespace, &identity.workload.name))
+            }
+            (Attribution::Service(key), _) | (_, Some(key)) => Some(Self::Service(&key.namespace, &key.name)),
+            (Attribution::Node(name), None) => Some(Self::Node(name)),
+            (Attribution::External | Attribution::Unknown(_), None) => None,
+        }
+    }
+}

@@ -1,0 +1,13 @@
+//! The recorded formats (tapes, journals, inventories), and the steps from the engine's output to a record's line.
+//!
+//! The daemon writes these files and the client reads them, on any system. Every release reads the files of all earlier
+//! releases (`docs/releases.md`).
+
+mod decompressor;
+pub mod fair;
+pub mod aggregate;
+pub mod output;
+pub mod journal;
+pub mod inventory;
+pub mod tape;
+pub mod replay;

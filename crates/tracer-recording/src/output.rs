@@ -1,0 +1,107 @@
+//! A record as the daemon and a replay emit it, with its line of JSON.
+
+use crate::aggregate::{DifferingFields, Repetition};
+use crate::fair::RecordOwner;
+use jiff::Timestamp;
+use std::sync::{Arc, OnceLock};
+use tracer_api::{JsonLine, Loss, Origin, Record, RepeatedFlows};
+use tracer_engine::record::FlowRecord;
+use tracer_istio::net::Ktime;
+use tracer_system::clock::Epoch;
+
+/// A record on its way to the sinks. The first sink that needs the record's JSON creates it for all sinks.
+#[derive(Debug)]
+pub struct OutputRecord {
+    content: OutputContent,
+    origin: Arc<Origin>,
+    epoch: Epoch,
+    line: OnceLock<JsonLine>,
+}
+
+#[derive(Debug)]
+enum OutputContent {
+    Flow(Box<FlowRecord>, Option<Repetition>),
+    /// A notice of loss: a line with the number of kernel events and records that were lost.
+    Lost(Ktime, Loss),
+    /// A line that an earlier daemon on this node wrote to the journal.
+    FromJournal(Timestamp),
+}
+
+impl OutputRecord {
+    /// `repeated` is present if the record stands for several flows.
+    pub fn from_flow(
+        record: Box<FlowRecord>,
+        repeated: Option<Repetition>,
+        origin: &Arc<Origin>,
+        epoch: Epoch,
+    ) -> Arc<Self> {
+        Self::new(OutputContent::Flow(record, repeated), OnceLock::new(), origin, epoch)
+    }
+
+    pub fn from_loss(at: Ktime, loss: Loss, origin: &Arc<Origin>, epoch: Epoch) -> Arc<Self> {
+        Self::new(OutputContent::Lost(at, loss), OnceLock::new(), origin, epoch)
+    }
+
+    pub fn from_journal(time: Timestamp, line: JsonLine, origin: &Arc<Origin>, epoch: Epoch) -> Arc<Self> {
+        Self::new(OutputContent::FromJournal(time), OnceLock::from(line), origin, epoch)
+    }
+
+    fn new(content: OutputContent, line: OnceLock<JsonLine>, origin: &Arc<Origin>, epoch: Epoch) -> Arc<Self> {
+        Arc::new(Self { content, origin: Arc::clone(origin), epoch, line })
+    }
+
+    /// Returns `None` for a notice of loss, and for a line of an earlier daemon.
+    pub fn flow(&self) -> Option<&FlowRecord> {
+        match &self.content {
+            OutputContent::Flow(record, _) => Some(record),
+            OutputContent::Lost(..) | OutputContent::FromJournal(_) => None,
+        }
+    }
+
+    pub fn line(&self) -> &JsonLine {
+        self.line.get_or_init(|| match &self.content {
+            OutputContent::Flow(..) => self.to_public().map(|record| record.to_line()).unwrap_or_default(),
+            OutputContent::Lost(at, loss) => loss.to_line(self.epoch.at(*at), &self.origin.node),
+            // This branch is never reached, because `from_journal` has already set the line.
+            OutputContent::FromJournal(_) => JsonLine::default(),
+        })
+    }
+
+    /// Returns the record as readers see it. Returns `None` for a notice of loss, and for a line of an earlier daemon.
+    pub fn to_public(&self) -> Option<Record> {
+        let OutputContent::Flow(record, repeated) = &self.content else { return None };
+        let repeated = repeated.map(|repeated| to_repeated_flows(repeated, self.epoch));
+        Some(Record { repeated, ..Record::new(record, &self.origin, self.epoch) })
+    }
+
+    pub fn owner(&self) -> RecordOwner {
+        self.flow().map_or(RecordOwner::Unknown, RecordOwner::of)
+    }
+
+    pub fn time(&self) -> Timestamp {
+        match self.content {
+            OutputContent::FromJournal(time) => time,
+            OutputContent::Flow(..) | OutputContent::Lost(..) => self.epoch.at(self.at()),
+        }
+    }
+
+    /// Returns a notice of the events and records that are missing before this record.
+    pub fn gap_before(&self, missing: Loss) -> Arc<Self> {
+        Self::from_loss(self.at(), missing, &self.origin, self.epoch)
+    }
+
+    fn at(&self) -> Ktime {
+        match &self.content {
+            OutputContent::Flow(record, _) => record.at,
+            OutputContent::Lost(at, _) => *at,
+            OutputContent::FromJournal(_) => Ktime(0),
+        }
+    }
+}
+
+fn to_repeated_flows(Repetition { count, since, various }: Repetition, epoch: Epoch) -> RepeatedFlows {
+    let DifferingFields { client, server, port } = various;
+    let various = [(client, "client"), (server, "server"), (port, "port")];
+    let various = various.into_iter().filter_map(|(differs, name)| differs.then_some(name.into())).collect();
+    RepeatedFlows { count, since: epoch.at(since), various }
+}

@@ -1,0 +1,134 @@
+//! Replays a tape: runs the engine on the recorded inputs. This produces the same records that the daemon emitted while
+//! it wrote the tape.
+
+use crate::aggregate::{Emit, FlowAggregator};
+use crate::output::OutputRecord;
+use crate::tape::{TapeError, TapeHeader, TapeInput};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use tracer_api::{Loss, Origin};
+use tracer_engine::Engine;
+use tracer_engine::record::Record;
+use tracer_istio::mesh::index::Index;
+use tracer_istio::net::Ktime;
+use tracer_objects::{IstioInstallation, LowerError};
+use tracer_system::clock::Epoch;
+
+/// An iterator over the records that the inputs of a tape produce. It also returns a notice wherever the daemon lost
+/// kernel events.
+///
+/// The engine gets only the inputs of the tape. The inputs include the timer ticks, so the engine needs no clock. After
+/// the last input, each undecided flow gets a verdict from the evidence so far.
+#[derive(Debug)]
+pub struct Replay<I> {
+    inputs: I,
+    engine: Engine,
+    istio: IstioInstallation,
+    origin: Arc<Origin>,
+    epoch: Epoch,
+    aggregator: FlowAggregator,
+    records: VecDeque<Arc<OutputRecord>>,
+    counts: ReplayCounts,
+    has_ended: bool,
+}
+
+/// The number of inputs that a replay has read so far, and what was missing or unreadable.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct ReplayCounts {
+    pub inputs: u64,
+    /// Kernel events that the daemon had lost.
+    pub lost: u64,
+    /// Objects that this version cannot read. They are skipped.
+    pub unreadable: Vec<LowerError>,
+}
+
+impl<I: Iterator<Item = Result<TapeInput, TapeError>>> Replay<I> {
+    /// Creates a replay. `inputs` can be all inputs of the tape, or a selection of them.
+    pub fn new(header: &TapeHeader, inputs: I) -> Self {
+        let TapeHeader { kernel: _, node, boot, started, istio, engine, on_demand } = header;
+        let engine = if *on_demand { Engine::on_demand(*engine, node.as_str().into()) } else { Engine::new(*engine) };
+        Self {
+            inputs,
+            engine,
+            istio: istio.clone(),
+            origin: Arc::new(Origin { node: node.as_str().into(), started: started.unwrap_or(*boot) }),
+            epoch: Epoch::from_boot(*boot),
+            aggregator: FlowAggregator::new(),
+            records: VecDeque::new(),
+            counts: ReplayCounts::default(),
+            has_ended: false,
+        }
+    }
+
+    pub fn inputs(&self) -> &I {
+        &self.inputs
+    }
+
+    pub fn counts(&self) -> &ReplayCounts {
+        &self.counts
+    }
+
+    /// Returns the facts as they were at the end, and the time of the last input.
+    pub fn into_facts(self) -> (Index, Ktime) {
+        self.engine.into_facts()
+    }
+
+    fn play(&mut self, input: TapeInput) {
+        self.counts.inputs += 1;
+        match &input {
+            TapeInput::Clock(boot) => self.epoch = Epoch::from_boot(*boot),
+            TapeInput::Lost { at, count } => {
+                self.counts.lost += count;
+                let loss = Loss { events: *count, records: 0 };
+                self.records.push_back(OutputRecord::from_loss(*at, loss, &self.origin, self.epoch));
+            }
+            TapeInput::Kernel(_) | TapeInput::Cluster { .. } | TapeInput::Tick(_) => {}
+        }
+        let tick = if let TapeInput::Tick(now) = input { Some(now) } else { None };
+        let Self { engine, aggregator, records, origin, epoch, .. } = self;
+        let emit = &mut |flow, repeated| records.push_back(OutputRecord::from_flow(flow, repeated, origin, *epoch));
+        match input.into_input(&self.istio) {
+            Ok(Some(input)) => engine.handle(input, &mut |record| aggregate(record, aggregator, emit)),
+            Ok(None) => {}
+            Err(error) => self.counts.unreadable.push(error),
+        }
+        if let Some(now) = tick {
+            aggregator.tick(now, emit);
+        }
+    }
+
+    fn end(&mut self) {
+        self.has_ended = true;
+        let Self { engine, aggregator, records, origin, epoch, .. } = self;
+        let emit = &mut |flow, repeated| records.push_back(OutputRecord::from_flow(flow, repeated, origin, *epoch));
+        engine.drain(&mut |record| aggregate(record, aggregator, emit));
+        aggregator.drain(emit);
+    }
+}
+
+impl<I: Iterator<Item = Result<TapeInput, TapeError>>> Iterator for Replay<I> {
+    type Item = Result<Arc<OutputRecord>, TapeError>;
+
+    /// An error does not end the iterator. Flows that were not reported yet still get their records, based on the
+    /// inputs before the error.
+    fn next(&mut self) -> Option<Self::Item> {
+        while self.records.is_empty() && !self.has_ended {
+            match self.inputs.next() {
+                Some(Ok(input)) => self.play(input),
+                Some(Err(error)) => return Some(Err(error)),
+                None => self.end(),
+            }
+        }
+        self.records.pop_front().map(Ok)
+    }
+}
+
+/// Passes the records of flows to the aggregator. Ignores the engine's other kinds of records, because the daemon does
+/// not write them to its journal either.
+fn aggregate(record: Record, aggregator: &mut FlowAggregator, emit: &mut Emit<'_>) {
+    match record {
+        Record::Flow(flow) => aggregator.take_flow(flow, emit),
+        Record::Connecting(flow) => aggregator.take_interim(flow, emit),
+        Record::End(_) | Record::Drops(_) | Record::Facts(_) | Record::Request { .. } => {}
+    }
+}

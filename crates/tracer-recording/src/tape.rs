@@ -1,0 +1,529 @@
+//! Writes and reads tapes: the recorded inputs of the engine, from which `replay` produces the same records again.
+//!
+//! A tape is a zstd frame with lines of JSON, and the first line is its header (`zstdcat TAPE | head -1`). Tapes of the
+//! first version are not compressed. The last line is an end mark with the number of inputs. A truncated tape lacks
+//! this mark, so `TapeReader` notices the cut even if it falls exactly between two lines.
+//!
+//! The engine is deterministic, so a bug report needs only a tape. The tape contains Kubernetes objects, reduced to the
+//! fields that mesh-tracer reads. It contains what was parsed from the first bytes of connections, but not the bytes
+//! themselves.
+
+mod line;
+
+use crate::decompressor::Decompressor;
+use jiff::Timestamp;
+use line::TapeLine;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::fs::{File, OpenOptions};
+use std::io::{self, BufRead, BufWriter, Read, Write};
+use std::mem;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+use tracer_engine::socket::KernelEvent;
+use tracer_engine::{EngineConfig, Input};
+use tracer_istio::net::Ktime;
+use tracer_objects::{ClusterEvent, IstioInstallation, LowerError, lower};
+use tracer_system::{clock, private_file};
+use tracer_text::{describe_json_error, read_json};
+use tracing::warn;
+use zstd::Encoder;
+
+/// The version of the format that is written. All older versions can be read.
+///
+/// 1. Plain lines.
+/// 2. Compressed. The header also has `started` and `first_bytes`. A new kind of input reports an adjustment of the
+///    wall clock.
+/// 3. A new kind of input reports a socket that disappeared without a close event.
+pub const VERSION: u32 = 3;
+
+/// One input of the engine, as its source delivered it.
+#[derive(Clone, PartialEq, Debug)]
+pub enum TapeInput {
+    Kernel(KernelEvent),
+    /// An event about a Kubernetes object. The tape stores the object instead of its facts, because a newer mesh-tracer
+    /// may derive more facts from the same object.
+    Cluster {
+        at: Ktime,
+        event: ClusterEvent,
+    },
+    Tick(Ktime),
+    Lost {
+        at: Ktime,
+        count: u64,
+    },
+    /// The system's wall clock was adjusted. The value is the wall time at which the kernel's clock was zero. The
+    /// timestamps of all later records are calculated from this value.
+    Clock(Timestamp),
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum TapeError {
+    #[error("cannot read line {line} of the tape: {error}")]
+    Unreadable { line: u64, error: io::Error },
+    #[error("not a tape written by `run --tape`: the first line is invalid ({0})")]
+    NoTape(String),
+    #[error(
+        "cannot read tape format {0}, because this version knows only formats up to {VERSION}; use the mesh-tracer that wrote it"
+    )]
+    UnknownVersion(u32),
+    #[error("line {line} of the tape is damaged: {why}")]
+    Damaged { line: u64, why: String },
+}
+
+/// Where the tape was recorded, and the settings that a replay needs.
+#[derive(Clone, PartialEq, Debug)]
+pub struct TapeHeader {
+    /// `uname -r`
+    pub kernel: String,
+    pub node: String,
+    /// The wall time at which the kernel's monotonic clock was zero. The timestamps of records are calculated from this
+    /// value.
+    pub boot: Timestamp,
+    /// The start time of the daemon, which is part of the flows' ids. Tapes of the first version do not have it.
+    pub started: Option<Timestamp>,
+    pub istio: IstioInstallation,
+    /// The engine's settings. A tape stores only the settings that users can change, and the time at which the probes
+    /// were attached. In a replay, all other settings have their defaults.
+    pub engine: EngineConfig,
+    /// Whether facts about other nodes were read on demand.
+    pub on_demand: bool,
+}
+
+/// The version of a tape. It is read before the rest of the header, because a later format may change all other fields.
+#[derive(Deserialize)]
+struct HeaderVersion {
+    mesh_tracer_tape: u32,
+}
+
+#[derive(Serialize, Deserialize)]
+struct HeaderLine {
+    mesh_tracer_tape: u32,
+    recorded_by: String,
+    kernel: String,
+    node: String,
+    boot: Timestamp,
+    #[serde(default)]
+    started: Option<Timestamp>,
+    /// When the probes were attached, on the kernel's monotonic clock. For older tapes, `started` is used instead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    attached_ns: Option<u64>,
+    #[serde(default = "default_true")]
+    first_bytes: bool,
+    istio_namespace: String,
+    revisions: Vec<String>,
+    verdict_deadline_ms: u64,
+    stall_deadline_ms: u64,
+    #[serde(default = "default_true")]
+    pods_of_all_nodes: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    on_demand: bool,
+}
+
+impl TapeInput {
+    /// Returns `None` for inputs that do not concern the engine.
+    pub fn into_input(self, istio: &IstioInstallation) -> Result<Option<Input>, LowerError> {
+        Ok(Some(match self {
+            TapeInput::Kernel(event) => event.into(),
+            TapeInput::Cluster { at, event } => match lower(&event, istio)? {
+                Some(delta) => Input::Facts { at, delta },
+                None => return Ok(None),
+            },
+            TapeInput::Tick(at) => Input::Tick(at),
+            TapeInput::Lost { at, count } => Input::Lost { at, count },
+            TapeInput::Clock(_) => return Ok(None),
+        }))
+    }
+}
+
+impl TapeHeader {
+    fn to_line(&self) -> impl Serialize + use<> {
+        let Self { kernel, node, boot, started, istio: IstioInstallation { namespace, revisions }, engine, on_demand } =
+            self;
+        HeaderLine {
+            mesh_tracer_tape: VERSION,
+            recorded_by: format!("mesh-tracer {}", env!("CARGO_PKG_VERSION")),
+            kernel: kernel.clone(),
+            node: node.clone(),
+            boot: *boot,
+            started: *started,
+            attached_ns: engine.attached.map(|attached| attached.0),
+            first_bytes: engine.first_bytes,
+            istio_namespace: namespace.clone(),
+            revisions: revisions.clone(),
+            verdict_deadline_ms: to_millis(engine.verdict_deadline),
+            stall_deadline_ms: to_millis(engine.stall_deadline),
+            pods_of_all_nodes: engine.pods_of_all_nodes,
+            on_demand: *on_demand,
+        }
+    }
+
+    fn from_line(line: &[u8]) -> Result<Self, TapeError> {
+        let no_tape = |error| TapeError::NoTape(describe_json_error(&error));
+        let HeaderVersion { mesh_tracer_tape: version } = read_json(line).map_err(no_tape)?;
+        if !(1..=VERSION).contains(&version) {
+            return Err(TapeError::UnknownVersion(version));
+        }
+        let line: HeaderLine = read_json(line).map_err(no_tape)?;
+        let engine = EngineConfig {
+            verdict_deadline: Duration::from_millis(line.verdict_deadline_ms),
+            stall_deadline: Duration::from_millis(line.stall_deadline_ms),
+            first_bytes: line.first_bytes,
+            pods_of_all_nodes: line.pods_of_all_nodes,
+            attached: line.attached_ns.map(Ktime).or_else(|| to_kernel_time(line.started?, line.boot)),
+            ..EngineConfig::default()
+        };
+        Ok(Self {
+            kernel: line.kernel,
+            node: line.node,
+            boot: line.boot,
+            started: line.started,
+            istio: IstioInstallation { namespace: line.istio_namespace, revisions: line.revisions },
+            on_demand: line.on_demand,
+            engine,
+        })
+    }
+}
+
+/// Converts a wall time to the kernel's monotonic clock, which was zero at `boot`. Returns `None` for an earlier time.
+fn to_kernel_time(time: Timestamp, boot: Timestamp) -> Option<Ktime> {
+    u64::try_from(time.as_nanosecond() - boot.as_nanosecond()).ok().map(Ktime)
+}
+
+/// Returns the default for settings that are missing in older tapes. In the daemons that wrote those tapes, these
+/// settings were always on.
+fn default_true() -> bool {
+    true
+}
+
+fn to_millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Length in bytes of the longest line that is read. All lines of a tape are shorter, but a file that is not a tape may
+/// have no newline at all.
+const LONGEST: u64 = 64 << 20;
+
+/// An iterator over the inputs of a tape. After the last input, the method `cut` shows whether the tape is complete.
+#[derive(Debug)]
+pub struct TapeReader<R: BufRead> {
+    from: Decompressor<R>,
+    header: TapeHeader,
+    lines: u64,
+    inputs: u64,
+    buffer: Vec<u8>,
+    state: ReadState,
+}
+
+/// The place where an incomplete tape ends. Possible causes are a full disk, a killed daemon and a truncated copy.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct TapeCut {
+    /// The number of inputs before the cut.
+    pub inputs: u64,
+    /// The number of the line that is incomplete or missing, counted from 1.
+    pub line: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum ReadState {
+    Reading,
+    Cut(TapeCut),
+    Ended,
+}
+
+impl fmt::Display for TapeCut {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { inputs, line } = self;
+        write!(
+            f,
+            "the tape ends early, in line {line} after {inputs} inputs; flows that were still open have only a preliminary verdict"
+        )
+    }
+}
+
+impl<R: BufRead> TapeReader<R> {
+    pub fn open(from: R) -> Result<Self, TapeError> {
+        let mut from = Decompressor::new(from).map_err(|error| read_error(1, error))?;
+        let mut buffer = Vec::new();
+        match read_line(&mut from, 1, &mut buffer) {
+            Ok(true) => {}
+            Ok(false) => {
+                let why = "it is incomplete; perhaps the daemon failed to start";
+                return Err(TapeError::NoTape(why.to_owned()));
+            }
+            Err(TapeError::Damaged { line: _, why }) => return Err(TapeError::NoTape(why)),
+            Err(error) => return Err(error),
+        }
+        let header = TapeHeader::from_line(&buffer)?;
+        Ok(Self { from, header, lines: 1, inputs: 0, buffer, state: ReadState::Reading })
+    }
+
+    pub fn header(&self) -> &TapeHeader {
+        &self.header
+    }
+
+    /// Returns the place where the tape is cut, or `None` if it is complete. The result is valid once the iterator has
+    /// ended.
+    pub fn cut(&self) -> Option<TapeCut> {
+        match self.state {
+            ReadState::Cut(cut) => Some(cut),
+            ReadState::Reading | ReadState::Ended => None,
+        }
+    }
+
+    fn read(&mut self) -> Result<Option<TapeInput>, TapeError> {
+        if self.state != ReadState::Reading {
+            return Ok(None);
+        }
+        // Set `Ended` in advance, so that the iterator ends after any error below. A valid input sets the state back to
+        // `Reading`.
+        self.state = ReadState::Ended;
+        let line = self.lines + 1;
+        if !read_line(&mut self.from, line, &mut self.buffer)? {
+            self.state = ReadState::Cut(TapeCut { inputs: self.inputs, line });
+            return Ok(None);
+        }
+        self.lines = line;
+        let parsed: TapeLine<'_> =
+            read_json(&self.buffer).map_err(|error| TapeError::Damaged { line, why: describe_json_error(&error) })?;
+        match parsed.into_input() {
+            Ok(input) => {
+                self.inputs += 1;
+                self.state = ReadState::Reading;
+                Ok(Some(input))
+            }
+            // The last line of a tape has no input. It contains the number of all inputs.
+            Err(inputs) if inputs == self.inputs => {
+                // Read beyond the last line, because the checksum of the compressed data comes after it.
+                self.from.fill_buf().map_err(|error| read_error(line, error))?;
+                Ok(None)
+            }
+            Err(inputs) => {
+                let why = format!("the tape has {} inputs instead of {inputs}", self.inputs);
+                Err(TapeError::Damaged { line, why })
+            }
+        }
+    }
+}
+
+impl<R: BufRead> Iterator for TapeReader<R> {
+    type Item = Result<TapeInput, TapeError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.read().transpose()
+    }
+}
+
+/// Reads a line into the buffer. Returns `false` if the tape ends before the newline.
+fn read_line(from: &mut impl BufRead, line: u64, buffer: &mut Vec<u8>) -> Result<bool, TapeError> {
+    buffer.clear();
+    let read = from.take(LONGEST).read_until(b'\n', buffer);
+    read.map_err(|error| read_error(line, error))?;
+    if buffer.last() == Some(&b'\n') {
+        return Ok(true);
+    }
+    if buffer.len() as u64 == LONGEST {
+        return Err(TapeError::Damaged { line, why: format!("it has more than {LONGEST} bytes") });
+    }
+    Ok(false)
+}
+
+/// Converts an I/O error. An error with an OS code means that the file is `Unreadable`. Any other error comes from the
+/// decompressor, and means that the data is `Damaged`.
+fn read_error(line: u64, error: io::Error) -> TapeError {
+    match error.raw_os_error() {
+        Some(_) => TapeError::Unreadable { line, error },
+        None => TapeError::Damaged { line, why: error.to_string() },
+    }
+}
+
+/// The zstd compression level. Higher levels make a tape only a fifth smaller, but need three times the work.
+const LEVEL: i32 = 1;
+
+/// The number of batches that may wait for the disk.
+const BATCHES: usize = 64;
+/// The maximum number of inputs that `TapeRecorder` holds back while the queue of batches is full. At this limit, the
+/// recording stops.
+const WAITING: usize = 65_536;
+/// The minimum interval between flushes. A daemon that is killed loses about this much of its tape.
+const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A writer that compresses the lines of a tape in blocks of up to 128 KiB. Only complete blocks can be read back, and
+/// `flush` completes the current block. A program that may be killed therefore has to call `flush` from time to time.
+pub struct TapeWriter<W: Write> {
+    to: Encoder<'static, W>,
+    inputs: u64,
+    line: Vec<u8>,
+}
+
+/// The recorder of the engine's inputs (`--tape`).
+///
+/// A separate thread writes the inputs, so the engine never waits for the disk. If the disk is too slow, the recorder
+/// logs a warning and stops for good. It does not skip inputs, because a tape with a gap would be useless.
+#[derive(Debug)]
+pub struct TapeRecorder {
+    batch: Vec<TapeInput>,
+    /// `None` once the tape has ended.
+    sender: Option<SyncSender<Vec<TapeInput>>>,
+    /// Whether the tape has all inputs. Only a complete tape gets the end mark. A tape is incomplete after a panic of
+    /// the engine, for example.
+    is_complete: Arc<AtomicBool>,
+    path: PathBuf,
+}
+
+/// The empty file of a tape. The daemon creates the file before attaching the probes, so that a wrong path is reported
+/// early. The header is written later, because it contains the time at which the probes were attached.
+#[derive(Debug)]
+pub struct TapeFile {
+    file: File,
+    path: PathBuf,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("cannot write the tape {}: {error}; try a file in a writable folder (--tape FILE)", path.display())]
+pub struct CreateTapeError {
+    path: PathBuf,
+    error: io::Error,
+}
+
+impl<W: Write> TapeWriter<W> {
+    /// Starts a tape, and flushes its header.
+    pub fn new(to: W, header: &TapeHeader) -> io::Result<Self> {
+        let mut encoder = Encoder::new(to, LEVEL)?;
+        // With a checksum, `TapeReader` notices damaged data.
+        encoder.include_checksum(true)?;
+        let mut tape = Self { to: encoder, inputs: 0, line: Vec::new() };
+        tape.write_line(&header.to_line())?;
+        tape.flush()?;
+        Ok(tape)
+    }
+
+    pub fn write(&mut self, input: &TapeInput) -> io::Result<()> {
+        self.write_line(&TapeLine::from(input))?;
+        self.inputs += 1;
+        Ok(())
+    }
+
+    pub fn flush(&mut self) -> io::Result<()> {
+        self.to.flush()
+    }
+
+    /// Writes the end mark. Without this mark, `TapeReader` reports that the tape is cut off.
+    pub fn finish(mut self) -> io::Result<W> {
+        self.write_line(&TapeLine::End { inputs: self.inputs })?;
+        let mut to = self.to.finish()?;
+        to.flush()?;
+        Ok(to)
+    }
+
+    fn write_line(&mut self, line: &impl Serialize) -> io::Result<()> {
+        self.line.clear();
+        serde_json::to_writer(&mut self.line, line)?;
+        self.line.push(b'\n');
+        self.to.write_all(&self.line)
+    }
+}
+
+impl TapeFile {
+    /// Creates or truncates the file, with access only for its owner.
+    pub fn create(path: &Path) -> Result<Self, CreateTapeError> {
+        let failed = |error| CreateTapeError { path: path.to_owned(), error };
+        let options = &mut OpenOptions::new();
+        let file = private_file::open(path, private_file::MODE, options.create(true).write(true).truncate(true))
+            .map_err(failed)?;
+        #[cfg(unix)]
+        if file.metadata().is_ok_and(|meta| meta.is_file()) {
+            use std::fs::Permissions;
+            use std::os::unix::fs::PermissionsExt;
+            // If the file already existed, its old mode may give other users access.
+            file.set_permissions(Permissions::from_mode(private_file::MODE)).map_err(failed)?;
+        }
+        Ok(Self { file, path: path.to_owned() })
+    }
+}
+
+impl TapeRecorder {
+    /// Writes the header and starts the thread. The thread ends when the recorder is finished or dropped.
+    pub fn start(file: TapeFile, header: &TapeHeader) -> Result<(Self, JoinHandle<()>), CreateTapeError> {
+        let TapeFile { file, path } = file;
+        let failed = |error| CreateTapeError { path: path.clone(), error };
+        let writer = TapeWriter::new(BufWriter::new(file), header).map_err(failed)?;
+        let (sender, receiver) = sync_channel(BATCHES);
+        let is_complete = Arc::new(AtomicBool::new(false));
+        let (target, complete) = (path.clone(), Arc::clone(&is_complete));
+        let thread = thread::Builder::new().name("tape".to_owned()).spawn(move || {
+            if let Err(error) = write_batches(writer, &receiver, &complete) {
+                warn!("cannot write the tape {}: {error}; it ends here, and tracing continues", target.display());
+            }
+        });
+        let tape = Self { batch: Vec::new(), sender: Some(sender), is_complete, path: path.clone() };
+        Ok((tape, thread.map_err(failed)?))
+    }
+
+    pub fn record(&mut self, input: TapeInput) {
+        if self.sender.is_some() {
+            self.batch.push(input);
+        }
+    }
+
+    /// Sends the batch to the thread. If the thread is behind, the batch waits for the next flush.
+    pub fn flush(&mut self) {
+        let Some(sender) = self.sender.as_ref().filter(|_| !self.batch.is_empty()) else { return };
+        let size = self.batch.len();
+        match sender.try_send(mem::take(&mut self.batch)) {
+            // The next batch will have about the same size.
+            Ok(()) => self.batch.reserve(size),
+            Err(TrySendError::Full(batch)) if batch.len() < WAITING => self.batch = batch,
+            Err(TrySendError::Full(_)) => {
+                warn!("cannot write the tape {} fast enough; it ends here, and tracing continues", self.path.display());
+                self.sender = None;
+            }
+            Err(TrySendError::Disconnected(_)) => self.sender = None,
+        }
+    }
+
+    /// Sends the last batch to the thread, and waits if the thread's queue is full.
+    pub fn finish(mut self) {
+        if let Some(sender) = self.sender.take() {
+            // If the thread has ended, it has logged the reason.
+            let _ = sender.send(mem::take(&mut self.batch));
+            self.is_complete.store(true, Ordering::Release);
+        }
+    }
+}
+
+impl Drop for TapeRecorder {
+    /// Sends the remaining inputs to the thread if `finish` was not called. This happens when the engine panics. The
+    /// tape needs these inputs, because the last of them shows what caused the panic.
+    fn drop(&mut self) {
+        if let Some(sender) = self.sender.take() {
+            let _ = sender.send(mem::take(&mut self.batch));
+        }
+    }
+}
+
+fn write_batches(
+    mut writer: TapeWriter<impl Write>,
+    batches: &Receiver<Vec<TapeInput>>,
+    is_complete: &AtomicBool,
+) -> io::Result<()> {
+    let mut flushed = clock::ktime();
+    loop {
+        match batches.recv_timeout(FLUSH_INTERVAL) {
+            Ok(batch) => batch.iter().try_for_each(|input| writer.write(input))?,
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => break,
+        }
+        let now = clock::ktime();
+        if now.since(flushed) >= FLUSH_INTERVAL {
+            writer.flush()?;
+            flushed = now;
+        }
+    }
+    // Only a complete tape gets the end mark. If the mark is missing, `TapeReader` reports that the tape is cut off.
+    if is_complete.load(Ordering::Acquire) { writer.finish().map(drop) } else { writer.flush() }
+}

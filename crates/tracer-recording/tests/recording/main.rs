@@ -1,0 +1,10 @@
+//! Tests the recorded formats, and the records that recorded tapes give.
+
+#![expect(clippy::unwrap_used, reason = "in a test an unwrap is an assertion with a line number")]
+
+mod aggregate;
+mod golden;
+mod reality;
+mod record;
+mod sample;
+mod tape;

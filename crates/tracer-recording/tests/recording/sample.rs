@@ -1,0 +1,96 @@
+//! A sample record: a rejected flow to Elasticsearch. The destination requires mutual TLS (STRICT), and no Service
+//! declares its port.
+
+use smallvec::smallvec;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+use std::time::Duration;
+use tracer_api::Origin;
+use tracer_engine::record::{
+    Attribution, DataplaneMode, DropSummary, EvidenceKind, EvidenceLine, FlowId, FlowOutcome, FlowRecord, LegKind,
+    LegRecord, Party, PodIdentity, Reporter, ResetBy, SeenFrom, Simulation, Traffic, VerdictScope,
+};
+use tracer_engine::socket::Handshake;
+use tracer_istio::mesh::facts::{ObjectKey, Workload};
+use tracer_istio::net::{Endpoint, Ktime};
+use tracer_istio::verdict::{Basis, Cause, Class, Reason, Security, Verdict};
+use tracer_istio::walk::outcome::Component;
+use tracer_system::clock::Epoch;
+
+pub(crate) fn origin() -> Arc<Origin> {
+    Arc::new(Origin { node: "n1".into(), started: "2026-11-23T09:00:00Z".parse().unwrap() })
+}
+
+pub(crate) fn epoch() -> Epoch {
+    Epoch::from_boot("2026-11-23T10:00:00Z".parse().unwrap())
+}
+
+pub(crate) fn ip(last: u8) -> IpAddr {
+    Ipv4Addr::new(10, 244, 0, last).into()
+}
+
+pub(crate) fn pod(namespace: &str, name: &str, workload: &str) -> Attribution {
+    Attribution::Pod(PodIdentity {
+        pod: key(namespace, name),
+        workload: Workload { kind: "StatefulSet".into(), name: workload.into() },
+        mesh: DataplaneMode::Sidecar,
+        node: "n1".into(),
+    })
+}
+
+pub(crate) fn key(namespace: &str, name: &str) -> ObjectKey {
+    ObjectKey { namespace: namespace.into(), name: name.into() }
+}
+
+pub(crate) fn rejected() -> FlowRecord {
+    let client = Endpoint::new(ip(5), 57282);
+    let server = Endpoint::new(ip(7), 9300);
+    FlowRecord {
+        at: Ktime(123_456_789),
+        id: FlowId(42),
+        reporter: Reporter::Source,
+        client: Party { ip: client.ip, port: client.port, identity: pod("shop", "web-0", "web"), service: None },
+        server: Party { ip: server.ip, port: server.port, identity: pod("search", "es-2", "es"), service: None },
+        verdict: Verdict {
+            class: Class::Rejected,
+            reason: Some(Reason::PlaintextToStrict),
+            causes: smallvec![Cause::PortUndeclared, Cause::EndpointTooNew],
+            security: Security::None,
+            kernel: None,
+            basis: Basis::Observed,
+            candidates: Vec::new(),
+        },
+        ended_at: Some(Component::DestinationProxy),
+        symptom: None,
+        handshake: Some(Handshake { client_isn: 1, server_isn: 2 }),
+        seen_from: SeenFrom::Start,
+        traffic: Traffic::App,
+        client_unconfirmed: false,
+        legs_ambiguous: false,
+        scope: VerdictScope::FirstRequest,
+        revises: None,
+        outcome: FlowOutcome::Reset,
+        connect: Some(Duration::from_micros(410)),
+        bytes_sent: 78,
+        bytes_received: 0,
+        syn_retransmits: 0,
+        legs: vec![
+            LegRecord { kind: LegKind::App, client, server, outcome: FlowOutcome::Closed, reset_by: None },
+            LegRecord {
+                kind: LegKind::Upstream,
+                client: Endpoint::new(ip(5), 57288),
+                server,
+                outcome: FlowOutcome::Reset,
+                reset_by: Some(ResetBy::Server),
+            },
+        ],
+        evidence: vec![EvidenceLine {
+            kind: EvidenceKind::FirstBytes,
+            leg: LegKind::Upstream,
+            text: "plaintext".into(),
+        }],
+        drops: vec![DropSummary { reason: "NETFILTER_DROP".into(), count: 1 }],
+        events_lost: 0,
+        simulation: Simulation { as_of: Ktime(0), calls: smallvec![], remaining: smallvec![] },
+    }
+}

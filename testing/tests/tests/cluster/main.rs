@@ -1,0 +1,471 @@
+//! Tests the manifests, the image and the documentation in a real Kubernetes cluster of two nodes. Both nodes run on
+//! this machine and share its kernel.
+//!
+//! The test needs root, and the image and the setup of `cargo xtask cluster test`.
+
+#![expect(clippy::unwrap_used, reason = "in a test an unwrap is an assertion with a line number")]
+
+mod kubectl;
+
+use kubectl::{
+    Installation, Kubectl, Pod, daemon_pid, daemon_pids, documented_commands, get, get_lines, loaded_probes,
+};
+use rustix::process::{Signal, kill_process};
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::fmt::Write;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use tracer_lab::cluster::{Cluster, ClusterOptions, MACHINE_ADDRESS};
+use tracer_lab::log_store::LogStore;
+
+/// Returns the path of the image with the debug program.
+fn image_path() -> PathBuf {
+    let image = tracer_tests::mesh_tracer().with_file_name("../image/mesh-tracer-test.tar");
+    assert!(image.is_file(), "no {}: run this test with `cargo xtask cluster test`", image.display());
+    image
+}
+
+/// Returns a path in the folder of this crate.
+fn crate_path(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
+}
+
+/// The parts of this test share one cluster, and later parts depend on earlier ones.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: a Kubernetes of two nodes, a minute"]
+async fn installs_traces_upgrades_and_uninstalls() {
+    let cluster = Cluster::up(&ClusterOptions { nodes: 2, images: vec![image_path()] }).await.unwrap();
+    let kubectl = Kubectl::new(&cluster);
+    let probes = loaded_probes();
+    assert!(probes.is_empty(), "another tracer runs on this machine: {probes:?}");
+
+    // The manifests have objects in the namespaces `istio-system` and `mesh-tracer`. A dry run creates no namespace, so
+    // create both before the dry runs below.
+    kubectl.run(&["create", "namespace", "istio-system"]);
+    kubectl.run(&["apply", "-f", crate_path("../../manifests/base/namespace.yaml").to_str().unwrap()]);
+    for overlay in ["base", "overlays/ambient", "overlays/events", "overlays/local"] {
+        let overlay = crate_path(&format!("../../manifests/{overlay}"));
+        kubectl.run(&["apply", "-k", overlay.to_str().unwrap(), "--dry-run=server", "--validate=strict"]);
+    }
+    let [install @ .., uninstall] = &documented_commands("README.md", "Installation")[..] else {
+        panic!("README has no installation")
+    };
+    let installation = Installation::install(&kubectl, install);
+    has_only_the_required_permissions(&kubectl, &installation);
+
+    kubectl.run(&["apply", "-f", crate_path("tests/cluster/apps.yaml").to_str().unwrap()]);
+    for set in ["web", "agent"] {
+        kubectl.run(&["rollout", "status", "--namespace=demo", &format!("daemonset/{set}"), "--timeout=120s"]);
+    }
+    let [first, second] = [1, 2].map(|node| kubectl.pod("demo", "web", node));
+    both_nodes_report_a_call_between_them(&kubectl, &installation, &first, &second);
+    distinguishes_host_network_pods_from_the_node(&kubectl, &installation, &first);
+    recognizes_probes_of_the_kubelet(&installation, &first);
+    serves_only_metrics_at_the_address_of_the_pod(&kubectl);
+    observe_shows_all_nodes(&kubectl, &first, &second);
+    observe_follows_all_nodes(&kubectl, &first, &second);
+    names_a_node_that_does_not_answer(&kubectl, &first);
+
+    why_and_explain_work_for_flows_of_all_nodes(&kubectl, &installation, &first, &second);
+    page_shows_all_nodes(&kubectl);
+    documented_commands_work(&kubectl, &first, &second);
+    loses_no_events_in_an_upgrade(&kubectl, &first, &second);
+    writes_an_event_for_repeated_rejections(&kubectl, &first, &second);
+
+    kubectl.run_shell(uninstall);
+    assert_uninstalled(&kubectl);
+    documented_installation_works(&kubectl);
+    assert_uninstalled(&kubectl);
+    documented_helm_commands_work(&kubectl);
+    assert_uninstalled(&kubectl);
+    explains_flows_of_a_destroyed_node(&cluster, &kubectl).await;
+}
+
+fn assert_uninstalled(kubectl: &Kubectl<'_>) {
+    assert_eq!(kubectl.run(&["get", "namespace", "mesh-tracer", "--ignore-not-found"]), "");
+    assert!(daemon_pids().is_empty(), "a daemon is still running");
+    assert_eq!(loaded_probes(), Vec::<String>::new(), "probes are still loaded");
+}
+
+/// Runs the commands of `docs/install.md` that install and uninstall mesh-tracer. They take the image's name from the
+/// variable `IMAGE`, which `Kubectl::run_shell` sets to the locally built image.
+fn documented_installation_works(kubectl: &Kubectl<'_>) {
+    let commands = documented_commands("docs/install.md", "Install and uninstall");
+    assert_eq!(commands.len(), 3, "{commands:?}");
+    for command in &commands {
+        kubectl.run_shell(command);
+    }
+}
+
+/// Installs, upgrades, rolls back and uninstalls the Helm chart. Afterwards, no object of the chart remains.
+fn documented_helm_commands_work(kubectl: &Kubectl<'_>) {
+    let [install, rollback, uninstall] = &documented_commands("docs/install.md", "Helm")[..] else {
+        panic!("docs/install.md has other commands for Helm")
+    };
+    let kinds = "namespaces,clusterroles,clusterrolebindings,roles,rolebindings,serviceaccounts,secrets,configmaps";
+    let list_objects = || kubectl.run(&["get", kinds, "--all-namespaces", "--output=name"]);
+    let before = list_objects();
+    let has_events = || {
+        let set = ["get", "--namespace=mesh-tracer", "daemonset", "mesh-tracer", "--output=yaml"];
+        assert_eq!(daemon_pids().len(), 2, "expected one daemon on each node");
+        kubectl.run(&set).contains("- --events\n")
+    };
+    kubectl.run_shell(install);
+    assert!(!has_events());
+    kubectl.run_shell(&format!("{install} --set events=true"));
+    assert!(has_events());
+    kubectl.run_shell(rollback);
+    assert!(!has_events());
+    kubectl.run_shell(uninstall);
+    assert_eq!(list_objects(), before);
+}
+
+/// The daemon of node 2 exports its flows to a store. The test destroys that node with its pods and its daemon, and
+/// `why --store` must still find the flows.
+async fn explains_flows_of_a_destroyed_node(cluster: &Cluster, kubectl: &Kubectl<'_>) {
+    let folder = tempfile::tempdir().unwrap();
+    let page = fs::read_to_string(crate_path("../../docs/export.md")).unwrap();
+    let documented = page.split("```yaml\n").nth(1).unwrap().split("\n```").next().unwrap();
+    let store = LogStore::start(documented, folder.path(), MACHINE_ADDRESS.into()).unwrap();
+    // Run a daemon only on node 2. The nodes share a kernel, so a daemon on node 1 would report the same flows.
+    let only_second_node = r"nodeSelector.kubernetes\.io/hostname=node2";
+    let endpoint = format!("extraEnv[0].name=OTEL_EXPORTER_OTLP_ENDPOINT,extraEnv[0].value=http://{}", store.collector);
+    let install = &documented_commands("docs/install.md", "Helm")[0];
+    kubectl.run_shell(&format!("{install} --set '{only_second_node}' --set '{endpoint}'"));
+    assert_eq!(daemon_pids().len(), 1);
+
+    let [first, second] = [1, 2].map(|node| kubectl.pod("demo", "web", node));
+    kubectl.call(&second, &format!("http://{}:9999/", first.ip));
+    let has_call = |messages: &[String]| messages.iter().any(|message| message.contains(":9999"));
+    store.wait_for("* | fields _msg", has_call).await.unwrap();
+    cluster.destroy_node(2).unwrap();
+    let pod = format!("pod/{}", second.name);
+    kubectl.run(&["wait", "--for=delete", "--namespace=demo", &pod, "--timeout=180s"]);
+    assert!(daemon_pids().is_empty());
+
+    let (subject, url) = (format!("demo/{}", second.name), format!("http://{}", store.store));
+    let (_, why, errors) = kubectl.run_plugin(&["why", &subject, "--store", &url, "--output=json"]);
+    let why: Value = serde_json::from_str(&why).unwrap_or_else(|_| panic!("{why}{errors}"));
+    let to = why["troubles"][0]["to"].as_str().unwrap_or_else(|| panic!("{why:#}"));
+    assert!(to.ends_with(":9999") && why["troubles"][0]["class"] == "rejected", "{why:#}");
+}
+
+/// Checks the capabilities, the root file system and the rights in the cluster.
+fn has_only_the_required_permissions(kubectl: &Kubectl<'_>, installation: &Installation<'_>) {
+    let pids = daemon_pids();
+    assert_eq!(pids.len(), 2, "expected one daemon on each node");
+    for pid in pids {
+        let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+        let field = |name: &str| status.lines().find_map(|line| line.strip_prefix(name)).unwrap().trim();
+        // The capabilities NET_ADMIN, PERFMON and BPF.
+        let expected = "000000c000001000";
+        assert_eq!([field("CapEff:"), field("CapPrm:"), field("CapBnd:")], [expected; 3]);
+        assert_eq!([field("NoNewPrivs:"), field("Seccomp:")], ["1", "2"]);
+    }
+    let error = installation.run_and_fail(
+        1,
+        &["run", "--facts", "/dev/null", "--journal", "/flows.jsonl", "--socket", "/run/mesh-tracer/second.sock"],
+    );
+    assert!(error.contains("/flows.jsonl") && error.contains("Read-only file system"), "{error}");
+
+    let account = "--as=system:serviceaccount:mesh-tracer:mesh-tracer";
+    for [verb, resource] in
+        [["get", "secrets"], ["create", "pods"], ["delete", "pods"], ["get", "nodes/proxy"], ["create", "pods/exec"]]
+    {
+        let (is_allowed, output) = kubectl.try_run(&["auth", "can-i", verb, resource, "--all-namespaces", account]);
+        assert!(!is_allowed && output.trim() == "no", "{verb} {resource}: {output}");
+    }
+    let (is_allowed, output) = kubectl.try_run(&["get", "secrets", "--all-namespaces", account]);
+    assert!(!is_allowed && output.contains("Forbidden"), "{output}");
+    let (is_allowed, output) = kubectl.try_run(&["get", "pods", "--all-namespaces", account]);
+    assert!(is_allowed && output.contains("mesh-tracer"), "{output}");
+}
+
+fn both_nodes_report_a_call_between_them(
+    kubectl: &Kubectl<'_>,
+    installation: &Installation<'_>,
+    first: &Pod,
+    second: &Pod,
+) {
+    kubectl.call(first, &format!("http://{}:8080/", second.ip));
+    let is_call = |record: &Value| {
+        record["client"]["pod"] == *first.name
+            && record["server"]["pod"] == *second.name
+            && record["outcome"] != "still-connecting"
+    };
+    let [here, there] = [1, 2].map(|node| installation.wait_for_record(node, is_call));
+    for record in [&here, &there] {
+        assert_eq!(record["server"]["port"], 8080);
+        assert_eq!([&record["client"]["workload"], &record["server"]["workload"]], ["web", "web"], "{record}");
+        assert_eq!([&record["client"]["mesh"], &record["server"]["mesh"]], ["none", "none"], "{record}");
+        assert_eq!(record["class"], "unmeshed", "{record}");
+    }
+    assert!(here["handshake"].is_string() && here["handshake"] == there["handshake"], "{here} {there}");
+    assert_eq!([&here["node"], &there["node"]], ["node1", "node2"]);
+}
+
+/// A pod with `hostNetwork` has the address of its node, so only the cgroup distinguishes the pod from the node.
+fn distinguishes_host_network_pods_from_the_node(kubectl: &Kubectl<'_>, installation: &Installation<'_>, to: &Pod) {
+    let agent = kubectl.pod("demo", "agent", 1);
+    kubectl.call(&agent, &format!("http://{}:8080/", to.ip));
+    let record = installation.wait_for_record(1, |record| record["client"]["pod"] == *agent.name);
+    assert_eq!([&record["client"]["workload"], &record["server"]["pod"]], ["agent", &*to.name], "{record}");
+}
+
+/// The kubelet sends its probes from the node, and not from a pod.
+fn recognizes_probes_of_the_kubelet(installation: &Installation<'_>, pod: &Pod) {
+    let record = installation
+        .wait_for_record(1, |record| record["server"]["pod"] == *pod.name && record["client"]["pod"].is_null());
+    assert_eq!(record["traffic"], "probe", "{record}");
+}
+
+fn serves_only_metrics_at_the_address_of_the_pod(kubectl: &Kubectl<'_>) {
+    let tracer = kubectl.pod("mesh-tracer", "mesh-tracer", 2);
+    let metrics = get(&format!("{}:9464", tracer.ip), "/metrics");
+    let flow_metric = metrics
+        .lines()
+        .find(|line| line.starts_with("meshtracer_flows_total{") && line.contains(r#"source_workload="web""#));
+    assert!(flow_metric.is_some(), "{metrics}");
+    for path in ["/", "/flows", "/page"] {
+        assert!(get(&format!("{}:9464", tracer.ip), path).starts_with("HTTP/1.1 404"), "{path}");
+    }
+}
+
+/// Both nodes have a record of the call from `first` to `second`, but `observe` must show only one of these records.
+fn observe_shows_all_nodes(kubectl: &Kubectl<'_>, first: &Pod, second: &Pod) {
+    let between = ["--from-pod", &format!("demo/{}", first.name), "--to-pod", &format!("demo/{}", second.name)];
+    let observe = |more: &[&str]| kubectl.run_plugin(&[&["observe", "--all-nodes"], &between[..], more].concat());
+    let (status, json, summary) = observe(&["--output", "json"]);
+    let records: Vec<Value> = json.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    assert_eq!((status, records.len()), (Some(0), 1), "{json}{summary}");
+    assert!(summary.contains("1 shown") && summary.contains("0 lost"), "{summary}");
+    assert_eq!([&records[0]["client"]["pod"], &records[0]["server"]["pod"]], [&*first.name, &*second.name]);
+    let (_, compact, _) = observe(&[]);
+    assert!(compact.lines().count() == 1 && compact.lines().all(|line| line.chars().count() <= 120), "{compact}");
+}
+
+/// `observe -f` shows only new flows, so the test repeats a call until a flow appears.
+fn observe_follows_all_nodes(kubectl: &Kubectl<'_>, first: &Pod, second: &Pod) {
+    let (_, earlier, errors) = kubectl.run_plugin(&["observe", "-A", "--output=json", "--ip", &second.ip]);
+    assert!(!earlier.is_empty(), "the test needs earlier flows: {errors}");
+    let calls = kubectl.call_repeatedly(first, &format!("http://{}:8080/", second.ip));
+    let line = kubectl.spawn_plugin(&["observe", "-A", "-f", "--output=json", "--ip", &second.ip]).first_line();
+    let record: Value = serde_json::from_str(&line).unwrap();
+    assert_eq!([&record["client"]["pod"], &record["server"]["pod"]], [&*first.name, &*second.name], "{record}");
+    assert!(!earlier.contains(&record["id"].to_string()), "this flow is not new: {record}");
+    drop(calls);
+}
+
+/// Pauses the daemon of node 2. `observe` and `why` must name this node as missing, and `observe` must still show the
+/// flows of node 1.
+fn names_a_node_that_does_not_answer(kubectl: &Kubectl<'_>, first: &Pod) {
+    let daemon = daemon_pid("node2");
+    kill_process(daemon, Signal::STOP).unwrap();
+    let (status, json, errors) = kubectl.run_plugin(&["observe", "-A", "--output=json", "--ip", &first.ip]);
+    let (_, why, _) = kubectl.run_plugin(&["why", "-A", &format!("demo/{}", first.name), "--output=json"]);
+    kill_process(daemon, Signal::CONT).unwrap();
+    assert_eq!(status, Some(1), "{errors}");
+    assert!(errors.contains("node node2 is missing: ") && errors.contains("no answer"), "{errors}");
+    assert!(json.lines().count() > 0 && errors.contains(" shown"), "{errors}");
+    let why: Value = serde_json::from_str(&why).unwrap();
+    let unknown: Vec<_> =
+        why["unknown"].as_array().unwrap().iter().map(|limitation| limitation["says"].as_str().unwrap()).collect();
+    let missing = unknown.iter().filter(|text| text.contains("node node2 is missing: "));
+    assert_eq!(missing.count(), 1, "expected one limitation for node2: {unknown:?}");
+}
+
+/// `why` asks the daemons of all nodes. `explain` asks only the daemon that reported the flow.
+fn why_and_explain_work_for_flows_of_all_nodes(
+    kubectl: &Kubectl<'_>,
+    installation: &Installation<'_>,
+    first: &Pod,
+    second: &Pod,
+) {
+    // Nothing listens on this port.
+    kubectl.call(first, &format!("http://{}:9999/", second.ip));
+    for node in [1, 2] {
+        installation.wait_for_record(node, |record| record["server"]["port"] == 9999 && record["class"] == "rejected");
+    }
+    let subject = format!("demo/{}", second.name);
+    let (status, json, errors) = kubectl.run_plugin(&["why", "-A", &subject, "--output=json"]);
+    let why: Value = serde_json::from_str(&json).unwrap_or_else(|_| panic!("{status:?} {json}{errors}"));
+    let problems = why["troubles"].as_array().unwrap();
+    let rejected = problems.iter().find(|problem| problem["to"].as_str().unwrap().ends_with(":9999"));
+    let rejected = rejected.unwrap_or_else(|| panic!("{why:#}"));
+    assert_eq!(rejected["class"], "rejected", "{rejected}");
+    assert!(!rejected["patch_unknown"].as_str().unwrap_or_default().contains("recording"), "{rejected}");
+    let id = rejected["examples"][0]["id"].as_str().unwrap();
+    // The nodes share one kernel, so the probes of both nodes see the flow.
+    assert!(id.starts_with("node1-") || id.starts_with("node2-"), "{rejected}");
+    let (status, answer, errors) = kubectl.run_plugin(&["explain", id, "--kube", "--output=json"]);
+    let answer: Value = serde_json::from_str(&answer).unwrap_or_else(|_| panic!("{status:?} {answer}{errors}"));
+    assert_eq!([&answer["class"], &answer["reason"]], [&rejected["class"], &rejected["reason"]], "{answer}");
+    let (status, _, error) = kubectl.run_plugin(&["explain", "node9-1-1", "--kube"]);
+    assert!(status == Some(2) && error.contains("no daemon is running on the node of flow"), "{error}");
+}
+
+/// The browser page of `mesh-tracer page` must have the flows and the status of both nodes.
+fn page_shows_all_nodes(kubectl: &Kubectl<'_>) {
+    let mut page = kubectl.spawn_plugin(&["page", "-A"]);
+    let url = page.read_line();
+    let (address, path) = url.trim_end().strip_prefix("http://").unwrap().split_once('/').unwrap();
+    let status = get(address, &format!("/{path}status"));
+    assert!(status.contains(r#""node":"node1""#) && status.contains(r#""node":"node2""#), "{status}");
+    let mut flows = get_lines(address, &format!("/{path}flows"));
+    let mut nodes = BTreeSet::new();
+    while nodes.len() < 2 {
+        let line = flows.next().expect("flows of both nodes").unwrap();
+        if let Ok(record) = serde_json::from_str::<Value>(&line) {
+            nodes.extend(record["node"].as_str().map(str::to_owned));
+        }
+    }
+}
+
+/// The overlay `events` enables Kubernetes Events. `kubectl describe pod` shows them.
+fn writes_an_event_for_repeated_rejections(kubectl: &Kubectl<'_>, from: &Pod, to: &Pod) {
+    kubectl.run(&["apply", "-k", kubectl.create_overlay("events").to_str().unwrap()]);
+    kubectl.run(&["rollout", "status", "--namespace=mesh-tracer", "daemonset/mesh-tracer", "--timeout=120s"]);
+    for _ in 0..5 {
+        kubectl.call(from, &format!("http://{}:9999/", to.ip));
+    }
+    let describe = || kubectl.run(&["describe", "pod", "--namespace=demo", &to.name]);
+    let has_event = |text: &String| text.contains("mesh-tracer") && text.contains(&format!("{}:9999", to.name));
+    let description = (0..80).map(|_| describe()).find(has_event).unwrap_or_else(describe);
+    let event = description.lines().find(|line| line.contains(":9999")).unwrap_or_else(|| panic!("{description}"));
+    assert!(event.contains("Warning") && event.contains("demo/web"), "{event}");
+    let tracer = kubectl.pod("mesh-tracer", "mesh-tracer", 1);
+    // Ask the daemon on node 1, where the client runs. The server has no socket for a refused call, so on real nodes
+    // only the client's node reports the call. In this test, both nodes report it, because they share a kernel.
+    let status = || kubectl.exec(&tracer, &["/mesh-tracer", "status"]);
+    let has_events = |text: &String| text.contains("Kubernetes Events: ");
+    let text = (0..80).map(|_| status()).find(has_events).unwrap_or_else(status);
+    assert!(text.contains("Kubernetes Events: 1 written, 0 failed\n"), "{text}");
+}
+
+/// The old daemon writes all records before it ends, and neither daemon loses a kernel event.
+fn loses_no_events_in_an_upgrade(kubectl: &Kubectl<'_>, from: &Pod, to: &Pod) {
+    let before = kubectl.pod("mesh-tracer", "mesh-tracer", 1);
+    let log = kubectl.spawn(&["logs", "--namespace=mesh-tracer", "--follow", &before.name]);
+    let calls = kubectl.call_repeatedly(from, &format!("http://{}:8080/", to.ip));
+    kubectl.run(&["rollout", "restart", "--namespace=mesh-tracer", "daemonset/mesh-tracer"]);
+    kubectl.run(&["rollout", "status", "--namespace=mesh-tracer", "daemonset/mesh-tracer", "--timeout=120s"]);
+    drop(calls);
+    let log = log.wait_for_output();
+    assert!(log.contains("stopped: ") && log.contains(" 0 not written, 0 kernel events lost"), "{log}");
+    let after = kubectl.pod("mesh-tracer", "mesh-tracer", 1);
+    assert_ne!(before.name, after.name);
+    let status: Value =
+        serde_json::from_str(&kubectl.exec(&after, &["/mesh-tracer", "status", "--output", "json"])).unwrap();
+    for events in status["events"].as_array().unwrap() {
+        let count = |stage: &str| events[stage].as_u64().unwrap();
+        assert!(count("emitted") >= count("decoded") + count("malformed") + count("lost"), "{events}");
+        assert_eq!(count("lost"), 0, "{events}");
+    }
+}
+
+/// The real pods that replace the example pods in the documented commands.
+struct ReplacementPods<'a> {
+    first: &'a Pod,
+    second: &'a Pod,
+}
+
+/// The start of the script that runs the documented commands. It hides two folders of this machine from these commands,
+/// by mounting empty file systems over the folders. `/run/mesh-tracer` is hidden because it may contain the socket of
+/// another daemon. `/usr/local/bin` is hidden because a documented command creates a link there.
+const PRELUDE: &str = r#"
+mount --make-rprivate /
+mkdir -p /run/mesh-tracer
+mount -t tmpfs tmpfs /run/mesh-tracer
+mount -t tmpfs tmpfs /usr/local/bin
+step() { echo "== $*" >&2; }
+wait_for() {
+    for _ in $(seq 600); do grep -q "$1" "$2" && return; sleep 0.1; done
+    cat "$2" >&2; exit 1
+}
+"#;
+
+/// Runs the commands of `README.md` and `docs/oncall.md`, with the names of real pods and flows.
+fn documented_commands_work(kubectl: &Kubectl<'_>, first: &Pod, second: &Pod) {
+    let pods = ReplacementPods { first, second };
+    let commands = |page, heading| {
+        let lines = documented_commands(page, heading).into_iter();
+        lines.map(|line| line.split(" #").next().unwrap_or_default().trim().to_owned())
+    };
+    let mut usage: Vec<String> = commands("README.md", "Usage").collect();
+    assert_eq!(usage.remove(0), "cargo xtask build");
+    let (daemons, clients): (Vec<_>, Vec<_>) = usage.into_iter().partition(|line| line.contains("mesh-tracer run "));
+    let on_call = ["Start here", "More detail"].into_iter().flat_map(|heading| commands("docs/oncall.md", heading));
+    let mut script = PRELUDE.to_owned();
+    for daemon in &daemons {
+        // Delete the log of the previous daemon. Otherwise, `wait_for` could find `INFO ready` in the old log.
+        write!(
+            script,
+            "step '{daemon}'\nrm -f log\n{daemon} >out 2>log & P=$!\nwait_for 'INFO ready' log\nkill $P\nwait $P\n"
+        )
+        .unwrap();
+    }
+    // The other commands need a running daemon with a rejected flow.
+    let daemon = &daemons[0];
+    writeln!(script, "rm -f log\n{daemon} >flows 2>log & D=$!\nwait_for 'INFO ready' log").unwrap();
+    script += &pods.rejected_call();
+    writeln!(script, "wait_for '\"pod\":\"{}\"' flows", second.name).unwrap();
+    for command in clients.into_iter().chain(on_call) {
+        script += &pods.script_for(&command);
+    }
+    script += "kill $D\nwait $D\n";
+    let folder = kubectl.folder().join("pages");
+    fs::create_dir_all(&folder).unwrap();
+    let facts = crate_path("../lab/meshes/demo/cluster.yaml");
+    fs::copy(facts, folder.join("cluster.yaml")).unwrap();
+    // The input for the documented `impact` command. The pods in the namespace `demo` are not in a mesh, so this change
+    // breaks nothing.
+    let change = "apiVersion: security.istio.io/v1\nkind: PeerAuthentication\nmetadata: {name: default, namespace: demo}\n\
+                  spec: {mtls: {mode: STRICT}}\n";
+    fs::write(folder.join("change.yaml"), change).unwrap();
+    fs::write(folder.join("script"), &script).unwrap();
+    let mut shell = Command::new("unshare");
+    shell.args(["--mount", "timeout", "300", "sh", "-eu", "script"]);
+    let output = kubectl.add_to_path(&mut shell).current_dir(&folder).output().unwrap();
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{}\n{errors}", output.status);
+}
+
+impl ReplacementPods<'_> {
+    /// Returns a command that calls a port on which nothing listens.
+    fn rejected_call(&self) -> String {
+        let Pod { namespace, name, .. } = self.first;
+        let url = format!("http://{}:9999/", self.second.ip);
+        format!("kubectl exec --namespace={namespace} {name} -- sh -c 'wget -q -O - {url} || true'\n")
+    }
+
+    /// Returns the script for one command of the documentation.
+    fn script_for(&self, line: &str) -> String {
+        let line = line
+            .replace("--from shop/web-0", &format!("--from demo/{}", self.first.name))
+            .replace("10.244.1.7", &self.second.ip)
+            .replace("shop/web-0", &format!("demo/{}", self.second.name))
+            .replace("shop/web", "demo/web");
+        let mut script = format!("step '{}'\n", line.replace('\'', ""));
+        if line.contains("FLOW_ID") {
+            script +=
+                "ID=$(mesh-tracer observe --rejected -o json --last 1 | sed 's/.*\"id\":\"\\([^\"]*\\)\".*/\\1/')\n";
+            script += &line.replace("FLOW_ID", "$ID");
+        } else if line.contains("observe -f") {
+            // `observe -f` shows only new flows, so the script makes calls until a flow appears.
+            writeln!(script, "{line} >out & P=$!").unwrap();
+            let call = self.rejected_call();
+            writeln!(script, "for _ in $(seq 100); do\n{call}[ -s out ] && break\ndone").unwrap();
+            script += "wait_for REJECTED out\nkill -INT $P\nwait $P";
+        } else if line.contains("mesh-tracer page") {
+            write!(script, "{line} >out & P=$!\nwait_for http://127.0.0.1 out\nkill -INT $P\nwait $P").unwrap();
+        } else if line.contains(" check") || line.contains(" status") {
+            // The exit status is 1, because the cluster has no Istio.
+            write!(script, "{{ {line}; }} || [ $? = 1 ]").unwrap();
+        } else {
+            script += &line;
+        }
+        script + "\n"
+    }
+}

@@ -1,0 +1,250 @@
+//! Tests against a real API server with etcd. Most tests share one server. A test that would disturb the others starts
+//! its own.
+
+#![expect(clippy::unwrap_used, reason = "in a test an unwrap is an assertion with a line number")]
+
+mod access;
+mod chart;
+mod daemon;
+mod events;
+mod explain;
+mod fixes;
+mod manifests;
+mod objects;
+mod on_demand;
+mod outages;
+
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::OnceCell;
+use tokio::sync::mpsc::{Receiver, Sender, channel};
+use tokio::task::JoinHandle;
+use tracer_istio::mesh::facts::{Delta, Kind, ObjectKey};
+use tracer_istio::mesh::index::Index;
+use tracer_istio::net::Ktime;
+use tracer_kube::watch::{
+    ActivityByKind, ApiConnection, ApiTarget, ApiTiming, ClusterWatch, FactDemand, PodScope, Rbac, WatchState,
+    WatchUpdate, new_activity,
+};
+use tracer_lab::kubernetes::{
+    ApiServer, ApiServerOptions, ServiceAccount, parse_objects, read_istio_crds, render_kubeconfig,
+};
+use tracer_objects::{ClusterChange, IstioInstallation, LowerError, ObjectKind};
+
+/// The namespace of the daemon.
+const NAMESPACE: &str = "mesh-tracer";
+/// The longest time that a test waits for a change. A change normally arrives much sooner.
+const TIMEOUT: Duration = Duration::from_mins(1);
+
+/// A watcher of the cluster. Like the daemon, it applies all updates to an `Index` of facts. It also keeps a list of
+/// the changes of this index.
+struct TestWatcher {
+    updates: Receiver<WatchUpdate>,
+    demands: Sender<FactDemand>,
+    task: JoinHandle<()>,
+    istio: IstioInstallation,
+    activity: ActivityByKind,
+    index: Index,
+    /// The changes of the index. Tests may clear them.
+    changes: Vec<Delta>,
+    states: BTreeMap<String, WatchState>,
+    /// Every state that a watch has reported, the oldest first.
+    state_history: Vec<String>,
+    malformed: Vec<String>,
+    skipped: Vec<LowerError>,
+    relists: usize,
+    now: u64,
+}
+
+impl TestWatcher {
+    fn start(watch: ClusterWatch, connection: Arc<ApiConnection>) -> Self {
+        let (sender, updates) = channel(64);
+        let activity = new_activity();
+        let istio = watch.istio.clone();
+        let task_activity = activity.clone();
+        let (demands, demanded) = channel(64);
+        let mut index = Index::new();
+        if let PodScope::OnDemand(node) = &watch.pods {
+            index.read_on_demand(node.as_str().into());
+        }
+        let task = tokio::spawn(async move { watch.run(&connection, &task_activity, sender, demanded).await });
+        Self {
+            updates,
+            demands,
+            task,
+            istio,
+            activity,
+            index,
+            changes: Vec::new(),
+            states: BTreeMap::new(),
+            state_history: Vec::new(),
+            malformed: Vec::new(),
+            skipped: Vec::new(),
+            relists: 0,
+            now: 0,
+        }
+    }
+
+    /// Applies updates until the condition is true. After `TIMEOUT`, panics with a message that begins with `what`.
+    async fn wait_until(&mut self, what: &str, condition: impl Fn(&Self) -> bool) {
+        let waiting = tokio::time::timeout(TIMEOUT, async {
+            while !condition(self) {
+                let update = self.updates.recv().await.expect("the watches go on");
+                self.apply_update(update);
+            }
+        });
+        assert!(waiting.await.is_ok(), "{what}: not within {TIMEOUT:?}; states: {:?}", self.states);
+    }
+
+    async fn wait_until_synced(&mut self) {
+        let kinds = ObjectKind::ALL.map(ObjectKind::fact_kind);
+        self.wait_until("everything is synced", |w| kinds.iter().all(|kind| w.index.is_synced(*kind))).await;
+    }
+
+    /// Returns the simulated time. Each change of the index and each call of `advance` moves it forward.
+    fn now(&self) -> Ktime {
+        Ktime(self.now)
+    }
+
+    fn advance(&mut self, time: Duration) {
+        self.now = (self.now() + time).0;
+    }
+
+    /// Returns the names of all pods in the index.
+    fn pods(&self) -> Vec<String> {
+        let mut pods: Vec<_> = self.index.keys(Kind::Pod).iter().map(ObjectKey::to_string).collect();
+        pods.sort();
+        pods
+    }
+
+    /// Stops the watches and waits for their end.
+    async fn stop(self) {
+        drop(self.updates);
+        self.task.await.expect("the watches end by themselves");
+    }
+
+    fn apply_update(&mut self, update: WatchUpdate) {
+        match update {
+            WatchUpdate::Event(event) => match ClusterChange::from_event(event, &self.istio) {
+                Ok(change) => self.apply_changes(change),
+                Err(error) => self.skipped.push(error),
+            },
+            WatchUpdate::Relisted(relist) => {
+                self.relists += 1;
+                let deletions = ClusterChange::deletions(&relist, &self.index);
+                self.apply_changes(deletions);
+            }
+            WatchUpdate::Malformed { object, why } => self.malformed.push(format!("{object}: {why}")),
+            WatchUpdate::State(watched, state) => {
+                self.state_history.push(format!("{watched}: {state}"));
+                self.states.insert(watched.to_string(), state);
+            }
+        }
+    }
+
+    fn apply_changes(&mut self, changes: impl IntoIterator<Item = ClusterChange>) {
+        for change in changes {
+            if change.is_new_to(&self.index) {
+                self.now += 1;
+                self.index.apply(Ktime(self.now), &change.delta);
+                self.changes.push(change.delta);
+            }
+        }
+    }
+}
+
+/// Returns the API server that most tests share. It has Istio's CRDs and the daemon's ServiceAccount. A test that would
+/// disturb the others starts its own server.
+async fn shared_server() -> &'static ApiServer {
+    static SERVER: OnceCell<ApiServer> = OnceCell::const_new();
+    SERVER.get_or_init(async || start_server(ApiServerOptions::default()).await).await
+}
+
+async fn start_server(options: ApiServerOptions) -> ApiServer {
+    let server = ApiServer::start(options).await.unwrap();
+    server.install(read_istio_crds().unwrap()).await.unwrap();
+    apply_roles(&server).await;
+    server
+}
+
+/// Returns much shorter delays than in production.
+fn timing() -> ApiTiming {
+    ApiTiming {
+        min_backoff: Duration::from_millis(20),
+        max_backoff: Duration::from_millis(200),
+        absent_retry: Duration::from_millis(100),
+        credentials_reload: Duration::from_millis(20),
+        ..ApiTiming::default()
+    }
+}
+
+fn cluster_watch() -> ClusterWatch {
+    ClusterWatch { istio: IstioInstallation::default(), pods: PodScope::All, timing: timing(), streaming: true }
+}
+
+/// Returns the ServiceAccount of the daemon.
+fn account() -> ServiceAccount {
+    ServiceAccount::new(NAMESPACE, "mesh-tracer")
+}
+
+/// Creates the daemon's ServiceAccount and RBAC roles, the same as in `manifests/base/rbac.yaml`.
+async fn apply_roles(server: &ApiServer) {
+    for name in [NAMESPACE, "istio-system"] {
+        server.admin().apply(&namespace(name)).await.unwrap();
+    }
+    let rbac = Rbac { namespace: NAMESPACE.to_owned(), istio: IstioInstallation::default(), events: false };
+    for object in parse_objects(&rbac.manifest()).unwrap() {
+        server.admin().apply(&object).await.unwrap();
+    }
+}
+
+/// Writes a kubeconfig with the token of a ServiceAccount, for the API server at `url`.
+async fn write_kubeconfig(server: &ApiServer, account: &ServiceAccount, url: &str) -> PathBuf {
+    let token = account.token(server).await.unwrap();
+    let ca = server.ca();
+    write_file(
+        server,
+        &render_kubeconfig(url, url.starts_with("https").then_some(&*ca), &format!("{{token: {token}}}")),
+    )
+}
+
+/// Writes a file that is deleted together with the server.
+fn write_file(server: &ApiServer, text: &str) -> PathBuf {
+    use std::sync::atomic::{AtomicU32, Ordering};
+    static FILES: AtomicU32 = AtomicU32::new(0);
+    let file = server.folder().join(format!("kubeconfig-{}", FILES.fetch_add(1, Ordering::Relaxed)));
+    fs::write(&file, text).unwrap();
+    file
+}
+
+async fn connect(kubeconfig: PathBuf) -> Arc<ApiConnection> {
+    ApiConnection::open(ApiTarget::Kubeconfig { file: Some(kubeconfig), context: None }, timing()).await.unwrap()
+}
+
+fn namespace(name: &str) -> Value {
+    json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": name } })
+}
+
+fn pod(namespace: &str, name: &str, ip: &str) -> Value {
+    json!({
+        "apiVersion": "v1", "kind": "Pod",
+        "metadata": {
+            "name": name, "namespace": namespace, "uid": format!("{namespace}-{name}-{ip}"),
+            "creationTimestamp": "2026-08-01T00:00:00Z", "labels": { "app": name },
+        },
+        "spec": { "containers": [{ "name": "app", "image": "app" }], "nodeName": "n1" },
+        "status": { "phase": "Running", "podIP": ip, "podIPs": [{ "ip": ip }] },
+    })
+}
+
+fn peer_authentication(namespace: &str, mode: &str) -> Value {
+    json!({
+        "apiVersion": "security.istio.io/v1", "kind": "PeerAuthentication",
+        "metadata": { "name": "default", "namespace": namespace, "creationTimestamp": "2026-08-01T00:00:00Z" },
+        "spec": { "mtls": { "mode": mode } },
+    })
+}

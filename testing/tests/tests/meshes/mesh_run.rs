@@ -1,0 +1,433 @@
+//! Runs a mesh of `tracer-lab` with a daemon, and makes the calls in the `calls.jsonl` of the mesh. The daemon records
+//! its inputs on a tape. In a real cluster, the two pods of a call are often on different nodes. To simulate this, the
+//! tests also replay the tape as if only one pod ran on the node.
+
+use crate::score::client_address;
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{self, TryRecvError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tracer_api::{Line, Record};
+use tracer_cli::command::replay::replay;
+use tracer_engine::socket::KernelEvent;
+use tracer_istio::net::NetNs;
+use tracer_lab::refusal::{BpfCommand, BpfRefusal};
+use tracer_lab::{Call, CallOrigin, CallResult, Mesh, MeshOptions, PodName};
+use tracer_recording::replay::Replay;
+use tracer_recording::tape::{TapeHeader, TapeInput, TapeReader};
+
+/// Only one mesh may run at a time. All meshes use the same addresses, and a daemon traces the connections of the whole
+/// machine.
+static ALONE: Mutex<()> = Mutex::new(());
+
+/// The calls of one run, with the daemon's tape and journal.
+pub(crate) struct MeshRun {
+    pub(crate) calls: Vec<TestedCall>,
+    pub(crate) pods: Vec<PodNetns>,
+    pub(crate) tape: PathBuf,
+    journal: Vec<Record>,
+    _alone: MutexGuard<'static, ()>,
+}
+
+/// A call, and its result as the client application saw it.
+pub(crate) struct TestedCall {
+    pub(crate) call: Call,
+    pub(crate) result: CallResult,
+}
+
+pub(crate) struct PodNetns {
+    pub(crate) name: PodName,
+    /// Whether the pod has `hostNetwork`, so that `netns` is the node's namespace.
+    is_node: bool,
+    pub(crate) netns: NetNs,
+}
+
+struct Daemon {
+    child: Child,
+    folder: PathBuf,
+    listen: SocketAddr,
+}
+
+impl MeshRun {
+    /// Makes every call of the mesh that belongs to no scenario.
+    pub(crate) fn with_all_calls(name: &str) -> Self {
+        Self::with(name, name, &MeshOptions::default(), Duration::from_millis(60), usual_calls)
+    }
+
+    /// Makes the calls of one scenario of the mesh, one every `interval`.
+    pub(crate) fn with_scenario(name: &str, scenario: &str, interval: Duration) -> Self {
+        let folder = format!("{name}-{scenario}");
+        let run = Self::with(name, &folder, &MeshOptions::default(), interval, |mesh| mesh.calls_of_scenario(scenario));
+        assert!(!run.calls.is_empty(), "the mesh {name} has no scenario {scenario}");
+        run
+    }
+
+    /// Makes every call of the mesh, while the daemon runs with `--first-bytes off`.
+    pub(crate) fn without_first_bytes(name: &str) -> Self {
+        let flags = ["--first-bytes", "off"];
+        let folder = format!("{name}-without-first-bytes");
+        Self::trace_calls(name, &folder, &flags, &MeshOptions::default(), Duration::from_millis(60), usual_calls)
+    }
+
+    /// Starts the mesh `name`, and makes the calls that `choose` returns, one every `interval`. The tape and the
+    /// journal stay in `folder` until the next run.
+    pub(crate) fn with(
+        name: &str,
+        folder: &str,
+        options: &MeshOptions,
+        interval: Duration,
+        choose: impl Fn(&Mesh) -> Vec<Call>,
+    ) -> Self {
+        Self::trace_calls(name, folder, &[], options, interval, choose)
+    }
+
+    /// Makes the calls while a daemon traces them. The tape and the journal stay in `folder` until the next run.
+    fn trace_calls(
+        name: &str,
+        folder: &str,
+        flags: &[&str],
+        options: &MeshOptions,
+        interval: Duration,
+        choose: impl Fn(&Mesh) -> Vec<Call>,
+    ) -> Self {
+        let alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+        let mesh = Mesh::up(name, options).unwrap_or_else(|error| panic!("{error:#}"));
+        let daemon = Daemon::start(folder, &mesh.facts(), flags);
+        let calls = choose(&mesh);
+        let results = mesh.call_all(&calls, interval).unwrap_or_else(|error| panic!("{error:#}"));
+        wait_until_closed(&mesh, &results);
+        let calls = calls.into_iter().zip(results).map(|(call, result)| TestedCall { call, result }).collect();
+        let pods = mesh.pods().iter().map(|pod| PodNetns {
+            name: pod.name().clone(),
+            is_node: pod.has_host_network(),
+            netns: NetNs(u32::try_from(pod.netns_inode()).expect("inode numbers of namespaces are 32 bits wide")),
+        });
+        let pods = pods.collect();
+        let folder = daemon.stop();
+        let tape = folder.join("tape");
+        let written = fs::read_to_string(folder.join("flows.jsonl")).expect("a journal is text");
+        assert!(replay_tape(&tape) == written, "{} does not replay to its journal", tape.display());
+        let mut journal = parse_journal(&written);
+        // The last record of a flow has the final verdict. Reverse the journal, so that `record_of` finds this record
+        // first.
+        journal.reverse();
+        Self { calls, pods, tape, journal, _alone: alone }
+    }
+
+    /// Starts and stops the daemon repeatedly. During each start, the lab makes a call every `INTERVAL`.
+    pub(crate) fn with_restarts(name: &str, calls: &[&str], times: usize) -> Self {
+        const INTERVAL: Duration = Duration::from_millis(4);
+        /// The duration of one round of calls. The lab repeats the round until the daemon has started.
+        const ROUND: Duration = Duration::from_millis(1600);
+        let alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+        let mesh = Mesh::up(name, &MeshOptions::default()).unwrap_or_else(|error| panic!("{error:#}"));
+        let calls: Vec<Call> = calls.iter().map(|id| crate::find_call(mesh.calls(), id)).collect();
+        let round: Vec<Call> = calls.into_iter().cycle().take(ROUND.div_duration_f64(INTERVAL) as usize).collect();
+        let (mut calls, mut journal) = (Vec::new(), Vec::new());
+        let mut tape = PathBuf::new();
+        for time in 0..times {
+            // The calls go on until `keep_calling` is dropped. If `Daemon::start` panics, unwinding drops
+            // `keep_calling`, so the calls still stop.
+            let (keep_calling, stop) = mpsc::sync_channel::<()>(0);
+            let (mesh, round) = (&mesh, &round);
+            let call_until_stopped = move || {
+                let mut called = Vec::new();
+                while stop.try_recv() == Err(TryRecvError::Empty) {
+                    let results = mesh.call_all(round, INTERVAL).unwrap_or_else(|error| panic!("{error:#}"));
+                    called.extend(round.iter().cloned().zip(results).map(|(call, result)| TestedCall { call, result }));
+                }
+                called
+            };
+            let (called, written) = std::thread::scope(|threads| {
+                let calling = threads.spawn(call_until_stopped);
+                let start = || Daemon::start(&format!("start-{name}-{time}"), &mesh.facts(), &[]);
+                // In a pod without hostPID, the daemon cannot list the sockets that are open at its start. Half of the
+                // starts simulate such a pod: the kernel refuses to load the probe that lists these sockets.
+                let daemon = if time % 2 == 0 { start() } else { refuse_open_sockets().during(start) };
+                drop(keep_calling);
+                let called = calling.join().expect("every call was made");
+                let folder = daemon.stop();
+                tape = folder.join("tape");
+                (called, fs::read_to_string(folder.join("flows.jsonl")).expect("a journal is text"))
+            });
+            calls.extend(called);
+            journal.extend(parse_journal(&written));
+        }
+        Self { calls, pods: Vec::new(), tape, journal, _alone: alone }
+    }
+
+    /// Returns the records of a run from `with_restarts`, the oldest first.
+    pub(crate) fn records(&self) -> &[Record] {
+        &self.journal
+    }
+
+    /// Makes one call while the daemon has stale facts. `edit` turns the YAML of the real facts into the stale facts.
+    /// Returns the call's record, and the line of /metrics that begins with `metric`.
+    pub(crate) fn with_stale_facts(
+        name: &str,
+        call: &str,
+        edit: impl Fn(&str) -> String,
+        metric: &str,
+    ) -> (Record, String) {
+        let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+        let mesh = Mesh::up(name, &MeshOptions::default()).unwrap_or_else(|error| panic!("{error:#}"));
+        let facts = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("stale-{name}.yaml"));
+        let current = fs::read_to_string(mesh.facts()).expect("facts are text");
+        let stale = edit(&current);
+        assert_ne!(stale, current, "`edit` changed nothing");
+        fs::write(&facts, stale).expect("facts can be written");
+        let daemon = Daemon::start(&format!("stale-{name}"), &facts, &[]);
+        let call = crate::find_call(mesh.calls(), call);
+        let result = mesh.call(&call).unwrap_or_else(|error| panic!("{error:#}"));
+        let counted = daemon.metric(metric);
+        let folder = daemon.stop();
+        let written = fs::read_to_string(folder.join("flows.jsonl")).expect("a journal is text");
+        let tested = TestedCall { call, result };
+        let record = parse_journal(&written).into_iter().rev().find(|record| tested.has_record(record));
+        (record.unwrap_or_else(|| panic!("no record of {:?}", tested.result)), counted)
+    }
+
+    /// Makes the calls, and then runs the closure `inspect` while the daemon is still running. The closure gets the
+    /// address that serves /metrics, and the folder that contains the daemon's socket.
+    pub(crate) fn inspect<T>(name: &str, calls: &[&str], inspect: impl FnOnce(SocketAddr, &Path) -> T) -> T {
+        let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+        let mesh = Mesh::up(name, &MeshOptions::default()).unwrap_or_else(|error| panic!("{error:#}"));
+        let daemon = Daemon::start(&format!("asked-{name}"), &mesh.facts(), &[]);
+        for call in calls {
+            mesh.call(&crate::find_call(mesh.calls(), call)).unwrap_or_else(|error| panic!("{error:#}"));
+        }
+        let result = inspect(daemon.listen, &daemon.folder);
+        daemon.stop();
+        result
+    }
+
+    pub(crate) fn record_of(&self, tested: &TestedCall) -> Option<&Record> {
+        self.journal.iter().find(|record| tested.has_record(record))
+    }
+
+    /// Returns records that belong to none of the calls.
+    pub(crate) fn unexpected_records(&self) -> Vec<&Record> {
+        let apps = self.journal.iter().filter(|record| record.traffic == "app");
+        apps.filter(|record| !self.calls.iter().any(|tested| tested.has_record(record))).collect()
+    }
+
+    /// Returns the `handshake` of the call's record. This value identifies the connection between the pods, and is the
+    /// same in the records of both nodes.
+    pub(crate) fn handshake_of(&self, tested: &TestedCall) -> Option<&str> {
+        self.record_of(tested)?.handshake.as_deref()
+    }
+
+    /// Replaces the mesh's tape in `tests/tapes` with the tape of this run, if `MESH_TRACER_KEEP_TAPES` is set.
+    #[expect(clippy::disallowed_methods, reason = "a switch of this test, not of the product")]
+    pub(crate) fn keep_tape(&self, mesh: &str) {
+        if std::env::var_os("MESH_TRACER_KEEP_TAPES").is_none() {
+            return;
+        }
+        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../data/tapes").join(mesh);
+        fs::create_dir_all(&folder).expect("../data/tapes can be written");
+        let compressed = File::open(&self.tape).expect("a tape");
+        let lines = zstd::decode_all(compressed).expect("a whole frame");
+        fs::write(folder.join("input.jsonl"), lines).expect("../data/tapes can be written");
+        fs::write(folder.join("expected.jsonl"), replay_tape(&self.tape)).expect("../data/tapes can be written");
+    }
+}
+
+/// Waits until no client socket in a pod is in the state LAST_ACK, so that the tape gets the close of such a socket.
+///
+/// The kernel sometimes drops a FIN that arrives while the server's socket closes. The client's socket then stays in
+/// LAST_ACK until it has sent the FIN again, about 200 ms after the call has returned.
+fn wait_until_closed(mesh: &Mesh, results: &[CallResult]) {
+    let clients: BTreeSet<String> = results.iter().filter_map(|result| Some(result.local?.to_string())).collect();
+    for pod in mesh.pods() {
+        let is_closed = || {
+            let mut ss = Command::new("ss");
+            let listed = ss.args(["-N", pod.netns_name(), "-Htn", "state", "last-ack"]).output().expect("ss runs");
+            assert!(listed.status.success(), "ss failed: {}", String::from_utf8_lossy(&listed.stderr));
+            // The columns are two queue lengths, the local address and the remote address.
+            let listed = String::from_utf8_lossy(&listed.stdout);
+            !listed.lines().filter_map(|line| line.split_whitespace().nth(2)).any(|local| clients.contains(local))
+        };
+        assert!((0..10_000).any(|_| is_closed()), "a client in {} stays in LAST_ACK", pod.name());
+    }
+}
+
+fn usual_calls(mesh: &Mesh) -> Vec<Call> {
+    mesh.calls().to_vec()
+}
+
+/// Returns whether the record shows that the application refused a call that had come through a tunnel.
+pub(crate) fn is_refused_in_tunnel(record: &Record) -> bool {
+    record.evidence.iter().any(|seen| seen.says == "the application refused the destination's ztunnel")
+}
+
+fn refuse_open_sockets() -> BpfRefusal {
+    BpfRefusal { command: BpfCommand::LoadProgram("open_sockets"), errno: libc::EPERM }
+}
+
+impl TestedCall {
+    /// Returns whether the client runs in the network namespace of this pod. A client on the node, such as the kubelet,
+    /// shares the node's network namespace with every pod that has `hostNetwork`.
+    pub(crate) fn is_from(&self, pod: &PodNetns) -> bool {
+        match &self.call.from {
+            CallOrigin::Pod(name) => *name == pod.name,
+            CallOrigin::Node(_) => pod.is_node,
+        }
+    }
+
+    /// Returns whether the record belongs to this call.
+    pub(crate) fn has_record(&self, record: &Record) -> bool {
+        let destination = SocketAddr::new(record.server.ip, record.server.port);
+        self.result.local == Some(client_address(record)) && self.call.request.to == destination
+    }
+}
+
+impl Daemon {
+    fn start(mesh: &str, facts: &Path, flags: &[&str]) -> Self {
+        let folder = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("mesh-{mesh}"));
+        if folder.exists() {
+            fs::remove_dir_all(&folder).expect("the folder of the last run can be removed");
+        }
+        fs::create_dir_all(&folder).expect("a folder for this run");
+        let listen = TcpListener::bind("127.0.0.1:0").and_then(|free| free.local_addr()).expect("a free port");
+        let mut command = Command::new(tracer_tests::mesh_tracer());
+        command.args(["run", "--node-name", "node-1", "--journal", "flows.jsonl", "--tape", "tape"]);
+        // The path of a Unix socket must be shorter than 108 bytes, so use a relative path.
+        command.args(["--socket", "flows.sock", "--listen", &listen.to_string(), "--facts"]).arg(facts).args(flags);
+        let child = command.current_dir(&folder).stderr(Stdio::piped()).spawn().expect("mesh-tracer starts");
+        let mut daemon = Self { child, folder, listen };
+        daemon.wait_until_ready();
+        daemon
+    }
+
+    /// Reads the log until the daemon is ready.
+    fn wait_until_ready(&mut self) {
+        let mut log = BufReader::new(self.child.stderr.take().expect("a piped stderr"));
+        let mut seen = String::new();
+        while log.read_line(&mut seen).expect("a readable log") > 0 {
+            if seen.lines().last().is_some_and(|line| line.contains("tracing node")) {
+                // Continue to read, because the daemon would block on a full pipe.
+                let mut rest = File::create(self.folder.join("log")).expect("a log file");
+                std::thread::spawn(move || std::io::copy(&mut log, &mut rest));
+                return;
+            }
+        }
+        panic!("mesh-tracer did not become ready:\n{seen}");
+    }
+
+    /// Waits until /metrics has a line that starts with `name`, and returns it.
+    fn metric(&self, name: &str) -> String {
+        let scrape = || {
+            let mut stream = TcpStream::connect(self.listen).expect("/metrics is served");
+            write!(stream, "GET /metrics HTTP/1.1\r\nhost: n\r\nconnection: close\r\n\r\n").expect("it listens");
+            let mut page = String::new();
+            stream.read_to_string(&mut page).expect("a page");
+            page.lines().find(|line| line.starts_with(name)).map(str::to_owned)
+        };
+        (0..20_000).find_map(|_| scrape()).unwrap_or_else(|| panic!("no {name} on /metrics"))
+    }
+
+    fn stop(mut self) -> PathBuf {
+        let asked = Command::new("kill").arg(self.child.id().to_string()).status().expect("kill runs");
+        assert!(asked.success(), "the daemon ended before the test stopped it");
+        let ended = self.child.wait().expect("the daemon ends");
+        assert!(ended.success(), "the daemon ended with {ended}: see {}", self.folder.join("log").display());
+        std::mem::take(&mut self.folder)
+    }
+}
+
+impl Drop for Daemon {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+fn parse_journal(text: &str) -> Vec<Record> {
+    let lines =
+        text.lines().map(|line| tracer_api::read_line(line).unwrap_or_else(|garbage| panic!("{garbage}: {line}")));
+    let records = lines.filter_map(|line| match line {
+        Line::Record(record) => Some(*record),
+        // A loss alone does not fail the test. The test fails only if a call's record is missing or has a wrong
+        // verdict.
+        Line::Lost(loss) => {
+            println!("something was lost: {loss:?}");
+            None
+        }
+    });
+    records.collect()
+}
+
+/// Replays the tape as if `pod` were alone on its node. Leaves out the socket events of other network namespaces, and
+/// the packet drops in other pods.
+pub(crate) fn replay_pod(tape: &Path, pod: &PodNetns, pods: &[PodNetns]) -> Vec<Record> {
+    replay_node(tape, &[pod], pods)
+}
+
+/// Replays the tape like `replay_pod`, for a node with the pods `on_node`.
+pub(crate) fn replay_node(tape: &Path, on_node: &[&PodNetns], pods: &[PodNetns]) -> Vec<Record> {
+    replay_filtered(tape, |_| {}, |input| is_visible_to(input, on_node, pods))
+}
+
+/// Replays the tape like `replay_pod`, as if the daemon had started long before the first call. Tests of tunnels need
+/// this: the lab makes its calls right after the daemon's start, but in its first two seconds, a daemon reports no
+/// calls that arrive through tunnels.
+pub(crate) fn replay_pod_after_start(tape: &Path, pod: &PodNetns, pods: &[PodNetns]) -> Vec<Record> {
+    replay_filtered(tape, |header| header.engine.attached = None, |input| is_visible_to(input, &[pod], pods))
+}
+
+fn is_visible_to(input: &TapeInput, on_node: &[&PodNetns], pods: &[PodNetns]) -> bool {
+    let is_on_node = |netns: NetNs| on_node.iter().any(|pod| pod.netns == netns);
+    match input {
+        TapeInput::Kernel(KernelEvent::Socket(event)) => is_on_node(event.socket.owner.netns),
+        TapeInput::Kernel(KernelEvent::Dropped(dropped)) => {
+            is_on_node(dropped.netns) || pods.iter().all(|other| other.is_node || dropped.netns != other.netns)
+        }
+        TapeInput::Kernel(KernelEvent::DropCount(_) | KernelEvent::CgroupOwner(_))
+        | TapeInput::Cluster { .. }
+        | TapeInput::Tick(_)
+        | TapeInput::Clock(_)
+        | TapeInput::Lost { .. } => true,
+    }
+}
+
+/// Returns the output of `mesh-tracer replay`.
+fn replay_tape(tape: &Path) -> String {
+    let file = File::open(tape).unwrap_or_else(|error| panic!("no tape {}: {error}", tape.display()));
+    let mut lines = Vec::new();
+    replay(BufReader::new(file), &mut lines).expect("every line of the tape can be read");
+    String::from_utf8(lines).expect("records are text")
+}
+
+fn replay_filtered(tape: &Path, edit: impl Fn(&mut TapeHeader), keep: impl Fn(&TapeInput) -> bool) -> Vec<Record> {
+    let (mut header, mut inputs) = read_tape(tape);
+    edit(&mut header);
+    inputs.retain(keep);
+    let mut records = replay_inputs(&header, inputs);
+    // The last record of a flow has the final verdict. Reverse the records, so that the tests find this record first.
+    records.reverse();
+    records
+}
+
+pub(crate) fn read_tape(tape: &Path) -> (TapeHeader, Vec<TapeInput>) {
+    let file = File::open(tape).unwrap_or_else(|error| panic!("no tape {}: {error}", tape.display()));
+    let mut reader = TapeReader::open(BufReader::new(file)).expect("a tape");
+    let inputs = reader.by_ref().map(|input| input.expect("every line of the tape can be read")).collect();
+    assert_eq!(reader.cut(), None, "{} is cut", tape.display());
+    (reader.header().clone(), inputs)
+}
+
+/// Returns the records that these inputs produce, the oldest first.
+pub(crate) fn replay_inputs(header: &TapeHeader, inputs: Vec<TapeInput>) -> Vec<Record> {
+    Replay::new(header, inputs.into_iter().map(Ok))
+        .map(|record| record.expect("no input is an error"))
+        .filter_map(|record| match tracer_api::read_line(record.line()).expect("our own line") {
+            Line::Record(record) => Some(*record),
+            Line::Lost(_) => None,
+        })
+        .collect()
+}

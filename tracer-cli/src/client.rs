@@ -1,0 +1,450 @@
+//! A client of the daemons. It reaches the daemon of this node through a socket, and the daemons of all nodes through
+//! the API server.
+
+use anyhow::{Context, anyhow};
+use futures_util::stream::{self, BoxStream, FuturesOrdered, StreamExt};
+use std::collections::HashMap;
+use std::fmt;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, Lines};
+use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
+use tracer_api::{CallLookup, Calls, FailedCall, FixReport, Fixes, Refusal, Request, Status};
+use tracer_istio::net::Ktime;
+use tracer_kube::fleet::{ExecProcess, ExecSession, Fleet, FleetError, FleetMember};
+use tracer_kube::watch::{ApiTarget, ConnectError};
+use tracer_program::exit::CommandError;
+use tracer_system::clock;
+
+/// The longest wait for a one-line answer from this node's daemon.
+pub(crate) const SOCKET_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest wait for an answer from the daemon of another node.
+pub(crate) const NODE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The number of daemons that are asked at the same time.
+const MAX_PARALLEL_REQUESTS: usize = 64;
+/// The interval at which `wait_for_daemon` checks whether a node has a running daemon again.
+const REPLACEMENT_INTERVAL: Duration = Duration::from_secs(2);
+/// The largest number of calls that one fix repairs.
+const MAX_FIXED_CALLS: usize = 128;
+
+type BoxedReader = Box<dyn AsyncRead + Send + Unpin>;
+type BoxedWriter = Box<dyn AsyncWrite + Send + Unpin>;
+
+/// The lines of a daemon's answer.
+///
+/// The client sends nothing after its request, but keeps the writer open. If the writer were closed, the daemon would
+/// assume that the client has disconnected.
+pub(crate) struct AnswerLines {
+    lines: Lines<BufReader<BoxedReader>>,
+    _writer: BoxedWriter,
+}
+
+/// A client of this node's daemon, or of the daemons of all nodes.
+pub(crate) enum DaemonClient {
+    /// The daemon of this node, by the path of its socket.
+    Local(PathBuf),
+    AllNodes(Box<AllNodesClient>),
+}
+
+/// A client that reaches the daemon of each node through the API server.
+pub(crate) struct AllNodesClient {
+    fleet: Fleet,
+    /// The daemons that existed when the client connected.
+    members: Vec<FleetMember>,
+    /// Limits the number of parallel requests, because all their data passes through the API server.
+    slots: Semaphore,
+    /// The newest list of the daemons, and the time at which it was fetched. If many daemons restart at once, all calls
+    /// of `wait_for_daemon` share this list, so that the API server gets only one request.
+    latest_members: Mutex<(Ktime, Vec<FleetMember>)>,
+}
+
+/// Sends a request to the daemon of this node. Returns its answer.
+pub(crate) async fn send_request(socket: &Path, request: &Request) -> Result<AnswerLines, CommandError> {
+    let (reader, writer) = connect(socket).await.map_err(|error| socket_error(socket, &error))?;
+    AnswerLines::request(reader, writer, request).await.map_err(|error| socket_error(socket, &error))
+}
+
+#[cfg(unix)]
+async fn connect(socket: &Path) -> io::Result<(BoxedReader, BoxedWriter)> {
+    let (reader, writer) = tokio::net::UnixStream::connect(socket).await?.into_split();
+    Ok((Box::new(reader), Box::new(writer)))
+}
+
+#[cfg(not(unix))]
+fn connect(_socket: &Path) -> std::future::Ready<io::Result<(BoxedReader, BoxedWriter)>> {
+    std::future::ready(Err(ErrorKind::Unsupported.into()))
+}
+
+/// Sends a request that has one line as its answer. Returns the line.
+async fn request_line(socket: &Path, request: &Request) -> Result<String, CommandError> {
+    let path = socket.display();
+    tokio::time::timeout(SOCKET_TIMEOUT, async { send_request(socket, request).await?.next().await })
+        .await
+        .map_err(|_| {
+            CommandError::unavailable(anyhow!("the daemon at {path} did not answer within {SOCKET_TIMEOUT:?}"))
+        })??
+        .ok_or_else(|| {
+            CommandError::unavailable(anyhow!("the daemon at {path} closed the connection without an answer"))
+        })
+}
+
+impl AnswerLines {
+    /// Sends a request through an open connection to a daemon.
+    async fn request(reader: BoxedReader, mut writer: BoxedWriter, request: &Request) -> io::Result<Self> {
+        writer.write_all(request.to_line().as_bytes()).await?;
+        writer.flush().await?;
+        Ok(Self { lines: BufReader::new(reader).lines(), _writer: writer })
+    }
+
+    /// Returns the next line, or `None` once the daemon has closed the stream.
+    pub(crate) async fn next(&mut self) -> Result<Option<String>, CommandError> {
+        let line = match self.lines.next_line().await {
+            Ok(line) => line,
+            Err(error) if matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::BrokenPipe) => None,
+            Err(error) => return Err(CommandError::unavailable(anyhow!("cannot read from the daemon: {error}"))),
+        };
+        match line.as_deref().and_then(Refusal::from_line) {
+            Some(Refusal { error }) => {
+                Err(CommandError::unavailable(anyhow!("the daemon refused the request: {error}")))
+            }
+            None => Ok(line),
+        }
+    }
+}
+
+impl DaemonClient {
+    /// Returns the explanation of a flow, as a line of JSON from the daemon that reported the flow.
+    pub(crate) async fn explain_flow(&self, id: &str) -> Result<String, CommandError> {
+        let request = Request::Explain(id.to_owned());
+        match self {
+            Self::Local(socket) => request_line(socket, &request).await,
+            Self::AllNodes(nodes) => {
+                // List the daemons again, because one may have been replaced since the client connected.
+                let members = nodes.fleet.members().await.map_err(fleet_error)?;
+                nodes.request_line(member_of_flow(&members, id)?, &request).await
+            }
+        }
+    }
+
+    /// Returns one result for each daemon: its status as a line of JSON, or an error.
+    pub(crate) async fn statuses(&self) -> Vec<Result<String, CommandError>> {
+        self.stream_statuses().await.collect().await
+    }
+
+    /// Returns the same results as [`statuses`](Self::statuses), in the same order, but as a stream. The stream yields
+    /// a result as soon as that result and all earlier ones have arrived.
+    pub(crate) async fn stream_statuses(&self) -> BoxStream<'_, Result<String, CommandError>> {
+        match self {
+            Self::Local(socket) => stream::once(request_line(socket, &Request::Status)).boxed(),
+            Self::AllNodes(nodes) => match nodes.fleet.members().await {
+                Ok(members) => {
+                    let request = |member| async move { nodes.request_line(&member, &Request::Status).await };
+                    members.into_iter().map(request).collect::<FuturesOrdered<_>>().boxed()
+                }
+                Err(error) => stream::iter([Err(fleet_error(error))]).boxed(),
+            },
+        }
+    }
+
+    /// Returns one fix for each group of flow ids. A group is, for example, the flows of one problem in `why`. At most
+    /// `MAX_FIXED_CALLS` flows are considered in total, and flows at the end of a group are left out first. Each group
+    /// must therefore begin with its most important flow.
+    ///
+    /// This takes two steps. First, the daemon that reported a flow returns the flow's call. Then a single daemon
+    /// computes the fixes for all calls together, so that no fix undoes another.
+    pub(crate) async fn fix_flows(&self, groups: &[Vec<String>]) -> Vec<FixReport> {
+        let ids = select_flows(groups);
+        let lookups = self.look_up_calls(&ids).await;
+        let (mut calls, mut indexes) = (Vec::new(), HashMap::new());
+        let mut unknown: HashMap<&str, String> = HashMap::new();
+        for (id, lookup) in ids.iter().zip(lookups) {
+            match lookup {
+                CallLookup::Call(call) => {
+                    indexes.insert(*id, calls.len());
+                    calls.push(call);
+                }
+                // No fix can be tried, because the flow does not show exactly what the client called, or does not show
+                // why the call failed.
+                CallLookup::Open => {}
+                CallLookup::Unknown(why) => drop(unknown.insert(id, why)),
+            }
+        }
+        let fixes = if calls.is_empty() { None } else { Some(self.fix_calls(calls).await) };
+        let report = |group: &Vec<String>| {
+            let calls: Vec<usize> = group.iter().filter_map(|id| indexes.get(&**id).copied()).collect();
+            match &fixes {
+                Some(Ok(fixes)) if !calls.is_empty() => return report_fix(fixes, &calls),
+                Some(Err(why)) if !calls.is_empty() => return FixReport::unknown(why.clone()),
+                _ => {}
+            }
+            let is_left_out = group.first().is_some_and(|id| !ids.contains(&&**id));
+            let left_out = || {
+                is_left_out.then(|| {
+                    format!("a patch covers at most {MAX_FIXED_CALLS} flows; run `mesh-tracer explain` for this one")
+                })
+            };
+            group
+                .iter()
+                .find_map(|id| unknown.get(&**id).cloned())
+                .or_else(left_out)
+                .map_or_else(FixReport::default, FixReport::unknown)
+        };
+        groups.iter().map(report).collect()
+    }
+
+    /// Returns the calls of these flows, in the same order.
+    async fn look_up_calls(&self, ids: &[&str]) -> Vec<CallLookup> {
+        let unknown = |error: CommandError| CallLookup::Unknown(error.to_string());
+        match self {
+            Self::Local(socket) => {
+                let answer = request_line(socket, &Request::Calls(owned_strings(ids))).await;
+                parse_calls(answer, ids.len())
+            }
+            Self::AllNodes(nodes) => {
+                let members = match nodes.fleet.members().await.map_err(fleet_error) {
+                    Ok(members) => members,
+                    Err(error) => return vec![CallLookup::Unknown(error.to_string()); ids.len()],
+                };
+                let mut calls: Vec<CallLookup> = ids
+                    .iter()
+                    .map(|id| member_of_flow(&members, id).map_or_else(unknown, |_| CallLookup::Open))
+                    .collect();
+                let request = async |member: &FleetMember| {
+                    let is_own = |id: &str| member_of_flow(&members, id).is_ok_and(|owner| owner.node == member.node);
+                    let (indexes, own_ids): (Vec<usize>, Vec<&str>) =
+                        ids.iter().copied().enumerate().filter(|(_, id)| is_own(id)).unzip();
+                    if own_ids.is_empty() {
+                        return Vec::new();
+                    }
+                    let answer = nodes.request_line(member, &Request::Calls(owned_strings(&own_ids))).await;
+                    indexes.into_iter().zip(parse_calls(answer, own_ids.len())).collect()
+                };
+                let answers = futures_util::future::join_all(members.iter().map(request)).await;
+                for (index, call) in answers.into_iter().flatten() {
+                    calls[index] = call;
+                }
+                calls
+            }
+        }
+    }
+
+    /// Returns Kubernetes and Istio objects that repair all these calls. Every daemon can read the facts of the whole
+    /// cluster, so the answer of one daemon is enough.
+    async fn fix_calls(&self, calls: Vec<FailedCall>) -> Result<Fixes, String> {
+        let request = Request::Fix(calls);
+        let line = match self {
+            Self::Local(socket) => request_line(socket, &request).await,
+            Self::AllNodes(nodes) => {
+                let members = nodes.fleet.members().await.map_err(|error| fleet_error(error).to_string())?;
+                let mut answer = Err(CommandError::unavailable(anyhow!("no node has a running daemon")));
+                for member in &members {
+                    answer = nodes.request_line(member, &request).await;
+                    if answer.is_ok() {
+                        break;
+                    }
+                }
+                answer
+            }
+        };
+        Fixes::from_line(&line.map_err(|error| error.to_string())?).map_err(|error| describe_invalid_answer(&error))
+    }
+}
+
+impl AllNodesClient {
+    /// Connects to the API server. Fails if no node has a daemon.
+    pub(crate) async fn connect(target: &ApiTarget, namespace: &str) -> Result<Self, CommandError> {
+        let fleet = Fleet::open(target, namespace.to_owned()).await.map_err(fleet_error)?;
+        let members = fleet.members().await.map_err(fleet_error)?;
+        Ok(Self { fleet, members, slots: Semaphore::new(MAX_PARALLEL_REQUESTS), latest_members: Mutex::default() })
+    }
+
+    /// Waits until another request may start. Dropping the permit frees the slot.
+    pub(crate) async fn slot(&self) -> Option<SemaphorePermit<'_>> {
+        // `acquire` fails only if the semaphore is closed, which never happens.
+        self.slots.acquire().await.ok()
+    }
+
+    pub(crate) fn members(&self) -> &[FleetMember] {
+        &self.members
+    }
+
+    /// Reorders the nodes, so that those with a pod of the subject are asked first. A pod counts if it is in
+    /// `namespace`, and its name begins with `name`.
+    ///
+    /// The other nodes must be asked too: if a call ends at the client's proxy or in the network, only the client's
+    /// node has a record of it, and the client can be on any node.
+    pub(crate) async fn prefer_nodes_of(&mut self, namespace: &str, name: &str) {
+        if self.members.len() > MAX_PARALLEL_REQUESTS {
+            let preferred = self.fleet.find_nodes(namespace, name).await;
+            self.members.sort_by_key(|member| !preferred.contains(&member.node));
+        }
+    }
+
+    /// Waits until the node has a running daemon again.
+    pub(crate) async fn wait_for_daemon(&self, node: &str) -> FleetMember {
+        loop {
+            tokio::time::sleep(REPLACEMENT_INTERVAL).await;
+            let (listed_at, members) = &mut *self.latest_members.lock().await;
+            if clock::ktime().since(*listed_at) >= REPLACEMENT_INTERVAL {
+                // If the API server does not answer, try again later.
+                *members = self.fleet.members().await.unwrap_or_default();
+                *listed_at = clock::ktime();
+            }
+            if let Some(member) = members.iter().find(|member| member.node == node && member.not_running.is_none()) {
+                return member.clone();
+            }
+        }
+    }
+
+    /// Sends a request to one daemon. Keep the returned [`ExecProcess`] while reading the answer: dropping it closes
+    /// the connection.
+    pub(crate) async fn send_request(
+        &self,
+        member: &FleetMember,
+        request: &Request,
+    ) -> Result<(AnswerLines, ExecProcess), String> {
+        let answer = async {
+            let ExecSession { writer, reader, process } =
+                self.fleet.connect(member).await.map_err(|error| error.to_string())?;
+            let lines = AnswerLines::request(reader, writer, request).await.map_err(|error| error.to_string())?;
+            Ok((lines, process))
+        };
+        tokio::time::timeout(NODE_TIMEOUT, answer).await.map_err(|_| describe_timeout())?
+    }
+
+    async fn request_line(&self, member: &FleetMember, request: &Request) -> Result<String, CommandError> {
+        let _slot = self.slot().await;
+        let (mut lines, mut process) =
+            self.send_request(member, request).await.map_err(|why| missing_node(member, &why))?;
+        let next = tokio::time::timeout(NODE_TIMEOUT, lines.next()).await;
+        // The first `?` handles a timeout, which becomes the error "node ... is missing". The second `?` returns other
+        // errors unchanged, such as a refusal by the daemon.
+        match next.map_err(|_| missing_node(member, &describe_timeout()))?? {
+            Some(line) => Ok(line),
+            None => match process.read_errors().await {
+                error if error.is_empty() => {
+                    Err(missing_node(member, "its daemon closed the connection without an answer"))
+                }
+                error => Err(missing_node(member, &error)),
+            },
+        }
+    }
+}
+
+/// Returns the daemon that reported a flow. The id of a flow begins with the name of its node and a `-`. Several names
+/// may match: an id that begins with `worker-1-` matches both the nodes `worker` and `worker-1`. The longest matching
+/// name is used.
+fn member_of_flow<'m>(members: &'m [FleetMember], id: &str) -> Result<&'m FleetMember, CommandError> {
+    let is_owner = |member: &&FleetMember| id.strip_prefix(&*member.node).is_some_and(|rest| rest.starts_with('-'));
+    let member = members.iter().filter(is_owner).max_by_key(|member| member.node.len());
+    member.ok_or_else(|| {
+        CommandError::input(anyhow!(
+            "no daemon is running on the node of flow {id}; `observe -A -o json` shows all ids"
+        ))
+    })
+}
+
+/// Selects up to `MAX_FIXED_CALLS` flows to fix: the first flow of every group, then the second flow of every group,
+/// and so on.
+fn select_flows(groups: &[Vec<String>]) -> Vec<&str> {
+    let longest = groups.iter().map(Vec::len).max().unwrap_or_default();
+    let ids = (0..longest).flat_map(|index| groups.iter().filter_map(move |group| group.get(index)));
+    ids.map(String::as_str).take(MAX_FIXED_CALLS).collect()
+}
+
+/// Returns the part of the fixes that repairs the calls with these indexes.
+fn report_fix(fixes: &Fixes, calls: &[usize]) -> FixReport {
+    let repairs = || calls.iter().filter_map(|call| fixes.repairs.get(*call));
+    let mut caveats = repairs().next().map(|repair| repair.caveats.clone()).unwrap_or_default();
+    let (all, left) = (repairs().count(), repairs().filter(|repair| repair.patched.is_none()).count());
+    if left > 0 && left < all {
+        caveats.push(format!(
+            "the patch does not repair {left} of the {all} listed calls; run `mesh-tracer explain` for them"
+        ));
+    }
+    FixReport { fix: fixes.for_calls(calls), caveats, unknown: None }
+}
+
+fn owned_strings(ids: &[&str]) -> Vec<String> {
+    ids.iter().map(|id| (*id).to_owned()).collect()
+}
+
+/// Parses the answer to `Request::Calls`. `count` is the number of requested flows. The result always has this length,
+/// even if the answer has fewer entries or is an error.
+fn parse_calls(answer: Result<String, CommandError>, count: usize) -> Vec<CallLookup> {
+    let line = answer.map_err(|error| error.to_string());
+    match line.and_then(|line| Calls::from_line(&line).map_err(|error| describe_invalid_answer(&error))) {
+        Ok(Calls { mut calls }) => {
+            calls.resize(count, CallLookup::Open);
+            calls
+        }
+        Err(why) => vec![CallLookup::Unknown(why); count],
+    }
+}
+
+pub(crate) fn parse_status(line: &str) -> Result<Status, CommandError> {
+    Status::from_line(line).context("cannot read the daemon's answer").map_err(CommandError::unavailable)
+}
+
+fn describe_invalid_answer(error: &impl fmt::Display) -> String {
+    format!("cannot read the daemon's answer: {error}")
+}
+
+pub(crate) fn describe_timeout() -> String {
+    format!("no answer from its daemon within {NODE_TIMEOUT:?}")
+}
+
+/// Returns the error for a question that only a daemon can answer. A command fails with this error if it reads a
+/// recording, such as a journal or a tape, and has no daemon to ask.
+pub(crate) fn no_daemon() -> CommandError {
+    CommandError::input(anyhow!(
+        "cannot explain a flow from a recording; use `mesh-tracer explain` with --facts or --kube"
+    ))
+}
+
+/// Describes why the socket of this node's daemon cannot be used, and what to do.
+pub(crate) fn socket_error(path: &Path, error: &io::Error) -> CommandError {
+    let path = path.display();
+    CommandError::unavailable(match error.kind() {
+        ErrorKind::NotFound | ErrorKind::Unsupported if cfg!(not(target_os = "linux")) => anyhow!(
+            "no daemon is running at socket {path}, because the daemon needs Linux; ask the daemons of a cluster with -A \
+             (`explain`: --kube), or read a recording with --journal FILE or --tape FILE"
+        ),
+        ErrorKind::NotFound | ErrorKind::ConnectionRefused => anyhow!(
+            "no daemon is running at socket {path} ({error}); start one with `mesh-tracer run --facts FILE`, set its \
+             socket with --socket PATH, or read a journal with `observe --journal FILE`; in a cluster, run this in the \
+             node's mesh-tracer pod"
+        ),
+        ErrorKind::PermissionDenied => {
+            anyhow!("cannot open socket {path}: {error}; only the daemon's user may open it, try sudo")
+        }
+        _ => anyhow!("cannot open socket {path}: {error}"),
+    })
+}
+
+fn missing_node(FleetMember { node, .. }: &FleetMember, why: &str) -> CommandError {
+    CommandError::unavailable(anyhow!("node {node} is missing: {why}"))
+}
+
+fn fleet_error(error: FleetError) -> CommandError {
+    match error {
+        FleetError::Connect(ConnectError::Target(_)) => CommandError::input(error),
+        _ => CommandError::unavailable(error),
+    }
+}
+
+impl fmt::Debug for AnswerLines {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AnswerLines").finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for DaemonClient {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Local(socket) => f.debug_tuple("Local").field(socket).finish(),
+            Self::AllNodes(nodes) => f.debug_tuple("AllNodes").field(&nodes.members).finish(),
+        }
+    }
+}

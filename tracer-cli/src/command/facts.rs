@@ -1,0 +1,95 @@
+//! Reads facts from files or from an API server, for the commands that simulate calls.
+
+use std::path::PathBuf;
+use std::time::Duration;
+use tracer_istio::mesh::facts::Delta;
+use tracer_istio::mesh::index::Index;
+use tracer_istio::net::Ktime;
+use tracer_kube::watch::{
+    ApiConnection, ApiTarget, ApiTiming, ClusterFacts, ClusterReadError, ClusterWatch, ConnectError, PodScope,
+};
+use tracer_objects::{Facts, IstioInstallation, read_facts};
+use tracer_program::exit::CommandError;
+use tracer_program::source::FactsSource;
+use tracing::warn;
+
+/// The command gives up on an API server after this time without progress.
+const API_SERVER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The timestamp for all facts and simulated calls. One constant is enough, because a snapshot has no history.
+pub(super) const NOW: Ktime = Ktime(0);
+
+/// The facts of a cluster at one point in time.
+#[derive(Debug)]
+pub struct ClusterSnapshot {
+    pub index: Index,
+    /// Objects that could not be read. `explain` and `impact` list them in their answers, but `impact --calls` does
+    /// not.
+    pub left_out: Vec<String>,
+    /// The advice that the user gets after asking about a pod that is not among the facts.
+    pub missing_pod_hint: &'static str,
+}
+
+impl ClusterSnapshot {
+    pub fn new(facts: impl IntoIterator<Item = Delta>, left_out: Vec<String>, missing_pod_hint: &'static str) -> Self {
+        let mut index = Index::new();
+        for delta in facts {
+            index.apply(NOW, &delta);
+        }
+        Self { index, left_out, missing_pod_hint }
+    }
+
+    /// Reads all objects once.
+    pub async fn read(source: FactsSource, istio: IstioInstallation) -> Result<Self, CommandError> {
+        match source {
+            FactsSource::Files(paths) => read_files(&paths, &istio),
+            FactsSource::Cluster(target) => read_cluster(target, istio).await,
+        }
+    }
+}
+
+fn read_files(paths: &[PathBuf], istio: &IstioInstallation) -> Result<ClusterSnapshot, CommandError> {
+    let Facts { deltas, skipped, report } = read_facts(paths, istio).map_err(CommandError::input)?;
+    report.log();
+    for error in &skipped {
+        warn!("facts: {error}");
+    }
+    warn_about_unread_values(&deltas);
+    let missing_pod_hint = "add it to the facts (kubectl get pods -A -o yaml), or choose another pod";
+    Ok(ClusterSnapshot::new(deltas, skipped.iter().map(ToString::to_string).collect(), missing_pod_hint))
+}
+
+/// Reads all objects once. Objects that cannot be read, or that the API server refuses to return, are listed in
+/// `left_out`.
+async fn read_cluster(target: ApiTarget, istio: IstioInstallation) -> Result<ClusterSnapshot, CommandError> {
+    let timing = ApiTiming { idle_timeout: API_SERVER_TIMEOUT, ..ApiTiming::default() };
+    let connection = ApiConnection::open(target, timing.clone()).await.map_err(connect_error)?;
+    let watch = ClusterWatch { istio, pods: PodScope::All, timing, streaming: true };
+    let facts = watch.read_once(&connection, API_SERVER_TIMEOUT).await.map_err(|error| match error {
+        ClusterReadError::Connect(error) => connect_error(error),
+        stalled @ ClusterReadError::Stalled { .. } => CommandError::unavailable(stalled),
+    });
+    let ClusterFacts { deltas, unreadable, withheld } = facts?;
+    warn_about_unread_values(&deltas);
+    for why in unreadable.values() {
+        warn!("facts: {why}");
+    }
+    let mut left_out: Vec<_> = unreadable.into_values().collect();
+    left_out.extend(withheld.into_iter().map(|(resource, why)| format!("all objects of kind {resource}: {why}")));
+    Ok(ClusterSnapshot::new(deltas, left_out, "choose a pod that exists (kubectl get pods -A)"))
+}
+
+/// Logs all values that this version of mesh-tracer cannot read. The log is the only complete list, because a command's
+/// answer mentions only the unread values that affect it.
+fn warn_about_unread_values(deltas: &[Delta]) {
+    for unread in deltas.iter().filter_map(Delta::unread) {
+        warn!("facts: {unread}; the rest of the object is used");
+    }
+}
+
+fn connect_error(error: ConnectError) -> CommandError {
+    match error {
+        ConnectError::Target(error) => CommandError::input(error),
+        other => CommandError::unavailable(other),
+    }
+}

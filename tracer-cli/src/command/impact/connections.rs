@@ -1,0 +1,314 @@
+//! Reads distinct connections from running daemons, from files of `run --inventory`, from a store, a journal or a tape.
+
+use super::ConnectionSource;
+use super::groups::EvaluatedConnection;
+use crate::client::{self, AllNodesClient, AnswerLines, DaemonClient, NODE_TIMEOUT, describe_timeout};
+use crate::records::{RecordSource, RecordStream, StreamItem};
+use anyhow::anyhow;
+use futures_util::StreamExt;
+use jiff::Timestamp;
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::fs::File;
+use std::io::BufReader;
+use std::path::{Path, PathBuf};
+use tracer_api::{Backlog, ImpactBasis, InventoryHeader, Limitation, Line, Loss, ObserveRequest, Request};
+use tracer_engine::record::Reporter;
+use tracer_istio::impact::{DistinctConnection, Peer};
+use tracer_istio::mesh::index::Index;
+use tracer_istio::net::{Ktime, Name};
+use tracer_kube::fleet::FleetMember;
+use tracer_program::exit::CommandError;
+use tracer_recording::inventory::file::{InventoryReader, read_file};
+use tracer_recording::inventory::{ConnectionStats, Inventory, SharedInventory};
+use tracer_recording::replay::Replay;
+use tracer_recording::tape::TapeReader;
+
+/// The number of daemons that are read at the same time.
+const PARALLEL_NODES: usize = 16;
+
+/// The connections that were read from daemons or files, together with the nodes and the time range that these sources
+/// cover.
+#[derive(Debug)]
+pub(super) struct SeenConnections {
+    pub(super) inventory: SharedInventory,
+    /// Whether all nodes were read. If so, every connection that a pod opened has a report from the node of that pod.
+    has_all_nodes: bool,
+    nodes: BTreeSet<Name>,
+    since: Option<Timestamp>,
+    until: Option<Timestamp>,
+    evicted: u64,
+    limitations: Vec<Limitation>,
+}
+
+/// A connection, its statistics, and a flag that is `true` if the client's node reported the connection.
+pub(super) type SeenConnection = (DistinctConnection, ConnectionStats, bool);
+
+/// Returns the connections. If the source is a tape, also returns the tape's facts.
+pub(super) async fn read_connections(
+    source: &ConnectionSource,
+) -> Result<(SeenConnections, Option<(Index, Ktime)>), CommandError> {
+    let mut seen = SeenConnections::new();
+    match source {
+        ConnectionSource::Inventories(paths) => seen.read_files(paths)?,
+        ConnectionSource::Records(RecordSource::Tape(path)) => {
+            let facts = seen.replay_tape(path)?;
+            return Ok((seen, Some(facts)));
+        }
+        ConnectionSource::Records(source @ (RecordSource::Journal(_) | RecordSource::Store(_))) => {
+            // A store has the records of all nodes that export them.
+            seen.has_all_nodes = matches!(source, RecordSource::Store(_));
+            seen.read_records(source).await?;
+        }
+        ConnectionSource::Records(source) => match source.daemons().await?.ok_or_else(client::no_daemon)? {
+            DaemonClient::Local(socket) => {
+                let lines = client::send_request(&socket, &Request::Connections).await?;
+                let header = read_lines(lines, &seen.inventory).await;
+                seen.add_header(&header.map_err(|why| CommandError::unavailable(anyhow!(why)))?);
+            }
+            DaemonClient::AllNodes(nodes) => seen.read_nodes(&nodes).await,
+        },
+    }
+    Ok((seen, None))
+}
+
+/// Reads the connections from a daemon's answer, and adds them to `inventory`. An error describes why the answer could
+/// not be read completely.
+async fn read_lines(mut lines: AnswerLines, inventory: &SharedInventory) -> Result<InventoryHeader, String> {
+    let mut reader = InventoryReader::default();
+    loop {
+        let line = tokio::time::timeout(NODE_TIMEOUT, lines.next()).await.map_err(|_| describe_timeout())?;
+        let Some(line) = line.map_err(|error| error.to_string())? else { break };
+        reader.add_line(line.as_bytes(), &mut inventory.lock())?;
+    }
+    reader.finish().map_err(|error| error.to_string())
+}
+
+impl SeenConnections {
+    fn new() -> Self {
+        Self {
+            inventory: SharedInventory::new(Inventory::new(usize::MAX, Timestamp::MAX)),
+            has_all_nodes: false,
+            nodes: BTreeSet::new(),
+            since: None,
+            until: None,
+            evicted: 0,
+            limitations: Vec::new(),
+        }
+    }
+
+    fn read_files(&mut self, paths: &[PathBuf]) -> Result<(), CommandError> {
+        for path in paths {
+            let header = read_file(path, &mut self.inventory.lock());
+            self.add_header(&header.map_err(|error| CommandError::input(anyhow!("{}: {error}", path.display())))?);
+        }
+        Ok(())
+    }
+
+    async fn read_nodes(&mut self, nodes: &AllNodesClient) {
+        let inventory = self.inventory.clone();
+        let read_node = async |member: &FleetMember| {
+            // Keep `_process` until the answer is read. Dropping it closes the connection to the daemon.
+            let (lines, _process) = nodes.send_request(member, &Request::Connections).await?;
+            read_lines(lines, &inventory).await
+        };
+        let reads = nodes.members().iter().map(|member| async move { (member, read_node(member).await) });
+        let headers: Vec<_> = futures_util::stream::iter(reads).buffer_unordered(PARALLEL_NODES).collect().await;
+        self.has_all_nodes = headers.iter().all(|(_, header)| header.is_ok());
+        for (member, header) in headers {
+            match header {
+                Ok(header) => self.add_header(&header),
+                Err(why) => self.add_limitation("node", format!("node {} is missing: {why}", member.node)),
+            }
+        }
+    }
+
+    async fn read_records(&mut self, source: &RecordSource) -> Result<(), CommandError> {
+        let request = ObserveRequest { backlog: Backlog::All, follow: false, ..ObserveRequest::default() };
+        let mut stream = RecordStream::open(source, request).await?;
+        let (mut without_payload, mut invalid, mut lost) = (0_u64, 0_u64, Loss::default());
+        loop {
+            match stream.next().await? {
+                StreamItem::Line(line) => match line.parsed {
+                    Ok(Line::Record(record)) => {
+                        self.add_time(record.time, record.time);
+                        self.nodes.insert(record.node.clone());
+                        without_payload += u64::from(!self.inventory.lock().add_record(&record));
+                    }
+                    Ok(Line::Lost(loss)) => {
+                        lost.events += loss.events;
+                        lost.records += loss.records;
+                    }
+                    Err(_) => invalid += 1,
+                },
+                StreamItem::Status(_) | StreamItem::BacklogEnd => {}
+                StreamItem::End(_) => break,
+            }
+        }
+        if without_payload > 0 {
+            let text = "records without the client's first bytes are left out: they are from the destination's node, \
+                        or from an older version";
+            self.add_limitation("first-bytes", format!("{without_payload} {text}"));
+        }
+        if lost.events + lost.records > 0 {
+            let Loss { events, records } = lost;
+            let text =
+                format!("{events} kernel events and {records} records were lost: some connections may be missing");
+            self.add_limitation("records-lost", text);
+        }
+        if invalid > 0 {
+            self.add_limitation(
+                "lines-skipped",
+                format!("{invalid} lines were skipped, because they are not records of this version"),
+            );
+        }
+        Ok(())
+    }
+
+    /// Replays a tape. Returns its facts.
+    fn replay_tape(&mut self, path: &Path) -> Result<(Index, Ktime), CommandError> {
+        let input_error = |error: anyhow::Error| CommandError::input(error.context(format!("tape {}", path.display())));
+        let file = File::open(path).map_err(|error| input_error(error.into()))?;
+        let reader = TapeReader::open(BufReader::new(file)).map_err(|error| input_error(error.into()))?;
+        let header = reader.header().clone();
+        self.nodes.insert(header.node.as_str().into());
+        let mut replay = Replay::new(&header, reader);
+        for record in &mut replay {
+            match record {
+                Ok(record) => {
+                    self.add_time(record.time(), record.time());
+                    if let Some(flow) = record.flow() {
+                        self.inventory.add_flow(flow, record.time());
+                    }
+                }
+                Err(error) => self.add_limitation("window", format!("{}: {error}", path.display())),
+            }
+        }
+        if let Some(cut) = replay.inputs().cut() {
+            self.add_limitation("window", cut.to_string());
+        }
+        Ok(replay.into_facts())
+    }
+
+    fn add_header(&mut self, InventoryHeader { node, since, until, evicted, .. }: &InventoryHeader) {
+        self.nodes.insert(node.clone());
+        self.evicted += evicted;
+        self.add_time(*since, *until);
+    }
+
+    fn add_time(&mut self, since: Timestamp, until: Timestamp) {
+        self.since = Some(self.since.map_or(since, |known| known.min(since)));
+        self.until = self.until.max(Some(until));
+    }
+
+    fn add_limitation(&mut self, code: &'static str, text: String) {
+        self.limitations.push(Limitation { code: code.into(), says: text });
+    }
+
+    /// Returns the distinct connections.
+    ///
+    /// A connection may have two reports: one from the client's node and one from the server's node. The first is
+    /// better, because only the client's node knows which address the client connected to. If all nodes were read, the
+    /// second report is dropped. Otherwise both are used, and the connection can count twice.
+    pub(super) fn merge_reports(&self) -> Vec<SeenConnection> {
+        let mut traced_clients: HashSet<Peer> = HashSet::new();
+        let mut merged: HashMap<DistinctConnection, (ConnectionStats, bool)> = HashMap::new();
+        let mut by_destination = Vec::new();
+        for (connection, reporter, stats) in self.inventory.lock().iter() {
+            if reporter == Reporter::Source {
+                traced_clients.insert(connection.client.clone());
+                merged.insert(connection, (*stats, true));
+            } else {
+                by_destination.push((connection, *stats));
+            }
+        }
+        for (connection, stats) in by_destination {
+            // The two reports of one connection may name different servers. For example, the client's node names a
+            // Service, and the server's node names the pod behind it. Such reports cannot be matched, so the connection
+            // would count twice. To avoid this, skip the report of the server's node if any connection of this client
+            // was reported from the client's side.
+            //
+            // Skipping is safe only if all nodes were read. A client is a whole workload here, and one of its pods may
+            // run on a node that was not read. For that pod's connections, only the server's node has a report.
+            if self.has_all_nodes && traced_clients.contains(&connection.client) {
+                continue;
+            }
+            match merged.get_mut(&connection) {
+                Some((known, _)) => known.merge(&stats),
+                None => drop(merged.insert(connection, (stats, false))),
+            }
+        }
+        merged.into_iter().map(|(connection, (stats, by_source))| (connection, stats, by_source)).collect()
+    }
+
+    /// Describes what an answer is based on. `connections` has all connections that `merge_reports` returned.
+    pub(super) fn basis(&self, connections: &[EvaluatedConnection]) -> ImpactBasis {
+        let known_payload = connections.iter().filter(|known| known.connection.sends.is_known());
+        ImpactBasis {
+            nodes: self.nodes.iter().cloned().collect(),
+            since: self.since,
+            until: self.until,
+            connections: connections.len() as u64,
+            flows: connections.iter().map(|known| known.count).sum(),
+            payload_read: known_payload.count() as u64,
+            evicted: self.evicted,
+        }
+    }
+
+    /// Returns the reasons why an answer may be incomplete. `left_out` has the objects that could not be read.
+    pub(super) fn limitations(&self, left_out: &[String]) -> Vec<Limitation> {
+        let mut limitations = self.limitations.clone();
+        let mut add = |code: &'static str, text: String| limitations.push(Limitation { code: code.into(), says: text });
+        add("never-seen", "the effect on connections that were not made in this period".to_owned());
+        if self.evicted > 0 {
+            add(
+                "evicted",
+                format!("{} connections are missing, because they were evicted from a full inventory", self.evicted),
+            );
+        }
+        // Suggest the flag `-A` (read all nodes), unless it was already used. With `-A`, either `has_all_nodes` is set,
+        // or `read_nodes` has added a limitation with the code `node` for each node that could not be read.
+        if !self.has_all_nodes && self.limitations.iter().all(|known| known.code != "node") {
+            add(
+                "node",
+                "connections between pods of other nodes may be missing; `impact -A` reads the daemons of all nodes"
+                    .to_owned(),
+            );
+        }
+        for object in left_out {
+            add("facts", format!("left out of the facts: {object}"));
+        }
+        limitations
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tracer_engine::record::DataplaneMode;
+    use tracer_istio::mesh::facts::Workload;
+    use tracer_istio::net::Endpoint;
+    use tracer_istio::verdict::{Class, Security};
+    use tracer_istio::walk::outcome::ClientBytes;
+    use tracer_recording::inventory::LastVerdict;
+
+    #[test]
+    fn keeps_reports_of_the_destination_unless_all_nodes_were_read() {
+        let peer = |name: &str| {
+            let workload = Workload { kind: "Deployment".into(), name: name.into() };
+            Peer::Workload { namespace: "shop".into(), workload, mesh: DataplaneMode::Sidecar }
+        };
+        let at: Timestamp = "2026-11-01T00:00:00Z".parse().expect("a time");
+        let verdict =
+            LastVerdict { class: Class::HeadlessFallback, reason: None, cause: None, security: Security::MutualTls };
+        let mut seen = SeenConnections::new();
+        for (node, server, reporter) in [("a", "cache", Reporter::Source), ("b", "db", Reporter::Destination)] {
+            let to = Endpoint::new([10, 0, 0, 2].into(), 9300);
+            let connection = DistinctConnection::new(peer("web"), peer(server), to, &ClientBytes::Other, None);
+            seen.inventory.lock().add(connection, reporter, ConnectionStats::new(to.ip, 1, at, at, verdict));
+            seen.nodes.insert(node.into());
+        }
+        assert_eq!(seen.merge_reports().len(), 2, "a pod of `web` may run on a third node");
+        seen.has_all_nodes = true;
+        assert_eq!(seen.merge_reports().len(), 1);
+    }
+}

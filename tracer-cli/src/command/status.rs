@@ -1,0 +1,161 @@
+//! `mesh-tracer status`: shows the state of the running daemons.
+
+use super::AnswerFormat;
+use super::text::format_age;
+use crate::client::{self, DaemonClient};
+use crate::records::RecordSource;
+use bytesize::ByteSize;
+use futures_util::StreamExt;
+use std::io::{self, Write};
+use tracer_api::{EventCount, ExportStatus, FactsStatus, Hook, KubernetesEventCounts, Status};
+use tracer_program::exit::{CommandAnswer, CommandError};
+
+/// Shows the status of each daemon. Returns `CommandAnswer::No` if a daemon has a problem, or if the status of a node
+/// cannot be read.
+pub async fn status(
+    source: &RecordSource,
+    format: AnswerFormat,
+    out: &mut (impl Write + ?Sized),
+) -> Result<CommandAnswer, CommandError> {
+    let daemons = source.daemons().await?.ok_or_else(client::no_daemon)?;
+    let is_local = matches!(daemons, DaemonClient::Local(_));
+    let mut answer = CommandAnswer::Yes;
+    let mut statuses = daemons.stream_statuses().await.enumerate();
+    while let Some((number, line)) = statuses.next().await {
+        if number > 0 && format == AnswerFormat::Text {
+            writeln!(out).map_err(CommandError::output)?;
+        }
+        let status = line.and_then(|line| Ok((client::parse_status(&line)?, line)));
+        let is_healthy = match status {
+            Ok((status, line)) => show_daemon(&status, &line, format, out)?,
+            Err(error) if is_local => return Err(error),
+            // With `--all-nodes`, the error of one node must not hide the status of the others.
+            Err(error) => {
+                let _ = writeln!(io::stderr(), "mesh-tracer: {error}");
+                false
+            }
+        };
+        if !is_healthy {
+            answer = CommandAnswer::No;
+        }
+    }
+    Ok(answer)
+}
+
+/// Shows the status of one daemon. `line` is the JSON that the daemon sent. Returns whether everything works.
+fn show_daemon(
+    status: &Status,
+    line: &str,
+    format: AnswerFormat,
+    out: &mut (impl Write + ?Sized),
+) -> Result<bool, CommandError> {
+    match format {
+        // Print the original line, because a newer daemon may send more fields than this version knows.
+        AnswerFormat::Json => writeln!(out, "{}", tracer_text::escape_json(line)),
+        AnswerFormat::Text => write_text(status, out),
+    }
+    .and_then(|()| out.flush())
+    .map_err(CommandError::output)?;
+    let has_failed = |facts: &FactsStatus| facts.why.is_some();
+    let has_failed_event = status.kubernetes_events.as_ref().is_some_and(|events| events.why.is_some());
+    let has_failed_export = status.export.as_ref().is_some_and(|export| export.why.is_some());
+    let is_degraded = has_failed_event
+        || has_failed_export
+        || !status.ready
+        || status.hooks.iter().any(|hook| !hook.attached && !hook.disabled)
+        || status.facts.iter().any(has_failed);
+    Ok(!is_degraded)
+}
+
+fn write_text(status: &Status, out: &mut (impl Write + ?Sized)) -> io::Result<()> {
+    let Status {
+        version: _,
+        program,
+        node,
+        kernel,
+        pid,
+        started,
+        time,
+        ready,
+        waiting_for,
+        hooks,
+        events,
+        untracked_sockets,
+        late_events,
+        limited_drop_events,
+        facts,
+        facts_files: _,
+        istio: _,
+        records,
+        kubernetes_events,
+        export,
+        memory,
+    } = status;
+    let up = time.as_second().saturating_sub(started.as_second());
+    writeln!(out, "{program} on {node} (kernel {kernel}), pid {pid}, up {}", format_age(up.unsigned_abs()))?;
+    match waiting_for.as_slice() {
+        [] if *ready => writeln!(out, "ready    yes")?,
+        waiting => writeln!(out, "ready    no: waiting for {}", waiting.join(", "))?,
+    }
+    for Hook { name, required, attached, disabled: _, off_because, missed } in hooks {
+        let state = if *attached { "on " } else { "off" };
+        let required = if *required { "required" } else { "optional" };
+        let why = off_because.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
+        writeln!(out, "hook     {state} {name} ({required}), missed {missed}{why}")?;
+    }
+    for EventCount { kind, emitted, decoded, malformed, lost } in events {
+        writeln!(out, "events   {kind}: emitted {emitted}, decoded {decoded}, malformed {malformed}, lost {lost}")?;
+    }
+    if *late_events > 0 {
+        writeln!(
+            out,
+            "events   {late_events} reported late, because the kernel skipped a hook or the ring buffer was full"
+        )?;
+    }
+    if *limited_drop_events > 0 {
+        writeln!(
+            out,
+            "drops    {limited_drop_events} counted, but not reported one by one, because there were too many"
+        )?;
+    }
+    if *untracked_sockets > 0 {
+        writeln!(out, "sockets  {untracked_sockets} not tracked, because the socket table was full")?;
+    }
+    for FactsStatus { kind, objects, synced, age_seconds, state, why, heard_seconds, malformed, partly_read, unread } in
+        facts
+    {
+        let synced = if *synced { "" } else { ", not synced" };
+        let ago = |what, seconds: &Option<u64>| {
+            seconds.map(|s| format!(", {what} {} ago", format_age(s))).unwrap_or_default()
+        };
+        let (changed, heard) = (ago("changed", age_seconds), ago("last contact", heard_seconds));
+        let malformed = if *malformed > 0 { format!(", {malformed} unreadable") } else { String::new() };
+        let state = state.as_ref().map(|state| format!(", {state}")).unwrap_or_default();
+        let why = why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
+        let partly = if *partly_read > 0 { format!(", {partly_read} with unknown values") } else { String::new() };
+        writeln!(out, "facts    {kind}: {objects}{synced}{changed}{heard}{malformed}{partly}{state}{why}")?;
+        for object in unread {
+            writeln!(out, "unread   {object}")?;
+        }
+    }
+    writeln!(
+        out,
+        "records  {} emitted; journal: {} written, {} lost; readers: {} connected, {} disconnected because they \
+         stopped reading, {} records skipped",
+        records.made,
+        records.journal_written,
+        records.journal_lost,
+        records.readers,
+        records.readers_dropped,
+        records.readers_skipped
+    )?;
+    if let Some(KubernetesEventCounts { written, failed, why }) = kubernetes_events {
+        let why = why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
+        writeln!(out, "events   Kubernetes Events: {written} written, {failed} failed{why}")?;
+    }
+    if let Some(ExportStatus { collector, sent, lost, waiting, why }) = export {
+        let why = why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
+        writeln!(out, "export   {sent} records sent to {collector}, {waiting} waiting, {lost} lost{why}")?;
+    }
+    writeln!(out, "memory   {} anonymous, {} resident", ByteSize(memory.rss_anon_bytes), ByteSize(memory.rss_bytes))
+}

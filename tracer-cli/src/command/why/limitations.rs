@@ -1,0 +1,219 @@
+//! Finds the reasons why an answer of `why` may be incomplete.
+//!
+//! For example, `why` may find no failed flow only because the daemon lost events, or was not running yet.
+
+use super::ALL_PODS;
+use super::flows::{SearchResult, TimeRange};
+use crate::command::text::{count, format_age};
+use crate::records::RecordSource;
+use jiff::{SignedDuration, Timestamp};
+use std::cmp::Reverse;
+use std::collections::HashMap;
+use tracer_api::{FactsStatus, Hook, Limitation, RecordCounts, Status};
+use tracer_istio::net::Name;
+
+/// The largest number of nodes that one limitation names.
+const MAX_NAMED_NODES: usize = 5;
+
+pub(super) fn find_limitations(
+    result: &SearchResult,
+    subject: &str,
+    source: &RecordSource,
+    range: TimeRange,
+) -> Vec<Limitation> {
+    let mut limitations = Vec::new();
+    limitations.extend(check_subject(result, subject, source));
+    limitations.extend(check_losses(result));
+    for (mut limitation, nodes) in check_daemons(&result.statuses, range) {
+        if let RecordSource::AllNodes(..) = source {
+            let names = nodes.iter().take(MAX_NAMED_NODES).map(|node| node.as_str()).collect::<Vec<_>>().join(", ");
+            let others = match nodes.len().saturating_sub(MAX_NAMED_NODES) {
+                0 => String::new(),
+                1 => " and 1 other".to_owned(),
+                others => format!(" and {others} others"),
+            };
+            let label = if nodes.len() == 1 { "node" } else { "nodes" };
+            limitation.says = format!("{label} {names}{others}: {}", limitation.says);
+        }
+        limitations.push(limitation);
+    }
+    if result.without_status > 0 {
+        let daemons = count(result.without_status, "daemon");
+        let text = format!(
+            "{daemons} of an older version did not send the state of the probes and facts; see `mesh-tracer status`"
+        );
+        limitations.push(limitation("status", text));
+    }
+    if source.is_recording() {
+        limitations.extend(check_recording(result, source, range));
+        limitations.push(limitation(
+            "status",
+            "a recording does not show whether all hooks were attached and all facts were up to date; `mesh-tracer \
+             status` shows this for a running daemon",
+        ));
+    }
+    limitations
+}
+
+fn limitation(code: &'static str, text: impl Into<String>) -> Limitation {
+    Limitation { code: code.into(), says: text.into() }
+}
+
+/// Returns a limitation if no flow of the subject was found.
+fn check_subject(result: &SearchResult, subject: &str, source: &RecordSource) -> Option<Limitation> {
+    let has_all_nodes = matches!(source, RecordSource::AllNodes(..) | RecordSource::Store(_));
+    let other_node = if has_all_nodes { "" } else { ", or it runs on another node (try -A)" };
+    (result.flows.count() == 0).then(|| {
+        if subject == ALL_PODS {
+            let hint = if has_all_nodes { "" } else { " (`-A` includes all nodes)" };
+            return limitation("never-seen", format!("no connections in this time range{hint}"));
+        }
+        limitation(
+            "never-seen",
+            format!(
+                "no connections from or to {subject}: it made none, or it has another name (`mesh-tracer observe` shows \
+                 all names){other_node}"
+            ),
+        )
+    })
+}
+
+/// Returns the limitations of all daemons, and for each limitation the nodes that have it. Limitations whose texts
+/// differ only in digits, such as a count or a time, are merged. The merged limitation keeps the text of the first one.
+fn check_daemons(statuses: &[Status], range: TimeRange) -> Vec<(Limitation, Vec<&Name>)> {
+    let backlogs = statuses.iter().filter_map(|status| Some((&status.node, check_backlog(status, range)?)));
+    let mut backlogs: Vec<_> = backlogs.collect();
+    // Merging keeps the first text, so put the worst case first: the backlog that begins latest.
+    backlogs.sort_by_key(|(node, (begin, _))| (Reverse(*begin), *node));
+    let backlogs = backlogs.into_iter().map(|(node, (_, limitation))| (node, limitation));
+    let others = statuses.iter().flat_map(|status| check_status(status).into_iter().map(|it| (&status.node, it)));
+    let mut found: Vec<(Limitation, Vec<&Name>)> = Vec::new();
+    let mut positions = HashMap::new();
+    for (node, limitation) in backlogs.chain(others) {
+        let without_numbers: String = limitation.says.chars().filter(|c| !c.is_ascii_digit()).collect();
+        let position = *positions.entry((limitation.code.clone(), without_numbers)).or_insert(found.len());
+        match found.get_mut(position) {
+            Some((_, nodes)) => nodes.push(node),
+            None => found.push((limitation, vec![node])),
+        }
+    }
+    found
+}
+
+/// If the daemon's backlog begins after `since`, returns the time at which the backlog begins, and a limitation.
+fn check_backlog(status: &Status, TimeRange { since, .. }: TimeRange) -> Option<(Timestamp, Limitation)> {
+    let RecordCounts { complete_since, oldest, .. } = status.records;
+    // The backlog may begin before the daemon started, because the daemon reads an earlier daemon's records from the
+    // journal.
+    let begin = complete_since.unwrap_or_else(|| oldest.map_or(status.started, |oldest| oldest.min(status.started)));
+    if begin <= since {
+        return None;
+    }
+    let text = if complete_since.is_some() {
+        format!(
+            "the daemon's records are complete only since {}; to keep more, run it with --journal FILE and use `why \
+             --journal FILE`",
+            format_time(begin)
+        )
+    } else {
+        format!(
+            "the daemon has no records from before {}, because it started at {}",
+            format_time(begin),
+            format_time(status.started)
+        )
+    };
+    Some((begin, limitation("window", text)))
+}
+
+/// Checks whether a journal or a tape covers the range. A store is not checked: it sends only the records in the range,
+/// so there is no way to see how far back its data goes.
+fn check_recording(
+    result: &SearchResult,
+    source: &RecordSource,
+    TimeRange { since, until }: TimeRange,
+) -> Option<Limitation> {
+    let text = match (source, result.oldest, result.newest) {
+        (RecordSource::Store(_), _, _) => return None,
+        (_, _, None) => "the recording is empty".to_owned(),
+        (_, _, Some(newest)) if newest < since => format!(
+            "the recording ends at {}, before this time range; try --since {:.0}",
+            format_time(newest),
+            newest.checked_sub(SignedDuration::from_mins(15)).unwrap_or(newest)
+        ),
+        (_, Some(oldest), _) if !result.covers_beginning && oldest > since => {
+            format!("the recording begins only at {}", format_time(oldest))
+        }
+        (RecordSource::Tape(_), _, Some(newest)) if newest < until => {
+            format!("the tape ends at {}", format_time(newest))
+        }
+        _ => return None,
+    };
+    Some(limitation("window", text))
+}
+
+fn check_losses(result: &SearchResult) -> Vec<Limitation> {
+    let SearchResult { lost, invalid, other_version, early_end, .. } = result;
+    let mut limitations = Vec::new();
+    if lost.events > 0 {
+        let text = "kernel events were lost in this time range; some flows may be missing or undetermined";
+        limitations.push(limitation("events-lost", format!("{} {text}", lost.events)));
+    }
+    if lost.records > 0 {
+        let text = format!("{} records were lost in this time range", lost.records);
+        limitations.push(limitation("records-lost", text));
+    }
+    if invalid + other_version > 0 {
+        let text = format!(
+            "skipped {} and {} of another version",
+            count(*invalid, "invalid line"),
+            count(*other_version, "line")
+        );
+        limitations.push(limitation("lines-skipped", text));
+    }
+    limitations.extend(early_end.as_ref().map(|end| limitation("window", end.clone())));
+    limitations
+}
+
+/// Checks the current state of a daemon. At the time of the flows, the state may have been different.
+fn check_status(status: &Status) -> Vec<Limitation> {
+    let mut limitations = Vec::new();
+    let mut add = |code, text: String| limitations.push(limitation(code, text));
+    if !status.ready {
+        add("not-ready", format!("the daemon is not ready yet, waiting for {}", status.waiting_for.join(", ")));
+    }
+    for Hook { name, required: _, attached, disabled: _, off_because, missed } in &status.hooks {
+        if !attached {
+            let why = off_because.as_deref().unwrap_or("unknown reason");
+            add("hook-off", format!("hook {name} is off: {why}"));
+        } else if *missed > 0 {
+            add("hook-off", format!("the kernel skipped hook {name} {missed} times since the daemon started"));
+        }
+    }
+    if status.untracked_sockets > 0 {
+        let text = "sockets were not tracked since the daemon started, because the socket table was full";
+        add("sockets-untracked", format!("{} {text}", status.untracked_sockets));
+    }
+    for facts in &status.facts {
+        let FactsStatus { kind, objects: _, synced, age_seconds: _, state, why, heard_seconds, .. } = facts;
+        let FactsStatus { malformed, partly_read, unread, .. } = facts;
+        let heard =
+            heard_seconds.map(|seconds| format!(", last contact {} ago", format_age(seconds))).unwrap_or_default();
+        if let Some(why) = why {
+            let state = state.as_deref().unwrap_or("failing");
+            add("facts", format!("{kind}: {state}{heard}: {why}"));
+        } else if !synced {
+            add("facts", format!("{kind}: initial sync not complete{heard}"));
+        }
+        if *malformed > 0 {
+            add("facts", format!("{kind}: {malformed} unreadable objects were ignored"));
+        }
+        if let Some(first) = unread.first() {
+            add("facts", format!("{kind}: {partly_read} objects with unknown values, such as {first}"));
+        }
+    }
+    limitations
+}
+
+fn format_time(time: Timestamp) -> String {
+    format!("{time:.0}")
+}

@@ -1,0 +1,291 @@
+//! Reads records from a running daemon, from the daemons of all nodes, from a store, from a journal or from a tape.
+//!
+//! `observe`, `why`, `explain` and `page` share this module.
+
+mod daemon_stream;
+mod file_stream;
+mod filter;
+mod merge;
+mod stdin_copy;
+mod store;
+
+pub use filter::{Filter, FilterCondition, Filters, PodName, WorkloadName};
+pub use stdin_copy::StdinCopy;
+pub use store::{RecordStore, StoreUrl};
+
+use crate::client::{self, AllNodesClient, DaemonClient};
+use anyhow::anyhow;
+use daemon_stream::{AllNodesStream, DaemonStream};
+use file_stream::{JournalStream, StdinStream, TapeStream, is_stdin};
+use jiff::Timestamp;
+use std::fmt;
+use std::net::IpAddr;
+use std::path::PathBuf;
+use store::StoreStream;
+use tracer_api::{Client, InvalidLine, Line, ObserveRequest, Record, Request, SearchTexts, Server, Status};
+use tracer_kube::watch::ApiTarget;
+use tracer_program::exit::CommandError;
+use tracer_recording::tape::TapeCut;
+
+/// A place to read records from.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum RecordSource {
+    /// The daemon of this node, identified by the path of its socket.
+    Socket(PathBuf),
+    /// A file that `run --journal` wrote, or `-` for stdin. Stdin can be read only once.
+    Journal(PathBuf),
+    Tape(PathBuf),
+    Store(RecordStore),
+    /// The daemons of all nodes, reached through an API server. The string is the namespace of their DaemonSet.
+    AllNodes(ApiTarget, String),
+}
+
+/// The lines that a `RecordSource` provides. Lines of several nodes are merged by time.
+#[derive(Debug)]
+pub(crate) enum RecordStream {
+    Socket(DaemonStream),
+    Journal(JournalStream),
+    Stdin(StdinStream),
+    Tape(TapeStream),
+    Store(Box<StoreStream>),
+    AllNodes(Box<AllNodesStream>),
+}
+
+/// The next item of a stream.
+#[derive(Debug)]
+pub(crate) enum StreamItem {
+    /// The status of a daemon, if the `ObserveRequest` asks for it. `None` for an older daemon, which sends no status.
+    Status(Option<Box<Status>>),
+    Line(SourceLine),
+    /// The end of the backlog. If the request has `follow`, new lines come next.
+    BacklogEnd,
+    End(StreamEnd),
+}
+
+/// The text of a line, and its parsed content.
+#[derive(Debug)]
+pub(crate) struct SourceLine {
+    pub(crate) text: String,
+    pub(crate) parsed: Result<Line, InvalidLine>,
+}
+
+/// How a stream ended.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub enum StreamEnd {
+    #[default]
+    Complete,
+    /// The connection closed before the daemon had marked the end of the stream. Either the daemon died, or this
+    /// program read too slowly.
+    Disconnected,
+    /// Some nodes did not answer, or sent only a part of their answer. The list has one message for each such node.
+    MissingNodes(Vec<String>),
+    /// The tape is cut off.
+    TapeCut(TapeCut),
+    /// The tape is damaged, and the rest of it cannot be read.
+    TapeDamaged(String),
+}
+
+/// The client or the server of a record.
+pub(crate) struct RecordEndpoint<'r> {
+    pub(crate) ip: IpAddr,
+    /// `None` for a client: its port is arbitrary.
+    port: Option<u16>,
+    pub(crate) namespace: Option<&'r str>,
+    pub(crate) pod: Option<&'r str>,
+    /// A code that explains why `pod` is `None`, such as `service` or `node`.
+    pod_unknown: Option<&'r str>,
+    pod_gone: bool,
+    unconfirmed: bool,
+    pub(crate) workload: Option<&'r str>,
+    service: Option<&'r str>,
+}
+
+impl RecordSource {
+    /// Returns a client for the daemons of this source, or `None` for a recording (a journal, a tape or a store).
+    pub(crate) async fn daemons(&self) -> Result<Option<DaemonClient>, CommandError> {
+        match self {
+            Self::Socket(path) => Ok(Some(DaemonClient::Local(path.clone()))),
+            Self::AllNodes(target, namespace) => AllNodesClient::connect(target, namespace)
+                .await
+                .map(|nodes| Some(DaemonClient::AllNodes(Box::new(nodes)))),
+            Self::Journal(_) | Self::Tape(_) | Self::Store(_) => Ok(None),
+        }
+    }
+
+    /// Returns whether the records come from a file or a store, and not from a running daemon.
+    pub(crate) fn is_recording(&self) -> bool {
+        matches!(self, Self::Journal(_) | Self::Tape(_) | Self::Store(_))
+    }
+}
+
+impl RecordStream {
+    /// Opens the source. A recording always returns its existing records first, even if the request asks only for new
+    /// ones. A tape or a store ends after its last record, even with `request.follow`.
+    ///
+    /// `request.texts` has substrings that the wanted records contain. A daemon or a store uses them to send fewer
+    /// records. Unwanted records can still arrive, so filter the stream as well.
+    pub(crate) async fn open(source: &RecordSource, request: ObserveRequest) -> Result<Self, CommandError> {
+        Self::open_for(source, request, None).await
+    }
+
+    /// Opens the source like [`open`](Self::open). With `--all-nodes`, the nodes that run the pods of `subject` are
+    /// asked first. `subject` is a namespace and the name of a pod, a workload or a Service.
+    pub(crate) async fn open_for(
+        source: &RecordSource,
+        mut request: ObserveRequest,
+        subject: Option<PodName>,
+    ) -> Result<Self, CommandError> {
+        if request.texts.len() > SearchTexts::MAX_TEXTS && !source.is_recording() {
+            // The request has more search texts than a daemon accepts, so send it without any. The daemon then returns
+            // all records, and the caller's own filter removes the unwanted ones.
+            request.texts = SearchTexts::default();
+        }
+        match source {
+            RecordSource::Journal(path) if is_stdin(path) => StdinStream::open().map(Self::Stdin),
+            RecordSource::Store(store) => {
+                StoreStream::open(store, &request.texts).await.map(|stream| Self::Store(stream.into()))
+            }
+            RecordSource::Journal(path) => JournalStream::open(path, request.follow).map(Self::Journal),
+            RecordSource::Tape(path) => TapeStream::open(path).map(Self::Tape),
+            RecordSource::Socket(path) => {
+                let lines = client::send_request(path, &Request::Observe(request.clone())).await?;
+                Ok(Self::Socket(DaemonStream::new(lines, &request)))
+            }
+            RecordSource::AllNodes(target, namespace) => {
+                let mut nodes = AllNodesClient::connect(target, namespace).await?;
+                if let Some(subject) = &subject {
+                    nodes.prefer_nodes_of(&subject.namespace, &subject.name).await;
+                }
+                Ok(Self::AllNodes(Box::new(AllNodesStream::open(nodes, &request))))
+            }
+        }
+    }
+
+    /// Sets the filter for progress messages. While an `AllNodes` stream waits for the nodes, it regularly logs how
+    /// many have answered. This message also shows one of the rejected flows received so far. `is_wanted` selects the
+    /// flows that the message may show.
+    pub(crate) fn set_progress_filter(&mut self, is_wanted: impl Fn(&Record) -> bool + Send + 'static) {
+        if let Self::AllNodes(stream) = self {
+            stream.set_progress_filter(Box::new(is_wanted));
+        }
+    }
+
+    /// Returns the next item. Cancel safe.
+    pub(crate) async fn next(&mut self) -> Result<StreamItem, CommandError> {
+        match self {
+            Self::Journal(stream) => stream.next().await,
+            Self::Stdin(stream) => stream.next().await,
+            Self::Store(stream) => stream.next().await,
+            Self::Tape(stream) => Ok(stream.next().await),
+            Self::Socket(stream) if stream.is_status_next() => {
+                let next = tokio::time::timeout(client::SOCKET_TIMEOUT, stream.next()).await;
+                next.map_err(|_| {
+                    CommandError::unavailable(anyhow!("the daemon did not answer within {:?}", client::SOCKET_TIMEOUT))
+                })?
+            }
+            Self::Socket(stream) => stream.next().await,
+            Self::AllNodes(stream) => stream.next().await,
+        }
+    }
+}
+
+impl SourceLine {
+    fn new(text: String) -> Self {
+        let parsed = tracer_api::read_line(&text);
+        Self { text, parsed }
+    }
+
+    fn record(&self) -> Option<&Record> {
+        match &self.parsed {
+            Ok(Line::Record(record)) => Some(record),
+            _ => None,
+        }
+    }
+
+    /// Returns the time of a record or of a loss notice.
+    fn time(&self) -> Option<Timestamp> {
+        match self.parsed.as_ref().ok()? {
+            Line::Record(record) => Some(record.time),
+            Line::Lost(_) => {
+                let (time, _) = tracer_api::split_time(self.text.as_bytes())?;
+                std::str::from_utf8(time).ok()?.parse().ok()
+            }
+        }
+    }
+}
+
+impl fmt::Display for StreamEnd {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Complete => Ok(()),
+            Self::Disconnected => {
+                f.write_str("the daemon closed the stream early: it stopped, or this reader was too slow")
+            }
+            Self::MissingNodes(messages) => f.write_str(&messages.join("; ")),
+            Self::TapeCut(cut) => cut.fmt(f),
+            Self::TapeDamaged(why) => write!(f, "{why}; the rest of the tape was not read"),
+        }
+    }
+}
+
+impl RecordEndpoint<'_> {
+    /// Returns the client and the server.
+    pub(crate) fn both(record: &Record) -> [RecordEndpoint<'_>; 2] {
+        [RecordEndpoint::from(&record.client), RecordEndpoint::from(&record.server)]
+    }
+
+    /// Returns `shop/web-0`, `svc/shop/web:80`, `node/n1` or the address. A `?` marks a client that sent a SYN but
+    /// completed no handshake, so its address may be forged.
+    pub(crate) fn short_name(&self) -> String {
+        let Self { ip, port, namespace, pod, pod_unknown, pod_gone: _, unconfirmed, workload, service } = *self;
+        let port = port.map(|port| format!(":{port}")).unwrap_or_default();
+        let name = match (namespace, pod, pod_unknown) {
+            (Some(namespace), Some(pod), _) => format!("{namespace}/{pod}"),
+            (_, None, Some("service")) => format!("svc/{}", service.unwrap_or("?")),
+            (_, None, Some("node")) => format!("node/{}", workload.unwrap_or("?")),
+            _ if ip.is_ipv6() && !port.is_empty() => format!("[{ip}]"),
+            _ => ip.to_string(),
+        };
+        format!("{name}{port}{}", if unconfirmed { "?" } else { "" })
+    }
+
+    /// Returns the short name, followed by `(gone)` if the pod has ended.
+    pub(crate) fn long_name(&self) -> String {
+        format!("{}{}", self.short_name(), if self.pod_gone { " (gone)" } else { "" })
+    }
+}
+
+impl<'r> From<&'r Client> for RecordEndpoint<'r> {
+    fn from(client: &'r Client) -> Self {
+        let Client { ip, port: _, namespace, pod, pod_unknown, pod_gone, unconfirmed, workload, .. } = client;
+        Self {
+            ip: *ip,
+            port: None,
+            namespace: namespace.as_deref(),
+            pod: pod.as_deref(),
+            pod_unknown: pod_unknown.as_deref(),
+            pod_gone: *pod_gone,
+            unconfirmed: *unconfirmed,
+            workload: workload.as_deref(),
+            service: None,
+        }
+    }
+}
+
+impl<'r> From<&'r Server> for RecordEndpoint<'r> {
+    fn from(server: &'r Server) -> Self {
+        let Server { ip, port, namespace, pod, pod_unknown, pod_gone, workload, workload_kind: _, service, mesh: _ } =
+            server;
+        Self {
+            ip: *ip,
+            port: Some(*port),
+            namespace: namespace.as_deref(),
+            pod: pod.as_deref(),
+            pod_unknown: pod_unknown.as_deref(),
+            pod_gone: *pod_gone,
+            unconfirmed: false,
+            workload: workload.as_deref(),
+            service: service.as_deref(),
+        }
+    }
+}

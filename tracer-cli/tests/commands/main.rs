@@ -1,0 +1,13 @@
+//! Tests the commands of the client. The tests need no root. Only the ignored tests of the page need a browser.
+
+#![expect(clippy::unwrap_used, reason = "in a test an unwrap is an assertion with a line number")]
+
+mod cli;
+mod explain;
+mod hostile;
+mod impact;
+mod observe;
+mod page;
+mod replay;
+mod truth;
+mod why;

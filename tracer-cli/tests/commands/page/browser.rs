@@ -1,0 +1,295 @@
+//! Tests the page of `mesh-tracer page` in Chromium, with up to 12,000 flows. `MESH_TRACER_KEEP_PICTURES=FOLDER` saves
+//! screenshots.
+
+use super::chromium::Tab;
+use super::fake_daemon::{FIX_COMMAND, FakeDaemon, PageProcess, STRICT, flow_lines, flow_rejected_by_proxy};
+use serde_json::{Value, json};
+use std::fs;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+const FLOWS: usize = 10_000;
+/// The longest time that a task of the page's main thread may take, in milliseconds. Until a task ends, the page cannot
+/// react to keys or draw a frame.
+const MAX_TASK: f64 = 50.0;
+
+/// Returns the fake daemon's answer to every `explain` request.
+fn explanation() -> String {
+    let answer: Value = json!({
+        "version": "v1", "id": "n1-1-3", "class": "rejected", "reason": "plaintext-to-strict", "cause": "host-is-pod-ip",
+        "security": "none", "basis": "observed", "candidates": [], "explanation": "e", "remedy": "r",
+        "steps": [
+            {"at": "source", "says": "the sidecar captures 10.244.1.70:8080", "because": "capture rules of Pod shop/cart-0"},
+            {"at": "source-proxy", "says": "no virtual host for 10.244.1.70: forwarded unchanged (PassthroughCluster)", "because": "ALLOW_ANY (mesh config)"},
+            {"at": "destination-proxy", "says": "shop/web-0, port 8080 (HTTP, Service shop/web), STRICT: no filter chain matches, the proxy resets the connection", "because": "PeerAuthentication istio-system/default"}
+        ],
+        "caveats": ["the mesh configuration (ConfigMap istio) is not among the facts; Istio's defaults are assumed"],
+        "patch": "apiVersion: v1\nkind: Service\nmetadata:\n  name: web-headless\n  namespace: shop\nspec:\n  clusterIP: None\n  selector:\n    app: web\n  ports:\n  - name: port-8080\n    port: 8080\n    protocol: TCP\n",
+        "commands": [FIX_COMMAND],
+        "patched": {"class": "headless-fallback", "reason": "any-host", "security": "mutual-tls"}
+    });
+    answer.to_string()
+}
+
+#[expect(clippy::disallowed_methods, reason = "a switch of this test, not of the product")]
+fn save_screenshot(tab: &mut Tab, name: &str) {
+    if let Some(folder) = std::env::var_os("MESH_TRACER_KEEP_PICTURES") {
+        let picture = decode_base64(&tab.screenshot());
+        fs::write(std::path::Path::new(&folder).join(format!("{name}.png")), picture).unwrap();
+    }
+}
+
+fn decode_base64(base64: &str) -> Vec<u8> {
+    let value = |byte: u8| match byte {
+        b'A'..=b'Z' => byte - b'A',
+        b'a'..=b'z' => byte - b'a' + 26,
+        b'0'..=b'9' => byte - b'0' + 52,
+        b'+' => 62,
+        _ => 63,
+    };
+    let bytes: Vec<u8> = base64.bytes().filter(|byte| *byte != b'=').map(value).collect();
+    let mut out = Vec::new();
+    for four in bytes.chunks(4) {
+        let joined = four.iter().fold(0_u32, |joined, six| joined << 6 | u32::from(*six)) << (6 * (4 - four.len()));
+        out.extend_from_slice(&joined.to_be_bytes()[1..four.len()]);
+    }
+    out
+}
+
+/// Prevents tests from running at the same time, because one test measures durations.
+fn lock() -> MutexGuard<'static, ()> {
+    static LOCK: Mutex<()> = Mutex::new(());
+    // A failed test poisons the lock. The other tests can still use it.
+    LOCK.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Opens the page in a browser. `fragment` is empty, or begins with `#`.
+fn open_tab(page: &PageProcess, fragment: &str) -> Tab {
+    let mut tab = Tab::open();
+    tab.go(&format!("{}{fragment}", page.url));
+    tab
+}
+
+fn count_text(tab: &mut Tab) -> String {
+    tab.eval("document.getElementById('count').textContent").as_str().unwrap().to_owned()
+}
+
+#[test]
+#[ignore = "full: 20 s, in a real Chromium"]
+fn shows_scrolls_and_filters_ten_thousand_flows_without_delays() {
+    let _lock = lock();
+    let daemon = FakeDaemon::start(flow_lines(0, FLOWS), explanation());
+    let page = PageProcess::open(&daemon);
+    let mut tab = open_tab(&page, "");
+    let sender = daemon.clients.recv().unwrap();
+    tab.until("document.getElementById('count').textContent.startsWith('10,000 flows')");
+    let paint = tab.eval("performance.getEntriesByName('first-contentful-paint')[0].startTime").as_f64().unwrap();
+    assert!(paint < 1000.0, "first paint after {paint} ms");
+    let rows = tab.eval("document.querySelectorAll('.row').length").as_u64().unwrap();
+    assert!(rows < 80, "{rows} rows for 10,000 flows");
+    save_screenshot(&mut tab, "flows-light");
+    tab.start_task_timing();
+
+    // Scroll through the whole list while new flows arrive.
+    let mut number = FLOWS;
+    for round in 0..20 {
+        sender.send(flow_lines(number, number + 100)).unwrap();
+        number += 100;
+        let to = if round % 2 == 0 { "list.scrollHeight" } else { "0" };
+        tab.eval(&format!(
+            "new Promise((done) => {{ const list = document.getElementById('list'); const [from, to] = [list.scrollTop, {to}]; \
+             let step = 0; const go = () => {{ step += 1; list.scrollTop = from + (to - from) * step / 20; \
+             if (step < 20) requestAnimationFrame(go); else done(); }}; go(); }})"
+        ));
+    }
+    tab.until("document.getElementById('count').textContent.startsWith('12,000 flows')");
+    // Each letter changes the filter.
+    tab.press("/");
+    for letter in "web-0 class:rejected".chars() {
+        tab.type_in(&letter.to_string());
+    }
+    tab.until("document.getElementById('count').textContent.includes('hidden by the filter')");
+    let found = count_text(&mut tab);
+    tab.press("Escape");
+    for view in ["2", "3", "1"] {
+        tab.press(view);
+        tab.eval("new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(done)))");
+    }
+    assert!(tab.eval("location.hash").as_str().unwrap().contains("class%3Arejected"), "{found}");
+    let other_requests: Vec<_> = tab.requested_urls().into_iter().filter(|url| !url.starts_with(&page.url)).collect();
+    assert_eq!(other_requests, [""; 0], "the page sends requests only to its own server");
+    assert_eq!(tab.errors(), [""; 0]);
+    // Compare `MAX_TASK` with each task's processor time. Its elapsed time would also include waiting for other
+    // processes.
+    let tasks = tab.stop_task_timing();
+    let longest = tasks.iter().map(|(processor, _)| *processor).fold(0.0, f64::max);
+    let slow = tasks.iter().filter(|(_, elapsed)| *elapsed > MAX_TASK).count();
+    println!(
+        "first paint {paint:.0} ms; {} tasks, the longest {longest:.1} ms, {slow} over {MAX_TASK} ms of elapsed time; found: {found}",
+        tasks.len()
+    );
+    assert!(tasks.len() > 1000 && longest < MAX_TASK, "{} tasks, the longest {longest} ms", tasks.len());
+}
+
+#[test]
+#[ignore = "full: 10 s, in a real Chromium"]
+fn finds_a_rejected_flow_and_its_fix_with_the_keyboard() {
+    let _lock = lock();
+    let daemon = FakeDaemon::start(flow_lines(0, 400), explanation());
+    let page = PageProcess::open(&daemon);
+    let mut tab = open_tab(&page, "");
+    tab.until("document.getElementById('count').textContent.startsWith('400 flows')");
+    tab.press("/");
+    tab.type_in("shop/cart-0 class:rejected reason:plaintext-to-strict");
+    tab.press("Enter");
+    tab.until("document.getElementById('count').textContent.includes('hidden by the filter')");
+    tab.press("j");
+    tab.press("j");
+    tab.until("document.querySelector('.row[aria-selected=true]') !== null");
+    assert!(tab.eval("document.getElementById('list').getAttribute('aria-activedescendant')").is_string());
+    tab.press("Enter");
+    tab.until("document.querySelector('#detail pre')?.textContent.includes('kind: Service')");
+    let text = tab.eval("document.getElementById('detail').innerText").as_str().unwrap().to_owned();
+    for words in ["plaintext-to-strict", "shop/cart-0", "headless-fallback any-host", "no filter chain matches"] {
+        assert!(text.contains(words), "{words:?} in {text}");
+    }
+    assert_eq!(end_of_path(&mut tab), "destination-proxy");
+    save_screenshot(&mut tab, "flow-light");
+    // The URL contains the filter and the selected flow, so another browser that opens this URL must show both.
+    let hash = tab.eval("location.hash").as_str().unwrap().to_owned();
+    let mut other = open_tab(&page, &hash);
+    other.prefer("dark");
+    other.until("document.querySelector('#detail pre')?.textContent.includes('kind: Service')");
+    let count = count_text(&mut tab);
+    other.until(&format!("document.getElementById('count').textContent === '{count}'"));
+    let background = |tab: &mut Tab| tab.eval("getComputedStyle(document.body).backgroundColor");
+    assert_eq!((background(&mut tab), background(&mut other)), (json!("rgb(255, 255, 255)"), json!("rgb(20, 23, 26)")));
+    save_screenshot(&mut other, "flow-dark");
+
+    tab.press("Escape");
+    tab.until("document.getElementById('detail').hidden");
+    tab.press("2");
+    tab.until("document.querySelectorAll('.cause').length > 0");
+    tab.eval("document.querySelector('.cause > button').click()");
+    tab.until("document.querySelector('.cause pre')?.textContent.includes('kind: Service')");
+    save_screenshot(&mut tab, "why-light");
+    tab.press("?");
+    tab.until("document.getElementById('help').open");
+    save_screenshot(&mut tab, "help-light");
+    tab.press("Escape");
+    tab.eval("document.getElementById('help').close()");
+    tab.press("Escape");
+    tab.until("document.getElementById('query').value === ''");
+    tab.press("3");
+    tab.until("document.querySelectorAll('#view-graph .node').length > 3");
+    save_screenshot(&mut tab, "graph-light");
+    other.press("Escape");
+    other.press("Escape");
+    other.press("3");
+    other.until("document.querySelectorAll('#view-graph .node').length > 3");
+    save_screenshot(&mut other, "graph-dark");
+    other.press("1");
+    other.until("document.querySelectorAll('.row').length > 3");
+    save_screenshot(&mut other, "flows-dark");
+    other.resize(600, 800);
+    save_screenshot(&mut other, "flows-narrow");
+    assert_eq!((tab.errors(), other.errors()), (Vec::new(), Vec::new()));
+}
+
+#[test]
+#[ignore = "full: 5 s, in a real Chromium"]
+fn shows_the_impact_of_a_pasted_manifest() {
+    let _lock = lock();
+    let page = PageProcess::open_tape("basic");
+    let mut tab = open_tab(&page, "");
+    tab.until("document.querySelectorAll('.row').length > 0");
+    tab.press("4");
+    tab.eval("document.querySelector('#view-impact textarea').focus()");
+    // In this field, digits are text. Elsewhere on the page, they change the view.
+    tab.type_in("# 1\n");
+    let manifest = json!(STRICT);
+    tab.eval(&format!("document.querySelector('#view-impact textarea').value += {manifest}"));
+    tab.eval("document.querySelector('#view-impact input').value = 'data'");
+    tab.eval("document.querySelector('#view-impact form button').click()");
+    tab.until("document.querySelectorAll('#view-impact .cause').length > 0");
+    let text = tab.eval("document.getElementById('view-impact').innerText").as_str().unwrap().to_owned();
+    for words in ["would break", "PeerAuthentication data/default created", "would be rejected", "plaintext-to-strict"]
+    {
+        assert!(text.contains(words), "{words:?} in {text}");
+    }
+    let edges = |tab: &mut Tab, class: &str| {
+        tab.eval(&format!("document.querySelectorAll('#view-impact path.edge{class}').length")).as_u64().unwrap()
+    };
+    let (all, pale) = (edges(&mut tab, ""), edges(&mut tab, ".pale"));
+    assert!(0 < pale && pale < all, "{pale} of {all} edges are pale");
+    save_screenshot(&mut tab, "impact-light");
+    assert_eq!(tab.errors(), [""; 0]);
+}
+
+/// Returns the component at which the displayed flow ended, such as `destination-proxy`. The page draws the flow's path
+/// with a box for each component, and marks the box in which the flow ended.
+fn end_of_path(tab: &mut Tab) -> String {
+    let places = "[...document.querySelectorAll('svg.legs .refusing')].map((box) => box.dataset.at).join()";
+    tab.eval(places).as_str().unwrap().to_owned()
+}
+
+#[test]
+#[ignore = "full: 5 s, in a real Chromium"]
+fn marks_the_component_where_a_flow_ended() {
+    let _lock = lock();
+    let rejected = flow_rejected_by_proxy();
+    let symptom = json!({"code": "answer-not-http", "explanation": "It was not HTTP.", "remedy": "Check the port."});
+    let places = ["source", "source-proxy", "network", "destination-proxy", "application", ""];
+    let mut records: Vec<Value> = places.iter().map(|_| rejected.clone()).collect();
+    for (number, (place, record)) in places.iter().zip(&mut records).enumerate() {
+        record["id"] = json!(format!("n1-1-{number}"));
+        record["ended_at"] = if place.is_empty() { Value::Null } else { json!(place) };
+    }
+    let mut with_symptom = rejected;
+    with_symptom["id"] = json!("n1-1-9");
+    (with_symptom["class"], with_symptom["ended_at"], with_symptom["symptom"]) =
+        (json!("unmeshed"), json!("application"), symptom);
+    records.push(with_symptom);
+    let lines: Vec<String> = records.iter().map(Value::to_string).collect();
+    let daemon = FakeDaemon::start(lines.join("\n") + "\n", explanation());
+    let page = PageProcess::open(&daemon);
+    for (number, place) in places.iter().enumerate() {
+        let mut tab = open_tab(&page, &format!("#flow=n1-1-{number}"));
+        tab.until("document.querySelector('#detail ol') !== null");
+        // The drawing has no box for the network.
+        let expected_box = if *place == "network" { "" } else { place };
+        assert_eq!(end_of_path(&mut tab), expected_box);
+        let labels = tab
+            .eval("[...document.querySelectorAll('svg.legs .broken-text')].map((text) => text.firstChild.data).join()");
+        assert_eq!(labels, if place.is_empty() { "" } else { "ends here" }, "{place}");
+        save_screenshot(&mut tab, &format!("ends-{place}"));
+        assert_eq!(tab.errors(), [""; 0]);
+    }
+    let mut tab = open_tab(&page, "#flow=n1-1-9");
+    tab.until("document.querySelector('#detail ol') !== null");
+    assert_eq!(end_of_path(&mut tab), "", "the end is marked only for rejected and undetermined flows");
+    let text = tab.eval("document.getElementById('detail').innerText").as_str().unwrap().to_owned();
+    assert!(text.contains("answer-not-http") && text.contains("It was not HTTP. Check the port."), "{text}");
+    tab.press("Escape");
+    tab.press("2");
+    tab.until("document.querySelector('#view-why')?.innerText.includes('It was not HTTP.')");
+}
+
+#[test]
+#[ignore = "full: 5 s, in a real Chromium"]
+fn shows_losses_and_connects_again_after_the_stream_has_ended() {
+    let _lock = lock();
+    let daemon = FakeDaemon::start(flow_lines(0, 20), explanation());
+    let page = PageProcess::open(&daemon);
+    let mut tab = open_tab(&page, "");
+    tab.until("document.getElementById('state').textContent === 'live, n1'");
+    let sender = daemon.clients.recv().unwrap();
+    let lost =
+        r#"{"version":"v1","time":"2026-11-24T05:00:00.000000000Z","node":"n1","lost":{"events":0,"records":7}}"#;
+    sender.send(format!("{lost}\ngarbage\n")).unwrap();
+    tab.until("document.getElementById('state').textContent.startsWith('7 records were lost')");
+    drop(sender);
+    // The page connects again and receives the backlog a second time. It must still show each flow only once.
+    let sender = daemon.clients.recv().unwrap();
+    sender.send(flow_lines(20, 25)).unwrap();
+    tab.until("document.getElementById('count').textContent.startsWith('25 flows')");
+}

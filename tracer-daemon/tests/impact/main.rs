@@ -1,6 +1,0 @@
-//! Tests `mesh-tracer impact`, and the inventory of connections that it evaluates.
-
-mod command;
-mod inventory;
-mod reality;
-mod truth;
