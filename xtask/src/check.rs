@@ -1,6 +1,8 @@
 //! `cargo xtask check`: checks formatting, lints, licences, generated files, and rules for the text of the repository.
 //! It changes no file.
 
+pub(crate) mod probes;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,7 +12,7 @@ use anyhow::{Context, Result, bail};
 
 use crate::shell;
 use crate::test_programs::Tally;
-use crate::workspace::{EBPF_TARGET, Workspace, ebpf_cargo};
+use crate::workspace::{Workspace, ebpf_cargo};
 use crate::{chart, reasons, release};
 
 /// Runs every check, and returns how many passed and failed. The caller must first install the tools in `Part::CHECK`.
@@ -23,16 +25,13 @@ pub(crate) fn all(workspace: &Workspace) -> Tally {
     tally.run_item("cargo-deny", || deny(workspace));
     tally.run_item("docs/reasons.md", || reasons::check_files(workspace));
     tally.run_item("manifests/chart", || chart::check_files(workspace));
+    tally.run_item("tracer-ebpf.o", || probes::check_record(workspace).map(silent));
     tally.run_item("version", || release::check_versions(workspace));
     tally.run_item("actionlint", || release::check_workflows(workspace));
     let deny_warnings = ["--", "--deny", "warnings"];
     tally.run_item("clippy", || {
         let clippy = ["clippy", "--quiet", "--keep-going", "--locked", "--workspace", "--all-targets"];
         shell::run(workspace.cargo(&clippy).args(deny_warnings)).map(silent)
-    });
-    tally.run_item("clippy, tracer-ebpf", || {
-        let mut clippy = ebpf_cargo(workspace, "clippy");
-        shell::run(clippy.args(["--quiet", "--locked"]).args(EBPF_TARGET).args(deny_warnings)).map(silent)
     });
     tally
 }

@@ -24,8 +24,8 @@ use super::ring::RingMaps;
 use super::scope::TraceScope;
 use super::{FieldStatus, HookState, HookStatus, ProbeConfig, ProbeError, cgroups, requirements};
 
-/// The object file with the eBPF programs. build.rs compiles it from `tracer-ebpf`.
-static OBJECT: &[u8] = include_bytes_aligned!(concat!(env!("OUT_DIR"), "/tracer-ebpf.o"));
+/// The object file with the eBPF programs. `cargo xtask generate` compiles it from `tracer-ebpf`.
+static OBJECT: &[u8] = include_bytes_aligned!("../object/tracer-ebpf.o");
 
 /// The number of slices into which the tracked sockets are split. One run of the program `gone_sockets` scans one slice
 /// for sockets whose close was not reported. The number must be a power of two. While 65,536 sockets are tracked, one
