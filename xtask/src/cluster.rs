@@ -7,9 +7,9 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
+use tracer_harness::istio_files::istio_folder;
 
 use crate::image::{self, Architecture};
-use crate::istio::{self, IstioMesh};
 use crate::processes::pause;
 use crate::setup::{self, Part};
 use crate::shell;
@@ -23,9 +23,6 @@ const LOG_FILE: &str = "cluster.log";
 
 /// The maximum number of polls while xtask waits for the cluster to start or to stop. There are two polls a second.
 const MAX_POLLS: u32 = 360;
-
-/// The test program for the cluster. `cargo xtask test` runs its tests only with `--full`.
-const CLUSTER_TESTS: &str = "tracer-daemon tests/cluster";
 
 /// Starts a cluster, prints how to use it, and leaves it running. Returns its kubeconfig.
 pub(crate) fn start_cluster(workspace: &Workspace, nodes: u8, with_istio: bool) -> Result<PathBuf> {
@@ -42,7 +39,7 @@ pub(crate) fn start_cluster(workspace: &Workspace, nodes: u8, with_istio: bool) 
     let elapsed = shell::start_stopwatch();
     let mut command = Command::new(programs.join("tracer-lab"));
     command.args(["cluster", "--nodes", &nodes.to_string(), "--image"]).arg(&image);
-    for image in if with_istio { istio::image_archives(workspace) } else { Vec::new() } {
+    for image in if with_istio { setup::istio::image_archives(workspace) } else { Vec::new() } {
         command.arg("--image").arg(image);
     }
     let create = |name: &str| File::create(folder.join(name)).with_context(|| format!("cannot create {name}"));
@@ -59,7 +56,7 @@ pub(crate) fn start_cluster(workspace: &Workspace, nodes: u8, with_istio: bool) 
         if let Some(kubeconfig) = read_kubeconfig(&folder) {
             eprintln!("{nodes} nodes Ready after {:.1} s, with {} on them", elapsed(), image::NAME);
             if with_istio {
-                IstioMesh::install(workspace, &kubeconfig)?;
+                shell::run(istio_tests(workspace)?.arg("install").arg(&kubeconfig))?;
             }
             print_instructions(workspace, &kubeconfig, with_istio);
             return Ok(kubeconfig);
@@ -92,25 +89,18 @@ pub(crate) fn run_istio_tests(workspace: &Workspace) -> Result<Tally> {
     if running_pid(&workspace.target_folder()?).is_some() {
         bail!("a cluster is already running; stop it with `cargo xtask cluster down`");
     }
-    let calls = start_cluster(workspace, 1, true)
-        .and_then(|kubeconfig| istio::check_calls(&IstioMesh::new(workspace, kubeconfig)));
+    let calls = start_cluster(workspace, 1, true).and_then(|kubeconfig| {
+        test_programs::run_and_count(istio_tests(workspace)?.arg("test").arg(kubeconfig), Tally::parse)
+    });
     // Stop the cluster even if only a part of it has started.
     let stopped = stop_cluster(workspace);
     let tally = calls?;
     stopped.map(|()| tally)
 }
 
-/// Tests the manifests and the image on real nodes.
-pub(crate) fn run_cluster_tests(workspace: &Workspace) -> Result<bool> {
-    prepare_tests(workspace)?;
-    // The nodes need the program `tracer-lab` as their first process. `--test lab` is here only to get this program.
-    // `lab` is an integration test of the package `tracer-lab`, and cargo builds a package's programs along with its
-    // integration tests.
-    let built = test_programs::build_tests(workspace, &["--test", "cluster", "--test", "lab"])?;
-    let outcome = built.test_program(CLUSTER_TESTS)?.run(workspace, true)?;
-    let Tally { passed, failed } = outcome.tally;
-    println!("{passed} passed, {failed} failed");
-    Ok(outcome.tally.is_success())
+/// Builds the program of `testing/istio`, and returns a command for it.
+fn istio_tests(workspace: &Workspace) -> Result<Command> {
+    Ok(Command::new(workspace.build_programs(Profile::Dev, &["istio-tests"])?.join("istio-tests")))
 }
 
 /// Installs the programs and builds the image that the tests use.
@@ -124,7 +114,7 @@ fn print_instructions(workspace: &Workspace, kubeconfig: &Path, with_istio: bool
     println!("export KUBECONFIG={}", kubeconfig.display());
     println!("alias kubectl={}", kubectl.display());
     if with_istio {
-        let istioctl = setup::istio::istio_folder(workspace).join("bin/istioctl");
+        let istioctl = istio_folder(workspace).join("bin/istioctl");
         println!("alias istioctl={}", istioctl.display());
         eprintln!("For example, call a pod's IP and show the result:");
         eprintln!("  IP=$(kubectl get pod es-1 -n search -o jsonpath={{.status.podIP}})");

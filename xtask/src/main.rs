@@ -5,17 +5,14 @@ mod chart;
 mod check;
 mod cluster;
 mod demo;
+mod fuzz;
 mod image;
-mod istio;
-mod processes;
 mod reasons;
 mod release;
 mod setup;
-mod shell;
 mod test;
 mod test_programs;
 mod vm;
-mod workspace;
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -24,10 +21,13 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Parser, Subcommand};
+use tracer_harness::{processes, shell, workspace};
 
+use crate::bench::BenchTask;
 use crate::image::Architecture;
 use crate::release::ReleaseTarget;
 use crate::setup::{KernelSeries, Part};
+use crate::test::TestPart;
 use crate::test_programs::Tally;
 use crate::workspace::{Profile, Workspace};
 
@@ -109,11 +109,14 @@ enum Task {
         #[arg(last = true)]
         args: Vec<String>,
     },
-    /// Run everything that a change must pass
+    /// Run everything that a change must pass: the parts check, unit and node
     Test {
-        /// Include slow tests
+        /// Run all parts
         #[arg(long)]
         full: bool,
+        /// Run only these parts, separated by commas
+        #[arg(long, value_name = "PART", value_enum, value_delimiter = ',', conflicts_with = "full")]
+        only: Vec<TestPart>,
     },
 }
 
@@ -160,71 +163,6 @@ enum ReleaseTask {
     Test,
 }
 
-#[derive(Subcommand)]
-enum BenchTask {
-    /// Measure how much mesh-tracer, tcplife and tcpstates each lower the connection rate
-    Storm {
-        /// Open this many connections in each run
-        #[arg(long, default_value_t = 200_000)]
-        connections: u32,
-        #[command(flatten)]
-        figures: FigureArgs,
-    },
-    /// Measure the engine (event rate, time per verdict, memory per flow), `explain`, `impact`, and the cost of a tape
-    Engine {
-        /// Repeat each measurement this many times
-        #[arg(long, default_value_t = 10)]
-        rounds: usize,
-        /// Write all values to this file
-        #[arg(long, value_name = "FILE")]
-        json: Option<PathBuf>,
-    },
-    /// Measure the first build of the demo, and the build after a change
-    Build {
-        /// Write all values to this file
-        #[arg(long, value_name = "FILE")]
-        json: Option<PathBuf>,
-    },
-    /// Measure the cost of exporting records to an OpenTelemetry collector
-    Export {
-        #[command(flatten)]
-        figures: FigureArgs,
-    },
-    /// Measure what a large cluster costs one daemon, with a real API server
-    Cluster {
-        /// Create this many pods, and one Service for every five pods
-        #[arg(long, default_value_t = 100_000)]
-        pods: u32,
-        /// Write all values to this file
-        #[arg(long, value_name = "FILE")]
-        json: Option<PathBuf>,
-    },
-    /// Measure what the daemons of many nodes cost the API server, and how long `why` takes with 1,000 nodes
-    Fleet {
-        /// Write all values to this file
-        #[arg(long, value_name = "FILE")]
-        json: Option<PathBuf>,
-    },
-    /// Measure the cost of the probes
-    Kernel {
-        /// Open this many connections in each run
-        #[arg(long, default_value_t = 200_000)]
-        connections: u32,
-        #[command(flatten)]
-        figures: FigureArgs,
-    },
-}
-
-#[derive(clap::Args)]
-struct FigureArgs {
-    /// Repeat each comparison this many times
-    #[arg(long, default_value_t = 10)]
-    pairs: usize,
-    /// Write all values to this file
-    #[arg(long, value_name = "FILE")]
-    json: Option<PathBuf>,
-}
-
 #[derive(Clone)]
 struct KernelSelection(Vec<KernelSeries>);
 
@@ -246,32 +184,14 @@ fn main() -> ExitCode {
         Task::Cluster { task: ClusterTask::Up { nodes, istio } } => {
             cluster::start_cluster(&workspace, nodes, istio).map(|_| true)
         }
-        Task::Cluster { task: ClusterTask::Test } => cluster::run_cluster_tests(&workspace),
-        Task::Cluster { task: ClusterTask::TestIstio } => cluster::run_istio_tests(&workspace).map(Tally::is_success),
+        Task::Cluster { task: ClusterTask::Test } => Ok(test::run_parts(&workspace, &[TestPart::Cluster]).is_success()),
+        Task::Cluster { task: ClusterTask::TestIstio } => {
+            Ok(test::run_parts(&workspace, &[TestPart::Istio]).is_success())
+        }
         Task::Cluster { task: ClusterTask::Down } => cluster::stop_cluster(&workspace).map(|()| true),
-        Task::Bench { task: BenchTask::Storm { connections, figures: FigureArgs { pairs, json } } } => {
-            bench::storm::run_storm_bench(&workspace, connections, pairs, json.as_deref())
-        }
-        Task::Bench { task: BenchTask::Engine { rounds, json } } => {
-            bench::engine::run_engine_bench(&workspace, rounds, json.as_deref())
-        }
-        Task::Bench { task: BenchTask::Build { json } } => bench::build::run_build_bench(&workspace, json.as_deref()),
-        Task::Bench { task: BenchTask::Export { figures: FigureArgs { pairs, json } } } => {
-            bench::export::run_export_bench(&workspace, pairs, json.as_deref())
-        }
-        Task::Bench { task: BenchTask::Cluster { pods, json } } => {
-            bench::cluster::run_cluster_bench(&workspace, pods, json.as_deref())
-        }
-        Task::Bench { task: BenchTask::Fleet { json } } => bench::fleet::run_fleet_bench(&workspace, json.as_deref()),
-        Task::Bench { task: BenchTask::Kernel { connections, figures: FigureArgs { pairs, json } } } => {
-            bench::kernel::run_kernel_bench(
-                &workspace,
-                bench::kernel::KernelBenchPlan { pairs, connections },
-                json.as_deref(),
-            )
-        }
+        Task::Bench { task } => bench::start_benchmark(&workspace, &task),
         Task::Fuzz { target, seconds } => {
-            test::fuzz_decoders(&workspace, seconds, target.as_deref()).map(Tally::is_success)
+            fuzz::fuzz_decoders(&workspace, seconds, target.as_deref()).map(Tally::is_success)
         }
         Task::Reasons => reasons::write_files(&workspace).map(|()| true),
         Task::Chart => chart::write_files(&workspace).map(|()| true),
@@ -290,21 +210,13 @@ fn main() -> ExitCode {
             vm::run_in_guests(&workspace, &vm::VmRequest { kernels, debs, check, args })
         }
         Task::Check => setup::ensure(&workspace, &Part::CHECK).map(|()| check::all(&workspace).is_success()),
-        Task::Test { full } => Ok(test::run_all_tests(&workspace, full).is_success()),
+        Task::Test { full, only } => Ok(test::run_parts(&workspace, &TestPart::select(full, &only)).is_success()),
     };
-    match done {
-        Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => ExitCode::from(1),
-        Err(error) => {
-            eprintln!("error: {error:#}");
-            ExitCode::from(3)
-        }
-    }
+    shell::exit_code(done)
 }
 
 /// Builds `target/release/mesh-tracer`, which contains the probes.
 fn build_mesh_tracer(workspace: &Workspace) -> Result<()> {
-    setup::ensure(workspace, &Part::BUILD)?;
     workspace.build_programs(Profile::Release, &["mesh-tracer"]).map(drop)
 }
 

@@ -93,31 +93,21 @@ impl Part {
         Part::Kernel(KernelSeries::V6_12),
         Part::Kernel(KernelSeries::V7),
     ];
-    pub(crate) const FUZZ: [Part; 3] = [Part::RustSrc, Part::BpfLinker, Part::CargoFuzz];
-    /// The parts that are needed to compile mesh-tracer and its probes.
+    pub(crate) const FUZZ: [Part; 1] = [Part::CargoFuzz];
+    /// The parts that compile the probes. Other builds use the compiled probes that the repository contains.
     pub(crate) const BUILD: [Part; 2] = [Part::RustSrc, Part::BpfLinker];
 
-    pub(crate) const CHECK: [Part; 4] = [Part::RustSrc, Part::BpfLinker, Part::CargoDeny, Part::Actionlint];
-    pub(crate) const DEMO: [Part; 4] = [Part::MeshPrograms, Part::RustSrc, Part::BpfLinker, Part::Envoy];
+    pub(crate) const CHECK: [Part; 2] = [Part::CargoDeny, Part::Actionlint];
+    pub(crate) const DEMO: [Part; 2] = [Part::MeshPrograms, Part::Envoy];
     pub(crate) const API: [Part; 2] = [Part::KubernetesApi, Part::IstioCrds];
-    pub(crate) const TEST: [Part; 10] = [
-        Part::MeshPrograms,
-        Part::RustSrc,
-        Part::BpfLinker,
-        Part::Envoy,
-        Part::CargoDeny,
-        Part::KubernetesApi,
-        Part::IstioCrds,
-        Part::Helm,
-        Part::Actionlint,
-        Part::Prometheus,
-    ];
-    pub(crate) const CLUSTER: [Part; 6] =
-        [Part::MeshPrograms, Part::RustSrc, Part::BpfLinker, Part::KubernetesNode, Part::NodePrograms, Part::Helm];
+    /// The parts for the tests on this machine's kernel.
+    pub(crate) const TEST: [Part; 6] =
+        [Part::MeshPrograms, Part::Envoy, Part::KubernetesApi, Part::IstioCrds, Part::Helm, Part::Prometheus];
+    pub(crate) const CLUSTER: [Part; 4] = [Part::MeshPrograms, Part::KubernetesNode, Part::NodePrograms, Part::Helm];
     pub(crate) const RELEASE: [Part; 2] = [Part::Helm, Part::ReleasePrograms];
     /// The parts for virtual machines. `MeshPrograms` is included, because the guests get copies of this machine's
     /// programs, such as `ip` and `iptables`. Kernels are installed separately.
-    pub(crate) const VM: [Part; 4] = [Part::MeshPrograms, Part::RustSrc, Part::BpfLinker, Part::Qemu];
+    pub(crate) const VM: [Part; 2] = [Part::MeshPrograms, Part::Qemu];
 
     /// Describes what is missing. Returns `None` if the part is installed.
     fn missing(self, workspace: &Workspace) -> Option<String> {

@@ -1,59 +1,188 @@
-//! `cargo xtask test`, which runs the checks and tests that a code change must pass, and `cargo xtask fuzz`, which runs
-//! the fuzz targets.
+//! `cargo xtask test`: runs the checks and tests, which are divided into parts.
+//!
+//! A test that is not ignored belongs to `unit` or `node`, depending on its package. A test that is marked
+//! `#[ignore = "full: REASON"]` belongs to the part that `part_of_ignored_test` returns.
 
-use std::fs;
-use std::process::Command;
+use anyhow::{Result, ensure};
+use clap::ValueEnum;
 
-use anyhow::{Context, Result, bail};
-
-use crate::setup::rust_tools::FUZZ_TOOLCHAIN;
-use crate::setup::{self, KernelSeries, Part};
-use crate::test_programs::{self, BuiltTests, Tally, TestProgram};
+use crate::setup::{self, Part};
+use crate::test_programs::{self, Tally, TestProgram};
 use crate::workspace::Workspace;
-use crate::{check, cluster, demo, release, shell, vm};
+use crate::{check, cluster, demo, fuzz, release, shell, vm};
 
-/// Seconds for each fuzz target in `cargo xtask test --full`. By default, `cargo xtask fuzz` runs each target longer.
+/// Seconds for each fuzz target in the part `fuzz`. By default, `cargo xtask fuzz` runs each target longer.
 const FUZZ_SECONDS: u32 = 15;
 
-/// The disk space in GB that a test run needs on a clean clone: first without `--full`, then with it.
+/// The disk space in GB that a test run needs on a clean clone: first for the default parts, then for all.
 const DISK_SPACE_GB: [u64; 2] = [8, 30];
 
-/// Runs the checks and the fast tests. With `full`, it also runs the slow tests, such as those marked
-/// `#[ignore = "full: REASON"]`.
-pub(crate) fn run_all_tests(workspace: &Workspace, full: bool) -> Tally {
-    let elapsed = shell::start_stopwatch();
-    warn_about_disk_space(workspace, full);
-    let mut tally = match setup::ensure(workspace, &Part::TEST) {
-        Ok(()) => check::all(workspace),
-        Err(error) => report_failure("setup", &error),
-    };
-    if full && let Err(error) = cluster::prepare_tests(workspace) {
-        tally += report_failure("the image and the programs of a node", &error);
+/// A part of the tests. Each part installs and builds what it needs, so it can run alone.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub(crate) enum TestPart {
+    /// Formatting, lints, licences and generated files
+    Check,
+    /// The tests of plain `cargo test`, which need no root and no installed tool
+    Unit,
+    /// The tests with this machine's kernel, a real Envoy and a real API server
+    Node,
+    /// The ignored tests that belong to no other part
+    Slow,
+    /// The demo, with objects from a file and from an API server
+    Demo,
+    /// The kernel tests on every supported kernel, in virtual machines
+    Vm,
+    /// The page in a real Chromium
+    Browser,
+    /// The export to a real collector and log store
+    Store,
+    /// An installation on a Kubernetes cluster of two nodes
+    Cluster,
+    /// The verdicts and fixes with a real Istio
+    Istio,
+    /// Every fuzz target, for a short time
+    Fuzz,
+    /// Build and publish a release on this machine
+    Release,
+}
+
+impl TestPart {
+    const DEFAULT: [Self; 3] = [Self::Check, Self::Unit, Self::Node];
+
+    /// Returns the parts that the flags `--full` and `--only` select, each once and in the order of their declaration.
+    pub(crate) fn select(full: bool, only: &[Self]) -> Vec<Self> {
+        let wanted = if only.is_empty() { &Self::DEFAULT } else { only };
+        Self::value_variants().iter().copied().filter(|part| full || wanted.contains(part)).collect()
     }
-    let mut ignored = 0;
-    match test_programs::build_tests(workspace, &[]) {
-        Ok(built) => {
-            println!("ok      build of {} test programs", built.test_programs.len());
-            tally.passed += 1;
-            for test_program in &built.test_programs {
-                ignored += run_test_program(workspace, test_program, full, &mut tally);
+
+    fn name(self) -> String {
+        format!("{self:?}").to_lowercase()
+    }
+
+    fn run(self, workspace: &Workspace) -> Result<Tally> {
+        let as_one_test = |test: fn(&Workspace) -> Result<()>| test(workspace).map(|()| Tally { passed: 1, failed: 0 });
+        match self {
+            Self::Check => setup::ensure(workspace, &Part::CHECK).map(|()| check::all(workspace)),
+            Self::Unit => {
+                let mut tally = run_ordinary_tests(workspace, |program| program.is_default_member)?;
+                tally += report("examples in doc comments", || test_programs::run_doc_tests(workspace));
+                Ok(tally)
             }
-            ignored += run_kernel_tests(workspace, &built, full, &mut tally);
+            Self::Node => {
+                setup::ensure(workspace, &Part::TEST)?;
+                run_ordinary_tests(workspace, |program| !program.is_default_member)
+            }
+            Self::Slow => self.run_ignored_tests(workspace, &Part::TEST, "--tests"),
+            Self::Demo => Ok(run_demos(workspace)),
+            Self::Vm => vm::run_kernel_tests(workspace),
+            Self::Browser => self.run_ignored_tests(workspace, &[Part::Chromium], "--test=commands"),
+            Self::Store => self.run_ignored_tests(workspace, &[Part::Store], "--test=services"),
+            Self::Cluster => {
+                cluster::prepare_tests(workspace)?;
+                self.run_ignored_tests(workspace, &[Part::Store], "--test=cluster")
+            }
+            Self::Istio => cluster::run_istio_tests(workspace),
+            Self::Fuzz => fuzz::fuzz_decoders(workspace, FUZZ_SECONDS, None),
+            Self::Release => as_one_test(release::test_release),
         }
-        Err(error) => tally += report_failure("build of the test programs", &error),
     }
-    tally += run_fuzz_targets(workspace, full, &mut ignored);
-    tally += run_demos(workspace, full, &mut ignored);
-    tally += run_istio_tests(workspace, full, &mut ignored);
-    tally += run_release_test(workspace, full, &mut ignored);
-    println!("total time: {:.0} s", elapsed());
-    match ignored {
-        0 => {}
-        1 => println!("1 slow test was not run; `cargo xtask test --full` includes it"),
-        left => println!("{left} slow tests were not run; `cargo xtask test --full` includes them"),
+
+    /// Runs the ignored tests of this part. `targets` is the flag of cargo that selects their test programs.
+    fn run_ignored_tests(self, workspace: &Workspace, tools: &[Part], targets: &str) -> Result<Tally> {
+        setup::ensure(workspace, tools)?;
+        let mut tally = Tally::default();
+        for program in &test_programs::build_tests(workspace, targets)?.test_programs {
+            let mut tests = program.list_ignored(workspace)?;
+            tests.retain(|test| part_of_ignored_test(&program.name, test) == self);
+            if !tests.is_empty() {
+                let args: Vec<&str> =
+                    ["--ignored", "--exact"].into_iter().chain(tests.iter().map(|test| &**test)).collect();
+                tally += report(&program.name, || program.run(workspace, &args));
+            }
+        }
+        Ok(tally)
     }
-    println!("{} passed, {} failed", tally.passed, tally.failed);
+}
+
+/// Returns the part that runs an ignored test. `program` is the name of its test program.
+fn part_of_ignored_test(program: &str, test: &str) -> TestPart {
+    match program {
+        "mesh-tracer tests/commands" if test.starts_with("page::browser::") => TestPart::Browser,
+        "tracer-tests tests/services" => TestPart::Store,
+        "tracer-tests tests/cluster" => TestPart::Cluster,
+        _ => TestPart::Slow,
+    }
+}
+
+/// Runs the parts, also after one has failed. Ends with a line for each part, and the line `N passed, N failed`.
+pub(crate) fn run_parts(workspace: &Workspace, parts: &[TestPart]) -> Tally {
+    let elapsed = shell::start_stopwatch();
+    warn_about_disk_space(workspace, parts.iter().any(|part| !TestPart::DEFAULT.contains(part)));
+    let mut total = Tally::default();
+    let mut summary = Vec::new();
+    for part in parts {
+        println!("\n== {}", part.name());
+        let (tally, line) = measure(&part.name(), || {
+            let tally = part.run(workspace)?;
+            ensure!(tally != Tally::default(), "this part found no test");
+            Ok(tally)
+        });
+        println!("{line}");
+        summary.push(line);
+        total += tally;
+    }
+    println!("\n== summary\n{}", summary.join("\n"));
+    let others = TestPart::value_variants().iter().filter(|part| !parts.contains(part));
+    let others: Vec<String> = others.map(|part| part.name()).collect();
+    if !others.is_empty() {
+        println!("not run: {}; add --full or --only PART to `cargo xtask test`", others.join(", "));
+    }
+    println!("total time: {:.0} s\n{total}", elapsed());
+    total
+}
+
+/// Runs the tests that are not ignored, in the selected test programs.
+fn run_ordinary_tests(workspace: &Workspace, is_selected: fn(&TestProgram) -> bool) -> Result<Tally> {
+    let elapsed = shell::start_stopwatch();
+    let built = test_programs::build_tests(workspace, "--tests")?;
+    println!("built {} test programs in {:.0} s", built.test_programs.len(), elapsed());
+    let mut tally = Tally::default();
+    for program in built.test_programs.iter().filter(|program| is_selected(program)) {
+        tally += report(&program.name, || program.run(workspace, &[]));
+    }
+    Ok(tally)
+}
+
+/// Runs the demo twice: with facts from a file, and with facts from an API server.
+fn run_demos(workspace: &Workspace) -> Tally {
+    let mut tally = Tally::default();
+    for (name, kube) in [("demo", false), ("demo --kube", true)] {
+        tally.run_item(name, || {
+            let is_right = demo::run_demo(workspace, false, kube)?;
+            ensure!(is_right, "a verdict is wrong, or mesh-tracer uses too much memory; see above");
+            Ok(String::new())
+        });
+    }
     tally
+}
+
+/// Runs a group of tests between a heading and a line with its result.
+fn report(name: &str, run: impl FnOnce() -> Result<Tally>) -> Tally {
+    println!("\n-- {name}");
+    let (tally, line) = measure(name, run);
+    println!("{line}");
+    tally
+}
+
+/// Runs a group of tests. Returns their count, and a line that describes the result. An error counts as a failed test.
+fn measure(name: &str, run: impl FnOnce() -> Result<Tally>) -> (Tally, String) {
+    let elapsed = shell::start_stopwatch();
+    let (tally, result) = match run() {
+        Ok(tally) => (tally, tally.to_string()),
+        Err(error) => (Tally { passed: 0, failed: 1 }, format!("{error:#}")),
+    };
+    let status = if tally.failed == 0 { "ok    " } else { "FAILED" };
+    (tally, format!("{status}  {name} ({:.1} s): {result}", elapsed()))
 }
 
 /// Warns if the disk may become full. A full disk makes the linker or a test fail with an error that hides the cause.
@@ -68,161 +197,29 @@ fn warn_about_disk_space(workspace: &Workspace, full: bool) {
     }
 }
 
-/// Runs a test program and adds its results to `tally`. Returns the number of ignored tests.
-fn run_test_program(workspace: &Workspace, test_program: &TestProgram, full: bool, tally: &mut Tally) -> usize {
-    println!("\n-- {}", test_program.name);
-    let elapsed = shell::start_stopwatch();
-    match test_program.run(workspace, full) {
-        Ok(outcome) => {
-            let status = if outcome.tally.failed == 0 { "ok    " } else { "FAILED" };
-            let Tally { passed, failed } = outcome.tally;
-            println!("{status}  {} ({:.1} s): {passed} passed, {failed} failed", test_program.name, elapsed());
-            *tally += outcome.tally;
-            outcome.ignored
-        }
-        Err(error) => {
-            *tally += report_failure(&test_program.name, &error);
-            0
-        }
-    }
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-/// Runs the kernel tests (`crates/tracer-probes/tests/kernel`) again in virtual machines, with the oldest and the newest
-/// supported kernel. With `full`, it also uses the kernels in between. Returns the number of ignored tests.
-fn run_kernel_tests(workspace: &Workspace, built: &BuiltTests, full: bool, tally: &mut Tally) -> usize {
-    println!("\n-- kernel tests in virtual machines");
-    let kernels = if full { &KernelSeries::SUPPORTED[..] } else { &KernelSeries::OLDEST_AND_NEWEST[..] };
-    match vm::run_kernel_tests(workspace, built, kernels, full, tally) {
-        Ok(ignored) => ignored,
-        Err(error) => {
-            *tally += report_failure("kernel tests in virtual machines", &error);
-            0
-        }
+    #[test]
+    fn flags_select_parts() {
+        assert_eq!(TestPart::select(false, &[]), TestPart::DEFAULT);
+        assert_eq!(TestPart::select(true, &[]), TestPart::value_variants());
+        let only = [TestPart::Vm, TestPart::Unit, TestPart::Vm];
+        assert_eq!(TestPart::select(false, &only), [TestPart::Unit, TestPart::Vm]);
     }
-}
 
-/// Runs every fuzz target for a short time if `full` is set. Each target counts as one test.
-fn run_fuzz_targets(workspace: &Workspace, full: bool, ignored: &mut usize) -> Tally {
-    if !full {
-        return match list_fuzz_targets(workspace) {
-            Ok(targets) => {
-                *ignored += targets.len();
-                Tally::default()
-            }
-            Err(error) => report_failure("fuzz", &error),
-        };
+    #[test]
+    fn an_unknown_ignored_test_belongs_to_slow() {
+        assert_eq!(part_of_ignored_test("mesh-tracer tests/commands", "page::browser::scrolls"), TestPart::Browser);
+        assert_eq!(part_of_ignored_test("mesh-tracer tests/commands", "why::reads_a_year"), TestPart::Slow);
+        assert_eq!(part_of_ignored_test("new-crate lib", "page::browser::scrolls"), TestPart::Slow);
     }
-    println!("\n-- fuzz");
-    fuzz_decoders(workspace, FUZZ_SECONDS, None).unwrap_or_else(|error| report_failure("fuzz", &error))
-}
 
-/// Runs the demo twice if `full` is set: with facts from a file, and with facts from an API server.
-fn run_demos(workspace: &Workspace, full: bool, ignored: &mut usize) -> Tally {
-    const BOTH: [bool; 2] = [false, true];
-    if !full {
-        *ignored += BOTH.len();
-        return Tally::default();
+    #[test]
+    fn an_error_counts_as_a_failed_test() {
+        let (tally, line) = measure("vm", || anyhow::bail!("no QEMU"));
+        assert_eq!(tally, Tally { passed: 0, failed: 1 });
+        assert!(line.starts_with("FAILED  vm (") && line.ends_with("no QEMU"), "{line}");
     }
-    let mut tally = Tally::default();
-    for kube in BOTH {
-        let what = if kube { "demo --kube" } else { "demo" };
-        println!("\n-- {what}");
-        tally += match demo::run_demo(workspace, false, kube) {
-            Ok(true) => Tally { passed: 1, failed: 0 },
-            Ok(false) => report_failure(
-                what,
-                &anyhow::anyhow!("a verdict is wrong, or mesh-tracer uses too much memory; see above"),
-            ),
-            Err(error) => report_failure(what, &error),
-        };
-    }
-    tally
-}
-
-/// Checks the verdicts on a mesh with a real Istio if `full` is set.
-fn run_istio_tests(workspace: &Workspace, full: bool, ignored: &mut usize) -> Tally {
-    if !full {
-        *ignored += 1;
-        return Tally::default();
-    }
-    println!("\n-- a real Istio");
-    cluster::run_istio_tests(workspace).unwrap_or_else(|error| report_failure("a real Istio", &error))
-}
-
-/// Builds and publishes a release on this machine if `full` is set.
-fn run_release_test(workspace: &Workspace, full: bool, ignored: &mut usize) -> Tally {
-    if !full {
-        *ignored += 1;
-        return Tally::default();
-    }
-    println!("\n-- release");
-    let mut tally = Tally::default();
-    tally.run_item("release", || release::test_release(workspace).map(|()| String::new()));
-    tally
-}
-
-/// Reports a failure and counts it.
-fn report_failure(what: &str, error: &anyhow::Error) -> Tally {
-    println!("FAILED  {what}: {error:#}");
-    Tally { passed: 0, failed: 1 }
-}
-
-/// Runs each fuzz target for `seconds`. If `selected` names a target, runs only that target. Failing inputs are kept in
-/// `fuzz/artifacts`, and the corpus in `fuzz/corpus`.
-pub(crate) fn fuzz_decoders(workspace: &Workspace, seconds: u32, selected: Option<&str>) -> Result<Tally> {
-    setup::ensure(workspace, &Part::FUZZ)?;
-    let mut targets = list_fuzz_targets(workspace)?;
-    if let Some(selected) = selected {
-        if !targets.iter().any(|target| target == selected) {
-            bail!("there is no fuzz target {selected:?}; there are: {}", targets.join(", "));
-        }
-        targets.retain(|target| target == selected);
-    }
-    println!("compiling the fuzz targets: about 8 minutes on 2 cores the first time");
-    let mut tally = Tally::default();
-    let build = ["build", "--fuzz-dir", "fuzz", "--sanitizer", "none"];
-    tally.run_item("build of the fuzz targets", || {
-        shell::run(&mut cargo_fuzz(workspace, &build)).map(|()| String::new())
-    });
-    if tally.failed > 0 {
-        return Ok(tally);
-    }
-    for target in targets {
-        tally.run_item(&format!("fuzz {target}, {seconds} s"), || run_fuzz_target(workspace, &target, seconds));
-    }
-    Ok(tally)
-}
-
-fn run_fuzz_target(workspace: &Workspace, target: &str, seconds: u32) -> Result<String> {
-    let mut cargo = cargo_fuzz(workspace, &["run", "--fuzz-dir", "fuzz", "--sanitizer", "none", target, "--"]);
-    // The fuzzer tries inputs of up to 4 KiB, which is longer than any event of the probes. The run fails if the target
-    // uses more than 512 MB of memory, or more than 5 s for one input.
-    cargo.args([format!("-max_total_time={seconds}"), "-max_len=4096".to_owned()]);
-    cargo.args(["-rss_limit_mb=512", "-timeout=5", "-print_final_stats=1"]);
-    shell::run(&mut cargo)?;
-    Ok(String::new())
-}
-
-/// Returns a `cargo fuzz` command. The callers pass `--sanitizer none`, because a sanitizer looks for memory errors,
-/// and the fuzzed decoders have no unsafe code that could cause them. Without a sanitizer, the fuzzer still detects
-/// panics, excessive memory use and timeouts.
-fn cargo_fuzz(workspace: &Workspace, args: &[&str]) -> Command {
-    let mut cargo = workspace.cargo(&[&format!("+{FUZZ_TOOLCHAIN}"), "fuzz"]);
-    cargo.args(args);
-    cargo
-}
-
-/// Returns the names of the fuzz targets: one for each `.rs` file in `fuzz/fuzz_targets`.
-fn list_fuzz_targets(workspace: &Workspace) -> Result<Vec<String>> {
-    let folder = workspace.root().join("fuzz/fuzz_targets");
-    let entries = fs::read_dir(&folder).with_context(|| format!("cannot read {}", folder.display()))?;
-    let mut targets = Vec::new();
-    for entry in entries {
-        let path = entry.with_context(|| format!("cannot read {}", folder.display()))?.path();
-        if let Some(name) = path.file_stem().filter(|_| path.extension().is_some_and(|ext| ext == "rs")) {
-            targets.push(name.to_string_lossy().into_owned());
-        }
-    }
-    targets.sort();
-    Ok(targets)
 }

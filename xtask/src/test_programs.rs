@@ -2,58 +2,26 @@
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
-use std::ops::AddAssign;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
+pub(crate) use tracer_harness::tally::Tally;
 
-use crate::setup::{self, Part};
 use crate::shell;
-use crate::workspace::Workspace;
+use crate::workspace::{Profile, Workspace};
 
-/// A count of passed and failed tests or checks.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub(crate) struct Tally {
-    pub(crate) passed: usize,
-    pub(crate) failed: usize,
-}
-
-impl Tally {
-    /// Runs one test or check, counts it, and prints its result and duration. On success, `work` returns a remark that
-    /// is printed after the duration. The remark may be empty.
-    pub(crate) fn run_item(&mut self, name: &str, work: impl FnOnce() -> Result<String>) {
-        let elapsed = shell::start_stopwatch();
-        match work() {
-            Ok(remark) if remark.is_empty() => println!("ok      {name} ({:.1} s)", elapsed()),
-            Ok(remark) => println!("ok      {name} ({:.1} s): {remark}", elapsed()),
-            Err(error) => {
-                println!("FAILED  {name} ({:.1} s): {error:#}", elapsed());
-                self.failed += 1;
-                return;
-            }
-        }
-        self.passed += 1;
-    }
-
-    /// Returns whether something passed and nothing failed.
-    pub(crate) fn is_success(self) -> bool {
-        self.failed == 0 && self.passed > 0
-    }
-}
-
-impl AddAssign for Tally {
-    fn add_assign(&mut self, Tally { passed, failed }: Tally) {
-        self.passed += passed;
-        self.failed += failed;
-    }
-}
+/// The programs that tests start. Cargo itself builds a program only for the tests of the same package.
+const PROGRAMS: [&str; 3] = ["mesh-tracer", "tracer-lab", "guest-init"];
 
 /// A test program: the unit tests of a crate, or one file of its `tests/`.
 #[derive(Debug)]
 pub(crate) struct TestProgram {
+    /// The package and the target, such as `tracer-engine lib` or `tracer-probes tests/kernel`.
     pub(crate) name: String,
+    /// Whether the package is in `default-members`, so that plain `cargo test` runs this program.
+    pub(crate) is_default_member: bool,
     pub(crate) program: PathBuf,
     /// The crate's folder. It is the working directory of the tests, as with `cargo test`.
     folder: PathBuf,
@@ -73,20 +41,46 @@ pub(crate) struct BuiltTests {
     pub(crate) programs: BTreeMap<String, PathBuf>,
 }
 
-/// Builds the test programs. `targets` contains cargo arguments that select test programs, such as `--test kernel`. If
-/// `targets` is empty, cargo builds all test programs.
-pub(crate) fn build_tests(workspace: &Workspace, targets: &[&str]) -> Result<BuiltTests> {
-    let mut cargo = workspace.cargo(&["test", "--locked", "--workspace", "--no-run"]);
-    cargo.args(targets).arg("--message-format=json-render-diagnostics").stderr(Stdio::inherit());
-    let output = cargo.output().context("cannot start cargo test")?;
+/// Builds test programs, and the programs that they start. `targets` is the flag of cargo that selects the test
+/// programs: `--tests` for all, or for example `--test=kernel`.
+pub(crate) fn build_tests(workspace: &Workspace, targets: &str) -> Result<BuiltTests> {
+    let mut cargo = workspace.build_command(Profile::Dev, &PROGRAMS);
+    cargo.args([targets, "--message-format=json-render-diagnostics"]).stderr(Stdio::inherit());
+    let output = cargo.output().context("cannot start cargo build")?;
     if !output.status.success() {
-        bail!("cargo test --no-run ended with {}; its output is above", output.status);
+        bail!("the build of the tests ended with {}; its output is above", output.status);
     }
-    let built = parse_cargo_messages(&String::from_utf8_lossy(&output.stdout))?;
-    if built.test_programs.is_empty() {
-        bail!("cargo test --no-run built no test program");
+    parse_cargo_messages(&String::from_utf8_lossy(&output.stdout), &workspace.metadata()?)
+}
+
+/// Runs the examples in doc comments. They have no test program, because rustdoc compiles and runs them.
+pub(crate) fn run_doc_tests(workspace: &Workspace) -> Result<Tally> {
+    let mut cargo = workspace.cargo(&["test", "--workspace", "--locked", "--doc", "--no-fail-fast", "--quiet"]);
+    // Each library has its own line with a result.
+    let mut sum = Tally::default();
+    run_and_count(&mut cargo, |line| {
+        sum += parse_tally(line)?;
+        Some(sum)
+    })
+}
+
+/// Runs a command and passes on its output. Returns the last result that `parse` finds in its lines. Fails if
+/// there is no result, or if the exit status contradicts the result.
+pub(crate) fn run_and_count(command: &mut Command, mut parse: impl FnMut(&str) -> Option<Tally>) -> Result<Tally> {
+    let child = command.stdout(Stdio::piped()).spawn();
+    let mut child = child.with_context(|| format!("cannot start {}", command.get_program().display()))?;
+    let mut last = None;
+    for line in BufReader::new(child.stdout.take().context("stdout is not a pipe")?).lines() {
+        let line = line.context("cannot read what the test program prints")?;
+        println!("{line}");
+        last = parse(&line).or(last);
     }
-    Ok(built)
+    let status = child.wait().context("cannot read the exit status of the test program")?;
+    let tally = last.with_context(|| format!("it ended with {status} and no result"))?;
+    if status.success() != (tally.failed == 0) {
+        bail!("it reported {} failed tests and ended with {status}", tally.failed);
+    }
+    Ok(tally)
 }
 
 impl BuiltTests {
@@ -103,43 +97,29 @@ impl BuiltTests {
 }
 
 impl TestProgram {
-    pub(crate) fn run(&self, workspace: &Workspace, full: bool) -> Result<TestOutcome> {
-        let mut program = Command::new(&self.program);
-        program.current_dir(&self.folder).env("CARGO_MANIFEST_DIR", &self.folder).env("PATH", workspace.search_path());
-        if full {
-            setup::ensure(workspace, self.full_test_parts())?;
-            program.arg("--include-ignored");
-        }
-        let mut child = program.stdout(Stdio::piped()).spawn();
-        let child =
-            child.as_mut().map_err(|error| anyhow::anyhow!("cannot start {}: {error}", self.program.display()))?;
-        let mut outcome = None;
-        for line in BufReader::new(child.stdout.take().context("stdout is not a pipe")?).lines() {
-            let line = line.context("cannot read what the test program prints")?;
-            println!("{line}");
-            outcome = parse_result_line(&line).or(outcome);
-        }
-        let status = child.wait().context("cannot read the exit status of the test program")?;
-        let outcome = outcome.with_context(|| format!("it ended with {status} and no result"))?;
-        if status.success() != (outcome.tally.failed == 0) {
-            bail!("it reported {} failed tests and ended with {status}", outcome.tally.failed);
-        }
-        Ok(outcome)
+    /// Runs the tests that `args` select. Without arguments, it runs all tests that are not ignored.
+    pub(crate) fn run(&self, workspace: &Workspace, args: &[&str]) -> Result<Tally> {
+        run_and_count(self.command(workspace).args(args), parse_tally)
     }
 
-    /// Returns the parts of the setup that this test program needs only with `--full`.
-    fn full_test_parts(&self) -> &'static [Part] {
-        match self.name.as_str() {
-            "tracer-daemon tests/page" => &[Part::Chromium],
-            "tracer-daemon tests/cluster" | "tracer-daemon tests/export" => &[Part::Store],
-            _ => &[],
-        }
+    /// Returns the names of the ignored tests.
+    pub(crate) fn list_ignored(&self, workspace: &Workspace) -> Result<Vec<String>> {
+        let list = shell::read_output(self.command(workspace).args(["--list", "--ignored", "--format", "terse"]))?;
+        Ok(list.lines().filter_map(|line| line.strip_suffix(": test")).map(str::to_owned).collect())
+    }
+
+    fn command(&self, workspace: &Workspace) -> Command {
+        let mut program = Command::new(&self.program);
+        program.current_dir(&self.folder).env("CARGO_MANIFEST_DIR", &self.folder).env("PATH", workspace.search_path());
+        program
     }
 }
 
-/// Finds the programs in cargo's messages. Sorts the test programs by crate: first xtask, then the basic crates that
-/// `build_order` lists, then all other crates.
-fn parse_cargo_messages(messages: &str) -> Result<BuiltTests> {
+/// Finds the programs in cargo's messages, and sorts the test programs by name. `metadata` is the output of
+/// `cargo metadata`.
+fn parse_cargo_messages(messages: &str, metadata: &Value) -> Result<BuiltTests> {
+    let packages = metadata["packages"].as_array().context("cargo metadata lists no packages")?;
+    let default_members = metadata["workspace_default_members"].as_array().context("cargo lists no default members")?;
     let mut test_programs = Vec::new();
     let mut programs = BTreeMap::new();
     for line in messages.lines() {
@@ -153,18 +133,24 @@ fn parse_cargo_messages(messages: &str) -> Result<BuiltTests> {
         }
         let manifest = Path::new(message["manifest_path"].as_str().context("an artifact without a manifest")?);
         let folder = manifest.parent().context("a manifest without a folder")?.to_path_buf();
-        let package = folder.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let id = &message["package_id"];
+        let package = packages.iter().find(|package| package["id"] == *id).and_then(|package| package["name"].as_str());
+        let package = package.with_context(|| format!("cargo metadata does not list the package {id}"))?;
         let kind = message["target"]["kind"][0].as_str().unwrap_or_default();
-        let name = if kind == "test" { format!("{package} tests/{target}") } else { format!("{package} {kind}") };
-        test_programs.push(TestProgram { name, program: program.into(), folder });
+        let name = match kind {
+            "test" => format!("{package} tests/{target}"),
+            "lib" => format!("{package} lib"),
+            _ => format!("{package} {kind}/{target}"),
+        };
+        let is_default_member = default_members.contains(id);
+        test_programs.push(TestProgram { name, is_default_member, program: program.into(), folder });
     }
-    let build_order = |test_program: &TestProgram| {
-        let crates =
-            ["xtask", "tracer-common", "tracer-engine", "tracer-text", "tracer-system", "tracer-api", "tracer-kube"];
-        crates.iter().position(|name| test_program.folder.ends_with(name)).unwrap_or(crates.len())
-    };
-    test_programs.sort_by(|a, b| (build_order(a), &a.name).cmp(&(build_order(b), &b.name)));
+    test_programs.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(BuiltTests { test_programs, programs })
+}
+
+fn parse_tally(line: &str) -> Option<Tally> {
+    parse_result_line(line).map(|outcome| outcome.tally)
 }
 
 /// Parses the last line that a test program prints: `test result: ok. 3 passed; 0 failed; 1 ignored; ..`.
@@ -177,6 +163,8 @@ pub(crate) fn parse_result_line(line: &str) -> Option<TestOutcome> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
@@ -190,32 +178,40 @@ mod tests {
 
     #[test]
     fn finds_test_programs_in_cargos_messages() {
-        let artifact = |package: &str, kind: &str, target: &str, test: bool| {
-            format!(
-                r#"{{"reason":"compiler-artifact","manifest_path":"/w/{package}/Cargo.toml","profile":{{"test":{test}}},"#,
-            ) + &format!(r#""target":{{"kind":["{kind}"],"name":"{target}"}},"executable":"/t/{target}"}}"#)
+        let artifact = |folder: &str, kind: &str, target: &str, test: bool| {
+            json!({"package_id": folder, "manifest_path": format!("/w/{folder}/Cargo.toml"), "profile": {"test": test},
+                   "target": {"kind": [kind], "name": target}, "executable": format!("/t/{target}")})
+            .to_string()
         };
         let messages = [
-            artifact("tracer-lab", "test", "mesh", true),
-            artifact("tracer-daemon", "bin", "mesh-tracer", false),
-            artifact("tracer-engine", "lib", "tracer_engine", true),
+            artifact("testing/lab", "test", "mesh", true),
+            artifact("tracer-cli", "bin", "mesh-tracer", false),
+            artifact("tracer-cli", "lib", "tracer_cli", true),
             r#"{"reason":"build-finished","success":true}"#.to_owned(),
         ];
-        let built = parse_cargo_messages(&messages.join("\n")).unwrap();
-        let names: Vec<_> = built.test_programs.iter().map(|test_program| test_program.name.as_str()).collect();
-        assert_eq!(names, ["tracer-engine lib", "tracer-lab tests/mesh"]);
-        assert_eq!(built.test_programs[0].folder, Path::new("/w/tracer-engine"));
+        let metadata = json!({
+            "packages": [{"id": "testing/lab", "name": "tracer-lab"}, {"id": "tracer-cli", "name": "mesh-tracer"}],
+            "workspace_default_members": ["tracer-cli"],
+        });
+        let built = parse_cargo_messages(&messages.join("\n"), &metadata).unwrap();
+        let found: Vec<_> = built.test_programs.iter().map(|found| (&*found.name, found.is_default_member)).collect();
+        assert_eq!(found, [("mesh-tracer lib", true), ("tracer-lab tests/mesh", false)]);
+        assert_eq!(built.test_programs[0].folder, Path::new("/w/tracer-cli"));
         assert_eq!(built.program("mesh-tracer").unwrap(), Path::new("/t/mesh-tracer"));
         assert!(built.test_program("tracer-daemon tests/kernel").is_err());
     }
 
     #[test]
     fn a_test_program_without_result_fails() {
-        let test_program =
-            |script: &str| TestProgram { name: "x".to_owned(), program: script.into(), folder: "/".into() };
+        let test_program = |script: &str| TestProgram {
+            name: "x".to_owned(),
+            is_default_member: true,
+            program: script.into(),
+            folder: "/".into(),
+        };
         // `false` prints nothing and fails, `true` prints nothing and succeeds. Neither runs a test.
-        assert!(test_program("/bin/false").run(&Workspace::current(), false).is_err());
-        assert!(test_program("/bin/true").run(&Workspace::current(), false).is_err());
-        assert!(test_program("/no/such/program").run(&Workspace::current(), false).is_err());
+        assert!(test_program("/bin/false").run(&Workspace::current(), &[]).is_err());
+        assert!(test_program("/bin/true").run(&Workspace::current(), &[]).is_err());
+        assert!(test_program("/no/such/program").run(&Workspace::current(), &[]).is_err());
     }
 }

@@ -1,5 +1,5 @@
-//! `cargo xtask vm`: runs the kernel tests (`crates/tracer-probes/tests/kernel`) on other kernels, each in its own virtual
-//! machine.
+//! `cargo xtask vm`: runs the kernel tests (`crates/tracer-probes/tests/kernel`) on other kernels, each in its own
+//! virtual machine.
 //!
 //! These virtual machines are called guests. Each guest boots a real Debian kernel on an emulated processor, and runs
 //! the test program that was built on this machine.
@@ -98,11 +98,7 @@ const KERNEL_TESTS: &str = "tracer-probes tests/kernel";
 /// Runs the tests or `mesh-tracer check` on the requested kernels. Returns whether everything succeeded.
 pub(crate) fn run_in_guests(workspace: &Workspace, request: &VmRequest) -> Result<bool> {
     setup::ensure(workspace, &Part::VM)?;
-    // A guest needs the program `guest-init` as its first process. Cargo builds the programs of a package whenever it
-    // builds an integration test of that package. So we build the test `lab` to get `guest-init`, and the test `cli` to
-    // get `mesh-tracer`. We do not run these two tests.
-    let test_target = if request.check { "cli" } else { "kernel" };
-    let built = test_programs::build_tests(workspace, &["--test", test_target, "--test", "lab"])?;
+    let built = test_programs::build_tests(workspace, "--test=kernel")?;
     let mut kernels = fetch_kernels(workspace, &request.kernels)?;
     if !request.debs.is_empty() {
         kernels.push(unpack_kernel(&request.debs, &vm_folder(workspace)?)?);
@@ -123,32 +119,28 @@ pub(crate) fn run_in_guests(workspace: &Workspace, request: &VmRequest) -> Resul
         match &run.outcome {
             // The output of `mesh-tracer check` was already printed.
             Ok(_) if request.check => {}
-            _ => drop(run.report(&mut tally)),
+            _ => run.report(&mut tally),
         }
     }
     if !request.check {
-        println!("{} passed, {} failed", tally.passed, tally.failed);
+        println!("{tally}");
     }
     Ok(tally.failed == 0)
 }
 
-/// Runs the kernel tests on each kernel and adds the results to `tally`. Returns how many tests were ignored.
-pub(crate) fn run_kernel_tests(
-    workspace: &Workspace,
-    built: &BuiltTests,
-    kernels: &[KernelSeries],
-    full: bool,
-    tally: &mut Tally,
-) -> Result<usize> {
+/// Runs all kernel tests, also the ignored ones, on each supported kernel.
+pub(crate) fn run_kernel_tests(workspace: &Workspace) -> Result<Tally> {
     setup::ensure(workspace, &Part::VM)?;
-    let mut kernels = fetch_kernels(workspace, kernels)?;
-    if full {
-        for kernel in &mut kernels {
-            kernel.args.push("--include-ignored".to_owned());
-        }
+    let built = test_programs::build_tests(workspace, "--test=kernel")?;
+    let mut kernels = fetch_kernels(workspace, &KernelSeries::SUPPORTED)?;
+    for kernel in &mut kernels {
+        kernel.args.push("--include-ignored".to_owned());
     }
-    let runs = GuestJob::for_tests(workspace, built)?.run_on_kernels(&kernels);
-    Ok(runs.into_iter().map(|run| run.report(tally)).sum())
+    let mut tally = Tally::default();
+    for run in GuestJob::for_tests(workspace, &built)?.run_on_kernels(&kernels) {
+        run.report(&mut tally);
+    }
+    Ok(tally)
 }
 
 impl<'a> GuestJob<'a> {
@@ -199,20 +191,18 @@ impl<'a> GuestJob<'a> {
 }
 
 impl KernelRun {
-    /// Prints and counts the result. Returns how many tests were ignored.
-    fn report(self, tally: &mut Tally) -> usize {
+    /// Prints and counts the result.
+    fn report(self, tally: &mut Tally) {
         let Self { release, outcome, seconds } = self;
         match outcome {
-            Ok(TestOutcome { tally: Tally { passed, failed }, ignored }) => {
+            Ok(TestOutcome { tally: Tally { passed, failed }, .. }) => {
                 let word = if failed == 0 { "ok    " } else { "FAILED" };
                 println!("{word}  Linux {release} ({seconds:.1} s): {passed} passed, {failed} failed");
                 *tally += Tally { passed, failed };
-                ignored
             }
             Err(error) => {
                 println!("FAILED  Linux {release} ({seconds:.1} s): {error:#}");
                 tally.failed += 1;
-                0
             }
         }
     }

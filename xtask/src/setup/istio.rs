@@ -12,6 +12,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
+use tracer_harness::istio_files::{GATEWAY_API_FOLDER, istio_folder, source_folder};
 
 use super::prebuilt::ENVOY_VERSION;
 use super::{InstallStamp, move_into_place, remove_leftover};
@@ -22,13 +23,16 @@ use crate::workspace::Workspace;
 const MODULE: &str = "istio.io/istio";
 /// A module that Istio's module depends on. It contains the definitions of the Gateway API's resources.
 const GATEWAY_API_MODULE: &str = "sigs.k8s.io/gateway-api";
-/// The folder below `.setup/istio` with the definitions of the Gateway API's resources.
-pub(crate) const GATEWAY_API_FOLDER: &str = "gateway-api";
 /// The tag of the images `pilot` and `proxyv2`, as in `istio.yaml`. The tag is only a name: `testing/lab/istio/go.mod`
 /// selects the version of Istio.
 const ISTIO_TAG: &str = "1.32.0";
-pub(crate) const IMAGES: [&str; 4] = ["app", "dns", "pilot", "proxyv2"];
+const IMAGES: [&str; 4] = ["app", "dns", "pilot", "proxyv2"];
 const GO_PROGRAMS: [&str; 5] = ["app", "dns", "istioctl", "pilot-agent", "pilot-discovery"];
+
+/// Returns the archives of the images that every node needs for Istio and the workloads.
+pub(crate) fn image_archives(workspace: &Workspace) -> Vec<PathBuf> {
+    IMAGES.iter().map(|name| istio_folder(workspace).join(format!("{name}.tar"))).collect()
+}
 
 pub(super) fn missing(workspace: &Workspace) -> Option<String> {
     let folder = istio_folder(workspace);
@@ -145,14 +149,6 @@ fn copy_iptables(root: &Path, envoy: &Path) -> Result<()> {
         install_file(&library, root, path.trim_start_matches('/'))?;
     }
     Ok(())
-}
-
-pub(crate) fn istio_folder(workspace: &Workspace) -> PathBuf {
-    workspace.tools().join("istio")
-}
-
-pub(crate) fn source_folder(workspace: &Workspace) -> PathBuf {
-    workspace.root().join("testing/lab/istio")
 }
 
 /// Returns a `go` command for the module in `folder`. The command ignores the user's Go workspace.

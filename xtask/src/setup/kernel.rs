@@ -29,8 +29,6 @@ const FLAVOUR: &str = "-cloud-amd64";
 impl KernelSeries {
     /// The supported series, from the oldest to the newest.
     pub(crate) const SUPPORTED: [KernelSeries; 3] = [KernelSeries::V6_1, KernelSeries::V6_12, KernelSeries::V7];
-    /// The two series that `cargo xtask test` uses without `--full`.
-    pub(crate) const OLDEST_AND_NEWEST: [KernelSeries; 2] = [KernelSeries::V6_1, KernelSeries::V7];
 
     pub(crate) fn parse(name: &str) -> Option<Self> {
         [Self::V5_10].into_iter().chain(Self::SUPPORTED).find(|series| series.name() == name)

@@ -8,13 +8,12 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
+use tracer_harness::processes::ApiServerProcess;
+use tracer_harness::shell;
+use tracer_harness::workspace::{Profile, Workspace};
 
-use super::cluster::{CHANGES, measure_daemon};
-use super::{BenchReport, Bound, Figure};
-use crate::processes::ApiServerProcess;
-use crate::setup::{self, Part};
-use crate::shell;
-use crate::workspace::{Profile, Workspace};
+use crate::cluster::{CHANGES, measure_daemon};
+use crate::report::{BenchReport, Bound, Figure};
 
 /// The number of runs of `why`.
 const QUESTIONS: usize = 5;
@@ -27,8 +26,6 @@ const MAX_DELAY_MS: f64 = 1000.0;
 
 /// Runs the benchmark. Returns whether every figure meets its bound.
 pub(crate) fn run_fleet_bench(workspace: &Workspace, json: Option<&Path>) -> Result<bool> {
-    setup::ensure(workspace, &Part::DEMO)?;
-    setup::ensure(workspace, &Part::API)?;
     let programs = workspace.build_programs(Profile::Release, &["mesh-tracer", "tracer-lab", "fleet-bench"])?;
     let mut report = BenchReport::default();
     let folder = workspace.target_folder()?.join("bench-fleet");

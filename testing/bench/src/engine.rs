@@ -11,11 +11,11 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
+use tracer_harness::shell;
+use tracer_harness::workspace::{Profile, Workspace};
 
-use super::{BenchEnvironment, BenchReport, Bound, Figure, wait_until_settled};
-use crate::setup::{self, Part};
-use crate::shell;
-use crate::workspace::{Profile, Workspace};
+use crate::environment::{BenchEnvironment, wait_until_settled};
+use crate::report::{BenchReport, Bound, Figure};
 
 const PODS: u32 = 100_000;
 /// The pods are distributed evenly among the Services.
@@ -33,7 +33,6 @@ const FOLDER: &str = "bench-engine";
 
 /// Runs the benchmark. Returns whether every figure meets its bound.
 pub(crate) fn run_engine_bench(workspace: &Workspace, rounds: usize, json: Option<&Path>) -> Result<bool> {
-    setup::ensure(workspace, &Part::DEMO)?;
     let bench = ["bench", "-p", "tracer-engine", "--bench", "engine"];
     shell::run(workspace.cargo(&bench).arg("--no-run"))?;
     workspace.build_programs(Profile::Release, &["mesh-tracer"])?;

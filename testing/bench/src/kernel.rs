@@ -9,14 +9,13 @@ use std::{fs, thread};
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
+use tracer_harness::processes::{Daemon, pause};
+use tracer_harness::shell;
+use tracer_harness::workspace::Workspace;
 
-use super::{
-    BenchEnvironment, BenchReport, Bound, Figure, ProgramStatistics, read_cpu_time, read_packet_runs, read_seconds,
-    wait_until_settled,
-};
-use crate::processes::{Daemon, pause};
-use crate::shell;
-use crate::workspace::Workspace;
+use crate::cpu_time::{ProgramStatistics, read_cpu_time, read_packet_runs};
+use crate::environment::{BenchEnvironment, read_seconds, wait_until_settled};
+use crate::report::{BenchReport, Bound, Figure};
 
 /// The size of the benchmark: how often each measurement is repeated (`pairs`), and how many connections a run opens.
 #[derive(Clone, Copy, Debug)]

@@ -7,24 +7,26 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
 use anyhow::{Context, Result};
+use tracer_harness::shell;
+use tracer_harness::workspace::{Profile, Workspace};
 
-use super::{BenchReport, Bound, Figure};
-use crate::setup::{self, Part};
-use crate::shell;
-use crate::workspace::Workspace;
+use crate::report::{BenchReport, Bound, Figure};
 
 /// The files that the benchmark changes, one in each crate whose rebuild it measures.
-const CHANGED_FILES: [&str; 8] = [
+const CHANGED_FILES: [&str; 12] = [
     "crates/tracer-common/src/lib.rs",
+    "crates/tracer-istio/src/lib.rs",
     "crates/tracer-engine/src/lib.rs",
     "crates/tracer-text/src/lib.rs",
     "crates/tracer-probes/src/lib.rs",
+    "crates/tracer-objects/src/lib.rs",
     "crates/tracer-kube/src/lib.rs",
     "crates/tracer-api/src/lib.rs",
+    "crates/tracer-recording/src/lib.rs",
     "tracer-daemon/src/lib.rs",
+    "tracer-cli/src/lib.rs",
     "testing/lab/src/lib.rs",
 ];
 /// The longest acceptable build times in seconds, on two cores.
@@ -33,7 +35,6 @@ const MAX_REBUILD: f64 = 20.0;
 
 /// Runs the benchmark. Returns whether every figure meets its bound.
 pub(crate) fn run_build_bench(workspace: &Workspace, json: Option<&Path>) -> Result<bool> {
-    setup::ensure(workspace, &Part::BUILD)?;
     let folder = workspace.target_folder()?.join("bench-build");
     if folder.exists() {
         fs::remove_dir_all(&folder).with_context(|| format!("cannot remove {}", folder.display()))?;
@@ -76,8 +77,8 @@ pub(crate) fn run_build_bench(workspace: &Workspace, json: Option<&Path>) -> Res
 
 /// Returns the duration of a build in seconds.
 fn time_build(workspace: &Workspace, folder: &Path) -> Result<f64> {
-    let mut cargo: Command = workspace.cargo(&["build", "--workspace", "--locked", "--quiet"]);
-    cargo.args(["--bin", "mesh-tracer", "--bin", "tracer-lab"]).env("CARGO_TARGET_DIR", folder);
+    let mut cargo = workspace.build_command(Profile::Dev, &["mesh-tracer", "tracer-lab"]);
+    cargo.arg("--quiet").env("CARGO_TARGET_DIR", folder);
     let elapsed = shell::start_stopwatch();
     shell::run(&mut cargo)?;
     Ok(elapsed())

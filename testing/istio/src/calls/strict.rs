@@ -7,10 +7,11 @@ use std::thread;
 
 use anyhow::{Context, Result, anyhow, bail};
 use serde_json::Value;
+use tracer_harness::processes::pause;
+use tracer_harness::shell;
 
-use super::{Addresses, ExpectedCall, IstioMesh, find_access_log, is_success, make_calls, read_records};
-use crate::processes::pause;
-use crate::shell;
+use super::{Addresses, ExpectedCall, find_access_log, is_success, make_calls, read_records};
+use crate::mesh::IstioMesh;
 
 /// A plaintext call, in the format of `calls.txt`, that shows when the new policies have reached the proxies. `impact`
 /// proposes exceptions from STRICT only for calls that mesh-tracer has seen. The test makes this call only after

@@ -10,12 +10,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use serde_json::Value;
+use tracer_harness::processes::{ChildProcess, command_with_death_signal, pause};
+use tracer_harness::shell;
+use tracer_harness::workspace::Workspace;
 
-use super::{BenchEnvironment, BenchReport, Bound, Figure, read_cpu_time, read_seconds, wait_until_settled};
-use crate::processes::{ChildProcess, command_with_death_signal, pause};
-use crate::setup::{self, Part};
-use crate::shell;
-use crate::workspace::Workspace;
+use crate::cpu_time::read_cpu_time;
+use crate::environment::{BenchEnvironment, read_seconds, wait_until_settled};
+use crate::report::{BenchReport, Bound, Figure};
 
 /// The tracer that runs beside a storm.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -67,7 +68,6 @@ pub(crate) fn run_storm_bench(
     rounds: usize,
     json: Option<&Path>,
 ) -> Result<bool> {
-    setup::ensure(workspace, &[Part::BenchPrograms])?;
     mount_tracefs()?;
     let environment = BenchEnvironment::prepare(workspace, "bench-storm")?;
     // The first storm warms up the caches.

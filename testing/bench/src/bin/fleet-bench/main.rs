@@ -21,18 +21,18 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::task::JoinSet;
-use tracer_engine::mesh::index::Index;
-use tracer_engine::net::{CgroupId, Cookie, Endpoint, Ktime, NetNs};
 use tracer_engine::record::Record;
 use tracer_engine::socket::{
     Close, Direction, Handshake, Payload, Reset, Socket, SocketChange, SocketEvent, SocketOwner,
 };
 use tracer_engine::{Engine, EngineConfig, Input};
+use tracer_istio::mesh::index::Index;
+use tracer_istio::net::{CgroupId, Cookie, Endpoint, Ktime, NetNs};
 use tracer_kube::watch::{
     ActivityByKind, ApiConnection, ApiTarget, ApiTiming, ClusterWatch, FactDemand, PodScope, WAITING_UPDATES,
     WatchUpdate, new_activity,
 };
-use tracer_kube::{ClusterChange, IstioInstallation, ObjectKind};
+use tracer_objects::{ClusterChange, IstioInstallation, ObjectKind};
 use tracer_system::clock;
 
 type BenchError = Box<dyn Error + Send + Sync>;

@@ -19,30 +19,30 @@ const SOCKET_FILE: &str = "flows.sock";
 /// `cargo xtask bench cluster` the daemon must first read 100,000 pods.
 const MAX_POLLS: u32 = 600;
 
-/// A child process. Dropping this value sends SIGTERM to the process. If xtask dies before the drop, the kernel sends
-/// SIGTERM instead (see `command_with_death_signal`).
-pub(crate) struct ChildProcess {
-    pub(crate) child: Child,
+/// A child process. Dropping this value sends SIGTERM to the process. If its parent dies before the drop, the kernel
+/// sends SIGTERM instead (see `command_with_death_signal`).
+pub struct ChildProcess {
+    pub child: Child,
 }
 
 /// A running mesh-tracer daemon that is ready.
-pub(crate) struct Daemon {
-    pub(crate) programs: PathBuf,
-    pub(crate) folder: PathBuf,
-    pub(crate) listen: SocketAddr,
+pub struct Daemon {
+    pub programs: PathBuf,
+    pub folder: PathBuf,
+    pub listen: SocketAddr,
     process: ChildProcess,
 }
 
 /// The source of the daemon's facts.
 #[derive(Clone, Copy)]
-pub(crate) enum FactsSource<'a> {
+pub enum FactsSource<'a> {
     File(&'a Path),
     /// The API server of this kubeconfig.
     Kube(&'a Path),
 }
 
 /// Starts the lab with the demo's mesh. The lab makes the calls of the demo, and prints the results as JSON lines.
-pub(crate) fn start_lab(programs: &Path, keep: bool) -> Result<ChildProcess> {
+pub fn start_lab(programs: &Path, keep: bool) -> Result<ChildProcess> {
     let mut command = command_with_death_signal(&programs.join("tracer-lab"));
     command.args(["run", "demo", "--json"]).args(keep.then_some("--keep")).stdout(Stdio::piped());
     ChildProcess::start(command)
@@ -50,7 +50,7 @@ pub(crate) fn start_lab(programs: &Path, keep: bool) -> Result<ChildProcess> {
 
 impl Daemon {
     /// Starts a daemon and waits until it is ready. `extra_args` are additional flags of `mesh-tracer run`.
-    pub(crate) fn start(programs: &Path, folder: &Path, facts: FactsSource<'_>, extra_args: &[&str]) -> Result<Self> {
+    pub fn start(programs: &Path, folder: &Path, facts: FactsSource<'_>, extra_args: &[&str]) -> Result<Self> {
         let listen = free_local_address()?;
         let log = folder.join(LOG_FILE);
         let mut command = command_with_death_signal(&programs.join("mesh-tracer"));
@@ -70,7 +70,7 @@ impl Daemon {
     }
 
     /// Returns the output of `mesh-tracer status`.
-    pub(crate) fn status(&self) -> Result<Value> {
+    pub fn status(&self) -> Result<Value> {
         let mut status = Command::new(self.programs.join("mesh-tracer"));
         status.args(["status", "--socket", SOCKET_FILE, "--output", "json"]).current_dir(&self.folder);
         // Ignore the exit status. It only shows whether the daemon has a problem, and the JSON output shows that too.
@@ -79,20 +79,20 @@ impl Daemon {
     }
 
     /// Returns the daemon's private memory in bytes.
-    pub(crate) fn rss_anon(&self) -> Result<u64> {
+    pub fn rss_anon(&self) -> Result<u64> {
         self.status()?["memory"]["rss_anon_bytes"].as_u64().context("the status of mesh-tracer has no memory usage")
     }
 
-    pub(crate) fn metrics(&self) -> Result<String> {
+    pub fn metrics(&self) -> Result<String> {
         http_get(self.listen, "/metrics").context("mesh-tracer does not answer a scrape")
     }
 
-    pub(crate) fn pid(&self) -> u32 {
+    pub fn pid(&self) -> u32 {
         self.process.child.id()
     }
 
     /// Starts `mesh-tracer observe` with these arguments.
-    pub(crate) fn observe(&self, args: &[&str], stdout: Stdio) -> Result<ChildProcess> {
+    pub fn observe(&self, args: &[&str], stdout: Stdio) -> Result<ChildProcess> {
         let mut observe = command_with_death_signal(&self.programs.join("mesh-tracer"));
         observe.args(["observe", "--socket", SOCKET_FILE]).args(args).current_dir(&self.folder);
         observe.stdout(stdout).stderr(Stdio::null());
@@ -119,7 +119,7 @@ impl Daemon {
 }
 
 impl ChildProcess {
-    pub(crate) fn start(mut command: Command) -> Result<Self> {
+    pub fn start(mut command: Command) -> Result<Self> {
         let child = command.spawn().with_context(|| format!("cannot start {}", command.get_program().display()))?;
         Ok(Self { child })
     }
@@ -138,13 +138,13 @@ impl Drop for ChildProcess {
 }
 
 /// Waits half a second between two polls.
-pub(crate) fn pause() {
+pub fn pause() {
     #[expect(clippy::disallowed_methods, reason = "polls, because there is no notification")]
     thread::sleep(Duration::from_millis(500));
 }
 
 /// Returns a command whose process gets SIGTERM from the kernel as soon as its parent thread ends.
-pub(crate) fn command_with_death_signal(program: &Path) -> Command {
+pub fn command_with_death_signal(program: &Path) -> Command {
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", "TERM", "--"]).arg(program);
     command
@@ -169,20 +169,20 @@ fn http_get(listen: SocketAddr, path: &str) -> std::io::Result<String> {
 const SERVICE_ACCOUNT: &str = "mesh-tracer/mesh-tracer";
 
 /// A running `tracer-lab api-server`, which executes commands from its stdin.
-pub(crate) struct ApiServerProcess {
+pub struct ApiServerProcess {
     _process: ChildProcess,
     stdin: ChildStdin,
     stdout: Lines<BufReader<ChildStdout>>,
     /// The kubeconfig of mesh-tracer's ServiceAccount.
-    pub(crate) kubeconfig: PathBuf,
+    pub kubeconfig: PathBuf,
     /// The process IDs of etcd and the API server.
-    pub(crate) pids: Vec<u32>,
+    pub pids: Vec<u32>,
 }
 
 impl ApiServerProcess {
     /// Starts an API server with the roles of `manifests/base/rbac.yaml`. `extra_args` are additional flags of
     /// `tracer-lab api-server`, such as `--seed FILE`, which adds the objects in a file.
-    pub(crate) fn start(workspace: &Workspace, programs: &Path, extra_args: &[&str]) -> Result<Self> {
+    pub fn start(workspace: &Workspace, programs: &Path, extra_args: &[&str]) -> Result<Self> {
         let mut command = command_with_death_signal(&programs.join("tracer-lab"));
         command.args(["api-server", "--account", SERVICE_ACCOUNT]);
         command.arg("--apply").arg(workspace.root().join("manifests/base/rbac.yaml")).args(extra_args);
@@ -202,7 +202,7 @@ impl ApiServerProcess {
     }
 
     /// Sends a command and returns the reply.
-    pub(crate) fn send_command(&mut self, command: &str) -> Result<Value> {
+    pub fn send_command(&mut self, command: &str) -> Result<Value> {
         writeln!(self.stdin, "{command}").context("the API server has ended; its output is above")?;
         self.read_reply()
     }

@@ -3,29 +3,31 @@
 //!
 //! Measures the time of the initial sync, memory, received bytes, and the processor time of the daemon and the API
 //! server. The daemon runs three times: it watches all pods (`--pods all`), watches only the pods of its node
-//! (`--pods node`), or reads facts on demand (`--pods on-demand`).
+//! (`--pods node`), or reads facts on demand (`--pods on-demand`). Only the last mode, which is the default, has targets.
 
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use tracer_harness::processes::{ApiServerProcess, Daemon, FactsSource, pause};
+use tracer_harness::shell;
+use tracer_harness::workspace::{Profile, Workspace};
 
-use super::{BenchReport, Bound, Figure, read_cpu_time};
-use crate::processes::{ApiServerProcess, Daemon, FactsSource, pause};
-use crate::setup::{self, Part};
-use crate::shell;
-use crate::workspace::{Profile, Workspace};
+use crate::cpu_time::read_cpu_time;
+use crate::report::{BenchReport, Bound, Figure};
 
+/// The default value of `--pods`.
+const DEFAULT_SCOPE: &str = "on-demand";
 /// The number of pod changes that the benchmark makes per second.
 const CHANGES_PER_SECOND: u32 = 1000;
 /// The total number of pod changes while one daemon is measured.
-pub(super) const CHANGES: u32 = 20_000;
+pub(crate) const CHANGES: u32 = 20_000;
 
 /// The measured cost of one daemon. Times are in seconds, memory and data in bytes.
-pub(super) struct ClusterCost {
+pub(crate) struct ClusterCost {
     synced: f64,
-    pub(super) anon: f64,
+    pub(crate) anon: f64,
     peak: f64,
     bytes: f64,
     /// Processor time as a percentage of one core while the pods change.
@@ -35,25 +37,23 @@ pub(super) struct ClusterCost {
     /// Processor time of etcd and the API server until the daemon was ready.
     server: f64,
     /// Data from the API server while the pods changed.
-    pub(super) bytes_of_changes: f64,
+    pub(crate) bytes_of_changes: f64,
 }
 
 /// Runs the benchmark. Returns whether every figure meets its bound.
 pub(crate) fn run_cluster_bench(workspace: &Workspace, pods: u32, json: Option<&Path>) -> Result<bool> {
-    setup::ensure(workspace, &Part::DEMO)?;
-    setup::ensure(workspace, &Part::API)?;
     let programs = workspace.build_programs(Profile::Release, &["mesh-tracer", "tracer-lab"])?;
     let folder = workspace.target_folder()?.join("bench-cluster");
     fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
 
-    println!("Only the engine:\n");
-    shell::run(&mut workspace.cargo(&["bench", "--locked", "-p", "tracer-engine", "--bench", "index"]))?;
+    println!("Only the index of facts:\n");
+    shell::run(&mut workspace.cargo(&["bench", "--locked", "-p", "tracer-istio", "--bench", "index"]))?;
     println!("\nStarting a Kubernetes API with {pods} pods and {} Services.", pods / 5);
     let mut server = ApiServerProcess::start(workspace, &programs, &["--pods", &pods.to_string()])?;
     // This first run only fills the API server's caches, so it is not part of the result.
     measure_daemon(&programs, &folder, &mut server, "all", 0)?;
     let mut report = BenchReport::default();
-    for scope in ["all", "node", "on-demand"] {
+    for scope in ["all", "node", DEFAULT_SCOPE] {
         add_figures(&mut report, scope, &measure_daemon(&programs, &folder, &mut server, scope, CHANGES)?);
     }
     println!("\n{}", report.markdown());
@@ -65,7 +65,7 @@ pub(crate) fn run_cluster_bench(workspace: &Workspace, pods: u32, json: Option<&
 
 /// Measures a daemon in two phases: from its start to the end of the initial sync, and then while pods change.
 /// `changes` is the number of pod changes, and `scope` is the value for `--pods`.
-pub(super) fn measure_daemon(
+pub(crate) fn measure_daemon(
     programs: &Path,
     folder: &Path,
     server: &mut ApiServerProcess,
@@ -113,16 +113,23 @@ pub(super) fn measure_daemon(
 
 fn add_figures(report: &mut BenchReport, scope: &str, cost: &ClusterCost) {
     let ClusterCost { synced, anon, peak, bytes, busy, changes, server, bytes_of_changes } = *cost;
-    let figure = |value: f64| Figure::new([value]);
-    let name = |what: &str| format!("--pods {scope}: {what}");
-    report.add_with_bound(name("initial sync"), "s", figure(synced), Bound::AtMost(15.0));
-    report.add_with_bound(name("anonymous memory afterwards"), "MB", figure(anon / 1e6), Bound::AtMost(60.0));
-    report.add_with_bound(name("peak of anonymous memory"), "MB", figure(peak / 1e6), Bound::AtMost(120.0));
-    report.add(name("data from the API server"), "MB", figure(bytes / 1e6));
-    report.add_with_bound(name("load while pods change"), "% of a core", figure(busy), Bound::AtMost(10.0));
-    report.add(name("pod changes per second"), "/s", figure(changes));
-    report.add(name("data from the API server while pods change"), "MB", figure(bytes_of_changes / 1e6));
-    report.add(name("processor time of the API server until the sync"), "s", figure(server));
+    let rows = [
+        ("initial sync", "s", synced, Some(15.0)),
+        ("anonymous memory afterwards", "MB", anon / 1e6, Some(60.0)),
+        ("peak of anonymous memory", "MB", peak / 1e6, Some(120.0)),
+        ("data from the API server", "MB", bytes / 1e6, None),
+        ("load while pods change", "% of a core", busy, Some(10.0)),
+        ("pod changes per second", "/s", changes, None),
+        ("data from the API server while pods change", "MB", bytes_of_changes / 1e6, None),
+        ("processor time of the API server until the sync", "s", server, None),
+    ];
+    for (what, unit, value, most) in rows {
+        let (name, figure) = (format!("--pods {scope}: {what}"), Figure::new([value]));
+        match most.filter(|_| scope == DEFAULT_SCOPE) {
+            Some(most) => report.add_with_bound(name, unit, figure, Bound::AtMost(most)),
+            None => report.add(name, unit, figure),
+        }
+    }
 }
 
 /// Estimates the peak of a process's anonymous memory. The kernel reports only the peak of all resident memory. So this
@@ -143,4 +150,28 @@ fn received_bytes(daemon: &Daemon) -> Result<f64> {
     let value_of = |line: &str| line.rsplit_once(' ')?.1.parse::<f64>().ok();
     let lines = metrics.lines().filter(|line| line.starts_with("meshtracer_facts_received_bytes_total{"));
     Ok(lines.filter_map(value_of).sum())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_default_mode_can_miss_a_target() {
+        let slow = ClusterCost {
+            synced: 100.0,
+            anon: 1e9,
+            peak: 1e9,
+            bytes: 0.0,
+            busy: 100.0,
+            changes: 0.0,
+            server: 0.0,
+            bytes_of_changes: 0.0,
+        };
+        for (scope, is_met) in [("all", true), ("node", true), ("on-demand", false)] {
+            let mut report = BenchReport::default();
+            add_figures(&mut report, scope, &slow);
+            assert_eq!(report.meets_bounds(), is_met, "{scope}");
+        }
+    }
 }

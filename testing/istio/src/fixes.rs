@@ -7,9 +7,9 @@ use std::process::Stdio;
 
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
+use tracer_harness::processes::pause;
 
-use super::IstioMesh;
-use crate::processes::pause;
+use crate::mesh::IstioMesh;
 
 /// All kinds that a fix may change.
 const KINDS: &str = "services,pods,peerauthentications,destinationrules,sidecars,serviceentries,virtualservices";
@@ -25,7 +25,7 @@ type ObjectMap = BTreeMap<ObjectKey, Value>;
 /// `None` if mesh-tracer prints no fix.
 ///
 /// `call_succeeds` repeats the call, and returns whether it succeeded.
-pub(super) fn check_fix(
+pub(crate) fn check_fix(
     mesh: &IstioMesh<'_>,
     flow: &str,
     mut call_succeeds: impl FnMut() -> Result<bool>,

@@ -10,9 +10,11 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::thread;
 
 use anyhow::{Context, Result, ensure};
+use tracer_harness::workspace::Workspace;
 
-use super::{BenchEnvironment, BenchReport, Bound, Figure, read_cpu_time, wait_until_settled};
-use crate::workspace::Workspace;
+use crate::cpu_time::read_cpu_time;
+use crate::environment::{BenchEnvironment, wait_until_settled};
+use crate::report::{BenchReport, Bound, Figure};
 
 const RATE: u32 = 20_000;
 /// The number of connections in 70 s. Summaries are exported after a minute, so a shorter run would not measure them.

@@ -1,0 +1,66 @@
+//! Reads the processor time of a process and of its eBPF programs.
+
+use std::fs;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+
+/// A guard that makes the kernel measure the run time of eBPF programs (`kernel.bpf_stats_enabled`). It holds the
+/// previous setting, and restores it when dropped.
+pub(crate) struct ProgramStatistics(String);
+
+impl ProgramStatistics {
+    const SYSCTL: &str = "/proc/sys/kernel/bpf_stats_enabled";
+
+    pub(crate) fn enable() -> Result<Self> {
+        let before = fs::read_to_string(Self::SYSCTL).with_context(|| format!("cannot read {}", Self::SYSCTL))?;
+        fs::write(Self::SYSCTL, "1").with_context(|| format!("cannot write {}; try again as root", Self::SYSCTL))?;
+        Ok(Self(before))
+    }
+}
+
+impl Drop for ProgramStatistics {
+    fn drop(&mut self) {
+        // Ignore a failure, which cannot be corrected here. At worst, the statistics stay enabled until the next boot,
+        // and add some nanoseconds to each run of an eBPF program.
+        let _ = fs::write(Self::SYSCTL, self.0.trim());
+    }
+}
+
+/// How long and how often a process's `cgroup_skb` programs have run in total. These eBPF programs run on packets.
+pub(crate) struct PacketRuns {
+    pub(crate) nanoseconds: f64,
+    pub(crate) runs: f64,
+}
+
+pub(crate) fn read_packet_runs(pid: u32) -> Result<PacketRuns> {
+    const CGROUP_SKB: f64 = 8.0;
+    let mut sum = PacketRuns { nanoseconds: 0.0, runs: 0.0 };
+    for file in fs::read_dir(format!("/proc/{pid}/fdinfo")).context("the tracer has ended")?.flatten() {
+        let Ok(info) = fs::read_to_string(file.path()) else { continue };
+        let number = |key: &str| info.lines().find_map(|line| line.strip_prefix(key)?.trim().parse::<f64>().ok());
+        // Skip all other descriptors, such as those of eBPF links and maps.
+        if number("prog_type:") == Some(CGROUP_SKB)
+            && let (Some(nanoseconds), Some(runs)) = (number("run_time_ns:"), number("run_cnt:"))
+        {
+            sum.nanoseconds += nanoseconds;
+            sum.runs += runs;
+        }
+    }
+    Ok(sum)
+}
+
+/// Returns the processor time of all threads of a process.
+///
+/// The harness starts programs through the wrapper `setpriv`. The wrapper's process ID works as `pid`, because
+/// `setpriv` replaces itself with the program (`exec`).
+pub(crate) fn read_cpu_time(pid: u32) -> Result<Duration> {
+    let mut total = Duration::ZERO;
+    let tasks = fs::read_dir(format!("/proc/{pid}/task")).context("the tracer has ended")?;
+    for task in tasks.flatten() {
+        let Ok(stat) = fs::read_to_string(task.path().join("schedstat")) else { continue };
+        let on_cpu = stat.split_whitespace().next().and_then(|nanos| nanos.parse().ok());
+        total += Duration::from_nanos(on_cpu.context("cannot parse /proc/PID/task/TID/schedstat")?);
+    }
+    Ok(total)
+}

@@ -1,0 +1,77 @@
+//! Starts the daemon and the workloads that a benchmark measures.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::{Context, Result};
+use serde_json::Value;
+use tracer_harness::processes::{Daemon, FactsSource, pause};
+use tracer_harness::shell;
+use tracer_harness::workspace::{Profile, Workspace};
+
+/// The address range of the benchmarks' pods. These pods do not run: they exist only in the daemon's facts.
+/// `BenchEnvironment::run_lab` adds the range to the loopback interface, so that connections to the pods succeed.
+const POD_RANGE: &str = "10.177.0.1/24";
+
+/// The built programs, a folder for the daemon, and two files of facts. `facts` describes the demo's cluster, and
+/// `no_facts` is an empty list.
+pub(crate) struct BenchEnvironment {
+    pub(crate) programs: PathBuf,
+    pub(crate) folder: PathBuf,
+    pub(crate) facts: PathBuf,
+    pub(crate) no_facts: PathBuf,
+}
+
+impl BenchEnvironment {
+    pub(crate) fn prepare(workspace: &Workspace, folder: &str) -> Result<Self> {
+        let programs = workspace.build_programs(Profile::Release, &["mesh-tracer", "tracer-lab"])?;
+        let folder = workspace.target_folder()?.join(folder);
+        fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
+        let facts = workspace.root().join("testing/lab/meshes/demo/cluster.yaml");
+        let no_facts = folder.join("nothing.yaml");
+        fs::write(&no_facts, "apiVersion: v1\nkind: List\nitems: []\n")
+            .context("cannot write an empty list of facts")?;
+        Ok(Self { programs, folder, facts, no_facts })
+    }
+
+    /// Starts a daemon with the facts of the demo.
+    pub(crate) fn start_daemon(&self, extra_args: &[&str]) -> Result<Daemon> {
+        Daemon::start(&self.programs, &self.folder, FactsSource::File(&self.facts), extra_args)
+    }
+
+    pub(crate) fn start_daemon_without_facts(&self) -> Result<Daemon> {
+        Daemon::start(&self.programs, &self.folder, FactsSource::File(&self.no_facts), &[])
+    }
+
+    /// Runs `tracer-lab` and returns its JSON output. Each run has its own network namespace, so that its sockets in
+    /// TIME_WAIT affect no other run.
+    pub(crate) fn run_lab(&self, args: &[&str]) -> Result<Value> {
+        let script = format!(r#"ip link set lo up && ip addr add {POD_RANGE} dev lo && exec "$0" "$@""#);
+        let mut command = Command::new("unshare");
+        command.args(["--net", "sh", "-c", &script]).arg(self.programs.join("tracer-lab")).args(args);
+        serde_json::from_str(&shell::read_output(&mut command)?).context("the output of the workload is not JSON")
+    }
+}
+
+/// Returns a duration from the output of `tracer-lab`, in seconds.
+pub(crate) fn read_seconds(output: &Value, field: &str) -> Result<f64> {
+    let part =
+        |name: &str| output[field][name].as_f64().with_context(|| format!("the workload reports no {name} of {field}"));
+    Ok(part("secs")? + part("nanos")? / 1e9)
+}
+
+/// Waits until the daemon's event counters stop changing, which shows that it has read all events. Returns the daemon's
+/// status.
+pub(crate) fn wait_until_settled(daemon: &Daemon) -> Result<Value> {
+    let mut previous = Value::Null;
+    for _ in 0..50 {
+        let status = daemon.status()?;
+        if status["events"] == previous {
+            return Ok(status);
+        }
+        previous = status["events"].clone();
+        pause();
+    }
+    anyhow::bail!("mesh-tracer still reads events 25 s after the workload has ended")
+}
