@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail};
 use serde_json::Value;
 use tracer_harness::istio_files::istio_folder;
 
-use crate::image::{self, Architecture};
+use crate::image;
 use crate::processes::pause;
 use crate::setup::{self, Part};
 use crate::shell;
@@ -34,7 +34,7 @@ pub(crate) fn start_cluster(workspace: &Workspace, nodes: u8, with_istio: bool) 
     if let Some(pid) = running_pid(&folder) {
         bail!("a cluster is already running (process {pid}); stop it with `cargo xtask cluster down`");
     }
-    let image = image::build_image(workspace, Architecture::HERE)?;
+    let image = image::build_test_image(workspace)?;
     let programs = workspace.build_programs(Profile::Dev, &["tracer-lab"])?;
     let elapsed = shell::start_stopwatch();
     let mut command = Command::new(programs.join("tracer-lab"));
@@ -106,7 +106,7 @@ fn istio_tests(workspace: &Workspace) -> Result<Command> {
 /// Installs the programs and builds the image that the tests use.
 pub(crate) fn prepare_tests(workspace: &Workspace) -> Result<()> {
     setup::ensure(workspace, &Part::CLUSTER)?;
-    image::build_image(workspace, Architecture::HERE).map(drop)
+    image::build_test_image(workspace).map(drop)
 }
 
 fn print_instructions(workspace: &Workspace, kubeconfig: &Path, with_istio: bool) {

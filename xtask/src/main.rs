@@ -1,13 +1,12 @@
 //! `cargo xtask`: the development tasks of mesh-tracer, from setup to benchmarks.
 
 mod bench;
-mod chart;
 mod check;
 mod cluster;
 mod demo;
 mod fuzz;
+mod generate;
 mod image;
-mod reasons;
 mod release;
 mod setup;
 mod test;
@@ -82,10 +81,13 @@ enum Task {
         #[arg(long, default_value_t = 60)]
         seconds: u32,
     },
-    /// Regenerate docs/reasons.md and the alerts from the engine's tables
-    Reasons,
-    /// Regenerate the templates of the Helm chart from the manifests
-    Chart,
+    /// Write all generated files: the compiled probes, reasons, alerts, dashboard, chart and reference of flags
+    #[command(aliases = ["reasons", "chart"])]
+    Generate {
+        /// Write nothing, and fail if a generated text file is out of date
+        #[arg(long)]
+        check: bool,
+    },
     /// Build, publish or test a release of the version in Cargo.toml
     Release {
         #[command(subcommand)]
@@ -193,8 +195,14 @@ fn main() -> ExitCode {
         Task::Fuzz { target, seconds } => {
             fuzz::fuzz_decoders(&workspace, seconds, target.as_deref()).map(Tally::is_success)
         }
-        Task::Reasons => reasons::write_files(&workspace).map(|()| true),
-        Task::Chart => chart::write_files(&workspace).map(|()| true),
+        Task::Generate { check: false } => {
+            check::probes::write_object(&workspace).and_then(|()| generate::write_files(&workspace)).map(|()| true)
+        }
+        Task::Generate { check: true } => {
+            let mut tally = Tally::default();
+            tally.run_item("generated files", || generate::check_files(&workspace));
+            Ok(tally.is_success())
+        }
         Task::Release { task: ReleaseTask::Build { target, tag } } => {
             let architectures = [Architecture::Amd64, Architecture::Arm64];
             release::check_tag(tag.as_deref())

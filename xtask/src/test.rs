@@ -30,6 +30,8 @@ pub(crate) enum TestPart {
     Slow,
     /// The demo, with objects from a file and from an API server
     Demo,
+    /// Compile the probes, and compare them with the shipped object
+    Probes,
     /// The kernel tests on every supported kernel, in virtual machines
     Vm,
     /// The page in a real Chromium
@@ -42,6 +44,10 @@ pub(crate) enum TestPart {
     Istio,
     /// Every fuzz target, for a short time
     Fuzz,
+    /// The client for macOS and Windows
+    Clients,
+    /// Installations outside the checkout
+    Install,
     /// Build and publish a release on this machine
     Release,
 }
@@ -74,6 +80,7 @@ impl TestPart {
             }
             Self::Slow => self.run_ignored_tests(workspace, &Part::TEST, "--tests"),
             Self::Demo => Ok(run_demos(workspace)),
+            Self::Probes => as_one_test(check::probes::check_rebuild),
             Self::Vm => vm::run_kernel_tests(workspace),
             Self::Browser => self.run_ignored_tests(workspace, &[Part::Chromium], "--test=commands"),
             Self::Store => self.run_ignored_tests(workspace, &[Part::Store], "--test=services"),
@@ -83,6 +90,8 @@ impl TestPart {
             }
             Self::Istio => cluster::run_istio_tests(workspace),
             Self::Fuzz => fuzz::fuzz_decoders(workspace, FUZZ_SECONDS, None),
+            Self::Clients => as_one_test(release::test_clients),
+            Self::Install => as_one_test(release::test_installation),
             Self::Release => as_one_test(release::test_release),
         }
     }
