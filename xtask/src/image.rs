@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::setup::{self, Part};
 use crate::shell;
-use crate::workspace::Workspace;
+use crate::workspace::{Profile, Workspace};
 
 /// The image's name, which `manifests/components/local` uses too. The image's tag is the version in `Cargo.toml`.
 pub(crate) const NAME: &str = "localhost/mesh-tracer";
@@ -73,12 +73,36 @@ pub(crate) fn build_image(workspace: &Workspace, architecture: Architecture) -> 
     let program = build_program(workspace, architecture, Linking::Static)?;
     let archive = archive_path(workspace, architecture)?;
     let folder = archive.with_extension("root");
-    if folder.exists() {
-        fs::remove_dir_all(&folder).with_context(|| format!("cannot remove {}", folder.display()))?;
-    }
-    fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
+    create_empty_folder(&folder)?;
     fs::copy(&program, folder.join("mesh-tracer")).with_context(|| format!("cannot copy {}", program.display()))?;
-    let config = ImageConfig {
+    let config = tracer_config(architecture, LayerFormat::Compressed);
+    let digest = pack_image(&folder, &config, &archive)?;
+    let size = fs::metadata(&archive).context("cannot read the size of the image")?.len();
+    println!("{} {} {digest} {:.1} MB", archive.display(), config.name, size as f64 / 1e6);
+    if size > MAX_SIZE {
+        bail!("the image has {size} bytes, but at most {MAX_SIZE} are allowed, because every node downloads it");
+    }
+    Ok(archive)
+}
+
+/// Builds an image for the tests on a cluster, which must not wait for a release build. Returns the archive's path.
+///
+/// The image has the same name as that of `build_image`. It contains the debug program and its shared libraries.
+pub(crate) fn build_test_image(workspace: &Workspace) -> Result<PathBuf> {
+    let program = workspace.build_programs(Profile::Dev, &["mesh-tracer"])?.join("mesh-tracer");
+    let archive = workspace.target_folder()?.join("image/mesh-tracer-test.tar");
+    let folder = archive.with_extension("root");
+    create_empty_folder(&folder)?;
+    shell::run(Command::new("strip").arg("-o").arg(folder.join("mesh-tracer")).arg(&program))?;
+    let ldd = shell::read_output(Command::new("ldd").arg(&program))?;
+    let libraries = ldd.split_whitespace().filter(|word| word.starts_with('/'));
+    shell::run(Command::new("cp").args(["--dereference", "--parents"]).args(libraries).arg(&folder))?;
+    pack_image(&folder, &tracer_config(Architecture::HERE, LayerFormat::Plain), &archive)?;
+    Ok(archive)
+}
+
+fn tracer_config(architecture: Architecture, layer: LayerFormat) -> ImageConfig {
+    ImageConfig {
         name: format!("{NAME}:{}", env!("CARGO_PKG_VERSION")),
         architecture: architecture.oci_name(),
         container_config: json!({
@@ -89,15 +113,16 @@ pub(crate) fn build_image(workspace: &Workspace, architecture: Architecture) -> 
                 "org.opencontainers.image.licenses": "Apache-2.0",
             },
         }),
-        layer: LayerFormat::Compressed,
-    };
-    let digest = pack_image(&folder, &config, &archive)?;
-    let size = fs::metadata(&archive).context("cannot read the size of the image")?.len();
-    println!("{} {} {digest} {:.1} MB", archive.display(), config.name, size as f64 / 1e6);
-    if size > MAX_SIZE {
-        bail!("the image has {size} bytes, but at most {MAX_SIZE} are allowed, because every node downloads it");
+        layer,
     }
-    Ok(archive)
+}
+
+/// Creates `folder`. If it exists, removes everything in it.
+pub(crate) fn create_empty_folder(folder: &Path) -> Result<()> {
+    if folder.exists() {
+        fs::remove_dir_all(folder).with_context(|| format!("cannot remove {}", folder.display()))?;
+    }
+    fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))
 }
 
 /// How a program is linked with glibc.
@@ -121,7 +146,7 @@ pub(crate) fn build_program(workspace: &Workspace, architecture: Architecture, l
     let sysroot = shell::sysroot()?;
     let real_paths = [workspace.root(), &home, &sysroot];
     let build_folder = workspace.target_folder()?.join("image/build");
-    let mut cargo = workspace.cargo(&["auditable", "rustc", "--release", "--locked", "--package", "tracer-daemon"]);
+    let mut cargo = workspace.cargo(&["auditable", "rustc", "--release", "--locked", "--package", "mesh-tracer"]);
     cargo.args(["--bin", "mesh-tracer"]);
     cargo.args(["--target", target]).arg("--target-dir").arg(&build_folder);
     remap_paths(&mut cargo, real_paths);
