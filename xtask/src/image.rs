@@ -55,8 +55,7 @@ impl Architecture {
     }
 
     fn required_parts(self) -> Vec<Part> {
-        let mut parts = Part::BUILD.to_vec();
-        parts.push(Part::CargoAuditable);
+        let mut parts = vec![Part::CargoAuditable];
         if self != Self::HERE {
             parts.push(Part::Cross);
         }
@@ -142,15 +141,8 @@ pub(crate) fn build_program(workspace: &Workspace, architecture: Architecture, l
     setup::ensure(workspace, &architecture.required_parts())?;
     let target = architecture.rust_target();
     let variable = |name: &str| format!("CARGO_TARGET_{}_{name}", target.to_uppercase().replace('-', "_"));
-    let home = shell::cargo_home().context("cannot find cargo's sources: set CARGO_HOME or HOME")?;
-    let sysroot = shell::sysroot()?;
-    let real_paths = [workspace.root(), &home, &sysroot];
-    let build_folder = workspace.target_folder()?.join("image/build");
     let mut cargo = workspace.cargo(&["auditable", "rustc", "--release", "--locked", "--package", "mesh-tracer"]);
-    cargo.args(["--bin", "mesh-tracer"]);
-    cargo.args(["--target", target]).arg("--target-dir").arg(&build_folder);
-    remap_paths(&mut cargo, real_paths);
-    cargo.env("CARGO_PROFILE_RELEASE_STRIP", "symbols").env("CARGO_PROFILE_RELEASE_DEBUG", "false");
+    cargo.args(["--bin", "mesh-tracer", "--target", target]);
     if architecture == Architecture::Arm64 && architecture != Architecture::HERE {
         cargo.env(variable("LINKER"), "aarch64-linux-gnu-gcc");
     }
@@ -160,15 +152,35 @@ pub(crate) fn build_program(workspace: &Workspace, architecture: Architecture, l
         Linking::Static => "target-feature=+crt-static",
         Linking::Dynamic => "target-feature=-crt-static",
     };
-    shell::run(cargo.args(["--", "-C", linking_flag]))?;
-    let program = build_folder.join(target).join("release/mesh-tracer");
+    let program = Path::new(target).join("release/mesh-tracer");
+    let program = run_release_build(workspace, cargo, &["--", "-C", linking_flag], &program)?;
+    if linking == Linking::Static {
+        check_static(&program)?;
+    }
+    Ok(program)
+}
+
+/// Runs `cargo` so that it builds a program without symbols and without paths of this machine. Returns its full path.
+///
+/// `last_args` end cargo's command line. `program` is the program's path in cargo's target folder.
+pub(crate) fn run_release_build(
+    workspace: &Workspace,
+    mut cargo: Command,
+    last_args: &[&str],
+    program: &Path,
+) -> Result<PathBuf> {
+    let home = shell::cargo_home().context("cannot find cargo's sources: set CARGO_HOME or HOME")?;
+    let sysroot = shell::sysroot()?;
+    let real_paths = [workspace.root(), &home, &sysroot];
+    let build_folder = workspace.target_folder()?.join("image/build");
+    remap_paths(&mut cargo, real_paths);
+    cargo.env("CARGO_PROFILE_RELEASE_STRIP", "symbols").env("CARGO_PROFILE_RELEASE_DEBUG", "false");
+    shell::run(cargo.arg("--target-dir").arg(&build_folder).args(last_args))?;
+    let program = build_folder.join(program);
     let bytes = fs::read(&program).with_context(|| format!("cannot read {}", program.display()))?;
     if let Some(folder) = find_real_path(&bytes, real_paths) {
         let (program, folder) = (program.display(), folder.display());
         bail!("cannot release {program}: it contains the path {folder}; look for a build script that embeds this path");
-    }
-    if linking == Linking::Static {
-        check_static(&program)?;
     }
     Ok(program)
 }

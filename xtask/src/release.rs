@@ -2,7 +2,12 @@
 //!
 //! `.github/workflows/release.yml` runs the same commands. `docs/releases.md` describes the files.
 
-use std::fmt::Write;
+mod clients;
+mod executable;
+mod installation;
+mod plugin;
+mod wine;
+
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -11,11 +16,15 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
-use crate::image::{self, Architecture, Linking};
+use crate::image::{self, Architecture};
 use crate::processes::{ChildProcess, command_with_death_signal};
+use crate::setup::client_targets::ClientTarget;
 use crate::setup::{self, Part};
 use crate::shell;
 use crate::workspace::Workspace;
+pub(crate) use clients::test_clients;
+pub(crate) use installation::test_installation;
+use plugin::Platform;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -74,16 +83,12 @@ impl ReleaseFiles {
         self.downloads().join("SHA256SUMS")
     }
 
-    fn contents(&self, architecture: Architecture) -> PathBuf {
-        self.downloads().join(format!("mesh-tracer-linux-{}.spdx.json", architecture.oci_name()))
-    }
-
-    fn plugin(&self, architecture: Architecture) -> PathBuf {
-        self.downloads().join(format!("mesh-tracer-linux-{}.tar.gz", architecture.oci_name()))
+    fn contents(&self, platform: Platform) -> PathBuf {
+        self.downloads().join(platform.file_name("spdx.json"))
     }
 }
 
-/// Builds all files of the release.
+/// Builds all files of the release. `architectures` are those for Linux; the clients are always built.
 pub(crate) fn build_release(
     workspace: &Workspace,
     target: &ReleaseTarget,
@@ -100,12 +105,16 @@ pub(crate) fn build_release(
     let mut archives = Vec::new();
     for architecture in architectures {
         archives.push(image::build_image(workspace, *architecture)?);
-        let program = image::build_program(workspace, *architecture, Linking::Dynamic)?;
-        pack_plugin(workspace, &program, &files.plugin(*architecture))?;
-        list_contents(workspace, &program, &files.contents(*architecture))?;
     }
     image::combine_images(&archives, &files.image())?;
-    write(&files.downloads().join("krew.yaml"), &krew_manifest(target, &files, architectures)?)?;
+    let platforms = Platform::all(architectures);
+    for platform in &platforms {
+        let program = platform.build(workspace)?;
+        platform.pack(workspace, &program, &files.downloads())?;
+        list_contents(workspace, &program, &files.contents(*platform))?;
+    }
+    let krew = plugin::krew_manifest(&target.repository, &files.downloads(), &platforms)?;
+    write(&files.downloads().join("krew.yaml"), &krew)?;
     pack_chart(workspace, target, &files)?;
     let manifest = shell::read_output(tool(workspace, "helm").args(["template", "mesh-tracer"]).arg(files.chart()))?;
     write(&files.downloads().join("mesh-tracer.yaml"), &manifest)?;
@@ -120,16 +129,6 @@ pub(crate) fn build_release(
 /// The link to the runbook (`docs/reasons.md`) in `manifests/dashboard/mesh-tracer.json`. `build_release` replaces it
 /// with a link to the runbook of the released version.
 const RUNBOOK_PLACEHOLDER: &str = "https://github.com/OWNER/mesh-tracer/blob/main/docs/reasons.md";
-
-/// Packs `mesh-tracer` and its licence into the archive that krew installs as a plugin of kubectl.
-fn pack_plugin(workspace: &Workspace, program: &Path, archive: &Path) -> Result<()> {
-    let folder = program.parent().context("the program's path has no folder")?;
-    let mut tar = Command::new("tar");
-    tar.args(image::REPRODUCIBLE).args(["--mode", image::NORMAL_MODES]);
-    tar.args(["--use-compress-program", "gzip -9 --no-name", "-cf"]).arg(archive);
-    tar.arg("-C").arg(folder).arg("mesh-tracer").arg("-C").arg(workspace.root()).arg("LICENSE");
-    shell::run(&mut tar)
-}
 
 /// Writes an SPDX file that lists the crates of `program`.
 fn list_contents(workspace: &Workspace, program: &Path, file: &Path) -> Result<()> {
@@ -147,42 +146,6 @@ fn pack_chart(workspace: &Workspace, target: &ReleaseTarget, files: &ReleaseFile
     let repository = format!("repository: {}\n", target.image());
     write(&values, &replace(&read(&values)?, "repository: mesh-tracer\n", &repository)?)?;
     shell::run(tool(workspace, "helm").arg("package").arg(&chart).arg("--destination").arg(files.downloads()))
-}
-
-/// Returns the plugin's manifest, which `kubectl krew install --manifest-url` reads.
-fn krew_manifest(target: &ReleaseTarget, files: &ReleaseFiles, architectures: &[Architecture]) -> Result<String> {
-    let page = format!("https://github.com/{}", target.repository);
-    let mut text = format!(
-        "apiVersion: krew.googlecontainertools.github.com/v1alpha2
-kind: Plugin
-metadata:
-  name: mesh-tracer
-spec:
-  version: v{VERSION}
-  homepage: {page}
-  shortDescription: Explain failed connections in an Istio mesh
-  description: |
-    Shows why connections to pod IPs fail or succeed in an Istio mesh, and how to fix them. The plugin needs
-    the DaemonSet of mesh-tracer in the cluster.
-  platforms:
-"
-    );
-    for architecture in architectures {
-        let archive = files.plugin(*architecture);
-        let name = archive.file_name().unwrap_or_default().to_string_lossy();
-        // Writing to a String cannot fail.
-        let _ = write!(
-            text,
-            "  - selector: {{matchLabels: {{os: linux, arch: {}}}}}
-    uri: {page}/releases/download/v{VERSION}/{name}
-    sha256: {}
-    bin: mesh-tracer
-",
-            architecture.oci_name(),
-            image::sha256_of(&archive)?
-        );
-    }
-    Ok(text)
 }
 
 fn write_checksums(files: &ReleaseFiles) -> Result<()> {
@@ -210,7 +173,8 @@ pub(crate) fn publish_release(workspace: &Workspace, target: &ReleaseTarget, key
     shell::run(tool(workspace, "crane").args(["push", "--index"]).arg(files.image()).arg(&image))?;
     let signed = with_digest(workspace, &image)?;
     shell::run(cosign("sign").arg(&signed))?;
-    for contents in [Architecture::Amd64, Architecture::Arm64].map(|architecture| files.contents(architecture)) {
+    for architecture in [Architecture::Amd64, Architecture::Arm64] {
+        let contents = files.contents(Platform::Linux(architecture));
         if contents.is_file() {
             let mut attest = cosign("attest");
             shell::run(attest.args(["--type", "spdxjson", "--predicate"]).arg(contents).arg(&signed))?;
@@ -252,7 +216,8 @@ pub(crate) fn test_release(workspace: &Workspace) -> Result<()> {
     shell::run(tool(workspace, "cosign").arg("generate-key-pair").current_dir(&folder))?;
     publish_release(workspace, &target, Some(&folder.join("cosign.key")))?;
     check_signatures(workspace, &target, &files, &folder.join("cosign.pub"))?;
-    check_downloads(workspace, &target, &files, &folder)
+    check_downloads(workspace, &target, &files)?;
+    check_programs(workspace, &files, &folder)
 }
 
 /// Starts a registry that keeps everything in memory. Returns its address.
@@ -288,7 +253,7 @@ fn check_signatures(workspace: &Workspace, target: &ReleaseTarget, files: &Relea
 }
 
 /// Checks the files that a user downloads.
-fn check_downloads(workspace: &Workspace, target: &ReleaseTarget, files: &ReleaseFiles, folder: &Path) -> Result<()> {
+fn check_downloads(workspace: &Workspace, target: &ReleaseTarget, files: &ReleaseFiles) -> Result<()> {
     shell::read_output(Command::new("sha256sum").args(["--check", "SHA256SUMS"]).current_dir(files.downloads()))?;
 
     let image = format!("{}:{VERSION}", target.image());
@@ -299,16 +264,38 @@ fn check_downloads(workspace: &Workspace, target: &ReleaseTarget, files: &Releas
         ensure!(manifest.contains(&format!("image: \"{image}\"")), "the manifests do not use the image {image}");
     }
 
-    shell::run(Command::new("tar").arg("-C").arg(folder).arg("-xf").arg(files.plugin(Architecture::HERE)))?;
-    let version = shell::read_output(Command::new(folder.join("mesh-tracer")).arg("--version"))?;
-    ensure!(version.trim() == format!("mesh-tracer {VERSION}"), "the plugin is {version}");
+    let krew = read(&files.downloads().join("krew.yaml"))?;
+    let checksums = read(&files.checksums())?;
+    for platform in Platform::all(&[Architecture::HERE]) {
+        let name = platform.archive_name();
+        let sha256 = image::sha256_of(&files.downloads().join(&name))?;
+        ensure!(krew.contains(&format!("/{name}\n    sha256: {sha256}\n")), "krew.yaml has no {name}");
+        ensure!(checksums.contains(&format!("{sha256}  {name}\n")), "SHA256SUMS has no {name}");
 
-    let contents: Value = serde_json::from_str(&read(&files.contents(Architecture::HERE))?)?;
-    let packages = contents["packages"].as_array().map_or(&[][..], Vec::as_slice);
-    // The SPDX file must list two crates that the program always contains: `aya` loads the probes, and `kube-client`
-    // connects to the API server.
-    for name in ["aya", "kube-client"] {
-        ensure!(packages.iter().any(|package| package["name"] == name), "the list of contents has no {name}");
+        let contents: Value = serde_json::from_str(&read(&files.contents(platform))?)?;
+        let packages = contents["packages"].as_array().map_or(&[][..], Vec::as_slice);
+        let lists = |name: &str| packages.iter().any(|package| package["name"] == name);
+        // `kube-client` connects to the API server. `aya` loads the probes, which only the program for Linux has.
+        ensure!(lists("kube-client"), "the list of contents of {name} has no kube-client");
+        let is_linux = matches!(platform, Platform::Linux(_));
+        ensure!(lists("aya") == is_linux, "the list of contents of {name} must have aya only on Linux");
+    }
+    Ok(())
+}
+
+/// Unpacks the archives into `folder`, and runs the programs for Linux and Windows.
+fn check_programs(workspace: &Workspace, files: &ReleaseFiles, folder: &Path) -> Result<()> {
+    let linux_folder = folder.join("linux");
+    let linux = Platform::Linux(Architecture::HERE).unpack(&files.downloads(), &linux_folder)?;
+    let version = shell::read_output(Command::new(&linux).arg("--version"))?;
+    ensure!(version.trim() == format!("mesh-tracer {VERSION}"), "the plugin is {version}");
+    installation::trace_connection(workspace, &linux_folder)?;
+    for target in ClientTarget::ALL {
+        let program = Platform::Client(target).unpack(&files.downloads(), &folder.join(target.rust_target()))?;
+        executable::check_format(&program, target)?;
+        if target == ClientTarget::Windows {
+            wine::compare_with_linux(workspace, &program, &linux)?;
+        }
     }
     Ok(())
 }

@@ -1,0 +1,159 @@
+//! Runs the client for Windows under Wine, and compares its answers with those of the program for Linux.
+
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+
+use super::read;
+use crate::processes::{ChildProcess, command_with_death_signal};
+use crate::setup::client_targets;
+use crate::shell;
+use crate::workspace::Workspace;
+
+const TAPE: &str = "testing/data/tapes/demo/input.jsonl";
+const JOURNAL: &str = "testing/data/tapes/demo/expected.jsonl";
+
+/// The commands that are compared besides the README's examples: the arguments, and the file on stdin.
+const COMMANDS: [(&[&str], Option<&str>); 11] = [
+    (&["--version"], None),
+    (&["rbac"], None),
+    (&["replay", TAPE], None),
+    (&["replay", "-"], Some(TAPE)),
+    (&["observe", "--journal", JOURNAL], None),
+    (&["observe", "--tape", TAPE, "--output", "wide"], None),
+    (&["observe", "--journal", "-", "--output", "json"], Some(JOURNAL)),
+    (&["why", "--journal", JOURNAL], None),
+    (&["why", "--tape", TAPE], None),
+    (&["why", "--tape", TAPE, "--fail-on", "rejected", "--output", "json"], None),
+    (&["why", "--journal", "-"], Some(JOURNAL)),
+];
+
+/// A Wine with its own settings, which starts programs in the checkout.
+struct Wine<'a> {
+    workspace: &'a Workspace,
+    folder: PathBuf,
+}
+
+/// Fails if the program `windows` answers differently from the program `linux`.
+pub(super) fn compare_with_linux(workspace: &Workspace, windows: &Path, linux: &Path) -> Result<()> {
+    let wine = Wine::new(workspace)?;
+    let readme = read(&workspace.root().join("README.md"))?;
+    let examples = examples_without_cluster(&readme);
+    ensure!(!examples.is_empty(), "README.md has no example that starts with `$ mesh-tracer` and reads a file");
+    for (args, stdin) in examples.iter().map(|args| (args.as_slice(), None)).chain(COMMANDS) {
+        wine.compare(windows, linux, args, stdin)?;
+    }
+
+    // kubectl starts a plugin under this name, and the program then calls itself `kubectl mesh-tracer`.
+    let plugin = wine.folder.join("kubectl-mesh_tracer.exe");
+    fs::copy(windows, &plugin).with_context(|| format!("cannot copy {}", windows.display()))?;
+    wine.compare(&plugin, linux, &["observe", "--tape", TAPE], None)?;
+    let help = shell::read_output(wine.command(&plugin).arg("--help"))?;
+    ensure!(help.contains("Usage: kubectl mesh-tracer"), "the plugin does not know its name:\n{help}");
+
+    for command in ["run", "check"] {
+        let output = wine.output(wine.command(windows).arg(command), None)?;
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        let is_refused = matches!(output.status.code(), Some(2 | 3)) && stderr.contains("Linux");
+        ensure!(is_refused, "`{command}` must say that it needs Linux, but ended with {}: {stderr}", output.status);
+        println!("Wine: mesh-tracer {command}: {}", stderr.trim_end());
+    }
+
+    let page = fetch_page(wine.command(windows))?;
+    let mut on_linux = command_with_death_signal(linux);
+    on_linux.current_dir(workspace.root());
+    ensure!(page == fetch_page(on_linux)?, "`page` serves another page than on Linux");
+    println!("Wine: mesh-tracer page: the same page as on Linux");
+    Ok(())
+}
+
+/// Returns the arguments of the examples that read their input from files.
+fn examples_without_cluster(readme: &str) -> Vec<Vec<&str>> {
+    let examples = readme.lines().filter_map(|line| line.strip_prefix("$ mesh-tracer "));
+    let examples = examples.map(|line| line.split_whitespace().collect::<Vec<_>>());
+    examples.filter(|args| args.iter().any(|arg| ["--facts", "--tape", "--journal", "replay"].contains(arg))).collect()
+}
+
+/// Starts `page`, and returns the HTML at the address that it prints.
+fn fetch_page(mut program: Command) -> Result<String> {
+    program.args(["page", "--tape", TAPE]).stdin(Stdio::null()).stdout(Stdio::piped());
+    let mut process = ChildProcess::start(program)?;
+    let mut url = String::new();
+    let mut stdout = BufReader::new(process.child.stdout.take().context("stdout is not a pipe")?);
+    stdout.read_line(&mut url).context("cannot read the output of `page`")?;
+    let parts = url.trim().strip_prefix("http://").and_then(|rest| rest.split_once('/'));
+    let (address, path) = parts.with_context(|| format!("`page` printed {url:?} instead of its address"))?;
+    let mut connection = TcpStream::connect(address).context("cannot connect to `page`")?;
+    connection.set_read_timeout(Some(Duration::from_mins(1)))?;
+    connection.write_all(format!("GET /{path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").as_bytes())?;
+    let mut response = String::new();
+    connection.read_to_string(&mut response).context("cannot read the answer of `page`")?;
+    match response.split_once("\r\n\r\n") {
+        Some((head, body)) if head.starts_with("HTTP/1.1 200") => Ok(body.to_owned()),
+        _ => bail!("`page` answered {response:?}"),
+    }
+}
+
+impl<'a> Wine<'a> {
+    fn new(workspace: &'a Workspace) -> Result<Self> {
+        client_targets::ensure_wine()?;
+        let wine = Self { workspace, folder: workspace.target_folder()?.join("wine") };
+        fs::create_dir_all(&wine.folder).with_context(|| format!("cannot create {}", wine.folder.display()))?;
+        // The first start creates Wine's settings, and prints messages about that.
+        shell::read_output(wine.command(Path::new("cmd")).args(["/c", "exit"]))?;
+        Ok(wine)
+    }
+
+    fn command(&self, program: &Path) -> Command {
+        let mut wine = command_with_death_signal(Path::new("wine"));
+        wine.arg(program).current_dir(self.workspace.root());
+        wine.env("WINEPREFIX", self.folder.join("prefix")).env("WINEDEBUG", "-all");
+        // Without this setting, Wine offers to download .NET and a browser engine.
+        wine.env("WINEDLLOVERRIDES", "mscoree,mshtml=");
+        wine
+    }
+
+    fn compare(&self, windows: &Path, linux: &Path, args: &[&str], stdin: Option<&str>) -> Result<()> {
+        let line = format!("{} {}", windows.file_name().unwrap_or_default().display(), args.join(" "));
+        let expected = self.output(Command::new(linux).args(args), stdin)?;
+        let is_answer = matches!(expected.status.code(), Some(0 | 1)) && !expected.stdout.is_empty();
+        ensure!(is_answer, "`{line}` fails on Linux: {}", String::from_utf8_lossy(&expected.stderr));
+        let found = self.output(self.command(windows).args(args), stdin)?;
+        ensure!(
+            found.status == expected.status && found.stdout == expected.stdout,
+            "`{line}` ended with {} on Linux:\n{}\nand with {} under Wine:\n{}{}",
+            expected.status,
+            String::from_utf8_lossy(&expected.stdout),
+            found.status,
+            String::from_utf8_lossy(&found.stdout),
+            String::from_utf8_lossy(&found.stderr),
+        );
+        println!("Wine: {line}: the same {} bytes and {} as on Linux", found.stdout.len(), found.status);
+        Ok(())
+    }
+
+    /// Runs `command` in the checkout. `stdin` is a file of the checkout.
+    fn output(&self, command: &mut Command, stdin: Option<&str>) -> Result<Output> {
+        let root = self.workspace.root();
+        if let Some(file) = stdin {
+            command.stdin(File::open(root.join(file)).with_context(|| format!("cannot open {file}"))?);
+        }
+        command.current_dir(root).output().with_context(|| format!("cannot start {}", command.get_program().display()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn takes_only_the_examples_that_read_files() {
+        let readme = "$ mesh-tracer why --tape a\nmesh-tracer replay b\n$ mesh-tracer why -A\n";
+        assert_eq!(examples_without_cluster(readme), [["why", "--tape", "a"]]);
+    }
+}
