@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::{IpAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::Command;
 
@@ -86,7 +86,7 @@ fn cargo_install(workspace: &Workspace, folder: &Path) -> Result<Command> {
 pub(super) fn trace_connection(workspace: &Workspace, folder: &Path) -> Result<()> {
     let facts = workspace.root().join("testing/lab/meshes/demo/cluster.yaml");
     let daemon = Daemon::start(folder, folder, FactsSource::File(&facts), &["--scope", "all"])?;
-    let (client_port, server_port) = make_connection().context("cannot make a connection on 127.0.0.1")?;
+    let (client_port, server_port) = make_connection(own_address()?).context("cannot connect to this machine")?;
     for _ in 0..MAX_POLLS {
         let journal = read(&daemon.folder.join("flows.jsonl"))?;
         let mut records = journal.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
@@ -102,10 +102,17 @@ pub(super) fn trace_connection(workspace: &Workspace, folder: &Path) -> Result<(
     bail!("the journal in {} has no connection from port {client_port} to {server_port}", folder.display())
 }
 
-/// Sends an HTTP request and its response over loopback. Returns the ports of the client and the server.
-fn make_connection() -> std::io::Result<(u16, u16)> {
+/// Returns an address of this machine other than 127.0.0.1, because mesh-tracer ignores connections within 127.0.0.0/8.
+fn own_address() -> Result<IpAddr> {
+    let addresses = shell::read_output(Command::new("hostname").arg("--all-ip-addresses"))?;
+    let address = addresses.split_whitespace().find_map(|address| address.parse().ok());
+    address.context("this machine has only loopback addresses; add another address to one of its interfaces")
+}
+
+/// Sends an HTTP request to a listener at `address`, and answers it. Returns the ports of the client and the server.
+fn make_connection(address: IpAddr) -> std::io::Result<(u16, u16)> {
     const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n";
-    let listener = TcpListener::bind(("127.0.0.1", 0))?;
+    let listener = TcpListener::bind((address, 0))?;
     let mut client = TcpStream::connect(listener.local_addr()?)?;
     let (mut server, client_address) = listener.accept()?;
     client.write_all(REQUEST)?;

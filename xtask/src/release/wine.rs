@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::read;
+use super::{read, write};
 use crate::processes::{ChildProcess, command_with_death_signal};
 use crate::setup::client_targets;
 use crate::shell;
@@ -32,6 +32,13 @@ const COMMANDS: [(&[&str], Option<&str>); 11] = [
     (&["why", "--tape", TAPE, "--fail-on", "rejected", "--output", "json"], None),
     (&["why", "--journal", "-"], Some(JOURNAL)),
 ];
+
+/// The source of `bcryptprimitives.dll`, from which Rust's programs get random bytes. Every supported Windows has this
+/// library, but Debian 12's Wine 8.0 lacks it.
+const RANDOM_LIBRARY: &str = "#include <windows.h>
+#include <ntsecapi.h>
+__declspec(dllexport) BOOL WINAPI ProcessPrng(PBYTE data, SIZE_T size) { return RtlGenRandom(data, size); }
+";
 
 /// A Wine with its own settings, which starts programs in the checkout.
 struct Wine<'a> {
@@ -106,6 +113,12 @@ impl<'a> Wine<'a> {
         fs::create_dir_all(&wine.folder).with_context(|| format!("cannot create {}", wine.folder.display()))?;
         // The first start creates Wine's settings, and prints messages about that.
         shell::read_output(wine.command(Path::new("cmd")).args(["/c", "exit"]))?;
+        let library = wine.folder.join("prefix/drive_c/windows/system32/bcryptprimitives.dll");
+        if !library.exists() {
+            let source = wine.folder.join("bcryptprimitives.c");
+            write(&source, RANDOM_LIBRARY)?;
+            shell::run(Command::new("x86_64-w64-mingw32-gcc").args(["-shared", "-o"]).arg(library).arg(source))?;
+        }
         Ok(wine)
     }
 
