@@ -18,6 +18,10 @@ use crate::workspace::Workspace;
 const TAPE: &str = "testing/data/tapes/demo/input.jsonl";
 const JOURNAL: &str = "testing/data/tapes/demo/expected.jsonl";
 
+/// The day of the recording. The default period of `why` depends on the clock.
+const SINCE: &str = "--since=2026-11-24T00:00:00Z";
+const UNTIL: &str = "--until=2026-11-25T00:00:00Z";
+
 /// The commands that are compared besides the README's examples: the arguments, and the file on stdin.
 const COMMANDS: [(&[&str], Option<&str>); 11] = [
     (&["--version"], None),
@@ -27,10 +31,10 @@ const COMMANDS: [(&[&str], Option<&str>); 11] = [
     (&["observe", "--journal", JOURNAL], None),
     (&["observe", "--tape", TAPE, "--output", "wide"], None),
     (&["observe", "--journal", "-", "--output", "json"], Some(JOURNAL)),
-    (&["why", "--journal", JOURNAL], None),
-    (&["why", "--tape", TAPE], None),
-    (&["why", "--tape", TAPE, "--fail-on", "rejected", "--output", "json"], None),
-    (&["why", "--journal", "-"], Some(JOURNAL)),
+    (&["why", SINCE, UNTIL, "--journal", JOURNAL], None),
+    (&["why", SINCE, UNTIL, "--tape", TAPE], None),
+    (&["why", SINCE, UNTIL, "--tape", TAPE, "--fail-on", "rejected", "--output", "json"], None),
+    (&["why", SINCE, UNTIL, "--journal", "-"], Some(JOURNAL)),
 ];
 
 /// The source of `bcryptprimitives.dll`, from which Rust's programs get random bytes. Every supported Windows has this
