@@ -3,7 +3,8 @@
 //!
 //! A node is a set of Linux namespaces and a cgroup, in which the same programs run as on a real node. Nodes have the
 //! addresses 10.88.0.2 and up. The pods of node N are in 10.244.N.0/24, and Services are in 10.96.0.0/16. The machine
-//! has routes to all these addresses. Every cluster uses the same addresses, so only one cluster can run at a time.
+//! has routes to all these addresses, and the nodes have no route to any other. Every cluster uses the same addresses,
+//! so only one cluster can run at a time.
 
 mod config;
 mod node;
@@ -193,19 +194,26 @@ fn create_network(run: &Run, nodes: u8) -> Result<Vec<Netns>> {
         .context("only one cluster can run at a time; stop the other one with `cargo xtask cluster down`")?;
     for (netns, number) in namespaces.iter().zip(1..=nodes) {
         netns.run_inside(|| {
-            let mut batch = vec![
-                "link set lo up".to_owned(),
-                format!("address add {}/24 dev eth0", node_address(number)),
-                "link set eth0 up".to_owned(),
-                format!("route add default via {MACHINE_ADDRESS}"),
-            ];
-            let others = (1..=nodes).filter(|other| *other != number);
-            batch.extend(others.map(|other| format!("route add {} via {}", pod_range(other), node_address(other))));
-            run_ip_commands(&batch)?;
+            run_ip_commands(&node_ip_commands(number, nodes))?;
             fs::write("/proc/sys/net/ipv4/ip_forward", "1").context("cannot turn on forwarding")
         })?;
     }
     Ok(namespaces)
+}
+
+/// Returns the `ip` commands that give a node its address and its routes. There is no default route, so neither a node
+/// nor its pods can send a packet beyond the lab.
+fn node_ip_commands(number: u8, nodes: u8) -> Vec<String> {
+    let mut batch = vec![
+        "link set lo up".to_owned(),
+        format!("address add {}/24 dev eth0", node_address(number)),
+        "link set eth0 up".to_owned(),
+        // The kernel looks for a route to a Service's address before the rules of kube-proxy translate the address.
+        format!("route add {SERVICE_RANGE} dev eth0"),
+    ];
+    let others = (1..=nodes).filter(|other| *other != number);
+    batch.extend(others.map(|other| format!("route add {} via {}", pod_range(other), node_address(other))));
+    batch
 }
 
 fn run_ip_commands(batch: &[String]) -> Result<()> {
@@ -276,4 +284,27 @@ fn runc_program(folder: &Path, tracer_lab: &Path, programs: &NodePrograms) -> Re
     fs::set_permissions(&script, fs::Permissions::from_mode(0o755))
         .with_context(|| format!("cannot make {} executable", script.display()))?;
     Ok(script)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_has_routes_only_to_nodes_services_and_pods() {
+        // The commands run in a new network namespace, which is connected to nothing.
+        let script = r#"ip link add eth0 type veth peer name port && ip link set port up &&
+            printf '%s\n' "$@" | ip -batch - && ip -json route show"#;
+        let mut unshare = Command::new("unshare");
+        let routes = run_program(unshare.args(["--net", "sh", "-c", script, "sh"]).args(node_ip_commands(2, 3)));
+        let routes: Vec<Value> = serde_json::from_str(&routes.unwrap()).unwrap();
+        let destinations: Vec<_> = routes.iter().map(|route| &route["dst"]).collect();
+        assert_eq!(destinations, ["10.88.0.0/24", "10.96.0.0/16", "10.244.1.0/24", "10.244.3.0/24"]);
+    }
+
+    #[test]
+    fn the_proxies_of_istio_look_for_no_cloud() {
+        let installation: Value = serde_saphyr::from_str(include_str!("../istio/istio.yaml")).unwrap();
+        assert_eq!(installation["spec"]["meshConfig"]["defaultConfig"]["proxyMetadata"]["CLOUD_PLATFORM"], "none");
+    }
 }

@@ -134,6 +134,8 @@ impl Envoy {
         // only a second safeguard.
         command.arg("--disable-hot-restart").arg("--base-id").arg(base_id(number).to_string());
         command.args(["--log-level", "error"]);
+        // With this variable, Istio's builds of the proxy do not look for the metadata server of a cloud.
+        command.env("CLOUD_PLATFORM", "none");
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(output).process_group(0);
         let process = run.spawn(command)?;
         Ok(Sidecar { pod: name.clone(), process, admin, log })

@@ -5,6 +5,7 @@
 
 #![expect(clippy::unwrap_used, reason = "in a test an unwrap is an assertion with a line number")]
 
+mod confinement;
 mod teardown;
 
 use std::collections::BTreeSet;
