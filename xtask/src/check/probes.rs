@@ -4,7 +4,7 @@
 //! arm64, because the probes read no registers, and get the layout of kernel structures when they are loaded.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
@@ -32,8 +32,10 @@ const SOURCES: [&str; 6] = [
 const RUSTC_FLAGS: [&str; 3] = ["-Cdebuginfo=2", "-Clink-arg=--btf", "-Ctarget-cpu=v3"];
 /// Removes DWARF, and keeps the sections `.BTF` and `.BTF.ext`, which the kernel needs.
 const STRIP_FLAG: &str = "--strip-debug";
-/// The values of aya's `bpf_target_arch`. The object file is built for the first, and must be the same for the others.
+/// The values of aya's `bpf_target_arch`. The object file is built for the first, and the others must give the same code.
 const ARCHITECTURES: [&str; 2] = ["x86_64", "aarch64"];
+/// BTF is left out when architectures are compared, because it names a source file of aya in a folder such as `x86_64`.
+const WITHOUT_BTF: [&str; 2] = ["--remove-section=.BTF", "--remove-section=.BTF.ext"];
 
 /// Compiles the object file again if its inputs have changed. Installs the tools for this if they are missing.
 pub(crate) fn write_object(workspace: &Workspace) -> Result<()> {
@@ -41,7 +43,7 @@ pub(crate) fn write_object(workspace: &Workspace) -> Result<()> {
         return Ok(());
     }
     setup::ensure(workspace, &Part::BUILD)?;
-    let object = build(workspace, ARCHITECTURES[0])?;
+    let object = strip(&build(workspace, ARCHITECTURES[0])?, &[])?;
     fs::write(workspace.root().join(OBJECT), object).with_context(|| format!("cannot write {OBJECT}"))?;
     fs::write(workspace.root().join(RECORD), describe(workspace)?).with_context(|| format!("cannot write {RECORD}"))
 }
@@ -54,20 +56,21 @@ pub(super) fn check_record(workspace: &Workspace) -> Result<()> {
     Ok(())
 }
 
-/// Checks that the sources compile to the bytes of the object file on every architecture, and runs clippy on them.
-/// Installs the tools for this if they are missing.
+/// Checks that the sources compile to the bytes of the object file, and to the same code for every architecture. Also
+/// runs clippy on them. Installs the tools for this if they are missing.
 pub(crate) fn check_rebuild(workspace: &Workspace) -> Result<()> {
     check_record(workspace)?;
     setup::ensure(workspace, &Part::BUILD)?;
     let shipped = fs::read(workspace.root().join(OBJECT)).with_context(|| format!("cannot read {OBJECT}"))?;
     let [first, others @ ..] = ARCHITECTURES;
+    let built = build(workspace, first)?;
     ensure!(
-        build(workspace, first)? == shipped,
+        strip(&built, &[])? == shipped,
         "the sources compile to other bytes than {OBJECT}; delete that file and run `cargo xtask generate`"
     );
     for other in others {
         ensure!(
-            build(workspace, other)? == shipped,
+            strip(&build(workspace, other)?, &WITHOUT_BTF)? == strip(&built, &WITHOUT_BTF)?,
             "the probes for {other} differ from those for {first}, but one object file must serve both"
         );
     }
@@ -104,8 +107,8 @@ fn describe(workspace: &Workspace) -> Result<String> {
     ))
 }
 
-/// Compiles the probes and returns the object file.
-fn build(workspace: &Workspace, architecture: &str) -> Result<Vec<u8>> {
+/// Compiles the probes and returns the path of the result, which still has DWARF.
+fn build(workspace: &Workspace, architecture: &str) -> Result<PathBuf> {
     let wrapper = workspace.root().join(WRAPPER);
     // Cargo does not notice a change of the wrapper, so each version of the wrapper gets its own folder.
     let version = shell::read_output(Command::new("sha256sum").arg(WRAPPER).current_dir(workspace.root()))?;
@@ -122,11 +125,15 @@ fn build(workspace: &Workspace, architecture: &str) -> Result<Vec<u8>> {
         cargo.env_remove(name);
     }
     shell::run(&mut cargo)?;
+    Ok(folder.join("bpfel-unknown-none/release/tracer-ebpf"))
+}
 
+/// Returns the bytes of `object` without DWARF. `flags` are further flags for the toolchain's objcopy.
+fn strip(object: &Path, flags: &[&str]) -> Result<Vec<u8>> {
     let libraries = shell::read_output(Command::new("rustc").args(["--print", "target-libdir"]))?;
     let mut objcopy = Command::new(PathBuf::from(libraries.trim()).with_file_name("bin/rust-objcopy"));
     objcopy.env("LD_LIBRARY_PATH", shell::sysroot()?.join("lib"));
-    let stripped = folder.join("tracer-ebpf.o");
-    shell::run(objcopy.arg(STRIP_FLAG).arg(folder.join("bpfel-unknown-none/release/tracer-ebpf")).arg(&stripped))?;
+    let stripped = object.with_extension("o");
+    shell::run(objcopy.arg(STRIP_FLAG).args(flags).arg(object).arg(&stripped))?;
     fs::read(&stripped).with_context(|| format!("cannot read {}", stripped.display()))
 }
