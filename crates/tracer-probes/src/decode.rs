@@ -19,8 +19,8 @@ use tracer_engine::socket::{
 use tracer_istio::net::{CgroupId, Cookie, Endpoint, Ktime, NetNs};
 
 use super::drops::DropReasons;
+use super::event_kind::EventKind;
 use super::payload;
-use super::ring::EventKind;
 
 /// The reason why a record cannot be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]

@@ -6,6 +6,7 @@ mod btf;
 mod cgroups;
 pub mod decode;
 mod drops;
+mod event_kind;
 mod hooks;
 mod loader;
 pub mod payload;
@@ -28,10 +29,11 @@ use cgroups::CgroupOwners;
 use decode::Decoder;
 use drops::DropCounter;
 pub use drops::DropReasons;
+pub use event_kind::EventKind;
 use loader::{HookSet, LoadedProbes};
 pub use requirements::ProbeError;
 use ring::EventRing;
-pub use ring::{EventCounts, EventKind, KindCount};
+pub use ring::{EventCounts, KindCount};
 pub use scope::TraceScope;
 
 /// Settings of the probes. `Default` is what the daemon uses without any flags.

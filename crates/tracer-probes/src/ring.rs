@@ -13,62 +13,11 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::time::Sleep;
 use tracer_common::counter;
-use tracer_engine::socket::{KernelEvent, SocketChange};
+use tracer_engine::socket::KernelEvent;
 
 use super::ProbeError;
 use super::decode::{Decoder, claimed_kind, size_of_record};
-
-/// The kinds of events, in the order of `tracer_common::kind`.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
-pub enum EventKind {
-    Connect,
-    SynRetransmit,
-    Accept,
-    FirstBytes,
-    Close,
-    /// A single dropped segment.
-    Drop,
-    /// A socket that is older than the probes, or that did not fit into their maps.
-    Open,
-}
-
-impl EventKind {
-    pub const ALL: [Self; tracer_common::kind::COUNT as usize] =
-        [Self::Connect, Self::SynRetransmit, Self::Accept, Self::FirstBytes, Self::Close, Self::Drop, Self::Open];
-
-    /// Returns the name of the kind in metric labels.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Connect => "connect",
-            Self::SynRetransmit => "syn_retransmit",
-            Self::Accept => "accept",
-            Self::FirstBytes => "first_bytes",
-            Self::Close => "close",
-            Self::Drop => "drop",
-            Self::Open => "open",
-        }
-    }
-
-    /// Returns the kind of an event, or `None` if the event does not come from a probe.
-    fn of(event: &KernelEvent) -> Option<Self> {
-        match event {
-            KernelEvent::Socket(event) => Some(Self::of_change(&event.change)),
-            KernelEvent::Dropped(_) | KernelEvent::DropCount(_) => Some(Self::Drop),
-            KernelEvent::CgroupOwner(_) => None,
-        }
-    }
-
-    fn of_change(change: &SocketChange) -> Self {
-        match change {
-            SocketChange::Connected { .. } | SocketChange::ConnectFailed { .. } => Self::Connect,
-            SocketChange::SynRetransmitted { .. } => Self::SynRetransmit,
-            SocketChange::Accepted { .. } => Self::Accept,
-            SocketChange::FirstBytes { .. } => Self::FirstBytes,
-            SocketChange::Closed(_) | SocketChange::Gone => Self::Close,
-            SocketChange::Found | SocketChange::Listening => Self::Open,
-        }
-    }
-}
+use super::event_kind::EventKind;
 
 /// Counts of one kind of event. Once the ring is drained, `emitted = decoded + malformed + lost`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

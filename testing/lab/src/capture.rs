@@ -6,7 +6,16 @@ use std::net::Ipv4Addr;
 use anyhow::{Context, Result, bail};
 use ipnet::Ipv4Net;
 
-use crate::ztunnel::{DNS_PORT, HBONE_PORT, INBOUND_PORT, OUTBOUND_PORT, SOCKET_MARK};
+/// The port of ztunnel that receives the application's connections.
+pub(crate) const OUTBOUND_PORT: u16 = 15001;
+/// The port of ztunnel that receives plaintext for the pod.
+pub(crate) const INBOUND_PORT: u16 = 15006;
+/// The port of ztunnel that receives HBONE tunnels.
+pub(crate) const HBONE_PORT: u16 = 15008;
+/// The port of ztunnel's DNS server, on the loopback address only.
+pub(crate) const DNS_PORT: u16 = 15053;
+/// The mark that ztunnel sets on all its sockets (`DEFAULT_PACKET_MARK` in ztunnel's `src/config.rs`).
+pub(crate) const SOCKET_MARK: u32 = 0x539;
 
 /// A list of ports or address ranges, or all of them (`*`).
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -14,11 +14,10 @@ use std::{fs, thread};
 use anyhow::{Context, Result, anyhow};
 
 use crate::call::BlockAction;
-use crate::capture;
+use crate::capture::{self, HBONE_PORT};
 use crate::definition::{MeshDefinition, PodSpec, PodlessRoute, Sysctl, VirtualIp};
 use crate::isolation::{Netns, run_with_input};
 use crate::run::Run;
-use crate::ztunnel::HBONE_PORT;
 
 /// The default gateway of every pod. The node's end of each veth pair has this address.
 const GATEWAY: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
@@ -34,7 +33,7 @@ pub(crate) fn create_network(run: &Run, definition: &MeshDefinition) -> Result<(
     let node_ip = all_pods.iter().find(|pod| pod.host_network).map(|pod| pod.ip);
     let pods: Vec<&PodSpec> = all_pods.iter().filter(|pod| !pod.host_network).collect();
     let mut names = vec![run.node_netns_name()];
-    names.extend(pods.iter().map(|pod| run.pod_netns_name(&pod.name)));
+    names.extend(pods.iter().map(|pod| run.netns_name(&pod.name.dotted())));
     let mut namespaces = Netns::create_all(&names)?;
     let node = namespaces.remove(0);
     let links: Vec<_> = (0..pods.len()).map(|at| run.link_name(at)).collect();

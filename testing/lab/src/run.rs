@@ -25,7 +25,6 @@ use signal_hook::iterator::Signals;
 use signal_hook::low_level::emulate_default_handler;
 
 use crate::isolation;
-use crate::pod::PodName;
 
 /// The folder with the files of all runs: sockets, certificates, configurations and logs.
 pub(crate) const RUNS_FOLDER: &str = "/run/tracer-lab";
@@ -87,10 +86,6 @@ impl Run {
 
     pub(crate) fn cgroup(&self) -> &Path {
         &self.cgroup
-    }
-
-    pub(crate) fn pod_netns_name(&self, pod: &PodName) -> String {
-        self.netns_name(&pod.dotted())
     }
 
     /// Returns the name of the node's end of a pod's veth pair. A link's name has at most 15 characters, so the result

@@ -39,21 +39,11 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
+use crate::capture::{DNS_PORT, HBONE_PORT, INBOUND_PORT, OUTBOUND_PORT, SOCKET_MARK};
 use crate::definition::{MeshDefinition, OutdatedState, PodSpec};
 use crate::pod::{Pod, PodName};
 use crate::run::Run;
 use crate::tls::{self, CertificateAuthority};
-
-/// The port that receives the application's connections.
-pub(crate) const OUTBOUND_PORT: u16 = 15001;
-/// The port that receives plaintext for the pod.
-pub(crate) const INBOUND_PORT: u16 = 15006;
-/// The port that receives HBONE tunnels.
-pub(crate) const HBONE_PORT: u16 = 15008;
-/// The port of the DNS server, on the loopback address only.
-pub(crate) const DNS_PORT: u16 = 15053;
-/// The mark that ztunnel sets on all its sockets (`DEFAULT_PACKET_MARK` in ztunnel's `src/config.rs`).
-pub(crate) const SOCKET_MARK: u32 = 0x539;
 
 /// The maximum number of connections in one tunnel (ztunnel's setting `pool_max_streams_per_conn`).
 const MAX_STREAMS: usize = 100;
