@@ -1,1 +1,150 @@
-//! The linters for Go, JavaScript and shell scripts.
+//! The linters for Go, JavaScript and shell scripts. Each is installed when it is first needed.
+//!
+//! The packages of conda-forge are for x86-64. On other machines, `go`, `gofmt`, `node`, `npm` and `shellcheck` must be
+//! on the PATH.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+
+use super::downloads::{self, Download};
+use super::{InstallStamp, move_into_place};
+use crate::shell;
+use crate::workspace::Workspace;
+
+/// The linters of one language.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Linters {
+    /// `go` and `gofmt`.
+    Go,
+    /// `eslint` and `tsc`.
+    JavaScript,
+    /// `shellcheck`.
+    Shell,
+}
+
+const GO: [Download; 1] = [Download {
+    url: "https://conda.anaconda.org/conda-forge/linux-64/go-1.26.3-h1a1113d_0.conda",
+    sha256: "79ca91d63d14f0eb151a6e3e199b880e277e8485083f7001321b6c3178f877da",
+}];
+
+/// Node.js and the libraries that it loads.
+const NODE: [Download; 7] = [
+    Download {
+        url: "https://conda.anaconda.org/conda-forge/linux-64/nodejs-22.22.3-h273caaf_0.conda",
+        sha256: "9516dbc3101c01d319286f4d8c51623b9ff7484614aafa66edcb35eccfef0b85",
+    },
+    Download {
+        url: "https://conda.anaconda.org/conda-forge/linux-64/icu-78.3-py310h44b86e0_2.conda",
+        sha256: "9f07834f0c546ab14d885ce0366285f61f44e326c0edd1fc63b8294e113ae432",
+    },
+    Download {
+        url: "https://conda.anaconda.org/conda-forge/linux-64/libgcc-16.2.0-ha9f2e26_7.conda",
+        sha256: "e031634c3a928f9594eba868bc46ef5230d6571a364a0c63215b06c4563bfcea",
+    },
+    Download {
+        url: "https://conda.anaconda.org/conda-forge/linux-64/libstdcxx-16.2.0-h934c35e_7.conda",
+        sha256: "fa7018298629fc429971fffd6ecba3d27a7b02e4e890d6a93ea01ffebe8cb745",
+    },
+    Download {
+        url: "https://conda.anaconda.org/conda-forge/linux-64/libuv-1.52.1-h280c20c_1.conda",
+        sha256: "67761d0206f84140047a367eaf9befe03a7e157a29ee25aee0047b40801cc6b6",
+    },
+    Download {
+        url: "https://conda.anaconda.org/conda-forge/linux-64/libzlib-1.3.2-h25fd6f3_3.conda",
+        sha256: "eb8a0db0aa570124f7d2a93d7c7f596e3390df5e047818d873baad32985fc736",
+    },
+    Download {
+        url: "https://conda.anaconda.org/conda-forge/linux-64/openssl-3.6.5-h781a0a9_0.conda",
+        sha256: "9c1533f1cf784f0e250919c0c9762d0b0e6bc727a79290ffb7cea1ceca1d038c",
+    },
+];
+
+const SHELLCHECK: [Download; 1] = [Download {
+    url: "https://conda.anaconda.org/conda-forge/linux-64/shellcheck-0.11.0-ha770c72_1.conda",
+    sha256: "09335c4ce927c3c47ffbe4f13c18b21cc0bf7b661dba8f7caba699f9e9f26bf3",
+}];
+
+/// The files that pin eslint and TypeScript.
+const NPM_FILES: [(&str, &str); 2] = [
+    ("package.json", include_str!("../../linters/package.json")),
+    ("package-lock.json", include_str!("../../linters/package-lock.json")),
+];
+
+/// The name of the file with `ESLINT_RULES`. It must be beside the packages that it imports.
+pub(crate) const ESLINT_CONFIG: &str = "eslint.config.mjs";
+const ESLINT_RULES: &str = r#"import js from "@eslint/js";
+import globals from "globals";
+
+export default [js.configs.recommended, { languageOptions: { globals: globals.browser }, rules: { eqeqeq: "error" } }];
+"#;
+
+impl Linters {
+    /// Installs the linters if they are missing.
+    pub(crate) fn ensure(self, workspace: &Workspace) -> Result<()> {
+        let (name, packages, programs) = self.contents();
+        if !downloads::HAS_CONDA_PACKAGES {
+            for program in programs {
+                ensure!(
+                    shell::is_on_path(program),
+                    "the package of {program} is for x86-64; put {program} on the PATH"
+                );
+            }
+        }
+        let files: &[_] = match self {
+            Self::JavaScript => &[NPM_FILES[0], NPM_FILES[1], (ESLINT_CONFIG, ESLINT_RULES)],
+            Self::Go | Self::Shell => &[],
+        };
+        let inputs = packages.iter().map(|package| package.sha256).chain(files.iter().map(|(_, text)| *text));
+        let stamp = InstallStamp::new(workspace, name, inputs.collect());
+        if stamp.is_current() && self.folder(workspace).is_dir() {
+            return Ok(());
+        }
+        eprintln!("setup: the linters for {self:?} files");
+        let build_folder = downloads::create_build_folder(workspace, name)?;
+        if downloads::HAS_CONDA_PACKAGES {
+            downloads::unpack_conda(packages, &build_folder)?;
+        }
+        for (file, text) in files {
+            fs::write(build_folder.join(file), text).with_context(|| format!("cannot write {file}"))?;
+        }
+        if self == Self::JavaScript {
+            let mut npm = command_in(&build_folder, "npm")?;
+            shell::read_output(
+                npm.args(["ci", "--ignore-scripts", "--no-audit", "--no-fund"]).current_dir(&build_folder),
+            )?;
+        }
+        move_into_place(&build_folder, &self.folder(workspace))?;
+        stamp.write()
+    }
+
+    /// Returns the folder in which the linters are installed.
+    pub(crate) fn folder(self, workspace: &Workspace) -> PathBuf {
+        workspace.tools().join(self.contents().0)
+    }
+
+    /// Returns a command that runs one of the installed programs.
+    pub(crate) fn command(self, workspace: &Workspace, program: &str) -> Result<Command> {
+        command_in(&self.folder(workspace), program)
+    }
+
+    /// Returns the name of the folder, the packages of conda-forge, and the programs that are needed from them.
+    fn contents(self) -> (&'static str, &'static [Download], &'static [&'static str]) {
+        match self {
+            Self::Go => ("lint-go", &GO, &["go", "gofmt"]),
+            Self::JavaScript => ("lint-javascript", &NODE, &["node", "npm"]),
+            Self::Shell => ("lint-shell", &SHELLCHECK, &["shellcheck"]),
+        }
+    }
+}
+
+/// Returns a command whose PATH begins with the programs in `folder`.
+fn command_in(folder: &Path, program: &str) -> Result<Command> {
+    let own = ["bin", "node_modules/.bin"].map(|programs| folder.join(programs));
+    let path = std::env::join_paths(own.into_iter().chain(shell::search_path()));
+    let mut command = Command::new(program);
+    command.env("PATH", path.context("cannot set PATH: a folder has a colon in its name")?);
+    Ok(command)
+}
