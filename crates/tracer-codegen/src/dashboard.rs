@@ -1,21 +1,21 @@
-//! The Grafana dashboard, which is generated from the table `ROWS` in this file. A test in `prometheus.rs` runs each
-//! query, to check that every panel shows data.
+//! Generates the Grafana dashboard from the table `ROWS`. A system test runs each query on a real Prometheus, to check
+//! that every panel shows data.
 //!
 //! Users can click on a series of `meshtracer_flows_total` or `meshtracer_flow_rejections_total`. If the series has one
 //! of the labels in `FLOW_LABELS`, Grafana offers a link to the matching flows in VictoriaLogs. If the series has the
 //! label `reason`, a second link leads to the explanation of this reason.
 
 use serde_json::{Value, json};
-use std::fs;
-use std::path::{Path, PathBuf};
+
+pub(crate) const PATH: &str = "manifests/dashboard/mesh-tracer.json";
 
 /// One panel of the dashboard. `unit` is the name of a unit in Grafana.
-pub(crate) struct Panel {
+struct Panel {
     title: &'static str,
     about: &'static str,
     unit: &'static str,
     legend: &'static str,
-    pub(crate) query: &'static str,
+    query: &'static str,
 }
 
 const fn panel(
@@ -40,13 +40,13 @@ impl Panel {
     /// `destination_workload_namespace`. But this label is `unknown` if the client's node knows only the destination's
     /// Service, and not its pod. So the returned query also accepts flows whose `destination_service_namespace` is the
     /// selected namespace.
-    pub(crate) fn expression(&self) -> String {
+    fn expression(&self) -> String {
         const END: &str = "}[$__rate_interval])";
         COUNTED_BY_BOTH_NODES.iter().fold(self.query.to_owned(), |query, rate| {
             let mut parts = query.split(rate);
-            let start = parts.next().unwrap().to_owned();
+            let start = parts.next().unwrap_or_default().to_owned();
             parts.fold(start, |query, part| {
-                let (labels, rest) = part.split_once(END).unwrap();
+                let (labels, rest) = part.split_once(END).expect("each rate in `ROWS` is over `$__rate_interval`");
                 let by_service = labels.replace("destination_workload_namespace", "destination_service_namespace");
                 format!(
                     r#"{query}({rate}reporter="source",{labels}{END} or {rate}reporter="source",{by_service}{END} or {rate}reporter="destination",source_workload="unknown",{labels}{END}){rest}"#
@@ -60,7 +60,7 @@ const PAIR: &str =
     "{{source_workload_namespace}}/{{source_workload}} -> {{destination_workload_namespace}}/{{destination_workload}}";
 
 /// The rows, each with a title and its panels.
-pub(crate) const ROWS: [(&str, &[Panel]); 4] = [
+const ROWS: [(&str, &[Panel]); 4] = [
     (
         "Flows",
         &[
@@ -249,9 +249,9 @@ fn encode_url(text: &str) -> String {
         })
     };
     let mut parts = text.split("${");
-    let start = encode(parts.next().unwrap());
+    let start = encode(parts.next().unwrap_or_default());
     parts.fold(start, |url, part| {
-        let (variable, rest) = part.split_once('}').unwrap();
+        let (variable, rest) = part.split_once('}').expect("each variable has a closing brace");
         format!("{url}${{{variable}}}{}", encode(rest))
     })
 }
@@ -289,7 +289,7 @@ fn dashboard() -> Value {
     for (row, row_panels) in ROWS {
         let at = json!({ "x": 0, "y": y, "w": COLUMNS, "h": 1 });
         panels.push(json!({ "id": panels.len() + 1, "type": "row", "title": row, "gridPos": at, "panels": [] }));
-        let width = COLUMNS / u32::try_from(row_panels.len()).unwrap();
+        let width = COLUMNS / u32::try_from(row_panels.len()).expect("a row has only a few panels");
         for (x, panel) in (0..).zip(row_panels) {
             let Panel { title, about, unit, legend, query: _ } = panel;
             panels.push(json!({
@@ -339,21 +339,19 @@ fn dashboard() -> Value {
     })
 }
 
-fn shipped_path() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../manifests/dashboard/mesh-tracer.json")
+pub(crate) fn dashboard_json() -> String {
+    format!("{:#}\n", dashboard())
 }
 
-#[test]
-fn the_shipped_dashboard_is_up_to_date() {
-    let generated = serde_json::to_string_pretty(&dashboard()).unwrap() + "\n";
-    #[expect(clippy::disallowed_methods, reason = "with this variable, the test writes the JSON again")]
-    if std::env::var_os("MESH_TRACER_KEEP_DASHBOARD").is_some() {
-        fs::create_dir_all(shipped_path().parent().unwrap()).unwrap();
-        fs::write(shipped_path(), &generated).unwrap();
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+    use std::path::Path;
+
+    #[test]
+    fn the_shipped_dashboard_is_up_to_date() {
+        let shipped = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(PATH)).unwrap();
+        assert!(shipped == dashboard_json(), "{PATH} differs from the table `ROWS`; run `cargo xtask generate`");
     }
-    let shipped = fs::read_to_string(shipped_path()).unwrap();
-    assert!(
-        shipped == generated,
-        "the JSON differs from the table in this file: change the table, and run this test with MESH_TRACER_KEEP_DASHBOARD=1"
-    );
 }
