@@ -19,7 +19,7 @@ use anyhow::{Context, Result};
 use crate::shell;
 use crate::test_programs::Tally;
 use crate::workspace::{Workspace, ebpf_cargo};
-use crate::{chart, reasons, release};
+use crate::{generate, release};
 use citations::CitedDocuments;
 use findings::report;
 use machine_paths::{MachinePaths, package_settings};
@@ -33,8 +33,7 @@ pub(crate) fn all(workspace: &Workspace) -> Tally {
     tally.run_item("rustfmt, tracer-ebpf", || check_formatting(ebpf_cargo(workspace, "fmt")));
     check_files(workspace, &mut tally);
     tally.run_item("cargo-deny", || deny(workspace));
-    tally.run_item("docs/reasons.md", || reasons::check_files(workspace));
-    tally.run_item("manifests/chart", || chart::check_files(workspace));
+    tally.run_item("generated files", || generate::check_files(workspace));
     tally.run_item("tracer-ebpf.o", || probes::check_record(workspace).map(silent));
     tally.run_item("version", || release::check_versions(workspace));
     tally.run_item("actionlint", || release::check_workflows(workspace));

@@ -7,6 +7,7 @@ mod demo;
 mod fuzz;
 mod generate;
 mod image;
+mod oci;
 mod release;
 mod setup;
 mod test;

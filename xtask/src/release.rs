@@ -17,6 +17,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
 use crate::image::{self, Architecture};
+use crate::oci;
 use crate::processes::{ChildProcess, command_with_death_signal};
 use crate::setup::client_targets::ClientTarget;
 use crate::setup::{self, Part};
@@ -106,7 +107,7 @@ pub(crate) fn build_release(
     for architecture in architectures {
         archives.push(image::build_image(workspace, *architecture)?);
     }
-    image::combine_images(&archives, &files.image())?;
+    oci::combine_images(&archives, &files.image())?;
     let platforms = Platform::all(architectures);
     for platform in &platforms {
         let program = platform.build(workspace)?;
@@ -268,7 +269,7 @@ fn check_downloads(workspace: &Workspace, target: &ReleaseTarget, files: &Releas
     let checksums = read(&files.checksums())?;
     for platform in Platform::all(&[Architecture::HERE]) {
         let name = platform.archive_name();
-        let sha256 = image::sha256_of(&files.downloads().join(&name))?;
+        let sha256 = oci::sha256_of(&files.downloads().join(&name))?;
         ensure!(krew.contains(&format!("/{name}\n    sha256: {sha256}\n")), "krew.yaml has no {name}");
         ensure!(checksums.contains(&format!("{sha256}  {name}\n")), "SHA256SUMS has no {name}");
 

@@ -1,6 +1,6 @@
 //! The public JSON: records, the protocol of the daemon's socket, and the answers of `explain`, `why` and `impact`.
 //!
-//! From mesh-tracer 1.0 on, no field of the format `v1` is renamed or removed. The types of this crate are separate
+//! No field of the format `v1` is renamed or removed. The types of this crate are separate
 //! from the engine's types. So a change in the engine cannot silently change the JSON and break a user's dashboard.
 //! Such a change breaks the build of this crate instead.
 

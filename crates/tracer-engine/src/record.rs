@@ -178,7 +178,7 @@ pub enum Traffic {
     ControlPlane,
 }
 
-/// The part of the connection that the verdict covers (`docs/classification.md#limits`).
+/// The part of the connection that the verdict covers (`docs/limits.md#unseen`).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum VerdictScope {
     Connection,

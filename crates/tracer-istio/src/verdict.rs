@@ -1,12 +1,12 @@
 //! The verdict on a flow: class, reason, causes and security.
 //!
 //! Each of these values has a code, such as `plaintext-to-strict`. The codes appear in records, metrics and `explain`,
-//! so they are a public contract. From version 1.0 on, codes can be added, but not renamed or removed. A new reason
+//! so they are a public contract. Codes can be added, but not renamed or removed. A new reason
 //! needs:
 //! - a variant of [`Reason`] and its class, below
 //! - a text in `verdict/reasons.rs`
-//! - a description in `examples/reasons`, which generates `docs/reasons.md`
-//! - a test case that ends with this reason, in `tests/walk/reasons.rs` or `tests/flow`
+//! - a description in `tracer-codegen`, which generates `docs/reasons.md`
+//! - a test case that ends with this reason, in `tests/walk/reasons.rs` or the `tests/flow` of `tracer-engine`
 
 pub mod naming;
 mod reasons;

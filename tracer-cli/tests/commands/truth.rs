@@ -117,7 +117,7 @@ fn predicts_every_call_like_istio() {
     assert_eq!(check_predictions(&clusters, |_| false), 4484 - 26, "26 calls have no expected class");
 }
 
-/// These clusters have kinds of objects that the clusters in `tests/truth` lack, such as routes of the Gateway API,
+/// These clusters have kinds of objects that the clusters in `testing/data/truth` lack, such as routes of the Gateway API,
 /// AuthorizationPolicies and EnvoyFilters.
 #[test]
 fn predicts_calls_with_newer_kinds() {

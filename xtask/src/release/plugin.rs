@@ -9,6 +9,7 @@ use anyhow::{Context, Result};
 
 use super::{VERSION, clients};
 use crate::image::{self, Architecture, Linking};
+use crate::oci;
 use crate::setup::client_targets::{self, ClientTarget};
 use crate::shell;
 use crate::workspace::{Profile, Workspace};
@@ -71,7 +72,7 @@ impl Platform {
         let files = [self.program_name(), "LICENSE"];
         let run = |command: &mut Command| shell::run(command.args(files).current_dir(&folder));
         shell::run(Command::new("cp").arg(program).arg(workspace.root().join("LICENSE")).arg(&folder))?;
-        run(Command::new("chmod").arg(image::NORMAL_MODES))?;
+        run(Command::new("chmod").arg(oci::NORMAL_MODES))?;
         if self == Self::WINDOWS {
             client_targets::ensure_zip()?;
             // ZIP stores local times, and none before 1980.
@@ -79,7 +80,7 @@ impl Platform {
             run(Command::new("zip").args(["-q", "-9", "-X"]).arg(archive))?;
         } else {
             let gzip = ["--use-compress-program", "gzip -9 --no-name"];
-            run(Command::new("tar").args(image::REPRODUCIBLE).args(gzip).arg("-cf").arg(archive))?;
+            run(Command::new("tar").args(oci::REPRODUCIBLE).args(gzip).arg("-cf").arg(archive))?;
         }
         fs::remove_dir_all(&folder).with_context(|| format!("cannot remove {}", folder.display()))
     }
@@ -122,7 +123,7 @@ spec:
     sha256: {}
     bin: {}
 ",
-            image::sha256_of(&downloads.join(&name))?,
+            oci::sha256_of(&downloads.join(&name))?,
             platform.program_name()
         );
     }
@@ -154,7 +155,7 @@ mod tests {
             ("windows", "amd64", "zip", "mesh-tracer.exe"),
         ] {
             let name = format!("mesh-tracer-{system}-{processor}.{extension}");
-            let sha256 = image::sha256_of(&folder.join(&name)).unwrap();
+            let sha256 = oci::sha256_of(&folder.join(&name)).unwrap();
             let uri = format!("https://github.com/a/b/releases/download/v{VERSION}/{name}");
             let entry = format!(
                 "{{os: {system}, arch: {processor}}}}}\n    uri: {uri}\n    sha256: {sha256}\n    bin: {program}\n"

@@ -53,9 +53,12 @@ struct Wine<'a> {
 /// Fails if the program `windows` answers differently from the program `linux`.
 pub(super) fn compare_with_linux(workspace: &Workspace, windows: &Path, linux: &Path) -> Result<()> {
     let wine = Wine::new(workspace)?;
-    let readme = read(&workspace.root().join("README.md"))?;
-    let examples = examples_without_cluster(&readme);
-    ensure!(!examples.is_empty(), "README.md has no example that starts with `$ mesh-tracer` and reads a file");
+    let mut examples = Vec::new();
+    for page in ["README.md", "docs/impact.md"] {
+        let found = examples_without_cluster(&read(&workspace.root().join(page))?);
+        ensure!(!found.is_empty(), "{page} has no example that starts with `$ mesh-tracer` and reads a file");
+        examples.extend(found);
+    }
     for (args, stdin) in examples.iter().map(|args| (args.as_slice(), None)).chain(COMMANDS) {
         wine.compare(windows, linux, args, stdin)?;
     }

@@ -16,7 +16,7 @@ use tracer_harness::istio_files::{GATEWAY_API_FOLDER, istio_folder, source_folde
 
 use super::prebuilt::ENVOY_VERSION;
 use super::{InstallStamp, move_into_place, remove_leftover};
-use crate::image::{self, ImageConfig, LayerFormat};
+use crate::oci::{self, ImageConfig, LayerFormat};
 use crate::shell;
 use crate::workspace::Workspace;
 
@@ -111,7 +111,7 @@ fn build_image(
         layer: LayerFormat::Plain,
     };
     let file = name.split(':').next().unwrap_or(name);
-    image::pack_image(&root, &config, &build_folder.join(format!("{file}.tar")))?;
+    oci::pack_image(&root, &config, &build_folder.join(format!("{file}.tar")))?;
     fs::remove_dir_all(&root).with_context(|| format!("cannot remove {}", root.display()))
 }
 

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::debian::{self, PrivateApt};
 use super::{InstallStamp, move_into_place, quiet_flag, remove_leftover};
-use crate::image::{self, Architecture, ImageConfig, LayerFormat};
+use crate::oci::{self, ImageConfig, LayerFormat};
 use crate::shell;
 use crate::workspace::Workspace;
 
@@ -123,11 +123,11 @@ fn build_busybox_image(fresh: &Path) -> Result<()> {
     let container_config = json!({ "Cmd": ["/bin/sleep", "2147483647"], "Env": ["PATH=/bin"] });
     let config = ImageConfig {
         name: "localhost/busybox:1".to_owned(),
-        architecture: Architecture::HERE.oci_name(),
+        architecture: oci::THIS_ARCHITECTURE,
         container_config,
         layer: LayerFormat::Compressed,
     };
-    image::pack_image(&root, &config, &fresh.join("busybox.tar"))?;
+    oci::pack_image(&root, &config, &fresh.join("busybox.tar"))?;
     fs::remove_dir_all(root).context("cannot remove the folder of busybox's image")
 }
 

@@ -1,4 +1,4 @@
-//! Tests the verdicts that the engine derives from kernel events, for the 4,458 calls of `tests/truth` that have an
+//! Tests the verdicts that the engine derives from kernel events, for the 4,458 calls of `testing/data/truth` that have an
 //! expected verdict.
 //!
 //! `truth.jsonl` contains the decisions of both proxies for each call. From these decisions, the tests simulate the
@@ -157,7 +157,7 @@ impl std::fmt::Display for Score {
     }
 }
 
-/// A cluster of `tests/truth` with its calls.
+/// A cluster of `testing/data/truth` with its calls.
 struct Cluster {
     name: String,
     deltas: Vec<Delta>,

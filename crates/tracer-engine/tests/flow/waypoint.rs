@@ -1,4 +1,4 @@
-//! Flows through a waypoint. The usual cases are tested with real Envoys, in `tracer-daemon/tests/meshes/waypoint.rs`.
+//! Flows through a waypoint. The usual cases are tested with real Envoys, in `testing/tests/tests/meshes/waypoint.rs`.
 //! This file tests the other cases.
 
 use crate::ambient::{connect_captured, connect_ztunnel, only_flow};

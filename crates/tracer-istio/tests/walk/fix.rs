@@ -1,6 +1,6 @@
 //! Fixes for a single rejected call, and for several calls together.
 //!
-//! `tracer-daemon/tests/explain/fix.rs` tests the shell commands of the fixes. For each test cluster, it applies the
+//! `tracer-cli/tests/commands/explain/fix.rs` tests the shell commands of the fixes. For each test cluster, it applies the
 //! commands to the cluster's objects, and checks that the rejected calls work afterwards.
 
 use crate::mesh::{Mesh, addr, app_label, call, client_hello, http, key, tls};

@@ -242,7 +242,7 @@ fn remembers_the_objects_of_a_pipe() {
     assert_eq!(load_changes(&mut facts), ["-b", "+c"], "the pipe's objects are still there");
 }
 
-/// Returns the path of each `cluster.yaml` in the lab's meshes and in `tests/truth`.
+/// Returns the path of each `cluster.yaml` in the lab's meshes and in `testing/data/truth`.
 fn cluster_files() -> Vec<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut files = Vec::new();

@@ -2,9 +2,9 @@
 //! byte.
 //!
 //! If you change the records on purpose, regenerate `expected.jsonl` with this command and review the diff:
-//! `MESH_TRACER_KEEP_RECORDS=1 cargo test -p tracer-daemon --test golden`.
+//! `MESH_TRACER_KEEP_RECORDS=1 cargo test -p tracer-recording --test recording golden`.
 //!
-//! To record new tapes, run `MESH_TRACER_KEEP_TAPES=1 cargo test -p tracer-daemon --test meshes`. The tapes are stored
+//! To record new tapes, run `MESH_TRACER_KEEP_TAPES=1 cargo test --workspace --test meshes`. The tapes are stored
 //! uncompressed, so that git can show their changes.
 
 use std::collections::BTreeMap;

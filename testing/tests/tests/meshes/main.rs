@@ -6,7 +6,7 @@
 //! show the verdicts of a daemon that sees only the source, or only the destination.
 //!
 //! Needs root, Envoy and the program `tracer-lab` (`cargo build -p tracer-lab`), and fails without them. With
-//! `MESH_TRACER_KEEP_TAPES=1`, the new tapes replace the tapes in `tests/tapes`, which other tests replay.
+//! `MESH_TRACER_KEEP_TAPES=1`, the new tapes replace the tapes in `testing/data/tapes`, which other tests replay.
 
 mod ambient;
 mod destination;

@@ -222,7 +222,7 @@ impl MeshRun {
         self.record_of(tested)?.handshake.as_deref()
     }
 
-    /// Replaces the mesh's tape in `tests/tapes` with the tape of this run, if `MESH_TRACER_KEEP_TAPES` is set.
+    /// Replaces the mesh's tape in `testing/data/tapes` with the tape of this run, if `MESH_TRACER_KEEP_TAPES` is set.
     #[expect(clippy::disallowed_methods, reason = "a switch of this test, not of the product")]
     pub(crate) fn keep_tape(&self, mesh: &str) {
         if std::env::var_os("MESH_TRACER_KEEP_TAPES").is_none() {

@@ -19,7 +19,7 @@ use tracer_recording::replay::Replay;
 use tracer_recording::tape::{TapeHeader, TapeReader};
 use tracer_system::clock::Epoch;
 
-/// The time range of the records in `tests/tapes`.
+/// The time range of the records in `testing/data/tapes`.
 const RANGE: [&str; 4] = ["--since", "2026-11-24T04:00:00Z", "--until", "2026-11-24T06:00:00Z"];
 
 fn tape_folder(mesh: &str) -> PathBuf {

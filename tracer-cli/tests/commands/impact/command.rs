@@ -57,7 +57,7 @@ fn strict_counts_calls_to_a_missing_replica_as_undecided() {
 
 #[test]
 fn the_readme_shows_real_answers() {
-    let readme = fs::read_to_string(crate_path("../README.md")).expect("the README");
+    let readme = fs::read_to_string(crate_path("../docs/impact.md")).expect("the page");
     let blocks = readme.split("```").filter_map(|block| block.trim_start().strip_prefix("$ mesh-tracer impact "));
     let mut examples = 0;
     for (args, answer) in blocks.filter_map(|block| block.split_once('\n')) {

@@ -1,4 +1,4 @@
-//! Simulates the connections of one call. The files `truth.jsonl` in `tests/truth` contain the decisions of both
+//! Simulates the connections of one call. The files `truth.jsonl` in `testing/data/truth` contain the decisions of both
 //! proxies for each call. This module turns each decision into kernel events, modelled on the events that real Envoys
 //! caused.
 
