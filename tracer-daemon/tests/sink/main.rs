@@ -3,7 +3,6 @@
 #![expect(clippy::unwrap_used, reason = "in a test an unwrap is an assertion with a line number")]
 
 mod collector;
-mod dashboard;
 mod delivery;
 mod http;
 mod http_server;

@@ -1,6 +1,5 @@
 //! The metrics, alerts and queries, checked by Prometheus itself (2.42, as in Debian 12).
 
-use crate::dashboard;
 use crate::metrics::{CONTRACT, filled};
 use serde_json::Value;
 use std::fs;
@@ -104,8 +103,11 @@ async fn a_real_prometheus_reads_every_family() {
         }
         // Every query of the dashboard must have a result. The test replaces the dashboard's two variables, as Grafana
         // would.
-        for panel in dashboard::ROWS.iter().flat_map(|(_, panels)| *panels) {
-            let query = panel.expression().replace("$__rate_interval", "1m").replace("$namespace", ".*");
+        let dashboard = serde_json::from_str(include_str!("../../../manifests/dashboard/mesh-tracer.json")).unwrap();
+        let queries = find_queries(&dashboard);
+        assert!(queries.len() > 10, "{queries:?}");
+        for query in queries {
+            let query = query.replace("$__rate_interval", "1m").replace("$namespace", ".*");
             assert!(!answered(&query).is_empty(), "{query}");
         }
         for record in ["meshtracer:flows:rate5m", "meshtracer:flow_rejections:rate5m"] {
@@ -117,4 +119,15 @@ async fn a_real_prometheus_reads_every_family() {
     })
     .await
     .unwrap();
+}
+
+/// Returns the queries of all panels in a part of a dashboard.
+fn find_queries(part: &Value) -> Vec<&str> {
+    match part {
+        Value::Object(fields) => {
+            part["expr"].as_str().into_iter().chain(fields.values().flat_map(find_queries)).collect()
+        }
+        Value::Array(items) => items.iter().flat_map(find_queries).collect(),
+        _ => Vec::new(),
+    }
 }

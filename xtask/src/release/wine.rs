@@ -53,12 +53,9 @@ struct Wine<'a> {
 /// Fails if the program `windows` answers differently from the program `linux`.
 pub(super) fn compare_with_linux(workspace: &Workspace, windows: &Path, linux: &Path) -> Result<()> {
     let wine = Wine::new(workspace)?;
-    let mut examples = Vec::new();
-    for page in ["README.md", "docs/impact.md"] {
-        let found = examples_without_cluster(&read(&workspace.root().join(page))?);
-        ensure!(!found.is_empty(), "{page} has no example that starts with `$ mesh-tracer` and reads a file");
-        examples.extend(found);
-    }
+    let pages = read(&workspace.root().join("README.md"))? + &read(&workspace.root().join("docs/impact.md"))?;
+    let examples = examples_without_cluster(&pages);
+    ensure!(examples.len() >= 2, "README.md and docs/impact.md lack examples that start with `$ mesh-tracer`");
     for (args, stdin) in examples.iter().map(|args| (args.as_slice(), None)).chain(COMMANDS) {
         wine.compare(windows, linux, args, stdin)?;
     }

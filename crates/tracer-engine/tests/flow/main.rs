@@ -7,6 +7,7 @@ mod correlation;
 mod demo;
 mod dynamic_dns;
 mod evidence;
+mod facts;
 mod failures;
 mod gateways;
 mod identity;

@@ -79,21 +79,6 @@ fn keeps_a_tombstone_for_five_minutes() {
     assert_eq!(resolve_owner(&index, at(25)), "External");
 }
 
-/// The index remembers which deleted pod last had an address. Without a time limit, these pods would stay in memory for
-/// ever.
-#[test]
-fn the_engine_forgets_former_owners_after_an_hour() {
-    let mut engine = tracer_engine::Engine::new(tracer_engine::EngineConfig::default());
-    let mut apply = |seconds, delta| {
-        engine.handle(tracer_engine::Input::Facts { at: at(seconds), delta }, &mut |_| {});
-        resolve_owner(engine.index(), at(15))
-    };
-    apply(10, Delta::Upsert(Box::new(Fact::Pod(pod("1", 10, false)))));
-    assert_eq!(apply(20, Delta::Remove(Kind::Pod, key("app/a"))), "pod app/a");
-    assert_eq!(apply(3000, Delta::Synced(Kind::Node)), "pod app/a");
-    assert!(!apply(4500, Delta::Synced(Kind::Service)).contains("app/a"));
-}
-
 #[test]
 fn keeps_a_limited_number_of_former_owners_of_a_reused_address() {
     for (successors, is_kept) in [(1, true), (16, false)] {

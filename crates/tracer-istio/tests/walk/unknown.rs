@@ -2,7 +2,6 @@
 
 use crate::mesh::{Mesh, app_label, call, destination, http, key, mesh_config, route, tls};
 use std::collections::BTreeSet;
-use tracer_engine::record::Record;
 use tracer_istio::mesh::facts::*;
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::Ktime;
@@ -368,59 +367,4 @@ fn names_a_revision_without_mesh_configuration() {
     assert_eq!((caveats(&mesh), reasons(&mesh)), (1, vec![Reason::Passthrough, Reason::Blackhole]));
     mesh.upsert(Fact::MeshConfig(mesh_config("canary")));
     assert_eq!((caveats(&mesh), reasons(&mesh)), (0, vec![Reason::Passthrough]));
-}
-
-#[test]
-fn a_revision_is_missing_if_it_has_pods_but_no_mesh_configuration() {
-    let mut engine = tracer_engine::Engine::new(tracer_engine::EngineConfig::default());
-    let mut mesh = Mesh::new();
-    for name in ["a", "b"] {
-        mesh.pod_with(&format!("app/{name}"), "10.0.0.8", |pod| {
-            if let Enrolment::Sidecar(proxy) = std::sync::Arc::make_mut(&mut pod.enrolment) {
-                proxy.revision = Some("canary".into());
-            }
-        });
-    }
-    let mut missing_after = |delta: Delta| {
-        let mut missing = None;
-        engine.handle(tracer_engine::Input::Facts { at: Ktime(2), delta }, &mut |record| {
-            if let Record::Facts(facts) = record
-                && facts.kind == Kind::MeshConfig
-            {
-                missing = Some(facts.unread);
-            }
-        });
-        missing
-    };
-    let upsert = |fact: &Fact| Delta::Upsert(Box::new(fact.clone()));
-    assert_eq!(missing_after(upsert(&mesh.facts[0])), Some(1));
-    assert_eq!(missing_after(upsert(&mesh.facts[1])), None, "the number of missing revisions stays the same");
-    assert_eq!(missing_after(upsert(&Fact::MeshConfig(mesh_config("canary")))), Some(0));
-    let config = ObjectKey { namespace: "".into(), name: "canary".into() };
-    assert_eq!(missing_after(Delta::Remove(Kind::MeshConfig, config)), Some(1));
-    assert_eq!(missing_after(Delta::Remove(Kind::Pod, mesh.facts[0].key())), None);
-    assert_eq!(missing_after(Delta::Remove(Kind::Pod, mesh.facts[1].key())), Some(0));
-}
-
-/// Pods can name any number of revisions that do not exist. To limit its memory, the index remembers only a few of
-/// these revisions.
-#[test]
-fn limits_the_number_of_missing_revisions() {
-    let mut engine = tracer_engine::Engine::new(tracer_engine::EngineConfig::default());
-    let mut most = 0;
-    for number in 0..200 {
-        let mut mesh = Mesh::new();
-        mesh.pod_with(&format!("app/pod-{number}"), "10.0.0.8", |pod| {
-            if let Enrolment::Sidecar(proxy) = std::sync::Arc::make_mut(&mut pod.enrolment) {
-                proxy.revision = Some(format!("invented-{number}").into());
-            }
-        });
-        let delta = Delta::Upsert(Box::new(mesh.facts.remove(0)));
-        engine.handle(tracer_engine::Input::Facts { at: Ktime(2), delta }, &mut |record| {
-            if let Record::Facts(facts) = record {
-                most = most.max(facts.unread);
-            }
-        });
-    }
-    assert_eq!(most, 20);
 }
