@@ -1,8 +1,6 @@
 //! Installs mesh-tracer outside the checkout as `docs/releases.md` describes, and traces a connection with it.
 
 use std::fs;
-use std::io::{Read, Write};
-use std::net::{IpAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::Command;
 
@@ -12,6 +10,7 @@ use serde_json::Value;
 use super::{VERSION, read, write};
 use crate::image::create_empty_folder;
 use crate::processes::{self, Daemon, FactsSource};
+use crate::setup::{self, Part};
 use crate::shell;
 use crate::workspace::Workspace;
 
@@ -84,9 +83,10 @@ fn cargo_install(workspace: &Workspace, folder: &Path) -> Result<Command> {
 
 /// Starts the `mesh-tracer` in `folder`, makes a connection on this machine, and waits for its record in the journal.
 pub(super) fn trace_connection(workspace: &Workspace, folder: &Path) -> Result<()> {
+    setup::ensure(workspace, &[Part::MeshPrograms])?;
     let facts = workspace.root().join("testing/lab/meshes/demo/cluster.yaml");
     let daemon = Daemon::start(folder, folder, FactsSource::File(&facts), &["--scope", "all"])?;
-    let (client_port, server_port) = make_connection(own_address()?).context("cannot connect to this machine")?;
+    let (client_port, server_port) = make_connection()?;
     for _ in 0..MAX_POLLS {
         let journal = read(&daemon.folder.join("flows.jsonl"))?;
         let mut records = journal.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
@@ -102,23 +102,24 @@ pub(super) fn trace_connection(workspace: &Workspace, folder: &Path) -> Result<(
     bail!("the journal in {} has no connection from port {client_port} to {server_port}", folder.display())
 }
 
-/// Returns an address of this machine other than 127.0.0.1, because mesh-tracer ignores connections within 127.0.0.0/8.
-fn own_address() -> Result<IpAddr> {
-    let addresses = shell::read_output(Command::new("hostname").arg("--all-ip-addresses"))?;
-    let address = addresses.split_whitespace().find_map(|address| address.parse().ok());
-    address.context("this machine has only loopback addresses; add another address to one of its interfaces")
-}
-
-/// Sends an HTTP request to a listener at `address`, and answers it. Returns the ports of the client and the server.
-fn make_connection(address: IpAddr) -> std::io::Result<(u16, u16)> {
-    const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n";
-    let listener = TcpListener::bind((address, 0))?;
-    let mut client = TcpStream::connect(listener.local_addr()?)?;
-    let (mut server, client_address) = listener.accept()?;
-    client.write_all(REQUEST)?;
-    server.read_exact(&mut [0; REQUEST.len()])?;
-    server.write_all(b"HTTP/1.1 204 No Content\r\n\r\n")?;
-    drop(server);
-    client.read_to_end(&mut Vec::new())?;
-    Ok((client_address.port(), listener.local_addr()?.port()))
+/// Makes an HTTP request in a new network namespace, and answers it. Returns the ports of the client and the server.
+///
+/// The namespace has an address of its own, because mesh-tracer ignores connections within 127.0.0.0/8.
+fn make_connection() -> Result<(u16, u16)> {
+    const NETWORK: &str = r#"ip link set lo up && ip address add 192.0.2.1/32 dev lo && exec python3 -c "$0""#;
+    const CALL: &str = r"
+import socket
+listener = socket.create_server(('192.0.2.1', 0))
+client = socket.create_connection(listener.getsockname())
+server, address = listener.accept()
+client.sendall(b'GET / HTTP/1.1\r\nHost: localhost\r\n\r\n')
+server.recv(100)
+server.sendall(b'HTTP/1.1 204 No Content\r\n\r\n')
+server.close()
+client.recv(100)
+print([address[1], listener.getsockname()[1]])
+";
+    let mut unshare = Command::new("unshare");
+    unshare.env("PATH", std::env::join_paths(shell::search_path())?).args(["--net", "sh", "-c", NETWORK, CALL]);
+    serde_json::from_str(&shell::read_output(&mut unshare)?).context("the connection's ports are missing")
 }
