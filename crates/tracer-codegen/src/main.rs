@@ -44,10 +44,6 @@ fn main() -> ExitCode {
 }
 
 fn generate_files(checkout: &Path) -> Result<Vec<GeneratedFile>> {
-    ensure!(
-        cfg!(target_os = "linux"),
-        "cannot generate docs/flags.md: `run` and `check` have their flags only on Linux; try on a Linux machine"
-    );
     let files = [
         ("docs/reasons.md", reasons::reasons_document()),
         ("docs/flags.md", flags::flags_document(tracer_cli::cli::Cli::command())),

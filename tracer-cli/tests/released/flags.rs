@@ -3,7 +3,10 @@
 use crate::released_file;
 use crate::transcript::{Statements, assert_unbroken, find_broken};
 use clap::{Arg, ArgAction, CommandFactory};
+use std::cell::RefCell;
+use std::fs;
 use tracer_cli::cli::Cli;
+use tracer_program::otlp_args::OtelVariables;
 
 /// Returns what a script can rely on for a flag. An alias counts as a name, so a flag may be renamed if its old name
 /// stays.
@@ -30,7 +33,7 @@ fn describe_flag(flag: &Arg) -> Vec<String> {
 }
 
 /// Returns the statements about a command such as `mesh-tracer run`, or none if it does not exist.
-pub(crate) fn describe_command(words: &str) -> Statements {
+fn describe_command(words: &str) -> Statements {
     let mut program = Cli::command();
     program.build();
     let command = words.split(' ').skip(1).try_fold(&program, |command, name| command.find_subcommand(name));
@@ -42,30 +45,22 @@ fn every_command_keeps_its_flags() {
     assert_unbroken(&find_broken(&released_file("flags.txt"), describe_command));
 }
 
-#[cfg(target_os = "linux")]
-#[test]
-fn run_and_check_keep_their_flags() {
-    assert_unbroken(&find_broken(&released_file("flags-linux.txt"), describe_command));
-}
-
-#[cfg(target_os = "linux")]
 #[test]
 fn run_accepts_every_key_of_the_configuration() {
     // Some keys exclude each other, so each key gets a file of its own.
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("config.toml");
-    for line in std::fs::read_to_string(released_file("config-keys.txt")).unwrap().lines() {
-        std::fs::write(&path, line).unwrap();
+    for line in fs::read_to_string(released_file("config-keys.txt")).unwrap().lines() {
+        fs::write(&path, line).unwrap();
         let args = ["mesh-tracer", "run", "--config", path.to_str().unwrap()];
         Cli::parse_all(args.map(Into::into)).unwrap_or_else(|error| panic!("{line}: {error}"));
     }
 }
 
-#[cfg(target_os = "linux")]
 #[test]
 fn run_reads_every_variable_of_opentelemetry() {
-    let read = std::cell::RefCell::new(Statements::new());
-    tracer_daemon::cli::OtelVariables::read(|name| {
+    let read = RefCell::new(Statements::new());
+    OtelVariables::read(|name| {
         read.borrow_mut().insert(name.to_owned());
         None
     });
