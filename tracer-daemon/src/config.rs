@@ -1,7 +1,6 @@
 //! The settings of the daemon. `tracer-cli` reads them from the command line and the config file. This module
 //! validates them before the daemon opens any file or socket.
 
-use crate::sink::journal::JournalTarget;
 use hyper::Uri;
 use hyper::header::{HeaderMap, HeaderName, HeaderValue};
 use ipnet::IpNet;
@@ -48,6 +47,14 @@ pub struct DaemonConfig {
 pub enum FactsConfig {
     Files(Vec<PathBuf>),
     Cluster { target: ApiTarget, watch: Box<ClusterWatch> },
+}
+
+/// The destination of a journal.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum JournalTarget {
+    /// Written as `-` on the command line.
+    Stdout,
+    File(PathBuf),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -14,9 +14,12 @@ use tracer_engine::record::{
     Reporter, ResetBy, SeenFrom, Traffic, UnknownReason, VerdictScope,
 };
 use tracer_engine::socket::Handshake;
+use tracer_istio::impact::SentBytes;
+use tracer_istio::impact::SentKind;
 use tracer_istio::mesh::facts::{Kind, ObjectKey, Workload};
 use tracer_istio::net::Name;
 use tracer_istio::verdict::{self, Verdict, VerdictText};
+use tracer_istio::walk::outcome::ClientBytes;
 use tracer_system::clock::Epoch;
 
 /// The identity of the daemon that writes a record.
@@ -430,5 +433,26 @@ impl PublicCode for EvidenceKind {
 impl PublicCode for Kind {
     fn code(self) -> &'static str {
         self.name()
+    }
+}
+
+impl From<&SentBytes> for SentPayload {
+    fn from(SentBytes { kind, name, is_name_unseen, alpn }: &SentBytes) -> Self {
+        let is_tls = *kind == SentKind::Tls;
+        Self {
+            send: kind.code().into(),
+            host: name.clone().filter(|_| !is_tls),
+            sni: name.clone().filter(|_| is_tls),
+            alpn: alpn.clone(),
+            name_unseen: *is_name_unseen,
+        }
+    }
+}
+
+impl SentPayload {
+    /// Returns the payload for a record. If the Host is the destination's IP address, a record keeps the address,
+    /// whereas an inventory replaces it with the text `destination ip`.
+    fn new(sends: &ClientBytes) -> Self {
+        (&SentBytes::new(sends, None)).into()
     }
 }

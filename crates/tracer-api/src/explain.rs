@@ -1,7 +1,7 @@
 //! Questions and answers of `explain`.
 
 use crate::record::json_line;
-use crate::{Code, Evidence, Fix, JsonLine, Origin, Server, Symptom, VERSION};
+use crate::{Code, Evidence, Fix, JsonLine, Origin, PatchedVerdict, Server, Symptom, VERSION};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::net::{IpAddr, Ipv4Addr};
@@ -99,14 +99,6 @@ pub struct ExplainAnswer {
     /// Fields of the question that were not used.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ignored: Vec<String>,
-}
-
-/// The verdict that a call gets once its patch is applied.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct PatchedVerdict {
-    pub class: Code,
-    pub reason: Option<Code>,
-    pub security: Code,
 }
 
 /// The client of an explained call.

@@ -6,7 +6,7 @@
 mod patch;
 
 use crate::record::json_line;
-use crate::{Code, JsonLine, PatchedVerdict};
+use crate::{Code, JsonLine};
 use patch::ObjectPatch;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -48,6 +48,14 @@ struct FixObject {
     #[serde(deserialize_with = "commands")]
     commands: Vec<String>,
     lowers_protection: Vec<String>,
+}
+
+/// The verdict that a call gets once its patch is applied.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PatchedVerdict {
+    pub class: Code,
+    pub reason: Option<Code>,
+    pub security: Code,
 }
 
 /// The part of the fixes that repairs one call.

@@ -5,7 +5,7 @@
 //! number of connections, so that a reader notices if a part is missing.
 
 use crate::record::{Client, json_line};
-use crate::{Code, JsonLine, PublicCode, Record, Server, VERSION};
+use crate::{Code, JsonLine, PublicCode, Record, SentPayload, Server, VERSION};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -14,7 +14,6 @@ use tracer_engine::record::DataplaneMode;
 use tracer_istio::impact::{DistinctConnection, Peer, SentBytes, SentKind};
 use tracer_istio::mesh::facts::{ObjectKey, Workload};
 use tracer_istio::net::{Endpoint, Name};
-use tracer_istio::walk::outcome::ClientBytes;
 use tracer_text::read_json;
 
 /// One line of an inventory.
@@ -95,25 +94,6 @@ pub struct ConnectionPeer {
     pub ip: Option<IpAddr>,
 }
 
-/// The first bytes of a client, with the same field names as in a question of `explain --batch`.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct SentPayload {
-    /// `http`, `http2`, `tls`, `tcp`, `none` or `unknown`
-    pub send: Code,
-    /// The HTTP Host. If the Host is the destination's IP address, an inventory replaces the address with the text
-    /// `destination ip`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub host: Option<Name>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub sni: Option<Name>,
-    /// The ALPN protocols, separated by commas.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub alpn: Option<Name>,
-    /// The Host or SNI was not seen.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub name_unseen: bool,
-}
-
 /// A stand-in for the user ID of a gateway's proxy, because records do not contain the real ID. Any number would work.
 ///
 /// A record has the bytes that left the gateway, after any encryption. The simulation treats the bytes that way only if
@@ -173,31 +153,10 @@ impl From<ConnectionPeer> for Peer {
     }
 }
 
-impl From<&SentBytes> for SentPayload {
-    fn from(SentBytes { kind, name, is_name_unseen, alpn }: &SentBytes) -> Self {
-        let is_tls = *kind == SentKind::Tls;
-        Self {
-            send: kind.code().into(),
-            host: name.clone().filter(|_| !is_tls),
-            sni: name.clone().filter(|_| is_tls),
-            alpn: alpn.clone(),
-            name_unseen: *is_name_unseen,
-        }
-    }
-}
-
 impl From<SentPayload> for SentBytes {
     fn from(SentPayload { send, host, sni, alpn, name_unseen }: SentPayload) -> Self {
         let kind = SentKind::ALL.into_iter().find(|kind| kind.code() == send).unwrap_or(SentKind::Unknown);
         Self { kind, name: host.or(sni), is_name_unseen: name_unseen, alpn }
-    }
-}
-
-impl SentPayload {
-    /// Returns the payload for a record. If the Host is the destination's IP address, a record keeps the address,
-    /// whereas an inventory replaces it with the text `destination ip`.
-    pub(crate) fn new(sends: &ClientBytes) -> Self {
-        (&SentBytes::new(sends, None)).into()
     }
 }
 

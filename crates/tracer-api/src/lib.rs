@@ -16,19 +16,17 @@ mod why;
 pub use encode::{Origin, PublicCode};
 pub use explain::{
     BatchError, BatchQuestion, CallDestination, CallSource, CandidatePath, ExplainAnswer, Hop, HopAddress,
-    InvalidQuestion, PatchedVerdict, Step,
+    InvalidQuestion, Step,
 };
-pub use fix::{CallFix, CallLookup, Calls, FailedCall, Fix, FixReport, Fixes};
+pub use fix::{CallFix, CallLookup, Calls, FailedCall, Fix, FixReport, Fixes, PatchedVerdict};
 pub use impact::{
     CallImpact, ImpactAnswer, ImpactBasis, ImpactCaller, ImpactFixes, ImpactGroup, ImpactVerdict, NamespaceImpact,
     ObjectImpact, StrictAnswer, StrictScope,
 };
-pub use inventory::{
-    ClientConnections, ConnectionPeer, InventoryEnd, InventoryHeader, InventoryLine, SeenConnection, SentPayload,
-};
+pub use inventory::{ClientConnections, ConnectionPeer, InventoryEnd, InventoryHeader, InventoryLine, SeenConnection};
 pub use record::{
     Candidate, Client, DroppedPackets, Evidence, InvalidLine, JsonLine, LOSS_TEXT, Leg, Line, Loss, Record,
-    RepeatedFlows, RevisedVerdict, Server, Symptom, read_line, split_time,
+    RepeatedFlows, RevisedVerdict, SentPayload, Server, Symptom, read_line, split_time,
 };
 pub use socket::{
     Backlog, DaemonVersion, EventCount, ExportStatus, FactsStatus, Hook, IstioVersion, KubernetesEventCounts,

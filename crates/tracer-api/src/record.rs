@@ -1,6 +1,6 @@
 //! Lines of the journal and of the live stream: records (`docs/records.md`) and notices of loss.
 
-use crate::{Code, SentPayload, VERSION};
+use crate::{Code, VERSION};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
@@ -174,6 +174,25 @@ pub struct Leg {
     pub server: String,
     pub outcome: Code,
     pub reset_by: Option<Code>,
+}
+
+/// The first bytes of a client, with the same field names as in a question of `explain --batch`.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct SentPayload {
+    /// `http`, `http2`, `tls`, `tcp`, `none` or `unknown`
+    pub send: Code,
+    /// The HTTP Host. If the Host is the destination's IP address, an inventory replaces the address with the text
+    /// `destination ip`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<Name>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sni: Option<Name>,
+    /// The ALPN protocols, separated by commas.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub alpn: Option<Name>,
+    /// The Host or SNI was not seen.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub name_unseen: bool,
 }
 
 /// One thing that the kernel showed of the flow.

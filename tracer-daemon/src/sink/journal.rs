@@ -4,6 +4,7 @@
 //! the journal later gets a notice that reports how many were lost. If a failed write leaves an incomplete line in a
 //! file, this line is removed. If the line cannot be removed, a newline separates it from the next record.
 
+use crate::config::JournalTarget;
 use jiff::{SignedDuration, Timestamp};
 use std::fmt;
 use std::fs::{self, File, OpenOptions};
@@ -19,14 +20,6 @@ use tracer_recording::journal::predecessor;
 use tracer_recording::output::OutputRecord;
 use tracer_system::private_file;
 use tracing::{info, warn};
-
-/// The destination of a journal.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum JournalTarget {
-    /// Written as `-` on the command line.
-    Stdout,
-    File(PathBuf),
-}
 
 /// An open journal.
 #[derive(Debug)]

@@ -7,7 +7,8 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 use tracer_api::{JsonLine, Line};
-use tracer_daemon::sink::journal::{Journal, JournalTarget};
+use tracer_daemon::config::JournalTarget;
+use tracer_daemon::sink::journal::Journal;
 use tracer_recording::journal::predecessor;
 use tracer_recording::output::OutputRecord;
 

@@ -104,7 +104,9 @@ async fn a_real_prometheus_reads_every_family() {
         // Every query of the dashboard must have a result. The test replaces the dashboard's two variables, as Grafana
         // would.
         let dashboard = serde_json::from_str(include_str!("../../../manifests/dashboard/mesh-tracer.json")).unwrap();
-        let queries = find_queries(&dashboard);
+        let mut queries = find_queries(&dashboard);
+        // One panel asks the log store, whose fields begin with `mesh_tracer.`.
+        queries.retain(|query| !query.starts_with("mesh_tracer."));
         assert!(queries.len() > 10, "{queries:?}");
         for query in queries {
             let query = query.replace("$__rate_interval", "1m").replace("$namespace", ".*");
