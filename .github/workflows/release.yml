@@ -22,6 +22,7 @@ jobs:
         fetch-depth: 0 # `cargo install --git` cannot read a shallow clone
     - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
     - run: .ci/run
+    - run: .ci/run --only probes,vm
 
   publish:
     needs: test

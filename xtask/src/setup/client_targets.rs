@@ -32,9 +32,9 @@ const MINGW: [DebianProgram; 1] =
 const ZIP: [DebianProgram; 2] =
     [DebianProgram { name: "zip", package: "zip" }, DebianProgram { name: "unzip", package: "unzip" }];
 
-/// Apple's frameworks, with the symbols that `rustls-native-certs` uses to read the trusted certificates.
+/// Apple's frameworks, with the symbols that the TLS crates use to read and verify certificates.
 ///
-/// If an update of that crate uses another symbol, the linker fails and prints its name. Add the name here.
+/// If an update of these crates uses another symbol, the linker fails and prints its name. Add the name here.
 pub(crate) const FRAMEWORKS: [(&str, &[&str]); 2] = [
     (
         "CoreFoundation",
@@ -42,17 +42,23 @@ pub(crate) const FRAMEWORKS: [(&str, &[&str]); 2] = [
             "_CFArrayCreate",
             "_CFArrayGetCount",
             "_CFArrayGetValueAtIndex",
+            "_CFDataCreate",
             "_CFDataGetBytePtr",
             "_CFDataGetLength",
+            "_CFDateCreate",
             "_CFDictionaryGetValueIfPresent",
             "_CFEqual",
+            "_CFErrorCopyDescription",
+            "_CFErrorGetCode",
             "_CFNumberGetValue",
             "_CFRelease",
             "_CFRetain",
+            "_CFStringCreateWithBytes",
             "_CFStringCreateWithBytesNoCopy",
             "_CFStringGetBytes",
             "_CFStringGetCStringPtr",
             "_CFStringGetLength",
+            "_kCFAbsoluteTimeIntervalSince1970",
             "_kCFAllocatorDefault",
             "_kCFAllocatorNull",
             "_kCFTypeArrayCallBacks",
@@ -62,7 +68,16 @@ pub(crate) const FRAMEWORKS: [(&str, &[&str]); 2] = [
         "Security",
         &[
             "_SecCertificateCopyData",
+            "_SecCertificateCopySubjectSummary",
+            "_SecCertificateCreateWithData",
             "_SecCopyErrorMessageString",
+            "_SecPolicyCreateSSL",
+            "_SecTrustCreateWithCertificates",
+            "_SecTrustEvaluateWithError",
+            "_SecTrustSetAnchorCertificates",
+            "_SecTrustSetAnchorCertificatesOnly",
+            "_SecTrustSetOCSPResponse",
+            "_SecTrustSetVerifyDate",
             "_SecTrustSettingsCopyCertificates",
             "_SecTrustSettingsCopyTrustSettings",
         ],
