@@ -17,6 +17,11 @@ const FUZZ_SECONDS: u32 = 15;
 /// The disk space in GB that a test run needs on a clean clone: first for the default parts, then for all.
 const DISK_SPACE_GB: [u64; 2] = [8, 30];
 
+/// Test programs that mostly wait for a timer. The lanes run side by side, and the programs of a lane one after the
+/// other. Only one lane may start meshes, because all meshes have the same addresses.
+const WAITING_LANES: [&[&str]; 2] =
+    [&["tracer-tests tests/kube"], &["tracer-lab tests/lab", "tracer-tests tests/meshes"]];
+
 /// A part of the tests. Each part installs and builds what it needs, so it can run alone.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(crate) enum TestPart {
@@ -155,10 +160,28 @@ fn run_ordinary_tests(workspace: &Workspace, is_selected: fn(&TestProgram) -> bo
     let elapsed = shell::start_stopwatch();
     let built = test_programs::build_tests(workspace, "--tests")?;
     println!("built {} test programs in {:.0} s", built.test_programs.len(), elapsed());
+    let selected = built.test_programs.iter().filter(|program| is_selected(program));
+    let (waiting, others): (Vec<_>, Vec<_>) =
+        selected.partition(|program| WAITING_LANES.concat().contains(&&*program.name));
     let mut tally = Tally::default();
-    for program in built.test_programs.iter().filter(|program| is_selected(program)) {
+    for program in others {
         tally += report(&program.name, || program.run(workspace, &[]));
     }
+    let run_lane = |lane: &[&str]| {
+        let mut tally = Tally::default();
+        for program in waiting.iter().filter(|program| lane.contains(&&*program.name)) {
+            let mut output = String::new();
+            let (result, line) = measure(&program.name, || program.run_into(workspace, &mut output));
+            println!("\n-- {}\n{output}{line}", program.name);
+            tally += result;
+        }
+        tally
+    };
+    std::thread::scope(|scope| {
+        for lane in WAITING_LANES.map(|lane| scope.spawn(move || run_lane(lane))) {
+            tally += lane.join().unwrap_or(Tally { passed: 0, failed: 1 });
+        }
+    });
     Ok(tally)
 }
 

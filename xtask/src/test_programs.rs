@@ -66,13 +66,21 @@ pub(crate) fn run_doc_tests(workspace: &Workspace) -> Result<Tally> {
 
 /// Runs a command and passes on its output. Returns the last result that `parse` finds in its lines. Fails if
 /// there is no result, or if the exit status contradicts the result.
-pub(crate) fn run_and_count(command: &mut Command, mut parse: impl FnMut(&str) -> Option<Tally>) -> Result<Tally> {
+pub(crate) fn run_and_count(command: &mut Command, parse: impl FnMut(&str) -> Option<Tally>) -> Result<Tally> {
+    run_and_show(command, parse, |line| println!("{line}"))
+}
+
+fn run_and_show(
+    command: &mut Command,
+    mut parse: impl FnMut(&str) -> Option<Tally>,
+    mut show: impl FnMut(&str),
+) -> Result<Tally> {
     let child = command.stdout(Stdio::piped()).spawn();
     let mut child = child.with_context(|| format!("cannot start {}", command.get_program().display()))?;
     let mut last = None;
     for line in BufReader::new(child.stdout.take().context("stdout is not a pipe")?).lines() {
         let line = line.context("cannot read what the test program prints")?;
-        println!("{line}");
+        show(&line);
         last = parse(&line).or(last);
     }
     let status = child.wait().context("cannot read the exit status of the test program")?;
@@ -100,6 +108,11 @@ impl TestProgram {
     /// Runs the tests that `args` select. Without arguments, it runs all tests that are not ignored.
     pub(crate) fn run(&self, workspace: &Workspace, args: &[&str]) -> Result<Tally> {
         run_and_count(self.command(workspace).args(args), parse_tally)
+    }
+
+    /// Runs all tests that are not ignored, and appends the program's output to `output` instead of printing it.
+    pub(crate) fn run_into(&self, workspace: &Workspace, output: &mut String) -> Result<Tally> {
+        run_and_show(&mut self.command(workspace), parse_tally, |line| output.extend([line, "\n"]))
     }
 
     /// Returns the names of the ignored tests.
