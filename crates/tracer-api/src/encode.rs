@@ -3,7 +3,10 @@
 //! Every record of the engine is destructured with all its fields. So a new field breaks the build until this module
 //! handles it.
 
-use crate::record::{Candidate, Client, DroppedPackets, Evidence, Leg, Record, RevisedVerdict, Server, Symptom};
+use crate::record::{
+    Candidate, Client, DroppedPackets, Evidence, FailedServer, Failure, Leg, Record, RepeatedFlows, RevisedVerdict,
+    Server, Symptom,
+};
 use crate::{Code, SentPayload, VERSION};
 use jiff::Timestamp;
 use sha2::{Digest, Sha256};
@@ -81,7 +84,9 @@ impl Record {
             drops,
             events_lost,
             simulation,
+            failure,
         } = record;
+        let details = failure.as_ref().map(|failure| &failure.details).filter(|details| !details.is_empty());
         Self {
             version: Code::Borrowed(VERSION),
             time: epoch.at(*at),
@@ -123,13 +128,46 @@ impl Record {
             bytes_sent: *bytes_sent,
             bytes_received: *bytes_received,
             syn_retransmits: *syn_retransmits,
-            repeated: None,
+            repeated: failure.as_ref().filter(|failure| failure.count > 1).map(|failure| RepeatedFlows {
+                count: failure.count,
+                since: epoch.at(failure.since),
+                various: Vec::new(),
+            }),
+            failure: failure.as_deref().map(|failure| Box::new(failure.into())),
             legs: legs.iter().map(Leg::from).collect(),
             evidence: evidence.iter().map(Evidence::from).collect(),
             drops: drops.iter().map(DroppedPackets::from).collect(),
-            explanation: explanation.to_owned(),
+            explanation: details.map_or_else(|| explanation.to_owned(), |details| format!("{explanation} {details}")),
             remedy: remedy.to_owned(),
             events_lost: *events_lost,
+        }
+    }
+}
+
+impl From<&engine::Failure> for Failure {
+    fn from(failure: &engine::Failure) -> Self {
+        let engine::Failure {
+            count: _,
+            since: _,
+            status,
+            grpc_status,
+            written_by,
+            response_flag,
+            details: _,
+            server_pod,
+            fix,
+        } = failure;
+        Self {
+            status: *status,
+            grpc_status: *grpc_status,
+            written_by: written_by.map(|component| component.code().into()),
+            response_flag: response_flag.map(Code::Borrowed),
+            server: server_pod.as_ref().map(|PodIdentity { pod, workload, .. }| FailedServer {
+                namespace: pod.namespace.clone(),
+                pod: pod.name.clone(),
+                workload: workload.name.clone(),
+            }),
+            fix: fix.as_ref().map(|fix| crate::Fix::for_changes(&fix.changes)),
         }
     }
 }
@@ -301,7 +339,10 @@ fn micros(duration: Duration) -> u64 {
     duration.as_micros().try_into().unwrap_or(u64::MAX)
 }
 
-fn verdict_text(FlowRecord { verdict, outcome, server, .. }: &FlowRecord) -> VerdictText {
+fn verdict_text(FlowRecord { verdict, outcome, server, scope, symptom, .. }: &FlowRecord) -> VerdictText {
+    if let (VerdictScope::Failure, Some(symptom)) = (scope, symptom) {
+        return symptom.text();
+    }
     match (verdict.reason, outcome) {
         (None, FlowOutcome::StillConnecting) => verdict::still_connecting_text(),
         _ => verdict.text(server.is_outside()),
@@ -344,6 +385,7 @@ impl PublicCode for VerdictScope {
         match self {
             Self::Connection => "connection",
             Self::FirstRequest => "first-request",
+            Self::Failure => "failure",
         }
     }
 }
@@ -424,6 +466,9 @@ impl PublicCode for EvidenceKind {
             Self::Abandoned => "abandoned",
             Self::Refused => "refused",
             Self::Silent => "silent",
+            Self::Answer => "answer",
+            Self::Closed => "closed",
+            Self::Retransmit => "retransmit",
             Self::Unconfirmed => "unconfirmed",
         }
     }

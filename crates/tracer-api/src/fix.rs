@@ -23,12 +23,14 @@ use tracer_istio::walk::outcome::{Call, CallSource, Circumstances, ClientBytes, 
 use tracer_text::{commands, lines, read_json, shell_word};
 
 /// The fix of one call. [`crate::ExplainAnswer`] describes the fields.
-#[derive(Clone, PartialEq, Debug, Default, Serialize)]
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct Fix {
+    #[serde(deserialize_with = "lines")]
     pub patch: Option<String>,
     pub patched: Option<PatchedVerdict>,
+    #[serde(deserialize_with = "commands")]
     pub commands: Vec<String>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lowers_protection: Vec<String>,
 }
 

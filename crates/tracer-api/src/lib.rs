@@ -25,8 +25,8 @@ pub use impact::{
 };
 pub use inventory::{ClientConnections, ConnectionPeer, InventoryEnd, InventoryHeader, InventoryLine, SeenConnection};
 pub use record::{
-    Candidate, Client, DroppedPackets, Evidence, InvalidLine, JsonLine, LOSS_TEXT, Leg, Line, Loss, Record,
-    RepeatedFlows, RevisedVerdict, SentPayload, Server, Symptom, read_line, split_time,
+    Candidate, Client, DroppedPackets, Evidence, FailedServer, Failure, InvalidLine, JsonLine, LOSS_TEXT, Leg, Line,
+    Loss, Record, RepeatedFlows, RevisedVerdict, SentPayload, Server, Symptom, read_line, split_time,
 };
 pub use socket::{
     Backlog, DaemonVersion, EventCount, ExportStatus, FactsStatus, Hook, IstioVersion, KubernetesEventCounts,

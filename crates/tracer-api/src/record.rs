@@ -1,6 +1,6 @@
 //! Lines of the journal and of the live stream: records (`docs/records.md`) and notices of loss.
 
-use crate::{Code, VERSION};
+use crate::{Code, Fix, VERSION};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
@@ -80,6 +80,9 @@ pub struct Record {
     /// Present if the record stands for several flows. The record's other fields describe just one of these flows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repeated: Option<RepeatedFlows>,
+    /// Present if `scope` is `failure`, and in a rejected flow if the probes saw how its first request failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<Box<Failure>>,
     pub legs: Vec<Leg>,
     pub evidence: Vec<Evidence>,
     pub drops: Vec<DroppedPackets>,
@@ -149,10 +152,37 @@ pub struct RepeatedFlows {
     pub various: Vec<Code>,
 }
 
+/// How a request failed.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Failure {
+    /// The HTTP status that the client got. Null if the connection or the stream ended without one.
+    pub status: Option<u16>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub grpc_status: Option<u8>,
+    /// The component that wrote the status, with the same values as `ended_at`.
+    pub written_by: Option<Code>,
+    /// The flag that Envoy's access log has for such a request, such as `UC`.
+    pub response_flag: Option<Code>,
+    /// The pod behind the called Service, if the evidence shows which one failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub server: Option<FailedServer>,
+    /// The patch that prevents the failure.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fix: Option<Fix>,
+}
+
+/// The pod at which a request failed.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct FailedServer {
+    pub namespace: Name,
+    pub pod: Name,
+    pub workload: Name,
+}
+
 /// A problem that a call has although its route worked.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Symptom {
-    /// `answer-not-http`
+    /// `answer-not-http` or `application-error`
     pub code: Code,
     pub explanation: Code,
     pub remedy: Code,
@@ -248,7 +278,12 @@ impl Record {
         json_line(self)
     }
 
-    /// Returns the number of flows that this record stands for.
+    /// Returns whether the record stands for failed requests of a flow, and not for the flow itself.
+    pub fn is_failure(&self) -> bool {
+        self.scope == "failure"
+    }
+
+    /// Returns the number of flows that this record stands for, or of requests if it is a failure.
     pub fn flow_count(&self) -> u64 {
         self.repeated.as_ref().map_or(1, |repeated| repeated.count.max(1))
     }

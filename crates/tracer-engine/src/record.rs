@@ -8,6 +8,7 @@ use smallvec::SmallVec;
 use std::borrow::Cow;
 use std::net::IpAddr;
 use std::time::Duration;
+use tracer_istio::fix::Fix;
 use tracer_istio::mesh::facts::{Kind, UnreadObject};
 use tracer_istio::mesh::index::FactRequest;
 use tracer_istio::net::{Endpoint, Ktime, Name};
@@ -23,6 +24,9 @@ pub enum Record {
     End(FlowEnd),
     /// A connection attempt without an answer, emitted at the first and the third retransmission of its SYN.
     Connecting(Box<FlowRecord>),
+    /// Requests that failed on a flow whose own record does not report them. The record has the ID of that flow, the
+    /// scope [`VerdictScope::Failure`], and a [`Failure`]. It neither revises the flow nor counts as one.
+    Failure(Box<FlowRecord>),
     /// A count of packets that the kernel dropped.
     Drops(DropsRecord),
     /// The number of known objects of one kind, such as Service. It is emitted after each update of these objects.
@@ -73,6 +77,30 @@ pub struct FlowRecord {
     /// The number of kernel events that were lost during this flow. The lost events can belong to any flow.
     pub events_lost: u64,
     pub simulation: Simulation,
+    /// Set in every [`Record::Failure`], and in a rejected flow if the probes saw how its first request failed.
+    pub failure: Option<Box<Failure>>,
+}
+
+/// What is known of requests that failed in the same way.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Failure {
+    /// The number of failed requests. All have the same client pod and called address, but not always the same flow.
+    pub count: u64,
+    /// The time of the first of them. The record's `at` is the time of the last one, or of the flow's verdict.
+    pub since: Ktime,
+    /// The HTTP status that the client got. `None` if the connection or the stream ended without one.
+    pub status: Option<u16>,
+    pub grpc_status: Option<u8>,
+    /// The component that wrote the status, if that is known.
+    pub written_by: Option<Component>,
+    /// The flag that Envoy's access log has for such a request, such as `UC`.
+    pub response_flag: Option<&'static str>,
+    /// Whole sentences with the objects, times and limits of this case. They follow the reason's general text.
+    pub details: String,
+    /// The pod behind the called Service, if the evidence shows which one failed.
+    pub server_pod: Option<PodIdentity>,
+    /// The change of objects that prevents the failure. Its `repairs` are empty, because the route already works.
+    pub fix: Option<Fix>,
 }
 
 /// The simulation behind a verdict: its input and the outcomes that the evidence did not rule out. With this input,
@@ -182,8 +210,10 @@ pub enum Traffic {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum VerdictScope {
     Connection,
-    /// Only the first HTTP request. Later requests on the same connection are not seen.
+    /// Only the first HTTP request. Later requests get a record only if they fail.
     FirstRequest,
+    /// Only the requests that [`FlowRecord::failure`] counts.
+    Failure,
 }
 
 /// The state of a connection at the time of the record, or the way in which it ended.
@@ -258,6 +288,12 @@ pub enum EvidenceKind {
     Abandoned,
     Refused,
     Silent,
+    /// An error that was read after the first bytes, such as an HTTP status or RST_STREAM.
+    Answer,
+    /// The way in which a connection ended.
+    Closed,
+    /// Retransmissions on an established connection.
+    Retransmit,
     /// A part of the record may be forged, or was inferred. The text names this part.
     Unconfirmed,
 }

@@ -99,6 +99,16 @@ codes! {
         Abandoned = "abandoned",
         Dropped = "dropped",
         StalePodIp = "stale-pod-ip",
+        KeepAliveRace = "keep-alive-race",
+        ServerTerminating = "server-terminating",
+        ServerCrashed = "server-crashed",
+        ListenerDrained = "listener-drained",
+        CircuitBreakerOpen = "circuit-breaker-open",
+        RouteTimeout = "route-timeout",
+        ProxyIdleTimeout = "proxy-idle-timeout",
+        MeshHandshakeFailed = "mesh-handshake-failed",
+        ConnectionStateLost = "connection-state-lost",
+        PacketsLost = "packets-lost",
         Passthrough = "passthrough",
         SourceUncaptured = "source-uncaptured",
         AppMtls = "app-mtls",
@@ -158,6 +168,15 @@ codes! {
         NoReadyEndpoint = "no-ready-endpoint",
         /// For `refused`: the SYN was answered with an ICMP error instead of a RST.
         IcmpPortUnreachable = "icmp-port-unreachable",
+        AppExitedFirst = "app-exited-first",
+        SidecarExitedFirst = "sidecar-exited-first",
+        OomKilled = "oom-killed",
+        OutliersEjected = "outliers-ejected",
+        /// For `stale-pod-ip`: the client called a Service, and its proxy chose a pod that no longer exists.
+        ProxyOutOfDate = "proxy-out-of-date",
+        LargePacketsOnly = "large-packets-only",
+        PeerSilent = "peer-silent",
+        ConntrackFull = "conntrack-full",
     }
 }
 
@@ -184,6 +203,7 @@ codes! {
     /// A problem of a call that was delivered. It does not change the verdict.
     Symptom {
         AnswerNotHttp = "answer-not-http",
+        ApplicationError = "application-error",
     }
 }
 
@@ -248,7 +268,17 @@ impl Reason {
             | R::Unreachable
             | R::Abandoned
             | R::Dropped
-            | R::StalePodIp => Class::Rejected,
+            | R::StalePodIp
+            | R::KeepAliveRace
+            | R::ServerTerminating
+            | R::ServerCrashed
+            | R::ListenerDrained
+            | R::CircuitBreakerOpen
+            | R::RouteTimeout
+            | R::ProxyIdleTimeout
+            | R::MeshHandshakeFailed
+            | R::ConnectionStateLost
+            | R::PacketsLost => Class::Rejected,
             R::Passthrough | R::SourceUncaptured | R::AppMtls | R::SelfCall | R::NotInMesh => Class::Unmeshed,
             R::NoPayload | R::FactsContradictEvidence | R::FactsMissing => Class::Undetermined,
         }

@@ -128,7 +128,7 @@ impl<I: Iterator<Item = Result<TapeInput, TapeError>>> Iterator for Replay<I> {
 fn aggregate(record: Record, aggregator: &mut FlowAggregator, emit: &mut Emit<'_>) {
     match record {
         Record::Flow(flow) => aggregator.take_flow(flow, emit),
-        Record::Connecting(flow) => aggregator.take_interim(flow, emit),
+        Record::Connecting(flow) | Record::Failure(flow) => aggregator.take_interim(flow, emit),
         Record::End(_) | Record::Drops(_) | Record::Facts(_) | Record::Request { .. } => {}
     }
 }

@@ -410,7 +410,9 @@ impl RecordSinks {
         }
         match record {
             Record::Flow(flow) => self.aggregate(|aggregator, emit| aggregator.take_flow(flow, emit)),
-            Record::Connecting(flow) => self.aggregate(|aggregator, emit| aggregator.take_interim(flow, emit)),
+            Record::Connecting(flow) | Record::Failure(flow) => {
+                self.aggregate(|aggregator, emit| aggregator.take_interim(flow, emit))
+            }
             // Only the metrics need these.
             Record::End(_) | Record::Drops(_) => {}
             Record::Facts(facts) => self.status.set_facts(&facts, epoch),

@@ -178,6 +178,7 @@ impl Classification {
             drops: drop_summaries(flow),
             events_lost: flow.events_lost,
             simulation: Simulation { as_of, calls: self.calls, remaining: self.remaining },
+            failure: None,
             client,
             server,
         }
@@ -257,6 +258,7 @@ pub(crate) fn unmatched_syn_record(
         events_lost: 0,
         // There was no connection, so there is nothing to simulate.
         simulation: Simulation { as_of: *first, calls: SmallVec::new(), remaining: SmallVec::new() },
+        failure: None,
     })
 }
 

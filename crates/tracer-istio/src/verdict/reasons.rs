@@ -195,6 +195,9 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
     NoHealthyUpstream / HostUnknown:
         "The client's proxy had to look up the request's Host in DNS, as under ALLOW_ANY_DYNAMIC_DNS, and got no address, so it answered 503."
         "Send a Host that DNS can resolve in the client's pod, and check that the cluster's DNS works.",
+    NoHealthyUpstream / OutliersEjected:
+        "The Service has ready endpoints, but the client's proxy has ejected all of them after errors, so it answered 503."
+        "Repair the errors that came first; to keep some endpoints in use, lower `outlierDetection.maxEjectionPercent` in the DestinationRule.",
     NoHealthyUpstream / BackendMissing:
         "A route leads to a Service, port or subset that does not exist, so the client's proxy or a waypoint rejected the call."
         "Correct the destination of that route, or create the Service, port or subset.",
@@ -288,12 +291,63 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
     Dropped:
         "The kernel dropped packets of this connection, and the record has the drop reason."
         "Look up the drop reason: NETFILTER_DROP is a NetworkPolicy or firewall rule, TCP_LISTEN_OVERFLOW a full accept queue.",
+    Dropped / ConntrackFull:
+        "The node's conntrack table was full, so the kernel dropped the first packet of a new connection."
+        "Raise `net.netfilter.nf_conntrack_max` on the node (kube-proxy's `conntrack.maxPerCore`), or reuse connections instead of opening one per request.",
     StalePodIp:
         "The destination IP belonged to a pod that no longer exists."
         "Make the client resolve the address again: refresh its cached peers or DNS entries, and connect by name instead of IP.",
     StalePodIp / WaypointNotReady:
         "The client's ztunnel tried to reach the destination's waypoint at a pod that no longer exists."
         "Retry; if it continues, check the pods of the waypoint, and what the client's ztunnel knows of them (`istioctl ztunnel-config workloads`).",
+    StalePodIp / ProxyOutOfDate:
+        "The client called the Service, but its proxy's endpoints are old, so the proxy connected to a pod that no longer exists."
+        "Check whether the client's proxy reaches istiod on port 15012 (`istioctl proxy-status`); the client's application needs no change.",
+    KeepAliveRace:
+        "The application closed an idle connection just when the next request was sent on it, so it never read that request."
+        "Make the sender give up idle connections first: set `connectionPool.http.idleTimeout` in a DestinationRule (or, without a sidecar, the client's own idle timeout) below the application's idle time, or raise that time.",
+    ServerTerminating:
+        "The server's pod was being deleted, and stopped before the request was answered."
+        "Let the pod finish its open requests: add a `preStop` sleep, handle SIGTERM gracefully, and keep the sidecar running until the application has finished.",
+    ServerTerminating / AppExitedFirst:
+        "The server's pod was being deleted, and its application stopped while it still had requests to answer."
+        "Add a `preStop` sleep of a few seconds to the application's container, so that clients stop sending first, and make the application finish its open requests after SIGTERM.",
+    ServerTerminating / SidecarExitedFirst:
+        "The server's pod was being deleted, and its sidecar stopped while the application still had requests to answer."
+        "Use native sidecars, or raise `terminationDrainDuration` in the pod's `proxy.istio.io/config` above the longest request, with `terminationGracePeriodSeconds` above that.",
+    ServerCrashed:
+        "A container of the server's pod exited, although the pod was not being deleted."
+        "Read the container's last output (`kubectl logs --previous`) and the pod's events, which also show a failed liveness probe.",
+    ServerCrashed / OomKilled:
+        "The kernel killed a container of the server's pod, because memory ran out."
+        "Raise the container's memory limit, or find out what uses the memory.",
+    ListenerDrained:
+        "A change of the configuration replaced a proxy's listener, and after the drain time the proxy closed this connection although it was in use."
+        "Make the client reconnect and retry, or change the object when interruptions are acceptable; a longer `drainDuration` only delays the close.",
+    CircuitBreakerOpen:
+        "A proxy's connection pool for this destination was at its limit, so the proxy answered 503 without sending the request."
+        "Check why the destination is slow; if the load is normal, raise the limits in `trafficPolicy.connectionPool` of the DestinationRule.",
+    RouteTimeout:
+        "The answer took longer than the route's timeout, so the proxy ended the request."
+        "Check why the application is slow, or raise the route's timeout; give streams a route without a timeout.",
+    ProxyIdleTimeout:
+        "A proxy closed the connection after its idle timeout, and the client still needed it."
+        "Make the client send heartbeats or renew idle connections earlier, or raise `connectionPool.tcp.idleTimeout` in a DestinationRule; TCP keep-alive probes do not count as activity.",
+    MeshHandshakeFailed:
+        "The mutual TLS handshake between the two proxies failed, because one of them did not accept the other's certificate."
+        "Check the validity and the root of both certificates (`istioctl proxy-config secret`), and whether both proxies reach istiod on port 15012.",
+    ConnectionStateLost:
+        "Conntrack forgot the connection, so its packets left without the usual address translation and the peer reset it."
+        "Check what removes conntrack entries: a flush, a full table, or `nf_conntrack_tcp_timeout_established` below the connection's idle time; for packets that conntrack considers invalid, set `nf_conntrack_tcp_be_liberal` to 1.",
+    PacketsLost:
+        "An established connection hung for seconds, because the peer acknowledged none of the retransmissions."
+        "Look for packet loss between the two pods: a NetworkPolicy or firewall rule that is newer than the connection, a route, or the MTU.",
+    PacketsLost / LargePacketsOnly:
+        "The peer is alive, but a large segment never reached it, so the MTU of the path is the suspect."
+        "Compare the pods' MTU with that of the path, minus the overhead of tunnels and encryption, and let ICMP `fragmentation needed` pass.",
+    PacketsLost / PeerSilent:
+        "The peer stopped answering without a FIN or a reset: its pod or node is gone, or something drops all packets."
+        "Check the peer's pod and node, and the NetworkPolicies and firewalls on the way; `connectionPool.tcp.tcpKeepalive` in a DestinationRule finds dead peers of idle connections.",
     Passthrough:
         "The client's proxy has no route for this address and forwarded the bytes unchanged."
         "If the call needs mutual TLS, declare the port in a headless Service that selects the pod.",

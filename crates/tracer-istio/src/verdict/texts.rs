@@ -83,6 +83,10 @@ impl Symptom {
                 remedy: "Check whether this port uses another protocol; if it is HTTP, `curl -v` within the application's pod shows the error.",
                 fix_goal: FixGoal::Nothing,
             },
+            Symptom::ApplicationError => text(
+                "The request was delivered, and the application answered with an error.",
+                "Read the application's log: the route works, and no proxy on it wrote this answer.",
+            ),
         }
     }
 }

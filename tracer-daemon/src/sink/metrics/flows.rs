@@ -157,7 +157,7 @@ impl FlowMetrics {
             Record::End(end) => self.count_end(end),
             Record::Drops(drops) => self.count_drops(drops),
             // A connection attempt is counted when it ends. The metrics of facts are in `DaemonMetrics`.
-            Record::Connecting(_) | Record::Facts(_) | Record::Request { .. } => {}
+            Record::Connecting(_) | Record::Failure(_) | Record::Facts(_) | Record::Request { .. } => {}
         }
     }
 
