@@ -37,6 +37,10 @@ pub struct ObserveRequest {
     /// Whether the answer begins with a [`Status`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub status: bool,
+    /// With `Backlog::All`, asks for the records from this time on, oldest first. The daemon then also searches its
+    /// journal and the failures that it keeps apart. Older daemons ignore the field and send their backlog.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub since: Option<Timestamp>,
 }
 
 /// A text filter for records. A line passes if it contains at least one text of every group. For example,
@@ -96,6 +100,12 @@ pub struct Status {
     #[serde(default)]
     pub istio: Vec<IstioVersion>,
     pub records: RecordCounts,
+    /// The journal has all records from this time on. Absent if the daemon has no journal file to search.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub journal_since: Option<Timestamp>,
+    /// The daemon has all failures and rejected flows from this time on. Absent if it ignores `ObserveRequest::since`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failures_since: Option<Timestamp>,
     /// Null if `--events` is off, or if there has been no Kubernetes Event yet.
     #[serde(default)]
     pub kubernetes_events: Option<KubernetesEventCounts>,

@@ -106,6 +106,7 @@ impl ObserveOptions {
             follow: self.follow,
             texts: self.filters.search_texts(matches!(self.source, RecordSource::AllNodes(..))),
             status: false,
+            since: None,
         }
     }
 

@@ -87,6 +87,8 @@ fn write_text(status: &Status, out: &mut (impl Write + ?Sized)) -> io::Result<()
         facts_files: _,
         istio: _,
         records,
+        journal_since: _,
+        failures_since: _,
         kubernetes_events,
         export,
         memory,

@@ -101,7 +101,8 @@ async fn read_records(
     if let RecordSource::Journal(path) = source {
         return journal_search::search_journal(path, subject, range);
     }
-    let request = ObserveRequest { backlog: Backlog::All, follow: false, texts: subject.search_texts(), status: true };
+    let texts = subject.search_texts();
+    let request = ObserveRequest { backlog: Backlog::All, follow: false, texts, status: true, since: None };
     let full_name = subject.namespace.clone().map(|namespace| PodName { namespace, name: subject.name.clone() });
     let mut stream = RecordStream::open_for(source, request, full_name).await?;
     // With `--all-nodes`, progress messages show rejected flows while some nodes have not answered yet. Limit these

@@ -299,6 +299,8 @@ impl DaemonStatus {
             facts_files: self.facts_files.get().cloned().unwrap_or_default(),
             istio: self.with_state(|state| state.istio.iter().cloned().collect()),
             records: RecordCounts { oldest: self.hub.oldest(), ..self.record_counts() },
+            journal_since: None,
+            failures_since: None,
             kubernetes_events: self.with_state(|state| state.kubernetes_events.clone()),
             export: self.export.as_deref().map(ExportCounts::status),
             memory: MemoryUsage { rss_anon_bytes: usage.rss_anon, rss_bytes: usage.rss },

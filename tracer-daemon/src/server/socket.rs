@@ -192,7 +192,7 @@ async fn answer(
                 format!("cannot search for {} texts; at most {} are possible", texts.len(), SearchTexts::MAX_TEXTS);
             send(write, Refusal { error }.to_line().as_bytes()).await
         }
-        Request::Observe(ObserveRequest { backlog, follow: is_following, texts, status }) => {
+        Request::Observe(ObserveRequest { backlog, follow: is_following, texts, status, since: _ }) => {
             let (records, receiver) = state.hub.subscribe();
             // The status shows whether records were evicted from the backlog, so read it after `subscribe` has copied
             // the backlog. In the opposite order, a record could be evicted between the two steps. The copy would lack

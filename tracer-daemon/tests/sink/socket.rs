@@ -91,6 +91,8 @@ fn status() -> Status {
         facts_files: Vec::new(),
         istio: vec![IstioVersion { revision: "default".into(), version: Some("1.30.3".into()) }],
         records: RecordCounts::default(),
+        journal_since: None,
+        failures_since: None,
         kubernetes_events: None,
         export: None,
         memory: MemoryUsage::default(),
