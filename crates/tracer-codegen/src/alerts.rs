@@ -7,6 +7,7 @@ use std::fmt::{self, Write as _};
 pub(crate) enum Alert {
     Rejected,
     Unanswered,
+    Failed,
     Dropped,
     Plaintext,
     Contradictions,
@@ -16,9 +17,10 @@ pub(crate) enum Alert {
 }
 
 impl Alert {
-    pub(crate) const ALL: [Alert; 8] = [
+    pub(crate) const ALL: [Alert; 9] = [
         Alert::Rejected,
         Alert::Unanswered,
+        Alert::Failed,
         Alert::Dropped,
         Alert::Plaintext,
         Alert::Contradictions,
@@ -31,6 +33,7 @@ impl Alert {
         match self {
             Alert::Rejected => "MeshTracerFlowsRejected",
             Alert::Unanswered => "MeshTracerFlowsUnanswered",
+            Alert::Failed => "MeshTracerRequestsFailed",
             Alert::Dropped => "MeshTracerPacketsDropped",
             Alert::Plaintext => "MeshTracerPlaintextInMesh",
             Alert::Contradictions => "MeshTracerFactsContradictEvidence",
@@ -44,6 +47,9 @@ impl Alert {
         match self {
             Alert::Rejected => "the mesh rejects or stalls connections between two workloads",
             Alert::Unanswered => "connections between two workloads are refused or not answered",
+            Alert::Failed => {
+                "requests between two workloads fail, and not because the application answers with an error"
+            }
             Alert::Dropped => "the kernel drops packets of connections between pods",
             Alert::Plaintext => {
                 "connections to pods of the mesh use plaintext, and will fail once the destination is STRICT"
@@ -69,6 +75,10 @@ impl Alert {
                 "sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason) \
                  (rate(meshtracer_flow_rejections_total{reason=~\"app-not-listening|refused|timed-out|unreachable|abandoned|stale-pod-ip\"}[5m])) > 0"
             }
+            Alert::Failed => {
+                "sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason, cause) \
+                 (rate(meshtracer_failures_total{reason!=\"application-error\"}[5m])) > 0"
+            }
             Alert::Dropped => {
                 "sum by (reason, destination_workload, destination_workload_namespace) (rate(meshtracer_drops_total{reason!=\"NO_SOCKET\"}[5m])) > 0"
             }
@@ -87,7 +97,12 @@ impl Alert {
     /// Returns how long the expression must hold before the alert fires.
     fn duration(self) -> &'static str {
         match self {
-            Alert::Rejected | Alert::Unanswered | Alert::Dropped | Alert::Contradictions | Alert::Lost => "5m",
+            Alert::Rejected
+            | Alert::Unanswered
+            | Alert::Failed
+            | Alert::Dropped
+            | Alert::Contradictions
+            | Alert::Lost => "5m",
             Alert::Plaintext | Alert::Unsynced | Alert::Detached => "15m",
         }
     }
@@ -95,7 +110,9 @@ impl Alert {
     /// Returns the severity: `warning` if connections fail, or if flows or facts are missing.
     fn severity(self) -> &'static str {
         match self {
-            Alert::Rejected | Alert::Unanswered | Alert::Dropped | Alert::Lost | Alert::Unsynced => "warning",
+            Alert::Rejected | Alert::Unanswered | Alert::Failed | Alert::Dropped | Alert::Lost | Alert::Unsynced => {
+                "warning"
+            }
             Alert::Plaintext | Alert::Contradictions | Alert::Detached => "info",
         }
     }
@@ -103,7 +120,7 @@ impl Alert {
     /// Returns a template that names what is affected, such as two workloads or a node.
     fn summary(self) -> &'static str {
         match self {
-            Alert::Rejected => {
+            Alert::Rejected | Alert::Failed => {
                 "{{ $labels.source_workload_namespace }}/{{ $labels.source_workload }} -> \
                  {{ $labels.destination_workload_namespace }}/{{ $labels.destination_workload }}: \
                  {{ $labels.reason }} ({{ $labels.cause }})"
@@ -124,7 +141,9 @@ impl Alert {
     /// Returns the path of the alert's documentation in this repository.
     fn runbook(self) -> &'static str {
         match self {
-            Alert::Rejected | Alert::Unanswered | Alert::Plaintext => "docs/reasons.md#{{ $labels.reason }}",
+            Alert::Rejected | Alert::Unanswered | Alert::Failed | Alert::Plaintext => {
+                "docs/reasons.md#{{ $labels.reason }}"
+            }
             Alert::Dropped => "docs/reasons.md#dropped",
             Alert::Contradictions => "docs/reasons.md#facts-contradict-evidence",
             Alert::Lost | Alert::Unsynced | Alert::Detached => "docs/reasons.md#alerts",

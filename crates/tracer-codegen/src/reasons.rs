@@ -150,6 +150,9 @@ const SOCKETS: &str = "kubectl exec SERVER -- ss -ltn   # the listening sockets"
 const ZTUNNEL: &str = "istioctl ztunnel-config workloads | grep IP   # PROTOCOL: HBONE or TCP";
 const OUTBOUND_POLICY: &str =
     "kubectl get configmap istio -n istio-system -o yaml | grep -A2 outboundTrafficPolicy; kubectl get sidecar -A";
+const RULES: &str = "kubectl get destinationrule -A -o yaml";
+const PROXY_STATUS: &str = "istioctl proxy-status   # whether the proxies have the latest configuration";
+const STOPPED_PODS: &str = "kubectl get events -A --field-selector reason=Killing";
 
 const DELIVERED_HTTP: &str = "Source: `200 - via_upstream` on `outbound|PORT||SERVICE` with the destination IP as upstream host; destination: `200 - via_upstream` on `inbound|PORT||`.";
 const DELIVERED_TCP: &str = "Source: `0 -` (TCP) on `outbound|PORT||SERVICE`; destination: `0 -` on `inbound|PORT||`.";
@@ -225,7 +228,7 @@ fn diagnosis(reason: Reason) -> Diagnosis {
         ),
         R::TlsWithoutMeshCertificate => (
             "Destination: `0 -` with downstream transport failure `TLS_error…PEER_DID_NOT_RETURN_A_CERTIFICATE`. Source: `0 -` (TCP) with bytes in both directions, so it looks like a success. But these bytes are only the TLS handshake and a TLS alert.",
-            &[DESCRIBE, POLICIES, "kubectl get destinationrule -A -o yaml", SERVER_LOG],
+            &[DESCRIBE, POLICIES, RULES, SERVER_LOG],
             Some(Alert::Rejected),
         ),
         R::TlsToHttpPort => (
@@ -248,7 +251,7 @@ fn diagnosis(reason: Reason) -> Diagnosis {
             &[
                 CLUSTERS,
                 DESCRIBE,
-                "kubectl get destinationrule -A -o yaml",
+                RULES,
                 "kubectl get pod SERVER -o yaml | grep -A16 -E 'istio-init|traffic.sidecar.istio.io'",
             ],
             Some(Alert::Rejected),
@@ -341,9 +344,98 @@ fn diagnosis(reason: Reason) -> Diagnosis {
             Some(Alert::Dropped),
         ),
         R::StalePodIp => (
-            "Source: as for `unreachable`, `timed-out` or `refused`, on `PassthroughCluster`.",
-            &[IP_OWNER, SLICES, "kubectl get events -A --field-selector reason=Killing"],
+            "Source: as for `unreachable`, `timed-out` or `refused`, on `PassthroughCluster`. If the proxy is out of date: `503 URX,UF` on `outbound|PORT||SERVICE`, with the deleted pod as upstream host.",
+            &[IP_OWNER, SLICES, STOPPED_PODS, PROXY_STATUS],
             Some(Alert::Unanswered),
+        ),
+        R::KeepAliveRace => (
+            "Destination: `503 UC upstream_reset_before_response_started{connection_termination}` on `inbound|PORT||`. Source: `503 - via_upstream`, or `503 UC` if the server has no sidecar.",
+            &[
+                SERVER_LOG,
+                "istioctl proxy-config clusters SERVER --direction inbound -o json | grep idleTimeout",
+                RULES,
+            ],
+            Some(Alert::Failed),
+        ),
+        R::ServerTerminating => (
+            "If the application exits first, the destination logs `503 UC` or `503 URX,UF`, and the source `503 - via_upstream`. If the sidecar exits first, the destination logs nothing, and the source `503 UC`, or `200 UC` for a stream whose response had begun.",
+            &[
+                STOPPED_PODS,
+                "kubectl get pod SERVER -o yaml | grep -A4 -E 'preStop|terminationGracePeriod|terminationDrainDuration'   # on a pod that replaced it",
+                CLIENT_LOG,
+            ],
+            Some(Alert::Failed),
+        ),
+        R::ServerCrashed => (
+            "Destination: `503 UC` for the open requests, then `503 URX,UF` until the restart. Source: `503 - via_upstream`, then `503 UH` while no endpoint is ready.",
+            &[
+                "kubectl describe pod SERVER | grep -A5 'Last State'   # the reason and the exit status",
+                "kubectl logs SERVER --previous",
+                SERVER_LOG,
+            ],
+            Some(Alert::Failed),
+        ),
+        R::ListenerDrained => (
+            "No flag: both proxies log `0 -` (TCP). The connection ends one drain time, by default 45 s, after the change.",
+            &[
+                "kubectl exec SERVER -c istio-proxy -- pilot-agent request GET 'config_dump?resource=dynamic_listeners' | grep last_updated",
+                "kubectl logs -n istio-system deployment/istiod --since=10m | grep 'Push debounce stable'   # the changed objects",
+            ],
+            Some(Alert::Failed),
+        ),
+        R::CircuitBreakerOpen => (
+            "The proxy whose pool is full, usually the source: `503 UO upstream_reset_before_response_started{overflow}`; TCP chain: `0 UO`.",
+            &[
+                "istioctl proxy-config clusters CLIENT --fqdn SERVICE --port PORT -o json | grep -A10 circuitBreakers",
+                RULES,
+                CLIENT_LOG,
+            ],
+            Some(Alert::Failed),
+        ),
+        R::RouteTimeout => (
+            "Source: `504 UT response_timeout`; destination: `0 DC`. For a gRPC stream whose response had begun, the source logs `200 UT` or `200 UR`, and the destination `200 DR` or `200 -`.",
+            &[
+                "istioctl proxy-config routes CLIENT --name PORT -o json | grep -i timeout",
+                "kubectl get virtualservice,httproute -A -o yaml",
+                CLIENT_LOG,
+            ],
+            Some(Alert::Failed),
+        ),
+        R::ProxyIdleTimeout => (
+            "No flag: both proxies log `0 -` (TCP). The connection ends one idle timeout, by default 1 h, after its last byte.",
+            &[
+                "istioctl proxy-config listeners CLIENT --port PORT -o json | grep idleTimeout   # no output: the default",
+                RULES,
+            ],
+            Some(Alert::Failed),
+        ),
+        R::MeshHandshakeFailed => (
+            "Source: `503 URX,UF` (HTTP) or `0 UF,URX` (TCP), with an upstream transport failure such as `TLS_error…CERTIFICATE_VERIFY_FAILED…certificate_has_expired`. Destination: no line for the request.",
+            &[
+                "istioctl proxy-config secret SERVER   # VALID CERT and NOT AFTER",
+                "istioctl proxy-config secret CLIENT",
+                PROXY_STATUS,
+                CLIENT_LOG,
+            ],
+            Some(Alert::Failed),
+        ),
+        R::ConnectionStateLost => (
+            "Both proxies: `DC`, as if the client had disconnected. The status is 200 if the response had begun.",
+            &[
+                "conntrack -S   # invalid, drop and early_drop; in the pod and on its node",
+                "sysctl net.netfilter.nf_conntrack_tcp_timeout_established net.netfilter.nf_conntrack_tcp_be_liberal",
+            ],
+            Some(Alert::Failed),
+        ),
+        R::PacketsLost => (
+            "None while the connection hangs. Source: `0 DC` when the client gives up. The destination can log `200 -` for a response that never arrived.",
+            &[
+                "kubectl exec SERVER -- ss -tin   # retrans, backoff and pmtu; also in the client's pod",
+                "kubectl exec CLIENT -- cat /sys/class/net/eth0/mtu",
+                IP_OWNER,
+                "kubectl get nodes -o wide",
+            ],
+            Some(Alert::Failed),
         ),
         R::Passthrough => (
             "Source: `0 -` or `200 - via_upstream` on `PassthroughCluster`. Destination: on `inbound|PORT||` if a Service declares the port, and otherwise on `InboundPassthroughCluster`. The destination's listener also logs a line with a TLS error, which comes from protocol detection and is harmless.",
@@ -368,12 +460,7 @@ fn diagnosis(reason: Reason) -> Diagnosis {
         ),
         R::FactsContradictEvidence => (
             "Compare the lines of both proxies for this connection. Their upstream cluster and response flags show whether the facts or the evidence are right.",
-            &[
-                "mesh-tracer status   # the age of the facts, and lost events",
-                CLIENT_LOG,
-                SERVER_LOG,
-                "istioctl proxy-status   # whether the proxies have the latest configuration",
-            ],
+            &["mesh-tracer status   # the age of the facts, and lost events", CLIENT_LOG, SERVER_LOG, PROXY_STATUS],
             Some(Alert::Contradictions),
         ),
         R::FactsMissing => (
