@@ -203,6 +203,7 @@ fn pod(number: u32) -> Fact {
         created: Timestamp(1),
         gone: false,
         ready: true,
+        lifecycle: None,
         ips: [ip(number)].into_iter().collect(),
         node: node_name(number % NODES),
         host_network: false,
@@ -210,7 +211,7 @@ fn pod(number: u32) -> Fact {
         workload: Workload { kind: "Deployment".into(), name: app.as_str().into() },
         enrolment: Arc::new(Enrolment::Sidecar(sidecar())),
         tls_mode_istio: true,
-        template: Arc::new(PodTemplate { service_account: app.as_str().into(), named_ports }),
+        template: Arc::new(PodTemplate { service_account: app.as_str().into(), named_ports, ..PodTemplate::default() }),
     })
 }
 

@@ -4,10 +4,15 @@
 //!    the call. The modules `routes` and `mutual_tls` build the objects of each proposal.
 //! 2. `FixPlan` temporarily applies each proposal to the facts, and simulates the call again. It accepts a proposal
 //!    that repairs the call and breaks no other call.
+//!
+//! The module `idle_timeout` has the fix for a keep-alive race, which the simulation cannot reproduce.
 
+mod idle_timeout;
 mod mutual_tls;
 mod proposals;
 mod routes;
+
+pub use idle_timeout::shorten_idle_timeout;
 
 use crate::mesh::endpoint_controller::change_slices;
 use crate::mesh::facts::{Fact, MtlsMode, ObjectKey, Pod};

@@ -12,6 +12,8 @@ pub mod mesh;
 pub mod walk;
 pub mod party;
 pub mod predict;
+pub mod limits;
+pub mod timeline;
 pub mod explain;
 pub mod fix;
 pub mod impact;

@@ -18,6 +18,7 @@
 //! | `request_authentication`, `authorization` | which requests a workload accepts |
 //! | `extensions` | the EnvoyFilters and WasmPlugins that change the configuration of a call |
 //! | `destination_rule` | the traffic policy that a client's proxy applies to a destination |
+//! | `connection_pool` | the limits that a sidecar applies to its own application |
 //! | `endpoint_controller` | the EndpointSlices that Kubernetes writes for a Service |
 //! | `waypoint` | the waypoint in front of a pod or Service in ambient mode, and its routes and policies |
 //! | `xds` | listeners, routes and clusters that istiod pushes to a proxy (S2 to S6, D2) |
@@ -27,6 +28,7 @@
 
 pub mod authorization;
 pub mod capture;
+pub(crate) mod connection_pool;
 pub(crate) mod destination_rule;
 pub(crate) mod endpoint_controller;
 pub(crate) mod extensions;

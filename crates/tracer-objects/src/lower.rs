@@ -8,6 +8,7 @@ mod extensions;
 mod gateway_api;
 mod istio;
 mod kubernetes;
+mod limits;
 mod pod;
 mod security;
 mod values;

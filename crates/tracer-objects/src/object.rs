@@ -6,12 +6,14 @@
 mod gateway_api;
 mod istio;
 mod kubernetes;
+mod limits;
 mod protobuf;
 mod repair;
 
 pub use gateway_api::*;
 pub use istio::*;
 pub use kubernetes::*;
+pub use limits::*;
 pub use protobuf::{ProtobufList, ProtobufMessage, ResponseContent};
 
 use serde::de::{DeserializeSeed, Error};

@@ -3,6 +3,7 @@
 //! only some of them.
 
 use serde_json::{Map, Value, json};
+use std::time::Duration;
 use tracer_istio::mesh::facts::{
     ClientTls, ClientTlsMode, DestinationRule, ExportTo, Fact, Labels, MtlsMode, PeerAuthentication, Pod, Service,
     ServiceEntry, ServiceEntryResolution, ServiceKind, ServicePort, Sidecar, TargetPort, TrafficPolicy, Transport,
@@ -111,6 +112,11 @@ fn diff_destination_rules(before: &DestinationRule, after: &DestinationRule) -> 
     if let (Some(tls), true) = (&after.tls, after.tls != before.tls) {
         patch = merge_patch(json!({"spec": {"trafficPolicy": {"tls": changed_tls_fields(before.tls.as_ref(), tls)}}}));
     }
+    if let Some(timeout) = http_idle_timeout(&after).filter(|timeout| Some(*timeout) != http_idle_timeout(&before)) {
+        for fields in [&mut patch.fields, &mut patch.merge] {
+            fields["spec"]["trafficPolicy"]["connectionPool"] = idle_timeout_pool(timeout);
+        }
+    }
     let mut ports = Vec::new();
     for (index, (known, port)) in before.port_level.iter().zip(&after.port_level).enumerate() {
         let (Some(tls), true) = (&port.1.tls, known != port) else { continue };
@@ -131,6 +137,20 @@ fn diff_destination_rules(before: &DestinationRule, after: &DestinationRule) -> 
         patch.fields["spec"]["trafficPolicy"]["portLevelSettings"] = ports.into();
     }
     patch
+}
+
+fn http_idle_timeout(policy: &TrafficPolicy) -> Option<Duration> {
+    policy.pool.as_ref()?.http_idle_timeout
+}
+
+/// Returns a `connectionPool` with this timeout. It is the only field of a pool that a fix sets.
+fn idle_timeout_pool(timeout: Duration) -> Value {
+    let text = if timeout.subsec_millis() == 0 {
+        format!("{}s", timeout.as_secs())
+    } else {
+        format!("{}ms", timeout.as_millis())
+    };
+    json!({"http": {"idleTimeout": text}})
 }
 
 /// Returns the changed TLS fields. If the fix removes `subjectAltNames`, the result sets that field to null, which
@@ -279,7 +299,14 @@ fn new_peer_authentication(policy: &PeerAuthentication) -> Value {
 
 fn new_destination_rule(rule: &DestinationRule) -> Value {
     let ports = rule.traffic_policy.iter().flat_map(|policy| &policy.port_level).filter_map(port_settings);
-    json!({"spec": {"host": &*rule.host, "trafficPolicy": {"portLevelSettings": ports.collect::<Value>()}}})
+    let (ports, mut policy): (Vec<Value>, _) = (ports.collect(), Map::new());
+    if let Some(timeout) = rule.traffic_policy.as_ref().and_then(http_idle_timeout) {
+        policy.insert("connectionPool".to_owned(), idle_timeout_pool(timeout));
+    }
+    if !ports.is_empty() {
+        policy.insert("portLevelSettings".to_owned(), ports.into());
+    }
+    json!({"spec": {"host": &*rule.host, "trafficPolicy": policy}})
 }
 
 fn port_settings((port, policy): &(u16, TrafficPolicy)) -> Option<Value> {

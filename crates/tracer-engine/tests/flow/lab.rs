@@ -468,6 +468,7 @@ impl Cluster {
             protocol_detection_timeout: std::time::Duration::ZERO,
             service_entry_visibility: None,
             min_health_percent: 0,
+            limits: tracer_istio::mesh::facts::MeshLimits::default(),
             authorization_providers: Vec::new(),
         }));
         self
@@ -565,6 +566,7 @@ fn pod_fact(name: &str, address: &str, enrolment: Enrolment) -> Pod {
         created: Timestamp(1),
         gone: false,
         ready: true,
+        lifecycle: None,
         ips: [ip(address)].into_iter().collect(),
         node: "node-1".into(),
         host_network: false,

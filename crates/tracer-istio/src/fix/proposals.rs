@@ -151,11 +151,21 @@ impl<'a> FixContext<'a> {
 
     /// Returns an unused key for a new object: `web-headless`, or `web-headless-2` if `web-headless` exists.
     pub(super) fn unused_key(&self, kind: Kind, namespace: &Name, stem: &str, suffix: &str) -> Option<ObjectKey> {
-        let numbered = (2..10).map(|number| format!("{suffix}-{number}"));
-        let mut keys =
-            [suffix.to_owned()].into_iter().chain(numbered).map(|suffix| object_key(namespace, stem, &suffix));
-        keys.find(|key| !self.index.has_object(kind, key))
+        find_unused_key(self.index, kind, namespace, stem, suffix)
     }
+}
+
+/// Returns the first of `STEM-SUFFIX`, `STEM-SUFFIX-2` and so on that no object of this kind has.
+pub(super) fn find_unused_key(
+    index: &Index,
+    kind: Kind,
+    namespace: &Name,
+    stem: &str,
+    suffix: &str,
+) -> Option<ObjectKey> {
+    let numbered = (2..10).map(|number| format!("{suffix}-{number}"));
+    let mut keys = [suffix.to_owned()].into_iter().chain(numbered).map(|suffix| object_key(namespace, stem, &suffix));
+    keys.find(|key| !index.has_object(kind, key))
 }
 
 /// Returns a key whose name is valid for every kind: it has only lower case letters, digits and dashes.

@@ -120,6 +120,27 @@ impl<'a> MergedDestinationRule<'a> {
         }
     }
 
+    /// Returns a setting of one Envoy cluster, and the rule that has it. `get` reads the setting from a policy. The
+    /// policies have the same priorities as in [`policy`](Self::policy).
+    pub(crate) fn find_setting<T>(
+        &self,
+        port: u16,
+        subset: Option<&str>,
+        get: impl Fn(&'a TrafficPolicy) -> Option<T>,
+    ) -> Option<(&'a ObjectKey, T)> {
+        let mut subsets = self.rules.iter().flat_map(|&rule| rule.subsets.iter().map(move |own| (rule, own)));
+        if let Some((rule, subset)) = subsets.find(|(_, own)| Some(&*own.name) == subset)
+            && let Some(policy) = &subset.traffic_policy
+        {
+            let setting = get(port_policy(policy, port));
+            if setting.is_some() || policy.port_level.iter().any(|(number, _)| *number == port) {
+                return setting.map(|setting| (&rule.key, setting));
+            }
+        }
+        let rule = self.host_rule()?;
+        Some((&rule.key, get(port_policy(rule.traffic_policy.as_ref()?, port))?))
+    }
+
     /// Returns the labels of the endpoints in a subset. Returns `None` if no rule declares the subset. Then Envoy has
     /// no cluster for the subset.
     pub(crate) fn subset_labels(&self, name: &str) -> Option<&'a Labels> {

@@ -9,6 +9,8 @@ mod gateway_api;
 mod istio;
 mod kubernetes;
 mod labels;
+mod lifecycle;
+mod limits;
 mod security;
 
 pub use extensions::{EnvoyFilter, EnvoyPatch, PatchContext, PatchTarget, TrafficSelector, WasmPlugin};
@@ -28,6 +30,8 @@ pub use kubernetes::{
 };
 pub(crate) use labels::LabelPairs;
 pub use labels::{LabelExpression, LabelOperator, LabelSelector, Labels};
+pub use lifecycle::{ContainerExit, PodLifecycle, ShutdownSettings};
+pub use limits::{ConnectionPool, MeshLimits, ProxySettings, RouteTimeout, RouteTimeouts};
 pub use security::{
     Attribute, AttributeMatch, AuthorizationAction, AuthorizationPolicy, AuthorizationRule, JwtRule, MtlsMode,
     PeerAuthentication, PolicyTarget, RequestAuthentication,

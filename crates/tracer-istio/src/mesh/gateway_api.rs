@@ -170,6 +170,7 @@ fn convert_http_rules<'r>(
             route: if has_weight { convert_backends(&rule.backends) } else { Vec::new() },
             response: rule.redirect.or((!has_weight).then_some(NO_WEIGHT_STATUS)),
             rewrites: rule.rewrites,
+            timeouts: rule.timeouts.clone(),
             delegate: None,
         };
         let any = port.map(|port| HttpMatch { port: Some(port), ..HttpMatch::default() });

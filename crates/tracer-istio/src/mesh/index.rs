@@ -25,9 +25,9 @@ pub use owners::{AddressOwner, Attribution, DataplaneMode, PodIdentity, UnknownR
 pub(crate) use typical_clients::ClientKind;
 
 use super::facts::{
-    AuthorizationPolicy, ControlPlane, Delta, DestinationRule, EnvoyFilter, ExportTo, Kind, MeshConfig, Namespace,
-    Node, ObjectKey, OutboundPolicy, PeerAuthentication, Pod, RequestAuthentication, RouteParentKind, Sidecar,
-    Timestamp, WasmPlugin,
+    AuthorizationPolicy, ControlPlane, Delta, DestinationRule, EnvoyFilter, ExportTo, Kind, MeshConfig, MeshLimits,
+    Namespace, Node, ObjectKey, OutboundPolicy, PeerAuthentication, Pod, RequestAuthentication, RouteParentKind,
+    Sidecar, Timestamp, WasmPlugin,
 };
 use super::gateway_api::{HostRoutes, RouteObject};
 use super::hosts::HostMap;
@@ -181,6 +181,11 @@ impl Index {
     /// Returns the Kubernetes Service with this key.
     pub fn service(&self, key: &ObjectKey) -> Option<&Arc<RegistryService>> {
         self.services.service(key)
+    }
+
+    /// Returns one service for each host of a ServiceEntry.
+    pub(crate) fn service_entry(&self, key: &ObjectKey) -> &[Arc<RegistryService>] {
+        self.services.entry(key).map_or(&[], |services| services)
     }
 
     /// Returns when a ServiceEntry was created.
@@ -517,6 +522,7 @@ fn istio_defaults() -> MeshConfig {
         protocol_detection_timeout: Duration::ZERO,
         service_entry_visibility: None,
         min_health_percent: 0,
+        limits: MeshLimits::default(),
         authorization_providers: Vec::new(),
     }
 }

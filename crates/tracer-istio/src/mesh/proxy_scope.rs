@@ -3,8 +3,8 @@
 //! Service, or one host of a ServiceEntry.
 
 use super::facts::{
-    ControlPlane, EgressListener, Enrolment, ExportTo, IstioPort, LabelExpression, LabelOperator, LabelSelector,
-    Labels, MeshConfig, ObjectKey, OutboundPolicy, Pod, ServiceEntryVisibility, Sidecar, VirtualService, Visibility,
+    ControlPlane, EgressListener, ExportTo, IstioPort, LabelExpression, LabelOperator, LabelSelector, Labels,
+    MeshConfig, ObjectKey, OutboundPolicy, Pod, ServiceEntryVisibility, Sidecar, VirtualService, Visibility,
 };
 use super::gateway_api::HostRoutes;
 use super::hosts::{hosts_overlap, is_subset_of, resolve_short_name};
@@ -43,11 +43,7 @@ pub(crate) struct EgressScope<'a> {
 
 impl<'a> ProxyScope<'a> {
     pub fn new(index: &'a Index, proxy: &'a Pod, as_of: Ktime) -> Self {
-        let revision = match &*proxy.enrolment {
-            Enrolment::Sidecar(sidecar) => sidecar.revision.as_deref(),
-            Enrolment::Gateway | Enrolment::Ambient(_) | Enrolment::None => None,
-        };
-        let mesh = index.mesh_config(revision);
+        let mesh = index.mesh_config(proxy.revision());
         Self { index, proxy, mesh, sidecar: find_sidecar(index, mesh, proxy), as_of }
     }
 

@@ -1,10 +1,10 @@
 //! The state of a simulation: the call itself, and the decisions and steps of each path so far. A path is one possible
 //! sequence of Istio's decisions for the call.
 
-use super::outcome::{Call, CallSource, Caveat, ClientBytes, Component, EnvoyCluster, Step};
+use super::outcome::{Call, CallSource, Caveat, ClientBytes, Component, EnvoyCluster, Routing, Step};
 use crate::mesh::destination_rule::MergedDestinationRule;
 use crate::mesh::extensions::UsedRoutes;
-use crate::mesh::facts::{Enrolment, ObjectKey, Pod};
+use crate::mesh::facts::{Enrolment, ObjectKey, Pod, RouteTimeouts};
 use crate::mesh::gateway_api::HostRoutes;
 use crate::mesh::index::{AddressOwner, Index};
 use crate::mesh::registry::{RegistryPort, RegistryService};
@@ -63,6 +63,8 @@ pub(super) struct SourceDecisions<'a> {
     pub(super) routes: Option<&'a HostRoutes>,
     /// The route changes the request.
     pub(super) rewrites: bool,
+    /// The timeouts of the HTTP route.
+    pub(super) timeouts: Option<&'a RouteTimeouts>,
     /// Envoy's names for the route configuration and the virtual host that a request uses. They are needed to decide
     /// whether an EnvoyFilter or WasmPlugin affects the call, and are recorded only if such an object exists.
     pub(super) route_configuration: Option<UsedRoutes>,
@@ -166,11 +168,21 @@ impl<'a, T: Trace> SourcePath<'a, T> {
                 host: HostMatch::NotCompared,
                 routes: None,
                 rewrites: false,
+                timeouts: None,
                 route_configuration: None,
                 cluster: None,
                 by_outbound_policy: false,
                 delivered_reason,
             },
+        }
+    }
+}
+
+impl SourceDecisions<'_> {
+    pub(super) fn routing(&self) -> Routing {
+        Routing {
+            cluster: self.cluster.as_ref().map(ChosenCluster::envoy_cluster),
+            timeouts: self.timeouts.cloned().unwrap_or_default(),
         }
     }
 }

@@ -97,9 +97,9 @@ pub(super) fn end_at_source<'a, T: Trace>(
         hop: None,
         arrival: None,
     };
-    let SourcePath { sends, trace, caveats, .. } = path;
+    let SourcePath { sends, trace, caveats, decisions } = path;
     let (security, steps) = (Security::Unknown, trace.into_steps());
-    out.push(Outcome { reason, causes, security, sends, path: expected, steps, caveats });
+    out.push(Outcome { reason, causes, security, sends, path: expected, routing: decisions.routing(), steps, caveats });
 }
 
 /// Adds the outcomes of a path that leads to the destination address itself.
@@ -186,9 +186,18 @@ pub(super) fn end_at_dns_proxy<'a, T: Trace>(
         hop: Some(hop),
         arrival: Some(arrival),
     };
-    let SourcePath { sends, trace, caveats, .. } = path;
+    let SourcePath { sends, trace, caveats, decisions } = path;
     let (reason, causes, security) = (Reason::DnsProxy, Causes::new(), Security::None);
-    out.push(Outcome { reason, causes, security, sends, path: expected, steps: trace.into_steps(), caveats });
+    out.push(Outcome {
+        reason,
+        causes,
+        security,
+        sends,
+        path: expected,
+        routing: decisions.routing(),
+        steps: trace.into_steps(),
+        caveats,
+    });
 }
 
 /// Returns the endpoints behind the address `to`. A Service address or a node port can have several endpoints, and
@@ -355,8 +364,17 @@ fn build_outcome<'a, T: Trace>(
         arrival: decision.map(|decision| decision.arrival),
     };
     let security = if decision.is_some() { security } else { Security::Unknown };
-    let SourcePath { sends, trace, caveats, .. } = path;
-    Outcome { reason, causes, security, sends, path: expected, steps: trace.into_steps(), caveats }
+    let SourcePath { sends, trace, caveats, decisions } = path;
+    Outcome {
+        reason,
+        causes,
+        security,
+        sends,
+        path: expected,
+        routing: decisions.routing(),
+        steps: trace.into_steps(),
+        caveats,
+    }
 }
 
 /// Adds the last steps: how the hop is secured, and what the destination decides.

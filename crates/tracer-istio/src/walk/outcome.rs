@@ -1,7 +1,7 @@
 //! The input of a simulation and its outcomes: plain data without rules.
 
 use crate::mesh::authorization::AccessDoubt;
-use crate::mesh::facts::{Kind, ObjectKey, UnreadValue};
+use crate::mesh::facts::{Kind, ObjectKey, RouteTimeouts, UnreadValue};
 use crate::mesh::release::{NEWEST_CHECKED, OLDEST_CHECKED};
 use crate::mesh::request::RequestHead;
 use crate::mesh::xds::routes::is_valid_authority;
@@ -101,8 +101,17 @@ pub struct Outcome {
     /// The first bytes that this path assumes. Never `Unknown`.
     pub sends: ClientBytes,
     pub path: ExpectedPath,
+    pub routing: Routing,
     pub steps: Vec<Step>,
     pub caveats: Vec<Caveat>,
+}
+
+/// The choices of the Envoy that routes a call: the client's sidecar, a gateway or a waypoint.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct Routing {
+    /// The chosen cluster. Unlike [`Hop::cluster`], it is also set for a waypoint and for a cluster without endpoints.
+    pub cluster: Option<EnvoyCluster>,
+    pub timeouts: RouteTimeouts,
 }
 
 /// The connections and decisions that the kernel would show for an outcome. S1 to D3 are the steps of

@@ -344,7 +344,7 @@ impl<'a> SourceProxy<'_, 'a> {
         };
         for route in routes::find_possible_routes(&self.scope, routes, &request) {
             let mut path = path.clone();
-            path.decisions.rewrites = route.rewrites;
+            (path.decisions.rewrites, path.decisions.timeouts) = (route.rewrites, route.timeouts);
             let unseen = route.depends_on_unseen.then(|| routes.to_string().into());
             path.caveats.extend(unseen.map(|routes| Caveat::UnseenMatch { routes }));
             let because = || routes;

@@ -131,7 +131,7 @@ fn uncertain_outcome<T: Trace>(
     hop: Hop,
     arrival: Option<DestinationArrival>,
 ) -> Outcome {
-    let SourcePath { sends, trace, caveats, .. } = path;
+    let SourcePath { sends, trace, caveats, decisions } = path;
     let path = ExpectedPath {
         captured: true,
         source_sniffs: false,
@@ -143,7 +143,7 @@ fn uncertain_outcome<T: Trace>(
         arrival,
     };
     let (causes, security) = (Causes::new(), Security::Unknown);
-    Outcome { reason, causes, security, sends, path, steps: trace.into_steps(), caveats }
+    Outcome { reason, causes, security, sends, path, routing: decisions.routing(), steps: trace.into_steps(), caveats }
 }
 
 /// Adds the outcome of a path on which the waypoint's next step is not simulated. The outcome assumes that the waypoint
@@ -202,7 +202,8 @@ fn enter_waypoint<'a, T: Trace>(
 /// In `onward`, `Component::SourceProxy` means the waypoint. In the result, it means the client's ztunnel, and the
 /// waypoint is `Component::Waypoint`.
 fn join_parts<T: Trace>(tunnel: &SourcePath<'_, T>, via: &[Endpoint], onward: Outcome) -> Outcome {
-    let Outcome { reason, causes, security, sends, path, steps: onward_steps, caveats: onward_caveats } = onward;
+    let Outcome { reason, causes, security, sends, path, routing, steps: onward_steps, caveats: onward_caveats } =
+        onward;
     let rename = |at| if at == Component::SourceProxy { Component::Waypoint } else { at };
     let mut steps = tunnel.trace.clone().into_steps();
     steps.extend(onward_steps.into_iter().map(|step| Step { at: rename(step.at), ..step }));
@@ -218,7 +219,7 @@ fn join_parts<T: Trace>(tunnel: &SourcePath<'_, T>, via: &[Endpoint], onward: Ou
     };
     let hop = Some(Hop { to, via: via.to_vec(), begins: HopBytes::Hbone, cluster: None });
     let path = ExpectedPath { by_waypoint: true, hop, arrival, ..path };
-    Outcome { reason, causes, security, sends, path, steps, caveats }
+    Outcome { reason, causes, security, sends, path, routing, steps, caveats }
 }
 
 impl<'a> WaypointProxy<'_, 'a> {
@@ -356,6 +357,7 @@ impl<'a> WaypointProxy<'_, 'a> {
         for (routes, route) in possible {
             let mut path = path.clone();
             (path.decisions.routes, path.decisions.rewrites) = (Some(routes), route.rewrites);
+            path.decisions.timeouts = route.timeouts;
             path.caveats
                 .extend(route.depends_on_unseen.then(|| Caveat::UnseenMatch { routes: routes.to_string().into() }));
             let (what, reason, status) = match route.action {

@@ -381,6 +381,7 @@ fn every_kind() -> Vec<Delta> {
             created: Timestamp(7),
             workload_selector: None,
             ingress: Vec::new(),
+            inbound_pools: Vec::new(),
             egress: Vec::new(),
             outbound: None,
         }),

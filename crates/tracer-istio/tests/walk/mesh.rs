@@ -249,6 +249,7 @@ impl Mesh {
             created: self.next_creation_time(),
             workload_selector: None,
             ingress: Vec::new(),
+            inbound_pools: Vec::new(),
             egress: Vec::new(),
             outbound: None,
         };
@@ -360,6 +361,7 @@ pub(crate) fn route(destination: RouteDestination) -> HttpRoute {
         route: vec![destination],
         response: None,
         rewrites: false,
+        timeouts: RouteTimeouts::default(),
         delegate: None,
     }
 }
@@ -380,6 +382,7 @@ pub(crate) fn mesh_config(revision: &str) -> MeshConfig {
         protocol_detection_timeout: std::time::Duration::ZERO,
         service_entry_visibility: None,
         min_health_percent: 0,
+        limits: MeshLimits::default(),
         authorization_providers: Vec::new(),
     }
 }
@@ -411,6 +414,7 @@ fn pod(name: &str, ip: &str, created: Timestamp) -> Pod {
         created,
         gone: false,
         ready: true,
+        lifecycle: None,
         ips: [addr(ip)].into_iter().collect(),
         node: "node".into(),
         host_network: false,

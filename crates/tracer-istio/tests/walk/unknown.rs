@@ -182,6 +182,7 @@ fn limits_an_unknown_outbound_policy_to_the_workloads_of_its_sidecar() {
         created: Timestamp(9),
         workload_selector: None,
         ingress: Vec::new(),
+        inbound_pools: Vec::new(),
         egress: Vec::new(),
         outbound: Some(OutboundPolicy::Unknown),
     };

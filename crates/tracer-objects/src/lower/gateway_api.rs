@@ -4,11 +4,12 @@
 //! (`config/kube/gateway/conversion.go`). For calls within the mesh, istiod requires no ReferenceGrant, so a backend
 //! may be in any namespace.
 
+use super::limits::lower_route_timeout;
 use super::values::{ValueParser, to_name, to_names, to_object_key, to_pattern};
 use crate::object::{self, BackendReference, Metadata, ParentReference, RouteFilter, ValueMatch};
 use tracer_istio::mesh::facts::{
     BackendHost, GatewayHttpRule, GatewayRoute, GatewayRouteRules, HttpMatch, ObjectKey, RouteBackend, RouteParent,
-    RouteParentKind, StringMatch,
+    RouteParentKind, RouteTimeouts, StringMatch,
 };
 use tracer_istio::net::Name;
 
@@ -24,15 +25,30 @@ pub(super) fn lower_http_route(route: &object::HTTPRoute, values: &mut ValuePars
         // gets one default rule. A rule without `matches` gets the path prefix `/`.
         let default = [object::HttpRouteRule::default()];
         let rules = if spec.rules.is_empty() { &default[..] } else { &spec.rules };
-        let rules = rules.iter().map(|rule| {
-            let object::HttpRouteRule { matches, filters, backend_refs } = rule;
+        let rules = rules.iter().enumerate().map(|(at, rule)| {
+            let object::HttpRouteRule { matches, filters, backend_refs, timeouts: _, retry: _ } = rule;
             let default = [object::HttpRouteMatch::default()];
             let matches = if matches.is_empty() { &default[..] } else { matches };
             let matches = matches.iter().map(lower_http_match).collect::<Option<_>>()?;
-            lower_http_rule(matches, filters, backend_refs, &metadata.namespace)
+            let lowered = lower_http_rule(matches, filters, backend_refs, &metadata.namespace)?;
+            Some(GatewayHttpRule { timeouts: lower_timeouts(rule, at, metadata), ..lowered })
         });
         rules.collect::<Option<_>>().map(GatewayRouteRules::Http)
     })
+}
+
+/// Lowers the timeouts of a rule. Without `retry`, istiod uses `backendRequest` in place of `request`
+/// (`convertHTTPRoute`).
+fn lower_timeouts(rule: &object::HttpRouteRule, at: usize, metadata: &Metadata) -> RouteTimeouts {
+    let lower = |text: &str| {
+        lower_route_timeout(text, format_args!("rule {} of HTTPRoute {}", at + 1, to_object_key(metadata)))
+            .filter(|timeout| !timeout.duration.is_zero())
+    };
+    let (request, backend) = (lower(&rule.timeouts.request), lower(&rule.timeouts.backend_request));
+    match rule.retry {
+        Some(_) => RouteTimeouts { request, per_try: backend },
+        None => RouteTimeouts { request: backend.or(request), per_try: None },
+    }
 }
 
 pub(super) fn lower_grpc_route(route: &object::GRPCRoute, values: &mut ValueParser) -> Option<GatewayRoute> {

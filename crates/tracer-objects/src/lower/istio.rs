@@ -1,5 +1,6 @@
 //! Lowers Istio's objects and its mesh configuration: turns them into the engine's facts.
 
+use super::limits::{lower_pool, lower_proxy_config, lower_route_timeout};
 use super::values::{
     ValueParser, parse_export_to, to_labels, to_name, to_names, to_object_key, to_optional_name, to_pattern,
     to_patterns,
@@ -46,7 +47,8 @@ pub(super) fn lower_mesh_config(
         discovery_selectors,
         protocol_detection_timeout,
         service_entry_visibility,
-        default_traffic_policy,
+        default_traffic_policy: object::DefaultTrafficPolicy { outlier_detection, connection_pool },
+        default_config,
         extension_providers,
         unread,
     } = config;
@@ -77,7 +79,12 @@ pub(super) fn lower_mesh_config(
             .collect(),
         protocol_detection_timeout: parse_timeout(protocol_detection_timeout, values),
         service_entry_visibility: service_entry_visibility.as_ref().map(|setting| lower_visibility(setting, values)),
-        min_health_percent: default_traffic_policy.outlier_detection.min_health_percent.clamp(0, 100) as u8,
+        min_health_percent: outlier_detection.as_ref().map_or(0, |own| own.min_health_percent.clamp(0, 100) as u8),
+        limits: facts::MeshLimits {
+            proxy: lower_proxy_config(default_config),
+            pool: connection_pool.as_deref().map(lower_pool),
+            has_outlier_detection: outlier_detection.is_some(),
+        },
         authorization_providers: extension_providers.iter().filter_map(lower_authorization_provider).collect(),
     })
 }
@@ -173,20 +180,22 @@ pub(super) fn lower_destination_rule(
 }
 
 fn lower_traffic_policy(policy: &object::TrafficPolicy, values: &mut ValueParser) -> facts::TrafficPolicy {
-    let object::TrafficPolicy { tls, load_balancer, outlier_detection, port_level_settings } = policy;
+    let object::TrafficPolicy { tls, load_balancer, outlier_detection, connection_pool, port_level_settings } = policy;
     let port_level = port_level_settings.iter().filter_map(|settings| {
-        let object::PortTrafficPolicy { port, tls, load_balancer, outlier_detection } = settings;
+        let object::PortTrafficPolicy { port, tls, load_balancer, outlier_detection, connection_pool } = settings;
         let port = values.check_port("spec.trafficPolicy.portLevelSettings[].port.number", port.number)?;
         let policy = facts::TrafficPolicy {
             tls: tls.as_ref().map(|tls| lower_client_tls(tls, values)),
             passthrough: load_balancer.as_ref().map(|settings| parse_passthrough(settings, values)),
             has_outlier_detection: outlier_detection.is_some(),
+            pool: connection_pool.as_deref().map(lower_pool).map(Box::new),
             port_level: Vec::new(),
         };
         Some((port, policy))
     });
     facts::TrafficPolicy {
         port_level: port_level.collect(),
+        pool: connection_pool.as_deref().map(lower_pool).map(Box::new),
         has_outlier_detection: outlier_detection.is_some(),
         tls: tls.as_ref().map(|tls| lower_client_tls(tls, values)),
         passthrough: load_balancer.as_ref().map(|settings| parse_passthrough(settings, values)),
@@ -305,9 +314,14 @@ fn lower_port(port: &object::ServiceEntryPort, field: &str, values: &mut ValuePa
 
 pub(super) fn lower_sidecar(sidecar: &object::Sidecar, values: &mut ValueParser) -> facts::Sidecar {
     let object::Sidecar { metadata, spec } = sidecar;
-    let object::SidecarSpec { workload_selector, ingress, egress, outbound_traffic_policy } = spec;
+    let object::SidecarSpec { workload_selector, ingress, inbound_connection_pool, egress, outbound_traffic_policy } =
+        spec;
+    let pools = ingress.iter().filter_map(|listener| {
+        Some((Some(u16::try_from(listener.port.number).ok()?), lower_pool(listener.connection_pool.as_ref()?)))
+    });
+    let inbound_pools = pools.chain(inbound_connection_pool.iter().map(|pool| (None, lower_pool(pool)))).collect();
     let ingress = ingress.iter().enumerate().filter_map(|(at, listener)| {
-        let object::IngressListener { port, bind, default_endpoint } = listener;
+        let object::IngressListener { port, bind, default_endpoint, connection_pool: _ } = listener;
         let port = lower_port(port, &format!("spec.ingress[{at}].port"), values)?;
         let bind = parse_bind(&format!("spec.ingress[{at}].bind"), bind, values);
         Some(facts::IngressListener { port, default_endpoint: to_optional_name(default_endpoint), bind })
@@ -331,6 +345,7 @@ pub(super) fn lower_sidecar(sidecar: &object::Sidecar, values: &mut ValueParser)
         key: to_object_key(metadata),
         workload_selector: workload_selector.as_ref().map(|selector| to_labels(&selector.labels)),
         ingress,
+        inbound_pools,
         egress: egress.collect(),
         outbound: outbound_traffic_policy.as_ref().map(|policy| {
             parse_outbound_policy("spec.outboundTrafficPolicy.mode", &policy.mode, SIDECAR_OUTBOUND_MODES, values)
@@ -360,7 +375,7 @@ pub(super) fn lower_virtual_service(
         hosts: to_names(hosts),
         gateways: to_names(gateways),
         export_to: parse_export_to(export_to.iter().map(String::as_str), namespace),
-        http: http.iter().enumerate().map(|(at, route)| lower_http_route(route, at, namespace, values)).collect(),
+        http: http.iter().enumerate().map(|(at, route)| lower_http_route(route, at, metadata, values)).collect(),
         tls: tls
             .iter()
             .enumerate()
@@ -374,15 +389,30 @@ pub(super) fn lower_virtual_service(
     }
 }
 
-/// Lowers an HTTP route. `namespace` is the namespace of its VirtualService.
+/// Lowers an HTTP route. `metadata` belongs to its VirtualService.
 fn lower_http_route(
     http_route: &object::VirtualServiceHttpRoute,
     at: usize,
-    namespace: &str,
+    metadata: &object::Metadata,
     values: &mut ValueParser,
 ) -> facts::HttpRoute {
-    let object::VirtualServiceHttpRoute { name, r#match, route, redirect, direct_response, rewrite, headers, delegate } =
-        http_route;
+    let object::VirtualServiceHttpRoute {
+        name,
+        r#match,
+        route,
+        redirect,
+        direct_response,
+        rewrite,
+        headers,
+        delegate,
+        timeout,
+        retries,
+    } = http_route;
+    let namespace = &metadata.namespace;
+    let lower_timeout = |text: &String| {
+        let label = if name.is_empty() || text.is_empty() { String::new() } else { format!(" ({})", to_name(name)) };
+        lower_route_timeout(text, format_args!("route {}{label} of VirtualService {}", at + 1, to_object_key(metadata)))
+    };
     let field = format!("spec.http[{at}]");
     // Istio's default status for a redirect is 301.
     let redirect =
@@ -396,6 +426,10 @@ fn lower_http_route(
         rewrites: rewrite.is_some()
             || headers.is_some()
             || route.iter().any(|destination| destination.headers.is_some()),
+        timeouts: facts::RouteTimeouts {
+            request: lower_timeout(timeout),
+            per_try: lower_timeout(&retries.per_try_timeout),
+        },
         delegate: delegate.as_ref().map(|delegate| ObjectKey {
             namespace: to_name(if delegate.namespace.is_empty() { namespace } else { &delegate.namespace }),
             name: to_name(&delegate.name),

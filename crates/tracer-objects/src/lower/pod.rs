@@ -1,5 +1,6 @@
 //! Lowers pods to facts: their addresses, their workload, and how the mesh captures their connections.
 
+use super::limits::{lower_lifecycle, lower_proxy_annotation, lower_shutdown};
 use super::values::{ValueParser, to_labels, to_name, to_object_key, to_optional_name};
 use crate::object::{self, Annotations, Container, Metadata, OwnerReference, PodSpec, PodStatus, TOO_LARGE};
 use smallvec::smallvec;
@@ -31,6 +32,7 @@ pub(super) fn lower_pod(pod: &object::Pod, values: &mut ValueParser) -> Pod {
         created: values.parse_creation_time(metadata),
         gone: matches!(&*status.phase, "Failed" | "Succeeded"),
         ready: status.conditions.iter().any(|condition| condition.r#type == "Ready" && condition.status == "True"),
+        lifecycle: lower_lifecycle(pod),
         ips: lower_ips(status, values),
         node: to_name(&spec.node_name),
         host_network: spec.host_network,
@@ -38,15 +40,16 @@ pub(super) fn lower_pod(pod: &object::Pod, values: &mut ValueParser) -> Pod {
         workload: find_workload(metadata),
         enrolment: Arc::new(lower_enrolment(metadata, spec, values)),
         tls_mode_istio: label("security.istio.io/tlsMode") == Some("istio"),
-        template: Arc::new(lower_template(spec, values)),
+        template: Arc::new(lower_template(metadata, spec, values)),
     }
 }
 
-fn lower_template(spec: &PodSpec, values: &mut ValueParser) -> PodTemplate {
+fn lower_template(metadata: &Metadata, spec: &PodSpec, values: &mut ValueParser) -> PodTemplate {
     let named_ports = lower_named_ports(spec, values).into();
+    let (shutdown, proxy) = (lower_shutdown(spec), lower_proxy_annotation(&metadata.annotations));
     match &*spec.service_account_name {
-        "" => PodTemplate { named_ports, ..PodTemplate::default() },
-        name => PodTemplate { service_account: to_name(name), named_ports },
+        "" => PodTemplate { named_ports, shutdown, proxy, ..PodTemplate::default() },
+        name => PodTemplate { service_account: to_name(name), named_ports, shutdown, proxy },
     }
 }
 
@@ -418,6 +421,7 @@ mod tests {
             created: tracer_istio::mesh::facts::Timestamp::default(),
             gone: true,
             ready: false,
+            lifecycle: None,
             ips: PodIps::default(),
             node: "".into(),
             host_network: false,
@@ -425,7 +429,7 @@ mod tests {
             workload: workload(kind, if kind == "Pod" { "backup-29312345-x7k2p" } else { "backup" }),
             enrolment: Arc::new(enrolment),
             tls_mode_istio: false,
-            template: Arc::new(PodTemplate { service_account: "backup".into(), named_ports: Arc::default() }),
+            template: Arc::new(PodTemplate { service_account: "backup".into(), ..PodTemplate::default() }),
         }
     }
 

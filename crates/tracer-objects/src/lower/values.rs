@@ -23,6 +23,33 @@ pub(super) struct ValueParser {
 /// of such values.
 const MAX_UNREAD: usize = 16;
 
+/// The fields that only the module `limits` lowers. The verdict on a call does not depend on them.
+const UNSIMULATED_FIELDS: [&str; 13] = [
+    "connectionPool",
+    "containerStatuses",
+    "defaultConfig",
+    "deletionTimestamp",
+    "inboundConnectionPool",
+    "initContainerStatuses",
+    "lifecycle",
+    "restartPolicy",
+    "retries",
+    "retry",
+    "terminationGracePeriodSeconds",
+    "timeout",
+    "timeouts",
+];
+
+/// Returns whether this path leads into one of `UNSIMULATED_FIELDS`. The keys of labels, headers and parameters can
+/// have any name, so the search ends at such a map.
+fn is_unsimulated(path: &str) -> bool {
+    let has_free_keys = |name: &str| {
+        matches!(name, "labels" | "annotations" | "selector" | "workloadSelector" | "match" | "matchLabels" | "ports")
+    };
+    let mut names = path.split(['.', '[']).take_while(|name| !has_free_keys(name));
+    names.any(|name| UNSIMULATED_FIELDS.contains(&name)) || path.ends_with(object::ProxyConfig::ANNOTATION)
+}
+
 /// Parses a boolean as istiod does, with the spellings of Go's `strconv.ParseBool`.
 pub(super) fn parse_go_bool(text: &str) -> Option<bool> {
     match text {
@@ -50,10 +77,12 @@ impl ValueParser {
         }
     }
 
-    /// Adds values that were skipped while the object was decoded.
+    /// Adds values that were skipped while the object was decoded, apart from those in `UNSIMULATED_FIELDS`.
     pub(super) fn add_skipped(&mut self, skipped: &[SkippedValue]) {
         for SkippedValue { field, why } in skipped {
-            self.add_unread(field, "", why);
+            if !is_unsimulated(field) {
+                self.add_unread(field, "", why);
+            }
         }
     }
 

@@ -1,5 +1,6 @@
 //! Routes of the Gateway API.
 
+use super::istio::Present;
 use super::kubernetes::{Metadata, api_structs};
 
 api_structs! {
@@ -23,6 +24,12 @@ api_structs! {
         matches: Vec<HttpRouteMatch>,
         filters: Vec<RouteFilter>,
         backend_refs: Vec<BackendReference>,
+        timeouts: HttpRouteTimeouts,
+        retry: Option<Present>,
+    }
+    HttpRouteTimeouts {
+        request: String,
+        backend_request: String,
     }
     HttpRouteMatch {
         path: Option<ValueMatch>,

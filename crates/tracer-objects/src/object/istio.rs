@@ -2,6 +2,7 @@
 
 use super::TOO_LARGE;
 use super::kubernetes::{LabelSelector, Metadata, SkippedValue, api_structs};
+use super::limits::{ConnectionPool, HttpRetry, ProxyConfig};
 use super::repair::decode_valid_values;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
@@ -32,6 +33,7 @@ api_structs! {
         tls: Option<ClientTlsSettings>,
         load_balancer: Option<LoadBalancerSettings>,
         outlier_detection: Option<OutlierDetection>,
+        connection_pool: Option<Box<ConnectionPool>>,
         port_level_settings: Vec<PortTrafficPolicy>,
     }
     PortTrafficPolicy {
@@ -39,6 +41,7 @@ api_structs! {
         tls: Option<ClientTlsSettings>,
         load_balancer: Option<LoadBalancerSettings>,
         outlier_detection: Option<OutlierDetection>,
+        connection_pool: Option<Box<ConnectionPool>>,
     }
     OutlierDetection {
         min_health_percent: i64,
@@ -100,6 +103,7 @@ api_structs! {
     SidecarSpec {
         workload_selector: Option<WorkloadSelector>,
         ingress: Vec<IngressListener>,
+        inbound_connection_pool: Option<Box<ConnectionPool>>,
         egress: Vec<EgressListener>,
         outbound_traffic_policy: Option<OutboundTrafficPolicy>,
     }
@@ -107,6 +111,7 @@ api_structs! {
         port: ServiceEntryPort,
         bind: String,
         default_endpoint: String,
+        connection_pool: Option<Box<ConnectionPool>>,
     }
     EgressListener {
         port: Option<ServiceEntryPort>,
@@ -141,6 +146,8 @@ api_structs! {
         rewrite: Option<Present>,
         headers: Option<Present>,
         delegate: Option<Delegate>,
+        timeout: String,
+        retries: HttpRetry,
     }
     HttpRedirect {
         redirect_code: i64,
@@ -390,12 +397,14 @@ api_structs! {
         protocol_detection_timeout: String,
         service_entry_visibility: Option<ServiceEntryVisibility>,
         default_traffic_policy: DefaultTrafficPolicy,
+        default_config: Box<ProxyConfig>,
         extension_providers: Vec<ExtensionProvider>,
         /// The values that the decoder skipped. mesh-tracer adds this field; it is not a setting of Istio.
         unread: Vec<SkippedValue>,
     }
     DefaultTrafficPolicy {
-        outlier_detection: OutlierDetection,
+        outlier_detection: Option<OutlierDetection>,
+        connection_pool: Option<Box<ConnectionPool>>,
     }
     ServiceEntryVisibility {
         default_visibility: String,

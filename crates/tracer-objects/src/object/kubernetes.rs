@@ -5,6 +5,8 @@
 //!
 //! A new field of a Pod, Service, EndpointSlice, Node or Namespace also needs an entry in the tables of `protobuf.rs`.
 
+use super::istio::Present;
+use super::limits::{ProxyConfig, ProxyConfigAnnotation};
 use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -53,6 +55,7 @@ api_structs! {
         namespace: String,
         uid: String,
         creation_timestamp: String,
+        deletion_timestamp: String,
         labels: BTreeMap<String, String>,
         annotations: Annotations,
         owner_references: Vec<OwnerReference>,
@@ -114,6 +117,7 @@ api_structs! {
         service_account_name: String,
         containers: Vec<Container>,
         init_containers: Vec<Container>,
+        termination_grace_period_seconds: Option<i64>,
     }
     PodStatus {
         phase: String,
@@ -122,6 +126,22 @@ api_structs! {
         #[serde(rename = "podIPs")]
         pod_ips: Vec<PodIp>,
         conditions: Vec<PodCondition>,
+        container_statuses: ExitedContainers,
+        init_container_statuses: ExitedContainers,
+    }
+    ContainerStatus {
+        name: String,
+        restart_count: i64,
+        state: ContainerState,
+        last_state: ContainerState,
+    }
+    ContainerState {
+        terminated: Option<ContainerTermination>,
+    }
+    ContainerTermination {
+        exit_code: i64,
+        reason: String,
+        finished_at: String,
     }
     PodIp {
         ip: String,
@@ -203,6 +223,18 @@ api_structs! {
 #[serde(transparent)]
 pub struct Annotations(BTreeMap<String, String>);
 
+/// The statuses of the containers that have exited at least once. All others are dropped after decoding.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(from = "Vec<ContainerStatus>")]
+pub struct ExitedContainers(pub Vec<ContainerStatus>);
+
+impl From<Vec<ContainerStatus>> for ExitedContainers {
+    fn from(mut statuses: Vec<ContainerStatus>) -> Self {
+        statuses.retain(|status| status.state.terminated.is_some() || status.last_state.terminated.is_some());
+        Self(statuses)
+    }
+}
+
 /// A field that is a number or a name, such as `targetPort`.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 #[serde(untagged)]
@@ -213,8 +245,9 @@ pub enum IntOrString {
 
 /// A container without private data.
 ///
-/// The named ports are kept for every container. The name and image are kept for the proxy's container. The name and
-/// arguments are kept for the containers in [`Container::CAPTURE`].
+/// The named ports and the presence of a `preStop` hook are kept for every container. The name and image are kept for
+/// the proxy's container. The name and arguments are kept for the containers in [`Container::CAPTURE`]. The name is
+/// also kept for native sidecars.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(from = "FullContainer")]
 pub struct Container {
@@ -229,6 +262,10 @@ pub struct Container {
     pub lacks_arguments: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<ContainerPort>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub lifecycle: ContainerLifecycle,
+    #[serde(rename = "restartPolicy", skip_serializing_if = "String::is_empty")]
+    pub restart_policy: String,
 }
 
 api_structs! {
@@ -240,6 +277,11 @@ api_structs! {
         /// The API server never sends this field. Only tapes have it, because they contain a serialized [`Container`].
         lacks_arguments: bool,
         ports: Vec<ContainerPort>,
+        lifecycle: ContainerLifecycle,
+        restart_policy: String,
+    }
+    ContainerLifecycle {
+        pre_stop: Option<Present>,
     }
     ContainerPort {
         name: String,
@@ -262,14 +304,20 @@ impl Container {
     pub const CAPTURE: [&str; 2] = ["istio-init", "istio-validation"];
     /// The maximum total size of the arguments of a container in [`Container::CAPTURE`], in bytes.
     const MAX_ARGUMENTS: usize = 16 << 10;
+
+    /// Returns whether the kubelet restarts this init container, which makes it a native sidecar.
+    pub(crate) fn is_restarted(&self) -> bool {
+        self.restart_policy == "Always"
+    }
 }
 
 impl From<FullContainer> for Container {
     fn from(container: FullContainer) -> Self {
-        let FullContainer { name, image, args, lacks_arguments, mut ports } = container;
+        let FullContainer { name, image, args, lacks_arguments, mut ports, lifecycle, restart_policy } = container;
         ports.retain(|port| !port.name.is_empty());
+        let common = Self { ports, lifecycle, restart_policy, ..Self::default() };
         if name == Self::PROXY {
-            Self { name, image, ports, ..Self::default() }
+            Self { name, image, ..common }
         } else if Self::CAPTURE.contains(&&*name) {
             let (all, mut size) = (args.len(), 0);
             let fits = |text: &String| {
@@ -278,9 +326,11 @@ impl From<FullContainer> for Container {
             };
             let args: Vec<_> = args.into_iter().map(|Argument(text)| text).take_while(fits).collect();
             let lacks_arguments = lacks_arguments || args.len() < all;
-            Self { name, args, lacks_arguments, ports, ..Self::default() }
+            Self { name, args, lacks_arguments, ..common }
+        } else if common.is_restarted() {
+            Self { name, ..common }
         } else {
-            Self { ports, ..Self::default() }
+            common
         }
     }
 }
@@ -343,7 +393,7 @@ impl From<FullIstiodContainer> for IstiodContainer {
 }
 
 impl Annotations {
-    const KEPT: [&str; 16] = [
+    const KEPT: [&str; 17] = [
         "ambient.istio.io/bypass-inbound-capture",
         "ambient.istio.io/dns-capture",
         "ambient.istio.io/redirection",
@@ -352,6 +402,7 @@ impl Annotations {
         "kubernetes.io/config.mirror",
         "networking.istio.io/exportTo",
         "networking.istio.io/traffic-distribution",
+        ProxyConfig::ANNOTATION,
         "sidecar.istio.io/interceptionMode",
         "sidecar.istio.io/status",
         "traffic.sidecar.istio.io/excludeInboundPorts",
@@ -388,7 +439,9 @@ impl<'de> Deserialize<'de> for Annotations {
             fn visit_map<A: serde::de::MapAccess<'de>>(self, mut map: A) -> Result<Annotations, A::Error> {
                 let mut kept = BTreeMap::new();
                 while let Some(key) = map.next_key::<String>()? {
-                    if Annotations::KEPT.contains(&&*key) {
+                    if key == ProxyConfig::ANNOTATION {
+                        kept.extend(map.next_value_seed(ProxyConfigAnnotation)?.map(|config| (key, config)));
+                    } else if Annotations::KEPT.contains(&&*key) {
                         kept.insert(key, map.next_value()?);
                     } else {
                         map.next_value::<serde::de::IgnoredAny>()?;

@@ -26,6 +26,8 @@ type Fields = &'static [(u64, &'static str, FieldType)];
 enum FieldType {
     Text,
     Number,
+    /// Like `Number`, but 0 is kept, because it differs from a missing value.
+    OptionalNumber,
     Bool,
     /// Like `Bool`, but `false` is kept, because it differs from a missing value. For example, an endpoint without the
     /// field `ready` counts as ready.
@@ -39,7 +41,7 @@ enum FieldType {
     /// A map from text to text.
     TextMap,
 }
-use FieldType::{Bool, IntOrString, List, Message, Number, OptionalBool, Text, TextMap, Time};
+use FieldType::{Bool, IntOrString, List, Message, Number, OptionalBool, OptionalNumber, Text, TextMap, Time};
 
 const STATUS: Fields =
     &[(3, "message", Text), (4, "reason", Text), (5, "details", Message(STATUS_DETAILS)), (6, "code", Number)];
@@ -55,6 +57,7 @@ const METADATA: (u64, &str, FieldType) = (
         (3, "namespace", Text),
         (5, "uid", Text),
         (8, "creationTimestamp", Time),
+        (9, "deletionTimestamp", Time),
         (11, "labels", TextMap),
         (12, "annotations", TextMap),
         (13, "ownerReferences", List(&Message(&[(1, "kind", Text), (3, "name", Text), (6, "controller", Bool)]))),
@@ -72,6 +75,7 @@ const NODE: Fields = &[
 const POD: Fields = &[METADATA, (2, "spec", Message(POD_SPEC)), (3, "status", Message(POD_STATUS))];
 const POD_SPEC: Fields = &[
     (2, "containers", List(&Message(CONTAINER))),
+    (4, "terminationGracePeriodSeconds", OptionalNumber),
     (8, "serviceAccountName", Text),
     (10, "nodeName", Text),
     (11, "hostNetwork", Bool),
@@ -82,13 +86,25 @@ const CONTAINER: Fields = &[
     (2, "image", Text),
     (4, "args", List(&Text)),
     (6, "ports", List(&Message(&[(1, "name", Text), (3, "containerPort", Number), (4, "protocol", Text)]))),
+    (12, "lifecycle", Message(&[(2, "preStop", Message(&[]))])),
+    (24, "restartPolicy", Text),
 ];
 const POD_STATUS: Fields = &[
     (1, "phase", Text),
     (2, "conditions", List(&Message(&[(1, "type", Text), (2, "status", Text)]))),
     (6, "podIP", Text),
+    (8, "containerStatuses", List(&Message(CONTAINER_STATUS))),
+    (10, "initContainerStatuses", List(&Message(CONTAINER_STATUS))),
     (12, "podIPs", List(&Message(&[(1, "ip", Text)]))),
 ];
+const CONTAINER_STATUS: Fields = &[
+    (1, "name", Text),
+    (2, "state", Message(CONTAINER_STATE)),
+    (3, "lastState", Message(CONTAINER_STATE)),
+    (5, "restartCount", Number),
+];
+const CONTAINER_STATE: Fields =
+    &[(3, "terminated", Message(&[(1, "exitCode", Number), (3, "reason", Text), (6, "finishedAt", Time)]))];
 
 const SERVICE: Fields = &[
     METADATA,
@@ -412,9 +428,11 @@ impl<'de> Deserializer<'de> for FieldValue<'de> {
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         let bytes = match (self.value_type, self.encoded) {
-            (Number, EncodedValue::Number(number)) => return visitor.visit_i64(number.cast_signed()),
+            (Number | OptionalNumber, EncodedValue::Number(number)) => return visitor.visit_i64(number.cast_signed()),
             (Bool | OptionalBool, EncodedValue::Number(number)) => return visitor.visit_bool(number != 0),
-            (Number | Bool | OptionalBool, _) | (_, EncodedValue::Number(_)) => return Err(wrong_type()),
+            (Number | OptionalNumber | Bool | OptionalBool, _) | (_, EncodedValue::Number(_)) => {
+                return Err(wrong_type());
+            }
             (_, EncodedValue::Bytes(bytes)) => bytes,
         };
         match self.value_type {
@@ -427,7 +445,9 @@ impl<'de> Deserializer<'de> for FieldValue<'de> {
             Message(fields) => ProtobufMessage { bytes, fields }.deserialize_any(visitor),
             List(element) => visitor.visit_seq(ListElements { rest: bytes, element: *element }),
             TextMap => visitor.visit_map(MapEntries { rest: bytes, value: Cow::default() }),
-            Text | Number | Bool | OptionalBool => CowStrDeserializer::new(to_text(bytes)).deserialize_any(visitor),
+            Text | Number | OptionalNumber | Bool | OptionalBool => {
+                CowStrDeserializer::new(to_text(bytes)).deserialize_any(visitor)
+            }
         }
     }
 

@@ -46,6 +46,7 @@ fn uses_the_defaults_of_istio_for_missing_settings() {
         protocol_detection_timeout: Duration::ZERO,
         service_entry_visibility: None,
         min_health_percent: 0,
+        limits: tracer_istio::mesh::facts::MeshLimits::default(),
         authorization_providers: Vec::new(),
     };
     for config in ["accessLogFile: /dev/stdout", "outboundTrafficPolicy:", "# nothing", ""] {

@@ -1,6 +1,6 @@
 //! Routes of the Gateway API whose `parentRefs` name a Service or ServiceEntry instead of a Gateway.
 
-use super::{HttpMatch, ObjectKey, Timestamp};
+use super::{HttpMatch, ObjectKey, RouteTimeouts, Timestamp};
 use crate::net::Name;
 
 /// An HTTPRoute, GRPCRoute, TCPRoute or TLSRoute.
@@ -50,6 +50,7 @@ pub struct GatewayHttpRule {
     pub redirect: Option<u16>,
     /// The rule changes the Host, the path or headers.
     pub rewrites: bool,
+    pub timeouts: RouteTimeouts,
 }
 
 /// A destination of a route.

@@ -1,6 +1,6 @@
 //! Istio's networking kinds and its mesh configuration.
 
-use super::{ExportTo, LabelSelector, Labels, ObjectKey, Timestamp};
+use super::{ConnectionPool, ExportTo, LabelSelector, Labels, MeshLimits, ObjectKey, RouteTimeouts, Timestamp};
 use crate::net::Name;
 use ipnet::IpNet;
 use std::net::IpAddr;
@@ -26,6 +26,8 @@ pub struct TrafficPolicy {
     pub passthrough: Option<bool>,
     /// Whether the policy has an `outlierDetection`, which replaces the `outlierDetection` of the mesh configuration.
     pub has_outlier_detection: bool,
+    /// `connectionPool`, which replaces the `connectionPool` of the mesh configuration.
+    pub pool: Option<Box<ConnectionPool>>,
     /// `portLevelSettings`: policies for individual ports. Each replaces the top-level settings completely: nothing is
     /// inherited.
     pub port_level: Vec<(u16, TrafficPolicy)>,
@@ -126,6 +128,8 @@ pub struct Sidecar {
     pub created: Timestamp,
     pub workload_selector: Option<Labels>,
     pub ingress: Vec<IngressListener>,
+    /// The `connectionPool` of each `ingress` listener with its port, and `inboundConnectionPool` without a port.
+    pub inbound_pools: Vec<(Option<u16>, ConnectionPool)>,
     /// If empty, the proxy imports everything.
     pub egress: Vec<EgressListener>,
     pub outbound: Option<OutboundPolicy>,
@@ -176,6 +180,7 @@ pub struct HttpRoute {
     /// The route can change the Host, the path or headers, so the request that arrives at the destination may differ
     /// from the request that the client sent.
     pub rewrites: bool,
+    pub timeouts: RouteTimeouts,
     /// The VirtualService whose routes replace this route.
     pub delegate: Option<ObjectKey>,
 }
@@ -266,6 +271,7 @@ pub struct MeshConfig {
     pub service_entry_visibility: Option<ServiceEntryVisibility>,
     /// `defaultTrafficPolicy.outlierDetection.minHealthPercent`, from 0 to 100.
     pub min_health_percent: u8,
+    pub limits: MeshLimits,
     /// The external authorization services that an AuthorizationPolicy with the action CUSTOM can name as its provider.
     pub authorization_providers: Vec<AuthorizationProvider>,
 }

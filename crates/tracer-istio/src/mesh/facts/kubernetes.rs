@@ -1,6 +1,6 @@
 //! Kubernetes objects: namespaces, nodes, pods, Services and EndpointSlices.
 
-use super::{Labels, ObjectKey, Timestamp};
+use super::{ContainerExit, Labels, ObjectKey, PodLifecycle, ProxySettings, ShutdownSettings, Timestamp};
 use crate::net::Name;
 use ipnet::IpNet;
 use smallvec::SmallVec;
@@ -33,6 +33,8 @@ pub struct Pod {
     pub gone: bool,
     /// The condition `Ready`.
     pub ready: bool,
+    /// `None` for most pods: they are not being deleted, and none of their containers has exited.
+    pub lifecycle: Option<Arc<PodLifecycle>>,
     pub ips: PodIps,
     pub node: Name,
     pub host_network: bool,
@@ -51,6 +53,9 @@ pub struct PodTemplate {
     pub service_account: Name,
     /// The container ports that a `targetPort` can name.
     pub named_ports: Arc<[NamedPort]>,
+    pub shutdown: ShutdownSettings,
+    /// The annotation `proxy.istio.io/config`.
+    pub proxy: ProxySettings,
 }
 
 /// A container port with a name.
@@ -79,11 +84,34 @@ pub struct Workload {
 
 impl Default for PodTemplate {
     fn default() -> Self {
-        Self { service_account: "default".into(), named_ports: Arc::default() }
+        Self {
+            service_account: "default".into(),
+            named_ports: Arc::default(),
+            shutdown: ShutdownSettings::default(),
+            proxy: ProxySettings::default(),
+        }
     }
 }
 
 impl Pod {
+    /// Returns whether the pod is being deleted.
+    pub fn is_terminating(&self) -> bool {
+        self.lifecycle.as_ref().is_some_and(|lifecycle| lifecycle.terminating)
+    }
+
+    /// Returns the latest exits of the pod's containers.
+    pub fn exits(&self) -> &[ContainerExit] {
+        self.lifecycle.as_ref().map_or(&[], |lifecycle| &lifecycle.exits)
+    }
+
+    /// Returns the Istio revision of the pod's sidecar.
+    pub(crate) fn revision(&self) -> Option<&str> {
+        match &*self.enrolment {
+            Enrolment::Sidecar(sidecar) => sidecar.revision.as_deref(),
+            Enrolment::Gateway | Enrolment::Ambient(_) | Enrolment::None => None,
+        }
+    }
+
     /// Returns whether the pod's sidecar accepts HBONE (label `networking.istio.io/tunnel: http`).
     pub(crate) fn accepts_hbone(&self) -> bool {
         self.labels.get("networking.istio.io/tunnel").is_some_and(|tunnel| *tunnel == "http")

@@ -58,10 +58,10 @@ impl Interner {
         pod.enrolment = self.enrolments.get_or_insert(&pod.enrolment, Arc::clone);
         let names = &mut self.names;
         pod.template = self.templates.get_or_insert(&pod.template, |template| {
-            let PodTemplate { service_account, named_ports } = &**template;
+            let PodTemplate { service_account, named_ports, .. } = &**template;
             let intern_port = |port: &NamedPort| NamedPort { name: names.intern(&port.name), ..port.clone() };
             let named_ports = self.named_ports.get_or_insert(named_ports, |all| all.iter().map(intern_port).collect());
-            Arc::new(PodTemplate { service_account: names.intern(service_account), named_ports })
+            Arc::new(PodTemplate { service_account: names.intern(service_account), named_ports, ..**template })
         });
     }
 

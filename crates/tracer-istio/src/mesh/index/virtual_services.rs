@@ -243,7 +243,8 @@ impl VirtualServiceTable {
             let matches = merge_matches(&route.matches, &delegate.matches)?;
             // A value that the delegate's route lacks comes from the root's route (`mergeHTTPRoute`).
             let (rewrites, response) = (delegate.rewrites || route.rewrites, delegate.response.or(route.response));
-            let mut merged = HttpRoute { matches, response, rewrites, ..delegate.clone() };
+            let timeouts = delegate.timeouts.or(&route.timeouts);
+            let mut merged = HttpRoute { matches, response, rewrites, timeouts, ..delegate.clone() };
             for destination in &mut merged.route {
                 destination.host = resolve_short_name(&destination.host, &service.key.namespace);
             }

@@ -1,7 +1,7 @@
 //! Step S4 of `docs/classification.md`: the virtual host that matches a request's Host, and the route that the request
 //! takes (`httproute.go BuildSidecarOutboundVirtualHosts`).
 
-use crate::mesh::facts::{HttpMatch, HttpRoute, RouteDestination, StringMatch};
+use crate::mesh::facts::{HttpMatch, HttpRoute, RouteDestination, RouteTimeouts, StringMatch};
 use crate::mesh::gateway_api::HostRoutes;
 use crate::mesh::hosts::{hosts_overlap, resolve_short_name};
 use crate::mesh::index::HasCreationTime;
@@ -249,6 +249,8 @@ pub(crate) struct PossibleRoute<'a> {
     pub(crate) action: RouteAction<'a>,
     /// The route changes the request.
     pub(crate) rewrites: bool,
+    /// `None` if no route matches.
+    pub(crate) timeouts: Option<&'a RouteTimeouts>,
     /// An unknown part of the request, such as a header, decides whether the request takes this route.
     pub(crate) depends_on_unseen: bool,
 }
@@ -339,14 +341,15 @@ pub(crate) fn find_possible_routes<'a>(
         };
         if is_match != Some(false) {
             depends_on_unseen |= is_match.is_none();
-            let possible_route = |action| PossibleRoute { action, rewrites: route.rewrites, depends_on_unseen };
+            let (rewrites, timeouts) = (route.rewrites, Some(&route.timeouts));
+            let possible_route = |action| PossibleRoute { action, rewrites, timeouts, depends_on_unseen };
             possible.extend(route_actions(route).map(possible_route));
         }
         if is_match == Some(true) {
             return possible;
         }
     }
-    possible.push(PossibleRoute { action: RouteAction::NotFound, rewrites: false, depends_on_unseen });
+    possible.push(PossibleRoute { action: RouteAction::NotFound, rewrites: false, timeouts: None, depends_on_unseen });
     possible
 }
 

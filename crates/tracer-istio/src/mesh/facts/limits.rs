@@ -1,0 +1,79 @@
+//! Timeouts and limits of proxies. They end or reject requests, but never decide where a call goes.
+
+use crate::net::Name;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A `connectionPool` block. A field is `None` if the block leaves it unset.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ConnectionPool {
+    /// `tcp.maxConnections`
+    pub max_connections: Option<u32>,
+    /// `http.http1MaxPendingRequests`
+    pub max_pending_requests: Option<u32>,
+    /// `http.http2MaxRequests`
+    pub max_requests: Option<u32>,
+    /// `http.maxRetries`
+    pub max_retries: Option<u32>,
+    /// `tcp.idleTimeout`. Zero turns the timeout off.
+    pub tcp_idle_timeout: Option<Duration>,
+    /// `http.idleTimeout`. Zero turns the timeout off.
+    pub http_idle_timeout: Option<Duration>,
+}
+
+/// The settings of Istio's `ProxyConfig`, from the mesh's `defaultConfig` or the annotation `proxy.istio.io/config`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+pub struct ProxySettings {
+    /// `drainDuration`
+    pub drain: Option<Duration>,
+    /// `terminationDrainDuration`
+    pub termination_drain: Option<Duration>,
+    /// `proxyMetadata.ISTIO_META_IDLE_TIMEOUT`. Zero turns the timeout off.
+    pub idle_timeout: Option<Duration>,
+}
+
+/// The limits that the mesh configuration sets for all proxies.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct MeshLimits {
+    /// `defaultConfig`
+    pub proxy: ProxySettings,
+    /// `defaultTrafficPolicy.connectionPool`
+    pub pool: Option<ConnectionPool>,
+    /// Whether `defaultTrafficPolicy` has an `outlierDetection`.
+    pub has_outlier_detection: bool,
+}
+
+/// The timeouts of an HTTP route.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct RouteTimeouts {
+    /// The timeout of a request with all its retries.
+    pub request: Option<Arc<RouteTimeout>>,
+    /// The timeout of each attempt.
+    pub per_try: Option<Arc<RouteTimeout>>,
+}
+
+/// A timeout, and the route that sets it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RouteTimeout {
+    /// Zero turns the timeout off.
+    pub duration: Duration,
+    /// A text such as `route 2 (checkout) of VirtualService shop/web`. Routes are counted from 1.
+    pub route: Name,
+}
+
+impl ConnectionPool {
+    /// Returns the idle timeout of pooled HTTP connections (`applyConnectionPool`).
+    pub(crate) fn pooled_idle_timeout(&self) -> Option<Duration> {
+        self.http_idle_timeout.or(self.tcp_idle_timeout)
+    }
+}
+
+impl RouteTimeouts {
+    /// Returns these timeouts, with those of `fallback` in place of the missing ones.
+    pub(crate) fn or(&self, fallback: &Self) -> Self {
+        Self {
+            request: self.request.as_ref().or(fallback.request.as_ref()).cloned(),
+            per_try: self.per_try.as_ref().or(fallback.per_try.as_ref()).cloned(),
+        }
+    }
+}
