@@ -396,7 +396,8 @@ mod tests {
     use super::*;
     use std::process::Command;
     use tracer_istio::mesh::facts::{
-        Labels, ObjectKey, Service, ServiceKind, ServicePort, TargetPort, Timestamp, Transport,
+        ConnectionPool, DestinationRule, Labels, ObjectKey, Service, ServiceKind, ServicePort, TargetPort, Timestamp,
+        TrafficPolicy, Transport,
     };
 
     const HOSTILE: [&str; 9] = [
@@ -450,6 +451,39 @@ mod tests {
         let files = std::fs::read_dir(folder.path()).expect("the folder").count();
         assert_eq!(files, 0, "the command created a file: {command}");
         String::from_utf8(output.stdout).expect("text")
+    }
+
+    #[test]
+    fn writes_only_the_idle_timeout_of_a_pool() {
+        let rule = |milliseconds: Option<u64>| {
+            let http_idle_timeout = milliseconds.map(std::time::Duration::from_millis);
+            let pool = ConnectionPool { http_idle_timeout, ..ConnectionPool::default() };
+            Fact::DestinationRule(DestinationRule {
+                key: ObjectKey { namespace: "shop".into(), name: "web".into() },
+                created: Timestamp::default(),
+                host: "web".into(),
+                export_to: None,
+                workload_selector: None,
+                traffic_policy: Some(TrafficPolicy { pool: Some(pool.into()), ..TrafficPolicy::default() }),
+                subsets: Vec::new(),
+            })
+        };
+        let fix = |before, after| Fix::for_changes(&[ObjectChange { before, after, weakens: Vec::new() }]);
+        let policy = |timeout| serde_json::json!({"connectionPool": {"http": {"idleTimeout": timeout}}});
+        let read = |yaml: &str| serde_saphyr::from_str::<Value>(yaml).expect("YAML");
+
+        let created = fix(None, rule(Some(25)));
+        let object = read(&run(&created.commands[0]));
+        assert_eq!(object["spec"], serde_json::json!({"host": "web", "trafficPolicy": policy("25ms")}));
+        assert_eq!(created.patch.as_deref().map(read), Some(object));
+
+        let patched = fix(Some(rule(None)), rule(Some(2000)));
+        assert_eq!(read(&patched.patch.expect("a patch"))["spec"]["trafficPolicy"], policy("2s"));
+        let [command] = &patched.commands[..] else { panic!("not one command") };
+        let arguments = run(command);
+        assert!(arguments.contains("merge"), "{command}");
+        let patch = arguments.lines().find(|argument| argument.starts_with('{')).expect("a patch");
+        assert_eq!(read(patch), serde_json::json!({"spec": {"trafficPolicy": policy("2s")}}));
     }
 
     #[test]

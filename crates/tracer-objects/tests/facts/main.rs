@@ -4,6 +4,7 @@ mod files;
 mod invalid_input;
 mod istio_objects;
 mod kubernetes_objects;
+mod limits;
 
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
