@@ -100,7 +100,7 @@ impl<'c> Kubectl<'c> {
     /// Runs a line in a shell, in the root of the repository.
     pub(crate) fn run_shell(&self, line: &str) {
         let mut shell = Command::new("sh");
-        shell.args(["-ec", line]).env("IMAGE", "localhost/mesh-tracer:0.1.0").current_dir(crate::crate_path(".."));
+        shell.args(["-ec", line]).env("IMAGE", "localhost/mesh-tracer:0.1.0").current_dir(crate::crate_path("../.."));
         let output = self.add_to_path(&mut shell).output().unwrap();
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert!(output.status.success(), "{line}: {text}");
@@ -266,7 +266,7 @@ pub(crate) fn loaded_probes() -> Vec<String> {
 
 /// Returns the commands below a heading of a document.
 pub(crate) fn documented_commands(document: &str, heading: &str) -> Vec<String> {
-    let text = fs::read_to_string(crate::crate_path("..").join(document)).unwrap();
+    let text = fs::read_to_string(crate::crate_path("../..").join(document)).unwrap();
     let below =
         text.split_once(&format!("\n## {heading}\n")).unwrap_or_else(|| panic!("{document} has no {heading}")).1;
     let section = below.split("\n## ").next().unwrap_or_default();
