@@ -20,6 +20,7 @@ use aya_ebpf::helpers::generated::bpf_probe_read_kernel;
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::PerCpuArray;
 use aya_ebpf::programs::SkBuffContext;
+use tracer_common::dialogue::Dialogue;
 use tracer_common::{
     ASSIGNED_COOKIE, AcceptBody, CloseBody, ConnectBody, Event, FirstBytesBody, MAX_FIRST_BYTES, OpenBody, close_flags,
     connect_flags, counter, direction, kind,
@@ -30,7 +31,7 @@ use crate::kernel_structs::tcp_state::{
 };
 use crate::kernel_structs::{Sock, TcpSock};
 use crate::live_sockets::{self, HTTP2_PREFACE_READ, PAYLOAD_DONE, TrackedSocket};
-use crate::packet::{FirstBytesRecord, SegmentPayload, starts_http2};
+use crate::packet::{FirstBytesRecord, TcpSegment, starts_http2};
 use crate::ring::{self, EventContext};
 
 /// A placeholder for the state that a socket had before CLOSE. If the kernel skipped the program for the change to
@@ -78,6 +79,20 @@ pub fn report_connect(cookie: u64, sk: Sock, tcp: TcpSock) {
 #[inline(always)]
 fn report_untracked(context: &EventContext<'_>) {
     context.emit(kind::OPEN, OpenBody { state: ESTABLISHED as u32, padding: 0 });
+}
+
+/// Starts to track an open socket that sends payload and has no entry. It is older than the probes, or the maps were
+/// full when it opened. Only the sending side does this, because it holds the socket's lock.
+#[inline(always)]
+pub fn adopt_sender(cookie: u64, sk: Sock) {
+    let Some(tcp) = sk.as_tcp() else { return };
+    let mut place = MaybeUninit::uninit();
+    let socket = TrackedSocket::zeroed(&mut place);
+    if socket.adopt(sk, tcp.local_port()) && live_sockets::insert(cookie, socket).is_ok() {
+        report_untracked(&EventContext { at: ring::now(), cookie, socket: &socket.info });
+    } else {
+        live_sockets::skip(cookie);
+    }
 }
 
 /// Reports an accepted connection. If the socket's entry shows that no listener created the socket, reports nothing and
@@ -300,7 +315,17 @@ pub fn emit_unseen_close(context: &EventContext<'_>, is_opening: bool) -> bool {
     if is_opening {
         ring::count_lost(kind::CONNECT);
     }
-    context.emit(kind::CLOSE, CloseBody { opened: 0, sent: 0, received: 0, flags: close_flags::UNSEEN, padding: 0 })
+    context.emit(
+        kind::CLOSE,
+        CloseBody {
+            opened: 0,
+            sent: 0,
+            received: 0,
+            flags: close_flags::UNSEEN,
+            padding: 0,
+            dialogue: Dialogue::EMPTY,
+        },
+    )
 }
 
 #[inline(always)]
@@ -328,8 +353,12 @@ fn close_body(socket: &TrackedSocket, sk: Sock, tcp: TcpSock, from: i32) -> Clos
             flags |= close_flags::UNREAD;
         }
     }
+    // ETIMEDOUT, or the EHOSTUNREACH of an earlier ICMP error, which the kernel reports instead.
+    if matches!(sk.error(), 110 | 113) {
+        flags |= close_flags::TIMED_OUT;
+    }
     let received = tcp.bytes_received().saturating_sub(u64::from(fin));
-    CloseBody { opened: socket.opened, sent: tcp.bytes_sent(), received, flags, padding: 0 }
+    CloseBody { opened: socket.opened, sent: tcp.bytes_sent(), received, flags, padding: 0, dialogue: socket.dialogue }
 }
 
 /// Payload that arrived before its socket was created (trap 18).
@@ -357,8 +386,7 @@ static EARLY: PerCpuArray<EarlyPayload> = PerCpuArray::with_max_entries(1, 0);
 impl EarlyPayload {
     /// Stores the payload of a packet that the cgroup program sees on a listener.
     #[inline(always)]
-    pub fn store(ctx: &SkBuffContext) {
-        let Some(segment) = SegmentPayload::parse(ctx) else { return };
+    pub fn store(ctx: &SkBuffContext, segment: TcpSegment) {
         let Some(early) = EARLY.get_ptr_mut(0) else { return };
         // SAFETY: memory of a per-CPU array. Only softirqs write it, and a softirq does not interrupt another one.
         unsafe {

@@ -1,5 +1,5 @@
 //! The eBPF programs that are attached to the root cgroup. They report the first payload of each socket in each
-//! direction.
+//! direction, and pass all payload on to the module `dialogue`.
 //!
 //! Both programs let every packet pass. They see all packets of the node's sockets. So they also notice what other
 //! hooks miss: sockets whose opening was not reported (see the module `connection`), and SYNs that a full accept queue
@@ -14,12 +14,13 @@ use tracer_common::direction::{self, CONTINUED};
 use tracer_common::{FirstBytesBody, MAX_FIRST_BYTES, kind, tcp_flags};
 
 use crate::connection::{self, EarlyPayload, TriggerPacket};
+use crate::dialogue;
 use crate::drops;
 use crate::is_idle;
 use crate::kernel_structs::Sock;
-use crate::kernel_structs::tcp_state::{ESTABLISHED, LISTEN};
+use crate::kernel_structs::tcp_state::{ESTABLISHED, FIN_WAIT1, LISTEN};
 use crate::live_sockets::{self, HTTP2_PREFACE_READ, PAYLOAD_DONE, TrackedSocket};
-use crate::packet::{FirstBytesRecord, SegmentPayload, flags_without_payload, starts_http2};
+use crate::packet::{FirstBytesRecord, TcpSegment, starts_http2};
 use crate::ring::{self, EventContext};
 
 const PASS: i32 = 1;
@@ -37,41 +38,33 @@ const HTTP2_LAST_SEGMENT: u8 = HTTP2_PREFACE_READ + 3;
 const SMALL: usize = 128;
 const MEDIUM: usize = 640;
 
-/// What a packet may contain, according to its headers alone. Most packets of short connections have no payload, so
-/// checking the headers first avoids many socket lookups.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum PacketContent {
-    Payload,
-    /// A SYN without payload.
-    Syn,
-    Nothing,
-}
-
 #[cgroup_skb(egress)]
 pub fn first_bytes_sent(ctx: SkBuffContext) -> i32 {
     if is_idle() {
         return PASS;
     }
-    let content = packet_content(&ctx);
-    // A packet without payload matters only if its socket is ESTABLISHED. Such a packet may be the last ACK of a
-    // handshake whose `connect` event was not reported.
-    if content == PacketContent::Payload || (content == PacketContent::Nothing && socket_state(&ctx) == ESTABLISHED) {
-        let cookie = packet_cookie(&ctx);
-        if let Some(socket) = live_sockets::find(cookie) {
-            if socket.is_opening() {
-                let packet = match content {
-                    PacketContent::Payload => {
-                        TriggerPacket::Sent { payload: SegmentPayload::parse(&ctx).map_or(0, |segment| segment.length) }
-                    }
-                    _ => TriggerPacket::SentWithoutPayload,
-                };
-                recover_opening(&ctx, cookie, socket, packet);
-            }
-            if content == PacketContent::Payload {
-                report_payload(&ctx, cookie, socket, direction::SENT);
-            }
+    let Some(segment) = TcpSegment::parse(&ctx) else { return PASS };
+    // Most packets of short connections have no payload, and need no lookup. There are two exceptions: the first FIN,
+    // and the last ACK of a handshake whose `connect` event was not reported.
+    if segment.length == 0 {
+        let wanted = if segment.flags & tcp_flags::FIN == 0 { ESTABLISHED } else { FIN_WAIT1 };
+        if socket_state(&ctx) != wanted {
+            return PASS;
         }
     }
+    let cookie = packet_cookie(&ctx);
+    let Some(socket) = live_sockets::find(cookie).or_else(|| find_other(&ctx, cookie, segment.length != 0)) else {
+        return PASS;
+    };
+    if socket.is_opening() && (segment.length != 0 || segment.flags & tcp_flags::FIN == 0) {
+        let packet = match segment.length {
+            0 => TriggerPacket::SentWithoutPayload,
+            payload => TriggerPacket::Sent { payload },
+        };
+        recover_opening(&ctx, cookie, socket, packet);
+    }
+    dialogue::follow_ports(&mut socket.dialogue, segment);
+    follow(&ctx, socket, segment, direction::SENT);
     PASS
 }
 
@@ -80,41 +73,54 @@ pub fn first_bytes_received(ctx: SkBuffContext) -> i32 {
     if is_idle() {
         return PASS;
     }
-    match packet_content(&ctx) {
-        PacketContent::Payload => {
-            let cookie = packet_cookie(&ctx);
-            match live_sockets::find(cookie) {
-                Some(socket) => {
-                    if socket.is_opening() {
-                        recover_opening(&ctx, cookie, socket, TriggerPacket::Received);
-                    }
-                    report_payload(&ctx, cookie, socket, direction::RECEIVED);
-                }
-                None => handle_listener_packet(&ctx),
-            }
+    let Some(segment) = TcpSegment::parse(&ctx) else { return PASS };
+    if segment.length == 0 && segment.flags & (tcp_flags::SYN | tcp_flags::FIN) == 0 {
+        return PASS;
+    }
+    let state = socket_state(&ctx);
+    if state == LISTEN {
+        drops::report_listen_overflow(&ctx, packet_socket(&ctx).cast());
+        if segment.length != 0 {
+            EarlyPayload::store(&ctx, segment);
         }
-        PacketContent::Syn => handle_listener_packet(&ctx),
-        PacketContent::Nothing => {}
+    } else if segment.length != 0 || state == ESTABLISHED {
+        let cookie = packet_cookie(&ctx);
+        if let Some(socket) = live_sockets::find(cookie).or_else(|| find_other(&ctx, cookie, false)) {
+            if socket.is_opening() && segment.length != 0 {
+                recover_opening(&ctx, cookie, socket, TriggerPacket::Received);
+            }
+            follow(&ctx, socket, segment, direction::RECEIVED);
+        }
     }
     PASS
 }
 
+/// Handles a segment of a tracked socket.
 #[inline(always)]
-fn packet_content(ctx: &SkBuffContext) -> PacketContent {
-    match flags_without_payload(ctx) {
-        Some(flags) if flags & (tcp_flags::SYN | tcp_flags::ACK) == tcp_flags::SYN => PacketContent::Syn,
-        Some(_) => PacketContent::Nothing,
-        None => PacketContent::Payload,
+fn follow(ctx: &SkBuffContext, socket: &mut TrackedSocket, segment: TcpSegment, direction: u32) {
+    if segment.length != 0 {
+        report_payload(ctx, socket, segment, direction);
+        dialogue::follow_payload(ctx, socket, segment, direction);
+    }
+    if segment.flags & tcp_flags::FIN != 0 {
+        dialogue::follow_fin(socket, segment, direction);
     }
 }
 
-/// Handles a packet that arrives at a listener. Does nothing for any other socket.
+/// Looks for a socket that has no entry under its cookie, because it is older than the probes. If `may_adopt` is set,
+/// the probes start to track an established socket that they do not know at all.
 #[inline(always)]
-fn handle_listener_packet(ctx: &SkBuffContext) {
-    if socket_state(ctx) == LISTEN {
-        drops::report_listen_overflow(ctx, packet_socket(ctx).cast());
-        EarlyPayload::store(ctx);
+fn find_other(ctx: &SkBuffContext, cookie: u64, may_adopt: bool) -> Option<&'static mut TrackedSocket> {
+    if live_sockets::is_skipped(cookie) {
+        return None;
     }
+    let sk = tcp_socket(ctx)?;
+    let older = live_sockets::find_older(sk.address());
+    if older.is_some() || !may_adopt || i32::from(sk.state()) != ESTABLISHED {
+        return older;
+    }
+    connection::adopt_sender(cookie, sk);
+    live_sockets::find(cookie)
 }
 
 /// Returns the TCP state of the packet's socket, or 0 if the packet has no socket.
@@ -139,24 +145,26 @@ fn packet_cookie(ctx: &SkBuffContext) -> u64 {
 
 #[inline(always)]
 fn recover_opening(ctx: &SkBuffContext, cookie: u64, socket: &mut TrackedSocket, packet: TriggerPacket) {
-    let sk = packet_socket(ctx);
-    if !sk.is_null()
-        && let Some(sk) = Sock::from_cgroup_context(sk.cast())
-    {
+    if let Some(sk) = tcp_socket(ctx) {
         connection::recover_opening(cookie, socket, sk, packet);
     }
+}
+
+#[inline(always)]
+fn tcp_socket(ctx: &SkBuffContext) -> Option<Sock> {
+    let sk = packet_socket(ctx);
+    if sk.is_null() { None } else { Sock::from_cgroup_context(sk.cast()) }
 }
 
 /// Reports the payload of a packet if it is the first payload in this direction, or may contain the first HEADERS frame
 /// of HTTP/2. For all later packets, the function returns after one comparison.
 #[inline(always)]
-fn report_payload(ctx: &SkBuffContext, cookie: u64, socket: &mut TrackedSocket, direction: u32) {
+fn report_payload(ctx: &SkBuffContext, socket: &mut TrackedSocket, segment: TcpSegment, direction: u32) {
     let index = (direction & 1) as usize;
     let state = socket.payload_state[index];
     if state == PAYLOAD_DONE || socket.opened == 0 {
         return;
     }
-    let Some(segment) = SegmentPayload::parse(ctx) else { return };
     // Skip TCP keep-alives, and segments that are repeated or out of order.
     if segment.sequence != socket.next_sequence[index] {
         return;
@@ -168,7 +176,7 @@ fn report_payload(ctx: &SkBuffContext, cookie: u64, socket: &mut TrackedSocket, 
     };
     socket.next_sequence[index] = segment.sequence.wrapping_add(segment.length);
     let direction = if state < HTTP2_PREFACE_READ { direction } else { direction | CONTINUED };
-    let context = EventContext { at: ring::now(), cookie, socket: &socket.info };
+    let context = EventContext { at: ring::now(), cookie: socket.cookie, socket: &socket.info };
     if segment.length <= SMALL as u32 {
         emit_payload::<SMALL>(ctx, &context, segment, direction);
     } else if segment.length <= MEDIUM as u32 {
@@ -179,12 +187,7 @@ fn report_payload(ctx: &SkBuffContext, cookie: u64, socket: &mut TrackedSocket, 
 }
 
 #[inline(always)]
-fn emit_payload<const N: usize>(
-    ctx: &SkBuffContext,
-    context: &EventContext<'_>,
-    segment: SegmentPayload,
-    direction: u32,
-) {
+fn emit_payload<const N: usize>(ctx: &SkBuffContext, context: &EventContext<'_>, segment: TcpSegment, direction: u32) {
     context.emit_with::<FirstBytesRecord<N>>(kind::FIRST_BYTES, |record| {
         // SAFETY: `record` points at a reserved record of this very type; `copy` writes at most N bytes into `bytes`.
         unsafe {

@@ -257,6 +257,20 @@ impl TcpSock {
         read_field(self.0, &TCP_SOCK__SND_UNA)
     }
 
+    /// Returns the number of bytes that were sent and not yet acknowledged.
+    #[inline(always)]
+    pub fn unacknowledged(self) -> u32 {
+        if TCP_SOCK__SND_NXT.load() == ABSENT {
+            return 0;
+        }
+        read_field::<u32>(self.0, &TCP_SOCK__SND_NXT).wrapping_sub(self.snd_una())
+    }
+
+    #[inline(always)]
+    pub fn segments_received(self) -> u32 {
+        read_field(self.0, &TCP_SOCK__SEGS_IN)
+    }
+
     #[inline(always)]
     pub fn rcv_nxt(self) -> u32 {
         read_field(self.0, &TCP_SOCK__RCV_NXT)

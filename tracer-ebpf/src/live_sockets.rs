@@ -20,6 +20,7 @@ use aya_ebpf::maps::lpm_trie::Key;
 use aya_ebpf::maps::{Array, HashMap, LpmTrie, LruHashMap, PerCpuArray};
 use aya_ebpf::{EbpfContext, Global};
 use aya_log_ebpf::warn;
+use tracer_common::dialogue::Dialogue;
 use tracer_common::{ASSIGNED_COOKIE, NO_SOCKET_ARRAY, SocketInfo, counter};
 
 use crate::kernel_structs::{Sock, TcpSock};
@@ -91,6 +92,43 @@ pub struct TrackedSocket {
     pub icmp_error: u8,
     /// Address of the `struct sock`.
     pub address: u64,
+    pub dialogue: Dialogue,
+    pub reader: PayloadReader,
+    pub stall: Stall,
+}
+
+/// The position of the probes in the payload of a socket. Arrays are indexed by direction.
+#[derive(Clone, Copy)]
+#[repr(C)]
+pub struct PayloadReader {
+    /// The sequence number after the last new payload.
+    pub expected: [u32; 2],
+    /// The sequence number of the next HTTP/2 frame.
+    pub next_frame: [u32; 2],
+    /// The number of the client's latest HTTP/2 stream.
+    pub last_stream: u32,
+    /// Time of the latest HTTP/1 request, in ticks.
+    pub asked_at: u32,
+    /// The digits so far of a status line that is split, and the number of its bytes so far.
+    pub status: u16,
+    pub status_length: u8,
+    /// 1 if no further request follows: the HTTP/1 request is CONNECT, or the HTTP/2 server has sent GOAWAY.
+    pub is_ending: u8,
+    /// 1 if `next_frame` is unknown.
+    pub has_lost_frames: [u8; 2],
+    padding: [u8; 2],
+}
+
+/// The retransmissions of the oldest unacknowledged byte.
+#[derive(Clone, Copy)]
+#[repr(C)]
+pub struct Stall {
+    pub sequence: u32,
+    /// Time of the first retransmission in ticks, or 0.
+    pub since: u32,
+    /// The socket's count of received segments at that time.
+    pub segments_received: u32,
+    pub retransmits: u32,
 }
 
 /// Value of `TrackedSocket::payload_state`: the first payload was read, or can no longer be read.
@@ -297,8 +335,7 @@ fn add_to_overflow_counts(by: u64, netns: u32) {
 /// The kernel assigns a cookie only on request, for example when a program passes the socket to the helper
 /// `bpf_get_socket_cookie`. But on some kernels, `socket_scan::open_sockets` must not pass the sockets that it finds to
 /// a helper (trap 22). So the probes assign cookies of their own. The address cannot serve as the cookie, because
-/// events would then reveal kernel addresses. The probes report only the close of such a socket, and whether it was
-/// reset.
+/// events would then reveal kernel addresses.
 ///
 /// The daemon sets the size to `ProbeConfig::max_sockets`. The map allocates memory only for existing entries.
 #[map]
@@ -368,6 +405,25 @@ pub fn is_in_scope(local: &[u8; 16], remote: &[u8; 16]) -> bool {
 fn has_prefix_of(address: &[u8; 16]) -> bool {
     const WHOLE_ADDRESS: u32 = 128;
     SCOPE.get(Key::new(WHOLE_ADDRESS, *address)).is_some()
+}
+
+/// Recent sockets that `connection::adopt_sender` could not track, by the low bits of their cookies. Their later packets cost one
+/// lookup here, instead of two in `SCOPE`.
+#[map]
+static SKIPPED: Array<u64> = Array::with_max_entries(SKIPPED_SLOTS, 0);
+const SKIPPED_SLOTS: u32 = 4096;
+
+#[inline(always)]
+pub fn is_skipped(cookie: u64) -> bool {
+    SKIPPED.get(cookie as u32 & (SKIPPED_SLOTS - 1)).is_some_and(|skipped| *skipped == cookie)
+}
+
+#[inline(always)]
+pub fn skip(cookie: u64) {
+    if let Some(slot) = SKIPPED.get_ptr_mut(cookie as u32 & (SKIPPED_SLOTS - 1)) {
+        // SAFETY: an aligned word of a map.
+        unsafe { slot.write_volatile(cookie) };
+    }
 }
 
 /// Cookie of the last out-of-scope socket that a listener created on this CPU. The socket becomes ESTABLISHED in the

@@ -10,6 +10,7 @@
 //!   missed if a hook fires while its program is already running on the same CPU, because the kernel then skips the
 //!   program. The next hook that sees the socket reports the missed event.
 //! - `first_bytes`: the programs on the root cgroup, which read the first payload of a connection.
+//! - `dialogue`, `answers`: what these programs do with later packets: note who spoke when, and find HTTP errors.
 //! - `drops`: packets that the kernel discards.
 //! - `socket_scan`: sockets that were open before the probes started, and sockets whose close the kernel did not
 //!   report.
@@ -22,7 +23,9 @@
 #![expect(internal_features, reason = "core_intrinsics: atomics (ring::atomic_add, live_sockets::insert)")]
 #![feature(core_intrinsics)]
 
+mod answers;
 mod connection;
+mod dialogue;
 mod drops;
 mod first_bytes;
 mod kernel_structs;

@@ -27,6 +27,9 @@ impl ReadPacket for SkBuffContext {
 const TCP: u8 = 6;
 const IP6_HEADER: u32 = 40;
 
+/// The start of a TCP header, in network byte order.
+type TcpWords = [u32; 4];
+
 /// The addresses and the TCP header of a segment.
 #[derive(Clone, Copy)]
 pub struct SegmentHeader {
@@ -63,37 +66,63 @@ impl SegmentHeader {
     }
 }
 
-/// Position of a segment's payload in its packet and in the stream.
+/// A segment's header, and the position of its payload in the packet.
 #[derive(Clone, Copy)]
-pub struct SegmentPayload {
+pub struct TcpSegment {
     pub sequence: u32,
+    pub acknowledgement: u32,
     pub source_port: u16,
     pub destination_port: u16,
+    /// Bits of `tracer_common::tcp_flags`.
+    pub flags: u32,
     /// Offset of the payload from the start of the packet.
     pub offset: u32,
-    /// Length of the payload; never 0.
+    /// Length of the payload.
     pub length: u32,
 }
 
-impl SegmentPayload {
-    /// Returns `None` if the packet is not TCP over IP, or has no payload. IPv6 extension headers are not supported,
-    /// because TCP between pods has none.
+impl TcpSegment {
+    /// Returns `None` if the packet is not TCP over IP. IPv6 extension headers are not supported, because TCP between
+    /// pods has none.
+    ///
+    /// A program can read the first, contiguous piece of a packet's memory (its linear part) without a helper call. The
+    /// headers of almost all packets are in this part.
     #[inline(always)]
     pub fn parse(ctx: &SkBuffContext) -> Option<Self> {
-        let ip: [u8; 20] = ctx.read_bytes(0)?;
-        let header = tcp_header_offset(&ip)?;
-        let tcp: [u8; 16] = ctx.read_bytes(header)?;
-        let offset = header + u32::from(tcp[12] >> 4) * 4;
-        let length = ctx.len().checked_sub(offset)?;
-        if length == 0 {
-            return None;
+        const V4: usize = 20;
+        const V6: usize = IP6_HEADER as usize;
+        // SAFETY: the kernel provides `data` and `data_end` in the context. The verifier rewrites both reads into loads
+        // of the pointers to the start and the end of the packet's linear part.
+        let (begin, end) = unsafe { ((*ctx.skb.skb).data as usize, (*ctx.skb.skb).data_end as usize) };
+        if begin + V4 + size_of::<TcpWords>() <= end {
+            // SAFETY: the verifier allows only reads that the checks against `end` cover.
+            let byte = |at: usize| unsafe { *((begin + at) as *const u8) };
+            // SAFETY: as above. Both IP headers are a multiple of four bytes long.
+            let words =
+                |at: usize| [0, 4, 8, 12].map(|word| unsafe { ((begin + at + word) as *const u32).read_volatile() });
+            if byte(0) == 0x45 {
+                return (byte(9) == TCP).then(|| Self::new(ctx, V4 as u32, words(V4)))?;
+            }
+            if byte(0) >> 4 == 6 && byte(6) == TCP && begin + V6 + size_of::<TcpWords>() <= end {
+                return Self::new(ctx, IP6_HEADER, words(V6));
+            }
         }
+        let header = tcp_header_offset(&ctx.read_bytes(0)?)?;
+        Self::new(ctx, header, ctx.load(header as usize).ok()?)
+    }
+
+    #[inline(always)]
+    fn new(ctx: &SkBuffContext, header: u32, words: TcpWords) -> Option<Self> {
+        let [ports, sequence, acknowledgement, control] = words.map(u32::from_be);
+        let offset = header + (control >> 28) * 4;
         Some(Self {
-            sequence: u32::from_be_bytes([tcp[4], tcp[5], tcp[6], tcp[7]]),
-            source_port: u16::from_be_bytes([tcp[0], tcp[1]]),
-            destination_port: u16::from_be_bytes([tcp[2], tcp[3]]),
+            sequence,
+            acknowledgement,
+            source_port: (ports >> 16) as u16,
+            destination_port: ports as u16,
+            flags: control >> 16 & 0xff,
             offset,
-            length,
+            length: ctx.len().checked_sub(offset)?,
         })
     }
 
@@ -127,37 +156,6 @@ impl SegmentPayload {
 #[inline(always)]
 pub fn starts_http2(payload: &[u8]) -> bool {
     matches!(payload, [b'P', b'R', b'I', b' ', ..] | [0, 0, _, 4, 0, 0, 0, 0, 0, ..])
-}
-
-/// Returns the TCP flags of a segment that has no payload. Returns `None` if the segment may have payload. Also returns
-/// `None` for protocols other than TCP, and for packets with IP options or extension headers.
-///
-/// A program can read the first, contiguous piece of a packet's memory (its linear part) directly, without a helper
-/// call. The headers of almost all packets are in this part, so this function reads nothing else.
-#[inline(always)]
-pub fn flags_without_payload(ctx: &SkBuffContext) -> Option<u32> {
-    const V4: usize = 20;
-    const V6: usize = IP6_HEADER as usize;
-    const FIXED: usize = 20;
-    /// Offset of the byte in the TCP header whose upper four bits are the header's length in 32-bit words. The next
-    /// byte has the flags.
-    const WORDS: usize = 12;
-    // SAFETY: the kernel provides `data` and `data_end` in the context. The verifier rewrites both reads into loads of
-    // the pointers to the start and the end of the packet's linear part.
-    let (begin, end) = unsafe { ((*ctx.skb.skb).data as usize, (*ctx.skb.skb).data_end as usize) };
-    if begin + V4 + FIXED > end {
-        return None;
-    }
-    // SAFETY: the verifier allows only reads that the checks against `end` cover.
-    let byte = |at: usize| u32::from(unsafe { *((begin + at) as *const u8) });
-    let (header, words, flags) = if byte(0) == 0x45 && byte(9) == u32::from(TCP) {
-        (V4, byte(V4 + WORDS), byte(V4 + WORDS + 1))
-    } else if byte(0) >> 4 == 6 && byte(6) == u32::from(TCP) && begin + V6 + FIXED <= end {
-        (V6, byte(V6 + WORDS), byte(V6 + WORDS + 1))
-    } else {
-        return None;
-    };
-    (ctx.len() == header as u32 + (words >> 4) * 4).then_some(flags)
 }
 
 /// Returns the offset of the TCP header, or `None` if the packet is not TCP over IP.

@@ -8,6 +8,7 @@ use core::ptr::read_volatile;
 use aya_ebpf::helpers::generated::{bpf_for_each_map_elem, bpf_seq_write, bpf_sock_from_file};
 use aya_ebpf::macros::raw_tracepoint;
 use aya_ebpf::programs::RawTracePointContext;
+use tracer_common::dialogue::Dialogue;
 use tracer_common::{ASSIGNED_COOKIE, CloseBody, Event, OpenBody, close_flags, counter, kind};
 
 use crate::is_idle;
@@ -200,6 +201,13 @@ extern "C" fn check_socket(
 /// map, and the next scan tries again.
 #[inline(always)]
 fn report_gone(cookie: u64, socket: &TrackedSocket) -> bool {
-    let body = CloseBody { opened: socket.opened, sent: 0, received: 0, flags: close_flags::UNSEEN, padding: 0 };
+    let body = CloseBody {
+        opened: socket.opened,
+        sent: 0,
+        received: 0,
+        flags: close_flags::UNSEEN,
+        padding: 0,
+        dialogue: Dialogue::EMPTY,
+    };
     EventContext { at: ring::now(), cookie, socket: &socket.info }.emit(kind::CLOSE, body)
 }

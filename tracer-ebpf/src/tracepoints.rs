@@ -5,13 +5,15 @@ use core::mem::MaybeUninit;
 use aya_ebpf::helpers::bpf_get_current_pid_tgid;
 use aya_ebpf::macros::btf_tracepoint;
 use aya_ebpf::programs::BtfTracePointContext;
+use tracer_common::dialogue::StallBody;
 use tracer_common::{SynRetransmitBody, kind};
 
 use crate::connection;
+use crate::dialogue;
 use crate::is_idle;
 use crate::kernel_structs::tcp_state::{CLOSE, ESTABLISHED, LISTEN, SYN_RECV, SYN_SENT};
 use crate::kernel_structs::{Sock, TcpSock};
-use crate::live_sockets::{self, TrackedSocket};
+use crate::live_sockets::{self, Stall, TrackedSocket};
 use crate::ring::{self, EventContext};
 
 /// Runs for every state change of a TCP socket. This program reports that connections open, fail or close.
@@ -186,18 +188,25 @@ fn mark_reset(ctx: &BtfTracePointContext, mark: impl Fn(&mut TrackedSocket)) {
 
 /// Reports an unanswered SYN while the connect is still pending: at the first retransmission (after 1 s) and at the
 /// third (after 3 s, or after 7 s on kernels older than 6.5). The other retransmissions would add no information.
+///
+/// Also reports an established socket that hangs.
 #[btf_tracepoint(function = "tcp_retransmit_skb")]
 pub fn tcp_retransmit_skb(ctx: BtfTracePointContext) -> i32 {
     if is_idle() {
         return 0;
     }
     let Some(sk) = Sock::new(ctx.arg(0)) else { return 0 };
-    if i32::from(sk.state()) != SYN_SENT {
+    let state = i32::from(sk.state());
+    if state != SYN_SENT && state != ESTABLISHED {
         return 0;
     }
     let cookie = live_sockets::cookie_of(sk);
     let Some(tcp) = sk.as_tcp() else { return 0 };
-    let Some(socket) = live_sockets::find(cookie) else { return 0 };
+    let Some(socket) = live_sockets::find(cookie).or_else(|| live_sockets::find_older(sk.address())) else { return 0 };
+    if state == ESTABLISHED {
+        report_stall(socket, tcp);
+        return 0;
+    }
     socket.syn_retransmits = socket.syn_retransmits.saturating_add(1);
     if socket.syn_retransmits == 1 || socket.syn_retransmits == 3 {
         sk.read_addresses(tcp.local_port(), &mut socket.info);
@@ -207,6 +216,28 @@ pub fn tcp_retransmit_skb(ctx: BtfTracePointContext) -> i32 {
         EventContext { at, cookie, socket: &socket.info }.emit(kind::SYN_RETRANSMIT, body);
     }
     0
+}
+
+/// Reports a retransmission if the peer has acknowledged nothing for two seconds. With the usual timers, the first such
+/// retransmission comes three seconds after the payload. The intervals double, so a stall causes about ten events.
+#[inline(always)]
+fn report_stall(socket: &mut TrackedSocket, tcp: TcpSock) {
+    const MIN_TICKS: u32 = 1900;
+    const MAX_RETRANSMITS: u32 = 64;
+    let at = ring::now();
+    let (now, sequence) = (dialogue::to_ticks(at), tcp.snd_una());
+    if socket.stall.since == 0 || socket.stall.sequence != sequence {
+        socket.stall = Stall { sequence, since: now, segments_received: tcp.segments_received(), retransmits: 0 };
+    }
+    let Stall { since, segments_received, retransmits, .. } = socket.stall;
+    socket.stall.retransmits = retransmits.saturating_add(1);
+    let lasted = now.wrapping_sub(since);
+    if lasted >= MIN_TICKS && retransmits < MAX_RETRANSMITS {
+        let heard = tcp.segments_received().wrapping_sub(segments_received);
+        let (unacknowledged, retransmits) = (tcp.unacknowledged(), retransmits + 1);
+        let body = StallBody { lasted, unacknowledged, retransmits, heard, dialogue: socket.dialogue };
+        EventContext { at, cookie: socket.cookie, socket: &socket.info }.emit(kind::STALL, body);
+    }
 }
 
 /// Records the ICMP error that answers a SYN (trap 23).

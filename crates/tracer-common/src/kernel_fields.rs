@@ -64,6 +64,8 @@ macro_rules! with_kernel_fields {
             NET_DEVICE__NET: "net_device", "nd_net.net", NO_NETNS;
             TCP_SOCK__SPORT: "tcp_sock", "inet_conn.icsk_inet.inet_sport", REQUIRED;
             TCP_SOCK__SND_UNA: "tcp_sock", "snd_una", REQUIRED;
+            TCP_SOCK__SND_NXT: "tcp_sock", "snd_nxt", Some("the size of the payload on which a connection hangs");
+            TCP_SOCK__SEGS_IN: "tcp_sock", "segs_in", Some("whether the peer of a hanging connection is alive");
             TCP_SOCK__RCV_NXT: "tcp_sock", "rcv_nxt", REQUIRED;
             TCP_SOCK__COPIED_SEQ: "tcp_sock", "copied_seq", Some("whether an aborted connection had unread data");
             TCP_SOCK__BYTES_ACKED: "tcp_sock", "bytes_acked", REQUIRED;

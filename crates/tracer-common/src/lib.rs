@@ -5,8 +5,10 @@
 //! assertions at the end of this file check the size of each structure. If you change a structure, adapt both crates.
 #![no_std]
 
+pub mod dialogue;
 mod kernel_fields;
 
+use dialogue::{AnswerBody, Dialogue, StallBody};
 pub use kernel_fields::{KERNEL_FIELDS, KernelField};
 
 /// The beginning of every event. It repeats the socket's addresses and owner, so that each event can be understood
@@ -102,6 +104,7 @@ pub struct CloseBody {
     /// Bits of [`close_flags`].
     pub flags: u32,
     pub padding: u32,
+    pub dialogue: Dialogue,
 }
 
 /// Body of [`kind::DROP`]: the kernel dropped a TCP segment.
@@ -164,7 +167,9 @@ pub mod kind {
     pub const CLOSE: u32 = 4;
     pub const DROP: u32 = 5;
     pub const OPEN: u32 = 6;
-    pub const COUNT: u32 = 7;
+    pub const ANSWER: u32 = 7;
+    pub const STALL: u32 = 8;
+    pub const COUNT: u32 = 9;
 }
 
 /// Bits of `ConnectBody::flags` and `AcceptBody::flags`.
@@ -202,6 +207,8 @@ pub mod close_flags {
     /// know how the socket ended, or whether its connect succeeded. All other fields of the body are then meaningless,
     /// including `sent` and `received`.
     pub const UNSEEN: u32 = 32;
+    /// The kernel gave up, because the peer answered neither retransmissions nor keep-alive probes.
+    pub const TIMED_OUT: u32 = 64;
 }
 
 /// Bits of byte 13 of a TCP header.
@@ -279,7 +286,9 @@ const _: () = {
     assert!(size_of::<Event<SynRetransmitBody>>() == 104);
     assert!(size_of::<Event<AcceptBody>>() == 104);
     assert!(size_of::<Event<FirstBytesBody>>() == 96);
-    assert!(size_of::<Event<CloseBody>>() == 120);
+    assert!(size_of::<Event<CloseBody>>() == 168);
+    assert!(size_of::<Event<AnswerBody>>() == 112);
+    assert!(size_of::<Event<StallBody>>() == 152);
     assert!(size_of::<Event<DropBody>>() == 104);
     assert!(size_of::<Event<OpenBody>>() == 96);
     assert!(size_of::<DropKey>() == 40);

@@ -9,9 +9,10 @@ mod report;
 mod rule_out;
 mod tunnelled;
 
+pub(crate) use calls::client_bytes;
 pub use predictor::FactsPredictor;
 pub use report::Classification;
-pub(crate) use report::{connect_outcome, unmatched_syn_record};
+pub(crate) use report::{connect_outcome, traffic_between, unmatched_syn_record};
 
 use crate::evidence::{CollectContext, Evidence, EvidenceList, awaits_http_answer, collect};
 use crate::flow::{

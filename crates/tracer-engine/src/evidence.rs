@@ -389,18 +389,26 @@ fn describe_response(from: Responder, head: HttpResponse) -> Cow<'static, str> {
         Responder::Application => "from the application",
         Responder::Unknown => "from an unknown component",
     };
-    let body = match head.body {
+    let body = describe_body(head.body);
+    format!("HTTP {} {sender}{body}", head.status).into()
+}
+
+/// Returns a colon and the short form of Envoy's phrase, or nothing if the body has none.
+pub(crate) fn describe_body(body: Option<ResponseBody>) -> &'static str {
+    match body {
         Some(ResponseBody::UpstreamConnectionFailure) => ": upstream connection failure",
         Some(ResponseBody::UpstreamConnectError) => ": upstream connect error",
+        Some(ResponseBody::Overflow) => ": overflow",
+        Some(ResponseBody::RequestTimeout) => ": upstream request timeout",
+        Some(ResponseBody::StreamTimeout) => ": stream timeout",
         Some(ResponseBody::NoHealthyUpstream) => ": no healthy upstream",
         Some(ResponseBody::DnsFailure) => ": DNS resolution failure",
         Some(ResponseBody::AccessDenied) => ": RBAC: access denied",
         Some(ResponseBody::Other) | None => "",
-    };
-    format!("HTTP {} {sender}{body}", head.status).into()
+    }
 }
 
-fn describe_failure(error: ConnectError, by_proxy: bool) -> (EvidenceKind, Cow<'static, str>) {
+pub(crate) fn describe_failure(error: ConnectError, by_proxy: bool) -> (EvidenceKind, Cow<'static, str>) {
     use EvidenceKind as K;
     match error {
         ConnectError::Refused => (K::Refused, "connection refused".into()),

@@ -8,12 +8,14 @@ mod leg;
 mod reported;
 mod role;
 mod sharded_map;
+mod socket_view;
 mod tunnels;
 
 pub use drops::{ConnectionDrops, DropReasons};
 pub use leg::{ConnectFailure, FirstBytes, FlowView, Leg, LegKey, LegSocket, Side, SocketClosed};
 pub use reported::{EndReason, EndedFlow, ReportedVerdict};
 pub use role::{ProxyLookalike, ProxySettings, SocketRole, is_inbound_passthrough, is_nodes_own_client};
+pub use socket_view::SocketView;
 use tunnels::AttemptEnd;
 pub use tunnels::{TunnelTable, TunnelledEnd};
 
@@ -124,15 +126,23 @@ const FACTS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// retransmission normally comes after one second, but on a busy node it has taken more than two seconds.
 const LATE_RETRANSMISSION: Duration = Duration::from_secs(3);
 
-/// The leg or flow that a socket belongs to.
+/// The life cycle of a socket. Each socket stays in the table until it closes, so that its end can be judged:
+///
+/// ```text
+/// first event --> Leg --verdict, primary socket--> Reported --close--> (end record)
+///                  |                                  | evicted
+///                  |--verdict, other sockets------> Detached --close--> (removed)
+///                  `--no flow, such as a pool------^
+/// ```
 #[derive(Clone, Copy, Debug)]
 enum SocketState {
+    /// The flow has no final verdict yet.
     Leg(LegKey, Side),
     /// The [primary socket](FlowView::primary_socket) of a flow that has a record. The number is the flow's index in
     /// `FlowTable::reported`. The flow ends when the socket ends.
     Reported(u32),
-    /// An open socket whose events no longer matter: its flow already has a record, or it belongs to no flow.
-    Ignored,
+    /// A socket that no longer affects the verdict on a flow. `flow` is the serial number of the flow that opened it.
+    Detached { role: SocketRole, side: Side, flow: u64, is_adopted: bool },
 }
 
 /// The times at which to classify flows. Entries of flows that are gone or were rescheduled stay in the queue and are
@@ -196,7 +206,7 @@ impl FlowTable {
         match self.sockets.get(&event.socket.cookie).copied() {
             Some(SocketState::Leg(key, side)) => self.update_socket(key, side, event, predictor),
             Some(SocketState::Reported(index)) => self.end_reported(index, event).map(FlowChange::Ended),
-            Some(SocketState::Ignored) => {
+            Some(SocketState::Detached { .. }) => {
                 if has_ended {
                     self.sockets.remove(&event.socket.cookie);
                 }
@@ -324,7 +334,11 @@ impl FlowTable {
             | SocketChange::Connected { since, .. }
             | SocketChange::ConnectFailed { since, .. } => (Side::Client, *since, false),
             SocketChange::Accepted { .. } => (Side::Server, event.at, false),
-            SocketChange::FirstBytes { .. } | SocketChange::Closed(_) | SocketChange::Found => {
+            SocketChange::FirstBytes { .. }
+            | SocketChange::Answered(_)
+            | SocketChange::Stalled(_)
+            | SocketChange::Closed(_)
+            | SocketChange::Found => {
                 let side = role::side_of_adopted(&socket, &event.change, proxy.as_ref());
                 (side.or_else(|| self.side_by_listeners(&socket))?, event.at, true)
             }
@@ -483,7 +497,12 @@ impl FlowTable {
             // knows, it means that the probes have no room to track the socket. Some events may then be missing.
             SocketChange::Found => socket.adopted = true,
             // The socket is already ESTABLISHED, or the change does not fit its side. `apply` handles `Listening`.
-            SocketChange::Connected { .. } | SocketChange::Accepted { .. } | SocketChange::Listening => {}
+            // Answers and stalls matter only for failures.
+            SocketChange::Connected { .. }
+            | SocketChange::Accepted { .. }
+            | SocketChange::Listening
+            | SocketChange::Answered(_)
+            | SocketChange::Stalled(_) => {}
             SocketChange::ConnectFailed { since, error, client_isn: _ } => {
                 socket.started_at = *since;
                 socket.failure = Some(ConnectFailure { at: event.at, error: *error });

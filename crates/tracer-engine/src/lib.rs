@@ -9,20 +9,23 @@
 //! - It does not use serde, Kubernetes types or a wire format, so its types can change while the public JSON stays the
 //!   same.
 //! - [`flow`] does not know the facts, and `tracer_istio` does not know the flows. [`classify`] combines both.
+//!   `failure` does the same for requests that fail on a flow.
 
 pub mod socket;
 pub mod flow;
 pub mod evidence;
 pub mod classify;
+mod failure;
 pub mod explain;
 pub mod record;
 mod missing_facts;
 
 use classify::{Classifier, ClassifierConfig, Decision};
+use failure::{FailureTracker, Refinement};
 use flow::{EndReason, EndedFlow, FlowChange, FlowLimits, FlowTable, LegKey, ReportedVerdict};
 use missing_facts::MissingFacts;
 use record::{Attribution, DropsRecord, FactsRecord, FlowEnd, FlowId, FlowOutcome, Record};
-use socket::{CgroupOwner, DropCount, DroppedSegment, KernelEvent, Socket, SocketChange, SocketEvent};
+use socket::{CgroupOwner, ConntrackFull, DropCount, DroppedSegment, KernelEvent, Socket, SocketChange, SocketEvent};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
@@ -30,7 +33,6 @@ use tracer_istio::fix::{Fix, RejectedCall};
 use tracer_istio::mesh::facts::{Delta, Kind};
 use tracer_istio::mesh::index::{ConfigHistory, FactRequest, Index};
 use tracer_istio::net::{Ktime, Name};
-use tracer_istio::verdict::Verdict;
 
 /// The state machine that computes records from inputs.
 #[derive(Debug)]
@@ -39,6 +41,7 @@ pub struct Engine {
     config_history: ConfigHistory,
     flows: FlowTable,
     classifier: Classifier,
+    failures: FailureTracker,
     missing_facts: MissingFacts,
     /// The engine's current time: the latest timestamp among its inputs. Timestamps of facts do not count, because a
     /// fact can arrive before kernel events that are older than the fact.
@@ -59,13 +62,20 @@ pub enum Input {
     DropCount(DropCount),
     /// The pod that a cgroup of this node belongs to.
     CgroupOwner(CgroupOwner),
+    ConntrackFull(ConntrackFull),
     /// A change of the cluster that became known at `at`.
-    Facts { at: Ktime, delta: Delta },
+    Facts {
+        at: Ktime,
+        delta: Delta,
+    },
     /// The current time. `Engine::next_tick` returns the time at which the engine needs the next tick.
     Tick(Ktime),
     /// Kernel events were lost. `count` is the number of new losses. Each flow that is open at `at` may have lost an
     /// event, so the absence of an event proves nothing about these flows.
-    Lost { at: Ktime, count: u64 },
+    Lost {
+        at: Ktime,
+        count: u64,
+    },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -133,6 +143,7 @@ impl From<KernelEvent> for Input {
             KernelEvent::Dropped(dropped) => Input::Dropped(dropped),
             KernelEvent::DropCount(count) => Input::DropCount(count),
             KernelEvent::CgroupOwner(owner) => Input::CgroupOwner(owner),
+            KernelEvent::ConntrackFull(full) => Input::ConntrackFull(full),
         }
     }
 }
@@ -161,6 +172,7 @@ impl Engine {
                 first_bytes,
                 pods_of_all_nodes,
             }),
+            failures: FailureTracker::default(),
             missing_facts: MissingFacts::default(),
             now: Ktime::default(),
             expired: Ktime::default(),
@@ -187,7 +199,9 @@ impl Engine {
             Input::Dropped(dropped) => {
                 self.advance(dropped.at, emit);
                 self.flows.add_drop(&dropped);
+                self.failures.note_drop(&dropped);
             }
+            Input::ConntrackFull(full) => self.failures.note_conntrack(full),
             Input::DropCount(DropCount { at, reason, between, count }) => {
                 self.advance(at, emit);
                 let identity = |ip| self.index.resolve(ip, at);
@@ -216,15 +230,17 @@ impl Engine {
         let now = self.now;
         while let Some((key, _)) = self.flows.pop_due(Ktime(u64::MAX)) {
             let Some(flow) = self.flows.view(key) else { continue };
-            if let Some(classification) = self.classifier.classify_last(&self.index, &flow, now) {
+            if let Some(mut classification) = self.classifier.classify_last(&self.index, &flow, now) {
+                self.failures.refine(&self.index, &flow, &mut classification, now, false);
                 emit(Record::Flow(Box::new(classification.into_record(&self.index, &flow, now, None))));
             }
         }
+        while self.failures.judge_next(&self.index, Ktime(u64::MAX), true, emit) {}
     }
 
     /// Returns when the engine needs the next `Input::Tick`.
     pub fn next_tick(&self) -> Option<Ktime> {
-        self.flows.next_due()
+        self.flows.next_due().into_iter().chain(self.failures.next_due()).min()
     }
 
     /// Returns the facts, for example for an answer of `explain`.
@@ -255,7 +271,20 @@ impl Engine {
         if is_missing {
             self.request_facts(local.ip, event.at, emit);
         }
-        match self.flows.apply(event, &mut self.classifier.predictor(&self.index)) {
+        // The table forgets a socket at its close, and learns of it at its first event.
+        let cookie = event.socket.cookie;
+        let is_end = matches!(event.change, SocketChange::Closed(_) | SocketChange::Gone);
+        let before = if is_end { self.flows.socket_view(cookie) } else { None };
+        if let Some(view) = &before {
+            self.failures.note_socket(&self.flows, event, view);
+        }
+        let change = self.flows.apply(event, &mut self.classifier.predictor(&self.index));
+        if before.is_none()
+            && let Some(view) = self.flows.socket_view(cookie)
+        {
+            self.failures.note_socket(&self.flows, event, &view);
+        }
+        match change {
             Some(FlowChange::Ended(ended)) => emit(Record::End(flow_end(ended))),
             Some(FlowChange::Retransmitted(key)) => self.report_connecting(key, event.at, emit),
             None => {}
@@ -265,6 +294,7 @@ impl Engine {
     fn apply_facts(&mut self, at: Ktime, delta: &Delta, emit: &mut impl FnMut(Record)) {
         let missing_revisions = self.index.count_missing_revisions();
         self.config_history.record(&self.index, at, delta);
+        self.failures.note_facts(&self.index, at, delta);
         self.index.apply(at, delta);
         if let Delta::OnDemand(change) = delta {
             let has_pod = |ip| self.index.pod_at(ip, at).is_some();
@@ -305,10 +335,20 @@ impl Engine {
             let Some((key, at)) = self.flows.pop_due(self.now) else { break };
             self.classify(key, at, emit);
         }
+        let misses = self.index.count_misses();
+        for _ in 0..MAX_FLOWS_PER_CALL {
+            if !self.failures.judge_next(&self.index, self.now, false, emit) {
+                break;
+            }
+        }
+        if self.index.count_misses() != misses {
+            self.request_facts(IpAddr::V4(Ipv4Addr::UNSPECIFIED), self.now, emit);
+        }
         // If the kernel drops a SYN from another node, this node has no socket of the connection. Such an attempt also
         // gets a record.
         while let Some((at, serial, drops)) = self.flows.pop_unmatched_syn(self.now) {
-            let Some(record) = classify::unmatched_syn_record(&self.index, serial, &drops, at) else { continue };
+            let Some(mut record) = classify::unmatched_syn_record(&self.index, serial, &drops, at) else { continue };
+            self.failures.explain_drop(&mut record);
             let end = FlowEnd::immediate(&record);
             emit(Record::Flow(Box::new(record)));
             emit(Record::End(end));
@@ -359,15 +399,19 @@ impl Engine {
                 drop(flow);
                 return self.flows.discard(key);
             }
-            (Decision::Report(classification), _) => {
-                let Verdict { class, reason, .. } = classification.verdict;
-                let verdict = ReportedVerdict { reporter: classification.reporter, class, reason };
+            (Decision::Report(mut classification), _) => {
+                let is_revisable = classification.is_stall();
+                if let Refinement::Wait(at) = self.failures.refine(&self.index, &flow, &mut classification, now, true) {
+                    drop(flow);
+                    return self.flows.schedule(key, at);
+                }
+                let verdict = classification.reported_verdict();
                 let revises = provisional
                     .filter(|previous| *previous != verdict)
                     .map(|previous| (previous.class, previous.reason));
-                let is_revisable = classification.is_stall();
                 if provisional.is_none() || revises.is_some() {
-                    let record = classification.into_record(&self.index, &flow, now, revises);
+                    let mut record = classification.into_record(&self.index, &flow, now, revises);
+                    self.failures.explain_drop(&mut record);
                     if let Attribution::Node(node) = &record.client.identity {
                         self.index.add_node_address(record.client.ip, node);
                     }
@@ -385,6 +429,7 @@ impl Engine {
             (Decision::NotAFlow, Some(verdict)) => (verdict, false),
             (Decision::NotAFlow, None) => {
                 drop(flow);
+                self.failures.discard(FlowId(key.serial()));
                 return self.flows.discard(key);
             }
             (Decision::Wait(None) | Decision::Unchanged, _) => return,

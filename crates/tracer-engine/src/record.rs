@@ -103,6 +103,24 @@ pub struct Failure {
     pub fix: Option<Fix>,
 }
 
+impl Failure {
+    /// Returns one failure at this time, of which nothing else is known.
+    pub(crate) fn without_answer(since: Ktime) -> Self {
+        let (status, grpc_status, written_by, response_flag, server_pod, fix) = Default::default();
+        Self {
+            count: 1,
+            since,
+            status,
+            grpc_status,
+            written_by,
+            response_flag,
+            details: String::new(),
+            server_pod,
+            fix,
+        }
+    }
+}
+
 /// The simulation behind a verdict: its input and the outcomes that the evidence did not rule out. With this input,
 /// `explain` can repeat the simulation later.
 #[derive(Clone, PartialEq, Debug)]

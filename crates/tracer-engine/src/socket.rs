@@ -1,5 +1,8 @@
 //! Kernel events: what happened to sockets, segments and cgroups. They come from `tracer_probes`, or from a tape.
 
+mod dialogue;
+
+pub use dialogue::{Answer, AnswerError, Crossing, Dialogue, Millis, Protocol, Stall};
 pub use tracer_istio::net::CgroupOwner;
 
 use smallvec::SmallVec;
@@ -13,6 +16,15 @@ pub enum KernelEvent {
     Dropped(DroppedSegment),
     DropCount(DropCount),
     CgroupOwner(CgroupOwner),
+    ConntrackFull(ConntrackFull),
+}
+
+/// The node's conntrack table has just dropped packets, because it was full.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ConntrackFull {
+    pub at: Ktime,
+    /// The largest number of entries (`nf_conntrack_max`).
+    pub size: u64,
 }
 
 /// One change of one socket. Every event has the socket's addresses and owner, so the engine can *adopt* a socket: it
@@ -32,6 +44,7 @@ impl KernelEvent {
             KernelEvent::Dropped(dropped) => dropped.at,
             KernelEvent::DropCount(count) => count.at,
             KernelEvent::CgroupOwner(owner) => owner.at,
+            KernelEvent::ConntrackFull(full) => full.at,
         }
     }
 }
@@ -92,6 +105,10 @@ pub enum SocketChange {
     /// The first payload of one direction. For HTTP/2, up to four more such events follow, because the HEADERS may be
     /// in a later segment.
     FirstBytes { direction: Direction, payload: Payload },
+    /// An answer that may be an error. If it is the first payload, a `FirstBytes` event precedes it.
+    Answered(Answer),
+    /// The socket hangs. The event repeats at each further retransmission.
+    Stalled(Stall),
     /// Any state -> CLOSE, for a socket that was ESTABLISHED before.
     Closed(Close),
     /// The socket was open before the tracer started, or the probes have no room to track it.
@@ -204,6 +221,10 @@ pub struct Close {
     /// Whether the socket went directly from ESTABLISHED or CLOSE_WAIT to CLOSE with unread bytes. In this case, the
     /// kernel sends a RST (`tcp_close`).
     pub unread: bool,
+    /// Whether the kernel gave up, because the peer answered neither retransmissions nor keep-alive probes.
+    pub timed_out: bool,
+    /// `None` if the probes saw no payload of the socket.
+    pub dialogue: Option<Dialogue>,
 }
 
 /// The sender of the first FIN, as seen from the socket that reports it.
@@ -259,7 +280,7 @@ pub struct ClientHello {
 
 /// The parts of an HTTP response that show whether a proxy or the application wrote it
 /// (`docs/classification.md#evidence`).
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct HttpResponse {
     pub status: u16,
     /// Whether the header `x-envoy-upstream-service-time` is present. The source's proxy adds it to responses that it
@@ -283,6 +304,12 @@ pub enum ResponseBody {
     /// `upstream connect error or disconnect/reset before headers` with any other reset reason, or with a reason that
     /// was cut off: the next hop may have accepted the request and then failed.
     UpstreamConnectError,
+    /// The same text with the reset reason `overflow`: a circuit breaker is open.
+    Overflow,
+    /// `upstream request timeout`
+    RequestTimeout,
+    /// `stream timeout`: the stream was idle for too long.
+    StreamTimeout,
     /// `no healthy upstream`
     NoHealthyUpstream,
     /// `DNS resolution failure`: the proxy found no address for the request's Host.
@@ -291,6 +318,13 @@ pub enum ResponseBody {
     AccessDenied,
     /// None of Envoy's own messages.
     Other,
+}
+
+impl ResponseBody {
+    /// Returns whether this is one of Envoy's own messages.
+    pub fn is_phrase(self) -> bool {
+        self != Self::Other
+    }
 }
 
 impl ClientHello {

@@ -85,6 +85,12 @@ impl Ktime {
     pub fn since(self, earlier: Ktime) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
+
+    /// Returns the time that lies `by` before `self`, but not before 0.
+    #[must_use]
+    pub fn before(self, by: Duration) -> Ktime {
+        Ktime(self.0.saturating_sub(u64::try_from(by.as_nanos()).unwrap_or(u64::MAX)))
+    }
 }
 
 impl std::ops::Add<Duration> for Ktime {

@@ -302,6 +302,7 @@ impl Verdict {
             (Some(Reason::Dropped), Some(kernel)) => drop_reason_text(kernel),
             (Some(reason), _) if is_outside => reason_text_outside(reason, self.cause()),
             (Some(reason), _) => reason_text(reason, self.cause()),
+            (None, _) if self.class == Class::Rejected && self.candidates.is_empty() => texts::UNEXPLAINED,
             (None, _) if self.class == Class::Rejected => rejected_text(),
             (None, _) => undetermined_text(),
         }

@@ -80,7 +80,10 @@ impl CgroupOwners {
 fn cgroups_of(events: &[KernelEvent]) -> impl Iterator<Item = CgroupId> {
     events.iter().filter_map(|event| match event {
         KernelEvent::Socket(event) => Some(event.socket.owner.cgroup),
-        KernelEvent::Dropped(_) | KernelEvent::DropCount(_) | KernelEvent::CgroupOwner(_) => None,
+        KernelEvent::Dropped(_)
+        | KernelEvent::DropCount(_)
+        | KernelEvent::CgroupOwner(_)
+        | KernelEvent::ConntrackFull(_) => None,
     })
 }
 

@@ -1,13 +1,16 @@
 //! Decodes the entries that the probes write into the ring buffer. In this file, a *record* is such an entry, not a
 //! line of the journal. Each record becomes a `KernelEvent`. A malformed record gives an error and never a panic.
 //!
-//! This is the only module that reads the event structures of `tracer_common`. Payload bytes are parsed here and not
+//! This module and its child are the only ones that read the event structures of `tracer_common`. Payload bytes are parsed here and not
 //! passed on.
+
+mod dialogue;
 
 use std::mem::{offset_of, size_of};
 use std::net::{IpAddr, Ipv6Addr};
 
 use thiserror::Error;
+use tracer_common::dialogue::{AnswerBody, StallBody};
 use tracer_common::{
     AcceptBody, CloseBody, ConnectBody, DropBody, Event, EventHeader, FirstBytesBody, OpenBody, SocketInfo,
     SynRetransmitBody, TCP_LISTEN, close_flags, connect_flags, direction, kind, tcp_flags,
@@ -93,7 +96,9 @@ impl Decoder {
             }
             EventKind::FirstBytes => decode_first_bytes(&body, bytes.len())?,
             EventKind::Close if body.u32(offset_of!(CloseBody, flags)) & close_flags::UNSEEN != 0 => SocketChange::Gone,
-            EventKind::Close => SocketChange::Closed(decode_close(&body)),
+            EventKind::Close => SocketChange::Closed(decode_close(&body, at)),
+            EventKind::Answer => SocketChange::Answered(dialogue::decode_answer(&body, bytes.len())?),
+            EventKind::Stall => SocketChange::Stalled(dialogue::decode_stall(&body, at)),
             EventKind::Open if body.u32(offset_of!(OpenBody, state)) == TCP_LISTEN => SocketChange::Listening,
             EventKind::Open => SocketChange::Found,
             EventKind::Drop => return Ok(KernelEvent::Dropped(self.decode_drop(&body, at, &socket))),
@@ -153,6 +158,8 @@ fn parse_kind(kind: u32) -> Result<EventKind, DecodeError> {
         kind::CLOSE => Ok(EventKind::Close),
         kind::DROP => Ok(EventKind::Drop),
         kind::OPEN => Ok(EventKind::Open),
+        kind::ANSWER => Ok(EventKind::Answer),
+        kind::STALL => Ok(EventKind::Stall),
         other => Err(DecodeError::Kind(other)),
     }
 }
@@ -171,6 +178,8 @@ fn size_of_body(kind: EventKind) -> usize {
         EventKind::Close => size_of::<CloseBody>(),
         EventKind::Drop => size_of::<DropBody>(),
         EventKind::Open => size_of::<OpenBody>(),
+        EventKind::Answer => size_of::<AnswerBody>(),
+        EventKind::Stall => size_of::<StallBody>(),
     }
 }
 
@@ -226,7 +235,7 @@ fn decode_first_bytes(body: &WireBytes<'_>, record_length: usize) -> Result<Sock
     Ok(SocketChange::FirstBytes { direction, payload })
 }
 
-fn decode_close(body: &WireBytes<'_>) -> Close {
+fn decode_close(body: &WireBytes<'_>, at: Ktime) -> Close {
     let flags = body.u32(offset_of!(CloseBody, flags));
     let has = |flag: u32| flags & flag != 0;
     Close {
@@ -244,6 +253,8 @@ fn decode_close(body: &WireBytes<'_>) -> Close {
             (false, false) => None,
         },
         unread: has(close_flags::UNREAD),
+        timed_out: has(close_flags::TIMED_OUT),
+        dialogue: dialogue::decode_dialogue(body, offset_of!(CloseBody, dialogue), at),
     }
 }
 
@@ -443,7 +454,16 @@ mod tests {
             SocketChange::Closed(close) => close,
             other => panic!("{other:?}"),
         };
-        let plain = Close { opened: Some(Ktime(5)), sent: 6, received: 7, reset: None, first_fin: None, unread: false };
+        let plain = Close {
+            opened: Some(Ktime(5)),
+            sent: 6,
+            received: 7,
+            reset: None,
+            first_fin: None,
+            unread: false,
+            timed_out: false,
+            dialogue: None,
+        };
         assert_eq!(close(0), plain);
         assert_eq!(close(close_flags::RESET_RECEIVED), Close { reset: Some(Reset::Received), ..plain });
         let aborted = close(close_flags::RESET_SENT | close_flags::UNREAD);

@@ -14,11 +14,24 @@ pub enum EventKind {
     Drop,
     /// A socket that is older than the probes, or that did not fit into their maps.
     Open,
+    /// An answer that may be an error.
+    Answer,
+    /// A retransmission of a socket that hangs.
+    Stall,
 }
 
 impl EventKind {
-    pub const ALL: [Self; tracer_common::kind::COUNT as usize] =
-        [Self::Connect, Self::SynRetransmit, Self::Accept, Self::FirstBytes, Self::Close, Self::Drop, Self::Open];
+    pub const ALL: [Self; tracer_common::kind::COUNT as usize] = [
+        Self::Connect,
+        Self::SynRetransmit,
+        Self::Accept,
+        Self::FirstBytes,
+        Self::Close,
+        Self::Drop,
+        Self::Open,
+        Self::Answer,
+        Self::Stall,
+    ];
 
     /// Returns the name of the kind in metric labels.
     pub fn name(self) -> &'static str {
@@ -30,6 +43,8 @@ impl EventKind {
             Self::Close => "close",
             Self::Drop => "drop",
             Self::Open => "open",
+            Self::Answer => "answer",
+            Self::Stall => "stall",
         }
     }
 
@@ -38,7 +53,7 @@ impl EventKind {
         match event {
             KernelEvent::Socket(event) => Some(Self::of_change(&event.change)),
             KernelEvent::Dropped(_) | KernelEvent::DropCount(_) => Some(Self::Drop),
-            KernelEvent::CgroupOwner(_) => None,
+            KernelEvent::CgroupOwner(_) | KernelEvent::ConntrackFull(_) => None,
         }
     }
 
@@ -48,6 +63,8 @@ impl EventKind {
             SocketChange::SynRetransmitted { .. } => Self::SynRetransmit,
             SocketChange::Accepted { .. } => Self::Accept,
             SocketChange::FirstBytes { .. } => Self::FirstBytes,
+            SocketChange::Answered(_) => Self::Answer,
+            SocketChange::Stalled(_) => Self::Stall,
             SocketChange::Closed(_) | SocketChange::Gone => Self::Close,
             SocketChange::Found | SocketChange::Listening => Self::Open,
         }

@@ -7,7 +7,7 @@
 mod http;
 mod tls;
 
-use tracer_engine::socket::Payload;
+use tracer_engine::socket::{AnswerError, Payload};
 
 /// Parses the first payload of a direction.
 pub fn parse(bytes: &[u8]) -> Payload {
@@ -15,6 +15,12 @@ pub fn parse(bytes: &[u8]) -> Payload {
         .or_else(|| http::parse_http2(bytes))
         .or_else(|| http::parse_http1(bytes))
         .unwrap_or(Payload::Other)
+}
+
+/// Returns the error in an answer. `status` is the HTTP/1 status that the probes found, or 0 if the bytes are HTTP/2
+/// frames.
+pub fn parse_error(bytes: &[u8], status: u16) -> Option<AnswerError> {
+    if status == 0 { http::parse_http2_error(bytes) } else { Some(http::parse_http1_error(bytes, status)) }
 }
 
 /// Parses a later segment of a stream that began with the HTTP/2 preface or with a server's SETTINGS.

@@ -39,7 +39,7 @@ use zstd::Encoder;
 /// 2. Compressed. The header also has `started` and `first_bytes`. A new kind of input reports an adjustment of the
 ///    wall clock.
 /// 3. A new kind of input reports a socket that disappeared without a close event.
-pub const VERSION: u32 = 3;
+pub const VERSION: u32 = 4;
 
 /// One input of the engine, as its source delivered it.
 #[derive(Clone, PartialEq, Debug)]

@@ -42,6 +42,19 @@ spec:
           Connections between two workloads are refused or not answered.
         runbook: >-
           docs/reasons.md#{{ "{{" }} $labels.reason }}
+    - alert: MeshTracerRequestsFailed
+      expr: >-
+        sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason, cause) (rate(meshtracer_failures_total{reason!="application-error"}[5m])) > 0
+      for: 5m
+      labels:
+        severity: warning
+      annotations:
+        summary: >-
+          {{ "{{" }} $labels.source_workload_namespace }}/{{ "{{" }} $labels.source_workload }} -> {{ "{{" }} $labels.destination_workload_namespace }}/{{ "{{" }} $labels.destination_workload }}: {{ "{{" }} $labels.reason }} ({{ "{{" }} $labels.cause }})
+        description: >-
+          Requests between two workloads fail, and not because the application answers with an error.
+        runbook: >-
+          docs/reasons.md#{{ "{{" }} $labels.reason }}
     - alert: MeshTracerPacketsDropped
       expr: >-
         sum by (reason, destination_workload, destination_workload_namespace) (rate(meshtracer_drops_total{reason!="NO_SOCKET"}[5m])) > 0

@@ -9,5 +9,7 @@ fuzz_target!(|bytes: &[u8]| {
     let _ = payload::parse_continuation(bytes);
     // A HEADERS frame of stream 1. The input is its header block.
     let length = (bytes.len() as u32).to_be_bytes();
-    let _ = payload::parse_continuation(&[&length[1..], b"\x01\x04\0\0\0\x01", bytes].concat());
+    let headers = [&length[1..], b"\x01\x05\0\0\0\x01", bytes].concat();
+    let _ = payload::parse_continuation(&headers);
+    let _ = (payload::parse_error(bytes, 0), payload::parse_error(&headers, 0));
 });

@@ -8,6 +8,7 @@ use tracer_probes::payload;
 fuzz_target!(|bytes: &[u8]| {
     let _ = payload::parse(bytes);
     for head in [&b"GET / HTTP/1.1\r\n"[..], b"HTTP/1.1 503 \r\n"] {
-        let _ = payload::parse(&[head, bytes].concat());
+        let message = [head, bytes].concat();
+        let _ = (payload::parse(&message), payload::parse_error(&message, 503));
     }
 });

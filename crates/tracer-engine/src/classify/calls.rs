@@ -168,7 +168,7 @@ fn unprompted_payload(first: &FirstBytes, answer: Option<&FirstBytes>) -> Client
     if is_server_first && !is_http { ClientBytes::Nothing } else { client_bytes(&first.payload) }
 }
 
-pub(super) fn client_bytes(payload: &Payload) -> ClientBytes {
+pub(crate) fn client_bytes(payload: &Payload) -> ClientBytes {
     let known = |name: &Option<Name>| match name {
         Some(name) => MaybeKnown::Known(Some(name.clone())),
         None => MaybeKnown::Unknown,

@@ -4,10 +4,12 @@ use super::calls::{Calls, ports_in_policies};
 use super::candidates::{CandidateOutcome, Candidates, end_component};
 use super::{late_facts, tunnelled};
 use crate::evidence::{EvidenceList, NO_SOCKET, arrival_port, has_non_http_answer};
-use crate::flow::{ConnectionDrops, FlowView, Leg, LegSocket, Side, SocketRole, is_inbound_passthrough};
+use crate::flow::{
+    ConnectionDrops, FlowView, Leg, LegSocket, ReportedVerdict, Side, SocketRole, is_inbound_passthrough,
+};
 use crate::record::{
-    Attribution, DataplaneMode, DropSummary, EvidenceKind, EvidenceLine, FlowId, FlowOutcome, FlowRecord, LegKind,
-    LegRecord, Party, Reporter, ResetBy, SeenFrom, Simulation, Traffic, VerdictScope,
+    Attribution, DataplaneMode, DropSummary, EvidenceKind, EvidenceLine, Failure, FlowId, FlowOutcome, FlowRecord,
+    LegKind, LegRecord, Party, Reporter, ResetBy, SeenFrom, Simulation, Traffic, VerdictScope,
 };
 use crate::socket::{ConnectError, Payload};
 use smallvec::SmallVec;
@@ -46,6 +48,7 @@ pub struct Classification {
     /// The Service to which the source's proxy routed the call, if all remaining candidates agree on it.
     pub service: Option<ObjectKey>,
     pub evidence: Vec<EvidenceLine>,
+    pub failure: Option<Box<Failure>>,
     /// The simulated calls.
     pub(super) calls: Calls,
     /// For each remaining candidate, the reason and the first cause that the simulation predicted. Deviations, such as
@@ -73,6 +76,7 @@ impl Classification {
             scope: scope(flow),
             service: chosen_service(remaining.iter().map(|candidate| candidate.outcome)),
             evidence: evidence.iter().map(|piece| piece.to_line(root_kind)).collect(),
+            failure: None,
             calls: Calls::new(),
             remaining: simulated_reasons(remaining),
             denied_port: tunnelled::find_denied_port(remaining),
@@ -115,6 +119,20 @@ impl Classification {
     /// proxy waits for the client's first bytes. Such a verdict is revised if data follows later.
     pub fn is_stall(&self) -> bool {
         self.verdict.reason == Some(Reason::ServerFirstStall)
+    }
+
+    /// Changes the verdict of a silent connection to `no-payload`, because its client has nothing to send yet.
+    pub fn mark_unused(&mut self) {
+        let (class, reason) = (Class::Undetermined, Some(Reason::NoPayload));
+        self.verdict =
+            Verdict { class, reason, causes: Causes::new(), security: Security::Unknown, ..self.verdict.clone() };
+        self.ended_at = None;
+        let text = "the client speaks first on its other connections to this address".into();
+        self.evidence.push(EvidenceLine { kind: EvidenceKind::Silent, leg: LegKind::App, text });
+    }
+
+    pub fn reported_verdict(&self) -> ReportedVerdict {
+        ReportedVerdict { reporter: self.reporter, class: self.verdict.class, reason: self.verdict.reason }
     }
 
     /// Returns the flow's record. If this record corrects an earlier record of the flow, `revises` has the class and
@@ -178,7 +196,7 @@ impl Classification {
             drops: drop_summaries(flow),
             events_lost: flow.events_lost,
             simulation: Simulation { as_of, calls: self.calls, remaining: self.remaining },
-            failure: None,
+            failure: self.failure,
             client,
             server,
         }
@@ -454,7 +472,7 @@ fn traffic_of_flow(flow: &FlowView<'_>, client: &Party, server: &Party) -> Traff
 }
 
 /// Returns the purpose of a flow, judged by its client and server alone.
-fn traffic_between(client: &Party, server: &Party) -> Traffic {
+pub(crate) fn traffic_between(client: &Party, server: &Party) -> Traffic {
     match server.port {
         METRICS_PORT => return Traffic::Scrape,
         HEALTH_PORT => return Traffic::Probe,

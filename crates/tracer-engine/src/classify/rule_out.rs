@@ -212,8 +212,10 @@ fn by_waypoint_body(head: HttpResponse, candidate: &CandidateOutcome<'_>) -> boo
     let has_no_endpoint = candidate.reason() == Reason::NoHealthyUpstream;
     match head.body {
         Some(ResponseBody::NoHealthyUpstream) => !has_no_endpoint,
-        Some(ResponseBody::UpstreamConnectError | ResponseBody::UpstreamConnectionFailure) => has_no_endpoint,
-        Some(ResponseBody::AccessDenied | ResponseBody::DnsFailure | ResponseBody::Other) | None => false,
+        Some(ResponseBody::UpstreamConnectError | ResponseBody::UpstreamConnectionFailure | ResponseBody::Overflow) => {
+            has_no_endpoint
+        }
+        _ => false,
     }
 }
 
@@ -246,7 +248,8 @@ fn by_upstream_response(head: HttpResponse, candidate: &CandidateOutcome<'_>) ->
 fn by_response_body(head: HttpResponse, candidate: &CandidateOutcome<'_>) -> bool {
     // 502 is not in this list, because it means that the connection worked, but the application's answer was not HTTP.
     let is_connection_error = matches!(head.status, 503 | 504);
-    let by_app = head.body == Some(ResponseBody::Other) || head.empty_body == Some(true);
+    let is_timeout = matches!(head.body, Some(ResponseBody::RequestTimeout | ResponseBody::StreamTimeout));
+    let by_app = head.body == Some(ResponseBody::Other) || is_timeout || head.empty_body == Some(true);
     match candidate.deviation {
         Deviation::AppNotListening => !is_connection_error || by_app || head.body == Some(ResponseBody::AccessDenied),
         Deviation::AuthorizationDenied => head.status != 403 || by_app,

@@ -6,9 +6,9 @@
 //! client may still send its first bytes.
 
 use super::leg::{FlowView, Leg, LegKey, LegSocket, Side};
-use super::{FlowTable, SocketState};
+use super::{FlowTable, SocketRole, SocketState, SocketView};
 use crate::record::Reporter;
-use crate::socket::{Close, ConnectError, Reset, SocketChange, SocketEvent};
+use crate::socket::{Close, ConnectError, Payload, Reset, SocketChange, SocketEvent};
 use smallvec::SmallVec;
 use std::time::Duration;
 use tracer_istio::net::{Cookie, Endpoint, Ktime, NetNs};
@@ -32,6 +32,10 @@ pub(super) struct ReportedFlow {
     opened_at: Ktime,
     /// The side of the primary socket.
     side: Side,
+    role: SocketRole,
+    is_adopted: bool,
+    /// What the client sent first, for the simulation of its later requests.
+    pub(super) first_payload: Option<Box<Payload>>,
     /// The client's network namespace and the original destination, if the source's proxy captured the flow.
     captured: Option<(NetNs, Endpoint)>,
     /// The root leg, if the verdict can be revised.
@@ -160,14 +164,16 @@ impl FlowTable {
         let index = indexes.into_iter().find(|index| self.reported.contains(*index))?;
         self.eviction_cursor = index + 1;
         let reported = self.remove_reported(index as u32);
-        match reported.root {
-            Some(root) => self.remove_legs(root, None),
-            None => self.sockets.insert(reported.cookie, SocketState::Ignored),
+        if let Some(root) = reported.root {
+            self.remove_legs(root, None);
+        } else {
+            let ReportedFlow { role, side, serial: flow, is_adopted, .. } = reported;
+            self.sockets.insert(reported.cookie, SocketState::Detached { role, side, flow, is_adopted });
         }
         Some(reported.end(reported.opened_at, EndReason::Evicted, None))
     }
 
-    /// Removes the legs of a flow. Their open sockets stay in `FlowTable::sockets` as `Ignored`, so that a later event
+    /// Removes the legs of a flow. Their open sockets stay in `FlowTable::sockets` as `Detached`, so that a later event
     /// does not start a new flow.
     ///
     /// If the flow is open and has a record, the last argument must be the index of the flow's `ReportedFlow`. The
@@ -186,11 +192,11 @@ impl FlowTable {
             }
             self.half_legs.remove(&leg);
             keys.extend(leg.children.iter().copied());
-            self.release_sockets(&leg, reported.filter(|_| key == root));
+            self.release_sockets(&leg, root.serial, reported.filter(|_| key == root));
         }
     }
 
-    fn release_sockets(&mut self, leg: &Leg, reported: Option<u32>) {
+    fn release_sockets(&mut self, leg: &Leg, flow: u64, reported: Option<u32>) {
         let primary = if leg.client.is_some() { Side::Client } else { Side::Server };
         for side in [Side::Client, Side::Server] {
             let Some(socket) = leg.socket(side) else { continue };
@@ -198,7 +204,10 @@ impl FlowTable {
             match reported {
                 _ if socket.has_ended() => drop(self.sockets.remove(&cookie)),
                 Some(index) if side == primary => self.sockets.insert(cookie, SocketState::Reported(index)),
-                _ => self.sockets.insert(cookie, SocketState::Ignored),
+                _ => {
+                    let (role, is_adopted) = (socket.role, socket.adopted);
+                    self.sockets.insert(cookie, SocketState::Detached { role, side, flow, is_adopted });
+                }
             }
         }
     }
@@ -231,9 +240,21 @@ impl ReportedFlow {
             verdict,
             opened_at: flow.root.established_at().unwrap_or(flow.root.started_at()),
             side,
+            role: socket.role,
+            is_adopted: socket.adopted,
+            first_payload: flow
+                .root
+                .first_from_client()
+                .filter(|_| !socket.has_ended())
+                .map(|first| Box::new(first.payload.clone())),
             captured: is_captured.then_some((socket.socket.owner.netns, socket.socket.remote)),
             root: None,
         }
+    }
+
+    pub(super) fn view(&self) -> SocketView {
+        let Self { serial: flow, verdict, side, role, is_adopted, .. } = *self;
+        SocketView { role, side, flow, verdict: Some(verdict), is_primary: true, is_alone: false, is_adopted }
     }
 
     fn end(&self, at: Ktime, reason: EndReason, close: Option<Close>) -> EndedFlow {

@@ -174,6 +174,15 @@ pub(super) fn side_of_adopted(socket: &Socket, change: &SocketChange, proxy: Opt
             (None, _) => {}
         }
     }
+    let requests = match change {
+        SocketChange::Answered(answer) if answer.direction == Direction::Received => Some(Direction::Sent),
+        SocketChange::Answered(_) => Some(Direction::Received),
+        SocketChange::Closed(close) => close.dialogue.and_then(|dialogue| dialogue.client),
+        _ => None,
+    };
+    if let Some(direction) = requests {
+        return Some(if direction == Direction::Sent { Side::Client } else { Side::Server });
+    }
     match (socket.local.port >= FIRST_EPHEMERAL, socket.remote.port >= FIRST_EPHEMERAL) {
         (true, false) => Some(Side::Client),
         (false, true) => Some(Side::Server),

@@ -9,8 +9,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 use tracer_engine::record::Record;
 use tracer_engine::socket::{
-    Close, ConnectError, Direction, DropCount, DroppedSegment, FinSender, Handshake, Payload, Reset, Segment, Socket,
-    SocketChange, SocketEvent, SocketOwner, Unreachable,
+    Answer, AnswerError, Close, ConnectError, Crossing, Dialogue, Direction, DropCount, DroppedSegment, FinSender,
+    Handshake, HttpResponse, Millis, Payload, Protocol, Reset, ResponseBody, Segment, Socket, SocketChange,
+    SocketEvent, SocketOwner, Stall, Unreachable,
 };
 use tracer_engine::{Engine, EngineConfig, Input};
 use tracer_istio::mesh::facts::MtlsMode;
@@ -261,6 +262,12 @@ fn change() -> impl Strategy<Value = SocketChange> {
             payload,
         }),
         close().prop_map(SocketChange::Closed),
+        answer().prop_map(SocketChange::Answered),
+        (millis(), 0u32..2_000, 0u32..2, proptest::option::of(dialogue())).prop_map(
+            |(lasted, unacknowledged, heard, dialogue)| {
+                SocketChange::Stalled(Stall { lasted, unacknowledged, retransmits: 4, heard, dialogue })
+            }
+        ),
     ]
 }
 
@@ -282,8 +289,44 @@ prop_compose! {
         opened in proptest::option::of(1u64..9_000), sent in 0u64..3, received in 0u64..3,
         reset in proptest::sample::select(&[None, Some(Reset::Sent), Some(Reset::Received)][..]),
         first_fin in proptest::sample::select(&[None, Some(FinSender::This), Some(FinSender::Peer)][..]),
-        unread in any::<bool>(),
+        (unread, timed_out) in any::<(bool, bool)>(), dialogue in proptest::option::of(dialogue()),
     ) -> Close {
-        Close { opened: opened.map(|ms| Ktime(ms * 1_000_000)), sent, received, reset, first_fin, unread }
+        Close { opened: opened.map(|ms| Ktime(ms * 1_000_000)), sent, received, reset, first_fin, unread, timed_out, dialogue }
+    }
+}
+
+fn millis() -> impl Strategy<Value = Millis> {
+    proptest::sample::select(&[0, 50, 5_000, u32::MAX][..]).prop_map(Millis)
+}
+
+prop_compose! {
+    fn dialogue()(
+        protocol in proptest::sample::select(&[Protocol::Opaque, Protocol::Tls, Protocol::Http1, Protocol::Http2][..]),
+        [pause, waited, quiet, since_end] in [millis(), millis(), millis(), millis()],
+        [turn_bytes, first_sent, first_received, open_requests] in [0u16..99, 0u16..99, 0u16..99, 0u16..3],
+        crossing in proptest::sample::select(&[None, Some(Crossing::AfterFin), Some(Crossing::Unacknowledged)][..]),
+        (has_sent, has_answered, ports_changed) in any::<(bool, bool, bool)>(), turns in 0u8..8,
+    ) -> Dialogue {
+        let speaker = if has_sent { Direction::Sent } else { Direction::Received };
+        Dialogue {
+            protocol, client: None, speaker, turns, turn_bytes, first_sent, first_received, open_requests, has_answered,
+            pause, waited, quiet, since_end, crossing, wire_port: 9400, ports_changed, repeats: turns,
+        }
+    }
+}
+
+prop_compose! {
+    fn answer()(
+        status in proptest::sample::select(&[403u16, 404, 503, 504][..]),
+        body in proptest::option::of(proptest::sample::select(&[
+            ResponseBody::UpstreamConnectionFailure, ResponseBody::UpstreamConnectError, ResponseBody::Overflow,
+            ResponseBody::RequestTimeout, ResponseBody::NoHealthyUpstream, ResponseBody::AccessDenied, ResponseBody::Other,
+        ][..])),
+        (upstream_service_time, envoy, is_first, is_reset) in any::<(Option<bool>, bool, bool, bool)>(),
+        waited in proptest::option::of(millis()),
+    ) -> Answer {
+        let head = HttpResponse { status, upstream_service_time, envoy, empty_body: None, body };
+        let error = if is_reset { AnswerError::StreamReset(2) } else { AnswerError::Response { head, grpc_status: None } };
+        Answer { direction: Direction::Received, error: Some(error), waited, open_requests: 1, is_first }
     }
 }

@@ -176,6 +176,8 @@ impl Wire {
             reset: client_reset,
             first_fin: client_fin,
             unread: false,
+            timed_out: false,
+            dialogue: None,
         };
         let server = Close {
             opened,
@@ -184,6 +186,8 @@ impl Wire {
             reset: server_reset,
             first_fin: server_fin,
             unread,
+            timed_out: false,
+            dialogue: None,
         };
         if let Some(socket) = conn.server {
             self.emit(socket, SocketChange::Closed(server));

@@ -137,6 +137,12 @@ const CONFIGURATION_TOO_NEW: VerdictText = VerdictText {
     fix_goal: FixGoal::Nothing,
 };
 
+/// The text for a failed request without a reason and without candidates.
+pub(super) const UNEXPLAINED: VerdictText = text(
+    "The request failed, and no known reason fits.",
+    "Read the logs of the component that ended it, at the time of the record.",
+);
+
 const UNDETERMINED: VerdictText = VerdictText {
     explanation: "Several routes are possible.",
     remedy: "Check the candidates; to rule some out, run `mesh-tracer explain` with the Host or protocol that the client uses.",

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use std::str;
 
 use httparse::{EMPTY_HEADER, Header};
-use tracer_engine::socket::{HttpResponse, Payload, ResponseBody};
+use tracer_engine::socket::{AnswerError, HttpResponse, Payload, ResponseBody};
 use tracer_istio::net::Name;
 
 /// Maximum number of headers to parse: Envoy's default limit.
@@ -90,6 +90,14 @@ fn parse_response(mut bytes: &[u8]) -> Option<HttpResponse> {
     }
 }
 
+/// Parses a response with this status. If its status line was split, the bytes begin in the middle of that line, and
+/// the writer is unknown.
+pub(super) fn parse_http1_error(bytes: &[u8], status: u16) -> AnswerError {
+    let unread = HttpResponse { status, upstream_service_time: None, envoy: false, empty_body: None, body: None };
+    let head = parse_response_head(bytes).map(|(head, _)| head).filter(|head| head.status == status);
+    AnswerError::Response { head: head.unwrap_or(unread), grpc_status: None }
+}
+
 /// Parses a response. Also returns the length of its head, or `None` if the head is cut off.
 fn parse_response_head(bytes: &[u8]) -> Option<(HttpResponse, Option<usize>)> {
     let mut headers = [EMPTY_HEADER; MAX_HEADERS];
@@ -125,6 +133,12 @@ fn classify_body(bytes: &[u8]) -> ResponseBody {
     if bytes.starts_with(b"no healthy upstream") {
         return ResponseBody::NoHealthyUpstream;
     }
+    if bytes.starts_with(b"upstream request timeout") {
+        return ResponseBody::RequestTimeout;
+    }
+    if bytes.starts_with(b"stream timeout") {
+        return ResponseBody::StreamTimeout;
+    }
     if bytes.starts_with(b"DNS resolution failure") {
         return ResponseBody::DnsFailure;
     }
@@ -138,6 +152,8 @@ fn classify_connect_error(rest: &[u8]) -> ResponseBody {
     let reason = optional_parts.iter().fold(rest, |rest, part| rest.strip_prefix(*part).unwrap_or(rest));
     if reason.starts_with(CONNECTION_FAILURE) {
         ResponseBody::UpstreamConnectionFailure
+    } else if reason.starts_with(b"overflow") {
+        ResponseBody::Overflow
     } else {
         ResponseBody::UpstreamConnectError
     }
@@ -147,7 +163,9 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRAME_HEADER: usize = 9;
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
+const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
+const GOAWAY: u8 = 7;
 /// Length of one setting in a SETTINGS frame.
 const SETTING: usize = 6;
 const ACK: u8 = 0x01;
@@ -206,6 +224,54 @@ pub(super) fn parse_http2_frames(mut frames: &[u8]) -> Payload {
         }
     }
     Payload::Http2 { authority: None }
+}
+
+/// Returns the error that the first of a server's frames shows. These frames can come from the middle of a connection,
+/// so fields that refer to HPACK's dynamic table are unknown.
+pub(super) fn parse_http2_error(frames: &[u8]) -> Option<AnswerError> {
+    let (frame, rest) = split_frame(frames)?;
+    let code_at =
+        |at: usize| frame.payload.get(at..)?.first_chunk().copied().map(u32::from_be_bytes).filter(|code| *code != 0);
+    match frame.kind {
+        RST_STREAM if frame.length == 4 => code_at(0).map(AnswerError::StreamReset),
+        GOAWAY => code_at(4).map(AnswerError::GoAway),
+        HEADERS => parse_error_headers(header_block(&frame)?, &frame, rest),
+        _ => None,
+    }
+}
+
+fn parse_error_headers(block: &[u8], frame: &Frame<'_>, rest: &[u8]) -> Option<AnswerError> {
+    /// The gRPC status UNAVAILABLE, which Envoy sends with all its phrases but one.
+    const UNAVAILABLE: u8 = 14;
+    let grpc_status = find_number(block, &GRPC_STATUS).and_then(|status| u8::try_from(status).ok());
+    let Some(status) = find_number(block, &STATUS) else {
+        return grpc_status.filter(|status| *status != 0).map(|grpc_status| AnswerError::Trailers { grpc_status });
+    };
+    let mut head = http2_response(status, block, frame, rest);
+    let mut grpc_status = grpc_status.filter(|status| *status != 0);
+    if has_dynamic_references(block) {
+        // A header that was not found may be one of the references. The name `grpc-message` may be one too.
+        head.upstream_service_time = head.upstream_service_time.filter(|is_present| *is_present);
+        let phrase = literal_values(block).map(|value| classify_body(&value)).find(|body| *body != ResponseBody::Other);
+        if phrase.is_some() && status == 200 {
+            (head.body, head.empty_body) = (phrase, Some(false));
+            grpc_status =
+                grpc_status.or(Some(if phrase == Some(ResponseBody::AccessDenied) { 7 } else { UNAVAILABLE }));
+        }
+    }
+    if let Some(grpc_status) = grpc_status.filter(|_| status == 200) {
+        head.status = if head.body == Some(ResponseBody::RequestTimeout) { 504 } else { any_grpc_to_http(grpc_status) };
+    }
+    (head.status >= 400).then_some(AnswerError::Response { head, grpc_status })
+}
+
+/// Converts any gRPC error to the HTTP status of the same kind. The errors that blame the call itself become 400.
+fn any_grpc_to_http(grpc: u8) -> u16 {
+    match grpc {
+        2 | 13 | 15 => 500,
+        4 => 504,
+        other => grpc_to_http(other.into()).unwrap_or(400),
+    }
 }
 
 fn http2_response(status: u16, block: &[u8], headers: &Frame<'_>, rest: &[u8]) -> HttpResponse {
@@ -327,35 +393,45 @@ struct HpackString<'b> {
 ///
 /// After an interim response, a reference can also point to a field of the interim response. This function misses such
 /// a field.
-fn find_field<'b>(mut block: &'b [u8], wanted: &HpackField) -> Option<Cow<'b, [u8]>> {
-    loop {
-        let representation = *block.first()?;
+fn find_field<'b>(block: &'b [u8], wanted: &HpackField) -> Option<Cow<'b, [u8]>> {
+    fields(block).find_map(|field| match field {
+        (HpackName::Indexed(index), None) => {
+            let value = wanted.values.get(index.checked_sub(wanted.first_index)?)?;
+            Some(Some(Cow::Borrowed(*value)))
+        }
+        (name, value) => wanted.has_name(&name).then(|| value?.decode()),
+    })?
+}
+
+/// Returns the fields of a header block, up to the first one that is cut off. A field without a value is a reference to
+/// an entry of a table.
+fn fields(mut block: &[u8]) -> impl Iterator<Item = (HpackName<'_>, Option<HpackString<'_>>)> {
+    std::iter::from_fn(move || {
+        // Skip new sizes of the dynamic table.
+        while (0x20..0x40).contains(block.first()?) {
+            take_integer(&mut block, 5)?;
+        }
         // Number of bits in the first byte that belong to the index.
-        let prefix = match representation {
-            0x80.. => {
-                let index = take_integer(&mut block, 7)?;
-                if let Some(value) = index.checked_sub(wanted.first_index).and_then(|at| wanted.values.get(at)) {
-                    return Some(Cow::Borrowed(value));
-                }
-                continue;
-            }
-            0x20..0x40 => {
-                // A new size of the dynamic table.
-                take_integer(&mut block, 5)?;
-                continue;
-            }
-            0x40..0x80 => 6,
-            0x00..0x20 => 4,
+        let prefix = match *block.first()? {
+            0x80.. => return Some((HpackName::Indexed(take_integer(&mut block, 7)?), None)),
+            0x40.. => 6,
+            _ => 4,
         };
         let name = match take_integer(&mut block, prefix)? {
             0 => HpackName::Literal(take_string(&mut block)?),
             index => HpackName::Indexed(index),
         };
-        let value = take_string(&mut block)?;
-        if wanted.has_name(&name) {
-            return value.decode();
-        }
-    }
+        Some((name, Some(take_string(&mut block)?)))
+    })
+}
+
+fn has_dynamic_references(block: &[u8]) -> bool {
+    const FIRST_DYNAMIC_INDEX: usize = 62;
+    fields(block).any(|(name, _)| matches!(name, HpackName::Indexed(FIRST_DYNAMIC_INDEX..)))
+}
+
+fn literal_values(block: &[u8]) -> impl Iterator<Item = Cow<'_, [u8]>> {
+    fields(block).filter_map(|(_, value)| value?.decode())
 }
 
 fn find_number(block: &[u8], wanted: &HpackField) -> Option<u16> {

@@ -6,6 +6,7 @@
 
 mod connections;
 mod coverage;
+mod dialogue;
 mod drops;
 mod harness;
 mod loading;

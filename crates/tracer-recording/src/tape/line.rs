@@ -3,13 +3,16 @@
 //! The engine's types do not derive serde, so this file alone decides how a tape stores kernel events. If a field is
 //! added to one of these types, this file does not compile until it handles the field.
 
+mod dialogue;
+
 use super::TapeInput;
+use dialogue::{Answer, Dialogue, Stall};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::net::{IpAddr, SocketAddr};
 use tracer_engine::socket::{
-    self, CgroupOwner, DropCount, DroppedSegment, KernelEvent, Segment, Socket, SocketEvent, SocketOwner,
+    self, CgroupOwner, ConntrackFull, DropCount, DroppedSegment, KernelEvent, Segment, Socket, SocketEvent, SocketOwner,
 };
 use tracer_istio::net::{CgroupId, Cookie, Endpoint, Ktime, Name, NetNs};
 use tracer_objects::ClusterEvent;
@@ -26,6 +29,10 @@ pub(super) enum TapeLine<'a> {
         cgroup: u64,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         pod: Option<Name>,
+    },
+    ConntrackFull {
+        at: u64,
+        size: u64,
     },
     Cluster {
         at: u64,
@@ -52,6 +59,9 @@ impl<'a> From<&'a TapeInput> for TapeLine<'a> {
             TapeInput::Kernel(KernelEvent::CgroupOwner(CgroupOwner { at, cgroup, pod })) => {
                 TapeLine::CgroupOwner { at: at.0, cgroup: cgroup.0, pod: pod.clone() }
             }
+            TapeInput::Kernel(KernelEvent::ConntrackFull(ConntrackFull { at, size })) => {
+                TapeLine::ConntrackFull { at: at.0, size: *size }
+            }
             TapeInput::Cluster { at, event } => TapeLine::Cluster { at: at.0, event: Cow::Borrowed(event) },
             TapeInput::Tick(at) => TapeLine::Tick(at.0),
             TapeInput::Lost { at, count } => TapeLine::Lost { at: at.0, count: *count },
@@ -70,6 +80,9 @@ impl TapeLine<'_> {
             TapeLine::CgroupOwner { at, cgroup, pod } => {
                 let owner = CgroupOwner { at: Ktime(at), cgroup: CgroupId(cgroup), pod };
                 TapeInput::Kernel(KernelEvent::CgroupOwner(owner))
+            }
+            TapeLine::ConntrackFull { at, size } => {
+                TapeInput::Kernel(KernelEvent::ConntrackFull(ConntrackFull { at: Ktime(at), size }))
             }
             TapeLine::Cluster { at, event } => TapeInput::Cluster { at: Ktime(at), event: event.into_owned() },
             TapeLine::Tick(at) => TapeInput::Tick(Ktime(at)),
@@ -120,6 +133,8 @@ enum SocketChange {
         direction: Direction,
         payload: Payload,
     },
+    Answered(Answer),
+    Stalled(Stall),
     Closed(Close),
     Found,
     Listening,
@@ -153,6 +168,11 @@ struct Close {
     reset: Option<Reset>,
     first_fin: Option<FinSender>,
     unread: bool,
+    /// This field and the next exist since format 4.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    timed_out: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    dialogue: Option<Dialogue>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -212,7 +232,9 @@ mirror_enums! {
     Unreachable { Host, Network, Protocol, Prohibited, Other }
     Reset { Received, Sent }
     FinSender { This, Peer }
-    ResponseBody { UpstreamConnectionFailure, UpstreamConnectError, NoHealthyUpstream, DnsFailure, AccessDenied, Other }
+    Protocol { Opaque, Tls, Http1, Http2 }
+    Crossing { Unacknowledged, AfterFin }
+    ResponseBody { UpstreamConnectionFailure, UpstreamConnectError, Overflow, RequestTimeout, StreamTimeout, NoHealthyUpstream, DnsFailure, AccessDenied, Other }
 }
 
 impl From<&SocketEvent> for SocketLine {
@@ -263,6 +285,8 @@ impl From<&socket::SocketChange> for SocketChange {
             socket::SocketChange::FirstBytes { direction, payload } => {
                 Self::FirstBytes { direction: (*direction).into(), payload: payload.into() }
             }
+            socket::SocketChange::Answered(answer) => Self::Answered((*answer).into()),
+            socket::SocketChange::Stalled(stall) => Self::Stalled((*stall).into()),
             socket::SocketChange::Closed(close) => Self::Closed((*close).into()),
             socket::SocketChange::Found => Self::Found,
             socket::SocketChange::Listening => Self::Listening,
@@ -287,6 +311,8 @@ impl From<SocketChange> for socket::SocketChange {
             SocketChange::FirstBytes { direction, payload } => {
                 Self::FirstBytes { direction: direction.into(), payload: payload.into() }
             }
+            SocketChange::Answered(answer) => Self::Answered(answer.into()),
+            SocketChange::Stalled(stall) => Self::Stalled(stall.into()),
             SocketChange::Closed(close) => Self::Closed(close.into()),
             SocketChange::Found => Self::Found,
             SocketChange::Listening => Self::Listening,
@@ -340,7 +366,7 @@ impl From<ConnectError> for socket::ConnectError {
 
 impl From<socket::Close> for Close {
     fn from(close: socket::Close) -> Self {
-        let socket::Close { opened, sent, received, reset, first_fin, unread } = close;
+        let socket::Close { opened, sent, received, reset, first_fin, unread, timed_out, dialogue } = close;
         Self {
             opened: opened.map(|at| at.0),
             sent,
@@ -348,13 +374,15 @@ impl From<socket::Close> for Close {
             reset: reset.map(Into::into),
             first_fin: first_fin.map(Into::into),
             unread,
+            timed_out,
+            dialogue: dialogue.map(Into::into),
         }
     }
 }
 
 impl From<Close> for socket::Close {
     fn from(close: Close) -> Self {
-        let Close { opened, sent, received, reset, first_fin, unread } = close;
+        let Close { opened, sent, received, reset, first_fin, unread, timed_out, dialogue } = close;
         Self {
             opened: opened.map(Ktime),
             sent,
@@ -362,6 +390,8 @@ impl From<Close> for socket::Close {
             reset: reset.map(Into::into),
             first_fin: first_fin.map(Into::into),
             unread,
+            timed_out,
+            dialogue: dialogue.map(Into::into),
         }
     }
 }

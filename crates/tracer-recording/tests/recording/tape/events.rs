@@ -4,9 +4,9 @@ use proptest::option;
 use proptest::prelude::*;
 use std::net::IpAddr;
 use tracer_engine::socket::{
-    ClientHello, Close, ConnectError, Direction, DropCount, DroppedSegment, FinSender, Handshake, HttpResponse,
-    KernelEvent, MAX_PROTOCOLS, Payload, Reset, ResponseBody, Segment, Socket, SocketChange, SocketEvent, SocketOwner,
-    Unreachable,
+    Answer, AnswerError, ClientHello, Close, ConnectError, ConntrackFull, Crossing, Dialogue, Direction, DropCount,
+    DroppedSegment, FinSender, Handshake, HttpResponse, KernelEvent, MAX_PROTOCOLS, Millis, Payload, Protocol, Reset,
+    ResponseBody, Segment, Socket, SocketChange, SocketEvent, SocketOwner, Stall, Unreachable,
 };
 use tracer_istio::net::{CgroupId, Cookie, Endpoint, Ktime, Name, NetNs};
 
@@ -28,14 +28,42 @@ pub(crate) fn drops() -> impl Iterator<Item = KernelEvent> {
     let counts = between.into_iter().map(|between| {
         KernelEvent::DropCount(DropCount { at: Ktime(9), reason: "NO_SOCKET".into(), between, count: 3 })
     });
-    dropped.chain(counts)
+    dropped.chain(counts).chain([KernelEvent::ConntrackFull(ConntrackFull { at: Ktime(9), size: 262_144 })])
 }
 
 /// Returns socket events with every kind of change, connect error, payload and response body.
 pub(crate) fn one_of_each() -> Vec<SocketEvent> {
     let since = Ktime(1);
     let handshake = Some(Handshake { client_isn: u32::MAX, server_isn: 0 });
-    let close = |reset, first_fin| Close { opened: Some(since), sent: 1, received: 2, reset, first_fin, unread: true };
+    let close = |reset, first_fin| Close {
+        opened: Some(since),
+        sent: 1,
+        received: 2,
+        reset,
+        first_fin,
+        unread: true,
+        timed_out: false,
+        dialogue: None,
+    };
+    let dialogue = Dialogue {
+        protocol: Protocol::Http1,
+        client: Some(Direction::Sent),
+        speaker: Direction::Received,
+        turns: 1,
+        turn_bytes: 2,
+        first_sent: 3,
+        first_received: 4,
+        open_requests: 5,
+        has_answered: true,
+        pause: Millis(6),
+        waited: Millis(7),
+        quiet: Millis(8),
+        since_end: Millis(9),
+        crossing: Some(Crossing::AfterFin),
+        wire_port: 10,
+        ports_changed: true,
+        repeats: 11,
+    };
     let mut changes = vec![
         SocketChange::SynRetransmitted { since, count: 3, client_isn: Some(7) },
         SocketChange::Connected { since, handshake },
@@ -44,7 +72,32 @@ pub(crate) fn one_of_each() -> Vec<SocketEvent> {
         SocketChange::Closed(close(Some(Reset::Sent), Some(FinSender::This))),
         SocketChange::Closed(close(Some(Reset::Received), Some(FinSender::Peer))),
         SocketChange::Closed(Close { opened: None, ..close(None, None) }),
+        SocketChange::Closed(Close { timed_out: true, dialogue: Some(dialogue), ..close(None, None) }),
+        SocketChange::Stalled(Stall {
+            lasted: Millis(1),
+            unacknowledged: 2,
+            retransmits: 3,
+            heard: 4,
+            dialogue: Some(dialogue),
+        }),
     ];
+    let body = Some(ResponseBody::Overflow);
+    let head = HttpResponse { status: 503, upstream_service_time: None, envoy: true, empty_body: Some(false), body };
+    let answers = [
+        AnswerError::Response { head, grpc_status: Some(14) },
+        AnswerError::Trailers { grpc_status: 2 },
+        AnswerError::StreamReset(2),
+        AnswerError::GoAway(11),
+    ];
+    changes.extend(answers.map(Some).into_iter().chain([None]).map(|error| {
+        SocketChange::Answered(Answer {
+            direction: Direction::Received,
+            error,
+            waited: Some(Millis(1)),
+            open_requests: 2,
+            is_first: true,
+        })
+    }));
     let errors = [
         ConnectError::Refused,
         ConnectError::TimedOut,
@@ -143,6 +196,8 @@ fn any_change() -> impl Strategy<Value = SocketChange> {
             reset,
             first_fin,
             unread,
+            timed_out: false,
+            dialogue: None,
         });
     prop_oneof![
         (since(), any::<u8>(), any::<Option<u32>>())

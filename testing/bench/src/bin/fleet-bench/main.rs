@@ -315,8 +315,16 @@ impl FleetNode {
         let handshake = |id: u32| Some(Handshake { client_isn: number * 2 + id, server_isn: number });
         let first_bytes = |direction| SocketChange::FirstBytes { direction, payload: Payload::Other };
         let closed = |reset| {
-            let close =
-                Close { opened: Some(at), sent: 10, received: 0, reset: Some(reset), first_fin: None, unread: false };
+            let close = Close {
+                opened: Some(at),
+                sent: 10,
+                received: 0,
+                reset: Some(reset),
+                first_fin: None,
+                unread: false,
+                timed_out: false,
+                dialogue: None,
+            };
             SocketChange::Closed(close)
         };
         let mut changes = vec![

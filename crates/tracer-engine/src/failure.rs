@@ -1,0 +1,126 @@
+//! Explains failed requests (`docs/classification.md#failures`).
+//!
+//! A failure is what the client's socket saw: an error answer, or an end while a request was open. [`sign`] reads this
+//! from an event. The proxies' sockets serve many flows, so their events become [`clues`] instead. Equal signs are
+//! collected for a second ([`groups`]). Then [`judge`] joins them with the clues and the facts of that time.
+
+mod answers;
+mod case;
+mod clues;
+mod connects;
+mod cuts;
+mod finding;
+mod first_request;
+mod groups;
+mod judge;
+mod lifecycle;
+mod report;
+mod sign;
+
+pub(crate) use first_request::Refinement;
+
+use crate::flow::{FlowTable, SocketRole, SocketView};
+use crate::record::{FlowRecord, Record};
+use crate::socket::{ConntrackFull, DroppedSegment, SocketChange, SocketEvent};
+use case::Knowledge;
+use clues::ClueTable;
+use first_request::FirstRequests;
+use groups::GroupTable;
+use sign::{Sighting, Sign};
+use std::time::Duration;
+use tracer_istio::mesh::facts::Delta;
+use tracer_istio::mesh::index::Index;
+use tracer_istio::net::Ktime;
+use tracer_istio::timeline::Timeline;
+
+/// How long a failure can wait for facts that would explain it. The kubelet needs a few seconds to report that a
+/// container has exited.
+const PATIENCE: Duration = Duration::from_secs(7);
+
+/// How often old clues are removed.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The failures that have no record yet, and what is known of their surroundings.
+#[derive(Debug, Default)]
+pub(crate) struct FailureTracker {
+    timeline: Timeline,
+    clues: ClueTable,
+    groups: GroupTable,
+    first_requests: FirstRequests,
+    swept: Ktime,
+}
+
+impl FailureTracker {
+    /// Notes a change of the facts. Call this before the index applies it.
+    pub(crate) fn note_facts(&mut self, index: &Index, at: Ktime, delta: &Delta) {
+        self.timeline.record(index, at, delta);
+    }
+
+    pub(crate) fn note_drop(&mut self, dropped: &DroppedSegment) {
+        self.clues.note_drop(dropped);
+    }
+
+    pub(crate) fn note_conntrack(&mut self, full: ConntrackFull) {
+        self.clues.conntrack = Some(full);
+    }
+
+    /// Adds the cause `conntrack-full` to a dropped flow, if the table was full at that time.
+    pub(crate) fn explain_drop(&self, record: &mut FlowRecord) {
+        connects::explain_drop(record, self.clues.conntrack);
+    }
+
+    /// Notes the event of a socket. `view` is the socket's place in its flow.
+    pub(crate) fn note_socket(&mut self, flows: &FlowTable, event: &SocketEvent, view: &SocketView) {
+        if event.at.since(self.swept) >= SWEEP_INTERVAL {
+            self.swept = event.at;
+            self.clues.sweep(event.at);
+            self.first_requests.sweep(event.at);
+        }
+        self.clues.note_socket(event, view);
+        let was_hanging = match &event.change {
+            SocketChange::Stalled(stall) => self.groups.update_stall(event, *stall),
+            SocketChange::Closed(close) => self.groups.end_stall(event, Some(close)),
+            SocketChange::Gone => self.groups.end_stall(event, None),
+            _ => false,
+        };
+        let Some(mut seen) = Sighting::of(event, view).filter(|_| !was_hanging) else { return };
+        if view.role == SocketRole::Capture && seen.sign != Sign::StateLost {
+            return;
+        }
+        self.clues.note_sighting(&mut seen);
+        if seen.is_first && view.is_primary && view.verdict.is_none() && !matches!(seen.sign, Sign::Hung) {
+            self.first_requests.hold(seen, flows.first_payload(event.socket.cookie));
+        } else if !seen.is_reported_by_its_flow() {
+            self.groups.add(seen, || flows.first_payload(event.socket.cookie).cloned());
+        }
+    }
+
+    pub(crate) fn next_due(&self) -> Option<Ktime> {
+        self.groups.next_due()
+    }
+
+    /// Judges the next group of failures that is due at `now`. Returns `false` if there is none. With `is_last`, no
+    /// group waits for more facts.
+    pub(crate) fn judge_next(
+        &mut self,
+        index: &Index,
+        now: Ktime,
+        is_last: bool,
+        emit: &mut impl FnMut(Record),
+    ) -> bool {
+        let Some((at, group)) = self.groups.pop_due(now) else { return false };
+        let knowledge = Knowledge { index, timeline: &self.timeline, clues: &self.clues };
+        let misses = index.count_misses();
+        let case = knowledge.case(&group.seen, group.first_payload.as_ref(), group.last);
+        let finding = judge::judge(&case);
+        let is_final = finding.as_ref().is_some_and(|finding| finding.is_final) && index.count_misses() == misses;
+        let deadline = group.began + PATIENCE;
+        if !is_final && !is_last && at < deadline {
+            drop(case);
+            self.groups.postpone(group, deadline);
+        } else if let Some(record) = finding.and_then(|finding| report::failure_record(&case, &group, finding)) {
+            emit(Record::Failure(Box::new(record)));
+        }
+        true
+    }
+}

@@ -1,0 +1,195 @@
+//! Explains an error answer. The headers and the clues show who wrote it, and Envoy's phrase in the body shows why. An
+//! application can send the same phrases, so a phrase counts only if a proxy on the path can have written it.
+
+use super::case::{Case, Related, has_sidecar};
+use super::clues::ClueKind;
+use super::finding::{Finding, Time};
+use super::sign::Vantage;
+use super::{connects, cuts, judge, lifecycle};
+use crate::flow::SocketRole;
+use crate::record::LegKind;
+use crate::socket::{HttpResponse, ResponseBody};
+use std::time::Duration;
+use tracer_istio::limits::{self, Setting};
+use tracer_istio::mesh::facts::Enrolment;
+use tracer_istio::verdict::{Cause, Reason};
+use tracer_istio::walk::outcome::{Caveat, Component, Outcome};
+
+/// Explains a response. Returns `None` for an application's own 4xx.
+pub(super) fn explain(case: &Case<'_>, head: HttpResponse) -> Option<Finding> {
+    let is_same = |kind| matches!(kind, ClueKind::AppAnswered { status, body } if status == head.status && (body == head.body || body.is_none() || head.body.is_none()));
+    // The client's own proxy marks the answers that it forwards. Without the mark, the application's answer at the same
+    // time was to another request.
+    let is_unmarked = case.is_by_sidecar() && head.envoy && head.upstream_service_time == Some(false);
+    let has_http_chain = case.outcomes.iter().any(|outcome| outcome.path.http_chain);
+    let from_app = case.find(LegKind::Local, is_same).filter(|_| !(is_unmarked && has_http_chain));
+    let writer = if from_app.is_some() { Some(Component::Application) } else { writer(case, head) };
+    if writer == Some(Component::Application) {
+        return (head.status >= 500).then(|| app_error(case, from_app));
+    }
+    let by = writer.unwrap_or(Component::DestinationProxy);
+    let (flag, finding) = match head.body {
+        Some(ResponseBody::Overflow) => (Some("UO"), overflow(case, by)),
+        Some(ResponseBody::NoHealthyUpstream) => (Some("UH"), no_healthy_upstream(case, by)),
+        Some(ResponseBody::DnsFailure) => {
+            (Some("DF"), Finding::new(Reason::NoHealthyUpstream, by).cause(Cause::HostUnknown))
+        }
+        Some(ResponseBody::RequestTimeout) => {
+            (Some("UT"), judge::by_network(case).unwrap_or_else(|| route_timeout(case, by)))
+        }
+        Some(ResponseBody::StreamTimeout) => (Some("SI"), stream_timeout(case, by)),
+        Some(ResponseBody::AccessDenied) => (None, Finding::new(Reason::AuthorizationDenied, by)),
+        Some(ResponseBody::UpstreamConnectionFailure) => (Some("UF"), connects::explain(case, writer)),
+        Some(ResponseBody::UpstreamConnectError) if head.status == 502 => {
+            (Some("UPE"), Finding::default().say("The server's answer was not valid HTTP.".to_owned()))
+        }
+        Some(ResponseBody::UpstreamConnectError) => cuts::explain_answer(case, writer),
+        Some(ResponseBody::Other) | None => other(case, head, writer),
+    };
+    Some(Finding { written_by: writer, response_flag: flag, ended_at: finding.ended_at.or(writer), ..finding })
+}
+
+/// Returns the component that wrote a response, if the response and the simulated path show it.
+fn writer(case: &Case<'_>, head: HttpResponse) -> Option<Component> {
+    let any = |test: fn(&Outcome) -> bool| case.outcomes.iter().any(test);
+    let has_source_envoy =
+        case.is_by_sidecar() && any(|outcome| outcome.path.http_chain || outcome.path.proxy_answers.is_some());
+    let has_waypoint = any(|outcome| outcome.path.by_waypoint);
+    let has_gateway = any(|outcome| outcome.reason == Reason::ToGateway)
+        || case.called_pod().is_some_and(|pod| *pod.enrolment == Enrolment::Gateway);
+    let has_far_envoy = match case.seen.vantage {
+        // Without a ready endpoint, the simulation has no path to a server. The answer still came from one.
+        Vantage::Source => any(|outcome| outcome.path.reaches_envoy() || outcome.path.hop.is_none()) || has_gateway,
+        Vantage::Destination => {
+            case.seen.role == SocketRole::Inbound && case.called_pod().is_none_or(|pod| has_sidecar(pod)) || has_gateway
+        }
+        Vantage::Local => false,
+    };
+    let far =
+        if has_waypoint { Some(Component::Waypoint) } else { has_far_envoy.then_some(Component::DestinationProxy) };
+    let nearest = has_source_envoy.then_some(Component::SourceProxy).or(far);
+    let phrase = head.body.filter(|body| body.is_phrase());
+    // A sidecar has no timeout and no choice of endpoints on the way to its own application.
+    let needs_router = matches!(
+        phrase,
+        Some(ResponseBody::NoHealthyUpstream | ResponseBody::RequestTimeout | ResponseBody::DnsFailure)
+    );
+    let may_be_far = far.is_some() && (!needs_router || has_waypoint || has_gateway);
+    let is_unread = head.body.is_none() && head.empty_body != Some(true) && matches!(head.status, 502..=504);
+    match head.upstream_service_time {
+        _ if nearest.is_none() => Some(Component::Application),
+        Some(false) if head.envoy && (has_source_envoy || may_be_far) => nearest,
+        // The nearest Envoy forwarded the answer. Only another Envoy behind it can have written it.
+        Some(true) if !(has_source_envoy || has_gateway || has_waypoint && has_far_envoy) => {
+            Some(Component::Application)
+        }
+        Some(true) if phrase.is_some() && may_be_far => far,
+        Some(true) if is_unread && far.is_some() => None,
+        None if needs_router && (has_source_envoy || may_be_far) => nearest,
+        None if phrase.is_some() && !needs_router || is_unread => nearest.filter(|_| nearest == far || far.is_none()),
+        _ => Some(Component::Application),
+    }
+}
+
+pub(super) fn app_error(case: &Case<'_>, shown: Option<Related<'_>>) -> Finding {
+    let by = Some(Component::Application);
+    let finding = Finding { is_app_error: true, is_final: true, ended_at: by, written_by: by, ..Finding::default() };
+    finding.shown_by(shown).at_pod(case.called_pod())
+}
+
+/// Explains RST_STREAM or GOAWAY.
+pub(super) fn explain_reset(case: &Case<'_>) -> Finding {
+    if matching_timeout(case).is_some() {
+        let by_waypoint = case.outcomes.iter().any(|outcome| outcome.path.by_waypoint);
+        let by = if by_waypoint { Component::Waypoint } else { Component::SourceProxy };
+        return Finding { response_flag: Some("UT"), written_by: Some(by), ..route_timeout(case, by) };
+    }
+    let is_upstream_closed = case.closes(LegKind::Upstream).next().is_some();
+    let response_flag = case.is_by_sidecar().then_some(if is_upstream_closed { "UC" } else { "UR" });
+    Finding { response_flag, ..cuts::explain_unanswered(case, None) }
+}
+
+fn matching_timeout<'c>(case: &'c Case<'_>) -> Option<&'c Setting<Duration>> {
+    let waited = case.seen.waited?;
+    let timeouts = case.limits.route_timeouts.iter().filter(|timeout| cuts::has_expired(timeout.value, waited));
+    timeouts.max_by_key(|timeout| timeout.value)
+}
+
+fn route_timeout(case: &Case<'_>, by: Component) -> Finding {
+    let waited = case.seen.waited.map(|waited| format!("The request ended after {}.", Time(waited)));
+    let all = &case.limits.route_timeouts;
+    // With retries, the request can take several times the timeout of one try.
+    let setting = match matching_timeout(case).or(all.first().filter(|_| all.len() == 1)) {
+        Some(Setting { value, source }) => format!("A timeout of {} is set in {source}.", Time(*value)),
+        None => "No known route has this timeout; a client can set one itself, by the header `grpc-timeout` or \
+                 `x-envoy-upstream-rq-timeout-ms`."
+            .to_owned(),
+    };
+    Finding::new(Reason::RouteTimeout, by).say(waited).say(setting)
+}
+
+fn stream_timeout(case: &Case<'_>, by: Component) -> Finding {
+    let after = case.seen.waited.map(|waited| format!(" after {}", Time(waited))).unwrap_or_default();
+    Finding::new(Reason::ProxyIdleTimeout, by).say(format!("Envoy's `stream_idle_timeout` ended the request{after}."))
+}
+
+fn overflow(case: &Case<'_>, by: Component) -> Finding {
+    let inbound = || limits::inbound_pool(case.known.index, case.called_pod()?, case.seen.server.port);
+    let limit = match case.limits.pool.clone().or_else(inbound) {
+        Some(Setting { value, source }) => format!("The limits are in {source}: {value}."),
+        None => "No known DestinationRule limits this pool; look for a Sidecar or an EnvoyFilter that does.".to_owned(),
+    };
+    Finding::new(Reason::CircuitBreakerOpen, by).say(limit)
+}
+
+fn no_healthy_upstream(case: &Case<'_>, by: Component) -> Finding {
+    /// How far back the errors before an ejection are counted.
+    const ERRORS_BEFORE: Duration = Duration::from_mins(2);
+    let finding = Finding::new(Reason::NoHealthyUpstream, by);
+    let simulated = case.outcomes.iter().find(|outcome| outcome.reason == Reason::NoHealthyUpstream);
+    if simulated.is_some() || lifecycle::has_readiness_changed(case) {
+        let cause = simulated.and_then(|outcome| outcome.causes.first().copied());
+        return Finding {
+            is_simulated: simulated.is_some(),
+            ..finding.cause(cause).say(lifecycle::earlier_exit(case))
+        };
+    }
+    let Some(Setting { source, .. }) = &case.limits.outlier_detection else {
+        return finding.say(connects::lost_istiod(case, case.client)).tentative();
+    };
+    let is_error = |kind| kind == ClueKind::Failed { is_ejection: false };
+    let earlier = case.known.clues.between(case.seen.at.before(ERRORS_BEFORE), case.seen.at);
+    let own = earlier
+        .filter(|(pod, clue)| *pod == case.seen.client.ip && clue.peer == case.seen.server && is_error(clue.kind));
+    let errors = match own.map(|(_, clue)| clue.count).sum::<u64>() {
+        0 => "The client saw no error in the two minutes before; retries may have hidden them.".to_owned(),
+        count => format!("In the two minutes before, {count} of the client's requests got other errors."),
+    };
+    finding.cause(Cause::OutliersEjected).say(format!("The `outlierDetection` is in {source}.")).say(errors)
+}
+
+/// Explains a proxy's answer without a known phrase.
+fn other(case: &Case<'_>, head: HttpResponse, writer: Option<Component>) -> (Option<&'static str>, Finding) {
+    let by = writer.unwrap_or(Component::DestinationProxy);
+    let is_own = writer.is_some_and(|writer| writer != Component::DestinationProxy);
+    if let Some(outcome) =
+        case.outcomes.iter().find(|outcome| is_own && outcome.path.proxy_answers == Some(head.status))
+    {
+        let flag = match outcome.reason {
+            Reason::NoRoute => Some("NR"),
+            Reason::NoHealthyUpstream if head.empty_body == Some(true) => Some("NC"),
+            _ => None,
+        };
+        let finding = Finding::new(outcome.reason, by).cause(outcome.causes.first().copied());
+        return (flag, Finding { is_simulated: true, ..finding });
+    }
+    let mut caveats = case.outcomes.iter().flat_map(|outcome| &outcome.caveats);
+    let finding = match head.status {
+        401 if caveats.any(|caveat| matches!(caveat, Caveat::UnknownToken { .. })) => {
+            Finding::new(Reason::TokenRefused, by)
+        }
+        400 | 413 | 426 | 431 => Finding::new(Reason::NotHttpOnHttpPort, by).cause(Cause::InvalidRequest),
+        _ => cuts::by_configuration(case).unwrap_or_default(),
+    };
+    (None, finding)
+}

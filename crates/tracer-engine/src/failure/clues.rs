@@ -1,0 +1,343 @@
+//! What the sockets around a failure showed. A proxy's connection to another pod or to its application can serve many
+//! flows, so it belongs to a failure only by its pod and its time.
+
+use super::sign::{Ending, Sighting, Sign, Vantage, failed_handshake};
+use crate::flow::{Side, SocketRole, SocketView};
+use crate::record::LegKind;
+use crate::socket::{
+    AnswerError, Close, ConnectError, ConntrackFull, Direction, DroppedSegment, Payload, ResponseBody, SocketChange,
+    SocketEvent,
+};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::net::IpAddr;
+use std::time::Duration;
+use tracer_istio::net::{Cookie, Endpoint, Ktime};
+
+/// Equal events of one pod, at most a second apart.
+#[derive(Clone, Debug)]
+pub(super) struct Clue {
+    pub first: Ktime,
+    pub last: Ktime,
+    pub count: u64,
+    pub leg: LegKind,
+    /// The server of the leg. For an inbound leg, it is the client, without its port.
+    pub peer: Endpoint,
+    pub kind: ClueKind,
+    /// The story of the last close.
+    pub ending: Option<Ending>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum ClueKind {
+    ConnectFailed(ConnectError),
+    /// This side ended the TLS handshake.
+    HandshakeFailed(Side),
+    Ended {
+        by: Side,
+        is_open: bool,
+    },
+    Hung,
+    StateLost,
+    /// The application gave its sidecar this answer.
+    AppAnswered {
+        status: u16,
+        body: Option<ResponseBody>,
+    },
+    /// A client on this node saw a failure. `is_ejection` is set for `no healthy upstream`.
+    Failed {
+        is_ejection: bool,
+    },
+}
+
+/// A client on another node with connections to a sidecar on this one.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RemoteClient {
+    pub address: Endpoint,
+    /// The client's latest flow.
+    pub flow: u64,
+    open: u32,
+    closed_at: Ktime,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct ClueTable {
+    /// The clues of each pod, oldest first. The map is ordered, so that equal inputs give equal records.
+    by_pod: BTreeMap<IpAddr, VecDeque<Clue>>,
+    /// The time and the idle time of the last connections that each server closed.
+    idle_closes: HashMap<Endpoint, VecDeque<(Ktime, Duration)>>,
+    /// When the connections of each pod to istiod began to fail, and when one last did.
+    without_istiod: HashMap<IpAddr, (Ktime, Ktime)>,
+    remote_clients: HashMap<IpAddr, BTreeMap<IpAddr, RemoteClient>>,
+    /// The sockets that `remote_clients` counts.
+    remote_sockets: HashSet<Cookie>,
+    /// When a connection with each address last opened, while any connection hangs.
+    alive: HashMap<IpAddr, Ktime>,
+    last_stall: Option<Ktime>,
+    /// Clients whose sidecar removes the header `x-envoy-upstream-service-time` from the answers that it forwards.
+    without_relay_header: HashMap<IpAddr, Ktime>,
+    pub conntrack: Option<ConntrackFull>,
+}
+
+const MAX_CLUES_PER_POD: usize = 192;
+/// The largest number of keys in each map, and of clients for each pod.
+const MAX_KEYS: usize = 4096;
+const MAX_REMOTE_SOCKETS: usize = 1 << 20;
+const IDLE_SAMPLES: usize = 16;
+const RETENTION: Duration = Duration::from_mins(5);
+/// A server can have an idle timeout of many minutes, so its closes are kept longer than the other clues.
+const IDLE_RETENTION: Duration = Duration::from_hours(2);
+/// istiod's ports for configuration and certificates.
+const ISTIOD_PORTS: [u16; 2] = [15010, 15012];
+
+impl ClueTable {
+    pub(super) fn note_socket(&mut self, event: &SocketEvent, view: &SocketView) {
+        let SocketEvent { at, socket, change } = event;
+        if ISTIOD_PORTS.contains(&socket.remote.port) {
+            return self.note_istiod(event);
+        }
+        match change {
+            SocketChange::Connected { .. } | SocketChange::Accepted { .. } | SocketChange::Found => {
+                self.note_opening(event, view);
+            }
+            SocketChange::FirstBytes { direction: Direction::Received, payload: Payload::HttpResponse(head) }
+                if head.status < 300 && head.envoy && head.upstream_service_time == Some(false) =>
+            {
+                insert_bounded(&mut self.without_relay_header, socket.local.ip, *at);
+            }
+            SocketChange::ConnectFailed { error, .. } => {
+                self.add_of_leg(event, view, ClueKind::ConnectFailed(*error), None);
+            }
+            SocketChange::Stalled(_) => {
+                self.last_stall = Some(*at);
+                self.add_of_leg(event, view, ClueKind::Hung, None);
+            }
+            SocketChange::Answered(answer) if view.role == SocketRole::Local => {
+                if let Some(AnswerError::Response { head, .. }) = answer.error
+                    && (head.status >= 500 || head.body.is_some_and(ResponseBody::is_phrase))
+                {
+                    self.add_of_leg(event, view, ClueKind::AppAnswered { status: head.status, body: head.body }, None);
+                }
+            }
+            SocketChange::Closed(close) => {
+                self.note_end_of_remote(event);
+                self.note_close(event, view, close);
+            }
+            SocketChange::Gone => self.note_end_of_remote(event),
+            _ => {}
+        }
+    }
+
+    /// Notes a failure that a client on this node saw. Also corrects what the sighting says about the header that shows
+    /// a forwarded answer, if the client never gets that header.
+    pub(super) fn note_sighting(&mut self, seen: &mut Sighting) {
+        let mut is_ejection = false;
+        if let Sign::Answer(AnswerError::Response { head, .. }) = &mut seen.sign {
+            is_ejection = head.body == Some(ResponseBody::NoHealthyUpstream);
+            if head.upstream_service_time == Some(false) && self.without_relay_header.contains_key(&seen.client.ip) {
+                head.upstream_service_time = None;
+            }
+        }
+        if seen.vantage != Vantage::Local && !seen.is_doubtful() {
+            let pod = if seen.vantage == Vantage::Source { seen.client.ip } else { seen.server.ip };
+            let (leg, peer, kind) = (LegKind::App, seen.server, ClueKind::Failed { is_ejection });
+            self.add(pod, Clue { first: seen.at, last: seen.at, count: seen.count, leg, peer, kind, ending: None });
+        }
+    }
+
+    pub(super) fn note_drop(&mut self, dropped: &DroppedSegment) {
+        let DroppedSegment { at, source, destination, reason, .. } = dropped;
+        for (client, server) in [(source, destination), (destination, source)] {
+            if ISTIOD_PORTS.contains(&server.port) && **reason == *"NETFILTER_DROP" {
+                self.note_lost_istiod(client.ip, *at);
+            }
+        }
+    }
+
+    fn note_istiod(&mut self, SocketEvent { at, socket, change }: &SocketEvent) {
+        match change {
+            SocketChange::SynRetransmitted { .. } | SocketChange::ConnectFailed { .. } | SocketChange::Stalled(_) => {
+                self.note_lost_istiod(socket.local.ip, *at);
+            }
+            SocketChange::FirstBytes { direction: Direction::Received, .. } => {
+                self.without_istiod.remove(&socket.local.ip);
+            }
+            _ => {}
+        }
+    }
+
+    fn note_lost_istiod(&mut self, pod: IpAddr, at: Ktime) {
+        let since = self.without_istiod.get(&pod).map_or(at, |(since, _)| *since);
+        insert_bounded(&mut self.without_istiod, pod, (since, at));
+    }
+
+    fn note_opening(&mut self, event: &SocketEvent, view: &SocketView) {
+        let (local, remote) = (event.socket.local, event.socket.remote);
+        // The client's own proxy accepts a captured connection, so only the proxies' sockets prove that a peer is alive.
+        if self.last_stall.is_some()
+            && matches!(view.role, SocketRole::Proxy | SocketRole::Inbound | SocketRole::Accepted)
+        {
+            insert_bounded(&mut self.alive, remote.ip, event.at);
+        }
+        let has_room = self.remote_sockets.len() < MAX_REMOTE_SOCKETS && has_room(&self.remote_clients, &local.ip);
+        if view.role != SocketRole::Inbound || !view.is_alone || !has_room {
+            return;
+        }
+        let clients = self.remote_clients.entry(local.ip).or_default();
+        if (clients.len() < MAX_KEYS || clients.contains_key(&remote.ip))
+            && self.remote_sockets.insert(event.socket.cookie)
+        {
+            let open = clients.get(&remote.ip).map_or(0, |client| client.open) + 1;
+            clients.insert(remote.ip, RemoteClient { address: remote, flow: view.flow, open, closed_at: event.at });
+        }
+    }
+
+    fn note_end_of_remote(&mut self, SocketEvent { at, socket, .. }: &SocketEvent) {
+        if !self.remote_sockets.is_empty()
+            && self.remote_sockets.remove(&socket.cookie)
+            && let Some(client) =
+                self.remote_clients.get_mut(&socket.local.ip).and_then(|all| all.get_mut(&socket.remote.ip))
+        {
+            client.open = client.open.saturating_sub(1);
+            client.closed_at = *at;
+        }
+    }
+
+    fn note_close(&mut self, event: &SocketEvent, view: &SocketView, close: &Close) {
+        if close.dialogue.is_some_and(|dialogue| dialogue.ports_changed) {
+            return self.add_of_leg(event, view, ClueKind::StateLost, None);
+        }
+        if let Some(side) = failed_handshake(close, view.side).filter(|_| view.role == SocketRole::Proxy) {
+            return self.add_of_leg(event, view, ClueKind::HandshakeFailed(side), None);
+        }
+        let Some(ending) = Ending::of(event.at, close, view.side) else { return };
+        let is_at_client = view.side == Side::Client;
+        if ending.by == Side::Server
+            && ending.is_reused
+            && (!ending.is_open || ending.is_unread)
+            && (is_at_client || view.is_primary)
+        {
+            let server = if is_at_client { event.socket.remote } else { event.socket.local };
+            self.note_idle_close(server, &ending);
+        }
+        if is_at_client && (ending.by == Side::Server || ending.is_open || !ending.is_http()) {
+            self.add_of_leg(event, view, ClueKind::Ended { by: ending.by, is_open: ending.is_open }, Some(ending));
+        }
+    }
+
+    fn note_idle_close(&mut self, server: Endpoint, ending: &Ending) {
+        /// A server that closes sooner does so because of its last answer, and not because of a timer.
+        const MIN_IDLE: Duration = Duration::from_millis(15);
+        /// Closes that are closer together can have one cause, such as an exit, and count as one.
+        const SAME_MOMENT: Duration = Duration::from_millis(20);
+        if ending.idle < MIN_IDLE || !has_room(&self.idle_closes, &server) {
+            return;
+        }
+        let closes = self.idle_closes.entry(server).or_default();
+        if closes.back().is_some_and(|(at, _)| ending.at.since(*at) < SAME_MOMENT && at.since(ending.at) < SAME_MOMENT)
+        {
+            return;
+        }
+        if closes.len() == IDLE_SAMPLES {
+            closes.pop_front();
+        }
+        closes.push_back((ending.at, ending.idle));
+    }
+
+    /// Adds a clue if the socket belongs to a proxy.
+    fn add_of_leg(&mut self, event: &SocketEvent, view: &SocketView, kind: ClueKind, ending: Option<Ending>) {
+        let (local, remote) = (event.socket.local, event.socket.remote);
+        let (pod, leg, peer) = match view.role {
+            SocketRole::Proxy => (local.ip, LegKind::Upstream, remote),
+            SocketRole::Local => (remote.ip, LegKind::Local, remote),
+            SocketRole::Inbound => (local.ip, LegKind::Inbound, Endpoint { port: 0, ..remote }),
+            SocketRole::Capture => (remote.ip, LegKind::Capture, local),
+            SocketRole::App | SocketRole::Dns | SocketRole::Accepted => return,
+        };
+        let at = ending.map_or(event.at, |ending| ending.at);
+        self.add(pod, Clue { first: at, last: at, count: 1, leg, peer, kind, ending });
+    }
+
+    fn add(&mut self, pod: IpAddr, clue: Clue) {
+        /// How many of the latest clues can absorb a new one.
+        const NEARBY: usize = 16;
+        if self.by_pod.len() >= MAX_KEYS && !self.by_pod.contains_key(&pod) {
+            return;
+        }
+        let clues = self.by_pod.entry(pod).or_default();
+        let is_same = |other: &&mut Clue| {
+            (other.kind, other.leg, other.peer) == (clue.kind, clue.leg, clue.peer)
+                && clue.last >= other.first
+                && clue.last.since(other.first) < Duration::from_secs(1)
+        };
+        if let Some(same) = clues.iter_mut().rev().take(NEARBY).find(is_same) {
+            (same.last, same.ending) = (same.last.max(clue.last), clue.ending);
+            same.count += clue.count;
+            return;
+        }
+        if clues.len() == MAX_CLUES_PER_POD {
+            // Healthy closes are the most frequent clues, and go first.
+            let is_dull = |clue: &Clue| matches!(clue.kind, ClueKind::Ended { is_open: false, .. });
+            clues.remove(clues.iter().take(MAX_CLUES_PER_POD / 2).position(is_dull).unwrap_or(0));
+        }
+        clues.push_back(clue);
+    }
+
+    pub(super) fn sweep(&mut self, now: Ktime) {
+        let is_recent = |at: Ktime| now.since(at) < RETENTION;
+        self.by_pod.retain(|_, clues| {
+            clues.retain(|clue| is_recent(clue.last));
+            !clues.is_empty()
+        });
+        let retention = if self.idle_closes.len() < MAX_KEYS / 2 { IDLE_RETENTION } else { RETENTION };
+        self.idle_closes.retain(|_, closes| closes.back().is_some_and(|(at, _)| now.since(*at) < retention));
+        self.without_istiod.retain(|_, (_, last)| is_recent(*last));
+        self.without_relay_header.retain(|_, at| now.since(*at) < IDLE_RETENTION);
+        self.remote_clients.retain(|_, clients| {
+            clients.retain(|_, client| client.open > 0 || now.since(client.closed_at) < RETENTION / 10);
+            !clients.is_empty()
+        });
+        self.last_stall = self.last_stall.filter(|at| is_recent(*at));
+        self.alive.retain(|_, at| now.since(*at) < RETENTION / 10);
+    }
+
+    /// Returns the clues of all pods that overlap the time from `since` to `until`.
+    pub(super) fn between(&self, since: Ktime, until: Ktime) -> impl Iterator<Item = (IpAddr, &Clue)> {
+        let all = self.by_pod.iter().flat_map(|(pod, clues)| clues.iter().map(|clue| (*pod, clue)));
+        all.filter(move |(_, clue)| clue.last >= since && clue.first <= until)
+    }
+
+    /// Returns the server's idle timeout, if it has closed at least three connections after about this idle time.
+    pub(super) fn idle_timeout(&self, server: Endpoint, idle: Duration) -> Option<(Duration, usize)> {
+        const MIN_SAMPLES: usize = 3;
+        let tolerance = (idle / 10).max(Duration::from_millis(25));
+        let closes = self.idle_closes.get(&server)?.iter().map(|(_, idle)| *idle);
+        let mut similar: Vec<Duration> = closes.filter(|other| other.abs_diff(idle) <= tolerance).collect();
+        similar.sort_unstable();
+        (similar.len() >= MIN_SAMPLES).then(|| (similar[similar.len() / 2], similar.len()))
+    }
+
+    /// Returns since when the connections of this pod to istiod have been failing.
+    pub(super) fn lost_istiod(&self, pod: IpAddr) -> Option<Ktime> {
+        self.without_istiod.get(&pod).map(|(since, _)| *since)
+    }
+
+    /// Returns the clients on other nodes that had a connection to this pod at the time `at`, or later.
+    pub(super) fn remote_clients(&self, pod: IpAddr, at: Ktime) -> impl Iterator<Item = &RemoteClient> {
+        let clients = self.remote_clients.get(&pod).into_iter().flat_map(BTreeMap::values);
+        clients.filter(move |client| client.open > 0 || client.closed_at >= at)
+    }
+
+    pub(super) fn has_connected_since(&self, peer: IpAddr, since: Ktime) -> bool {
+        self.alive.get(&peer).is_some_and(|at| *at >= since)
+    }
+}
+
+fn has_room<K: std::hash::Hash + Eq, V>(map: &HashMap<K, V>, key: &K) -> bool {
+    map.len() < MAX_KEYS || map.contains_key(key)
+}
+
+fn insert_bounded<K: std::hash::Hash + Eq, V>(map: &mut HashMap<K, V>, key: K, value: V) {
+    if has_room(map, &key) {
+        map.insert(key, value);
+    }
+}

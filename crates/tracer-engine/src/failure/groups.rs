@@ -1,0 +1,140 @@
+//! Collects equal signs for a second, so that a flood of failures costs one judgement and one record per second.
+
+use super::sign::{Sighting, Sign, Vantage};
+use crate::socket::{Close, FinSender, Payload, Reset, SocketEvent, Stall};
+use rustc_hash::FxHashMap;
+use std::collections::{BTreeMap, HashMap};
+use std::net::IpAddr;
+use std::time::Duration;
+use tracer_istio::net::{Cookie, Endpoint, Ktime, NetNs};
+
+/// What the failures of a group have in common.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(super) struct GroupKey {
+    sign: Sign,
+    vantage: Vantage,
+    client: IpAddr,
+    server: Endpoint,
+}
+
+#[derive(Debug)]
+pub(super) struct Group {
+    /// The first of the failures, with the count of all.
+    pub seen: Sighting,
+    pub first_payload: Option<Payload>,
+    /// When the group began to collect.
+    pub began: Ktime,
+    /// The time of the last failure.
+    pub last: Ktime,
+    /// The number of failures that differ from the first, but found no room for a group of their own.
+    pub others: u64,
+}
+
+/// A group's due time, and a serial number.
+type GroupId = (Ktime, u64);
+
+#[derive(Debug, Default)]
+pub(super) struct GroupTable {
+    groups: BTreeMap<GroupId, Group>,
+    /// The groups that still collect.
+    collecting: HashMap<GroupKey, GroupId>,
+    /// The number of collecting groups in each network namespace, and the newest of them.
+    by_netns: FxHashMap<NetNs, (usize, GroupId)>,
+    /// The sockets whose stall is in a group, with the start of the stall and the latest news of it.
+    hanging: FxHashMap<Cookie, (Ktime, Stall)>,
+    serial: u64,
+}
+
+const WINDOW: Duration = Duration::from_secs(1);
+/// The largest number of groups that one network namespace can begin in a second. Other pods keep their own share.
+const MAX_GROUPS_PER_NETNS: usize = 64;
+const MAX_HANGING: usize = 65_536;
+
+impl GroupKey {
+    pub(super) fn of(seen: &Sighting) -> Self {
+        Self { sign: seen.sign, vantage: seen.vantage, client: seen.client.ip, server: seen.server }
+    }
+}
+
+impl GroupTable {
+    pub(super) fn add(&mut self, seen: Sighting, first_payload: impl FnOnce() -> Option<Payload>) {
+        if let Some(stall) = seen.stall.filter(|_| self.hanging.len() < MAX_HANGING) {
+            self.hanging.insert(seen.socket.cookie, (seen.at, stall));
+        }
+        let (key, netns) = (GroupKey::of(&seen), seen.socket.owner.netns);
+        let own = self.collecting.get(&key).copied();
+        let full = || self.by_netns.get(&netns).filter(|(count, _)| *count >= MAX_GROUPS_PER_NETNS).map(|(_, id)| *id);
+        if let Some(id) = own.or_else(full)
+            && let Some(group) = self.groups.get_mut(&id)
+        {
+            group.seen.count += seen.count;
+            if own.is_some() {
+                group.last = group.last.max(seen.at);
+            } else {
+                group.others += seen.count;
+            }
+            return;
+        }
+        self.serial += 1;
+        let id = (seen.noticed + WINDOW, self.serial);
+        let (count, newest) = self.by_netns.entry(netns).or_default();
+        (*count, *newest) = (*count + 1, id);
+        self.collecting.insert(key, id);
+        let (began, last) = (seen.noticed, seen.at);
+        self.groups.insert(id, Group { seen, first_payload: first_payload(), began, last, others: 0 });
+    }
+
+    /// Notes a further retransmission. Returns whether the stall is already in a group.
+    pub(super) fn update_stall(&mut self, event: &SocketEvent, stall: Stall) -> bool {
+        let since = event.at.before(stall.lasted.into());
+        let known = self.hanging.get_mut(&event.socket.cookie).filter(|(known, _)| since.since(*known) < WINDOW);
+        known.map(|(_, latest)| *latest = stall).is_some()
+    }
+
+    /// Notes the end of a socket. Returns whether the end belongs to a stall that is already in a group.
+    pub(super) fn end_stall(&mut self, event: &SocketEvent, close: Option<&Close>) -> bool {
+        if self.hanging.is_empty() {
+            return false;
+        }
+        let Some((since, mut stall)) = self.hanging.remove(&event.socket.cookie) else { return false };
+        let is_by_peer =
+            |close: &Close| close.first_fin == Some(FinSender::Peer) || close.reset == Some(Reset::Received);
+        stall.heard += u32::from(close.is_some_and(is_by_peer));
+        let recent = self.groups.range_mut((since, 0)..).map(|(_, group)| &mut group.seen);
+        if let Some(seen) =
+            recent.filter(|seen| seen.stall.is_some()).find(|seen| seen.socket.cookie == event.socket.cookie)
+        {
+            seen.stall = Some(stall);
+        }
+        // If the connection had payload after the stall began, it had recovered.
+        close
+            .and_then(|close| close.dialogue)
+            .is_none_or(|dialogue| Duration::from(dialogue.quiet) + WINDOW >= event.at.since(since))
+    }
+
+    pub(super) fn next_due(&self) -> Option<Ktime> {
+        self.groups.first_key_value().map(|((due, _), _)| *due)
+    }
+
+    /// Returns the next group that is due at `now`, and the time at which it became due.
+    pub(super) fn pop_due(&mut self, now: Ktime) -> Option<(Ktime, Group)> {
+        let (id, mut group) = self.groups.first_entry().filter(|entry| entry.key().0 <= now)?.remove_entry();
+        let (key, netns) = (GroupKey::of(&group.seen), group.seen.socket.owner.netns);
+        if self.collecting.get(&key) == Some(&id) {
+            self.collecting.remove(&key);
+            match self.by_netns.get_mut(&netns) {
+                Some((count @ 2.., _)) => *count -= 1,
+                _ => drop(self.by_netns.remove(&netns)),
+            }
+        }
+        if let (Some(stall), Some((_, latest))) = (&mut group.seen.stall, self.hanging.get(&group.seen.socket.cookie)) {
+            *stall = *latest;
+        }
+        Some((id.0, group))
+    }
+
+    pub(super) fn postpone(&mut self, group: Group, until: Ktime) {
+        self.serial += 1;
+        self.groups.insert((until, self.serial), group);
+    }
+}

@@ -1,0 +1,235 @@
+//! Turns a finding into a record.
+
+use super::case::{Case, SLACK};
+use super::clues::ClueKind;
+use super::finding::{Finding, Time};
+use super::groups::Group;
+use super::sign::{Sighting, Sign, Vantage};
+use crate::classify::traffic_between;
+use crate::evidence::describe_body;
+use crate::flow::SocketRole;
+use crate::record::{
+    EvidenceKind, EvidenceLine, Failure, FlowId, FlowOutcome, FlowRecord, LegKind, LegRecord, PodIdentity, Reporter,
+    ResetBy, SeenFrom, Simulation, Traffic, VerdictScope,
+};
+use crate::socket::AnswerError;
+use tracer_istio::limits;
+use tracer_istio::mesh::index::AddressOwner;
+use tracer_istio::net::Endpoint;
+use tracer_istio::party::{called_party, party};
+use tracer_istio::predict::predict_from;
+use tracer_istio::verdict::{Basis, CandidateReason, Causes, Class, Security, Symptom, Verdict};
+use tracer_istio::walk::outcome::Component;
+
+/// Returns the record of a group. Health checks and the control plane get none, and neither do the failures on a local
+/// leg that the clients on this node have reported.
+pub(super) fn failure_record(case: &Case<'_>, group: &Group, finding: Finding) -> Option<FlowRecord> {
+    let (seen, index) = (case.seen, case.known.index);
+    let (client, flow, count) = match seen.vantage {
+        Vantage::Local => remote_share(case)?,
+        Vantage::Source | Vantage::Destination => (seen.client, seen.flow, seen.count),
+    };
+    let client_owner = match seen.vantage {
+        Vantage::Source if seen.role != SocketRole::Capture => index.socket_owner(seen.socket.origin(), seen.at),
+        _ if client.ip.is_unspecified() => AddressOwner::External,
+        _ => index.address_owner(client.ip, seen.at),
+    };
+    let client = party(client, client_owner, None);
+    let service = case.limits.services.first().filter(|_| case.limits.services.len() == 1).cloned();
+    let server = called_party(index, seen.server, index.address_owner(seen.server.ip, seen.at), service);
+    let traffic = match traffic_between(&client, &server) {
+        // A node also forwards the calls from a node port, but the kubelet's own socket would be on this node.
+        Traffic::Probe if seen.vantage != Vantage::Source => Traffic::App,
+        Traffic::Probe | Traffic::ControlPlane => return None,
+        traffic => traffic,
+    };
+    let (leg, outcome) = (leg_kind(seen), outcome(seen));
+    let reset_by = (outcome == FlowOutcome::Reset).then_some(ResetBy::Server);
+    let mut failure = Failure { count, ..describe(seen, &finding) };
+    if group.others > 0 {
+        failure.details =
+            format!("{} {} of these requests had another destination or error.", failure.details, group.others);
+    }
+    let remaining =
+        finding.reason.filter(|_| finding.is_simulated).map(|reason| CandidateReason { reason, cause: finding.cause });
+    Some(FlowRecord {
+        at: group.last,
+        id: FlowId(flow),
+        reporter: if seen.vantage == Vantage::Source { Reporter::Source } else { Reporter::Destination },
+        client,
+        client_unconfirmed: false,
+        server,
+        verdict: if finding.is_app_error { route_verdict(case) } else { verdict(case, &finding) },
+        ended_at: finding.ended_at,
+        symptom: finding.is_app_error.then_some(Symptom::ApplicationError),
+        handshake: None,
+        seen_from: if seen.is_adopted { SeenFrom::Middle } else { SeenFrom::Start },
+        traffic,
+        legs_ambiguous: false,
+        scope: VerdictScope::Failure,
+        revises: None,
+        outcome,
+        connect: None,
+        bytes_sent: 0,
+        bytes_received: 0,
+        syn_retransmits: 0,
+        legs: vec![LegRecord { kind: leg, client: seen.client, server: seen.server, outcome, reset_by }],
+        evidence: [sign_line(seen, finding.written_by)].into_iter().chain(finding.evidence).collect(),
+        drops: Vec::new(),
+        events_lost: 0,
+        simulation: Simulation {
+            as_of: seen.at,
+            calls: case.call.iter().cloned().collect(),
+            remaining: remaining.into_iter().collect(),
+        },
+        failure: Some(Box::new(failure)),
+    })
+}
+
+/// Returns the client, the flow and the number of the failures on a local leg that belong to clients on other nodes.
+/// The client stays unknown if the pod has several such clients.
+fn remote_share(case: &Case<'_>) -> Option<(Endpoint, u64, u64)> {
+    let (seen, known) = (case.seen, case.known);
+    let mut clients = known.clues.remote_clients(seen.server.ip, seen.at.before(SLACK));
+    let first = clients.next()?;
+    let leads_here = |called: Endpoint| match known.index.address_owner(called.ip, seen.at) {
+        AddressOwner::Service(service) => {
+            case.called_pod().is_some_and(|pod| limits::serves(known.index, std::slice::from_ref(&service.key), pod))
+        }
+        _ => called.ip == seen.server.ip,
+    };
+    let nearby = known.clues.between(seen.at.before(SLACK), case.until + SLACK).map(|(_, clue)| clue);
+    let reported = nearby.filter(|clue| matches!(clue.kind, ClueKind::Failed { .. }) && leads_here(clue.peer));
+    let count = seen.count.saturating_sub(reported.map(|clue| clue.count).sum());
+    let (client, flow) = if clients.next().is_none() { (first.address, first.flow) } else { (seen.client, seen.flow) };
+    (count > 0).then_some((client, flow, count))
+}
+
+pub(super) fn verdict(case: &Case<'_>, finding: &Finding) -> Verdict {
+    let is_observed = finding.reason.is_some() && !finding.is_inferred;
+    Verdict {
+        class: Class::Rejected,
+        reason: finding.reason,
+        causes: Causes::from_iter(finding.cause),
+        kernel: None,
+        security: predicted(case).map_or(Security::Unknown, |verdict| verdict.security),
+        basis: if is_observed { Basis::Observed } else { Basis::Predicted },
+        candidates: finding.candidates.clone(),
+    }
+}
+
+fn predicted(case: &Case<'_>) -> Option<Verdict> {
+    Some(predict_from(case.known.index, case.call.as_ref()?, case.seen.at, &case.outcomes))
+}
+
+/// Returns the verdict on a route that has delivered a request.
+pub(super) fn route_verdict(case: &Case<'_>) -> Verdict {
+    let predicted = predicted(case).filter(|verdict| verdict.class != Class::Rejected);
+    let reported = case.seen.verdict.filter(|verdict| verdict.class != Class::Rejected && verdict.reason.is_some());
+    let unknown = Verdict { class: Class::Undetermined, reason: None, ..verdict(case, &Finding::default()) };
+    match (reported, predicted) {
+        (Some(reported), Some(predicted)) if reported.reason == predicted.reason => {
+            Verdict { basis: Basis::Observed, ..predicted }
+        }
+        (Some(reported), _) => {
+            Verdict { class: reported.class, reason: reported.reason, basis: Basis::Observed, ..unknown }
+        }
+        (None, predicted) => predicted.unwrap_or(unknown),
+    }
+}
+
+pub(super) fn describe(seen: &Sighting, finding: &Finding) -> Failure {
+    let (status, grpc_status) = match seen.sign {
+        Sign::Answer(AnswerError::Response { head, grpc_status }) => (Some(head.status), grpc_status),
+        Sign::Answer(AnswerError::Trailers { grpc_status }) => (None, Some(grpc_status)),
+        // The sidecar answers its client with this status.
+        _ if seen.vantage == Vantage::Local
+            && matches!(seen.sign, Sign::Cut { .. })
+            && finding.response_flag.is_some() =>
+        {
+            (Some(503), None)
+        }
+        _ => (None, None),
+    };
+    // Without a reason, the general text says nothing about this failure.
+    let what = finding.reason.is_none().then(|| format!("The client got {}.", describe_sign(seen, finding.written_by)));
+    let details: Vec<String> = what.into_iter().chain(finding.details.iter().cloned()).collect();
+    Failure {
+        count: seen.count,
+        since: seen.at,
+        status,
+        grpc_status,
+        written_by: finding.written_by,
+        response_flag: finding.response_flag,
+        details: details.join(" "),
+        server_pod: finding.server.as_ref().map(|pod| PodIdentity::of(pod)),
+        fix: finding.fix.clone(),
+    }
+}
+
+fn leg_kind(seen: &Sighting) -> LegKind {
+    match seen.role {
+        SocketRole::App | SocketRole::Accepted => LegKind::App,
+        SocketRole::Proxy => LegKind::Upstream,
+        SocketRole::Local => LegKind::Local,
+        SocketRole::Capture | SocketRole::Dns => LegKind::Capture,
+        SocketRole::Inbound => LegKind::Inbound,
+    }
+}
+
+fn outcome(seen: &Sighting) -> FlowOutcome {
+    match seen.sign {
+        Sign::Answer(_) | Sign::Hung => FlowOutcome::Established,
+        Sign::Cut { reset: true, .. } | Sign::StateLost => FlowOutcome::Reset,
+        Sign::Cut { reset: false, .. } | Sign::HandshakeFailed => FlowOutcome::Closed,
+        Sign::ConnectFailed(_) => FlowOutcome::Refused,
+    }
+}
+
+fn sign_line(seen: &Sighting, written_by: Option<Component>) -> EvidenceLine {
+    let kind = match seen.sign {
+        Sign::Answer(_) => EvidenceKind::Answer,
+        Sign::Cut { .. } | Sign::HandshakeFailed => EvidenceKind::Closed,
+        Sign::Hung => EvidenceKind::Retransmit,
+        Sign::StateLost => EvidenceKind::Reset,
+        Sign::ConnectFailed(_) => EvidenceKind::LocalRefused,
+    };
+    EvidenceLine { kind, leg: leg_kind(seen), text: describe_sign(seen, written_by).into() }
+}
+
+fn describe_sign(seen: &Sighting, written_by: Option<Component>) -> String {
+    let from = match written_by {
+        Some(Component::SourceProxy) => " from its own proxy",
+        Some(Component::DestinationProxy) => " from the server's proxy",
+        Some(Component::Waypoint) => " from the waypoint",
+        Some(Component::Application) => " from the application",
+        Some(Component::Source | Component::Network) | None => "",
+    };
+    let after = seen.waited.map(|waited| format!(" after {}", Time(waited))).unwrap_or_default();
+    match seen.sign {
+        Sign::Answer(AnswerError::Response { head, grpc_status }) => {
+            let status =
+                grpc_status.map_or_else(|| format!("HTTP {}", head.status), |status| format!("gRPC status {status}"));
+            format!("{status}{from}{after}{}", describe_body(head.body))
+        }
+        Sign::Answer(AnswerError::Trailers { grpc_status }) => format!("gRPC status {grpc_status}{from}{after}"),
+        Sign::Answer(AnswerError::StreamReset(code)) => format!("RST_STREAM with error code {code}{from}{after}"),
+        Sign::Answer(AnswerError::GoAway(code)) => format!("GOAWAY with error code {code}"),
+        Sign::Cut { reset, .. } => {
+            let end = if reset { "a reset" } else { "a FIN" };
+            match seen.ending {
+                Some(ending) if ending.is_unread => {
+                    format!("{end} for a request that was never read, after {} idle", Time(ending.idle))
+                }
+                Some(ending) if !ending.is_open => format!("{end}, {} after the last payload", Time(ending.idle)),
+                _ => format!("{end} instead of an answer{after}"),
+            }
+        }
+        Sign::Hung => {
+            format!("no acknowledgement of {} retransmissions", seen.stall.map_or(0, |stall| stall.retransmits))
+        }
+        Sign::StateLost => "packets without the connection's address translation".to_owned(),
+        Sign::HandshakeFailed => "a TLS alert in the handshake".to_owned(),
+        Sign::ConnectFailed(_) => "a refused connect".to_owned(),
+    }
+}

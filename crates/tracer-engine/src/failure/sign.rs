@@ -1,0 +1,327 @@
+//! Reads from one event of a socket whether a request failed. Healthy endings give no sign: a client that closes or
+//! cancels, and a server that closes while no request is open.
+
+use crate::flow::{ReportedVerdict, Side, SocketRole, SocketView, is_inbound_passthrough};
+use crate::socket::{
+    Answer, AnswerError, Close, ConnectError, Crossing, Dialogue, Direction, FinSender, Protocol, Reset, ResponseBody,
+    Socket, SocketChange, SocketEvent, Stall,
+};
+use std::net::Ipv4Addr;
+use std::time::Duration;
+use tracer_istio::net::{Endpoint, Ktime, ZTUNNEL_MARK};
+use tracer_istio::verdict::Class;
+
+/// The way in which a request failed.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(super) enum Sign {
+    Answer(AnswerError),
+    /// The server's side ended the connection.
+    Cut {
+        doubt: Doubt,
+        reset: bool,
+    },
+    /// The peer acknowledges nothing.
+    Hung,
+    /// Conntrack stopped translating the connection's packets.
+    StateLost,
+    /// The client of an inbound connection ended the TLS handshake with an alert.
+    HandshakeFailed,
+    /// A connect failed. This is a sign only on a sidecar's socket to its application, and for a whole flow.
+    ConnectFailed(ConnectError),
+}
+
+/// How sure it is that a request was lost when a connection ended. Only HTTP shows what a request is.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(super) enum Doubt {
+    /// An HTTP request was open, or the client's payload was never read.
+    None,
+    /// The client spoke last, but perhaps expected no answer.
+    SpokeLast,
+    /// The connection was merely in use.
+    InUse,
+}
+
+/// The socket that shows a sign.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(super) enum Vantage {
+    /// A socket in the client's pod.
+    Source,
+    /// A socket in the server's pod that has the client's address.
+    Destination,
+    /// A sidecar's socket to its application, which serves all clients.
+    Local,
+}
+
+/// A sign, with the socket that showed it.
+#[derive(Clone, Debug)]
+pub(super) struct Sighting {
+    /// When the request failed. For a connection that ended, this is the time of the first FIN.
+    pub at: Ktime,
+    /// When the probes reported it.
+    pub noticed: Ktime,
+    pub sign: Sign,
+    pub vantage: Vantage,
+    pub socket: Socket,
+    pub role: SocketRole,
+    /// The client's address is unspecified for [`Vantage::Local`].
+    pub client: Endpoint,
+    pub server: Endpoint,
+    pub flow: u64,
+    pub verdict: Option<ReportedVerdict>,
+    pub is_adopted: bool,
+    /// Whether the connection's first request failed.
+    pub is_first: bool,
+    pub count: u64,
+    /// The time from the request to its failure.
+    pub waited: Option<Duration>,
+    pub ending: Option<Ending>,
+    pub stall: Option<Stall>,
+}
+
+/// The story of a close, the same for the client's and the server's socket.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(super) struct Ending {
+    /// The time of the first FIN, or of the reset.
+    pub at: Ktime,
+    pub by: Side,
+    pub reset: bool,
+    /// Whether the client waited for an answer, as far as the protocol shows.
+    pub is_open: bool,
+    /// Whether the server cannot have read the client's last payload.
+    pub is_unread: bool,
+    /// Whether the server had answered before.
+    pub is_reused: bool,
+    /// The time from the client's last request to the end.
+    pub waited: Duration,
+    /// How long the connection had been idle for the side that ended it. An unread request does not count as activity.
+    pub idle: Duration,
+    /// The silence before the last request.
+    pub pause: Duration,
+    pub protocol: Protocol,
+}
+
+/// A reset within this time after a request means that the server closed with the request unread.
+const UNREAD_RESET: Duration = Duration::from_secs(1);
+/// A connection counts as in use if it is this old, and had payload in half of this time.
+const IN_USE: Duration = Duration::from_secs(10);
+/// The largest farewell of a client, such as PostgreSQL's Terminate, which expects no answer.
+const FAREWELL_BYTES: u16 = 5;
+/// The same within TLS, where it can also be a control frame of HTTP/2.
+const TLS_FAREWELL_BYTES: u16 = 46;
+/// The largest TLS alert, with the ChangeCipherSpec before it.
+const ALERT_BYTES: u64 = 40;
+/// The error codes REFUSED_STREAM and CANCEL of HTTP/2. Clients repeat a refused stream, and cause a cancellation.
+const HARMLESS_RESETS: [u32; 2] = [7, 8];
+
+impl Ending {
+    /// Returns `None` if the probes saw no payload, or if neither side sent a FIN or a reset.
+    pub(super) fn of(event_at: Ktime, close: &Close, side: Side) -> Option<Self> {
+        let dialogue = close.dialogue?;
+        let by = match (close.first_fin, close.reset) {
+            _ if close.timed_out => return None,
+            (Some(FinSender::This), _) | (None, Some(Reset::Sent)) => side,
+            (Some(FinSender::Peer), _) | (None, Some(Reset::Received)) => side.other(),
+            (None, None) => return None,
+        };
+        let is_open = is_request_open(&dialogue, side);
+        let (pause, waited) = (Duration::from(dialogue.pause), Duration::from(dialogue.waited));
+        let is_reset_at_once = close.first_fin.is_none() && waited < UNREAD_RESET && side == Side::Client;
+        let is_unread = is_open && (dialogue.crossing.is_some() || close.unread || is_reset_at_once);
+        let is_late = dialogue.crossing == Some(Crossing::AfterFin);
+        Some(Self {
+            at: event_at.before(dialogue.since_end.into()),
+            by,
+            reset: close.reset.is_some(),
+            is_open,
+            is_unread,
+            is_reused: match dialogue.protocol {
+                Protocol::Http1 | Protocol::Http2 => dialogue.has_answered,
+                Protocol::Opaque => dialogue.turns >= 2,
+                Protocol::Tls => dialogue.turns >= 4,
+            },
+            waited,
+            idle: if is_unread && !is_late { pause + waited } else { dialogue.quiet.into() },
+            pause,
+            protocol: dialogue.protocol,
+        })
+    }
+
+    pub(super) fn is_http(&self) -> bool {
+        matches!(self.protocol, Protocol::Http1 | Protocol::Http2)
+    }
+}
+
+fn is_request_open(dialogue: &Dialogue, side: Side) -> bool {
+    let from_client = if side == Side::Client { Direction::Sent } else { Direction::Received };
+    let spoke_last = dialogue.speaker == from_client;
+    match dialogue.protocol {
+        // The side of an adopted socket is a guess, but the direction of its requests is not.
+        _ if dialogue.client.is_some_and(|client| client != from_client) => false,
+        Protocol::Http1 => dialogue.open_requests > 0 && spoke_last,
+        Protocol::Http2 => dialogue.open_requests > 0,
+        Protocol::Opaque => spoke_last && dialogue.turn_bytes > FAREWELL_BYTES,
+        Protocol::Tls => spoke_last && dialogue.turn_bytes > TLS_FAREWELL_BYTES,
+    }
+}
+
+/// Returns the side that ended a TLS handshake with an alert. The alert is encrypted, so only its length shows it.
+pub(super) fn failed_handshake(close: &Close, side: Side) -> Option<Side> {
+    let dialogue = close.dialogue.filter(|dialogue| dialogue.protocol == Protocol::Tls && close.opened.is_some())?;
+    let mut counts = [(close.sent, dialogue.first_sent), (close.received, dialogue.first_received)];
+    if side == Side::Server {
+        counts.reverse();
+    }
+    let [(from_client, hello), (from_server, answer)] = counts.map(|(total, first)| (total, u64::from(first)));
+    let is_alert = |bytes: u64| (1..=ALERT_BYTES).contains(&bytes);
+    let (client_rest, server_rest) = (from_client.saturating_sub(hello), from_server.saturating_sub(answer));
+    // An alert without ChangeCipherSpec has the length of `close_notify`, which a server also sends at a healthy end.
+    let is_at_once = Duration::from(dialogue.quiet) < UNREAD_RESET;
+    if is_alert(answer) {
+        Some(Side::Server)
+    } else if answer > ALERT_BYTES && is_alert(client_rest) {
+        Some(Side::Client)
+    } else {
+        let is_by_server = Ending::of(Ktime(0), close, side).is_some_and(|ending| ending.by == Side::Server);
+        (client_rest > ALERT_BYTES && is_alert(server_rest) && is_at_once && is_by_server).then_some(Side::Server)
+    }
+}
+
+impl Sighting {
+    /// Returns the sign that this event shows, if it shows one.
+    pub(super) fn of(event: &SocketEvent, view: &SocketView) -> Option<Self> {
+        let is_local = view.role == SocketRole::Local && !view.is_primary && event.socket.owner.mark != ZTUNNEL_MARK;
+        let speaks_for_client = view.is_primary || is_local;
+        let new = |sign| Self::new(event, view, sign);
+        match &event.change {
+            SocketChange::Answered(answer) if speaks_for_client => Self::of_answer(answer, view, new),
+            SocketChange::Stalled(stall) if !is_inbound_passthrough(event.socket.local.ip) => {
+                let is_lost = stall.dialogue.is_some_and(|dialogue| dialogue.ports_changed);
+                let seen = new(if is_lost { Sign::StateLost } else { Sign::Hung }).with_wire_port(stall.dialogue);
+                Some(Self { at: event.at.before(stall.lasted.into()), stall: Some(*stall), ..seen })
+            }
+            SocketChange::Closed(close) => {
+                let seen = Self::of_close(event.at, close, view, speaks_for_client, new)?;
+                Some(seen.with_wire_port(close.dialogue))
+            }
+            SocketChange::ConnectFailed { error, .. }
+                if is_local && view.is_alone && *error == ConnectError::Refused =>
+            {
+                Some(new(Sign::ConnectFailed(*error)))
+            }
+            _ => None,
+        }
+    }
+
+    pub(super) fn new(event: &SocketEvent, view: &SocketView, sign: Sign) -> Self {
+        let Socket { local, remote, .. } = event.socket;
+        let (mut client, server) = if view.side == Side::Client { (local, remote) } else { (remote, local) };
+        let vantage = match view.role {
+            SocketRole::App | SocketRole::Proxy | SocketRole::Capture | SocketRole::Dns => Vantage::Source,
+            SocketRole::Local if !view.is_primary => Vantage::Local,
+            SocketRole::Local | SocketRole::Inbound | SocketRole::Accepted => Vantage::Destination,
+        };
+        if vantage == Vantage::Local {
+            client = Endpoint::new(Ipv4Addr::UNSPECIFIED.into(), 0);
+        }
+        Self {
+            at: event.at,
+            noticed: event.at,
+            sign,
+            vantage,
+            socket: event.socket,
+            role: view.role,
+            client,
+            server,
+            flow: view.flow,
+            verdict: view.verdict,
+            is_adopted: view.is_adopted,
+            is_first: false,
+            count: 1,
+            waited: None,
+            ending: None,
+            stall: None,
+        }
+    }
+
+    fn of_answer(answer: &Answer, view: &SocketView, new: impl Fn(Sign) -> Self) -> Option<Self> {
+        let error =
+            answer.error.filter(|_| (answer.direction == Direction::Received) == (view.side == Side::Client))?;
+        let count = match error {
+            AnswerError::Response { head, .. } => {
+                let may_be_by_proxy = head.envoy && head.upstream_service_time == Some(false);
+                u64::from(head.status >= 500 || may_be_by_proxy || head.body.is_some_and(ResponseBody::is_phrase))
+            }
+            // UNKNOWN, INTERNAL, UNAVAILABLE and DATA_LOSS. The other statuses blame the call, like a 4xx.
+            AnswerError::Trailers { grpc_status } => u64::from(matches!(grpc_status, 2 | 13..=15)),
+            AnswerError::StreamReset(code) => u64::from(!HARMLESS_RESETS.contains(&code)),
+            AnswerError::GoAway(_) => u64::from(answer.open_requests),
+        };
+        let waited = answer.waited.map(Duration::from);
+        (count > 0).then(|| Self { count, waited, is_first: answer.is_first, ..new(Sign::Answer(error)) })
+    }
+
+    fn of_close(
+        at: Ktime,
+        close: &Close,
+        view: &SocketView,
+        speaks_for_client: bool,
+        new: impl Fn(Sign) -> Self,
+    ) -> Option<Self> {
+        let dialogue = close.dialogue?;
+        if dialogue.ports_changed && close.reset == Some(Reset::Received) {
+            // If only a keep-alive probe met the reset, no request has failed yet.
+            let is_active = Duration::from(dialogue.quiet) < UNREAD_RESET || is_request_open(&dialogue, view.side);
+            return is_active.then(|| new(Sign::StateLost));
+        }
+        if !speaks_for_client {
+            return None;
+        }
+        if close.timed_out {
+            let waited = Some(dialogue.waited.into());
+            let is_waiting = view.side == Side::Client && is_request_open(&dialogue, view.side);
+            return is_waiting.then(|| Self { waited, ..new(Sign::Hung) });
+        }
+        let is_mesh_tls = view.role == SocketRole::Inbound && dialogue.protocol == Protocol::Tls;
+        if is_mesh_tls && failed_handshake(close, view.side) == Some(Side::Client) {
+            return Some(Self { is_first: true, ..new(Sign::HandshakeFailed) });
+        }
+        let ending = Ending::of(at, close, view.side).filter(|ending| ending.by == Side::Server)?;
+        let is_old = close.opened.is_none_or(|opened| ending.at.since(opened) >= IN_USE);
+        let doubt = match ending {
+            Ending { is_open: true, .. } if ending.is_http() => Doubt::None,
+            Ending { is_open: true, is_unread: true, reset: true, is_reused: true, .. } if !is_mesh_tls => Doubt::None,
+            Ending { is_open: true, .. } if !is_mesh_tls => Doubt::SpokeLast,
+            _ if !ending.is_http() && is_old && ending.idle < IN_USE / 2 => Doubt::InUse,
+            _ => return None,
+        };
+        Some(Self {
+            at: ending.at,
+            is_first: !ending.is_reused && !view.is_adopted,
+            count: if dialogue.protocol == Protocol::Http2 { dialogue.open_requests.into() } else { 1 },
+            waited: Some(ending.waited),
+            ending: Some(ending),
+            ..new(Sign::Cut { doubt, reset: ending.reset })
+        })
+    }
+
+    /// A proxy's accepted socket has the proxy's own port. Its packets left with the port that the client called.
+    fn with_wire_port(mut self, dialogue: Option<Dialogue>) -> Self {
+        let port = dialogue.map(|dialogue| dialogue.wire_port).filter(|port| *port != 0);
+        if let (Some(port), SocketRole::Inbound | SocketRole::Capture) = (port, self.role) {
+            self.server.port = port;
+        }
+        self
+    }
+
+    /// Returns whether this needs no record, because the flow's own record says all that is known: the flow was
+    /// rejected with this request, or its client has never had an answer and may expect none.
+    pub(super) fn is_reported_by_its_flow(&self) -> bool {
+        let is_rejected = self.verdict.is_some_and(|verdict| verdict.class == Class::Rejected);
+        self.is_first && (is_rejected || self.is_doubtful())
+    }
+
+    /// Returns whether this is a failure only if a known reason explains it.
+    pub(super) fn is_doubtful(&self) -> bool {
+        matches!(self.sign, Sign::Cut { doubt: Doubt::SpokeLast | Doubt::InUse, .. })
+    }
+}

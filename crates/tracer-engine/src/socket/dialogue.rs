@@ -1,0 +1,111 @@
+//! What the probes see of a connection after its first bytes: error answers, stalls, and who spoke when.
+
+use super::{Direction, HttpResponse};
+use std::time::Duration;
+
+/// A summary of the payload of one socket, up to its end or its stall. A *turn* is a run of payload in one direction.
+///
+/// The *end* is the first FIN, or the close of the socket if there was no FIN. The kernel's coarse clock measures the
+/// durations, so they can be wrong by a few milliseconds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Dialogue {
+    pub protocol: Protocol,
+    /// The direction of the client's payload, if the probes know it.
+    pub client: Option<Direction>,
+    /// The direction of the last turn.
+    pub speaker: Direction,
+    /// The number of turns. This count and the byte counts saturate.
+    pub turns: u8,
+    pub turn_bytes: u16,
+    /// The bytes of the first turn that the socket sent, and of the first that it received.
+    pub first_sent: u16,
+    pub first_received: u16,
+    /// The number of HTTP requests without a complete answer. In HTTP/1, the status line counts as the answer.
+    pub open_requests: u16,
+    /// Whether an HTTP request was answered before, or the connection is older than the probes.
+    pub has_answered: bool,
+    /// The silence before the last turn.
+    pub pause: Millis,
+    /// The time from the start of the last turn to the end; 0 if the turn began later.
+    pub waited: Millis,
+    /// The silence before the end.
+    pub quiet: Millis,
+    /// The time from the end to this event.
+    pub since_end: Millis,
+    pub crossing: Option<Crossing>,
+    /// The source port of sent packets after NAT. For a socket that a proxy accepted, the client called this port.
+    pub wire_port: u16,
+    /// Whether the ports of sent packets changed during the connection: conntrack no longer translated them.
+    pub ports_changed: bool,
+    /// How often the peer has repeated its last payload.
+    pub repeats: u8,
+}
+
+/// A duration in milliseconds, which keeps the events small.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct Millis(pub u32);
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Protocol {
+    /// Neither TLS nor HTTP. A connection also counts as opaque after a WebSocket upgrade or CONNECT.
+    Opaque,
+    Tls,
+    Http1,
+    Http2,
+}
+
+/// The way in which payload missed a side that closed.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Crossing {
+    /// The FIN did not acknowledge the payload, so the two crossed on the way.
+    Unacknowledged,
+    /// The payload was sent after the FIN had arrived.
+    AfterFin,
+}
+
+/// An answer on a plaintext HTTP connection that may be an error.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Answer {
+    /// `Received` on the client's socket.
+    pub direction: Direction,
+    /// `None` if the answer turned out to be no error, or cannot be read.
+    pub error: Option<AnswerError>,
+    /// The time since the request began.
+    pub waited: Option<Millis>,
+    /// The number of requests that waited for an answer.
+    pub open_requests: u16,
+    /// Whether this answers the connection's first request.
+    pub is_first: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum AnswerError {
+    /// A response with a status of 400 or more, or a gRPC response that consists of an error. For the latter,
+    /// `head.status` is the HTTP status that corresponds to `grpc_status`.
+    Response { head: HttpResponse, grpc_status: Option<u8> },
+    /// The trailers of a gRPC response that had begun well.
+    Trailers { grpc_status: u8 },
+    /// RST_STREAM with this error code.
+    StreamReset(u32),
+    /// GOAWAY with this error code.
+    GoAway(u32),
+}
+
+/// An established socket has retransmitted the same payload for seconds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Stall {
+    /// The time since the first retransmission.
+    pub lasted: Millis,
+    pub unacknowledged: u32,
+    pub retransmits: u32,
+    /// The number of segments that arrived from the peer in this time.
+    pub heard: u32,
+    /// `None` if the probes read no payload.
+    pub dialogue: Option<Dialogue>,
+}
+
+impl From<Millis> for Duration {
+    fn from(millis: Millis) -> Self {
+        Duration::from_millis(millis.0.into())
+    }
+}

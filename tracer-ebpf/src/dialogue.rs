@@ -1,0 +1,154 @@
+//! Follows a connection after its first bytes: who spoke when, who closed first, and whether payload missed a closing
+//! peer. This runs for every packet with payload, so it reads payload only where a protocol or a message can begin.
+
+use aya_ebpf::helpers::generated::bpf_ktime_get_coarse_ns;
+use aya_ebpf::programs::SkBuffContext;
+use tracer_common::dialogue::{Dialogue, TICK_SHIFT, crossing, protocol};
+use tracer_common::direction::{RECEIVED, SENT};
+
+use crate::answers;
+use crate::live_sockets::TrackedSocket;
+use crate::packet::{ReadPacket, TcpSegment, starts_http2};
+
+/// Returns the time in ticks, never 0. The coarse clock lags by up to one jiffy, but costs no access to the hardware.
+#[inline(always)]
+fn coarse_ticks() -> u32 {
+    // SAFETY: a helper without arguments.
+    to_ticks(unsafe { bpf_ktime_get_coarse_ns() })
+}
+
+#[inline(always)]
+pub fn to_ticks(nanoseconds: u64) -> u32 {
+    (nanoseconds >> TICK_SHIFT) as u32 | 1
+}
+
+/// Notes a segment with payload.
+#[inline(always)]
+pub fn follow_payload(ctx: &SkBuffContext, socket: &mut TrackedSocket, segment: TcpSegment, direction: u32) {
+    let index = (direction & 1) as usize;
+    let end = segment.sequence.wrapping_add(segment.length);
+    let expected = socket.reader.expected[index];
+    let is_first = socket.dialogue.first_turns[index] == 0;
+    if !is_first && end.wrapping_sub(expected) as i32 <= 0 {
+        if direction == RECEIVED {
+            socket.dialogue.repeats = socket.dialogue.repeats.saturating_add(1);
+        }
+        return;
+    }
+    socket.reader.expected[index] = end;
+    if socket.dialogue.protocol == protocol::TLS && !is_first && is_tls_alert(segment.length) {
+        return;
+    }
+    let now = coarse_ticks();
+    let begins_turn = note_turn(&mut socket.dialogue, segment.length, direction, now);
+    let is_in_order = is_first || segment.sequence == expected;
+    if socket.dialogue.protocol == protocol::UNKNOWN && begins_turn {
+        detect_protocol(ctx, socket, segment, direction);
+    }
+    let payload = answers::Payload { ctx, segment, direction, now, begins_turn, is_in_order, is_first };
+    match socket.dialogue.protocol {
+        protocol::HTTP1 => answers::follow_http1(&payload, socket),
+        protocol::HTTP2 => answers::follow_http2(&payload, socket),
+        _ => {}
+    }
+}
+
+/// Returns whether a segment has the length of one encrypted alert, in TLS 1.3 or with the usual ciphers of TLS 1.2. The
+/// alert `close_notify` is neither a request nor an answer.
+#[inline(always)]
+fn is_tls_alert(length: u32) -> bool {
+    matches!(length, 23 | 24 | 31)
+}
+
+/// Adds payload to the current turn, or begins a turn. Returns whether it began one.
+#[inline(always)]
+fn note_turn(dialogue: &mut Dialogue, length: u32, direction: u32, now: u32) -> bool {
+    let (index, speaker) = ((direction & 1) as usize, direction as u8 + 1);
+    let begins_turn = dialogue.speaker != speaker;
+    if begins_turn {
+        dialogue.pause = if dialogue.spoke_at == 0 { 0 } else { now.wrapping_sub(dialogue.spoke_at) };
+        dialogue.speaker = speaker;
+        dialogue.turn_at = now;
+        dialogue.turn_bytes = 0;
+        dialogue.turns = dialogue.turns.saturating_add(1);
+    }
+    dialogue.spoke_at = now;
+    dialogue.turn_bytes = (u32::from(dialogue.turn_bytes) + length.min(0xffff)).min(0xffff) as u16;
+    if dialogue.turns <= 2 {
+        dialogue.first_turns[index] = dialogue.turn_bytes;
+    }
+    if direction == RECEIVED {
+        dialogue.repeats = 0;
+    }
+    if dialogue.fin_direction != 0 && dialogue.fin_direction != speaker && dialogue.crossing == 0 {
+        dialogue.crossing = crossing::AFTER_FIN;
+    }
+    begins_turn
+}
+
+/// Recognizes the protocol at the start of a turn. On a connection that is older than the probes, any turn can reveal
+/// the protocol, and a request also shows which side is the client.
+#[inline(always)]
+fn detect_protocol(ctx: &SkBuffContext, socket: &mut TrackedSocket, segment: TcpSegment, direction: u32) {
+    let is_from_start = socket.opened != 0;
+    let bytes: [u8; 10] =
+        if segment.length >= 10 { ctx.read_bytes(segment.offset).unwrap_or([0; 10]) } else { [0; 10] };
+    let is_http2_start = is_from_start && segment.length >= 9 && starts_http2_at(ctx, segment.offset);
+    let found = match bytes {
+        _ if is_http2_start => protocol::HTTP2,
+        [0x16 | 0x17, 3, 0..=4, ..] => protocol::TLS,
+        [a, b, c, d, ..] if answers::is_method([a, b, c, d]) => protocol::HTTP1,
+        // The request arrived before the socket existed (trap 18).
+        [b'H', b'T', b'T', b'P', ..] if is_from_start => protocol::HTTP1,
+        // HEADERS with END_HEADERS on a client's stream, whose first field is a method or scheme of HPACK's static table.
+        [0, _, _, 1, 4 | 5, _, _, _, stream, 0x82 | 0x83 | 0x86] if !is_from_start && stream & 1 == 1 => {
+            protocol::HTTP2
+        }
+        _ if is_from_start => protocol::OPAQUE,
+        _ => return,
+    };
+    socket.dialogue.protocol = found;
+    if is_from_start {
+        socket.dialogue.client = 1 + if socket.from_listener == 0 { SENT } else { RECEIVED } as u8;
+    } else {
+        socket.dialogue.has_answered = 1;
+        socket.reader.has_lost_frames = [1, 1];
+        if found != protocol::TLS {
+            socket.dialogue.client = direction as u8 + 1;
+        }
+    }
+}
+
+#[inline(always)]
+fn starts_http2_at(ctx: &SkBuffContext, offset: u32) -> bool {
+    ctx.read_bytes::<9>(offset).is_some_and(|bytes| starts_http2(&bytes))
+}
+
+/// Notes a FIN, if it is the first one.
+#[inline(always)]
+pub fn follow_fin(socket: &mut TrackedSocket, segment: TcpSegment, direction: u32) {
+    let dialogue = &mut socket.dialogue;
+    if dialogue.fin_direction != 0 {
+        return;
+    }
+    let now = coarse_ticks();
+    dialogue.fin_direction = direction as u8 + 1;
+    dialogue.fin_at = now;
+    dialogue.pause_before_fin = if dialogue.spoke_at == 0 { 0 } else { now.wrapping_sub(dialogue.spoke_at) };
+    let unacknowledged = socket.reader.expected[SENT as usize].wrapping_sub(segment.acknowledgement) as i32;
+    if direction == RECEIVED && dialogue.speaker == SENT as u8 + 1 && unacknowledged > 0 {
+        dialogue.crossing = crossing::UNACKNOWLEDGED;
+    }
+}
+
+/// Compares the ports of a sent segment with those of the first one. The cgroup program runs after NAT, so the ports
+/// change if conntrack forgets the connection (trap 24 in `docs/kernel.md`).
+#[inline(always)]
+pub fn follow_ports(dialogue: &mut Dialogue, segment: TcpSegment) {
+    let ports = u32::from(segment.source_port) << 16 | u32::from(segment.destination_port);
+    if dialogue.wire_ports == 0 {
+        dialogue.wire_ports = ports;
+    } else if dialogue.wire_ports != ports {
+        dialogue.ports_changed = 1;
+    }
+}
