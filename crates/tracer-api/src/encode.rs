@@ -86,7 +86,6 @@ impl Record {
             simulation,
             failure,
         } = record;
-        let details = failure.as_ref().map(|failure| &failure.details).filter(|details| !details.is_empty());
         Self {
             version: Code::Borrowed(VERSION),
             time: epoch.at(*at),
@@ -137,7 +136,7 @@ impl Record {
             legs: legs.iter().map(Leg::from).collect(),
             evidence: evidence.iter().map(Evidence::from).collect(),
             drops: drops.iter().map(DroppedPackets::from).collect(),
-            explanation: details.map_or_else(|| explanation.to_owned(), |details| format!("{explanation} {details}")),
+            explanation: add_details(explanation, record),
             remedy: remedy.to_owned(),
             events_lost: *events_lost,
         }
@@ -339,7 +338,13 @@ fn micros(duration: Duration) -> u64 {
     duration.as_micros().try_into().unwrap_or(u64::MAX)
 }
 
-fn verdict_text(FlowRecord { verdict, outcome, server, scope, symptom, .. }: &FlowRecord) -> VerdictText {
+/// Returns the general explanation of a verdict, followed by the details of the record's failure.
+pub(crate) fn add_details(explanation: &str, record: &FlowRecord) -> String {
+    let details = record.failure.as_ref().map(|failure| &failure.details).filter(|details| !details.is_empty());
+    details.map_or_else(|| explanation.to_owned(), |details| format!("{explanation} {details}"))
+}
+
+pub(crate) fn verdict_text(FlowRecord { verdict, outcome, server, scope, symptom, .. }: &FlowRecord) -> VerdictText {
     if let (VerdictScope::Failure, Some(symptom)) = (scope, symptom) {
         return symptom.text();
     }

@@ -1,7 +1,8 @@
 //! Questions and answers of `explain`.
 
+use crate::encode::{add_details, verdict_text};
 use crate::record::json_line;
-use crate::{Code, Evidence, Fix, JsonLine, Origin, PatchedVerdict, Server, Symptom, VERSION};
+use crate::{Code, Evidence, Failure, Fix, JsonLine, Origin, PatchedVerdict, Server, Symptom, VERSION};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::net::{IpAddr, Ipv4Addr};
@@ -68,6 +69,9 @@ pub struct ExplainAnswer {
     /// The symptom of an observed flow, as in its record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub symptom: Option<Symptom>,
+    /// How a request of an observed flow failed, as in its record. Its fix is in `patch` and `commands`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<Box<Failure>>,
     /// The connection that leaves the source's pod. Null if the call ends at the source. Also null if there are
     /// `candidates`, because each candidate has its own hop.
     #[serde(default)]
@@ -310,6 +314,7 @@ impl ExplainAnswer {
             to: CallDestination { server: Server::from(to), mtls: mtls.map(|mode| mode_name(mode).into()) },
             ended_at: ended_at.map(|place| place.code().into()),
             symptom: None,
+            failure: None,
             hop: if candidate_paths.is_empty() {
                 outcomes.first().and_then(|outcome| outcome.hop.as_ref()).map(Hop::from)
             } else {
@@ -336,13 +341,26 @@ impl ExplainAnswer {
         Self { patch, patched, commands, lowers_protection, ..self }
     }
 
-    /// Returns the explanation of an observed flow, with its evidence.
+    /// Returns the explanation of an observed flow, with its evidence. A failure also brings its details and its patch.
     pub fn for_flow(explanation: &Explanation, flow: &FlowRecord, origin: &Origin) -> Self {
-        Self {
+        let answer = Self {
             id: Value::String(origin.record_id(flow.id)),
             symptom: flow.symptom.map(Symptom::from),
             evidence: flow.evidence.iter().map(Evidence::from).collect(),
             ..Self::new(explanation)
+        };
+        let Some(mut failure) = flow.failure.as_deref().map(Failure::from) else { return answer };
+        let VerdictText { explanation, remedy, fix_goal: _ } = verdict_text(flow);
+        let Fix { patch, patched, commands, lowers_protection } = failure.fix.take().unwrap_or_default();
+        Self {
+            failure: Some(Box::new(failure)),
+            explanation: add_details(explanation, flow),
+            remedy: remedy.to_owned(),
+            patch,
+            patched,
+            commands,
+            lowers_protection,
+            ..answer
         }
     }
 }

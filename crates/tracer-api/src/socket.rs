@@ -13,7 +13,8 @@ pub enum Request {
     /// `{"observe":{"backlog":"all","follow":true}}`: a stream of records. If records are lost, the stream also has a
     /// notice with their number.
     Observe(ObserveRequest),
-    /// `{"explain":"n1-18b3a7c2d10-7"}`: one [`crate::ExplainAnswer`] for a flow of the backlog.
+    /// `{"explain":"n1-18b3a7c2d10-7"}`: one [`crate::ExplainAnswer`] for a flow of the backlog, or for its newest
+    /// failure if it has one.
     Explain(String),
     /// `{"calls":["n1-18b3a7c2d10-7"]}`: one [`crate::Calls`] for flows of the backlog.
     Calls(Vec<String>),
