@@ -2,9 +2,12 @@
 //! count. A port scan therefore takes only a bounded share of the journal and of the backlog.
 //!
 //! A full record describes one flow. Each pod has an allowance of full records, which works like a token bucket: it
-//! holds up to `AT_ONCE` records, and gains one each second. When the allowance is used up, the pod's further flows are
+//! holds up to `at_once` records, and gains one each second. When the allowance is used up, the pod's further flows are
 //! grouped by their workloads, port and reason. The first flow of a group is reported immediately. The later flows are
 //! counted, and the count is reported at growing intervals.
+//!
+//! Failures are limited in the same way, but with allowances and groups of their own. So connections never delay the
+//! record of a failure, not even those of the same pod.
 //!
 //! This module reads no clock. It takes the time from the records and from the argument of `FlowAggregator::tick`, so
 //! that the replay of a tape emits the same lines.
@@ -17,17 +20,28 @@ use std::net::IpAddr;
 use std::time::Duration;
 use tracer_engine::record::{Attribution, FlowRecord, Party, Traffic};
 use tracer_istio::net::Ktime;
-use tracer_istio::verdict::{Class, Reason};
+use tracer_istio::verdict::{Class, Reason, Symptom};
 
-/// The largest allowance of a pod, in full records. The allowance gains one record per `ONE_MORE`.
-const AT_ONCE: u32 = 2048;
+/// The limits for one kind of record.
+#[derive(Clone, Copy, Debug)]
+struct RecordLimits {
+    /// The largest allowance of a pod, in full records. The allowance gains one record per `ONE_MORE`.
+    at_once: u32,
+    /// The maximum number of groups, for all pods together.
+    groups: usize,
+    /// The pause between two records of a group starts at `FIRST_PAUSE`. It doubles with each record, up to this time.
+    longest_pause: Duration,
+}
+
+/// The longest time for which a record waits in its group. In a journal, the time of a line is at most this much older
+/// than the times of the lines before it.
+pub const LONGEST_DELAY: Duration = Duration::from_mins(10);
+
+const FLOW_LIMITS: RecordLimits = RecordLimits { at_once: 2048, groups: 512, longest_pause: LONGEST_DELAY };
+/// The engine has already combined the equal failures of each second, so fewer records are enough.
+const FAILURE_LIMITS: RecordLimits = RecordLimits { at_once: 512, groups: 256, longest_pause: Duration::from_mins(1) };
 const ONE_MORE: Duration = Duration::from_secs(1);
-/// The maximum number of groups, for all pods together.
-const GROUPS: usize = 512;
-/// The pause between two records of a group starts at `FIRST_PAUSE`. It doubles with each record, up to
-/// `LONGEST_PAUSE`.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
-const LONGEST_PAUSE: Duration = Duration::from_mins(10);
 /// The shortest interval between two scans of all groups in `FlowAggregator::tick`.
 const STEP: Duration = Duration::from_millis(100);
 /// The time that a group waits for another flow after its pause is over. If no flow arrives, the group is removed.
@@ -36,7 +50,7 @@ const IDLE: Duration = Duration::from_mins(10);
 /// The flows that a record stands for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Repetition {
-    /// The number of flows, including the one that the record describes.
+    /// The number of flows or failed requests, including the one that the record describes.
     pub count: u64,
     /// Time of the first flow. The record has the time of the last one.
     pub since: Ktime,
@@ -55,10 +69,18 @@ pub struct DifferingFields {
 /// flows.
 pub type Emit<'e> = dyn FnMut(Box<FlowRecord>, Option<Repetition>) + 'e;
 
-/// Emits each flow as a record of its own, or as a part of a group.
+/// Emits each flow and each failure as a record of its own, or as a part of a group.
 #[derive(Debug)]
 pub struct FlowAggregator {
-    /// For each pod, the time at which its allowance is back at `AT_ONCE`.
+    flows: RecordLimiter,
+    failures: RecordLimiter,
+}
+
+/// The allowances and groups for one kind of record.
+#[derive(Debug)]
+struct RecordLimiter {
+    limits: RecordLimits,
+    /// For each pod, the time at which its allowance is back at `at_once`.
     refilled: HashMap<RecordOwner, Ktime>,
     groups: FairStore<RecordOwner, FlowGroup>,
     tickets: HashMap<u64, Ticket>,
@@ -76,6 +98,7 @@ struct FlowGroup {
     /// The earliest time for the next record.
     next: Ktime,
     pause: Duration,
+    longest_pause: Duration,
 }
 
 /// The first part of a group's key. If a pod has too many groups, for example because it scans ports, its new groups
@@ -85,6 +108,8 @@ struct CoarseKey<'r> {
     owner: &'r RecordOwner,
     class: Class,
     reason: Option<Reason>,
+    symptom: Option<Symptom>,
+    response_flag: Option<&'static str>,
     revises: Option<(Class, Option<Reason>)>,
     is_interim: bool,
     /// Whether the client repeated its SYN. The OpenTelemetry export may send flows with a repeated SYN one by one, and
@@ -100,6 +125,8 @@ struct FineKey<'r> {
     port: u16,
     cause: Option<&'r str>,
     traffic: Traffic,
+    /// The HTTP status and the gRPC status of a failure.
+    statuses: Option<(Option<u16>, Option<u8>)>,
 }
 
 #[derive(Hash)]
@@ -114,33 +141,57 @@ enum PeerKey<'r> {
 
 impl FlowAggregator {
     pub fn new() -> Self {
+        Self { flows: RecordLimiter::new(FLOW_LIMITS), failures: RecordLimiter::new(FAILURE_LIMITS) }
+    }
+
+    /// Takes a flow with its verdict.
+    pub fn take_flow(&mut self, record: Box<FlowRecord>, emit: &mut Emit<'_>) {
+        self.flows.take(record, false, emit);
+    }
+
+    /// Takes the interim report of a connect whose SYN is still unanswered. The report is either emitted immediately or
+    /// dropped; it never waits in a group. Dropping it is safe, because the flow is reported again with its verdict.
+    pub fn take_interim(&mut self, record: Box<FlowRecord>, emit: &mut Emit<'_>) {
+        self.flows.take(record, true, emit);
+    }
+
+    /// Takes a failure. If it waits in a group, the group's record has the sum of all failed requests.
+    pub fn take_failure(&mut self, record: Box<FlowRecord>, emit: &mut Emit<'_>) {
+        self.failures.take(record, false, emit);
+    }
+
+    /// Returns when the next `tick` is due.
+    pub fn next_tick(&self) -> Option<Ktime> {
+        [self.flows.due, self.failures.due].into_iter().flatten().min()
+    }
+
+    /// Emits the records that are due by `now`.
+    pub fn tick(&mut self, now: Ktime, emit: &mut Emit<'_>) {
+        self.flows.tick(now, emit);
+        self.failures.tick(now, emit);
+    }
+
+    /// Emits all records that wait in their groups.
+    pub fn drain(&mut self, emit: &mut Emit<'_>) {
+        for (_, group) in self.flows.groups.iter_mut().chain(self.failures.groups.iter_mut()) {
+            group.emit(emit);
+        }
+    }
+}
+
+impl RecordLimiter {
+    fn new(limits: RecordLimits) -> Self {
         Self {
+            limits,
             refilled: HashMap::new(),
-            groups: FairStore::new(GROUPS),
+            groups: FairStore::new(limits.groups),
             tickets: HashMap::new(),
             hasher: RandomState::new(),
             due: None,
         }
     }
 
-    /// Takes a flow with its verdict.
-    pub fn take_flow(&mut self, record: Box<FlowRecord>, emit: &mut Emit<'_>) {
-        self.take(record, false, emit);
-    }
-
-    /// Takes the interim report of a connect whose SYN is still unanswered. The report is either emitted immediately or
-    /// dropped; it never waits in a group. Dropping it is safe, because the flow is reported again with its verdict.
-    pub fn take_interim(&mut self, record: Box<FlowRecord>, emit: &mut Emit<'_>) {
-        self.take(record, true, emit);
-    }
-
-    /// Returns when the next `tick` is due.
-    pub fn next_tick(&self) -> Option<Ktime> {
-        self.due
-    }
-
-    /// Emits the records that are due by `now`.
-    pub fn tick(&mut self, now: Ktime, emit: &mut Emit<'_>) {
+    fn tick(&mut self, now: Ktime, emit: &mut Emit<'_>) {
         if self.due.is_none_or(|due| due > now) {
             return;
         }
@@ -157,13 +208,6 @@ impl FlowAggregator {
             self.tickets.remove(&key);
         }
         self.due = self.groups.iter().map(FlowGroup::due).min().map(|due| due.max(now + STEP));
-    }
-
-    /// Emits all records that wait in their groups.
-    pub fn drain(&mut self, emit: &mut Emit<'_>) {
-        for (_, group) in self.groups.iter_mut() {
-            group.emit(emit);
-        }
     }
 
     fn take(&mut self, record: Box<FlowRecord>, is_interim: bool, emit: &mut Emit<'_>) {
@@ -184,8 +228,8 @@ impl FlowAggregator {
     /// Takes one full record from the allowance of a pod. Returns `false` if the allowance is used up.
     fn charge(&mut self, owner: &RecordOwner, at: Ktime) -> bool {
         let Some(refilled) = self.refilled.get_mut(owner) else {
-            // Before the table grows, remove the pods whose allowance is back at `AT_ONCE`. This changes nothing for
-            // them, because a pod without an entry also starts at `AT_ONCE`.
+            // Before the table grows, remove the pods whose allowance is back at `at_once`. This changes nothing for
+            // them, because a pod without an entry also starts at `at_once`.
             if self.refilled.len() == self.refilled.capacity() {
                 self.refilled.retain(|_, refilled| *refilled > at);
             }
@@ -193,7 +237,7 @@ impl FlowAggregator {
             return true;
         };
         let next = (*refilled).max(at) + ONE_MORE;
-        let is_allowed = next.since(at) <= ONE_MORE * AT_ONCE;
+        let is_allowed = next.since(at) <= ONE_MORE * self.limits.at_once;
         if is_allowed {
             *refilled = next;
         }
@@ -203,11 +247,13 @@ impl FlowAggregator {
     /// Returns the key of a flow's group. If a pod has too many groups, its further flows are grouped only by
     /// `CoarseKey`.
     fn group_key(&self, owner: &RecordOwner, record: &FlowRecord, is_interim: bool) -> u64 {
-        let FlowRecord { client, server, verdict, traffic, revises, .. } = record;
+        let FlowRecord { client, server, verdict, traffic, revises, symptom, failure, .. } = record;
         let coarse = CoarseKey {
             owner,
             class: verdict.class,
             reason: verdict.reason,
+            symptom: *symptom,
+            response_flag: failure.as_ref().and_then(|failure| failure.response_flag),
             revises: *revises,
             is_interim,
             repeated_syn: record.syn_retransmits > 0,
@@ -218,13 +264,15 @@ impl FlowAggregator {
             port: server.port,
             cause: verdict.cause_codes().next(),
             traffic: *traffic,
+            statuses: failure.as_ref().map(|failure| (failure.status, failure.grpc_status)),
         };
         let key = self.hasher.hash_one((&coarse, &fine));
         if self.tickets.contains_key(&key) || self.groups.has_room(owner) { key } else { self.hasher.hash_one(coarse) }
     }
 
     fn add_group(&mut self, owner: RecordOwner, key: u64, emit: &mut Emit<'_>) -> Ticket {
-        let group = FlowGroup { key, held: None, next: Ktime(0), pause: FIRST_PAUSE };
+        let longest_pause = self.limits.longest_pause;
+        let group = FlowGroup { key, held: None, next: Ktime(0), pause: FIRST_PAUSE, longest_pause };
         let (ticket, evicted) = self.groups.push(owner, group);
         if let Some(mut evicted) = evicted {
             self.tickets.remove(&evicted.key);
@@ -243,6 +291,7 @@ impl Default for FlowAggregator {
 
 impl FlowGroup {
     fn take(&mut self, record: Box<FlowRecord>, is_interim: bool, emit: &mut Emit<'_>) {
+        let (count, since) = record.failure.as_ref().map_or((1, record.at), |failure| (failure.count, failure.since));
         match &mut self.held {
             None if record.at >= self.next => {
                 self.schedule_next(record.at);
@@ -250,11 +299,12 @@ impl FlowGroup {
             }
             _ if is_interim => {}
             None => {
-                let repeated = Repetition { count: 1, since: record.at, various: DifferingFields::default() };
+                let repeated = Repetition { count, since, various: DifferingFields::default() };
                 self.held = Some((record, repeated));
             }
             Some((last, repeated)) => {
-                repeated.count += 1;
+                repeated.count += count;
+                repeated.since = repeated.since.min(since);
                 repeated.various.compare(last, &record);
                 *last = record;
             }
@@ -275,7 +325,7 @@ impl FlowGroup {
 
     fn schedule_next(&mut self, now: Ktime) {
         self.next = now + self.pause;
-        self.pause = (self.pause * 2).min(LONGEST_PAUSE);
+        self.pause = (self.pause * 2).min(self.longest_pause);
     }
 }
 

@@ -17,7 +17,7 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tracer_api::{PublicCode, Record};
-use tracer_engine::record::{Attribution, FlowOutcome, FlowRecord, Reporter, Traffic};
+use tracer_engine::record::{Attribution, FlowOutcome, FlowRecord, Reporter, Traffic, VerdictScope};
 use tracer_istio::impact::{DistinctConnection, Peer, SentBytes};
 use tracer_istio::mesh::facts::{ObjectKey, Pod};
 use tracer_istio::net::HBONE_PORT;
@@ -173,7 +173,7 @@ impl Inventory {
         let reason = record.reason.as_deref().and_then(Reason::from_code);
         let is_connecting = record.outcome == FlowOutcome::StillConnecting.code();
         let is_relevant = is_decided_by_istio(reason) && record.traffic != Traffic::ControlPlane.code();
-        if !is_relevant || record.client.unconfirmed || is_connecting {
+        if !is_relevant || record.client.unconfirmed || is_connecting || record.is_failure() {
             return true;
         }
         let Some(connection) = record.to_connection() else { return false };
@@ -361,7 +361,7 @@ fn relevant_call(flow: &FlowRecord) -> Option<&Call> {
         && flow.traffic != Traffic::ControlPlane
         && !flow.client_unconfirmed
         && flow.outcome != FlowOutcome::StillConnecting;
-    flow.simulation.calls.first().filter(|_| is_relevant)
+    flow.simulation.calls.first().filter(|_| is_relevant && flow.scope != VerdictScope::Failure)
 }
 
 fn connection_of(FlowRecord { client, server, .. }: &FlowRecord, call: &Call) -> DistinctConnection {

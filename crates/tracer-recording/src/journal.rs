@@ -9,3 +9,11 @@ pub fn predecessor(path: &Path) -> PathBuf {
     name.push(".1");
     name.into()
 }
+
+/// Returns the path of the failure journal, `FILE.failures`. It has a copy of the journal's failures and rejected flows,
+/// and is rotated like the journal.
+pub fn failure_journal(path: &Path) -> PathBuf {
+    let mut name = OsString::from(path);
+    name.push(".failures");
+    name.into()
+}

@@ -4,10 +4,16 @@ use crate::aggregate::{DifferingFields, Repetition};
 use crate::fair::RecordOwner;
 use jiff::Timestamp;
 use std::sync::{Arc, OnceLock};
-use tracer_api::{JsonLine, Loss, Origin, Record, RepeatedFlows};
-use tracer_engine::record::FlowRecord;
+use tracer_api::{JsonLine, LOSS_TEXT, Loss, Origin, Record, RepeatedFlows};
+use tracer_engine::record::{FlowRecord, VerdictScope};
 use tracer_istio::net::Ktime;
+use tracer_istio::verdict::Class;
 use tracer_system::clock::Epoch;
+
+/// Texts that identify without parsing the lines for which [`OutputRecord::is_kept_apart`] is true. The text before
+/// `"class"` distinguishes the record's own class from that of a candidate.
+pub const KEPT_APART_TEXTS: [&str; 4] =
+    [r#"},"class":"rejected""#, r#""revises":{"class":"rejected""#, r#""scope":"failure""#, LOSS_TEXT];
 
 /// A record on its way to the sinks. The first sink that needs the record's JSON creates it for all sinks.
 #[derive(Debug)]
@@ -70,8 +76,30 @@ impl OutputRecord {
     /// Returns the record as readers see it. Returns `None` for a notice of loss, and for a line of an earlier daemon.
     pub fn to_public(&self) -> Option<Record> {
         let OutputContent::Flow(record, repeated) = &self.content else { return None };
-        let repeated = repeated.map(|repeated| to_repeated_flows(repeated, self.epoch));
-        Some(Record { repeated, ..Record::new(record, &self.origin, self.epoch) })
+        let mut public = Record::new(record, &self.origin, self.epoch);
+        if let Some(repeated) = repeated {
+            public.repeated = Some(to_repeated_flows(*repeated, self.epoch));
+        }
+        Some(public)
+    }
+
+    /// Returns whether the record is kept apart from the healthy traffic, so that this traffic cannot evict it. These
+    /// are failures, rejected flows, the records that revise a rejection, and notices of loss.
+    pub fn is_kept_apart(&self) -> bool {
+        match &self.content {
+            OutputContent::Flow(record, _) => {
+                record.scope == VerdictScope::Failure
+                    || record.verdict.class == Class::Rejected
+                    || matches!(record.revises, Some((Class::Rejected, _)))
+            }
+            OutputContent::Lost(..) => true,
+            OutputContent::FromJournal(_) => false,
+        }
+    }
+
+    /// Returns whether an earlier daemon wrote this record.
+    pub fn is_from_journal(&self) -> bool {
+        matches!(self.content, OutputContent::FromJournal(_))
     }
 
     pub fn owner(&self) -> RecordOwner {

@@ -123,12 +123,13 @@ impl<I: Iterator<Item = Result<TapeInput, TapeError>>> Iterator for Replay<I> {
     }
 }
 
-/// Passes the records of flows to the aggregator. Ignores the engine's other kinds of records, because the daemon does
-/// not write them to its journal either.
+/// Passes the records of flows and failures to the aggregator. Ignores the engine's other kinds of records, because the
+/// daemon does not write them to its journal either.
 fn aggregate(record: Record, aggregator: &mut FlowAggregator, emit: &mut Emit<'_>) {
     match record {
         Record::Flow(flow) => aggregator.take_flow(flow, emit),
-        Record::Connecting(flow) | Record::Failure(flow) => aggregator.take_interim(flow, emit),
+        Record::Connecting(flow) => aggregator.take_interim(flow, emit),
+        Record::Failure(failure) => aggregator.take_failure(failure, emit),
         Record::End(_) | Record::Drops(_) | Record::Facts(_) | Record::Request { .. } => {}
     }
 }

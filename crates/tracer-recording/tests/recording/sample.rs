@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tracer_api::Origin;
 use tracer_engine::record::{
-    Attribution, DataplaneMode, DropSummary, EvidenceKind, EvidenceLine, FlowId, FlowOutcome, FlowRecord, LegKind,
-    LegRecord, Party, PodIdentity, Reporter, ResetBy, SeenFrom, Simulation, Traffic, VerdictScope,
+    Attribution, DataplaneMode, DropSummary, EvidenceKind, EvidenceLine, Failure, FlowId, FlowOutcome, FlowRecord,
+    LegKind, LegRecord, Party, PodIdentity, Reporter, ResetBy, SeenFrom, Simulation, Traffic, VerdictScope,
 };
 use tracer_engine::socket::Handshake;
 use tracer_istio::mesh::facts::{ObjectKey, Workload};
 use tracer_istio::net::{Endpoint, Ktime};
-use tracer_istio::verdict::{Basis, Cause, Class, Reason, Security, Verdict};
+use tracer_istio::verdict::{Basis, Cause, Class, Reason, Security, Symptom, Verdict};
 use tracer_istio::walk::outcome::Component;
 use tracer_system::clock::Epoch;
 
@@ -94,4 +94,37 @@ pub(crate) fn rejected() -> FlowRecord {
         failure: None,
         simulation: Simulation { as_of: Ktime(0), calls: smallvec![], remaining: smallvec![] },
     }
+}
+
+/// Returns a record of `count` later requests of the flow that got a `503 UC`.
+pub(crate) fn failure(count: u64) -> FlowRecord {
+    let mut record = rejected();
+    (record.verdict.reason, record.verdict.causes) = (Some(Reason::KeepAliveRace), smallvec![]);
+    let failure = Failure {
+        count,
+        since: Ktime(100_000_000),
+        status: Some(503),
+        grpc_status: None,
+        written_by: Some(Component::DestinationProxy),
+        response_flag: Some("UC"),
+        details: "It was idle for 50 ms.".to_owned(),
+        server_pod: None,
+        fix: None,
+    };
+    FlowRecord { scope: VerdictScope::Failure, failure: Some(Box::new(failure)), ..record }
+}
+
+pub(crate) fn healthy() -> FlowRecord {
+    let mut record = rejected();
+    (record.verdict.class, record.verdict.reason) = (Class::MeshRouted, Some(Reason::ServiceVip));
+    record.verdict.causes.clear();
+    record
+}
+
+/// Returns a record of `count` requests that the application answered with 500.
+pub(crate) fn application_error(count: u64) -> FlowRecord {
+    let FlowRecord { scope, failure, .. } = failure(count);
+    let written_by = Some(Component::Application);
+    let failure = failure.map(|failure| Failure { status: Some(500), response_flag: None, written_by, ..*failure });
+    FlowRecord { scope, failure: failure.map(Box::new), symptom: Some(Symptom::ApplicationError), ..healthy() }
 }

@@ -1,0 +1,92 @@
+//! Tests how failures are counted, combined and distinguished from flows.
+
+use crate::sample::{application_error, epoch, failure, healthy, origin, pod, rejected};
+use jiff::Timestamp;
+use std::sync::Arc;
+use std::time::Duration;
+use tracer_engine::record::FlowRecord;
+use tracer_istio::net::{Endpoint, Ktime};
+use tracer_istio::verdict::{CandidateReason, Class, Reason};
+use tracer_istio::walk::outcome::{Call, CallSource, Circumstances, ClientBytes};
+use tracer_recording::aggregate::FlowAggregator;
+use tracer_recording::inventory::Inventory;
+use tracer_recording::output::{KEPT_APART_TEXTS, OutputRecord};
+
+fn output(record: FlowRecord) -> Arc<OutputRecord> {
+    OutputRecord::from_flow(Box::new(record), None, &origin(), epoch())
+}
+
+fn sent_by(client: &str, second: u64, mut record: FlowRecord) -> Box<FlowRecord> {
+    record.client.identity = pod("shop", client, client);
+    record.at = Ktime(0) + Duration::from_secs(second);
+    Box::new(record)
+}
+
+#[test]
+fn a_flood_keeps_exact_counts_and_delays_no_other_failure() {
+    let mut aggregator = FlowAggregator::new();
+    let mut records = Vec::new();
+    let emit = &mut |flow, repeated| {
+        records.extend(OutputRecord::from_flow(flow, repeated, &origin(), epoch()).to_public());
+    };
+    for second in 1..=100 {
+        for port in 0..100 {
+            for mut record in [failure(200), application_error(3)] {
+                record.server.port = port + 100 * (second % 5) as u16;
+                aggregator.take_failure(sent_by("flood", second, record), emit);
+            }
+            aggregator.take_flow(sent_by("busy", second, healthy()), emit);
+        }
+        for _ in 0..2 {
+            aggregator.take_failure(sent_by("busy", second, failure(5)), emit);
+        }
+    }
+    aggregator.drain(emit);
+    let counts = |client: &str, reason: &str| -> Vec<u64> {
+        let is_wanted = |record: &&tracer_api::Record| {
+            record.client.pod.as_deref() == Some(client) && record.reason.as_deref() == Some(reason)
+        };
+        records.iter().filter(is_wanted).map(tracer_api::Record::flow_count).collect()
+    };
+    let flood = counts("flood", "keep-alive-race");
+    assert_eq!(flood.iter().sum::<u64>(), 100 * 100 * 200);
+    assert!(flood.len() < 1500, "{} records", flood.len());
+    assert_eq!(counts("flood", "service-vip").iter().sum::<u64>(), 100 * 100 * 3);
+    assert_eq!(counts("busy", "keep-alive-race"), [5; 200]);
+    assert_eq!(counts("busy", "service-vip").iter().sum::<u64>(), 100 * 100);
+}
+
+#[test]
+fn the_inventory_ignores_failures() {
+    let with_call = |mut record: FlowRecord| {
+        record.simulation.calls.push(Call {
+            from: CallSource::Ip(record.client.ip),
+            to: Endpoint::new(record.server.ip, record.server.port),
+            sends: ClientBytes::Other,
+            uid: None,
+            request: None,
+            circumstances: Circumstances::default(),
+        });
+        record
+    };
+    for (record, connections) in [(with_call(application_error(9)), 0), (with_call(healthy()), 1)] {
+        let mut of_flows = Inventory::new(10, Timestamp::UNIX_EPOCH);
+        of_flows.add_flow(&record, Timestamp::UNIX_EPOCH);
+        let mut of_journal = Inventory::new(10, Timestamp::UNIX_EPOCH);
+        assert!(of_journal.add_record(&output(record).to_public().unwrap()));
+        assert_eq!((of_flows.len(), of_journal.len()), (connections, connections));
+    }
+}
+
+#[test]
+fn the_text_of_a_line_shows_whether_its_record_is_kept_apart() {
+    let withdrawn = FlowRecord { revises: Some((Class::Rejected, None)), ..healthy() };
+    let mut uncertain = healthy();
+    uncertain.verdict.candidates = vec![CandidateReason { reason: Reason::Refused, cause: None }; 2];
+    let records = [(rejected(), true), (application_error(1), true), (withdrawn, true), (uncertain, false)];
+    for (record, is_kept) in records {
+        let record = output(record);
+        let has_text = KEPT_APART_TEXTS.iter().any(|text| record.line().contains(text));
+        assert_eq!((record.is_kept_apart(), has_text), (is_kept, is_kept), "{}", record.line());
+    }
+}
