@@ -69,6 +69,7 @@ pub(crate) fn flow(number: usize) -> FlowRecord {
         evidence: Vec::new(),
         drops: Vec::new(),
         events_lost: 0,
+        failure: None,
         simulation: Simulation {
             as_of: Ktime(0),
             calls: [call].into_iter().collect(),

@@ -4,9 +4,10 @@
 //! sinks. On shutdown, the sources of events and facts stop first, then the engine, then the sinks, so that nothing is
 //! lost.
 //!
-//! These parts have threads of their own: the engine, the watches of the API server, the journal, the tape, the writer
-//! of the inventory file, and the compression of exported records. All other parts are tokio tasks.
+//! These parts have threads of their own: the engine, the watches of the API server, the journal, the failure journal,
+//! the tape, the writer of the inventory file, and the compression of exported records. All other parts are tokio tasks.
 
+mod answers;
 mod cluster;
 mod engine;
 mod probes;
@@ -132,7 +133,9 @@ impl Daemon {
         let socket = DaemonSocket::bind(&socket).map_err(CommandError::unavailable)?;
         let listener = HttpListener::bind(listen).await.map_err(CommandError::unavailable)?;
         let journal = journal
-            .map(|JournalConfig { target, size }| Journal::open(target, size))
+            .map(|JournalConfig { target, size }| {
+                Journal::open(target, size).map(|journal| journal.with_failure_journal(size))
+            })
             .transpose()
             .map_err(CommandError::unavailable)?;
 
@@ -146,7 +149,8 @@ impl Daemon {
             kernel: kernel.clone(),
             node: origin.node.clone(),
         });
-        let hub = RecordHub::new(Arc::clone(&origin));
+        let hub =
+            RecordHub::with_journal(Arc::clone(&origin), journal.as_ref().map(Journal::files).unwrap_or_default());
         let earlier = journal.as_ref().map(|journal| journal.read_latest(origin.started)).unwrap_or_default();
         let earlier: Vec<_> =
             earlier.into_iter().map(|(time, line)| OutputRecord::from_journal(time, line, &origin, epoch)).collect();

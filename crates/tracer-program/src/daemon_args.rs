@@ -28,7 +28,8 @@ pub struct RunArgs {
     /// Write records as JSON lines to a file, or to stdout with - [default: no journal]
     #[arg(long, value_name = "FILE|-")]
     pub journal: Option<PathBuf>,
-    /// Limit the size of the journal and its predecessor FILE.1 together
+    /// Limit the size of the journal and its predecessor FILE.1 together. The failure journal, FILE.failures, takes up
+    /// to a quarter of this size in addition
     #[arg(long, value_name = "SIZE", default_value = "256MiB")]
     pub journal_size: SizeArg,
     /// Keep the connections of the last 30 days in this file, for `impact` [default: only in memory]

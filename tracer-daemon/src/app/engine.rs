@@ -1,6 +1,7 @@
 //! The engine's thread. It takes messages from all sources, passes them to the engine as inputs, and passes the records
 //! to the sinks. No other thread uses the engine.
 
+use super::answers;
 use super::cluster::ToCluster;
 use super::probes::ScopeUpdater;
 use super::status::DaemonStatus;
@@ -19,19 +20,14 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::sync::mpsc::Receiver;
 use tokio::sync::oneshot;
-use tracer_api::{ExplainAnswer, FailedCall, Fixes, JsonLine, Loss, Origin, Refusal};
-use tracer_engine::explain::explain_flow;
+use tracer_api::{JsonLine, Loss, Origin};
 use tracer_engine::record::Record;
 use tracer_engine::socket::KernelEvent;
 use tracer_engine::{Engine, Input};
-use tracer_istio::explain::find_caveats;
-use tracer_istio::fix::RejectedCall;
 use tracer_istio::impact::Peer;
 use tracer_istio::mesh::facts::ObjectKey;
 use tracer_istio::mesh::index::{FactRequest, Index};
 use tracer_istio::net::Ktime;
-use tracer_istio::verdict::Reason;
-use tracer_istio::walk::outcome::Call;
 use tracer_objects::{ClusterChange, Relist};
 use tracer_recording::aggregate::{Emit, FlowAggregator};
 use tracer_recording::inventory::SharedInventory;
@@ -96,9 +92,6 @@ const MAX_WAIT_FOR_FACTS: Duration = Duration::from_secs(3);
 /// The time that an event usually needs to get from the kernel to the engine's thread. After a deadline has passed, the
 /// thread waits this long before it acts, so that the events from before the deadline can arrive.
 const EVENT_DELAY: Duration = Duration::from_millis(20);
-/// The maximum number of calls in one `EngineQuestion::Fix`. The engine ignores further calls, because kernel events
-/// have to wait while it looks for fixes.
-const FIXABLE_CALLS: usize = 128;
 /// The longest time that the thread sleeps. It must wake up regularly, because `/livez` fails if the engine is inactive
 /// for ten seconds.
 const IDLE: Duration = Duration::from_secs(1);
@@ -212,8 +205,10 @@ impl EngineThread {
         // question are collected below. The engine repeats a discarded request if it still needs the fact.
         self.engine.index().take_requests();
         let answer = match &postponed.question {
-            EngineQuestion::Explain(record) => self.explain(record),
-            EngineQuestion::Fix(calls) => Some(self.find_fixes(calls.clone())),
+            EngineQuestion::Explain(record) => {
+                record.flow().map(|flow| answers::explain(&mut self.engine, flow, self.sinks.origin()).to_line())
+            }
+            EngineQuestion::Fix(calls) => Some(answers::find_fixes(&mut self.engine, calls, self.latest)),
         };
         let requests = self.engine.index().take_requests();
         if !requests.is_empty() && clock::ktime() < postponed.deadline {
@@ -232,36 +227,6 @@ impl EngineThread {
         for postponed in std::mem::take(&mut self.postponed) {
             self.answer(postponed);
         }
-    }
-
-    /// Explains a flow of the backlog with the current facts.
-    fn explain(&mut self, record: &OutputRecord) -> Option<JsonLine> {
-        let flow = record.flow()?;
-        let explanation = explain_flow(self.engine.index(), flow);
-        let answer = ExplainAnswer::for_flow(&explanation, flow, self.sinks.origin());
-        let rejected = match &flow.simulation.calls[..] {
-            [call] => RejectedCall::new(call, &flow.verdict, flow.simulation.as_of),
-            _ => None,
-        };
-        Some(answer.with_fix(&self.engine.fix(rejected.as_slice())).to_line())
-    }
-
-    /// Finds fixes for these calls, with the current facts. The daemon of any node may have reported the calls.
-    fn find_fixes(&mut self, calls: Vec<FailedCall>) -> JsonLine {
-        let calls = calls.into_iter().take(FIXABLE_CALLS).map(FailedCall::into_call).collect::<Option<Vec<_>>>();
-        let Some(calls) = calls else {
-            let error =
-                "cannot read the reason of a call; use the same version of mesh-tracer as the daemon".to_owned();
-            return Refusal { error }.to_line();
-        };
-        let as_of = self.latest;
-        let rejected =
-            calls.iter().map(|(call, reason, cause)| RejectedCall { call, reason: *reason, cause: *cause, as_of });
-        let fix = self.engine.fix(&rejected.collect::<Vec<_>>());
-        let caveats = |(call, reason, _): &(Call, Reason, _)| {
-            find_caveats(self.engine.index(), call, *reason, as_of).iter().map(ToString::to_string).collect()
-        };
-        Fixes::new(&fix, calls.iter().map(caveats).collect()).to_line()
     }
 
     fn handle_timeout(&mut self) {
@@ -394,10 +359,10 @@ impl RecordSinks {
     fn take(&mut self, record: Record) {
         self.metrics.record(&record);
         let epoch = self.epoch;
-        if let (Record::Flow(flow), Some(events)) = (&record, &mut self.to_cluster.events) {
+        if let (Record::Flow(flow) | Record::Failure(flow), Some(events)) = (&record, &mut self.to_cluster.events) {
             events.take(flow, epoch);
         }
-        if let (Record::Flow(flow), Some(demands)) = (&record, &mut self.to_cluster.demands) {
+        if let (Record::Flow(flow) | Record::Failure(flow), Some(demands)) = (&record, &mut self.to_cluster.demands) {
             demands.report_use(flow);
         }
         if let (Record::Flow(flow), Some(exporter)) = (&record, &mut self.exporter) {
@@ -410,9 +375,8 @@ impl RecordSinks {
         }
         match record {
             Record::Flow(flow) => self.aggregate(|aggregator, emit| aggregator.take_flow(flow, emit)),
-            Record::Connecting(flow) | Record::Failure(flow) => {
-                self.aggregate(|aggregator, emit| aggregator.take_interim(flow, emit))
-            }
+            Record::Connecting(flow) => self.aggregate(|aggregator, emit| aggregator.take_interim(flow, emit)),
+            Record::Failure(failure) => self.aggregate(|aggregator, emit| aggregator.take_failure(failure, emit)),
             // Only the metrics need these.
             Record::End(_) | Record::Drops(_) => {}
             Record::Facts(facts) => self.status.set_facts(&facts, epoch),
@@ -471,6 +435,7 @@ impl RecordSinks {
     }
 
     fn flush(&mut self, now: Ktime) {
+        // The hub comes first: `RecordHub::search` relies on a journal that is never ahead of the backlog.
         self.hub.publish(&self.batch);
         if let Some(journal) = &mut self.journal {
             self.batch.iter().for_each(|record| journal.push(record));

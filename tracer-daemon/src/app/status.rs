@@ -190,6 +190,7 @@ impl DaemonStatus {
         self.metrics.set_late_and_limited(counts.recovered, counts.rate_limited);
         let RecordCounts { journal_lost, readers_skipped, .. } = self.record_counts();
         self.metrics.set_records_lost("journal", journal_lost);
+        self.metrics.set_records_lost("failure-journal", self.hub.journal().lost_failures().unwrap_or(0));
         self.metrics.set_records_lost("socket", readers_skipped);
         self.metrics.set_records_lost("otlp", self.export.as_deref().map_or(0, ExportCounts::lost));
     }
@@ -299,8 +300,8 @@ impl DaemonStatus {
             facts_files: self.facts_files.get().cloned().unwrap_or_default(),
             istio: self.with_state(|state| state.istio.iter().cloned().collect()),
             records: RecordCounts { oldest: self.hub.oldest(), ..self.record_counts() },
-            journal_since: None,
-            failures_since: None,
+            journal_since: self.hub.journal().journal_since(),
+            failures_since: Some(self.hub.failures_since()),
             kubernetes_events: self.with_state(|state| state.kubernetes_events.clone()),
             export: self.export.as_deref().map(ExportCounts::status),
             memory: MemoryUsage { rss_anon_bytes: usage.rss_anon, rss_bytes: usage.rss },

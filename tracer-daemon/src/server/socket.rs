@@ -5,6 +5,7 @@
 
 use crate::lifecycle::StopSignal;
 use crate::sink::RecordHub;
+use jiff::Timestamp;
 use rustix::fs::{Mode, chmod};
 use std::fmt;
 use std::fs;
@@ -18,13 +19,16 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::Semaphore;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::timeout;
 use tracer_api::{
     Backlog, CallLookup, Calls, FailedCall, JsonLine, ObserveRequest, Refusal, Request, SearchTexts, Status,
 };
+use tracer_engine::record::VerdictScope;
+use tracer_istio::verdict::Class;
 use tracer_recording::inventory::SharedInventory;
 use tracer_recording::inventory::file::InventoryLines;
 use tracer_recording::output::OutputRecord;
@@ -39,6 +43,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The approximate number of bytes that are written at once.
 const CHUNK: usize = 64 << 10;
+
+/// Limits the searches of the journal that run at once, because each takes buffers and a thread. Further readers wait.
+static SEARCHES: Semaphore = Semaphore::const_new(3);
 
 /// The parts of the daemon that answer the requests of readers.
 #[derive(Clone)]
@@ -170,14 +177,14 @@ async fn answer(
         Request::Status => send(write, (state.status)().to_line().as_bytes()).await,
         Request::Connections => send_inventory(write, state).await,
         Request::Explain(id) => {
-            let answer = match state.hub.find(&id) {
+            let answer = match state.hub.find(&id, |record| record.scope == VerdictScope::Failure) {
                 Ok(record) => (state.ask)(EngineQuestion::Explain(record)).await,
                 Err(refusal) => Some(refusal.to_line()),
             };
             send(write, answer.unwrap_or_else(refuse_while_stopping).as_bytes()).await
         }
         Request::Calls(ids) => {
-            let look_up = |id: &String| match state.hub.find(id) {
+            let look_up = |id: &String| match state.hub.find(id, |record| record.verdict.class == Class::Rejected) {
                 Ok(record) => record.flow().and_then(FailedCall::from_flow).map_or(CallLookup::Open, CallLookup::Call),
                 Err(Refusal { error }) => CallLookup::Unknown(error),
             };
@@ -192,33 +199,72 @@ async fn answer(
                 format!("cannot search for {} texts; at most {} are possible", texts.len(), SearchTexts::MAX_TEXTS);
             send(write, Refusal { error }.to_line().as_bytes()).await
         }
-        Request::Observe(ObserveRequest { backlog, follow: is_following, texts, status, since: _ }) => {
-            let (records, receiver) = state.hub.subscribe();
-            // The status shows whether records were evicted from the backlog, so read it after `subscribe` has copied
-            // the backlog. In the opposite order, a record could be evicted between the two steps. The copy would lack
-            // this record, and the status would not report its eviction.
-            if status {
-                send(write, (state.status)().to_line().as_bytes()).await?;
-            }
-            if !is_following {
-                drop(receiver);
-                if backlog == Backlog::All {
-                    send_records(write, &records, &texts).await?;
-                }
-                return send(write, state.hub.loss_notice(0).as_bytes()).await;
-            }
-            if backlog == Backlog::All {
-                send_records(write, &records, &texts).await?;
+        Request::Observe(ObserveRequest { backlog, follow: is_following, texts, status, since }) => {
+            let receiver = match (backlog, since) {
+                (Backlog::All, Some(since)) => send_history(write, state, since, &texts, status).await?,
+                _ => send_backlog(write, state, backlog, &texts, status).await?,
+            };
+            if backlog == Backlog::All || !is_following {
                 // A notice of zero lost records marks the end of the backlog.
                 send(write, state.hub.loss_notice(0).as_bytes()).await?;
             }
-            drop(records);
             match receiver {
+                _ if !is_following => Ok(()),
                 Some(receiver) => follow(receiver, &texts, read, write, &state.hub).await,
                 None => send(write, state.hub.loss_notice(0).as_bytes()).await,
             }
         }
     }
+}
+
+/// Sends the status and the backlog, as far as they are requested. Returns a receiver of all later records.
+async fn send_backlog(
+    write: &mut OwnedWriteHalf,
+    state: &SocketState,
+    backlog: Backlog,
+    texts: &SearchTexts,
+    with_status: bool,
+) -> io::Result<Option<Receiver<Arc<OutputRecord>>>> {
+    let (records, receiver) = state.hub.subscribe();
+    // The status shows whether records were evicted from the backlog, so read it after `subscribe` has copied the
+    // backlog. In the opposite order, a record could be evicted between the two steps. The copy would lack this record,
+    // and the status would not report its eviction.
+    if with_status {
+        send(write, (state.status)().to_line().as_bytes()).await?;
+    }
+    if backlog == Backlog::All {
+        send_records(write, &records, texts).await?;
+    }
+    Ok(receiver)
+}
+
+/// Like `send_backlog`, but sends all records since a time that the daemon still has, in memory or in its journals.
+async fn send_history(
+    write: &mut OwnedWriteHalf,
+    state: &SocketState,
+    since: Timestamp,
+    texts: &SearchTexts,
+    with_status: bool,
+) -> io::Result<Option<Receiver<Arc<OutputRecord>>>> {
+    let _permit = SEARCHES.acquire().await.map_err(io::Error::other)?;
+    let (hub, texts) = (Arc::clone(&state.hub), texts.clone());
+    let (mut search, receiver) = spawn_blocking(move || hub.search(since, &texts)).await?;
+    if with_status {
+        send(write, (state.status)().to_line().as_bytes()).await?;
+    }
+    loop {
+        let chunk;
+        (chunk, search) = spawn_blocking(move || (search.next_chunk(CHUNK), search)).await?;
+        if chunk.is_empty() {
+            break;
+        }
+        send(write, &chunk).await?;
+    }
+    if search.has_failed() {
+        // The number of unread records is unknown. The notice keeps the reader from trusting an incomplete answer.
+        send(write, state.hub.loss_notice(1).as_bytes()).await?;
+    }
+    Ok(receiver)
 }
 
 /// Sends all connections of the inventory.

@@ -1,19 +1,24 @@
 //! The backlog, and the distribution of new records to the readers of the socket.
 //!
 //! Both use a limited amount of memory. The backlog keeps `BACKLOG` records. If a reader falls more than `LAG` records
-//! behind, it misses its oldest unread records.
+//! behind, it misses its oldest unread records. Failures and rejected flows are also kept in a second backlog, from
+//! which healthy traffic cannot evict them.
 
+use super::journal::{JournalFiles, RecordSearch};
 use jiff::Timestamp;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::broadcast::{self, Receiver, Sender};
-use tracer_api::{JsonLine, Loss, Origin, Refusal};
+use tracer_api::{JsonLine, Loss, Origin, Refusal, SearchTexts};
+use tracer_engine::record::FlowRecord;
 use tracer_recording::fair::{FairStore, RecordOwner};
 use tracer_recording::output::OutputRecord;
 use tracer_system::clock;
 
 /// The number of records in the backlog.
 const BACKLOG: usize = 2048;
+/// The number of records in the backlog of failures.
+const FAILURES: usize = 2048;
 /// The maximum number of records by which a reader may be behind.
 const LAG: usize = 2048;
 
@@ -21,6 +26,7 @@ const LAG: usize = 2048;
 pub struct RecordHub {
     state: Mutex<HubState>,
     origin: Arc<Origin>,
+    journal: JournalFiles,
     pub readers: AtomicU64,
     /// Readers that were disconnected because they stopped reading.
     pub dropped: AtomicU64,
@@ -30,11 +36,17 @@ pub struct RecordHub {
 
 #[derive(Debug)]
 struct HubState {
-    backlog: FairStore<RecordOwner, Arc<OutputRecord>>,
-    /// Time of the newest evicted record.
-    evicted: Option<Timestamp>,
+    backlog: RecentRecords,
+    failures: RecentRecords,
     /// `None` once the hub is closed.
     sender: Option<Sender<Arc<OutputRecord>>>,
+}
+
+#[derive(Debug)]
+struct RecentRecords {
+    records: FairStore<RecordOwner, Arc<OutputRecord>>,
+    /// Time of the newest evicted record.
+    evicted: Option<Timestamp>,
 }
 
 /// A guard that counts one reader in `RecordHub::readers` until the guard is dropped.
@@ -43,11 +55,18 @@ pub struct ReaderGuard(Arc<RecordHub>);
 
 impl RecordHub {
     pub fn new(origin: Arc<Origin>) -> Arc<Self> {
+        Self::with_journal(origin, JournalFiles::default())
+    }
+
+    /// Returns a hub whose searches include these files.
+    pub fn with_journal(origin: Arc<Origin>, journal: JournalFiles) -> Arc<Self> {
         let (sender, _) = broadcast::channel(LAG);
-        let state = Mutex::new(HubState { backlog: FairStore::new(BACKLOG), evicted: None, sender: Some(sender) });
+        let (backlog, failures) = (RecentRecords::new(BACKLOG), RecentRecords::new(FAILURES));
+        let state = Mutex::new(HubState { backlog, failures, sender: Some(sender) });
         Arc::new(Self {
             state,
             origin,
+            journal,
             readers: AtomicU64::new(0),
             dropped: AtomicU64::new(0),
             skipped: AtomicU64::new(0),
@@ -58,11 +77,17 @@ impl RecordHub {
         &self.origin
     }
 
+    pub fn journal(&self) -> &JournalFiles {
+        &self.journal
+    }
+
     pub fn publish(&self, batch: &[Arc<OutputRecord>]) {
         let mut state = self.lock();
         for record in batch {
-            let (_, evicted) = state.backlog.push(record.owner(), Arc::clone(record));
-            state.evicted = state.evicted.max(evicted.map(|evicted| evicted.time()));
+            state.backlog.push(record);
+            if record.is_kept_apart() {
+                state.failures.push(record);
+            }
             if let Some(sender) = &state.sender {
                 // An error means that there are no readers.
                 let _ = sender.send(Arc::clone(record));
@@ -75,8 +100,9 @@ impl RecordHub {
         self.lock().sender = None;
     }
 
-    /// Searches the backlog for the flow with this `id`, and returns its latest record.
-    pub fn find(&self, id: &str) -> Result<Arc<OutputRecord>, Refusal> {
+    /// Searches both backlogs for the flow with this `id`. Returns the latest record that `is_preferred` selects, and
+    /// otherwise the latest of all its records.
+    pub fn find(&self, id: &str, is_preferred: impl Fn(&FlowRecord) -> bool) -> Result<Arc<OutputRecord>, Refusal> {
         let refused = |error: String| Refusal { error };
         let Some(flow) = self.origin.parse_record_id(id) else {
             return Err(refused(format!(
@@ -84,28 +110,53 @@ impl RecordHub {
                 self.origin.node
             )));
         };
-        let has_id = |record: &&Arc<OutputRecord>| record.flow().is_some_and(|record| record.id == flow);
-        let found = self.lock().backlog.iter().rev().find(has_id).cloned();
-        found
+        let state = self.lock();
+        let latest = |is_wanted: &dyn Fn(&FlowRecord) -> bool| {
+            let mut records = state.backlog.records.iter().rev().chain(state.failures.records.iter().rev());
+            records.find(|record| record.flow().is_some_and(|record| record.id == flow && is_wanted(record))).cloned()
+        };
+        latest(&is_preferred)
+            .or_else(|| latest(&|_| true))
             .ok_or_else(|| refused(format!("flow {id} is no longer in the daemon's memory; see `mesh-tracer observe`")))
     }
 
     /// Returns the time of the newest evicted record: the backlog has every record after this time. Returns `None` if
     /// no record was evicted.
     pub fn complete_since(&self) -> Option<Timestamp> {
-        self.lock().evicted
+        self.lock().backlog.evicted
+    }
+
+    /// Returns the time from which `search` finds all failures and rejected flows.
+    pub fn failures_since(&self) -> Timestamp {
+        let in_memory = self.lock().failures.evicted.unwrap_or(self.origin.started);
+        self.journal.failures_since().map_or(in_memory, |in_files| in_files.min(in_memory))
     }
 
     /// Returns the time of the oldest record in the backlog.
     pub fn oldest(&self) -> Option<Timestamp> {
-        self.lock().backlog.iter().map(|record| record.time()).min()
+        self.lock().backlog.records.iter().map(|record| record.time()).min()
     }
 
     /// Returns the backlog and a receiver of all later records. Together they have no gap and no duplicates. The
     /// receiver is `None` once the hub is closed.
     pub fn subscribe(&self) -> (Vec<Arc<OutputRecord>>, Option<Receiver<Arc<OutputRecord>>>) {
         let state = self.lock();
-        (state.backlog.iter().cloned().collect(), state.sender.as_ref().map(Sender::subscribe))
+        (state.backlog.records.iter().cloned().collect(), state.sender.as_ref().map(Sender::subscribe))
+    }
+
+    /// Like `subscribe`, but begins a search for the records since a time, in the journals and in both backlogs. This
+    /// method reads files, so it blocks.
+    pub fn search(&self, since: Timestamp, texts: &SearchTexts) -> (RecordSearch, Option<Receiver<Arc<OutputRecord>>>) {
+        // The files are opened first, so the receiver gets none of their lines again. The records that still wait for
+        // the journal are in the backlog.
+        let search = self.journal.search(since, texts);
+        let state = self.lock();
+        // The files have the records of earlier daemons, possibly with other bytes than the copies in the backlog.
+        let records = state.backlog.records.iter().chain(state.failures.records.iter());
+        let records: Vec<_> = records.filter(|record| !record.is_from_journal()).cloned().collect();
+        let receiver = state.sender.as_ref().map(Sender::subscribe);
+        drop(state);
+        (search.with_backlog(records.iter().map(|record| record.line())), receiver)
     }
 
     /// Returns a notice that a reader has missed this many records, and adds the number to `self.skipped`. A notice of
@@ -122,6 +173,17 @@ impl RecordHub {
 
     fn lock(&self) -> MutexGuard<'_, HubState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl RecentRecords {
+    fn new(capacity: usize) -> Self {
+        Self { records: FairStore::new(capacity), evicted: None }
+    }
+
+    fn push(&mut self, record: &Arc<OutputRecord>) {
+        let (_, evicted) = self.records.push(record.owner(), Arc::clone(record));
+        self.evicted = self.evicted.max(evicted.map(|evicted| evicted.time()));
     }
 }
 

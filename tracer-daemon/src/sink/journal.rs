@@ -3,6 +3,13 @@
 //! A separate thread writes the journal, so a slow or full disk never delays the engine. If records cannot be written,
 //! the journal later gets a notice that reports how many were lost. If a failed write leaves an incomplete line in a
 //! file, this line is removed. If the line cannot be removed, a newline separates it from the next record.
+//!
+//! A journal in a regular file has a second journal beside it, the failure journal. This gets a copy of the failures
+//! and rejected flows, so healthy traffic cannot rotate them away. It has a queue and a thread of its own.
+
+mod search;
+
+pub use search::{JournalFiles, RecordSearch};
 
 use crate::config::JournalTarget;
 use jiff::{SignedDuration, Timestamp};
@@ -11,15 +18,19 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use tracer_api::{JsonLine, LOSS_TEXT, Line, Loss};
-use tracer_recording::journal::predecessor;
+use tracer_recording::journal::{failure_journal, predecessor};
 use tracer_recording::output::OutputRecord;
-use tracer_system::private_file;
+use tracer_system::{clock, private_file};
 use tracing::{info, warn};
+
+/// The size of the journal, divided by the size of its failure journal. With the default size, the older of the failure
+/// journal's two files holds about 20,000 records, which is an hour at five records a second.
+const FAILURES_DIVISOR: u64 = 4;
 
 /// An open journal.
 #[derive(Debug)]
@@ -31,6 +42,7 @@ pub struct Journal {
     /// The losses that the next notice in the journal will report.
     unreported: Loss,
     counts: Arc<JournalCounts>,
+    failures: Option<Box<Journal>>,
 }
 
 /// Counts for the status and the metrics.
@@ -38,6 +50,14 @@ pub struct Journal {
 pub struct JournalCounts {
     pub written: AtomicU64,
     pub lost: AtomicU64,
+    /// The time from which the files have all records. `None` unless the journal is a regular file.
+    since: Mutex<Option<Timestamp>>,
+}
+
+impl JournalCounts {
+    fn since(&self) -> Option<Timestamp> {
+        *self.since.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -67,7 +87,38 @@ impl Journal {
                     .map_err(|error| JournalError { path: path.display().to_string(), error })?,
             ),
         };
-        Ok(Self { writer, target, failing: None, unreported: Loss::default(), counts: Arc::default() })
+        let journal =
+            Self { writer, target, failing: None, unreported: Loss::default(), counts: Arc::default(), failures: None };
+        journal.update_since();
+        Ok(journal)
+    }
+
+    /// Adds a failure journal, if this journal is a regular file. `size` is the size of this journal.
+    #[must_use]
+    pub fn with_failure_journal(self, size: u64) -> Self {
+        let Some(path) = self.regular_path() else { return self };
+        let failures = Self::open(JournalTarget::File(failure_journal(path)), size / FAILURES_DIVISOR)
+            .inspect_err(|error| warn!("{error}; failures are kept only as long as all other records"));
+        Self { failures: failures.ok().map(Box::new), ..self }
+    }
+
+    /// Returns the files of this journal and of its failure journal, as far as they can be searched.
+    pub fn files(&self) -> JournalFiles {
+        let part = |journal: &Self| Some((journal.regular_path()?.to_owned(), journal.counts()));
+        JournalFiles::new(part(self), self.failures.as_deref().and_then(part))
+    }
+
+    /// Returns the path, unless it names a pipe, a device or a link such as `/dev/stdout`.
+    fn regular_path(&self) -> Option<&Path> {
+        match &self.target {
+            JournalTarget::File(path) if search::is_regular(path) => Some(path),
+            JournalTarget::File(_) | JournalTarget::Stdout => None,
+        }
+    }
+
+    fn update_since(&self) {
+        let since = self.regular_path().map(|path| search::find_beginning(path, clock::wall()));
+        *self.counts.since.lock().unwrap_or_else(PoisonError::into_inner) = since;
     }
 
     /// Returns the latest records of the journal with their times.
@@ -100,13 +151,18 @@ impl Journal {
 
     /// Returns the number of written lines, and the error that stopped the write.
     fn write_some(&mut self, lines: &[JsonLine]) -> Result<(usize, Option<io::Error>), StdoutClosed> {
-        match &mut self.writer {
-            JournalWriter::Stdout(stdout) => write_to_stdout(stdout, lines),
-            JournalWriter::File(file) => Ok(match file.write(lines) {
-                Ok(()) => (lines.len(), None),
-                Err(PartialWrite { written, error }) => (written, Some(error)),
-            }),
+        let file = match &mut self.writer {
+            JournalWriter::Stdout(stdout) => return write_to_stdout(stdout, lines),
+            JournalWriter::File(file) => file,
+        };
+        let result = file.write(lines);
+        if std::mem::take(&mut file.has_rotated) {
+            self.update_since();
         }
+        Ok(match result {
+            Ok(()) => (lines.len(), None),
+            Err(PartialWrite { written, error }) => (written, Some(error)),
+        })
     }
 
     /// Counts a lost line in `self.unreported`. A record counts as one lost record. If the line is itself a notice of a
@@ -193,25 +249,44 @@ pub struct JournalQueue {
     counts: Arc<JournalCounts>,
     /// The number of records that were lost since the last notice.
     missing: u64,
+    failures: Option<Box<JournalQueue>>,
 }
 
 impl Journal {
     /// Starts a thread that writes until the queue is dropped. The thread calls `on_closed` if the reader of stdout
-    /// closes the pipe.
-    pub fn start(self, on_closed: impl FnOnce() + Send + 'static) -> io::Result<(JournalQueue, JoinHandle<()>)> {
-        let (sender, receiver) = sync_channel(WAITING);
-        let queue = JournalQueue { sender, counts: self.counts(), missing: 0 };
-        let thread = thread::Builder::new().name("journal".to_owned()).spawn(move || {
-            if write_batches(self, &receiver) == Err(StdoutClosed) {
+    /// closes the pipe. It ends after the thread of the failure journal.
+    pub fn start(mut self, on_closed: impl FnOnce() + Send + 'static) -> io::Result<(JournalQueue, JoinHandle<()>)> {
+        let failures = self.failures.take().map(|journal| journal.spawn("failures", |_| ())).transpose()?;
+        let (failures, failures_thread) = failures.unzip();
+        let (queue, thread) = self.spawn("journal", move |ended| {
+            if ended == Err(StdoutClosed) {
                 on_closed();
             }
+            if let Some(Err(panic)) = failures_thread.map(JoinHandle::join) {
+                std::panic::resume_unwind(panic);
+            }
         })?;
+        Ok((JournalQueue { failures: failures.map(Box::new), ..queue }, thread))
+    }
+
+    fn spawn(
+        self,
+        name: &str,
+        on_end: impl FnOnce(Result<(), StdoutClosed>) + Send + 'static,
+    ) -> io::Result<(JournalQueue, JoinHandle<()>)> {
+        let (sender, receiver) = sync_channel(WAITING);
+        let queue = JournalQueue { sender, counts: self.counts(), missing: 0, failures: None };
+        let thread =
+            thread::Builder::new().name(name.to_owned()).spawn(move || on_end(write_batches(self, &receiver)))?;
         Ok((queue, thread))
     }
 }
 
 impl JournalQueue {
     pub fn push(&mut self, record: &Arc<OutputRecord>) {
+        if let Some(failures) = self.failures.as_mut().filter(|_| record.is_kept_apart()) {
+            failures.push(record);
+        }
         if self.missing > 0
             && self.sender.try_send(record.gap_before(Loss { events: 0, records: self.missing })).is_ok()
         {
@@ -292,6 +367,8 @@ struct RotatingFile {
     is_regular: bool,
     /// Whether the file ends with an incomplete line.
     is_torn: bool,
+    /// Whether the file was rotated since its owner last cleared this field.
+    has_rotated: bool,
     batch: Vec<u8>,
 }
 
@@ -309,7 +386,7 @@ impl RotatingFile {
         let is_regular = meta.is_file();
         let len = if is_regular { meta.len() } else { 0 };
         let is_torn = len > 0 && last_byte(&path)? != b'\n';
-        Ok(Self { path, file, len, limit, is_regular, is_torn, batch: Vec::new() })
+        Ok(Self { path, file, len, limit, is_regular, is_torn, has_rotated: false, batch: Vec::new() })
     }
 
     fn write(&mut self, lines: &[JsonLine]) -> Result<(), PartialWrite> {
@@ -359,6 +436,7 @@ impl RotatingFile {
         }
         self.file = open_for_append(&self.path, mode)?;
         self.len = 0;
+        self.has_rotated = true;
         self.is_torn = false;
         Ok(())
     }

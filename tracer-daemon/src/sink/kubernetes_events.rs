@@ -1,5 +1,6 @@
 //! Kubernetes Events (`--events`) for rejections that keep happening. `kubectl describe` shows these Events on the
-//! destination of the rejected calls, which is a pod or a Service.
+//! destination of the rejected calls, which is a pod or a Service. A failed request counts as a rejection, unless the
+//! application itself answered with the error.
 //!
 //! This module decides which Events are written and how often. `tracer_kube::event` writes them.
 
@@ -7,10 +8,11 @@ use jiff::Timestamp;
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::time::Duration;
-use tracer_engine::record::{Attribution, FlowOutcome, FlowRecord, LegKind, Party, Reporter, Traffic};
+use tracer_engine::record::{Attribution, FlowOutcome, FlowRecord, LegKind, Party, Reporter, Traffic, VerdictScope};
 use tracer_istio::mesh::facts::ObjectKey;
 use tracer_istio::net::{Ktime, Name};
-use tracer_istio::verdict::{Class, VerdictText};
+use tracer_istio::verdict::{Class, Reason, Symptom, VerdictText};
+use tracer_istio::walk::outcome::Component;
 use tracer_recording::fair::{FairStore, RecordOwner, Ticket};
 use tracer_system::clock::Epoch;
 
@@ -35,6 +37,8 @@ const COUNTED: usize = 1024;
 /// The length of the longest Event note that the Kubernetes API accepts (`NoteLengthLimit`,
 /// pkg/apis/core/validation/events.go).
 const NOTE_BYTES: usize = 1024;
+/// Takes the place of the reason for a failure that has only candidates.
+const UNEXPLAINED: &str = "request-failed";
 
 /// Counts rejections, and decides when to write an Event. It limits both its own memory and the rate of Events.
 #[derive(Debug)]
@@ -109,7 +113,8 @@ impl EventCorrelator {
         let at = record.at;
         let owner = RecordOwner::of(record);
         self.refill(at);
-        let begin = RejectionCount { first: at, last: at, count: 0, reported: None };
+        let (count, first) = record.failure.as_ref().map_or((1, at), |failure| (failure.count, failure.since));
+        let begin = RejectionCount { first, last: at, count: 0, reported: None };
         let known = self.tickets.get(&key).copied();
         let ticket = known.unwrap_or_else(|| self.add(&owner, &key, begin));
         let (_, rejection) = self.rejections.get_mut(ticket)?;
@@ -117,7 +122,7 @@ impl EventCorrelator {
             *rejection = begin;
         }
         rejection.last = at;
-        rejection.count += 1;
+        rejection.count += count;
         let is_due = rejection.count >= MIN_REJECTIONS
             && rejection.reported.is_none_or(|reported| at.since(reported) >= REPEAT_INTERVAL);
         if !is_due || !self.recent.has_room(&owner) {
@@ -134,7 +139,7 @@ impl EventCorrelator {
             regarding,
             series,
             reason: to_camel_case(reason),
-            note: describe(record),
+            note: describe(record, reason),
             first: epoch.at(first),
             last: epoch.at(last),
             count,
@@ -145,8 +150,11 @@ impl EventCorrelator {
     /// their destination is a pod or a Service. Also returns `None` if the daemon on another node writes the Event for
     /// this rejection.
     fn rejection_key(&self, record: &FlowRecord) -> Option<RejectionKey> {
-        let FlowRecord { client, server, verdict, traffic, revises, .. } = record;
-        let reason = verdict.reason.filter(|_| verdict.class == Class::Rejected && *traffic == Traffic::App)?;
+        let FlowRecord { client, server, verdict, traffic, revises, symptom, failure, .. } = record;
+        if verdict.class != Class::Rejected || *traffic != Traffic::App || *symptom == Some(Symptom::ApplicationError) {
+            return None;
+        }
+        let reason = verdict.reason.map(Reason::code).or(failure.is_some().then_some(UNEXPLAINED))?;
         // A record can update an earlier record of the same flow. If both have the same class and reason, the rejection
         // was already counted.
         if *revises == Some((verdict.class, verdict.reason)) || self.is_reported_by_other_node(record) {
@@ -164,17 +172,23 @@ impl EventCorrelator {
             _ => RejectedClient::Address(client.ip),
         };
         let cause = verdict.cause_codes().next().map(Name::from);
-        Some(RejectionKey { regarding, port: server.port, client, reason_and_cause: (reason.code(), cause) })
+        Some(RejectionKey { regarding, port: server.port, client, reason_and_cause: (reason, cause) })
     }
 
     /// Returns whether this daemon leaves the Event to the daemon on the destination's node. This is the case if the
     /// connection reached a pod on another node, because the daemon there sees the rejection too.
     ///
-    /// A duplicate Event is better than a missing one, so two kinds of calls can get an Event from both daemons:
+    /// A duplicate Event is better than a missing one, so three kinds of calls can get an Event from both daemons:
     /// - A call to a Service address. This daemon's Event is about the Service, and the other is about the pod.
     /// - A failed connect. The other daemon sees it only if that node's kernel reports the dropped SYN.
+    /// - A request that failed after the connection had started, or at the client's proxy. The other daemon may see
+    ///   nothing of it, or only a client that has left.
     fn is_reported_by_other_node(&self, record: &FlowRecord) -> bool {
-        let FlowRecord { reporter, server, legs, .. } = record;
+        let FlowRecord { reporter, server, legs, scope, failure, .. } = record;
+        let written_by = failure.as_ref().and_then(|failure| failure.written_by);
+        if *scope == VerdictScope::Failure || written_by == Some(Component::SourceProxy) {
+            return false;
+        }
         let has_destination_legs = legs.iter().any(|leg| matches!(leg.kind, LegKind::Inbound | LegKind::Local));
         let is_on_other_node = matches!(&server.identity, Attribution::Pod(pod) if pod.node != self.node);
         if *reporter == Reporter::Destination || has_destination_legs || !is_on_other_node {
@@ -207,15 +221,26 @@ impl EventCorrelator {
     }
 }
 
-/// Returns a note such as `shop/cart-0 -> shop/web-0:8080 plaintext-to-strict (host-is-pod-ip): ...`.
-fn describe(record: &FlowRecord) -> String {
-    let FlowRecord { client, client_unconfirmed, server, verdict, .. } = record;
-    let client = if *client_unconfirmed { client.ip.to_string() } else { display_name(client) };
+/// Returns a note such as `shop/cart-0 -> shop/web-0:8080 plaintext-to-strict (host-is-pod-ip), 503 UC: ...`.
+fn describe(record: &FlowRecord, reason: &str) -> String {
+    let FlowRecord { client, client_unconfirmed, server, verdict, failure, .. } = record;
+    let client = match client.ip {
+        ip if ip.is_unspecified() => "unknown client".to_owned(),
+        ip if *client_unconfirmed => ip.to_string(),
+        _ => display_name(client),
+    };
     let VerdictText { explanation, remedy, fix_goal: _ } = verdict.text(server.is_outside());
-    let reason = verdict.reason.map_or("undetermined", |reason| reason.code());
     let cause = verdict.cause_codes().next().map(|cause| format!(" ({cause})")).unwrap_or_default();
+    let answer = match failure.as_ref().map(|failure| (failure.status, failure.response_flag)) {
+        Some((Some(status), Some(flag))) => format!(", {status} {flag}"),
+        Some((Some(status), None)) => format!(", {status}"),
+        Some((None, Some(flag))) => format!(", {flag}"),
+        Some((None, None)) | None => String::new(),
+    };
+    let details = failure.as_ref().map_or("", |failure| &failure.details);
+    let texts: Vec<_> = [explanation, details, remedy].into_iter().filter(|text| !text.is_empty()).collect();
     let mut note =
-        format!("{client} -> {}:{} {reason}{cause}: {explanation} {remedy}", display_name(server), server.port);
+        format!("{client} -> {}:{} {reason}{cause}{answer}: {}", display_name(server), server.port, texts.join(" "));
     if note.len() > NOTE_BYTES {
         note.truncate(note.floor_char_boundary(NOTE_BYTES));
     }

@@ -1,6 +1,7 @@
 //! The export of records as OTLP logs to an OpenTelemetry collector.
 //!
 //! By default, `rejected` and `undetermined` flows are exported one by one. All other flows are counted in summaries.
+//! Failures are always exported one by one.
 //!
 //! The engine's thread puts records and summaries into a queue. The thread "export" encodes and compresses them in
 //! batches. The batches wait in a second queue, from which a task delivers them. Both queues are bounded, and the
@@ -22,7 +23,7 @@ use std::time::Duration;
 use summary::FlowSummaries;
 use tokio::task::JoinHandle as Task;
 use tracer_api::{ExportStatus, Loss, Origin};
-use tracer_engine::record::FlowRecord;
+use tracer_engine::record::{FlowRecord, VerdictScope};
 use tracer_istio::net::Ktime;
 use tracer_istio::verdict::Class;
 use tracer_program::http_client::HttpClient;
@@ -154,6 +155,10 @@ impl RecordExporter {
     /// second case, the previous record reported that the SYN had no answer yet. Such a record has the class
     /// `undetermined`.
     fn is_full(&self, flow: &FlowRecord) -> bool {
+        // Summaries count flows, so they have no place for a failure.
+        if flow.scope == VerdictScope::Failure {
+            return true;
+        }
         let was_connecting = (flow.syn_retransmits > 0).then_some(Class::Undetermined);
         let revised = flow.revises.map(|(class, _)| class).or(was_connecting);
         self.full.contains(&flow.verdict.class) || revised.is_some_and(|class| self.full.contains(&class))

@@ -10,6 +10,24 @@ tests:
     values: 0+60x30
   - series: 'meshtracer_flow_rejections_total{reporter="source",source_workload="web",source_workload_namespace="shop",destination_workload="db",destination_workload_namespace="data",reason="blackhole",cause="unknown-destination"}'
     values: 7x30
+  # The kubelet probes a starting sidecar.
+  - series: 'meshtracer_flow_rejections_total{reporter="source",source_workload="unknown",source_workload_namespace="unknown",destination_workload="es",destination_workload_namespace="search",reason="app-not-listening",cause="unknown",traffic="probe"}'
+    values: 0+60x30
+  - series: 'meshtracer_failures_total{reporter="source",source_workload="unknown",source_workload_namespace="unknown",destination_workload="es",destination_workload_namespace="search",reason="app-not-listening",cause="unknown",traffic="probe",response_flags="-"}'
+    values: 0+60x30
+  - series: 'meshtracer_failures_total{reporter="source",source_workload="web",source_workload_namespace="shop",destination_workload="es",destination_workload_namespace="search",reason="keep-alive-race",cause="unknown",traffic="app",response_flags="UC"}'
+    values: 0+60x30
+  - series: 'meshtracer_failures_total{reporter="source",source_workload="web",source_workload_namespace="shop",destination_workload="es",destination_workload_namespace="search",reason="application-error",cause="unknown",traffic="app",response_flags="-"}'
+    values: 0+60x30
+  # Only later requests fail, so no flow is rejected.
+  - series: 'meshtracer_failures_total{reporter="source",source_workload="web",source_workload_namespace="shop",destination_workload="es",destination_workload_namespace="search",reason="no-healthy-upstream",cause="outliers-ejected",traffic="app",response_flags="UH"}'
+    values: 0+60x30
+  # The first requests of the rejected flows above.
+  - series: 'meshtracer_failures_total{reporter="source",source_workload="web",source_workload_namespace="shop",destination_workload="es",destination_workload_namespace="search",reason="plaintext-to-strict",cause="port-undeclared",traffic="app",response_flags="UC"}'
+    values: 0+60x30
+  # Rejected flows with a reason of requests.
+  - series: 'meshtracer_flow_rejections_total{reporter="destination",source_workload="web",source_workload_namespace="shop",destination_workload="es",destination_workload_namespace="search",reason="mesh-handshake-failed",cause="unknown",traffic="app"}'
+    values: 0+60x30
   - series: 'meshtracer_drops_total{reason="NETFILTER_DROP",destination_workload="es",destination_workload_namespace="search"}'
     values: 0+60x30
   - series: 'meshtracer_flows_total{instance="n1",reporter="source",source_workload="web",source_workload_namespace="shop",destination_workload="es",destination_workload_namespace="search",reason="passthrough",traffic="app"}'
@@ -53,6 +71,24 @@ tests:
         summary: "shop/web -> shop/old: stale-pod-ip"
         description: Connections between two workloads are refused or not answered.
         runbook: "docs/reasons.md#stale-pod-ip"
+  - alertname: MeshTracerRequestsFailed
+    eval_time: 20m
+    exp_alerts:
+    - exp_labels: {severity: warning, source_workload: web, source_workload_namespace: shop, destination_workload: es, destination_workload_namespace: search, reason: keep-alive-race, cause: unknown}
+      exp_annotations:
+        summary: "shop/web -> search/es: keep-alive-race (unknown)"
+        description: Requests between two workloads fail, and not because the application answers with an error.
+        runbook: "docs/reasons.md#keep-alive-race"
+    - exp_labels: {severity: warning, source_workload: web, source_workload_namespace: shop, destination_workload: es, destination_workload_namespace: search, reason: no-healthy-upstream, cause: outliers-ejected}
+      exp_annotations:
+        summary: "shop/web -> search/es: no-healthy-upstream (outliers-ejected)"
+        description: Requests between two workloads fail, and not because the application answers with an error.
+        runbook: "docs/reasons.md#no-healthy-upstream"
+    - exp_labels: {severity: warning, source_workload: web, source_workload_namespace: shop, destination_workload: es, destination_workload_namespace: search, reason: mesh-handshake-failed, cause: unknown}
+      exp_annotations:
+        summary: "shop/web -> search/es: mesh-handshake-failed (unknown)"
+        description: Requests between two workloads fail, and not because the application answers with an error.
+        runbook: "docs/reasons.md#mesh-handshake-failed"
   - alertname: MeshTracerPacketsDropped
     eval_time: 20m
     exp_alerts:
@@ -116,3 +152,5 @@ tests:
       value: 1
     - labels: 'meshtracer:flow_rejections:rate5m{source_workload="web",source_workload_namespace="shop",destination_workload="db",destination_workload_namespace="data",reason="blackhole",cause="unknown-destination"}'
       value: 0
+    - labels: 'meshtracer:flow_rejections:rate5m{source_workload="unknown",source_workload_namespace="unknown",destination_workload="es",destination_workload_namespace="search",reason="app-not-listening",cause="unknown"}'
+      value: 1

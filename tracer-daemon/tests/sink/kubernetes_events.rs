@@ -1,6 +1,6 @@
 //! Which rejections become Kubernetes Events, and how often.
 
-use crate::sample::{epoch, key, pod, rejected};
+use crate::sample::{application_error, epoch, failure, key, pod, rejected};
 use std::time::Duration;
 use tracer_daemon::sink::kubernetes_events::{EventCorrelator, InvolvedObject, RejectionEvent};
 use tracer_engine::record::{Attribution, FlowOutcome, FlowRecord, LegKind, LegRecord, Traffic, UnknownReason};
@@ -166,4 +166,24 @@ fn names_an_unconfirmed_client_by_its_address() {
     let forged = |second| FlowRecord { client_unconfirmed: true, ..rejected_at(second) };
     let [event] = &events_of((0..3).map(forged))[..] else { panic!("expected an Event for the third rejection") };
     assert!(event.note.starts_with("10.244.0.5 -> search/es-2:9300 "), "{}", event.note);
+}
+
+#[test]
+fn reports_failed_requests_with_their_flag_and_details() {
+    let [event] = &events_on_node("n2", [failure(62)])[..] else { panic!("expected an Event") };
+    assert_eq!((&*event.reason, event.count), ("KeepAliveRace", 62));
+    let note = &event.note;
+    assert!(note.starts_with("shop/web-0 -> search/es-2:9300 keep-alive-race, 503 UC: "), "{note}");
+    assert!(note.contains(" It was idle for 50 ms. Make the sender"), "{note}");
+
+    let mut unexplained = failure(3);
+    unexplained.verdict.reason = None;
+    unexplained.client.ip = std::net::Ipv4Addr::UNSPECIFIED.into();
+    let [event] = &events_of([unexplained])[..] else { panic!("expected an Event") };
+    assert!(event.reason == "RequestFailed" && event.note.starts_with("unknown client -> "), "{event:?}");
+}
+
+#[test]
+fn ignores_errors_of_applications_and_failed_probes() {
+    assert_eq!(events_of([application_error(100), FlowRecord { traffic: Traffic::Probe, ..failure(100) }]), []);
 }

@@ -1,6 +1,6 @@
 //! The metrics: their names, types and labels, the limit on the number of series, and both formats of a scrape.
 
-use crate::sample::{key, pod, rejected};
+use crate::sample::{application_error, failure, healthy, key, pod, rejected};
 use smallvec::smallvec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +17,8 @@ use tracer_istio::verdict::{Cause, Class, Reason, Security};
 /// The next constant lists them.
 pub(crate) const CONTRACT: &str = "
 meshtracer_flows_total counter F class reason connection_security_policy traffic
-meshtracer_flow_rejections_total counter F reason cause
+meshtracer_flow_rejections_total counter F reason cause traffic
+meshtracer_failures_total counter F reason cause traffic response_flags
 meshtracer_connect_duration_seconds histogram reporter class
 meshtracer_flow_bytes_total counter reporter class direction
 meshtracer_open_flows gauge reporter class
@@ -75,6 +76,8 @@ pub(crate) fn filled() -> Arc<Exposition> {
     flow_metrics.record(&Record::Flow(Box::new(flow.clone())));
     flow.revises = Some((Class::Rejected, Some(Reason::ServerFirstStall)));
     flow_metrics.record(&Record::Flow(Box::new(flow)));
+    flow_metrics.record(&Record::Failure(Box::new(failure(2))));
+    flow_metrics.record(&Record::Failure(Box::new(application_error(1))));
     flow_metrics.record(&Record::End(end(7)));
     flow_metrics.record(&Record::Drops(drops("TCP_LISTEN_OVERFLOW", "web", 3)));
     daemon_metrics.set_events("connect", EventStage::Emitted, 5);
@@ -417,4 +420,38 @@ fn does_not_name_the_workload_of_an_unconfirmed_client() {
     let text = exposition.encode(ExpositionFormat::Classic).unwrap();
     let labels = [r#"source_workload="unknown""#, r#"destination_workload="es""#];
     assert_eq!(sample(&text, "meshtracer_flow_rejections_total", &labels), Some(1.0), "{text}");
+}
+
+#[test]
+fn counts_each_failed_request_once_and_never_as_a_flow() {
+    let (mut flow_metrics, _, exposition) = register(10_000);
+    let first_request = FlowRecord { failure: failure(1).failure, ..rejected() };
+    let revised = FlowRecord { revises: Some((Class::Rejected, None)), ..first_request.clone() };
+    for flow in [healthy(), first_request, revised] {
+        flow_metrics.record(&Record::Flow(Box::new(flow)));
+    }
+    for record in [failure(20_000), failure(1), application_error(5)] {
+        flow_metrics.record(&Record::Failure(Box::new(record)));
+    }
+    let text = exposition.encode(ExpositionFormat::Classic).unwrap();
+    let failures = |labels| sample(&text, "meshtracer_failures_total", labels);
+    assert_eq!(failures(&[r#"reason="keep-alive-race""#, r#"response_flags="UC""#]), Some(20_001.0));
+    assert_eq!(failures(&[r#"reason="application-error""#, r#"response_flags="-""#]), Some(5.0));
+    assert_eq!(failures(&[r#"reason="plaintext-to-strict""#, r#"cause="port-undeclared""#]), Some(1.0));
+    let flows: Vec<_> = text.lines().filter(|line| line.starts_with("meshtracer_flow")).collect();
+    assert!(flows.len() == 3 && flows.iter().all(|line| line.ends_with(" 1")), "{flows:?}");
+}
+
+#[test]
+fn failures_beyond_the_limit_of_series_keep_their_reason() {
+    let (mut flow_metrics, _, exposition) = register(100);
+    for number in 0..1000 {
+        let mut record = application_error(2);
+        record.server.identity = pod("search", "es-0", &format!("es-{number}"));
+        flow_metrics.record(&Record::Failure(Box::new(record)));
+    }
+    let text = exposition.encode(ExpositionFormat::Classic).unwrap();
+    let series: Vec<_> = text.lines().filter(|line| line.starts_with("meshtracer_failures_total")).collect();
+    assert!(series.len() <= 100 && series.iter().all(|line| line.contains("application-error")), "{series:?}");
+    assert_eq!(series.iter().map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum::<u64>(), 2000);
 }

@@ -1,5 +1,7 @@
 //! Tests the daemon's Unix socket as its readers see it.
 
+mod history;
+
 use crate::sample::{epoch, origin, pod, rejected};
 use jiff::Timestamp;
 use serde_json::json;
@@ -32,8 +34,11 @@ struct Served {
 
 impl Served {
     fn start() -> Self {
+        Self::with_hub(RecordHub::new(origin()))
+    }
+
+    fn with_hub(hub: Arc<RecordHub>) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let hub = RecordHub::new(origin());
         let (shutdown, stop) = Shutdown::new();
         let socket = DaemonSocket::bind(&dir.path().join("flows.sock")).unwrap();
         socket.file().publish().unwrap();

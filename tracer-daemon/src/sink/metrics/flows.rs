@@ -1,4 +1,4 @@
-//! Metrics of flows. The engine's thread updates them with every record.
+//! Metrics of flows and failures. The engine's thread updates them with every record.
 //!
 //! A cluster can have any number of workloads, but the number of series in a scrape must be bounded. All metric
 //! families with workload names in their labels therefore have one common limit. Each series is charged to the pod
@@ -7,8 +7,8 @@
 //! series*, in which all workload names are replaced by `other`. Idle series expire.
 
 use super::labels::{
-    self, AttributionLabels, ByteLabels, DropLabels, FlowLabels, LabelValue, MetricLabels, OverflowLabels, PeerLabels,
-    ReasonLabels, RejectionLabels, ResetLabels, RevisionLabels, RouteLabels,
+    self, AttributionLabels, ByteLabels, DropLabels, FailureLabels, FlowLabels, LabelValue, MetricLabels,
+    OverflowLabels, PeerLabels, ReasonLabels, RejectionLabels, ResetLabels, RevisionLabels, RouteLabels,
 };
 use prometheus_client::encoding::{EncodeLabelSet, EncodeMetric};
 use prometheus_client::metrics::TypedMetric;
@@ -18,7 +18,6 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Registry, Unit};
 use std::any::Any;
-use std::borrow::Cow;
 use std::collections::HashMap;
 use std::fmt::Debug;
 use std::hash::Hash;
@@ -50,6 +49,7 @@ pub struct FlowMetrics {
     budget: SeriesBudget,
     flows: BoundedFamily<FlowLabels>,
     rejections: BoundedFamily<RejectionLabels>,
+    failures: BoundedFamily<FailureLabels>,
     drops: BoundedFamily<DropLabels>,
     overflows: BoundedFamily<OverflowLabels>,
     syn_retransmits: BoundedFamily<PeerLabels>,
@@ -85,6 +85,8 @@ impl FlowMetrics {
             "Rejected flows",
             limit("meshtracer_flow_rejections_total"),
         );
+        let failures =
+            BoundedFamily::register(registry, "failures", "Failed requests", limit("meshtracer_failures_total"));
         let drops = BoundedFamily::register(
             registry,
             "drops",
@@ -136,6 +138,7 @@ impl FlowMetrics {
             budget: SeriesBudget::new(max_series, scraped),
             flows,
             rejections,
+            failures,
             drops,
             overflows,
             syn_retransmits,
@@ -154,19 +157,21 @@ impl FlowMetrics {
     pub fn record(&mut self, record: &Record) {
         match record {
             Record::Flow(flow) => self.count_flow(flow),
+            Record::Failure(failure) => self.count_failure(failure),
             Record::End(end) => self.count_end(end),
             Record::Drops(drops) => self.count_drops(drops),
             // A connection attempt is counted when it ends. The metrics of facts are in `DaemonMetrics`.
-            Record::Connecting(_) | Record::Failure(_) | Record::Facts(_) | Record::Request { .. } => {}
+            Record::Connecting(_) | Record::Facts(_) | Record::Request { .. } => {}
         }
     }
 
     /// Removes the evicted series from their families.
     fn evict(&mut self, at: Ktime) {
-        let Self { budget, flows, rejections, drops, overflows, syn_retransmits, .. } = self;
+        let Self { budget, flows, rejections, failures, drops, overflows, syn_retransmits, .. } = self;
         for labels in budget.take_evicted() {
             flows.evict(&labels, at, budget);
             rejections.evict(&labels, at, budget);
+            failures.evict(&labels, at, budget);
             drops.evict(&labels, at, budget);
             overflows.evict(&labels, at, budget);
             syn_retransmits.evict(&labels, at, budget);
@@ -182,6 +187,7 @@ impl FlowMetrics {
         let before = Ktime(now.0.saturating_sub(IDLE.as_nanos() as u64));
         self.flows.expire(before, &mut self.budget);
         self.rejections.expire(before, &mut self.budget);
+        self.failures.expire(before, &mut self.budget);
         self.drops.expire(before, &mut self.budget);
         self.overflows.expire(before, &mut self.budget);
         self.syn_retransmits.expire(before, &mut self.budget);
@@ -193,6 +199,10 @@ impl FlowMetrics {
         let reason = verdict.reason.map_or(labels::UNKNOWN, verdict::Reason::code);
         let route = RouteLabels { reporter: record.reporter.code(), class };
         self.update_open_flows(record, &route);
+        // If the flow was already rejected, its failed request is counted.
+        if !matches!(record.revises, Some((Class::Rejected, _))) {
+            self.count_failure(record);
+        }
         if let Some((class, reason)) = record.revises {
             let from = reason.map_or(class.code(), verdict::Reason::code);
             let to = verdict.reason.map_or(verdict.class.code(), verdict::Reason::code);
@@ -204,16 +214,7 @@ impl FlowMetrics {
         let owner = &RecordOwner::of(record);
         let peers = PeerLabels::of(record);
         if verdict.class == Class::Rejected {
-            let kernel_reason = verdict.kernel.as_deref().map(|kernel| Cow::Owned(kernel.to_owned()));
-            let cause = || verdict.cause().map_or(labels::UNKNOWN, verdict::Cause::code).into();
-            let cause = kernel_reason.unwrap_or_else(cause);
-            self.rejections.add(
-                RejectionLabels { peers: peers.clone(), reason, cause },
-                1,
-                at,
-                owner,
-                &mut self.budget,
-            );
+            self.rejections.add(RejectionLabels::of(record), 1, at, owner, &mut self.budget);
         }
         if record.syn_retransmits > 0 {
             self.syn_retransmits.add(peers.clone(), u64::from(record.syn_retransmits), at, owner, &mut self.budget);
@@ -239,6 +240,14 @@ impl FlowMetrics {
             let expected = verdict.candidates.first().map_or(labels::UNKNOWN, |candidate| candidate.reason.code());
             self.contradictions.get_or_create(&ReasonLabels { reason: expected }).inc();
         }
+    }
+
+    /// Counts the failed requests of a record, if it has any.
+    fn count_failure(&mut self, record: &FlowRecord) {
+        let Some(failure) = &record.failure else { return };
+        let labels = FailureLabels::of(record, failure);
+        self.failures.add(labels, failure.count, record.at, &RecordOwner::of(record), &mut self.budget);
+        self.evict(record.at);
     }
 
     /// Counts dropped packets. The label `reporter` is `source` if a pod on this node sent the packets, and

@@ -6,9 +6,9 @@ use arcstr::literal;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder};
 use std::borrow::Cow;
 use tracer_api::PublicCode;
-use tracer_engine::record::{Attribution, FlowRecord, Party};
+use tracer_engine::record::{Attribution, Failure, FlowRecord, Party};
 use tracer_istio::net::Name;
-use tracer_istio::verdict::Security;
+use tracer_istio::verdict::{Cause, Reason, Security, Symptom};
 
 /// The placeholder for a label value that the record lacks, such as the workload of an external client.
 pub(super) const UNKNOWN: &str = "unknown";
@@ -52,6 +52,16 @@ pub(super) struct RejectionLabels {
     pub(super) reason: &'static str,
     /// A code of `docs/reasons.md`, or the kernel's name of a drop reason.
     pub(super) cause: Cow<'static, str>,
+    pub(super) traffic: &'static str,
+}
+
+/// The labels of failed requests. The `reason` of an application's own error is the symptom `application-error`.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
+pub(super) struct FailureLabels {
+    #[prometheus(flatten)]
+    pub(super) rejection: RejectionLabels,
+    /// Envoy's flags, or `-`. The name and the values are those of Istio's metrics.
+    pub(super) response_flags: &'static str,
 }
 
 /// The labels of connection attempts that the kernel dropped because of a full accept queue.
@@ -196,13 +206,47 @@ impl BoundedLabels for FlowLabels {
     }
 }
 
+impl RejectionLabels {
+    pub(super) fn of(record: &FlowRecord) -> Self {
+        let verdict = &record.verdict;
+        let kernel_reason = verdict.kernel.as_deref().map(|kernel| Cow::Owned(kernel.to_owned()));
+        Self {
+            peers: PeerLabels::of(record),
+            reason: verdict.reason.map_or(UNKNOWN, Reason::code),
+            cause: kernel_reason.unwrap_or_else(|| verdict.cause().map_or(UNKNOWN, Cause::code).into()),
+            traffic: record.traffic.code(),
+        }
+    }
+}
+
 impl BoundedLabels for RejectionLabels {
     fn without_names(&self) -> Self {
         Self { peers: self.peers.without_names(), ..self.clone() }
     }
 
     fn all_other() -> Self {
-        Self { peers: PeerLabels::all_other(), reason: OTHER, cause: OTHER.into() }
+        Self { peers: PeerLabels::all_other(), reason: OTHER, cause: OTHER.into(), traffic: OTHER }
+    }
+}
+
+impl FailureLabels {
+    pub(super) fn of(record: &FlowRecord, failure: &Failure) -> Self {
+        let mut rejection = RejectionLabels::of(record);
+        if let Some(symptom @ Symptom::ApplicationError) = record.symptom {
+            // The verdict describes the route, which worked.
+            (rejection.reason, rejection.cause) = (symptom.code(), UNKNOWN.into());
+        }
+        Self { rejection, response_flags: failure.response_flag.unwrap_or("-") }
+    }
+}
+
+impl BoundedLabels for FailureLabels {
+    fn without_names(&self) -> Self {
+        Self { rejection: self.rejection.without_names(), response_flags: self.response_flags }
+    }
+
+    fn all_other() -> Self {
+        Self { rejection: RejectionLabels::all_other(), response_flags: OTHER }
     }
 }
 

@@ -67,6 +67,9 @@ impl BatchEncoder {
 pub(super) fn to_log_record(record: &OutputRecord) -> LogRecord {
     let time = unix_nanoseconds(record.time());
     match record.to_public() {
+        Some(public) if public.is_failure() => {
+            log_record(time, SeverityNumber::Warn, "mesh_tracer.failure", record.line(), flow_attributes(&public))
+        }
         Some(public) => {
             let is_rejected = public.class == "rejected";
             let severity = if is_rejected { SeverityNumber::Warn } else { SeverityNumber::Info };
@@ -107,6 +110,8 @@ fn flow_attributes(record: &Record) -> Vec<KeyValue> {
         if record.reporter == "source" { (from_namespace, from_pod) } else { (to_namespace, to_pod) };
     let known = |value: Option<&str>| value.map(text);
     let number = |value: u64| Some(Value::IntValue(i64::try_from(value).unwrap_or(i64::MAX)));
+    let failure = record.failure.as_deref();
+    let count = number(record.flow_count());
     let attributes = [
         ("source.address", Some(text(client.ip.to_string()))),
         ("source.port", number(client.port.into())),
@@ -129,7 +134,12 @@ fn flow_attributes(record: &Record) -> Vec<KeyValue> {
         ("mesh_tracer.reporter", known(Some(&record.reporter))),
         ("mesh_tracer.traffic", known(Some(&record.traffic))),
         ("mesh_tracer.flow.id", known(Some(&record.id))),
-        ("mesh_tracer.flow.count", number(record.flow_count())),
+        ("mesh_tracer.flow.count", count.clone().filter(|_| !record.is_failure())),
+        ("mesh_tracer.failure.count", count.filter(|_| failure.is_some())),
+        ("mesh_tracer.symptom", known(record.symptom.as_ref().map(|symptom| &*symptom.code))),
+        ("mesh_tracer.response_flag", known(failure.and_then(|failure| failure.response_flag.as_deref()))),
+        ("http.response.status_code", failure.and_then(|failure| number(failure.status?.into()))),
+        ("rpc.grpc.status_code", failure.and_then(|failure| number(failure.grpc_status?.into()))),
     ];
     attributes.into_iter().filter_map(|(key, value)| Some(attribute(key, value?))).collect()
 }

@@ -2,10 +2,11 @@
 //! `tests/export`.
 
 use super::*;
-use crate::recorded_flows::recorded_flows;
+use crate::recorded_flows::{recorded_flows, to_failure};
 use std::net::{IpAddr, Ipv4Addr};
 use tracer_engine::record::{Attribution, FlowId};
 use tracer_engine::socket::Handshake;
+use tracer_istio::verdict::{Reason, Symptom};
 use tracer_istio::walk::outcome::{Call, ClientBytes, MaybeKnown};
 
 fn origin() -> Arc<Origin> {
@@ -150,4 +151,27 @@ fn calls_with_different_hosts_have_summaries_of_their_own() {
         }
         assert_eq!(summaries.take_all().len(), expected, "{hosts:?}");
     }
+}
+
+#[test]
+fn exports_a_failure_of_any_class_without_counting_a_flow() {
+    use opentelemetry_proto::tonic::common::v1::any_value::Value;
+    use opentelemetry_proto::tonic::logs::v1::SeverityNumber;
+    let mut failure = to_failure(recorded_flows(|_| true).remove(0), Reason::ServiceVip);
+    failure.symptom = Some(Symptom::ApplicationError);
+    let (sender, receiver) = sync_channel(1);
+    let summaries = FlowSummaries::new(Duration::from_mins(1));
+    let mut exporter =
+        RecordExporter { sender, full: Vec::new(), summaries, next_flush: Ktime(0), counts: Arc::default() };
+    let epoch = Epoch::from_boot("2026-11-23T10:00:00Z".parse().unwrap());
+    exporter.push(&OutputRecord::from_flow(Box::new(failure), None, &origin(), epoch));
+    let Ok(ExportMessage::Record(record)) = receiver.try_recv() else { panic!("the failure was not exported") };
+    let log = to_log_record(&record);
+    assert_eq!((&*log.event_name, log.severity_number()), ("mesh_tracer.failure", SeverityNumber::Warn));
+    let value = |key: &str| log.attributes.iter().find(|attribute| attribute.key == key)?.value.clone()?.value;
+    assert_eq!(value("mesh_tracer.flow.count"), None);
+    assert_eq!(value("mesh_tracer.failure.count"), Some(Value::IntValue(7)));
+    assert_eq!(value("http.response.status_code"), Some(Value::IntValue(503)));
+    assert_eq!(value("mesh_tracer.response_flag"), Some(Value::StringValue("UC".to_owned())));
+    assert_eq!(value("mesh_tracer.symptom"), Some(Value::StringValue("application-error".to_owned())));
 }

@@ -1,0 +1,134 @@
+//! Answers to the socket's questions that need the facts. They run on the engine's thread.
+
+use tracer_api::{ExplainAnswer, FailedCall, Fixes, JsonLine, Origin, Refusal};
+use tracer_engine::Engine;
+use tracer_engine::explain::explain_flow;
+use tracer_engine::record::FlowRecord;
+use tracer_istio::explain::{add_new, find_caveats, find_fact_caveats};
+use tracer_istio::fix::RejectedCall;
+use tracer_istio::mesh::index::Index;
+use tracer_istio::net::Ktime;
+use tracer_istio::verdict::{Cause, Reason, Symptom};
+use tracer_istio::walk;
+use tracer_istio::walk::outcome::{Call, Caveat};
+
+/// The maximum number of calls in one `EngineQuestion::Fix`. The engine ignores further calls, because kernel events
+/// have to wait while it looks for fixes.
+const FIXABLE_CALLS: usize = 128;
+
+/// Explains a flow or a failure with the current facts.
+pub(super) fn explain(engine: &mut Engine, flow: &FlowRecord, origin: &Origin) -> ExplainAnswer {
+    // `explain_flow` reports changed facts if the simulation repeats none of the remaining outcomes. That proves
+    // nothing for an outcome that no simulation has.
+    let mut flow = flow.clone();
+    let has_calls = !flow.simulation.calls.is_empty();
+    flow.simulation.remaining.retain(|outcome| has_calls && is_predictable(outcome.reason, outcome.cause));
+    let answer = ExplainAnswer::for_flow(&explain_flow(engine.index(), &flow), &flow, origin);
+    // A change of the route does not repair the application's own error.
+    if answer.patch.is_some() || flow.symptom == Some(Symptom::ApplicationError) {
+        return answer;
+    }
+    let rejected = match &flow.simulation.calls[..] {
+        [call] => RejectedCall::new(call, &flow.verdict, flow.simulation.as_of),
+        _ => None,
+    };
+    answer.with_fix(&engine.fix(rejected.as_slice()))
+}
+
+/// Finds fixes for these calls, with the current facts. The daemon of any node may have reported the calls.
+pub(super) fn find_fixes(engine: &mut Engine, calls: &[FailedCall], as_of: Ktime) -> JsonLine {
+    let calls = calls.iter().take(FIXABLE_CALLS).cloned().map(FailedCall::into_call).collect::<Option<Vec<_>>>();
+    let Some(calls) = calls else {
+        let error = "cannot read the reason of a call; use the same version of mesh-tracer as the daemon".to_owned();
+        return Refusal { error }.to_line();
+    };
+    let rejected =
+        calls.iter().map(|(call, reason, cause)| RejectedCall { call, reason: *reason, cause: *cause, as_of });
+    let rejected: Vec<_> = rejected.collect();
+    let fix = engine.fix(&rejected);
+    let caveats = rejected.iter().map(|&RejectedCall { call, reason, cause, as_of }| {
+        let caveats = if is_predictable(reason, cause) {
+            find_caveats(engine.index(), call, reason, as_of)
+        } else {
+            find_route_caveats(engine.index(), call, as_of)
+        };
+        caveats.iter().map(ToString::to_string).collect()
+    });
+    Fixes::new(&fix, caveats.collect()).to_line()
+}
+
+/// Returns the caveats of a call, without comparing its simulation with a recorded reason.
+fn find_route_caveats(index: &Index, call: &Call, as_of: Ktime) -> Vec<Caveat> {
+    let mut caveats = find_fact_caveats(index, call, as_of);
+    add_new(&mut caveats, walk::walk(index, call, as_of).into_iter().flat_map(|outcome| outcome.caveats));
+    caveats
+}
+
+/// Returns whether the facts alone lead to this reason. The other reasons need evidence from the kernel.
+fn is_predictable(reason: Reason, cause: Option<Cause>) -> bool {
+    use Reason as R;
+    let needs_evidence = matches!(
+        reason,
+        R::AppNotListening
+            | R::Refused
+            | R::TimedOut
+            | R::Unreachable
+            | R::Abandoned
+            | R::Dropped
+            | R::StalePodIp
+            | R::KeepAliveRace
+            | R::ServerTerminating
+            | R::ServerCrashed
+            | R::ListenerDrained
+            | R::CircuitBreakerOpen
+            | R::RouteTimeout
+            | R::ProxyIdleTimeout
+            | R::MeshHandshakeFailed
+            | R::ConnectionStateLost
+            | R::PacketsLost
+            | R::AppMtls
+            | R::NoPayload
+            | R::FactsContradictEvidence
+            | R::FactsMissing
+    );
+    !needs_evidence && !matches!(cause, Some(Cause::OutliersEjected | Cause::HostUnknown))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::recorded_flows::{recorded_flows, to_failure};
+    use tracer_engine::EngineConfig;
+    use tracer_istio::verdict::{CandidateReason, Class};
+
+    const CHANGED: &str = "the facts have changed";
+
+    fn routed_flow() -> FlowRecord {
+        recorded_flows(|flow| flow.verdict.class != Class::Rejected && flow.simulation.calls.len() == 1).remove(0)
+    }
+
+    #[test]
+    fn reports_changed_facts_only_for_a_reason_that_facts_can_show() {
+        let mut engine = Engine::new(EngineConfig::default());
+        for (reason, is_changed) in
+            [(Reason::AppNotListening, false), (Reason::KeepAliveRace, false), (Reason::NoVirtualHost, true)]
+        {
+            let call = FailedCall::from_flow(&to_failure(routed_flow(), reason)).unwrap();
+            let fixes = find_fixes(&mut engine, &[call], Ktime(0));
+            assert_eq!(fixes.contains(CHANGED), is_changed, "{reason}: {fixes}");
+        }
+    }
+
+    #[test]
+    fn explains_a_failure_without_a_call() {
+        let mut failure = to_failure(routed_flow(), Reason::KeepAliveRace);
+        failure.simulation.calls.clear();
+        failure.simulation.remaining.push(CandidateReason { reason: Reason::ServiceVip, cause: None });
+        let origin = Origin { node: "n1".into(), started: jiff::Timestamp::UNIX_EPOCH };
+        let answer = explain(&mut Engine::new(EngineConfig::default()), &failure, &origin);
+        assert_eq!(answer.reason.as_deref(), Some("keep-alive-race"));
+        assert!(answer.explanation.ends_with("It was idle for 50 ms."), "{}", answer.explanation);
+        assert_eq!(answer.failure.unwrap().response_flag.as_deref(), Some("UC"));
+        assert!(!answer.caveats.iter().any(|caveat| caveat.contains(CHANGED)), "{:?}", answer.caveats);
+    }
+}

@@ -1,0 +1,150 @@
+//! Tests what the daemon still knows after healthy traffic has filled its backlog and its journal.
+
+use super::{END, Served, next};
+use crate::sample::{application_error, epoch, failure, healthy, origin, rejected};
+use jiff::Timestamp;
+use serde_json::json;
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tracer_api::{Loss, SearchTexts};
+use tracer_daemon::config::JournalTarget;
+use tracer_daemon::sink::RecordHub;
+use tracer_daemon::sink::journal::Journal;
+use tracer_engine::record::{FlowId, FlowRecord, VerdictScope};
+use tracer_istio::net::Ktime;
+use tracer_recording::journal::{failure_journal, predecessor};
+use tracer_recording::output::OutputRecord;
+
+/// Room for a few hundred records.
+const SMALL: u64 = 400_000;
+
+fn time(second: u64) -> Timestamp {
+    epoch().at(Ktime(0) + Duration::from_secs(second))
+}
+
+/// Returns a record whose id is its time in seconds.
+fn at(second: u64, record: FlowRecord) -> Arc<OutputRecord> {
+    let record = FlowRecord { at: Ktime(0) + Duration::from_secs(second), id: FlowId(second), ..record };
+    OutputRecord::from_flow(Box::new(record), None, &origin(), epoch())
+}
+
+fn open(path: &Path, size: u64) -> (Journal, Arc<RecordHub>) {
+    let journal = Journal::open(JournalTarget::File(path.to_owned()), size).unwrap().with_failure_journal(size);
+    let hub = RecordHub::with_journal(origin(), journal.files());
+    (journal, hub)
+}
+
+/// Passes records to the hub and the journal, as the daemon does, and waits until they are written.
+fn run_daemon(path: &Path, size: u64, records: &[Arc<OutputRecord>]) -> Arc<RecordHub> {
+    let (journal, hub) = open(path, size);
+    let (mut queue, thread) = journal.start(|| ()).unwrap();
+    hub.publish(records);
+    for record in records {
+        queue.push(record);
+    }
+    drop(queue);
+    thread.join().unwrap();
+    hub
+}
+
+/// Returns the ids of the records since this second. Notices of loss are `Err`.
+async fn ask_since(served: &Served, second: u64, texts: &[&[&str]]) -> Vec<Result<u64, Loss>> {
+    let request = json!({"observe": {"backlog": "all", "follow": false, "since": time(second), "texts": texts}});
+    let mut lines = served.ask(&request.to_string()).await;
+    let mut ids = Vec::new();
+    while let Some(id) = next(&mut lines).await {
+        ids.push(id);
+    }
+    assert_eq!(ids.pop(), END);
+    ids
+}
+
+#[tokio::test]
+async fn failures_outlast_healthy_traffic_and_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("flows.jsonl");
+    let record = |second| match second {
+        1 | 3590 => at(second, failure(3)),
+        2 => at(second, rejected()),
+        3 => at(second, application_error(1)),
+        _ => at(second, healthy()),
+    };
+    run_daemon(&path, SMALL, &(1..=3600).map(record).collect::<Vec<_>>());
+    let (_journal, hub) = open(&path, SMALL);
+    let complete = hub.journal().journal_since().unwrap();
+    assert!(time(3000) < complete && complete < time(3590), "{complete}");
+    assert!(hub.failures_since() <= time(1), "{}", hub.failures_since());
+
+    let served = Served::with_hub(hub);
+    let ids: Vec<_> = ask_since(&served, 0, &[]).await.into_iter().map(Result::unwrap).collect();
+    assert_eq!(ids[..3], [1, 2, 3]);
+    assert!(time(ids[3]) <= complete);
+    assert_eq!(ids[3..], (ids[3]..=3600).collect::<Vec<_>>());
+    assert_eq!(ask_since(&served, 2, &[&["keep-alive-race", "application-error"], &["es-2"]]).await, [Ok(3), Ok(3590)]);
+}
+
+#[tokio::test]
+async fn sends_each_record_once_whether_it_is_in_a_file_or_in_memory() {
+    let dir = tempfile::tempdir().unwrap();
+    let record = |second: u64| at(second, if second.is_multiple_of(7) { failure(1) } else { healthy() });
+    // The journal has several steps of the search for its first relevant line.
+    let hub = run_daemon(&dir.path().join("flows.jsonl"), 64 << 20, &(1..=4000).map(record).collect::<Vec<_>>());
+    // These records still wait for the journal.
+    hub.publish(&[record(4001), record(4004)]);
+    let served = Served::with_hub(hub);
+    for since in [1, 1900, 3999] {
+        let expected: Vec<_> = (since..=4001).chain([4004]).map(Ok).collect();
+        assert_eq!(ask_since(&served, since, &[]).await, expected);
+    }
+
+    let request = json!({"observe": {"backlog": "all", "follow": true, "since": time(4004)}});
+    let mut lines = served.ask(&request.to_string()).await;
+    assert_eq!([next(&mut lines).await, next(&mut lines).await], [Some(Ok(4004)), END]);
+    served.publish([5000]);
+    assert_eq!(next(&mut lines).await, Some(Ok(5000)));
+}
+
+#[tokio::test]
+async fn keeps_failures_in_memory_without_a_journal() {
+    let served = Served::start();
+    let flow = OutputRecord::from_flow(Box::new(FlowRecord { id: FlowId(1), ..healthy() }), None, &origin(), epoch());
+    served.hub.publish(&[at(1, failure(2)), flow, at(2, rejected())]);
+    let is_failure = |record: &FlowRecord| record.scope == VerdictScope::Failure;
+    assert!(served.hub.find(&origin().record_id(FlowId(1)), is_failure).unwrap().flow().is_some_and(is_failure));
+
+    served.hub.publish(&(3..3000).map(|second| at(second, healthy())).collect::<Vec<_>>());
+    assert_eq!(ask_since(&served, 0, &[&["rejected"]]).await, [Ok(1), Ok(2)]);
+    assert_eq!((served.hub.journal().journal_since(), served.hub.failures_since()), (None, origin().started));
+    for (id, expected) in [(1, r#"{"explained":1}"#), (2, r#"{"explained":2}"#), (3, "no longer")] {
+        let request = json!({"explain": origin().record_id(FlowId(id))});
+        let answer = served.ask(&request.to_string()).await.next_line().await.unwrap().unwrap();
+        assert!(answer.contains(expected), "{answer}");
+    }
+}
+
+#[test]
+fn a_flood_of_failures_keeps_the_size_limit_and_moves_the_time_of_completeness() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("flows.jsonl");
+    let hub = run_daemon(&path, SMALL, &(1..=3000).map(|second| at(second, failure(1))).collect::<Vec<_>>());
+    let size = |path: &Path| fs::metadata(path).unwrap().len();
+    assert!(size(&failure_journal(&path)) + size(&predecessor(&failure_journal(&path))) <= SMALL / 4);
+    assert_eq!(hub.failures_since(), time(3000 - 2048), "the memory reaches further back than these small files");
+    assert!(open(&path, SMALL).1.failures_since() > time(2500));
+}
+
+#[test]
+fn skips_damaged_lines_and_escapes_control_characters() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("flows.jsonl");
+    let line = |second| at(second, healthy()).line().to_string();
+    let long = line(2).replace("es-2", &"x".repeat(3 << 20));
+    fs::write(predecessor(&path), [line(1), long, line(3)[..200].to_owned()].concat()).unwrap();
+    let forged = line(5).replace("es-2", "\u{1b}[2J");
+    fs::write(&path, [line(4), "\0\0garbage\n\n".to_owned(), forged, line(6)[..200].to_owned()].concat()).unwrap();
+    let (mut search, _) = open(&path, 64 << 20).1.search(Timestamp::MIN, &SearchTexts::default());
+    let found = String::from_utf8(search.next_chunk(usize::MAX)).unwrap();
+    assert_eq!(found, [line(1), line(4), line(5).replace("es-2", "\\u001b[2J")].concat());
+}
