@@ -2,6 +2,14 @@
 
 use std::fmt::{self, Write as _};
 
+/// Returns the reasons that `Alert::Failed` reports even if they arrive as rejected flows, as a regular expression.
+macro_rules! request_reasons {
+    () => {
+        "keep-alive-race|server-terminating|server-crashed|listener-drained|circuit-breaker-open|route-timeout|\
+         proxy-idle-timeout|mesh-handshake-failed|connection-state-lost|packets-lost"
+    };
+}
+
 /// An alert. Its name must not change, because manifests and runbooks refer to it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Alert {
@@ -67,18 +75,30 @@ impl Alert {
 
     pub(crate) fn expression(self) -> &'static str {
         match self {
-            Alert::Rejected => {
+            Alert::Rejected => concat!(
                 "sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason, cause) \
-                 (rate(meshtracer_flow_rejections_total{reason!~\"app-not-listening|refused|timed-out|unreachable|abandoned|dropped|stale-pod-ip\"}[5m])) > 0"
-            }
+                 (rate(meshtracer_flow_rejections_total{reason!~\"app-not-listening|refused|timed-out|unreachable|abandoned|dropped|stale-pod-ip|",
+                request_reasons!(),
+                "\"}[5m])) > 0"
+            ),
+            // A starting pod refuses the kubelet's probes, and the kubelet reports a probe that keeps failing.
             Alert::Unanswered => {
                 "sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason) \
-                 (rate(meshtracer_flow_rejections_total{reason=~\"app-not-listening|refused|timed-out|unreachable|abandoned|stale-pod-ip\"}[5m])) > 0"
+                 (rate(meshtracer_flow_rejections_total{reason=~\"app-not-listening|refused|timed-out|unreachable|abandoned|stale-pod-ip\",traffic!=\"probe\"}[5m])) > 0"
             }
-            Alert::Failed => {
+            // `unless` leaves out the failures for which an alert on rejected flows already fires.
+            Alert::Failed => concat!(
                 "sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason, cause) \
-                 (rate(meshtracer_failures_total{reason!=\"application-error\"}[5m])) > 0"
-            }
+                 (rate(meshtracer_failures_total{reason!=\"application-error\",traffic!=\"probe\"}[5m])) > 0 \
+                 unless on (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason) \
+                 rate(meshtracer_flow_rejections_total{reason!~\"",
+                request_reasons!(),
+                "\",traffic!=\"probe\"}[5m]) > 0 \
+                 or sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason, cause) \
+                 (rate(meshtracer_flow_rejections_total{reason=~\"",
+                request_reasons!(),
+                "\",traffic!=\"probe\"}[5m])) > 0"
+            ),
             Alert::Dropped => {
                 "sum by (reason, destination_workload, destination_workload_namespace) (rate(meshtracer_drops_total{reason!=\"NO_SOCKET\"}[5m])) > 0"
             }

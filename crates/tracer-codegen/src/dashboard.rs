@@ -1,9 +1,9 @@
 //! Generates the Grafana dashboard from the table `ROWS`. A system test runs each query on a real Prometheus, to check
 //! that every panel shows data.
 //!
-//! Users can click on a series of `meshtracer_flows_total` or `meshtracer_flow_rejections_total`. If the series has one
-//! of the labels in `FLOW_LABELS`, Grafana offers a link to the matching flows in VictoriaLogs. If the series has the
-//! label `reason`, a second link leads to the explanation of this reason.
+//! Users can click on a series of flows, rejections or failures. If the series has one of the labels in `FLOW_LABELS`,
+//! Grafana offers a link to the matching records in VictoriaLogs. If the series has the label `reason`, a second link
+//! leads to the explanation of this reason.
 
 use serde_json::{Value, json};
 
@@ -59,8 +59,13 @@ impl Panel {
 const PAIR: &str =
     "{{source_workload_namespace}}/{{source_workload}} -> {{destination_workload_namespace}}/{{destination_workload}}";
 
+/// The legend of failures. They are not reduced to one node's report, because each node sees failures that the other
+/// cannot see.
+const PAIR_AT_REPORTER: &str = "{{source_workload_namespace}}/{{source_workload}} -> \
+    {{destination_workload_namespace}}/{{destination_workload}} (Service {{destination_service_name}}), at the {{reporter}}";
+
 /// The rows, each with a title and its panels.
-const ROWS: [(&str, &[Panel]); 4] = [
+const ROWS: [(&str, &[Panel]); 5] = [
     (
         "Flows",
         &[
@@ -84,6 +89,32 @@ const ROWS: [(&str, &[Panel]); 4] = [
                 "percentunit",
                 "mutual TLS",
                 r#"sum(rate(meshtracer_flows_total{traffic="app",connection_security_policy="mutual_tls",destination_workload_namespace=~"$namespace"}[$__rate_interval])) / sum(rate(meshtracer_flows_total{traffic="app",destination_workload_namespace=~"$namespace"}[$__rate_interval])) or vector(0)"#,
+            ),
+        ],
+    ),
+    (
+        "Failed requests",
+        &[
+            panel(
+                "Failed, by reason and response flag",
+                "The client's node (source) and the server's node (destination) can both count a request, each with the reason that it can see.",
+                "reqps",
+                "{{reason}} ({{cause}}) {{response_flags}}, at the {{reporter}}",
+                r#"sum by (reporter, reason, cause, response_flags) (rate(meshtracer_failures_total{reason!="application-error",traffic!="probe",destination_workload_namespace=~"$namespace"}[$__rate_interval]) or rate(meshtracer_failures_total{reason!="application-error",traffic!="probe",destination_service_namespace=~"$namespace"}[$__rate_interval]))"#,
+            ),
+            panel(
+                "Pairs with the most failures",
+                "`mesh-tracer why NAMESPACE/WORKLOAD` shows how to fix them.",
+                "reqps",
+                PAIR_AT_REPORTER,
+                r#"topk(10, sum by (reporter, source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, destination_service_name) (rate(meshtracer_failures_total{reason!="application-error",traffic!="probe",destination_workload_namespace=~"$namespace"}[$__rate_interval]) or rate(meshtracer_failures_total{reason!="application-error",traffic!="probe",destination_service_namespace=~"$namespace"}[$__rate_interval])))"#,
+            ),
+            panel(
+                "Errors of applications",
+                "The mesh delivered these requests, and the application answered with an error.",
+                "reqps",
+                PAIR_AT_REPORTER,
+                r#"topk(10, sum by (reporter, source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, destination_service_name) (rate(meshtracer_failures_total{reason="application-error",traffic!="probe",destination_workload_namespace=~"$namespace"}[$__rate_interval]) or rate(meshtracer_failures_total{reason="application-error",traffic!="probe",destination_service_namespace=~"$namespace"}[$__rate_interval])))"#,
             ),
         ],
     ),
@@ -197,7 +228,8 @@ const LOGS_PLUGIN: &str = "victoriametrics-logs-datasource";
 fn series_links(panel: &Panel) -> Vec<Value> {
     let has_label = |label: &str| panel.legend.contains(&format!("{{{{{label}}}}}"));
     let mut links = Vec::new();
-    if panel.query.contains("meshtracer_flow") {
+    let has_failures = panel.query.contains("meshtracer_failures");
+    if has_failures || panel.query.contains("meshtracer_flow") {
         let labels = FLOW_LABELS.iter().filter(|(label, _)| has_label(label));
         let filters = labels.map(|(label, attribute)| format!(r#"{attribute}:="${{__field.labels.{label}}}""#));
         let mut filters: Vec<_> = filters.collect();
@@ -207,6 +239,14 @@ fn series_links(panel: &Panel) -> Vec<Value> {
             filters.push(r#"mesh_tracer.destination.namespace:~"^(${namespace})$""#.to_owned());
             if panel.query.contains(r#"traffic="app""#) {
                 filters.push(r#"mesh_tracer.traffic:="app""#.to_owned());
+            }
+            if panel.query.contains(r#"reason="application-error""#) {
+                filters.push(r#"mesh_tracer.symptom:="application-error""#.to_owned());
+            } else if has_failures {
+                filters.push(r#"mesh_tracer.class:="rejected" mesh_tracer.failure.count:*"#.to_owned());
+            } else {
+                // A failure is no flow, so it lacks this attribute.
+                filters.push("mesh_tracer.flow.count:*".to_owned());
             }
             if panel.query.contains("meshtracer_flow_rejections") {
                 filters.push(r#"mesh_tracer.class:="rejected""#.to_owned());
