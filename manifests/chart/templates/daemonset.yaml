@@ -137,7 +137,8 @@ spec:
           medium: Memory
           sizeLimit: 1Mi
       # The journal and the inventory of connections remain when the pod is replaced, so the new daemon knows recent
-      # flows. `--journal-size` limits the journal. The inventory takes up to 5 MB.
+      # flows. `--journal-size` limits the journal, and the failure journal takes up to a quarter of that size in addition.
+      # The inventory takes up to 5 MB.
       - name: journal
         hostPath:
           path: /var/log/mesh-tracer

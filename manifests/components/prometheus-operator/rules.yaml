@@ -16,7 +16,7 @@ spec:
         sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, destination_service_name, destination_service_namespace, reason, cause) (rate(meshtracer_flow_rejections_total{reporter="source"}[5m]) or rate(meshtracer_flow_rejections_total{reporter="destination",source_workload="unknown"}[5m]))
     - alert: MeshTracerFlowsRejected
       expr: >-
-        sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason, cause) (rate(meshtracer_flow_rejections_total{reason!~"app-not-listening|refused|timed-out|unreachable|abandoned|dropped|stale-pod-ip"}[5m])) > 0
+        sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason, cause) (rate(meshtracer_flow_rejections_total{reason!~"app-not-listening|refused|timed-out|unreachable|abandoned|dropped|stale-pod-ip|keep-alive-race|server-terminating|server-crashed|listener-drained|circuit-breaker-open|route-timeout|proxy-idle-timeout|mesh-handshake-failed|connection-state-lost|packets-lost"}[5m])) > 0
       for: 5m
       labels:
         severity: warning
@@ -29,7 +29,7 @@ spec:
           docs/reasons.md#{{ $labels.reason }}
     - alert: MeshTracerFlowsUnanswered
       expr: >-
-        sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason) (rate(meshtracer_flow_rejections_total{reason=~"app-not-listening|refused|timed-out|unreachable|abandoned|stale-pod-ip"}[5m])) > 0
+        sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason) (rate(meshtracer_flow_rejections_total{reason=~"app-not-listening|refused|timed-out|unreachable|abandoned|stale-pod-ip",traffic!="probe"}[5m])) > 0
       for: 5m
       labels:
         severity: warning
@@ -42,7 +42,7 @@ spec:
           docs/reasons.md#{{ $labels.reason }}
     - alert: MeshTracerRequestsFailed
       expr: >-
-        sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason, cause) (rate(meshtracer_failures_total{reason!="application-error"}[5m])) > 0
+        sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason, cause) (rate(meshtracer_failures_total{reason!="application-error",traffic!="probe"}[5m])) > 0 unless on (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason) rate(meshtracer_flow_rejections_total{reason!~"keep-alive-race|server-terminating|server-crashed|listener-drained|circuit-breaker-open|route-timeout|proxy-idle-timeout|mesh-handshake-failed|connection-state-lost|packets-lost",traffic!="probe"}[5m]) > 0 or sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason, cause) (rate(meshtracer_flow_rejections_total{reason=~"keep-alive-race|server-terminating|server-crashed|listener-drained|circuit-breaker-open|route-timeout|proxy-idle-timeout|mesh-handshake-failed|connection-state-lost|packets-lost",traffic!="probe"}[5m])) > 0
       for: 5m
       labels:
         severity: warning
