@@ -151,7 +151,7 @@ fn all_codes_are_as_published() {
         record.symptom = Some(*symptom);
         take(&record, "/symptom/code");
     }
-    for scope in [VerdictScope::Connection, VerdictScope::FirstRequest] {
+    for scope in [VerdictScope::Connection, VerdictScope::FirstRequest, VerdictScope::Failure] {
         record.scope = scope;
         take(&record, "/scope");
     }
@@ -209,7 +209,7 @@ fn all_codes_are_as_published() {
     assert_eq!(json, published);
 }
 
-const EVIDENCE: [EvidenceKind; 17] = [
+const EVIDENCE: [EvidenceKind; 20] = [
     EvidenceKind::Captured,
     EvidenceKind::UpstreamConnect,
     EvidenceKind::FirstBytes,
@@ -226,6 +226,9 @@ const EVIDENCE: [EvidenceKind; 17] = [
     EvidenceKind::Abandoned,
     EvidenceKind::Refused,
     EvidenceKind::Silent,
+    EvidenceKind::Answer,
+    EvidenceKind::Closed,
+    EvidenceKind::Retransmit,
     EvidenceKind::Unconfirmed,
 ];
 
