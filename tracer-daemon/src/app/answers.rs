@@ -99,6 +99,8 @@ mod tests {
     use super::*;
     use crate::recorded_flows::{recorded_flows, to_failure};
     use tracer_engine::EngineConfig;
+    use tracer_istio::fix::{Fix, ObjectChange};
+    use tracer_istio::mesh::facts::{self, Fact, Labels, ObjectKey, Service, ServiceKind};
     use tracer_istio::verdict::{CandidateReason, Class};
 
     const CHANGED: &str = "the facts have changed";
@@ -119,15 +121,34 @@ mod tests {
         }
     }
 
+    /// Returns a fix that creates any object.
+    fn any_fix() -> Fix {
+        let service = Service {
+            key: ObjectKey { namespace: "shop".into(), name: "web".into() },
+            created: facts::Timestamp::default(),
+            kind: ServiceKind::Headless,
+            ports: Vec::new(),
+            selector: Labels::from_iter([("app".into(), "web".into())]),
+            export_to: None,
+            waypoint: None,
+            publish_not_ready: false,
+            prefers_near_endpoints: false,
+        };
+        let change = ObjectChange { before: None, after: Fact::Service(service), weakens: Vec::new() };
+        Fix { changes: vec![change], repairs: Vec::new() }
+    }
+
     #[test]
     fn explains_a_failure_without_a_call() {
         let mut failure = to_failure(routed_flow(), Reason::KeepAliveRace);
+        failure.failure.as_mut().unwrap().fix = Some(any_fix());
         failure.simulation.calls.clear();
         failure.simulation.remaining.push(CandidateReason { reason: Reason::ServiceVip, cause: None });
         let origin = Origin { node: "n1".into(), started: jiff::Timestamp::UNIX_EPOCH };
         let answer = explain(&mut Engine::new(EngineConfig::default()), &failure, &origin);
         assert_eq!(answer.reason.as_deref(), Some("keep-alive-race"));
         assert!(answer.explanation.ends_with("It was idle for 50 ms."), "{}", answer.explanation);
+        assert!(answer.patch.unwrap().contains("kind: Service") && answer.commands.len() == 1);
         assert_eq!(answer.failure.unwrap().response_flag.as_deref(), Some("UC"));
         assert!(!answer.caveats.iter().any(|caveat| caveat.contains(CHANGED)), "{:?}", answer.caveats);
     }

@@ -132,11 +132,11 @@ fn a_flood_of_failures_keeps_the_size_limit_and_moves_the_time_of_completeness()
     let size = |path: &Path| fs::metadata(path).unwrap().len();
     assert!(size(&failure_journal(&path)) + size(&predecessor(&failure_journal(&path))) <= SMALL / 4);
     assert_eq!(hub.failures_since(), time(3000 - 2048), "the memory reaches further back than these small files");
-    assert!(open(&path, SMALL).1.failures_since() > time(2500));
+    assert!(hub.journal().failures_since() > Some(time(2500)));
 }
 
 #[test]
-fn skips_damaged_lines_and_escapes_control_characters() {
+fn skips_damaged_lines_and_removes_control_characters() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("flows.jsonl");
     let line = |second| at(second, healthy()).line().to_string();
@@ -146,5 +146,5 @@ fn skips_damaged_lines_and_escapes_control_characters() {
     fs::write(&path, [line(4), "\0\0garbage\n\n".to_owned(), forged, line(6)[..200].to_owned()].concat()).unwrap();
     let (mut search, _) = open(&path, 64 << 20).1.search(Timestamp::MIN, &SearchTexts::default());
     let found = String::from_utf8(search.next_chunk(usize::MAX)).unwrap();
-    assert_eq!(found, [line(1), line(4), line(5).replace("es-2", "\\u001b[2J")].concat());
+    assert_eq!(found, [line(1), line(4), line(5).replace("es-2", " [2J")].concat());
 }
