@@ -185,7 +185,6 @@ impl FailureTracker {
         } else if let (Some(request), Some(answer)) = (flow.root.first_from_client(), flow.root.first_from_server())
             && flow.is_captured()
             && request.at < answer.at
-            && client.closed.is_none()
             && result.verdict.class != Class::Rejected
             && known.len() < MAX_ENTRIES
         {

@@ -187,7 +187,8 @@ fn assigns_no_leg_to_a_silent_client_on_a_port_with_protocol_detection() {
     let reported: BTreeMap<_, _> = flows(&records).into_iter().map(|flow| (client_of(flow), flow)).collect();
     assert_eq!(upstream_clients(reported[&app.client.local]), [up.client.local]);
     assert!(!reported[&app.client.local].legs_ambiguous);
-    assert_eq!(reported[&silent.client.local].verdict.reason, Some(Reason::ServerFirstStall));
+    assert_eq!(upstream_clients(reported[&silent.client.local]), []);
+    assert_eq!(reported[&silent.client.local].verdict.reason, Some(Reason::NoPayload));
 }
 
 /// The application opens two connections from the same port, to different destinations. So the client's address and

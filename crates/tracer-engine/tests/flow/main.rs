@@ -16,5 +16,6 @@ mod late_facts;
 mod lifecycle;
 mod meshes;
 mod properties;
+mod requests;
 mod waypoint;
 mod wire;

@@ -109,6 +109,8 @@ fn delayed(event: &SocketEvent, by: Duration) -> SocketEvent {
         | SocketChange::FirstBytes { .. }
         | SocketChange::Found
         | SocketChange::Listening
+        | SocketChange::Answered(_)
+        | SocketChange::Stalled(_)
         | SocketChange::Gone => {}
     }
     event
