@@ -3,6 +3,7 @@
 
 use anyhow::{Context, anyhow};
 use futures_util::stream::{self, BoxStream, FuturesOrdered, StreamExt};
+use jiff::Timestamp;
 use std::collections::HashMap;
 use std::fmt;
 use std::io::{self, ErrorKind};
@@ -10,7 +11,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, Lines};
 use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
-use tracer_api::{CallLookup, Calls, FailedCall, FixReport, Fixes, Refusal, Request, Status};
+use tracer_api::{
+    Backlog, CallLookup, Calls, FailedCall, FixReport, Fixes, Line, ObserveRequest, Record, Refusal, Request,
+    SearchTexts, Status,
+};
 use tracer_istio::net::Ktime;
 use tracer_kube::fleet::{ExecProcess, ExecSession, Fleet, FleetError, FleetMember};
 use tracer_kube::watch::{ApiTarget, ConnectError};
@@ -39,6 +43,10 @@ pub(crate) struct AnswerLines {
     lines: Lines<BufReader<BoxedReader>>,
     _writer: BoxedWriter,
 }
+
+#[derive(Debug, thiserror::Error)]
+#[error("the daemon refused the request: {0}")]
+struct RefusedRequest(String);
 
 /// A client of this node's daemon, or of the daemons of all nodes.
 pub(crate) enum DaemonClient {
@@ -104,12 +112,24 @@ impl AnswerLines {
             Err(error) if matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::BrokenPipe) => None,
             Err(error) => return Err(CommandError::unavailable(anyhow!("cannot read from the daemon: {error}"))),
         };
-        match line.as_deref().and_then(Refusal::from_line) {
-            Some(Refusal { error }) => {
-                Err(CommandError::unavailable(anyhow!("the daemon refused the request: {error}")))
-            }
+        // Most lines are records, and the search is much faster than parsing each of them twice.
+        match line.as_deref().filter(|line| line.contains(r#""error""#)).and_then(Refusal::from_line) {
+            Some(Refusal { error }) => Err(CommandError::unavailable(RefusedRequest(error))),
             None => Ok(line),
         }
+    }
+
+    /// Returns the records with this id from a stream of records, up to its first end mark or error.
+    async fn read_records(mut self, id: &str) -> Vec<Record> {
+        let mut records = Vec::new();
+        while let Ok(Ok(Some(line))) = tokio::time::timeout(NODE_TIMEOUT, self.next()).await {
+            match tracer_api::read_line(&line) {
+                Ok(Line::Record(record)) if record.id == id => records.push(*record),
+                Ok(Line::Lost(loss)) if loss.is_zero() => break,
+                _ => {}
+            }
+        }
+        records
     }
 }
 
@@ -125,6 +145,26 @@ impl DaemonClient {
                 nodes.request_line(member_of_flow(&members, id)?, &request).await
             }
         }
+    }
+
+    /// Returns the records of a flow from the journal of the daemon that reported it. The result is empty if that
+    /// daemon does not answer.
+    pub(crate) async fn find_records(&self, id: &str) -> Vec<Record> {
+        let request = Request::Observe(ObserveRequest {
+            backlog: Backlog::All,
+            texts: SearchTexts(vec![vec![format!("\"{id}\"")]]),
+            since: Some(Timestamp::UNIX_EPOCH),
+            ..ObserveRequest::default()
+        });
+        let (lines, _process) = match self {
+            Self::Local(socket) => (send_request(socket, &request).await.ok(), None),
+            Self::AllNodes(nodes) => match member_of_flow(&nodes.members, id) {
+                Ok(member) => nodes.send_request(member, &request).await.ok().unzip(),
+                Err(_) => (None, None),
+            },
+        };
+        let Some(lines) = lines else { return Vec::new() };
+        lines.read_records(id).await
     }
 
     /// Returns one result for each daemon: its status as a line of JSON, or an error.
@@ -154,6 +194,9 @@ impl DaemonClient {
     /// This takes two steps. First, the daemon that reported a flow returns the flow's call. Then a single daemon
     /// computes the fixes for all calls together, so that no fix undoes another.
     pub(crate) async fn fix_flows(&self, groups: &[Vec<String>]) -> Vec<FixReport> {
+        if groups.is_empty() {
+            return Vec::new();
+        }
         let ids = select_flows(groups);
         let lookups = self.look_up_calls(&ids).await;
         let (mut calls, mut indexes) = (Vec::new(), HashMap::new());
@@ -381,6 +424,11 @@ fn parse_calls(answer: Result<String, CommandError>, count: usize) -> Vec<CallLo
         }
         Err(why) => vec![CallLookup::Unknown(why); count],
     }
+}
+
+/// Returns whether a daemon answered, but refused the request.
+pub(crate) fn is_refusal(error: &CommandError) -> bool {
+    matches!(error, CommandError::Unavailable(cause) if cause.is::<RefusedRequest>())
 }
 
 pub(crate) fn parse_status(line: &str) -> Result<Status, CommandError> {

@@ -96,6 +96,9 @@ fn run_observe(args: ObserveArgs, global: &GlobalArgs) -> Result<CommandAnswer, 
     let summary = block_on(observe(options, &mut stdout(global), wait_for_interrupt()))?;
     // Ignore a closed stderr: the records on stdout are a valid answer even without the summary.
     let _ = writeln!(io::stderr(), "{summary}");
+    if let Some(gap) = summary.describe_gap() {
+        let _ = writeln!(io::stderr(), "mesh-tracer: {gap}");
+    }
     match &summary.end {
         StreamEnd::Complete => Ok(CommandAnswer::Yes),
         StreamEnd::Disconnected => Err(CommandError::unavailable(anyhow!("{}", summary.end))),
@@ -145,7 +148,9 @@ fn run_explain(args: ExplainArgs, global: &GlobalArgs) -> Result<CommandAnswer, 
     let out = &mut answer_stdout(global, format);
     if let Some(id) = flow {
         let is_remote = || global.as_plugin && has_no_daemon(&args.socket);
-        let source = if args.kube.kube.is_some() || is_remote() {
+        let source = if let Some(path) = args.journal {
+            RecordSource::Journal(path)
+        } else if args.kube.kube.is_some() || is_remote() {
             RecordSource::AllNodes(api_server(args.kube), args.tracer_namespace)
         } else {
             RecordSource::Socket(args.socket)

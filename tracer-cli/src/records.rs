@@ -2,16 +2,20 @@
 //!
 //! `observe`, `why`, `explain` and `page` share this module.
 
+mod coverage;
 mod daemon_stream;
 mod file_stream;
 mod filter;
 mod merge;
+mod older_failures;
 mod stdin_copy;
 mod store;
 
 pub use filter::{Filter, FilterCondition, Filters, PodName, WorkloadName};
 pub use stdin_copy::StdinCopy;
 pub use store::{RecordStore, StoreUrl};
+
+pub(crate) use coverage::{Coverage, describe_gap};
 
 use crate::client::{self, AllNodesClient, DaemonClient};
 use anyhow::anyhow;
@@ -22,10 +26,15 @@ use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use store::StoreStream;
-use tracer_api::{Client, InvalidLine, Line, ObserveRequest, Record, Request, SearchTexts, Server, Status};
+use tracer_api::{
+    Client, FailedServer, InvalidLine, Line, ObserveRequest, Record, Request, SearchTexts, Server, Status,
+};
 use tracer_kube::watch::ApiTarget;
 use tracer_program::exit::CommandError;
 use tracer_recording::tape::TapeCut;
+
+/// The name of the client if the server's node cannot know which client sent a request.
+pub(crate) const UNKNOWN_CLIENT: &str = "unknown client";
 
 /// A place to read records from.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -112,6 +121,12 @@ impl RecordSource {
         }
     }
 
+    /// Returns the `since` of a request without a time range: a journal is read as a whole, and a daemon sends only its
+    /// backlog.
+    pub(crate) fn default_since(&self) -> Option<Timestamp> {
+        matches!(self, Self::Journal(_)).then_some(Timestamp::UNIX_EPOCH)
+    }
+
     /// Returns whether the records come from a file or a store, and not from a running daemon.
     pub(crate) fn is_recording(&self) -> bool {
         matches!(self, Self::Journal(_) | Self::Tape(_) | Self::Store(_))
@@ -121,6 +136,8 @@ impl RecordSource {
 impl RecordStream {
     /// Opens the source. A recording always returns its existing records first, even if the request asks only for new
     /// ones. A tape or a store ends after its last record, even with `request.follow`.
+    ///
+    /// With `request.since`, a daemon also reads its journals, and a journal is read together with its failure journal.
     ///
     /// `request.texts` has substrings that the wanted records contain. A daemon or a store uses them to send fewer
     /// records. Unwanted records can still arrive, so filter the stream as well.
@@ -145,7 +162,9 @@ impl RecordStream {
             RecordSource::Store(store) => {
                 StoreStream::open(store, &request.texts).await.map(|stream| Self::Store(stream.into()))
             }
-            RecordSource::Journal(path) => JournalStream::open(path, request.follow).map(Self::Journal),
+            RecordSource::Journal(path) => {
+                JournalStream::open(path, request.follow, request.since.is_some()).map(Self::Journal)
+            }
             RecordSource::Tape(path) => TapeStream::open(path).map(Self::Tape),
             RecordSource::Socket(path) => {
                 let lines = client::send_request(path, &Request::Observe(request.clone())).await?;
@@ -185,6 +204,15 @@ impl RecordStream {
             }
             Self::Socket(stream) => stream.next().await,
             Self::AllNodes(stream) => stream.next().await,
+        }
+    }
+
+    /// Returns the next item like [`next`](Self::next), but may offer the text of a line to `take` first. If `take`
+    /// returns `true`, the line is skipped without parsing.
+    pub(crate) async fn next_unless(&mut self, take: impl FnMut(&str) -> bool) -> Result<StreamItem, CommandError> {
+        match self {
+            Self::Socket(stream) if !stream.is_status_next() => stream.next_unless(take).await,
+            _ => self.next().await,
         }
     }
 }
@@ -234,6 +262,13 @@ impl RecordEndpoint<'_> {
         [RecordEndpoint::from(&record.client), RecordEndpoint::from(&record.server)]
     }
 
+    /// Returns the pod behind the called Service at which a request failed. It has the Service's address.
+    fn failed_server(record: &Record) -> Option<RecordEndpoint<'_>> {
+        let FailedServer { namespace, pod, workload } = record.failure.as_ref()?.server.as_ref()?;
+        let server = RecordEndpoint::from(&record.server);
+        Some(RecordEndpoint { namespace: Some(namespace), pod: Some(pod), workload: Some(workload), ..server })
+    }
+
     /// Returns `shop/web-0`, `svc/shop/web:80`, `node/n1` or the address. A `?` marks a client that sent a SYN but
     /// completed no handshake, so its address may be forged.
     pub(crate) fn short_name(&self) -> String {
@@ -243,6 +278,7 @@ impl RecordEndpoint<'_> {
             (Some(namespace), Some(pod), _) => format!("{namespace}/{pod}"),
             (_, None, Some("service")) => format!("svc/{}", service.unwrap_or("?")),
             (_, None, Some("node")) => format!("node/{}", workload.unwrap_or("?")),
+            _ if ip.is_unspecified() && port.is_empty() => return UNKNOWN_CLIENT.to_owned(),
             _ if ip.is_ipv6() && !port.is_empty() => format!("[{ip}]"),
             _ => ip.to_string(),
         };

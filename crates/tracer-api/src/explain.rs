@@ -2,7 +2,9 @@
 
 use crate::encode::{add_details, verdict_text};
 use crate::record::json_line;
-use crate::{Code, Evidence, Failure, Fix, JsonLine, Origin, PatchedVerdict, Server, Symptom, VERSION};
+use crate::{
+    Candidate, Client, Code, Evidence, Failure, Fix, JsonLine, Origin, PatchedVerdict, Record, Server, Symptom, VERSION,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::net::{IpAddr, Ipv4Addr};
@@ -69,9 +71,13 @@ pub struct ExplainAnswer {
     /// The symptom of an observed flow, as in its record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub symptom: Option<Symptom>,
-    /// How a request of an observed flow failed, as in its record. Its fix is in `patch` and `commands`.
+    /// How requests of an observed flow failed, as in their record. The verdict is then about these requests. The
+    /// record's `fix` is in `patch` and `commands`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<Box<Failure>>,
+    /// The number of the requests that `failure` describes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failed_requests: Option<u64>,
     /// The connection that leaves the source's pod. Null if the call ends at the source. Also null if there are
     /// `candidates`, because each candidate has its own hop.
     #[serde(default)]
@@ -315,6 +321,7 @@ impl ExplainAnswer {
             ended_at: ended_at.map(|place| place.code().into()),
             symptom: None,
             failure: None,
+            failed_requests: None,
             hop: if candidate_paths.is_empty() {
                 outcomes.first().and_then(|outcome| outcome.hop.as_ref()).map(Hop::from)
             } else {
@@ -337,7 +344,10 @@ impl ExplainAnswer {
     /// Adds the patch that repairs the call, and its commands.
     #[must_use]
     pub fn with_fix(self, fix: &tracer_istio::fix::Fix) -> Self {
-        let Fix { patch, patched, commands, lowers_protection } = Fix::new(fix);
+        self.with_commands(Fix::new(fix))
+    }
+
+    fn with_commands(self, Fix { patch, patched, commands, lowers_protection }: Fix) -> Self {
         Self { patch, patched, commands, lowers_protection, ..self }
     }
 
@@ -349,19 +359,64 @@ impl ExplainAnswer {
             evidence: flow.evidence.iter().map(Evidence::from).collect(),
             ..Self::new(explanation)
         };
-        let Some(mut failure) = flow.failure.as_deref().map(Failure::from) else { return answer };
+        let Some(failure) = flow.failure.as_deref() else { return answer };
         let VerdictText { explanation, remedy, fix_goal: _ } = verdict_text(flow);
-        let Fix { patch, patched, commands, lowers_protection } = failure.fix.take().unwrap_or_default();
-        Self {
-            failure: Some(Box::new(failure)),
-            explanation: add_details(explanation, flow),
-            remedy: remedy.to_owned(),
-            patch,
-            patched,
-            commands,
-            lowers_protection,
-            ..answer
+        let answer = Self { explanation: add_details(explanation, flow), remedy: remedy.to_owned(), ..answer };
+        answer.with_failure(failure.into(), failure.count)
+    }
+
+    /// Returns the explanation that a record contains. It has no steps, because they need the facts.
+    pub fn for_record(record: Record) -> Self {
+        let requests = record.flow_count();
+        let Client { ip, namespace, pod, pod_unknown, workload, workload_kind, mesh, .. } = record.client;
+        let to_path = |Candidate { class, reason, cause }| CandidatePath {
+            class,
+            reason,
+            cause,
+            security: record.security.clone(),
+            when: Vec::new(),
+            hop: None,
+            steps: Vec::new(),
+        };
+        let candidates = record.candidates.into_iter().map(to_path).collect();
+        let caveat = "this answer is from the flow's record, which has no steps; `explain --from --to` simulates them";
+        let answer = Self {
+            version: record.version,
+            id: Value::String(record.id),
+            class: record.class,
+            reason: record.reason,
+            cause: record.cause,
+            causes: record.causes,
+            security: record.security,
+            basis: record.basis,
+            from: CallSource { ip: Some(ip), namespace, pod, pod_unknown, workload, workload_kind, mesh },
+            to: CallDestination { server: record.server, mtls: None },
+            ended_at: record.ended_at,
+            symptom: record.symptom,
+            failure: None,
+            failed_requests: None,
+            hop: None,
+            candidates,
+            steps: Vec::new(),
+            evidence: record.evidence,
+            caveats: vec![caveat.to_owned()],
+            explanation: record.explanation,
+            remedy: record.remedy,
+            patch: None,
+            patched: None,
+            commands: Vec::new(),
+            lowers_protection: Vec::new(),
+            ignored: Vec::new(),
+        };
+        match record.failure {
+            Some(failure) => answer.with_failure(*failure, requests),
+            None => answer,
         }
+    }
+
+    fn with_failure(self, mut failure: Failure, requests: u64) -> Self {
+        let fix = failure.fix.take().unwrap_or_default();
+        Self { failure: Some(Box::new(failure)), failed_requests: Some(requests), ..self }.with_commands(fix)
     }
 }
 

@@ -17,21 +17,33 @@ pub struct WhyAnswer {
     pub since: Timestamp,
     #[serde(with = "crate::record::time")]
     pub until: Timestamp,
+    /// The part of the time range for which the records have all failures and rejected flows. Both times are null if
+    /// there is no such part.
+    pub covered_since: Option<Timestamp>,
+    pub covered_until: Option<Timestamp>,
     /// The nodes whose daemons reported flows of the subject.
     pub nodes: Vec<Name>,
     /// The number of all flows of the subject between `since` and `until`, including those without a problem.
     pub flows: u64,
+    /// The number of those flows that are not health checks, metric scrapes or the control plane's.
+    pub application_flows: u64,
+    /// The sum of the counts of those `troubles` whose scope is `failure`.
+    pub failed_requests: u64,
     /// The number of flows that have a problem but are left out of the field `troubles`. These flows belong to health
     /// checks, metric scrapes or the control plane. Zero with `--all`, which includes such flows.
     pub hidden: u64,
+    /// The number of failed requests that are left out for the same reason.
+    pub hidden_requests: u64,
     /// The problems, sorted: rejected flows before others, then application traffic before other traffic, then by
     /// descending `count`.
     pub troubles: Vec<Problem>,
     /// Reasons why `troubles` may be incomplete.
     pub unknown: Vec<Limitation>,
+    /// The kinds of failures that no daemon can see.
+    pub unseen: Vec<Limitation>,
 }
 
-/// Flows to one destination that have the same reason and cause.
+/// Flows or failed requests to one destination that have the same reason and cause.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct Problem {
     pub class: Code,
@@ -47,6 +59,17 @@ pub struct Problem {
     pub symptom: Option<Code>,
     /// Whether the flows are connection attempts without an answer so far.
     pub connecting: bool,
+    /// `failure` if the problem has requests that failed after the start of their flow. All its counts are then
+    /// requests. Otherwise `flow`.
+    pub scope: Code,
+    /// The HTTP status, as in the field `failure` of the record that `id` names. The next three fields are from the
+    /// same place.
+    pub status: Option<u16>,
+    pub grpc_status: Option<u8>,
+    pub response_flag: Option<Code>,
+    pub written_by: Option<Code>,
+    /// All the different responses, such as `503 UC`.
+    pub responses: Vec<String>,
     /// The kind of traffic: `app`, `probe`, `scrape` or `control-plane`.
     pub traffic: Code,
     /// The destination, such as `shop/web:80`, `svc/shop/web:80` or `10.1.2.3:80`.
@@ -58,6 +81,8 @@ pub struct Problem {
     pub last: Timestamp,
     /// The most frequent pairs of client and server, in descending order.
     pub examples: Vec<Example>,
+    /// The id of the newest record that has the verdict. `explanation` describes the case of this record.
+    pub id: String,
     pub explanation: String,
     pub remedy: String,
     /// The fix for the flows of `examples`. All fixes of one answer can be applied together.
@@ -70,11 +95,14 @@ pub struct Problem {
     pub caveats: Vec<String>,
 }
 
-/// The flows of one problem between one client and one server.
+/// The flows or requests of one problem between one client and one server.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct Example {
     pub from: String,
     pub to: String,
+    /// The pod at which the requests failed, as `namespace/name`, if `to` is a Service.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pod: Option<String>,
     pub count: u64,
     /// The id of the newest flow, for `explain` and `observe`.
     pub id: String,
@@ -89,6 +117,12 @@ pub struct Limitation {
     /// time range.
     pub code: Code,
     pub says: String,
+}
+
+impl Problem {
+    pub fn counts_requests(&self) -> bool {
+        self.scope == "failure"
+    }
 }
 
 impl WhyAnswer {

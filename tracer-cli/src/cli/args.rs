@@ -104,6 +104,9 @@ pub struct ExplainArgs {
     /// Connect to the daemon at this path
     #[arg(long, value_name = "PATH", default_value = DEFAULT_SOCKET, help_heading = "Facts")]
     pub socket: PathBuf,
+    /// Read the record of FLOW_ID from this journal instead of asking the daemon. With -, read records from stdin
+    #[arg(long, value_name = "FILE|-", conflicts_with_all = ["from", "batch", "socket", "kube"], help_heading = "Facts")]
+    pub journal: Option<PathBuf>,
     /// Set the namespace of mesh-tracer's DaemonSet. Used only for FLOW_ID with --kube
     #[arg(long, value_name = "NAMESPACE", default_value = "mesh-tracer", help_heading = "Facts")]
     pub tracer_namespace: String,
@@ -134,7 +137,7 @@ pub struct WhyArgs {
     /// Print text, or JSON in one line
     #[arg(short, long, value_name = "FORMAT", default_value = "text")]
     pub output: AnswerFormat,
-    /// Exit with status 1 if a flow has one of these classes, separated by commas
+    /// Exit with status 1 if a flow or a failed request has one of these classes, separated by commas
     #[arg(long, value_name = "CLASS", value_delimiter = ',', value_parser = [Class::Rejected.code(), Class::Undetermined.code()])]
     pub fail_on: Vec<String>,
     #[command(flatten)]
@@ -254,7 +257,7 @@ pub struct SourceArgs {
     /// Connect to the daemon at this path
     #[arg(long, value_name = "PATH", default_value = DEFAULT_SOCKET, conflicts_with = "all_nodes", help_heading = "Source")]
     pub socket: PathBuf,
-    /// Read this journal and its predecessor FILE.1 instead of asking the daemon. With -, read records from stdin
+    /// Read this journal, with FILE.1 and FILE.failures, instead of asking the daemon. With -, read records from stdin
     #[arg(long, value_name = "FILE|-", conflicts_with_all = ["socket", "all_nodes"], help_heading = "Source")]
     pub journal: Option<PathBuf>,
     /// Replay a tape written by `run --tape` instead of asking the daemon

@@ -60,6 +60,9 @@ pub(super) struct FilterArgs {
     /// Show only rejected flows. Short for --class rejected
     #[arg(long, action = ArgAction::Append, num_args = 0, default_missing_value = "true", value_parser = clap::value_parser!(bool))]
     rejected: Vec<bool>,
+    /// Show only failed requests, including the errors that applications answered
+    #[arg(long, action = ArgAction::Append, num_args = 0, default_missing_value = "true", value_parser = clap::value_parser!(bool))]
+    failures: Vec<bool>,
 }
 
 /// Returns the filters in the order of the command line.
@@ -84,6 +87,7 @@ pub(super) fn read_filters(matches: &ArgMatches) -> Result<Vec<Filter>, clap::Er
     add(conditions(matches, "cause", FilterCondition::Cause));
     add(conditions(matches, "reporter", FilterCondition::Reporter));
     add(conditions(matches, "rejected", |_: bool| FilterCondition::Class(Class::Rejected.code().to_owned())));
+    add(conditions(matches, "failures", |_: bool| FilterCondition::Failure));
     args.sort_by_key(|(index, _)| *index);
 
     let mut filters = Vec::new();

@@ -1,7 +1,8 @@
 //! `mesh-tracer explain`: shows the steps and the verdict of a call, and how to repair it.
 //!
 //! The user can describe a possible call, or name an observed flow. For a possible call, the command computes the
-//! verdict from the facts alone. For an observed flow, it asks the daemon that reported the flow.
+//! verdict from the facts alone. For an observed flow, it asks the daemon that reported the flow, or reads
+//! the flow's record from a journal.
 
 mod answer_text;
 mod tokens;
@@ -10,12 +11,12 @@ use super::AnswerFormat;
 use super::batch::{QuestionReader, error_line};
 use super::facts::{ClusterSnapshot, NOW};
 use crate::client;
-use crate::records::RecordSource;
+use crate::records::{RecordSource, RecordStream, StreamItem};
 use anyhow::{Context, anyhow};
 use std::io::{self, BufWriter, Read, Write};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use tracer_api::{BatchError, BatchQuestion, ExplainAnswer};
+use tracer_api::{Backlog, BatchError, BatchQuestion, ExplainAnswer, Line, ObserveRequest, Record};
 use tracer_istio::explain::explain;
 use tracer_istio::fix::{RejectedCall, find_fix};
 use tracer_istio::mesh::facts::ObjectKey;
@@ -75,12 +76,44 @@ pub async fn explain_flow(
     fail_on: &[String],
     out: &mut (impl Write + ?Sized),
 ) -> Result<CommandAnswer, CommandError> {
-    let daemons = source.daemons().await?;
-    let line = daemons.ok_or_else(client::no_daemon)?.explain_flow(id).await?;
-    let answer = ExplainAnswer::from_line(&line);
-    let answer = answer.context("cannot read the daemon's answer").map_err(CommandError::unavailable)?;
+    let answer = match source.daemons().await? {
+        None => explain_records(read_records(source, id).await?).ok_or_else(|| {
+            CommandError::input(anyhow!("cannot find flow {id} in the journal; `observe -o json` shows all ids"))
+        })?,
+        Some(daemons) => match daemons.explain_flow(id).await {
+            Ok(line) => {
+                let answer = ExplainAnswer::from_line(&line).context("cannot read the daemon's answer");
+                answer.map_err(CommandError::unavailable)?
+            }
+            // The flow may have left the daemon's backlog, and still be in its journal.
+            Err(error) if client::is_refusal(&error) => explain_records(daemons.find_records(id).await).ok_or(error)?,
+            Err(error) => return Err(error),
+        },
+    };
     write_answer(&answer, format, out).and_then(|()| out.flush()).map_err(CommandError::output)?;
     Ok(judge(&answer, fail_on))
+}
+
+/// Returns the records with this id from a recording.
+async fn read_records(source: &RecordSource, id: &str) -> Result<Vec<Record>, CommandError> {
+    let request = ObserveRequest { backlog: Backlog::All, since: source.default_since(), ..ObserveRequest::default() };
+    let mut stream = RecordStream::open(source, request).await?;
+    let mut records = Vec::new();
+    loop {
+        match stream.next().await? {
+            StreamItem::Line(line) => match line.parsed {
+                Ok(Line::Record(record)) if record.id == id => records.push(*record),
+                _ => {}
+            },
+            StreamItem::Status(_) | StreamItem::BacklogEnd => {}
+            StreamItem::End(_) => return Ok(records),
+        }
+    }
+}
+
+/// Explains the newest failure among the records of one flow, or else its newest record.
+fn explain_records(records: Vec<Record>) -> Option<ExplainAnswer> {
+    records.into_iter().max_by_key(|record| (record.is_failure(), record.time)).map(ExplainAnswer::for_record)
 }
 
 /// Answers the lines of `questions` in their order.

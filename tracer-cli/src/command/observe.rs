@@ -1,16 +1,23 @@
-//! `mesh-tracer observe`: shows flows, live or recorded.
+//! `mesh-tracer observe`: shows flows and failed requests, live or recorded.
 //!
 //! The text for a terminal has one line per flow (`compact`), or a block with all details (`wide`).
 
 use super::RecordFormat;
-use super::text::{BOLD, DIM, class_style, count, describe_end, describe_reason, elide_end, join_endpoints, paint};
-use crate::records::{Filters, RecordEndpoint, RecordSource, RecordStream, SourceLine, StreamEnd, StreamItem};
+use super::text::{
+    BOLD, DIM, class_style, count, describe_end, describe_failure, describe_reason, describe_response, elide_end,
+    join_endpoints, paint, write_fix,
+};
+use crate::records::{
+    Coverage, Filters, RecordEndpoint, RecordSource, RecordStream, SourceLine, StreamEnd, StreamItem, describe_gap,
+};
 use jiff::Timestamp;
 use std::collections::VecDeque;
 use std::fmt::{self, Write as _};
 use std::io::{self, Write};
 use std::net::SocketAddr;
-use tracer_api::{Backlog, Evidence, InvalidLine, Leg, Line, Loss, ObserveRequest, Record, RepeatedFlows, Symptom};
+use tracer_api::{
+    Backlog, Evidence, InvalidLine, Leg, Line, Loss, ObserveRequest, Record, RepeatedFlows, Status, Symptom,
+};
 use tracer_program::exit::CommandError;
 
 #[derive(Debug)]
@@ -33,10 +40,12 @@ pub struct ObserveOptions {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ObserveSummary {
     pub shown: u64,
-    /// The number of additional flows that the shown records stand for. For example, a record that stands for 5
-    /// similar flows adds 1 to `shown` and 4 to `folded`.
-    pub folded: u64,
-    /// The number of flows that were left out, because they are kubelet probes, metric scrapes or control plane
+    /// The number of flows that the shown records stand for. One record can stand for many similar flows.
+    pub flows: u64,
+    /// The numbers of failed requests that the shown failures stand for, as the clients' nodes and the servers' nodes
+    /// report them. Both may report the same requests.
+    pub requests: [u64; 2],
+    /// The number of flows and requests that were left out, because they are kubelet probes, metric scrapes or control plane
     /// traffic.
     pub hidden: u64,
     pub invalid: u64,
@@ -44,6 +53,8 @@ pub struct ObserveSummary {
     pub other_version: u64,
     pub lost: Loss,
     pub end: StreamEnd,
+    /// For each daemon that lacks records after `--since`: the time at which its records begin, and a message.
+    gaps: Vec<(Timestamp, String)>,
 }
 
 /// Writes records to `out` until the source ends or the future `interrupted` completes. Returns the summary without
@@ -67,11 +78,12 @@ pub async fn observe(
             item = stream.next() => item?,
         };
         match item {
-            StreamItem::Status(_) => {}
+            StreamItem::Status(status) => summary.gaps.extend(status.and_then(|status| options.find_gap(&status))),
             StreamItem::Line(SourceLine { text, parsed }) => {
                 let Some(record) = options.select(parsed, &mut summary) else { continue };
                 summary.shown += 1;
-                summary.folded += record.flow_count() - 1;
+                let count = summary.count_of(&record);
+                *count = count.saturating_add(record.flow_count());
                 pending.push_back((record, text));
                 if limit.is_none() {
                     options.write_all(&mut pending, out)?;
@@ -79,7 +91,8 @@ pub async fn observe(
                     && let Some((dropped, _)) = pending.pop_front()
                 {
                     summary.shown -= 1;
-                    summary.folded -= dropped.flow_count() - 1;
+                    let count = summary.count_of(&dropped);
+                    *count = count.saturating_sub(dropped.flow_count());
                 }
             }
             StreamItem::BacklogEnd => {
@@ -105,9 +118,14 @@ impl ObserveOptions {
             backlog: if needs_backlog { Backlog::All } else { Backlog::None },
             follow: self.follow,
             texts: self.filters.search_texts(matches!(self.source, RecordSource::AllNodes(..))),
-            status: false,
-            since: None,
+            status: self.since.is_some(),
+            since: self.since.or(self.source.default_since()),
         }
+    }
+
+    fn find_gap(&self, status: &Status) -> Option<(Timestamp, String)> {
+        let gap = describe_gap(status, self.since?)?;
+        Some((Coverage::of(status).records, format!("node {}: {gap}", status.node)))
     }
 
     /// Returns the record in `line` if the options select it. Adds losses, invalid lines and hidden flows to the
@@ -160,12 +178,35 @@ impl ObserveOptions {
     }
 }
 
+impl ObserveSummary {
+    /// Describes the largest gap between `--since` and the beginning of a daemon's records.
+    pub fn describe_gap(&self) -> Option<String> {
+        let (_, gap) = self.gaps.iter().max()?;
+        Some(match self.gaps.len() - 1 {
+            0 => gap.clone(),
+            others => format!("{gap} (records are also missing on {})", count(others as u64, "other node")),
+        })
+    }
+
+    /// Returns the counter for the flows or requests of a record.
+    fn count_of(&mut self, record: &Record) -> &mut u64 {
+        if record.is_failure() { &mut self.requests[usize::from(record.reporter != "source")] } else { &mut self.flows }
+    }
+}
+
 impl fmt::Display for ObserveSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { shown, folded, hidden, invalid, other_version, lost: Loss { events, records }, end: _ } = self;
+        let Self { shown, flows, requests, hidden, invalid, other_version, lost, end: _, gaps: _ } = self;
+        let Loss { events, records } = lost;
         write!(f, "{shown} shown")?;
-        if *folded > 0 {
-            write!(f, " for {} flows", shown + folded)?;
+        let [by_source, by_destination] = *requests;
+        let failed = by_source.max(by_destination);
+        if flows != shown || failed > 0 {
+            write!(f, " for {}", count(*flows, "flow"))?;
+        }
+        if failed > 0 {
+            let bound = if by_source.min(by_destination) > 0 { "at least " } else { "" };
+            write!(f, " and {bound}{}", count(failed, "failed request"))?;
         }
         if *hidden > 0 {
             write!(f, ", {hidden} hidden (health checks, scrapes and the control plane; show them with --all)")?;
@@ -197,6 +238,8 @@ const MAX_ENDPOINTS_WIDTH: usize = 72;
 const MIN_ENDPOINTS_WIDTH: usize = 30;
 /// In a terminal with fewer columns than this, the reason has a line of its own.
 const MIN_ONE_LINE_WIDTH: usize = 72;
+/// The smallest number of columns for a reason that is shortened.
+const MIN_REASON_WIDTH: usize = 20;
 /// The width of the column with the class. All classes fit into it, except `HEADLESS-FALLBACK` and `UNDETERMINED`.
 const CLASS_WIDTH: usize = 11;
 
@@ -208,9 +251,9 @@ fn compact_line(record: &Record, columns: usize) -> String {
     let width = columns.saturating_sub(TIME_WIDTH + 2);
     let class = class_heading(record);
     let security = if record.security == "unknown" { String::new() } else { format!(" {}", record.security) };
-    let mut details = format!("{}{security}", verdict_details(record));
+    let mut details = format!("{}{security}", verdict_details(record, usize::MAX));
     if MIN_ENDPOINTS_WIDTH + class.chars().count() + 1 + details.chars().count() > width {
-        details.truncate(details.len() - security.len());
+        details = verdict_details(record, width.saturating_sub(MIN_ENDPOINTS_WIDTH + class.chars().count() + 1));
     }
     let padded_class = format!("{class:<CLASS_WIDTH$}");
     let wanted = (ENDPOINTS_WIDTH + columns.saturating_sub(USUAL_WIDTH)).min(MAX_ENDPOINTS_WIDTH);
@@ -234,18 +277,28 @@ fn narrow_lines(record: &Record, columns: usize) -> String {
     let time = record.time.strftime("%H:%M:%S").to_string();
     let endpoints = endpoints(record, columns.saturating_sub(time.len() + class.chars().count() + 2));
     let margin = " ".repeat(time.len() + 1);
-    let details = elide_end(&verdict_details(record), columns.saturating_sub(margin.len()));
+    let details = verdict_details(record, columns.saturating_sub(margin.len()));
     format!("{} {} {endpoints}\n{margin}{details}", paint(&time, DIM), paint(&class, class_style(&record.class)))
 }
 
 /// Returns the reason and its cause. If the record revises an earlier verdict, adds the earlier reason:
 /// `plaintext-to-strict, was server-first-stall`. If the record stands for several flows, adds their number:
-/// `plaintext-to-strict x12`.
-fn verdict_details(record: &Record) -> String {
+/// `plaintext-to-strict x12`. A failure has its response and its requests: `keep-alive-race, 503 UC, 62 requests`.
+///
+/// The result has at most `width` characters. The reason is shortened first.
+fn verdict_details(record: &Record, width: usize) -> String {
     let revised = record.revises.as_ref().map(|revised| revised.reason.as_ref().unwrap_or(&revised.class));
     let revised = revised.map(|revised| format!(", was {revised}")).unwrap_or_default();
-    let times = record.repeated.as_ref().map(|repeated| format!(" x{}", repeated.count)).unwrap_or_default();
-    format!("{}{revised}{times}", reason(record))
+    let response = record.failure.as_deref().and_then(describe_response);
+    let response = response.map(|response| format!(", {response}")).unwrap_or_default();
+    let times = match &record.repeated {
+        _ if record.is_failure() => format!(", {}", count(record.flow_count(), "request")),
+        Some(repeated) => format!(" x{}", repeated.count),
+        None => String::new(),
+    };
+    let room = width.saturating_sub(response.chars().count() + times.len()).max(MIN_REASON_WIDTH);
+    let reason = elide_end(&format!("{}{revised}", reason(record)), room);
+    elide_end(&format!("{reason}{response}{times}"), width)
 }
 
 fn endpoints(record: &Record, width: usize) -> String {
@@ -267,7 +320,7 @@ fn reason(record: &Record) -> String {
     describe_reason(record.reason.as_ref(), record.cause.as_ref(), candidates, symptom)
 }
 
-/// Returns several lines with all details of a flow. The last line has the remedy.
+/// Returns several lines with all details of a flow. The remedy and its commands come last.
 fn wide_block(record: &Record) -> String {
     let mut out = String::new();
     // Writing into a String cannot fail.
@@ -288,6 +341,9 @@ fn write_wide_block(record: &Record, out: &mut String) -> fmt::Result {
     writeln!(out, "  from   {}", describe_client(record))?;
     writeln!(out, "  to     {}", describe_server(record))?;
     writeln!(out, "  how    {}", describe_connection(record))?;
+    if let Some(failure) = &record.failure {
+        writeln!(out, "  failed {}", describe_failure(failure, record.flow_count()))?;
+    }
     for Leg { kind, client, server, outcome, reset_by } in &record.legs {
         let reset = reset_by.as_ref().map(|by| format!(" by the {by}")).unwrap_or_default();
         writeln!(out, "  leg    {kind:<8} {client} -> {server}  {outcome}{reset}")?;
@@ -307,7 +363,8 @@ fn write_wide_block(record: &Record, out: &mut String) -> fmt::Result {
     if let Some(RepeatedFlows { count, since, various }) = &record.repeated {
         let various =
             if various.is_empty() { String::new() } else { format!("; they differ in: {}", various.join(", ")) };
-        writeln!(out, "  count  the last of {count} similar flows since {since:.9}{various}")?;
+        let noun = if record.is_failure() { "requests" } else { "flows" };
+        writeln!(out, "  count  the last of {count} similar {noun} since {since:.9}{various}")?;
     }
     if let Some(revised) = &record.revises {
         writeln!(out, "  was    {} {}", revised.class, revised.reason.as_deref().unwrap_or_default())?;
@@ -318,17 +375,24 @@ fn write_wide_block(record: &Record, out: &mut String) -> fmt::Result {
     if !record.explanation.is_empty() {
         writeln!(out, "  why    {}", record.explanation)?;
     }
-    if let Some(Symptom { code: _, explanation, remedy }) = &record.symptom {
+    // The texts of a failure are already those of its symptom.
+    if let Some(Symptom { code: _, explanation, remedy }) = record.symptom.as_ref().filter(|_| !record.is_failure()) {
         writeln!(out, "  issue  {explanation}")?;
         writeln!(out, "  to do  {}", paint(remedy, BOLD))?;
     } else if !record.remedy.is_empty() {
         writeln!(out, "  to do  {}", paint(&record.remedy, BOLD))?;
+    }
+    if let Some(fix) = record.failure.as_ref().and_then(|failure| failure.fix.as_ref()) {
+        write_fix(fix.patched.as_ref(), &fix.lowers_protection, &fix.commands.iter().collect::<Vec<_>>(), out)?;
     }
     writeln!(out)
 }
 
 fn describe_client(record: &Record) -> String {
     let client = &record.client;
+    if client.ip.is_unspecified() {
+        return "unknown: the server's node cannot see which client sent the request".to_owned();
+    }
     let owner =
         describe_owner(client.workload_kind.as_deref(), client.workload.as_deref(), client.pod_unknown.as_deref());
     let unconfirmed = if client.unconfirmed { ", address not confirmed by a handshake" } else { "" };

@@ -261,7 +261,12 @@ fn response(status: StatusCode, media_type: &'static str, body: PageBody) -> Res
 /// If the browser stops reading, the channel to the browser fills up, and `mesh-tracer page` stops reading from the
 /// daemon. As with any slow reader, the daemon then skips records, reports their number, and finally disconnects.
 async fn stream_records(source: &RecordSource) -> Result<RecordBody, CommandError> {
-    let request = ObserveRequest { backlog: Backlog::All, follow: true, ..ObserveRequest::default() };
+    let request = ObserveRequest {
+        backlog: Backlog::All,
+        follow: true,
+        since: source.default_since(),
+        ..ObserveRequest::default()
+    };
     let stream = RecordStream::open(source, request).await?;
     let (sender, chunks) = channel(MAX_WAITING_CHUNKS);
     let is_recorded = source.is_recording();

@@ -5,7 +5,7 @@
 
 use anstyle::{AnsiColor, Style};
 use std::fmt::{self, Write};
-use tracer_api::{Code, PatchedVerdict};
+use tracer_api::{Code, Failure, PatchedVerdict};
 
 pub(super) const DIM: Style = Style::new().dimmed();
 pub(super) const BOLD: Style = Style::new().bold();
@@ -60,6 +60,27 @@ pub(super) fn describe_reason<'c>(
     }
 }
 
+/// Returns what the client got and Envoy's response flag, such as `503 UC` or `gRPC 14`. Returns `None` if there is
+/// neither.
+pub(super) fn describe_response(failure: &Failure) -> Option<String> {
+    let grpc_status = failure.grpc_status.map(|status| format!("gRPC {status}"));
+    let flag = failure.response_flag.as_ref().map(ToString::to_string);
+    let parts: Vec<_> =
+        [failure.status.map(|status| status.to_string()), flag, grpc_status].into_iter().flatten().collect();
+    (!parts.is_empty()).then(|| parts.join(" "))
+}
+
+/// Describes how requests failed, such as `62 requests, 503 UC, written by the destination-proxy, at shop/web-0`.
+pub(super) fn describe_failure(failure: &Failure, requests: u64) -> String {
+    let parts = [
+        Some(count(requests, "request")),
+        describe_response(failure),
+        failure.written_by.as_ref().map(|component| format!("written by the {component}")),
+        failure.server.as_ref().map(|server| format!("at {}/{}", server.namespace, server.pod)),
+    ];
+    parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
+}
+
 /// Returns `client -> server` in at most `width` columns. If one name is short, the other can have more than half of
 /// the width.
 pub(super) fn join_endpoints(client: &str, server: &str, width: usize) -> String {
@@ -90,6 +111,7 @@ pub(super) fn elide_end(text: &str, width: usize) -> String {
 }
 
 /// Writes a fix in three parts: warnings if it lowers protection, the verdict after the fix, and its shell commands.
+/// The fix of a failure has no such verdict, because its route already works.
 /// The commands are not indented, because the closing delimiter of a here-document must be at the start of its line.
 pub(super) fn write_fix(
     patched: Option<&PatchedVerdict>,
@@ -97,12 +119,17 @@ pub(super) fn write_fix(
     commands: &[&String],
     out: &mut String,
 ) -> fmt::Result {
-    let Some(PatchedVerdict { class, reason, security }) = patched else { return Ok(()) };
+    if patched.is_none() && commands.is_empty() {
+        return Ok(());
+    }
     for sentence in lowers_protection {
         writeln!(out, "{BOLD}Lowers protection:{BOLD:#} {sentence}")?;
     }
-    let reason = reason.as_ref().map(|reason| format!(" {reason}")).unwrap_or_default();
-    writeln!(out, "After this patch: {}{reason}, security {security}\n", paint(class, class_style(class)))?;
+    if let Some(PatchedVerdict { class, reason, security }) = patched {
+        let reason = reason.as_ref().map(|reason| format!(" {reason}")).unwrap_or_default();
+        writeln!(out, "After this patch: {}{reason}, security {security}", paint(class, class_style(class)))?;
+    }
+    writeln!(out)?;
     commands.iter().try_for_each(|command| writeln!(out, "{command}"))
 }
 

@@ -104,9 +104,20 @@ impl DaemonStream {
 
     /// Returns the next item. Cancel safe.
     pub(super) async fn next(&mut self) -> Result<StreamItem, CommandError> {
-        let line = match self.first_line.take() {
-            Some(line) => Some(line),
-            None => self.lines.next().await?,
+        self.next_unless(|_| false).await
+    }
+
+    /// Returns the next item, but skips each line for which `take` returns `true`. Cancel safe.
+    pub(super) async fn next_unless(&mut self, mut take: impl FnMut(&str) -> bool) -> Result<StreamItem, CommandError> {
+        let line = loop {
+            let line = match self.first_line.take() {
+                Some(line) => Some(line),
+                None => self.lines.next().await?,
+            };
+            if !line.as_deref().is_some_and(&mut take) {
+                break line;
+            }
+            self.has_end_mark = false;
         };
         let Some(line) = line else {
             return Ok(StreamItem::End(if self.has_end_mark { StreamEnd::Complete } else { StreamEnd::Disconnected }));
@@ -272,6 +283,7 @@ async fn read_node(
         // Ask for the backlog, to get the records that the daemon emitted while this program was disconnected. The
         // backlog has a limited size, so some of these records may be missing from it.
         request.backlog = Backlog::All;
+        request.since = request.since.map(|since| since.max(sent.since));
         sent.is_backlog_repeated = true;
         info!("node {}: now reading from {}", member.node, member.pod);
     }

@@ -1,5 +1,6 @@
 //! Streams of records: from a journal (which may still grow), from stdin, and from a replayed tape.
 
+use super::older_failures::OlderFailures;
 use super::{SourceLine, StreamEnd, StreamItem};
 use anyhow::anyhow;
 use std::fs::{self, File};
@@ -31,6 +32,8 @@ const CHANNEL_LINES: usize = 256;
 #[derive(Debug)]
 pub(crate) struct JournalStream {
     path: PathBuf,
+    /// The lines that come before those of the journal.
+    older_failures: Box<OlderFailures>,
     file: JournalFile,
     /// The predecessor, until it is read to its end.
     previous: Option<JournalFile>,
@@ -71,18 +74,23 @@ pub(crate) struct TapeStream {
 }
 
 impl JournalStream {
-    pub(super) fn open(path: &Path, follow: bool) -> Result<Self, CommandError> {
-        let file = JournalFile::open(path).map_err(|error| {
+    pub(super) fn open(path: &Path, follow: bool, with_failures: bool) -> Result<Self, CommandError> {
+        let read_error = |error: io::Error| {
             let path = path.display();
             CommandError::input(anyhow!(
                 "cannot read the journal {path}: {error}; try a file that `run --journal FILE` wrote"
             ))
-        })?;
+        };
+        let file = JournalFile::open(path).map_err(read_error)?;
         // If the journal was rotated since the `open` above, `FILE.1` is the file that is already open. Comparing the
         // ids avoids reading it twice.
         let previous = JournalFile::open(&predecessor(path)).ok().filter(|previous| previous.id != file.id);
+        let oldest = previous.as_ref().unwrap_or(&file).reader.get_ref();
+        let older_failures =
+            with_failures.then(|| OlderFailures::open(path, oldest)).transpose().map_err(read_error)?;
         Ok(Self {
             path: path.to_owned(),
+            older_failures: Box::new(older_failures.unwrap_or_default()),
             file,
             read_before: previous.as_ref().map(|previous| previous.id),
             previous,
@@ -100,10 +108,18 @@ impl JournalStream {
             if self.line_count.is_multiple_of(LINES_PER_TURN) {
                 tokio::task::yield_now().await;
             }
+            if let Some(line) = self.older_failures.next_line().map_err(|error| self.read_error(&error))? {
+                self.partial = line;
+                return Ok(self.take_line());
+            }
             let file = self.previous.as_mut().unwrap_or(&mut self.file);
             let limit = (MAX_LINE - self.partial.len()) as u64;
             let read = (&mut file.reader).take(limit).read_until(b'\n', &mut self.partial);
             let count = read.map_err(|error| self.read_error(&error))?;
+            if self.partial.ends_with(b"\n") && self.older_failures.has_returned(&self.partial) {
+                self.partial.clear();
+                continue;
+            }
             if self.partial.last() == Some(&b'\n') || self.partial.len() == MAX_LINE {
                 return Ok(self.take_line());
             }

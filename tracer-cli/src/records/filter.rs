@@ -35,6 +35,8 @@ pub enum FilterCondition {
     Reason(String),
     Cause(String),
     Reporter(String),
+    /// The record describes failed requests.
+    Failure,
 }
 
 /// `namespace/pod`
@@ -103,8 +105,9 @@ impl FilterCondition {
             | Self::Pod(PodName { name, .. })
             | Self::FromPod(PodName { name, .. })
             | Self::ToPod(PodName { name, .. })
-            | Self::Workload(WorkloadName { name, .. }) => name,
+            | Self::Workload(WorkloadName { name, .. }) => name.as_str(),
             Self::Class(code) | Self::Reason(code) | Self::Cause(code) | Self::Reporter(code) => code,
+            Self::Failure => "failure",
             Self::Ip(range) | Self::FromIp(range) | Self::ToIp(range)
                 if range.prefix_len() == range.max_prefix_len() =>
             {
@@ -117,12 +120,14 @@ impl FilterCondition {
 
     fn is_met(&self, record: &Record) -> bool {
         let [client, server] = RecordEndpoint::both(record);
-        let either = |test: &dyn Fn(&RecordEndpoint<'_>) -> bool| test(&client) || test(&server);
+        let failed_server = RecordEndpoint::failed_server(record);
+        let any_server = |test: &dyn Fn(&RecordEndpoint<'_>) -> bool| test(&server) || failed_server.iter().any(test);
+        let either = |test: &dyn Fn(&RecordEndpoint<'_>) -> bool| test(&client) || any_server(test);
         match self {
             Self::Namespace(name) => either(&|endpoint| endpoint.namespace == Some(name)),
             Self::Pod(pod) => either(&|endpoint| pod.is_name_of(endpoint)),
             Self::FromPod(pod) => pod.is_name_of(&client),
-            Self::ToPod(pod) => pod.is_name_of(&server),
+            Self::ToPod(pod) => any_server(&|endpoint| pod.is_name_of(endpoint)),
             Self::Ip(range) => either(&|endpoint| range.contains(&endpoint.ip)),
             Self::FromIp(range) => range.contains(&client.ip),
             Self::ToIp(range) => range.contains(&server.ip),
@@ -134,6 +139,7 @@ impl FilterCondition {
                 record.cause.as_deref() == Some(code) || record.causes.iter().any(|cause| cause == code)
             }
             Self::Reporter(code) => record.reporter == *code,
+            Self::Failure => record.failure.is_some(),
         }
     }
 }
@@ -245,6 +251,7 @@ mod tests {
             ("--cause port-undeclared", true),
             ("--cause endpoint-too-new", true),
             ("--cause host-unknown", false),
+            ("--failures", false),
             ("--reporter source", true),
             ("--reporter destination", false),
         ];

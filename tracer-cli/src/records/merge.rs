@@ -1,7 +1,7 @@
 //! Merges the records of all nodes into one stream, sorted by time.
 //!
 //! The node of the client and the node of the server both report a connection. The merger keeps the more informative
-//! report.
+//! report. It keeps all failures, because the two nodes combine different requests into one record.
 
 use super::{RecordEndpoint, SourceLine};
 use jiff::Timestamp;
@@ -125,28 +125,40 @@ fn sort_time(line: &SourceLine) -> i128 {
 /// duplicate:
 ///
 /// - a record with a revised verdict, because it corrects an earlier record that may have been returned already,
+/// - a failure, because it has the handshake of its flow,
 /// - a record for many flows, because its handshake identifies only the last of these flows,
 /// - a `still-connecting` record (an unanswered SYN), because the same node later reports the result with the same
 ///   handshake.
 fn shared_handshake(line: &SourceLine) -> Option<&str> {
     let is_final = |record: &&Record| {
-        record.revises.is_none() && record.repeated.is_none() && record.outcome != FlowOutcome::StillConnecting.code()
+        record.revises.is_none()
+            && !record.is_failure()
+            && record.repeated.is_none()
+            && record.outcome != FlowOutcome::StillConnecting.code()
     };
     line.record().filter(is_final)?.handshake.as_deref()
 }
 
-/// Returns whether `line` is the better of two reports of one connection. A report with a verdict is better than an
-/// `undetermined` one. In a tie, the source's report is better, because only the source knows the address that the
-/// client connected to.
+/// Returns whether `line` is the better of two reports of one connection. The best report has a reason that the other
+/// one lists only as a candidate. A report of a failed request is better than one of success, and a report with a
+/// verdict is better than an `undetermined` one. In a tie, the source's report is better, because only the source knows
+/// the address that the client connected to.
 fn is_more_informative(line: &SourceLine, other: Option<&SourceLine>) -> bool {
-    let rank = |record: &Record| (record.class != "undetermined", record.reporter == "source");
-    line.record().map(rank) > other.and_then(SourceLine::record).map(rank)
+    let (Some(record), Some(other)) = (line.record(), other.and_then(SourceLine::record)) else { return true };
+    let rank = |record: &Record, other: &Record| {
+        let (is_rejected, is_source) = (record.class == "rejected", record.reporter == "source");
+        let is_candidate = other.candidates.iter().any(|candidate| Some(&candidate.reason) == record.reason.as_ref());
+        let explains_other = is_rejected && other.reason.is_none() && is_candidate;
+        let has_failed = is_rejected && (is_source || record.failure.is_some());
+        (explains_other, has_failed, record.class != "undetermined", is_source)
+    };
+    rank(record, other) > rank(other, record)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tracer_api::{Line, RepeatedFlows};
+    use tracer_api::{Candidate, Line, RepeatedFlows};
 
     /// Returns a line with a record. The text of the line is only the id, which the tests compare.
     fn report(id: &str, second: u32, reporter: &str, handshake: &str, revises: &str) -> SourceLine {
@@ -187,6 +199,36 @@ mod tests {
         }
         merger.add(many);
         assert_eq!(ids(std::iter::from_fn(|| merger.pop_first())), ["caller", "many"]);
+    }
+
+    fn changed(mut line: SourceLine, change: impl FnOnce(&mut Record)) -> SourceLine {
+        if let Ok(Line::Record(record)) = &mut line.parsed {
+            change(record);
+        }
+        line
+    }
+
+    #[test]
+    fn keeps_the_failures_of_a_flow_beside_its_report() {
+        let failure = |id, second| changed(report(id, second, "source", "a", "null"), |it| it.scope = "failure".into());
+        let mut merger = ReportMerger::default();
+        for line in [report("flow", 1, "source", "a", "null"), failure("one", 2), failure("two", 3)] {
+            merger.add(line);
+        }
+        assert_eq!(ids(std::iter::from_fn(|| merger.pop_first())), ["flow", "one", "two"]);
+    }
+
+    #[test]
+    fn prefers_the_report_that_knows_which_candidate_is_true() {
+        let mut merger = ReportMerger::default();
+        merger.add(changed(report("caller", 1, "source", "a", "null"), |record| {
+            record.class = "rejected".into();
+            record.candidates = vec![Candidate { class: "rejected".into(), reason: "refused".into(), cause: None }];
+        }));
+        merger.add(changed(report("callee", 2, "destination", "a", "null"), |record| {
+            (record.class, record.reason) = ("rejected".into(), Some("refused".into()));
+        }));
+        assert_eq!(ids(std::iter::from_fn(|| merger.pop_first())), ["callee"]);
     }
 
     /// A connect that times out has two records with the same handshake: one while its SYN is unanswered, and one when

@@ -193,6 +193,8 @@ const RECORD: &str = r#"{"version":"v1","time":"2026-11-23T10:00:00.123456789Z",
     "legs_ambiguous":false,"revises":{"class":"undetermined","reason":"x"},"outcome":"reset","connect_us":null,"connect_us_unknown":"not-seen","bytes_sent":78,"bytes_received":0,
     "legs":[{"kind":"app","client":"10.0.0.1:1","server":"10.0.0.2:2","outcome":"reset","reset_by":"server"}],
     "evidence":[{"kind":"first-bytes","leg":"app","says":"HTTP/1.1 request, Host web"}],"drops":[{"reason":"NETFILTER_DROP","count":1}],
+    "failure":{"status":503,"written_by":"source-proxy","response_flag":"UC","server":{"namespace":"search","pod":"es-2","workload":"es"},
+    "fix":{"patch":"kind: Service","patched":null,"commands":[],"lowers_protection":["less"]}},
     "explanation":"why","remedy":"what to do","events_lost":1}"#;
 
 const ANSWER: &str = r#"{"version":"v1","id":"n1-1-1","class":"undetermined","reason":null,"cause":"a","causes":["a","b"],"security":"none","basis":"observed",
@@ -242,7 +244,10 @@ fn start_daemon(answer: String, requests: usize) -> (TempDir, PathBuf) {
 #[tokio::test]
 async fn records_cannot_control_the_terminal() {
     let folder = tempfile::tempdir().unwrap();
-    for (path, line) in hostile_variants(RECORD) {
+    // `why` has a separate parser for flows without a problem.
+    let healthy =
+        RECORD.replacen("rejected", "unmeshed", 1).replace(r#"{"class":"undetermined","reason":"x"}"#, "null");
+    for (path, line) in hostile_variants(RECORD).chain(hostile_variants(&healthy)) {
         let source = RecordSource::Journal(write_journal(folder.path(), &line));
         for (format, columns) in [
             (RecordFormat::Compact, 120),

@@ -307,7 +307,7 @@ fn requests_what_the_flags_need_and_detects_a_missing_end_mark() {
         ),
         (
             &["-f", "--since", "2026-11-23T10:00:02Z"],
-            r#"{"observe":{"backlog":"all","follow":true}}"#,
+            r#"{"observe":{"backlog":"all","follow":true,"status":true,"since":"2026-11-23T10:00:02Z"}}"#,
             vec![one.clone(), two.clone(), lost(0, 0)],
             3,
             "1 shown, 0 lost",

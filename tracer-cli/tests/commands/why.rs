@@ -1,5 +1,6 @@
 //! Tests `mesh-tracer why` with journals, tapes, and a socket that the test serves.
 
+mod failures;
 mod flow_records;
 
 use flow_records::*;
@@ -202,7 +203,7 @@ fn hides_and_counts_probes_by_default() {
 fn distinguishes_successful_flows_from_no_flows() {
     let file = journal(&[record(&ROUTED), record(&Flow { second: 60, id: 2, ..ROUTED })]);
     let good = stdout(&why(file.path(), &["shop/web-0", "--since", "2026-11-23T10:00:30Z"]));
-    assert!(good.starts_with("shop/web-0: no problems, 1 flow succeeded\n"), "{good}");
+    assert!(good.starts_with("shop/web-0: no problems in 1 application flow\n"), "{good}");
     assert!(!good.contains("begins at"), "the journal reaches further back: {good}");
     let never = stdout(&why(file.path(), &["shop/wbe-0"]));
     assert!(never.starts_with("shop/wbe-0: no flows were seen\n"), "{never}");
@@ -357,7 +358,7 @@ fn wraps_text_to_the_width_of_a_terminal() {
 
 fn status() -> Value {
     json!({"version": "v1", "program": "mesh-tracer", "node": "n1", "kernel": "6.18", "pid": 1, "started": time(0),
-           "time": time(100), "ready": true, "waiting_for": [], "hooks": [], "events": [], "untracked_sockets": 0,
+           "failures_since": time(0), "time": time(100), "ready": true, "waiting_for": [], "hooks": [], "events": [], "untracked_sockets": 0,
            "facts": [], "records": {"made": 1, "journal_written": 0, "journal_lost": 0, "readers": 0,
            "readers_dropped": 0, "readers_skipped": 0}, "memory": {"rss_anon_bytes": 0, "rss_bytes": 0}})
 }
@@ -421,7 +422,7 @@ fn requests_the_records_then_the_calls_then_all_fixes() {
     assert_eq!(
         requests[..2],
         [
-            r#"{"observe":{"backlog":"all","follow":false,"texts":[["web-0\""]],"status":true}}"#,
+            r#"{"observe":{"backlog":"all","follow":false,"texts":[["web-0\""]],"status":true,"since":"2026-11-23T10:00:00Z"}}"#,
             r#"{"calls":["n1-1-4","n1-1-3","n1-1-2","n1-1-1"]}"#,
         ],
         "the newest first, because all are equally frequent"
@@ -479,7 +480,10 @@ fn lists_the_limitations_of_a_daemon() {
         "{:?}",
         limitations(&|_| (), earlier)
     );
-    let evict = |status: &mut Value| status["records"]["complete_since"] = json!("2026-11-23T10:00:05Z");
+    let evict = |status: &mut Value| {
+        status["records"]["complete_since"] = json!(time(5));
+        status["failures_since"] = json!(time(5));
+    };
     let evicted = limitations(&evict, "2026-11-23T10:00:00Z");
     assert!(
         evicted[0].contains("complete only since 2026-11-23T10:00:05Z") && evicted[0].contains("--journal"),
@@ -492,6 +496,7 @@ fn lists_the_limitations_of_a_daemon() {
     let hook = |attached: bool, missed: u64| json!([{"name": "kfree_skb", "required": false, "attached": attached, "off_because": "no BTF", "missed": missed}]);
     for (key, value, words) in [
         ("ready", json!(false), "not-ready"),
+        ("failures_since", Value::Null, "later-requests"),
         ("untracked_sockets", json!(4), "sockets-untracked 4 sockets"),
         ("hooks", hook(false, 0), "hook-off hook kfree_skb is off: no BTF"),
         ("hooks", hook(true, 2), "hook-off the kernel skipped hook kfree_skb 2 times"),
@@ -501,6 +506,10 @@ fn lists_the_limitations_of_a_daemon() {
         let found = limitations(&|status| status[key] = value.clone(), later);
         assert!(found.len() == 1 && found[0].starts_with(words), "{words}: {found:?}");
     }
+    let off =
+        json!([{"name": "cgroup_skb/egress", "required": false, "attached": false, "disabled": true, "missed": 0}]);
+    let found = limitations(&|status| status["hooks"] = off.clone(), later);
+    assert!(found[0].starts_with("first-bytes the daemon runs with `--first-bytes off`"), "{found:?}");
 }
 
 /// 1,000 simulated daemons with their API server.

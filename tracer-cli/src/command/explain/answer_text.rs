@@ -1,7 +1,8 @@
 //! Answers of `explain` as text for a terminal.
 
 use crate::command::batch::id_prefix;
-use crate::command::text::{BOLD, DIM, class_style, describe_end, describe_reason, paint, write_fix};
+use crate::command::text::{BOLD, DIM, class_style, describe_end, describe_failure, describe_reason, paint, write_fix};
+use crate::records::UNKNOWN_CLIENT;
 use std::fmt::{self, Write};
 use std::net::SocketAddr;
 use tracer_api::{CallDestination, CallSource, CandidatePath, ExplainAnswer, Hop, HopAddress, Step};
@@ -28,9 +29,14 @@ fn write_answer(answer: &ExplainAnswer, out: &mut String) -> fmt::Result {
     let ExplainAnswer { basis, security, .. } = answer;
     let end = describe_end(&answer.class, answer.ended_at.as_ref());
     writeln!(out, "{class}  {}  {DIM}{basis}, security {security}{end}{DIM:#}", reason(answer))?;
-    writeln!(out, "{}\n", picture(answer))?;
-    writeln!(out, "{}", answer.explanation)?;
-    if let Some(symptom) = &answer.symptom {
+    writeln!(out, "{}", picture(answer))?;
+    if let Some(failure) = &answer.failure {
+        writeln!(out, "Failed: {}", describe_failure(failure, answer.failed_requests.unwrap_or(1)))?;
+    }
+    writeln!(out, "\n{}", answer.explanation)?;
+    // The texts in the record of a failure are already those of its symptom.
+    let symptom = answer.symptom.as_ref().filter(|symptom| symptom.remedy != answer.remedy);
+    if let Some(symptom) = symptom {
         writeln!(out, "{}", symptom.explanation)?;
     }
     let other_causes: Vec<&str> = answer.causes.iter().skip(1).map(|cause| &**cause).collect();
@@ -61,7 +67,7 @@ fn write_answer(answer: &ExplainAnswer, out: &mut String) -> fmt::Result {
     if !answer.ignored.is_empty() {
         writeln!(out, "  note: ignored options: {}", answer.ignored.join(", "))?;
     }
-    match &answer.symptom {
+    match symptom {
         Some(symptom) => {
             writeln!(out, "\n{BOLD}To do:{BOLD:#} {}", symptom.remedy)?;
             writeln!(out, "{BOLD}For the route:{BOLD:#} {}", answer.remedy)?;
@@ -114,6 +120,7 @@ fn describe_source(CallSource { ip, namespace, pod, pod_unknown, mesh, .. }: &Ca
     let address = || ip.map_or_else(|| "?".to_owned(), |ip| ip.to_string());
     match (namespace, pod) {
         (Some(namespace), Some(pod)) => format!("{namespace}/{pod} ({})", describe_mesh(mesh)),
+        _ if ip.is_some_and(|ip| ip.is_unspecified()) => UNKNOWN_CLIENT.to_owned(),
         _ => format!("{} ({})", address(), pod_unknown.as_deref().unwrap_or("no pod")),
     }
 }

@@ -12,7 +12,7 @@ use std::fs::File;
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
 use tracer_api::{Backlog, ImpactBasis, InventoryHeader, Limitation, Line, Loss, ObserveRequest, Request};
-use tracer_engine::record::Reporter;
+use tracer_engine::record::{Reporter, VerdictScope};
 use tracer_istio::impact::{DistinctConnection, Peer};
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::{Ktime, Name};
@@ -129,6 +129,8 @@ impl SeenConnections {
         loop {
             match stream.next().await? {
                 StreamItem::Line(line) => match line.parsed {
+                    // A failure is no connection. Its flow has a record of its own.
+                    Ok(Line::Record(record)) if record.is_failure() => {}
                     Ok(Line::Record(record)) => {
                         self.add_time(record.time, record.time);
                         self.nodes.insert(record.node.clone());
@@ -176,7 +178,7 @@ impl SeenConnections {
             match record {
                 Ok(record) => {
                     self.add_time(record.time(), record.time());
-                    if let Some(flow) = record.flow() {
+                    if let Some(flow) = record.flow().filter(|flow| flow.scope != VerdictScope::Failure) {
                         self.inventory.add_flow(flow, record.time());
                     }
                 }

@@ -14,6 +14,8 @@ const MAX_WIDTH: usize = 120;
 const MIN_WIDTH: usize = 40;
 /// The number of examples that are shown for each problem.
 const MAX_EXAMPLES: usize = 4;
+/// The number of different responses that are shown for each problem.
+const MAX_RESPONSES: usize = 4;
 /// The number of problems that are shown. The output of `-o json` has all problems.
 const MAX_PROBLEMS: usize = 20;
 
@@ -28,22 +30,34 @@ pub(super) fn full_text(answer: &WhyAnswer, columns: usize) -> String {
 }
 
 fn write_answer(answer: &WhyAnswer, columns: usize, out: &mut String) -> fmt::Result {
-    let WhyAnswer { version: _, subject, since, until, nodes, flows, hidden, troubles: problems, unknown } = answer;
+    let WhyAnswer { subject, since, until, nodes, hidden, hidden_requests, troubles: problems, unknown, .. } = answer;
     let nodes: Vec<_> = nodes.iter().map(ToString::to_string).collect();
     let seen_by = if nodes.is_empty() { String::new() } else { format!(", reported by {}", nodes.join(", ")) };
-    let summary = summarize(*flows, *hidden, problems);
-    write_wrapped(&format!("{subject}: {summary}"), "", columns, Some(BOLD), out)?;
     // If the time range spans several days, a time without its date would be ambiguous.
     let format: fn(Timestamp) -> String =
         if since.strftime("%F").to_string() == until.strftime("%F").to_string() { format_time } else { format_date };
-    let range = format!("{} to {} UTC{seen_by}", format_date(*since), format(*until));
-    write_wrapped(&range, "", columns, Some(DIM), out)?;
-    if *hidden > 0 {
-        let text = format!(
-            "not shown: {} with problems (from health checks, scrapes and the control plane; show them with --all)",
-            count(*hidden, "flow")
-        );
+    write_wrapped(&format!("{subject}: {}", summarize(answer, format)), "", columns, Some(BOLD), out)?;
+    let describe_range = |since, until| format!("{} to {} UTC", format_date(since), format(until));
+    // The absence of problems holds only for the time that the records cover.
+    let range = match answer.covered_since.zip(answer.covered_until) {
+        _ if !problems.is_empty() => describe_range(*since, *until),
+        Some((since, until)) => describe_range(since, until),
+        None => format!("the records do not cover {}", describe_range(*since, *until)),
+    };
+    write_wrapped(&format!("{range}{seen_by}"), "", columns, Some(DIM), out)?;
+    let hidden = [
+        (*hidden > 0).then(|| format!("{} with problems", count(*hidden, "flow"))),
+        (*hidden_requests > 0).then(|| count(*hidden_requests, "failed request")),
+    ];
+    let hidden = hidden.into_iter().flatten().collect::<Vec<_>>().join(" and ");
+    if !hidden.is_empty() {
+        let text =
+            format!("not shown: {hidden} (from health checks, scrapes and the control plane; show them with --all)");
         write_wrapped(&text, "", columns, Some(DIM), out)?;
+    }
+    if problems.is_empty() {
+        let unseen: Vec<&str> = answer.unseen.iter().map(|limitation| &*limitation.says).collect();
+        write_wrapped(&format!("not visible: {}", unseen.join("; ")), "", columns, Some(DIM), out)?;
     }
     let shared_caveats = shared_caveats(problems);
     let mut printed = PrintedCommands::new();
@@ -71,22 +85,49 @@ fn write_answer(answer: &WhyAnswer, columns: usize, out: &mut String) -> fmt::Re
     Ok(())
 }
 
-/// Returns a summary such as `2 of 9 flows rejected, 1 undetermined, 3 with a symptom`.
-fn summarize(flows: u64, hidden: u64, problems: &[Problem]) -> String {
-    let of_class = |class: &str| problems.iter().filter(|p| p.class == class).map(|p| p.count).sum::<u64>();
-    let (rejected, undetermined) = (of_class("rejected"), of_class("undetermined"));
-    let with_symptom = problems.iter().map(|problem| problem.count).sum::<u64>() - rejected - undetermined;
-    let summary = match (flows, rejected, undetermined) {
-        (0, _, _) => "no flows were seen".to_owned(),
-        (flows, 0, 0) if with_symptom > 0 => format!("none of {} rejected", count(flows, "flow")),
-        (flows, 0, 0) => format!("no problems, {} succeeded", count(flows - hidden, "flow")),
-        (flows, rejected, 0) => format!("{rejected} of {} rejected", count(flows, "flow")),
-        (flows, 0, undetermined) => format!("{undetermined} of {} undetermined, none rejected", count(flows, "flow")),
-        (flows, rejected, undetermined) => {
-            format!("{rejected} of {} rejected, {undetermined} undetermined", count(flows, "flow"))
-        }
+/// Returns the first line of the answer, such as `62 requests failed, and 2 of 9 flows rejected`.
+fn summarize(answer: &WhyAnswer, format: fn(Timestamp) -> String) -> String {
+    let WhyAnswer { flows, application_flows, failed_requests, troubles, .. } = answer;
+    if troubles.is_empty() {
+        return summarize_absence(answer, format);
+    }
+    let has_other_traffic = troubles.iter().any(|problem| problem.traffic != "app");
+    let flows = count(if has_other_traffic { *flows } else { *application_flows }, "flow");
+    let sum = |is_counted: &dyn Fn(&str) -> bool| {
+        let problems = troubles.iter().filter(|problem| !problem.counts_requests() && is_counted(&problem.class));
+        problems.map(|problem| problem.count).fold(0, u64::saturating_add)
     };
-    if with_symptom > 0 { format!("{summary}, {with_symptom} with a symptom") } else { summary }
+    let (rejected, undetermined) = (sum(&|class| class == "rejected"), sum(&|class| class == "undetermined"));
+    let with_symptom = sum(&|class| !matches!(class, "rejected" | "undetermined"));
+    let symptoms = if with_symptom > 0 { format!(", {with_symptom} with a symptom") } else { String::new() };
+    let requests = format!("{} failed", count(*failed_requests, "request"));
+    let has_requests = *failed_requests > 0;
+    let summary = match (rejected, undetermined) {
+        (0, 0) if with_symptom == 0 => return requests,
+        (0, 0) if has_requests => format!("{with_symptom} of {flows} with a symptom"),
+        (0, 0) => format!("none of {flows} rejected{symptoms}"),
+        (_, 0) => format!("{rejected} of {flows} rejected{symptoms}"),
+        (0, _) if has_requests => format!("{undetermined} of {flows} undetermined{symptoms}"),
+        (0, _) => format!("{undetermined} of {flows} undetermined, none rejected{symptoms}"),
+        _ => format!("{rejected} of {flows} rejected, {undetermined} undetermined{symptoms}"),
+    };
+    if has_requests { format!("{requests}, and {summary}") } else { summary }
+}
+
+/// Returns the first line of an answer without problems.
+fn summarize_absence(answer: &WhyAnswer, format: fn(Timestamp) -> String) -> String {
+    match (answer.flows, answer.application_flows) {
+        (0, _) => "no flows were seen".to_owned(),
+        (_, 0) => "no application flows were seen".to_owned(),
+        (_, flows) => {
+            let begin = answer.covered_since.filter(|begin| *begin > answer.since);
+            let begin = begin.map(|begin| format!(" since {}", format(begin))).unwrap_or_default();
+            // Every recording has the limitation `status`.
+            let has_gaps = answer.unknown.iter().any(|limitation| limitation.code != "status");
+            let doubt = if has_gaps { ", but this answer may be incomplete" } else { "" };
+            format!("no problems in {}{begin}{doubt}", count(flows, "application flow"))
+        }
+    }
 }
 
 /// Returns one line for each reason why a patch is missing, such as `no patch for cause 1, 3: ...`.
@@ -130,6 +171,10 @@ fn write_problem(
         describe_reason(reason.as_ref(), cause.as_ref(), candidates, symptom.as_ref())
     };
     let heading = paint(&class.to_uppercase(), class_style(class));
+    let responses = problem.responses.iter().take(MAX_RESPONSES).map(String::as_str).collect::<Vec<_>>().join(", ");
+    let more = if problem.responses.len() > MAX_RESPONSES { " and others" } else { "" };
+    let responses = if responses.is_empty() { responses } else { format!(" ({responses}{more})") };
+    let amount = count(*flows, if problem.counts_requests() { "request" } else { "flow" });
     let traffic = if traffic == "app" { String::new() } else { format!(", {traffic} traffic") };
     let heading_width = class.chars().count() + reason.chars().count() + 6;
     if heading_width <= columns {
@@ -140,10 +185,11 @@ fn write_problem(
     }
     let time = if first == last { format(*first) } else { format!("{} to {}", format(*first), format(*last)) };
     let end = describe_end(class, ended_at.as_ref());
-    write_wrapped(&format!("{} to {to}{traffic}{end}, {time}", count(*flows, "flow")), "   ", columns, None, out)?;
-    for Example { from, to, count, id, last: _ } in problem.examples.iter().take(MAX_EXAMPLES) {
+    write_wrapped(&format!("{amount} to {to}{responses}{traffic}{end}, {time}"), "   ", columns, None, out)?;
+    for Example { from, to, pod, count, id, last: _ } in problem.examples.iter().take(MAX_EXAMPLES) {
+        let to = pod.as_ref().map_or_else(|| to.clone(), |pod| format!("{to} at {pod}"));
         let prefix = format!("   {count:>5}  ");
-        let endpoints = join_endpoints(from, to, columns.saturating_sub(prefix.len()));
+        let endpoints = join_endpoints(from, &to, columns.saturating_sub(prefix.len()));
         let line = format!("{prefix}{endpoints}");
         let id = if line.chars().count() + 2 + id.chars().count() <= columns {
             format!("  {DIM}{id}{DIM:#}")
@@ -210,6 +256,7 @@ mod tests {
         let example = Example {
             from: name.to_owned(),
             to: format!("{name}:8080"),
+            pod: None,
             count: 3,
             id: "n1-1-1".to_owned(),
             last: time,
@@ -222,6 +269,13 @@ mod tests {
             ended_at: Some("destination-proxy".into()),
             symptom: None,
             connecting: false,
+            scope: "failure".into(),
+            status: Some(503),
+            grpc_status: None,
+            response_flag: Some("UC".into()),
+            written_by: None,
+            responses: vec!["503 UC".to_owned()],
+            id: "n1-1-1".to_owned(),
             traffic: "app".into(),
             to: "shop/web:8080".to_owned(),
             count: 3,
@@ -241,7 +295,13 @@ mod tests {
             until: time,
             nodes: vec!["n1".into()],
             flows: 3,
+            application_flows: 1,
+            failed_requests: 3,
             hidden: 2,
+            hidden_requests: 1,
+            covered_since: None,
+            covered_until: None,
+            unseen: Vec::new(),
             troubles: vec![problem],
             unknown: Vec::new(),
         };

@@ -1,22 +1,19 @@
-//! Collects the flows of the subject, which is the pod, workload or Service that the user asks about. Groups the failed
-//! flows into problems. The flows of one problem have the same destination and failed in the same way (`ProblemKey`).
+//! Collects the flows and the failed requests of the subject, which is the pod, workload or Service that the user asks
+//! about.
 //!
-//! Records may arrive in any order. If a flow has several records, the newest one counts.
+//! Records may arrive in any order, and more than once. If a flow has several records, the newest one counts. Failures
+//! have the id of their flow, but each of them counts on its own.
 
 use super::Subject;
-use crate::records::RecordEndpoint;
+use super::outline::{FlowOutline, RecordNames};
+use super::problems::{FlowCount, group_problems};
+use super::reconcile::reconcile;
+use super::series::{Report, ReportKind, SeriesTable};
 use jiff::Timestamp;
-use std::cmp::Reverse;
-use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{DefaultHasher, Hash, Hasher};
-use tracer_api::{Candidate, Code, Example, Fix, InvalidLine, Line, Loss, Problem, Record, Server, Status};
+use tracer_api::{InvalidLine, Line, Loss, Problem, Record, Status};
 use tracer_istio::net::Name;
-
-/// The maximum number of examples for one problem.
-const MAX_EXAMPLES: usize = 8;
-/// The number of recent flows that are kept as possible examples for each client-server pair (`EndpointPair::newest`).
-const MAX_NEWEST: usize = 4;
 
 /// The time range that the user asks about.
 #[derive(Clone, Copy, Debug)]
@@ -40,6 +37,8 @@ pub(super) struct SearchResult {
     /// Whether one of the lines is older than the time range. If so, the available records reach back to the beginning
     /// of the range.
     pub(super) covers_beginning: bool,
+    /// The time of the oldest line in the journal's file of failures, if that file was read.
+    pub(super) oldest_failure: Option<Timestamp>,
     pub(super) lost: Loss,
     pub(super) invalid: u64,
     /// The number of lines in another version of the record format.
@@ -48,14 +47,15 @@ pub(super) struct SearchResult {
     pub(super) early_end: Option<String>,
 }
 
-/// The flows of the subject. The failed flows are grouped by their problem.
+/// The flows and the failed requests of the subject.
 #[derive(Debug, Default)]
 pub(super) struct SubjectFlows {
     /// The data from the newest record of each flow. The key is a hash of the flow's id, because the id itself would
     /// take more memory.
-    reports: HashMap<u64, LatestReport>,
-    groups: Vec<ProblemGroup>,
-    group_indexes: HashMap<ProblemKey, usize>,
+    flows: HashMap<u64, LatestReport>,
+    /// The failures and the related records, by a hash of their id, their time and their series.
+    failures: HashMap<u64, Report>,
+    table: SeriesTable,
     namespaces: BTreeSet<String>,
     nodes: BTreeSet<Name>,
     backing_workloads: BTreeSet<(String, String)>,
@@ -64,64 +64,11 @@ pub(super) struct SubjectFlows {
 #[derive(Clone, Copy, Debug)]
 struct LatestReport {
     time: Timestamp,
-    /// For a failed flow, two indexes: its group in `SubjectFlows::groups`, and its client-server pair in
-    /// `ProblemGroup::pairs`.
-    problem: Option<(usize, usize)>,
-    /// Present if the record stands for many flows.
-    repeated: Option<RepeatedReport>,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct RepeatedReport {
-    count: u64,
-    since: Timestamp,
-    by_source: bool,
-}
-
-/// A number of flows. One record may stand for many similar flows, which are called repeated flows. The client's node
-/// and the server's node may each write such a record for the same flows. To avoid counting these flows twice, `total`
-/// uses only the larger of `repeated_by_source` and `repeated_by_destination`.
-#[derive(Clone, Copy, Debug, Default)]
-struct FlowCount {
-    single: u64,
-    repeated_by_source: u64,
-    repeated_by_destination: u64,
-}
-
-/// The fields that all flows of one problem have in common.
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
-struct ProblemKey {
-    class: Code,
-    reason: Option<Code>,
-    cause: Option<Code>,
-    /// Class, reason and cause of each candidate, sorted.
-    candidates: Vec<(Code, Code, Option<Code>)>,
-    ended_at: Option<Code>,
-    symptom: Option<Code>,
-    /// Whether the flow is a connection attempt without an answer so far.
-    connecting: bool,
-    traffic: Code,
-    to: String,
-}
-
-#[derive(Debug)]
-struct ProblemGroup {
-    key: ProblemKey,
-    explanation: String,
-    remedy: String,
-    pairs: Vec<EndpointPair>,
-    pair_indexes: HashMap<(String, String), usize>,
-}
-
-/// A client and a server with flows between them.
-#[derive(Debug)]
-struct EndpointPair {
-    from: String,
-    to: String,
-    /// Time and id of the latest flows, the newest first. The answer shows one of them as the example for this pair:
-    /// the newest flow that still belongs to this `ProblemGroup`. Keeping one flow is not enough, because a later
-    /// record can change the flow's verdict and so move the flow out of the group.
-    newest: Vec<(Timestamp, String)>,
+    is_application: bool,
+    /// Present if the flow has a problem.
+    problem: Option<Report>,
+    /// Present if the record stands for many flows: their number, and whether the source reported them.
+    repeated: Option<(u64, bool)>,
 }
 
 impl SearchResult {
@@ -143,6 +90,19 @@ impl SearchResult {
             Err(InvalidLine::Version(_)) => self.other_version += 1,
             Err(InvalidLine::Json(_)) => self.invalid += 1,
         }
+    }
+
+    /// Adds a line if it is the record of a flow without a problem. Returns `false` if the line needs `add_line`.
+    pub(super) fn add_outline(&mut self, line: &str, subject: &Subject, range: TimeRange) -> bool {
+        let Some((outline, time)) = FlowOutline::parse(line) else { return false };
+        if self.add_time(time, range) && self.flows.add_names(subject, outline.names(), outline.node) {
+            let report = LatestReport { time, is_application: outline.traffic == "app", problem: None, repeated: None };
+            let latest = self.flows.flows.entry(hash(outline.id)).or_insert(report);
+            if latest.time < time {
+                *latest = report;
+            }
+        }
+        true
     }
 
     fn add_record(&mut self, record: &Record, subject: &Subject, range: TimeRange) {
@@ -167,69 +127,98 @@ pub(super) fn parse_time(text: &[u8]) -> Option<Timestamp> {
 
 impl SubjectFlows {
     fn add(&mut self, subject: &Subject, record: &Record) {
-        let mut namespaces = subject.namespaces_in(record).peekable();
-        if namespaces.peek().is_none() {
+        if !self.add_names(subject, record.into(), &record.node) {
             return;
         }
-        self.namespaces.extend(namespaces.filter(|namespace| !namespace.is_empty()).map(str::to_owned));
-        self.backing_workloads.extend(subject.backing_workload(record));
-        if !self.nodes.contains(&record.node) {
-            self.nodes.insert(record.node.clone());
+        if record.is_failure() {
+            return self.add_failure(record, ReportKind::FailedRequests);
         }
-        let flow = hash(&record.id);
-        let has_newer_report = self.reports.get(&flow).is_some_and(|last| last.time > record.time);
-        if has_newer_report {
+        let flow = hash(&*record.id);
+        // If two records of a flow have the same time, keep the stored one, unless the new one corrects an earlier
+        // verdict.
+        let is_current =
+            |last: &LatestReport| last.time > record.time || (last.time == record.time && record.revises.is_none());
+        if self.flows.get(&flow).is_some_and(is_current) {
             return;
         }
         let is_problem = matches!(&*record.class, "rejected" | "undetermined") || record.symptom.is_some();
-        let problem = is_problem.then(|| self.add_to_group(record));
-        let repeated = record.repeated.as_ref().map(|repeated| RepeatedReport {
-            count: repeated.count,
-            since: repeated.since,
-            by_source: record.reporter == "source",
-        });
-        let report = LatestReport { time: record.time, problem, repeated };
-        match self.reports.entry(flow) {
-            // If two records of a flow have the same time, keep the stored one, unless the new one corrects an earlier
-            // verdict.
-            Entry::Occupied(last) if last.get().time == record.time && record.revises.is_none() => {}
-            Entry::Occupied(mut last) => drop(last.insert(report)),
-            Entry::Vacant(entry) => drop(entry.insert(report)),
+        let repeated = record.repeated.as_ref().map(|repeated| (repeated.count, record.reporter == "source"));
+        let kind = if repeated.is_some() { ReportKind::RepeatedFlows } else { ReportKind::Flow };
+        let problem = is_problem.then(|| self.table.add(record, kind));
+        let is_application = record.traffic == "app";
+        self.flows.insert(flow, LatestReport { time: record.time, is_application, problem, repeated });
+    }
+
+    /// Notes the names of a record. Returns whether the record is about the subject.
+    fn add_names(&mut self, subject: &Subject, names: RecordNames<'_>, node: &str) -> bool {
+        let mut namespaces = subject.namespaces_in(names).peekable();
+        if namespaces.peek().is_none() {
+            return false;
+        }
+        for namespace in namespaces.filter(|namespace| !namespace.is_empty()) {
+            if !self.namespaces.contains(namespace) {
+                self.namespaces.insert(namespace.to_owned());
+            }
+        }
+        self.backing_workloads.extend(subject.backing_workload(names));
+        if !self.nodes.contains(node) {
+            self.nodes.insert(node.into());
+        }
+        true
+    }
+
+    fn add_failure(&mut self, record: &Record, kind: ReportKind) {
+        let report = self.table.add(record, kind);
+        self.failures.entry(hash((&record.id, report.time, report.series, report.count))).or_insert(report);
+    }
+
+    /// Adds a record of a server's node that may explain a failure of the subject, although it does not name the
+    /// client.
+    pub(super) fn add_related(&mut self, subject: &Subject, record: &Record) {
+        let is_unnamed = record.reporter == "destination" && subject.namespaces_in(record.into()).next().is_none();
+        if is_unnamed && (record.class == "rejected" || record.symptom.is_some()) {
+            self.add_failure(record, ReportKind::Related);
         }
     }
 
-    /// Adds the record to its group. Returns the two indexes for `LatestReport::problem`.
-    fn add_to_group(&mut self, record: &Record) -> (usize, usize) {
-        let key = ProblemKey::new(record);
-        let index = *self.group_indexes.entry(key).or_insert_with_key(|key| {
-            let (explanation, remedy) = match &record.symptom {
-                Some(symptom) => (symptom.explanation.to_string(), symptom.remedy.to_string()),
-                None => (record.explanation.clone(), record.remedy.clone()),
-            };
-            self.groups.push(ProblemGroup {
-                key: key.clone(),
-                explanation,
-                remedy,
-                pairs: Vec::new(),
-                pair_indexes: HashMap::new(),
-            });
-            self.groups.len() - 1
-        });
-        (index, self.groups[index].add_pair(record))
+    /// Returns the servers of the failures that only a client's node has reported, and without a reason. Also returns
+    /// the time of the first of these failures. The result is `None` if there is no such failure.
+    pub(super) fn unexplained_servers(&self, subject: &Subject) -> Option<(BTreeSet<&str>, Timestamp)> {
+        let (mut servers, mut first) = (BTreeSet::new(), None::<Timestamp>);
+        for report in self.reconciled_reports() {
+            let series = &self.table.series[report.explained_by];
+            let is_open = series.key.by_source && series.key.has_failure && series.key.problem.reason.is_none();
+            if is_open && !series.server_names.iter().any(|name| subject.includes(name)) {
+                servers.extend(series.server_names.iter().map(String::as_str));
+                first = Some(first.map_or(report.since, |first| first.min(report.since)));
+            }
+        }
+        Some((servers, first?))
     }
 
-    /// Returns the number of all flows, including those without a problem.
+    fn reconciled_reports(&self) -> Vec<Report> {
+        let reports = self.flows.values().filter_map(|flow| flow.problem).chain(self.failures.values().copied());
+        reconcile(&self.table.series, reports.collect())
+    }
+
+    /// Returns the number of all flows, including those without a problem, and the number of the applications' flows
+    /// among them.
     ///
     /// Each problem gets its own `FlowCount`, and so do the flows without a problem. A single `FlowCount` could give a
     /// total that is too small. For example, the source reports 10 repeated flows of one problem, and the destination
     /// reports 7 of another. The answer lists 17 flows, but a single `FlowCount` would keep only the larger number, 10.
-    pub(super) fn count(&self) -> u64 {
-        let without_problem = self.groups.len();
-        let mut counts = vec![FlowCount::default(); without_problem + 1];
-        for report in self.reports.values() {
-            counts[report.problem.map_or(without_problem, |(group, _)| group)].add(report);
+    pub(super) fn count(&self) -> (u64, u64) {
+        let mut counts: HashMap<_, FlowCount> = HashMap::new();
+        for &LatestReport { time: _, is_application, problem, repeated } in self.flows.values() {
+            let problem = problem.map(|report| &self.table.series[report.series].key.problem);
+            let (count, by_source) = repeated.unwrap_or((1, true));
+            counts.entry((is_application, problem)).or_default().add(count, repeated.is_some(), by_source);
         }
-        counts.into_iter().map(FlowCount::total).sum()
+        let sum = |only_applications: bool| {
+            let counts = counts.iter().filter(|((is_application, _), _)| *is_application || !only_applications);
+            counts.map(|(_, count)| count.total()).fold(0, u64::saturating_add)
+        };
+        (sum(false), sum(true))
     }
 
     pub(super) fn namespaces(&self) -> &BTreeSet<String> {
@@ -247,150 +236,17 @@ impl SubjectFlows {
         self.backing_workloads.clone()
     }
 
-    /// Returns the problems (the most important first) and the number of hidden flows. Unless `all` is set, the
-    /// failures of kubelet probes, metric scrapes and control plane traffic are hidden.
-    pub(super) fn problems(&self, all: bool) -> (Vec<Problem>, u64) {
-        let is_hidden = |group: &ProblemGroup| !all && group.key.traffic != "app";
-        let mut problems: Vec<Option<Problem>> = self.groups.iter().map(|_| None).collect();
-        let mut counts = vec![FlowCount::default(); self.groups.len()];
-        let mut pair_counts: HashMap<(usize, usize), (FlowCount, Timestamp)> = HashMap::new();
-        for report in self.reports.values() {
-            let LatestReport { time, problem, repeated } = *report;
-            let Some((group_index, pair_index)) = problem else { continue };
-            let group = &self.groups[group_index];
-            counts[group_index].add(report);
-            if is_hidden(group) {
-                continue;
-            }
-            let problem = problems[group_index].get_or_insert_with(|| group.to_problem(time));
-            problem.first = problem.first.min(repeated.map_or(time, |repeated| repeated.since));
-            problem.last = problem.last.max(time);
-            let (count, last) = pair_counts.entry((group_index, pair_index)).or_insert((FlowCount::default(), time));
-            count.add(report);
-            *last = (*last).max(time);
-        }
-        for ((group_index, pair_index), (count, last)) in pair_counts {
-            let EndpointPair { from, to, newest } = &self.groups[group_index].pairs[pair_index];
-            let has_problem = |id: &str| {
-                let report = self.reports.get(&hash(id));
-                report.is_some_and(|report| report.problem == Some((group_index, pair_index)))
-            };
-            let id = newest.iter().find(|(_, id)| has_problem(id)).or(newest.first()).map(|(_, id)| id.clone());
-            if let Some(problem) = &mut problems[group_index] {
-                let count = count.total();
-                problem.count = counts[group_index].total();
-                let (from, to, id) = (from.clone(), to.clone(), id.unwrap_or_default());
-                problem.examples.push(Example { from, to, count, id, last });
-            }
-        }
-        let mut problems: Vec<Problem> = problems.into_iter().flatten().collect();
-        for problem in &mut problems {
-            problem.examples.sort_by(|a, b| (b.count, b.last, &a.from).cmp(&(a.count, a.last, &b.from)));
-            problem.examples.truncate(MAX_EXAMPLES);
-        }
-        problems.sort_by(|a, b| {
-            let rank = |p: &Problem| (p.class != "rejected", p.traffic != "app", Reverse(p.count), Reverse(p.last));
-            rank(a).cmp(&rank(b)).then_with(|| a.to.cmp(&b.to))
-        });
-        let hidden = self.groups.iter().zip(&counts).filter(|(group, _)| is_hidden(group));
-        (problems, hidden.map(|(_, count)| count.total()).sum())
+    /// Returns the problems, the most important first.
+    pub(super) fn problems(&self) -> Vec<Problem> {
+        let is_in_series = |id: &str, series| {
+            self.flows.get(&hash(id)).and_then(|flow| flow.problem).is_some_and(|report| report.series == series)
+        };
+        group_problems(&self.table.series, &self.reconciled_reports(), is_in_series)
     }
 }
 
-impl FlowCount {
-    fn add(&mut self, LatestReport { repeated, .. }: &LatestReport) {
-        match repeated {
-            None => self.single += 1,
-            Some(RepeatedReport { count, by_source: true, .. }) => self.repeated_by_source += count,
-            Some(RepeatedReport { count, by_source: false, .. }) => self.repeated_by_destination += count,
-        }
-    }
-
-    fn total(self) -> u64 {
-        self.single + self.repeated_by_source.max(self.repeated_by_destination)
-    }
-}
-
-impl ProblemKey {
-    fn new(record: &Record) -> Self {
-        let codes = |Candidate { class, reason, cause }: &Candidate| (class.clone(), reason.clone(), cause.clone());
-        let mut candidates: Vec<_> = record.candidates.iter().map(codes).collect();
-        candidates.sort();
-        Self {
-            class: record.class.clone(),
-            reason: record.reason.clone(),
-            cause: record.cause.clone(),
-            candidates,
-            ended_at: record.ended_at.clone(),
-            symptom: record.symptom.as_ref().map(|symptom| symptom.code.clone()),
-            connecting: record.outcome == "still-connecting",
-            traffic: record.traffic.clone(),
-            to: describe_destination(&record.server),
-        }
-    }
-}
-
-impl ProblemGroup {
-    /// Adds a record to the pair of its endpoints. Returns the index of the pair.
-    fn add_pair(&mut self, record: &Record) -> usize {
-        let [client, server] = RecordEndpoint::both(record);
-        let pairs = &mut self.pairs;
-        let names = (client.short_name(), server.short_name());
-        let index = *self.pair_indexes.entry(names).or_insert_with_key(|(from, to)| {
-            pairs.push(EndpointPair { from: from.clone(), to: to.clone(), newest: Vec::new() });
-            pairs.len() - 1
-        });
-        let newest = &mut self.pairs[index].newest;
-        let position = newest.partition_point(|(time, _)| *time >= record.time);
-        if position < MAX_NEWEST && newest.iter().all(|(_, id)| *id != *record.id) {
-            newest.insert(position, (record.time, record.id.clone()));
-            newest.truncate(MAX_NEWEST);
-        }
-        index
-    }
-
-    /// Returns the problem of this group with a count of 0 and no examples, for the caller to fill in. `time` is the
-    /// initial value of `first` and `last`. It can be the time of any flow in the group.
-    fn to_problem(&self, time: Timestamp) -> Problem {
-        let ProblemKey { class, reason, cause, candidates, ended_at, symptom, connecting, traffic, to } =
-            self.key.clone();
-        Problem {
-            class,
-            reason,
-            cause,
-            candidates: candidates
-                .into_iter()
-                .map(|(class, reason, cause)| Candidate { class, reason, cause })
-                .collect(),
-            ended_at,
-            symptom,
-            connecting,
-            traffic,
-            to,
-            count: 0,
-            first: time,
-            last: time,
-            examples: Vec::new(),
-            explanation: self.explanation.clone(),
-            remedy: self.remedy.clone(),
-            fix: Fix::default(),
-            patch_unknown: None,
-            caveats: Vec::new(),
-        }
-    }
-}
-
-/// Returns the workload with its port, or the endpoint's short name if there is no workload. The pod is left out,
-/// because the same fix repairs all pods of a workload.
-fn describe_destination(server: &Server) -> String {
-    match (&server.namespace, &server.workload, &server.pod) {
-        (Some(namespace), Some(workload), Some(_)) => format!("{namespace}/{workload}:{}", server.port),
-        _ => RecordEndpoint::from(server).short_name(),
-    }
-}
-
-fn hash(id: &str) -> u64 {
+fn hash(value: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
-    id.hash(&mut hasher);
+    value.hash(&mut hasher);
     hasher.finish()
 }

@@ -13,9 +13,9 @@ use memchr::{memchr, memrchr};
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;
-use tracer_api::{InvalidLine, LOSS_TEXT, SearchTexts};
+use tracer_api::{InvalidLine, LOSS_TEXT, Line, SearchTexts};
 use tracer_program::exit::CommandError;
-use tracer_recording::journal::predecessor;
+use tracer_recording::journal::{failure_journal, predecessor};
 use tracer_system::file_id::FileId;
 
 /// The number of bytes that are read at once.
@@ -28,57 +28,105 @@ const MAX_LINE: usize = 16 << 20;
 /// Every loss notice is shorter than this number of bytes, and every record is longer.
 const MAX_LOSS_NOTICE: usize = 300;
 
+/// A function that takes a relevant line, and whether the daemon may still be writing it.
+type LineHandler<'s> = dyn FnMut(&str, bool, &mut SearchResult) + 's;
+
 struct JournalSearch<'s> {
-    subject: &'s Subject,
+    add: &'s mut LineHandler<'s>,
     range: TimeRange,
     /// The beginning and the end of the range as text. The timestamp of a line can be compared with them without
     /// parsing.
     since: String,
     until: String,
-    subject_patterns: Vec<Finder<'static>>,
+    /// A line is relevant if it contains one pattern of each group.
+    patterns: Vec<Vec<Finder<'static>>>,
     loss_pattern: Finder<'static>,
+    /// The loss notices from this time on are skipped, because another file had them.
+    known_losses: Option<String>,
 }
 
-/// Searches the journal from its end. If the journal does not reach back to the beginning of the range, also searches
-/// the rotated file, `FILE.1`.
+/// Returns the flows and failures of the subject.
 pub(super) fn search_journal(path: &Path, subject: &Subject, range: TimeRange) -> Result<SearchResult, CommandError> {
-    let read_error = |error: io::Error| {
-        let path = path.display();
-        CommandError::input(anyhow!(
-            "cannot read the journal {path}: {error}; try a file that `run --journal FILE` wrote"
-        ))
+    let mut add = |line: &str, is_unfinished: bool, result: &mut SearchResult| {
+        if result.add_outline(line, subject, range) {
+            return;
+        }
+        match tracer_api::read_line(line) {
+            // The daemon has not written the whole line yet.
+            Err(InvalidLine::Json(_)) if is_unfinished => {}
+            parsed => result.add_line(line, parsed, subject, range),
+        }
     };
-    let file = File::open(path).map_err(read_error)?;
-    let id = FileId::of(&file).map_err(read_error)?;
-    // If the journal was rotated since the `open` above, `FILE.1` is the file that is already open. Comparing the
-    // ids avoids searching it twice.
-    let previous = File::open(predecessor(path)).ok().filter(|file| FileId::of(file).is_ok_and(|other| other != id));
-    let search = JournalSearch::new(subject, range);
-    let mut result = SearchResult::default();
-    let is_complete = search.search_file(&file, true, &mut result).map_err(read_error)?;
-    if let (false, Some(previous)) = (is_complete, previous) {
-        search.search_file(&previous, false, &mut result).map_err(read_error)?;
-    }
-    Ok(result)
+    JournalSearch::new(&subject.search_texts(), range, &mut add).search(path)
+}
+
+/// Passes the lines with these texts to `add`, possibly more than once.
+pub(super) fn search_lines(
+    path: &Path,
+    texts: &SearchTexts,
+    range: TimeRange,
+    mut add: impl FnMut(Line),
+) -> Result<(), CommandError> {
+    let mut add =
+        |line: &str, _: bool, _: &mut SearchResult| tracer_api::read_line(line).into_iter().for_each(&mut add);
+    JournalSearch::new(texts, range, &mut add).search(path).map(drop)
 }
 
 impl<'s> JournalSearch<'s> {
-    fn new(subject: &'s Subject, range: TimeRange) -> Self {
-        let SearchTexts(texts) = subject.search_texts();
+    fn new(SearchTexts(groups): &SearchTexts, range: TimeRange, add: &'s mut LineHandler<'s>) -> Self {
+        let finder = |text: &String| Finder::new(text).into_owned();
         Self {
-            subject,
+            add,
             range,
             since: format!("{:.9}", range.since),
             until: format!("{:.9}", range.until),
-            subject_patterns: texts.iter().flatten().map(|text| Finder::new(text).into_owned()).collect(),
+            patterns: groups.iter().map(|group| group.iter().map(finder).collect()).collect(),
             loss_pattern: Finder::new(LOSS_TEXT),
+            known_losses: None,
         }
+    }
+
+    /// Searches the journal, and then the failure journal if there is one. That file repeats the failures and rejected
+    /// flows, and keeps them longer.
+    fn search(mut self, path: &Path) -> Result<SearchResult, CommandError> {
+        let read_error = |path: &Path, error: io::Error| {
+            let path = path.display();
+            CommandError::input(anyhow!(
+                "cannot read the journal {path}: {error}; try a file that `run --journal FILE` wrote"
+            ))
+        };
+        let mut result = SearchResult::default();
+        self.search_rotated(path, &mut result).map_err(|error| read_error(path, error))?;
+        // The times of the failure journal do not show how far back the other records reach.
+        let (oldest, covers_beginning) = (result.oldest.take(), result.covers_beginning);
+        self.known_losses = oldest.map(|oldest| format!("{oldest:.9}"));
+        let path = failure_journal(path);
+        if path.is_file() {
+            self.search_rotated(&path, &mut result).map_err(|error| read_error(&path, error))?;
+        }
+        Ok(SearchResult { oldest, covers_beginning, oldest_failure: result.oldest, ..result })
+    }
+
+    /// Searches a file from its end. If it does not reach back to the beginning of the range, also searches the rotated
+    /// file, `FILE.1`.
+    fn search_rotated(&mut self, path: &Path, result: &mut SearchResult) -> io::Result<()> {
+        let file = File::open(path)?;
+        let id = FileId::of(&file)?;
+        // If the journal was rotated since the `open` above, `FILE.1` is the file that is already open. Comparing the
+        // ids avoids searching it twice.
+        let previous =
+            File::open(predecessor(path)).ok().filter(|file| FileId::of(file).is_ok_and(|other| other != id));
+        let is_complete = self.search_file(&file, true, result)?;
+        if let (false, Some(previous)) = (is_complete, previous) {
+            self.search_file(&previous, false, result)?;
+        }
+        Ok(())
     }
 
     /// Searches one file. Returns whether it reached a block in which all lines are older than the range.
     ///
     /// `is_growing` means that a daemon may still be writing the last line.
-    fn search_file(&self, mut file: &File, is_growing: bool, result: &mut SearchResult) -> io::Result<bool> {
+    fn search_file(&mut self, mut file: &File, is_growing: bool, result: &mut SearchResult) -> io::Result<bool> {
         let mut position = file.metadata()?.len();
         // A block usually starts in the middle of a line. `tail` keeps this partial line until the preceding block is
         // read.
@@ -92,7 +140,7 @@ impl<'s> JournalSearch<'s> {
             file.read_exact(&mut block)?;
             block.append(&mut tail);
             let first_line = if position == 0 { 0 } else { memchr(b'\n', &block).map_or(block.len(), |end| end + 1) };
-            let newest = self.search_lines(&block[first_line..], may_be_unfinished, result);
+            let newest = self.search_block(&block[first_line..], may_be_unfinished, result);
             if newest.is_some_and(|newest| newest < self.range.since) {
                 return Ok(true);
             }
@@ -108,7 +156,12 @@ impl<'s> JournalSearch<'s> {
     }
 
     /// Searches all lines of `block`, the last one first. Returns the newest timestamp of these lines.
-    fn search_lines(&self, mut block: &[u8], may_be_unfinished: bool, result: &mut SearchResult) -> Option<Timestamp> {
+    fn search_block(
+        &mut self,
+        mut block: &[u8],
+        may_be_unfinished: bool,
+        result: &mut SearchResult,
+    ) -> Option<Timestamp> {
         let mut is_unfinished = may_be_unfinished && block.last() != Some(&b'\n');
         let mut times: Option<(&[u8], &[u8])> = None;
         block = block.strip_suffix(b"\n").unwrap_or(block);
@@ -132,7 +185,7 @@ impl<'s> JournalSearch<'s> {
 
     /// Parses a line if it is relevant. Returns the text of its timestamp, or `None` if the line has no timestamp at
     /// the usual offset.
-    fn search_line<'l>(&self, line: &'l [u8], is_unfinished: bool, result: &mut SearchResult) -> Option<&'l [u8]> {
+    fn search_line<'l>(&mut self, line: &'l [u8], is_unfinished: bool, result: &mut SearchResult) -> Option<&'l [u8]> {
         let Some((time, rest)) = tracer_api::split_time(line) else {
             self.parse_line(line, is_unfinished, result);
             return None;
@@ -140,8 +193,12 @@ impl<'s> JournalSearch<'s> {
         if time < self.since.as_bytes() || time > self.until.as_bytes() {
             return Some(time);
         }
-        let names_subject = self.subject_patterns.iter().any(|pattern| pattern.find(rest).is_some());
-        if names_subject || (rest.len() < MAX_LOSS_NOTICE && self.loss_pattern.find(rest).is_some()) {
+        let is_relevant = if rest.len() < MAX_LOSS_NOTICE && self.loss_pattern.find(rest).is_some() {
+            self.known_losses.as_ref().is_none_or(|known| time < known.as_bytes())
+        } else {
+            self.patterns.iter().all(|group| group.iter().any(|pattern| pattern.find(rest).is_some()))
+        };
+        if is_relevant {
             self.parse_line(line, is_unfinished, result);
         } else if line.last() != Some(&b'}') && !is_unfinished {
             result.invalid += 1;
@@ -149,12 +206,11 @@ impl<'s> JournalSearch<'s> {
         Some(time)
     }
 
-    fn parse_line(&self, line: &[u8], is_unfinished: bool, result: &mut SearchResult) {
-        let line = String::from_utf8_lossy(line);
-        match tracer_api::read_line(&line) {
-            // The daemon has not written the whole line yet.
-            Err(InvalidLine::Json(_)) if is_unfinished => {}
-            parsed => result.add_line(&line, parsed, self.subject, self.range),
+    fn parse_line(&mut self, line: &[u8], is_unfinished: bool, result: &mut SearchResult) {
+        // `from_utf8` is several times faster than `from_utf8_lossy`.
+        match str::from_utf8(line) {
+            Ok(line) => (self.add)(line, is_unfinished, result),
+            Err(_) => (self.add)(&String::from_utf8_lossy(line), is_unfinished, result),
         }
     }
 }

@@ -5,24 +5,26 @@
 use super::ALL_PODS;
 use super::flows::{SearchResult, TimeRange};
 use crate::command::text::{count, format_age};
-use crate::records::RecordSource;
+use crate::records::{Coverage, RecordSource, describe_gap};
 use jiff::{SignedDuration, Timestamp};
 use std::cmp::Reverse;
 use std::collections::HashMap;
-use tracer_api::{FactsStatus, Hook, Limitation, RecordCounts, Status};
+use tracer_api::{FactsStatus, Hook, Limitation, Status, WhyAnswer};
 use tracer_istio::net::Name;
 
 /// The largest number of nodes that one limitation names.
 const MAX_NAMED_NODES: usize = 5;
+/// The beginning of the names of the hooks that read payload.
+const PAYLOAD_HOOKS: &str = "cgroup_skb/";
 
 pub(super) fn find_limitations(
     result: &SearchResult,
-    subject: &str,
+    answer: &WhyAnswer,
     source: &RecordSource,
     range: TimeRange,
 ) -> Vec<Limitation> {
     let mut limitations = Vec::new();
-    limitations.extend(check_subject(result, subject, source));
+    limitations.extend(check_subject(answer, source));
     limitations.extend(check_losses(result));
     for (mut limitation, nodes) in check_daemons(&result.statuses, range) {
         if let RecordSource::AllNodes(..) = source {
@@ -55,35 +57,64 @@ pub(super) fn find_limitations(
     limitations
 }
 
+/// Returns the failures that the probes cannot see, whatever the state of the daemons is.
+pub(super) fn blind_spots() -> Vec<Limitation> {
+    vec![
+        limitation("application-tls", "answers inside the application's own TLS"),
+        limitation("grpc-status", "gRPC statuses that HPACK compressed to an index"),
+    ]
+}
+
+/// Returns the part of `range` for which the source has all failures and rejected flows, or `None` if there is no such
+/// part.
+pub(super) fn covered_range(result: &SearchResult, source: &RecordSource, range: TimeRange) -> Option<TimeRange> {
+    let (since, until) = match source {
+        RecordSource::Journal(_) | RecordSource::Tape(_) => {
+            ([result.oldest, result.oldest_failure].into_iter().flatten().min()?, result.newest?)
+        }
+        RecordSource::Store(_) => (range.since, range.until),
+        RecordSource::Socket(_) | RecordSource::AllNodes(..) => {
+            let begins = result.statuses.iter().map(|status| Coverage::of(status).failures);
+            let now = result.statuses.iter().map(|status| status.time).max();
+            (begins.max().or(result.oldest)?, now.unwrap_or(range.until))
+        }
+    };
+    let covered = TimeRange { since: since.max(range.since), until: until.min(range.until) };
+    (covered.since <= covered.until).then_some(covered)
+}
+
 fn limitation(code: &'static str, text: impl Into<String>) -> Limitation {
     Limitation { code: code.into(), says: text.into() }
 }
 
-/// Returns a limitation if no flow of the subject was found.
-fn check_subject(result: &SearchResult, subject: &str, source: &RecordSource) -> Option<Limitation> {
+/// Returns a limitation if the answer rests on no application traffic at all.
+fn check_subject(answer: &WhyAnswer, source: &RecordSource) -> Option<Limitation> {
+    if answer.application_flows > 0 || !answer.troubles.is_empty() {
+        return None;
+    }
     let has_all_nodes = matches!(source, RecordSource::AllNodes(..) | RecordSource::Store(_));
-    let other_node = if has_all_nodes { "" } else { ", or it runs on another node (try -A)" };
-    (result.flows.count() == 0).then(|| {
-        if subject == ALL_PODS {
-            let hint = if has_all_nodes { "" } else { " (`-A` includes all nodes)" };
-            return limitation("never-seen", format!("no connections in this time range{hint}"));
-        }
-        limitation(
-            "never-seen",
-            format!(
-                "no connections from or to {subject}: it made none, or it has another name (`mesh-tracer observe` shows \
-                 all names){other_node}"
-            ),
+    let other_nodes = if has_all_nodes { "" } else { " (`-A` includes all nodes)" };
+    let subject = &answer.subject;
+    let text = if answer.flows > 0 {
+        format!("the only new connections were health checks, scrapes or the control plane's{other_nodes}")
+    } else if subject == ALL_PODS {
+        format!("no new connections in this time range{other_nodes}")
+    } else {
+        let other_node = if has_all_nodes { "" } else { ", or it runs on another node (try -A)" };
+        format!(
+            "no new connections from or to {subject}: it made none, or it has another name (`mesh-tracer observe` \
+             shows all names){other_node}"
         )
-    })
+    };
+    Some(limitation("never-seen", format!("{text}; an older connection gets a record only if a request fails")))
 }
 
 /// Returns the limitations of all daemons, and for each limitation the nodes that have it. Limitations whose texts
 /// differ only in digits, such as a count or a time, are merged. The merged limitation keeps the text of the first one.
 fn check_daemons(statuses: &[Status], range: TimeRange) -> Vec<(Limitation, Vec<&Name>)> {
-    let backlogs = statuses.iter().filter_map(|status| Some((&status.node, check_backlog(status, range)?)));
+    let backlogs = statuses.iter().filter_map(|status| Some((&status.node, check_coverage(status, range)?)));
     let mut backlogs: Vec<_> = backlogs.collect();
-    // Merging keeps the first text, so put the worst case first: the backlog that begins latest.
+    // Merging keeps the first text, so put the worst case first: the daemon whose failures begin latest.
     backlogs.sort_by_key(|(node, (begin, _))| (Reverse(*begin), *node));
     let backlogs = backlogs.into_iter().map(|(node, (_, limitation))| (node, limitation));
     let others = statuses.iter().flat_map(|status| check_status(status).into_iter().map(|it| (&status.node, it)));
@@ -100,29 +131,11 @@ fn check_daemons(statuses: &[Status], range: TimeRange) -> Vec<(Limitation, Vec<
     found
 }
 
-/// If the daemon's backlog begins after `since`, returns the time at which the backlog begins, and a limitation.
-fn check_backlog(status: &Status, TimeRange { since, .. }: TimeRange) -> Option<(Timestamp, Limitation)> {
-    let RecordCounts { complete_since, oldest, .. } = status.records;
-    // The backlog may begin before the daemon started, because the daemon reads an earlier daemon's records from the
-    // journal.
-    let begin = complete_since.unwrap_or_else(|| oldest.map_or(status.started, |oldest| oldest.min(status.started)));
-    if begin <= since {
-        return None;
-    }
-    let text = if complete_since.is_some() {
-        format!(
-            "the daemon's records are complete only since {}; to keep more, run it with --journal FILE and use `why \
-             --journal FILE`",
-            format_time(begin)
-        )
-    } else {
-        format!(
-            "the daemon has no records from before {}, because it started at {}",
-            format_time(begin),
-            format_time(status.started)
-        )
-    };
-    Some((begin, limitation("window", text)))
+/// If the daemon's records begin after `since`, returns the times at which its failures and all its records begin, and
+/// a limitation.
+fn check_coverage(status: &Status, TimeRange { since, .. }: TimeRange) -> Option<([Timestamp; 2], Limitation)> {
+    let Coverage { records, failures } = Coverage::of(status);
+    Some(([failures, records], limitation("window", describe_gap(status, since)?)))
 }
 
 /// Checks whether a journal or a tape covers the range. A store is not checked: it sends only the records in the range,
@@ -141,7 +154,12 @@ fn check_recording(
             newest.checked_sub(SignedDuration::from_mins(15)).unwrap_or(newest)
         ),
         (_, Some(oldest), _) if !result.covers_beginning && oldest > since => {
-            format!("the recording begins only at {}", format_time(oldest))
+            let failures = match result.oldest_failure.filter(|failure| *failure < oldest) {
+                Some(failure) if failure <= since => ", but it has all failures and rejected flows".to_owned(),
+                Some(failure) => format!(", and its failures and rejected flows at {}", format_time(failure)),
+                None => String::new(),
+            };
+            format!("the recording begins only at {}{failures}", format_time(oldest))
         }
         (RecordSource::Tape(_), _, Some(newest)) if newest < until => {
             format!("the tape ends at {}", format_time(newest))
@@ -180,6 +198,13 @@ fn check_status(status: &Status) -> Vec<Limitation> {
     let mut add = |code, text: String| limitations.push(limitation(code, text));
     if !status.ready {
         add("not-ready", format!("the daemon is not ready yet, waiting for {}", status.waiting_for.join(", ")));
+    }
+    if status.failures_since.is_none() {
+        let text = "the daemon is of an older version, which sees only the first request of a connection; upgrade it";
+        add("later-requests", text.to_owned());
+    }
+    if status.hooks.iter().any(|hook| hook.disabled && hook.name.starts_with(PAYLOAD_HOOKS)) {
+        add("first-bytes", "the daemon runs with `--first-bytes off`, so it reads no HTTP or gRPC status".to_owned());
     }
     for Hook { name, required: _, attached, disabled: _, off_because, missed } in &status.hooks {
         if !attached {

@@ -74,6 +74,42 @@ fn count_text(tab: &mut Tab) -> String {
 }
 
 #[test]
+#[ignore = "full: 5 s, in a real Chromium"]
+fn shows_the_failed_requests_of_both_nodes_once() {
+    let _lock = lock();
+    let flow = flow_rejected_by_proxy();
+    let failure = |second: u32, count: u32, changes: Value| {
+        let (mut record, time) = (flow.clone(), format!("2026-11-24T05:00:{second:02}.000000000Z"));
+        let common = json!({
+            "time": time, "scope": "failure", "reason": null, "cause": null, "explanation": "<b>50 ms</b>",
+            "candidates": [{"class": "rejected", "reason": "keep-alive-race", "cause": null}],
+            "repeated": {"count": count, "since": time, "various": []}, "failure": {"status": 503},
+        });
+        for fields in [common, changes] {
+            record.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+        }
+        format!("{record}\n")
+    };
+    let by_server = json!({
+        "node": "n2", "id": "n2-1-1", "reporter": "destination", "reason": "keep-alive-race", "client": {"ip": "0.0.0.0"},
+        "failure": {"status": 503, "response_flag": "UC", "fix": {"commands": ["kubectl patch idle"]}},
+    });
+    let backlog = [failure(1, 60, json!({})), failure(2, 2, json!({})), failure(3, 61, by_server)].concat();
+    let daemon = FakeDaemon::start(backlog, explanation());
+    let page = PageProcess::open(&daemon);
+    let mut tab = open_tab(&page, "#view=why");
+    tab.until("document.querySelector('.cause')?.textContent.includes('keep-alive-race62 requests to ')");
+    assert_eq!(count_text(&mut tab), "0 flows; 62 failed requests");
+    assert_eq!(tab.eval("document.querySelectorAll('.cause, .cause b').length"), 1);
+    tab.eval("document.querySelector('.cause > button').click()");
+    tab.until("document.querySelector('.cause pre')?.textContent.includes('kubectl patch idle')");
+    tab.eval("document.querySelectorAll('.cause li button')[1].click()");
+    tab.until("document.querySelector('#detail .failure')?.textContent === '61 requests failed, 503 UC.'");
+    tab.until("document.querySelector('#detail .steps') !== null");
+    assert_eq!(tab.eval("document.querySelectorAll('#detail pre').length"), 1);
+}
+
+#[test]
 #[ignore = "full: 20 s, in a real Chromium"]
 fn shows_scrolls_and_filters_ten_thousand_flows_without_delays() {
     let _lock = lock();

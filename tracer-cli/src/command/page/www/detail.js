@@ -1,6 +1,7 @@
 // The panel with the details of one flow: its path through the proxies, its verdict, its remedy and its evidence.
 
 import { badge, html, svg } from "./classes.js";
+import { countOf } from "./flows.js";
 
 /** Shows a flow in `panel`. The flow's record lacks the simulation's steps and the patch, so this function fetches
     them from the daemon and shows them when they arrive. */
@@ -13,27 +14,34 @@ export function showDetail(panel, flow, onClose) {
     html("div", { class: "quiet small" }, `${flow.time.replace("T", " ").slice(0, 23)} UTC on ${flow.node}, ${flow.basis}, security ${flow.security}, ${flow.outcome}`),
     drawPath(flow),
     ...showSymptom(flow),
-    ...(flow.repeated ? [html("p", {}, describeRepeated(flow.repeated))] : []),
+    ...(flow.failure ? [html("p", { class: "failure" }, describeFailure(flow))] : []),
+    ...(flow.repeated ? [html("p", {}, describeRepeated(flow.repeated, flow.isFailure ? "requests" : "flows"))] : []),
     html("p", {}, flow.explanation),
     html("p", { class: "remedy" }, `To do: ${flow.remedy}`),
+    ...showFix(flow.failure?.fix ?? {}),
     explanation,
     showEvidence(flow));
   panel.hidden = false;
   panel.scrollTop = 0;
   fetchExplanation(flow.id).then(
-    (answer) => explanation.replaceChildren(...showExplanation(answer)),
+    (answer) => explanation.replaceChildren(...showExplanation(answer, flow)),
     (error) => explanation.replaceChildren(html("p", { class: "quiet small" }, `cannot load the steps and the patch: ${error.message}`)));
 }
 
-/** Describes how many flows a record stands for, and how they differ. */
-function describeRepeated({ count, since, various }) {
-  const differences = various.length > 0 ? `, with different ${various.join("s, ")}s` : "";
-  return `The last of ${count} similar flows since ${since.slice(11, 19)} UTC${differences}.`;
+function describeFailure({ count, response, failure: { written_by: writer, server } }) {
+  const parts = [`${countOf(count, "request")} failed`, response, writer && `written by the ${writer}`, server && `at ${server.namespace}/${server.pod}`];
+  return `${parts.filter(Boolean).join(", ")}.`;
 }
 
-/** Shows the symptom: a problem of a call whose route worked. */
-function showSymptom({ symptom }) {
-  return symptom ? [html("p", { class: "symptom" }, html("strong", {}, symptom.explanation), ` ${symptom.remedy}`)] : [];
+/** Describes how many flows or requests a record stands for, and how they differ. */
+function describeRepeated({ count, since, various }, noun) {
+  const differences = various.length > 0 ? `, with different ${various.join("s, ")}s` : "";
+  return `The last of ${count} similar ${noun} since ${since.slice(11, 19)} UTC${differences}.`;
+}
+
+/** Shows the symptom: a problem of a call whose route worked. The texts of a failure are already those of its symptom. */
+function showSymptom({ symptom, isFailure }) {
+  return symptom && !isFailure ? [html("p", { class: "symptom" }, html("strong", {}, symptom.explanation), ` ${symptom.remedy}`)] : [];
 }
 
 async function fetchExplanation(id) {
@@ -68,18 +76,20 @@ async function copy(text) {
   }
 }
 
-function showExplanation(answer) {
+function showExplanation(answer, flow) {
+  // A flow and its failures have the same id, so the daemon may have explained another of their records.
+  const isOtherRecord = (flow.isFailure || answer.failure) && answer.reason !== flow.reason;
   const showStep = ({ at, says, because }) =>
     html("li", {}, html("span", { class: "at" }, `${at} `), says, html("span", { class: "quiet small" }, ` [${because}]`));
   const showCandidate = ({ class: name, reason, cause, when, steps }) => html("div", {},
     html("p", {}, badge(name), ` ${reason}${cause ? ` (${cause})` : ""}`, html("span", { class: "quiet" }, when.length ? ` if ${when.join(" or ")}` : "")),
     html("ol", { class: "steps", start: answer.steps.length + 1 }, ...steps.map(showStep)));
   return [
-    ...showFix(answer),
+    ...(isOtherRecord || flow.failure?.fix ? [] : showFix(answer)),
     ...answer.caveats.map((caveat) => html("p", { class: "quiet small" }, `Note: ${caveat}`)),
     html("h3", {}, "Steps"),
     html("ol", { class: "steps" }, ...answer.steps.map(showStep)),
-    ...answer.candidates.map(showCandidate),
+    ...(isOtherRecord ? [] : answer.candidates.map(showCandidate)),
   ];
 }
 

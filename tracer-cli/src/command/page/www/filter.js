@@ -32,6 +32,7 @@ const KEYS = {
   cause: (flow, value) => [flow.cause, ...flow.causes ?? []].some((cause) => cause?.toLowerCase() === value),
   security: (flow, value) => flow.security === value,
   traffic: (flow, value) => flow.traffic === value || value === "all",
+  status: (flow, value) => flow.response.toLowerCase().split(" ").includes(value),
   reporter: (flow, value) => flow.reporter === value,
 };
 

@@ -1,4 +1,5 @@
-// The flows of the page, the newest last. They arrive as lines of JSON.
+// The flows of the page, the newest last. They arrive as lines of JSON. A failure is an item like a flow, but it
+// counts requests, and several failures can have the id of one flow.
 
 /** The number of flows to keep. */
 const MAX_FLOWS = 20000;
@@ -12,7 +13,7 @@ const RETRY_DELAYS = [500, 1000, 2000, 5000, 10000];
 export class FlowStore {
   constructor() {
     this.flows = [];
-    this.byId = new Map();
+    this.byKey = new Map();
     this.lost = { events: 0, records: 0 };
     /** The numbers of events and records that were lost before the latest reconnect. After a reconnect, `this.lost`
         starts at zero, and the daemon usually reports the earlier losses again. To avoid counting them twice,
@@ -117,17 +118,17 @@ export class FlowStore {
     return summarize(record, line);
   }
 
-  /** Adds a flow to the store. If its id is new, also appends the flow to the array `added`. Returns whether the flow
+  /** Adds a flow to the store. If its key is new, also appends the flow to the array `added`. Returns whether the flow
       replaces an earlier record with the same id. */
   add(flow, added) {
-    const known = this.byId.get(flow.id);
+    const known = this.byKey.get(flow.key);
     if (known !== undefined) {
       // A record with the same id and time is a duplicate: after a reconnect, the whole backlog arrives again.
       if (known.time === flow.time) return false;
       Object.assign(known, flow);
       return true;
     }
-    this.byId.set(flow.id, flow);
+    this.byKey.set(flow.key, flow);
     this.flows.push(flow);
     added.push(flow);
     return false;
@@ -136,7 +137,7 @@ export class FlowStore {
   /** Removes the oldest flows if there are too many. Returns whether flows were removed. */
   removeOldest() {
     if (this.flows.length <= MAX_FLOWS + MAX_EXCESS) return false;
-    for (const flow of this.flows.splice(0, this.flows.length - MAX_FLOWS)) this.byId.delete(flow.id);
+    for (const flow of this.flows.splice(0, this.flows.length - MAX_FLOWS)) this.byKey.delete(flow.key);
     return true;
   }
 
@@ -152,7 +153,19 @@ export function countOf(number, noun) {
 
 /** Returns the number of flows. It can exceed `flows.length`, because one item may stand for many similar flows. */
 export function countFlows(flows) {
-  return flows.reduce((sum, flow) => sum + flow.count, 0);
+  return flows.reduce((sum, flow) => sum + (flow.isFailure ? 0 : flow.count), 0);
+}
+
+/** Returns what the client got and Envoy's response flag, such as `503 UC` or `gRPC 14`. It may be empty. */
+export function describeResponse({ status, grpc_status: grpcStatus, response_flag: flag }) {
+  return [status, flag, Number.isInteger(grpcStatus) ? `gRPC ${grpcStatus}` : null].filter(Boolean).join(" ");
+}
+
+/** Returns the number of failed requests. The client's node and the server's node may report the same requests, so the
+    result is the larger of their two sums. */
+export function countRequests(flows) {
+  const sum = (reporter) => flows.reduce((total, flow) => total + (flow.isFailure && flow.reporter === reporter ? flow.count : 0), 0);
+  return Math.max(sum("source"), sum("destination"));
 }
 
 /** Returns the whole record of a flow. */
@@ -166,10 +179,16 @@ export function fullRecord(flow) {
 function summarize(record, line) {
   const { id, time, class: name, reason, cause, causes, symptom, security, traffic, reporter, client, server } = record;
   const [source, target, why] = [shortName(client), `${shortName(server)}:${server.port}`, describeReason(record)];
-  const [from, to] = [searchNames(client), searchNames(server)];
+  const [isFailure, failedServer] = [record.scope === "failure", record.failure?.server];
+  const response = record.failure ? describeResponse(record.failure) : "";
+  const [from, to] = [searchNames(client), searchNames(server) + (failedServer ? searchNames({ ip: "", ...failedServer }) : "")];
   return {
     id, time, class: name, reason, cause, causes, symptom, security, traffic, reporter, source, target, why, from, to, line,
+    isFailure, response,
+    key: isFailure ? `${id}@${time}@${why} ${response}` : id,
     count: record.repeated?.count ?? 1,
+    // The fields by which `why.js` matches the reports of two nodes. Only a record of failed requests needs them.
+    match: record.failure ? matchFields(record) : null,
     ips: [client.ip, server.ip],
     port: String(server.port),
     pair: `${source} → ${target}`,
@@ -177,8 +196,23 @@ function summarize(record, line) {
     // belong in one group, because one fix repairs them all.
     destination: server.pod && server.workload ? `${server.namespace}/${server.workload}:${server.port}` : target,
     namespaces: [namespaceOf(client), namespaceOf(server)],
-    text: `${from} ${to} ${target} ${client.ip} ${server.ip}:${server.port} ${name} ${why} ${id}`.toLowerCase(),
+    text: `${from} ${to} ${target} ${client.ip} ${server.ip}:${server.port} ${name} ${why} ${response} ${id}`.toLowerCase(),
   };
+}
+
+function matchFields({ node, client, server, failure, candidates }) {
+  const workloads = [server, failure.server].filter((pod) => pod?.workload).map((pod) => `${pod.namespace}/${pod.workload}`);
+  return {
+    node,
+    client: isUnknownClient(client) ? null : client.ip,
+    servers: [server.ip, server.service, ...workloads].filter(Boolean),
+    candidates: (candidates ?? []).map((candidate) => candidate.reason),
+  };
+}
+
+/** Returns whether the server's node could not see which client sent a request. */
+function isUnknownClient({ ip }) {
+  return ip === "0.0.0.0" || ip === "::";
 }
 
 /** Returns the short name of an endpoint: `shop/web-0`, `svc/shop/web`, `node/n1` or its address. */
@@ -191,6 +225,7 @@ function ownName({ ip, namespace, pod, pod_unknown: podUnknown, workload, servic
   if (namespace && pod) return `${namespace}/${pod}`;
   if (podUnknown === "service") return `svc/${service ?? "?"}`;
   if (podUnknown === "node") return `node/${workload ?? "?"}`;
+  if (isUnknownClient({ ip })) return "unknown client";
   return ip.includes(":") ? `[${ip}]` : ip;
 }
 

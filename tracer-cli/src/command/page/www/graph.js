@@ -16,6 +16,9 @@ export function showGraph(view, flows, onFilter) {
   const edges = new Map();
   const countByNamespace = new Map();
   for (const flow of flows) {
+    // A rejected failure gets an edge, so that a namespace with failing requests does not look healthy. Other failures
+    // have the class of their flow, which is already counted.
+    if (flow.isFailure && flow.class !== "rejected") continue;
     const [from, to] = flow.namespaces;
     const key = `${from} ${to} ${flow.class} ${flow.effect}`;
     const edge = edges.get(key) ?? { from, to, class: flow.class, effect: flow.effect, count: 0 };
@@ -138,7 +141,7 @@ function createTable(edges, onFilter) {
     html("td", {}, html("button", { onclick: () => onFilter(edgeFilter(edge)) }, `${edge.from} → ${edge.to}`)),
     html("td", {}, String(edge.count)));
   return html("table", { "aria-label": "Flows between namespaces" },
-    html("thead", {}, html("tr", {}, ...["class", ...(edges[0].effect ? ["effect"] : []), "from → to", "flows"].map((name) => html("th", { scope: "col" }, name)))),
+    html("thead", {}, html("tr", {}, ...["class", ...(edges[0].effect ? ["effect"] : []), "from → to", edges[0].effect ? "flows" : "flows or failed requests"].map((name) => html("th", { scope: "col" }, name)))),
     html("tbody", {}, ...edges.slice(0, MAX_ROWS).map(row),
       edges.length > MAX_ROWS ? html("tr", {}, html("td", { colspan: 4 }, `${edges.length - MAX_ROWS} more rows: narrow the filter to see them`)) : null));
 }

@@ -137,6 +137,7 @@ function fillRow(row, flow) {
   }
   from.textContent = flow.source;
   to.textContent = flow.target;
-  why.textContent = flow.count > 1 ? `${flow.why} x${flow.count}` : flow.why;
+  const details = flow.response === "" ? flow.why : `${flow.response} ${flow.why}`;
+  why.textContent = flow.count > 1 ? `${details} x${flow.count}` : details;
   security.textContent = flow.security === "unknown" ? "" : flow.security;
 }

@@ -4,7 +4,7 @@
 import { CLASSES, html, mark } from "./classes.js";
 import { showDetail } from "./detail.js";
 import { compileFilter, toggleTerm, withTrafficTerms } from "./filter.js";
-import { FlowStore, countFlows, fullRecord } from "./flows.js";
+import { FlowStore, countFlows, countRequests, fullRecord } from "./flows.js";
 import { showGraph } from "./graph.js";
 import { showImpact } from "./impact.js";
 import { FlowList } from "./list.js";
@@ -21,7 +21,7 @@ const STATUS_INTERVAL = 15000;
 const $ = (id) => document.getElementById(id);
 const store = new FlowStore();
 const list = new FlowList($("list"), $("rows"), (flow) => openFlow(flow));
-/** The selection of the user: the view, the text of the filter, and the id of the open flow. */
+/** The selection of the user: the view, the text of the filter, and the key of the open flow. */
 const selection = { view: "flows", q: "", flow: "" };
 let accepts = compileFilter("");
 /** The flows that the filter accepts. */
@@ -71,7 +71,7 @@ function showSelection(isSameFilter, isSameView) {
 /** Shows the details of the open flow. If the URL names a flow that has not arrived yet, the panel stays hidden until
     that flow arrives. */
 function showOpenFlow() {
-  const flow = selection.flow === "" ? null : store.byId.get(selection.flow) ?? null;
+  const flow = selection.flow === "" ? null : store.byKey.get(selection.flow) ?? null;
   if (flow === null) {
     $("detail").hidden = true;
     if (selection.flow === "") return;
@@ -83,11 +83,11 @@ function showOpenFlow() {
 }
 
 function openFlow(flow) {
-  changeSelection({ flow: flow.id });
+  changeSelection({ flow: flow.key });
 }
 
 function drawView() {
-  if (selection.view === "why") showWhy($("view-why"), acceptedFlows, selection.q, findLimitations(), openFlow);
+  if (selection.view === "why") showWhy($("view-why"), acceptedFlows, store.flows, selection.q, findLimitations(), openFlow);
   if (selection.view === "graph") showGraph($("view-graph"), acceptedFlows, (filter) => changeSelection({ view: "flows", q: withTrafficTerms(filter, selection.q) }));
   if (selection.view === "impact") showImpact($("view-impact"), (filter) => changeSelection({ view: "flows", q: `${filter} traffic:all` }));
 }
@@ -117,13 +117,17 @@ document.addEventListener("visibilitychange", redrawView);
 function showCounts() {
   const accepted = countFlows(acceptedFlows);
   const hidden = countFlows(store.flows) - accepted;
-  $("count").textContent = `${formatNumber(accepted)} flows${hidden > 0 ? `, ${formatNumber(hidden)} hidden by the filter` : ""}`;
+  const requests = countRequests(acceptedFlows);
+  const failed = requests > 0 ? `; ${formatNumber(requests)} failed ${requests === 1 ? "request" : "requests"}` : "";
+  $("count").textContent = `${formatNumber(accepted)} flows${hidden > 0 ? `, ${formatNumber(hidden)} hidden by the filter` : ""}${failed}`;
   const limitations = findLimitations();
   $("state").textContent = store.isConnected && limitations.length === 0 ? describeConnection() : limitations[0] ?? store.state;
   $("state").title = limitations.join("\n");
   $("state").classList.toggle("trouble", limitations.length > 0);
   const countByClass = {};
-  for (const flow of acceptedFlows) countByClass[flow.class] = (countByClass[flow.class] ?? 0) + flow.count;
+  for (const flow of acceptedFlows) if (!flow.isFailure) countByClass[flow.class] = (countByClass[flow.class] ?? 0) + flow.count;
+  // Without this, the button would show 0 while requests are rejected.
+  countByClass.rejected = (countByClass.rejected ?? 0) + countRequests(acceptedFlows.filter((flow) => flow.class === "rejected"));
   for (const button of $("classes").children) {
     button.querySelector("b").textContent = formatNumber(countByClass[button.name] ?? 0);
     button.setAttribute("aria-pressed", selection.q.split(/\s+/).includes(`class:${button.name}`));

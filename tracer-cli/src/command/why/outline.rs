@@ -1,0 +1,99 @@
+//! Reads the few fields that `why` needs of a flow without a problem.
+//!
+//! Most records are of such flows. An outline borrows its fields from the line, and takes a fraction of the time that a
+//! whole `Record` takes.
+
+use jiff::Timestamp;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use tracer_api::{Record, VERSION};
+
+/// The length of the longest name in Kubernetes.
+const MAX_NAME: usize = 253;
+
+/// The first record of one flow that has no problem.
+#[derive(Debug, Deserialize)]
+pub(super) struct FlowOutline<'l> {
+    version: &'l str,
+    time: &'l str,
+    pub(super) node: &'l str,
+    pub(super) id: &'l str,
+    client: EndpointNames<'l>,
+    server: EndpointNames<'l>,
+    class: &'l str,
+    scope: &'l str,
+    pub(super) traffic: &'l str,
+    symptom: Option<IgnoredAny>,
+    revises: Option<IgnoredAny>,
+    repeated: Option<IgnoredAny>,
+}
+
+/// The names under which the user can ask about a record.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RecordNames<'r> {
+    pub(super) client: EndpointNames<'r>,
+    pub(super) server: EndpointNames<'r>,
+    /// The pod behind the called Service, at which a request failed.
+    pub(super) failed_server: EndpointNames<'r>,
+}
+
+#[derive(Clone, Copy, Debug, Default, Deserialize)]
+pub(super) struct EndpointNames<'r> {
+    #[serde(borrow)]
+    pub(super) namespace: Option<&'r str>,
+    #[serde(borrow)]
+    pub(super) pod: Option<&'r str>,
+    #[serde(borrow)]
+    pub(super) workload: Option<&'r str>,
+    /// `namespace/name`
+    #[serde(borrow)]
+    pub(super) service: Option<&'r str>,
+}
+
+impl<'l> FlowOutline<'l> {
+    /// Returns the outline and the time of a line. Returns `None` if the line must be parsed as a whole.
+    pub(super) fn parse(line: &'l str) -> Option<(Self, Timestamp)> {
+        let outline: Self = serde_json::from_str(line).ok()?;
+        let Self { version, time, node, id: _, client, server, class, scope, traffic: _, symptom, revises, repeated } =
+            &outline;
+        let is_plain = *version == VERSION
+            && !matches!(*class, "rejected" | "undetermined")
+            && *scope != "failure"
+            && [symptom, revises, repeated].iter().all(|field| field.is_none());
+        // An answer may show these names, and only the parser of whole records cleans text.
+        let names = [Some(*node), client.namespace, server.namespace, server.workload, server.service];
+        let is_clean = |name: &str| name.len() <= MAX_NAME && name.bytes().all(|byte| byte.is_ascii_graphic());
+        let time = time.parse().ok()?;
+        (is_plain && names.into_iter().flatten().all(is_clean)).then_some((outline, time))
+    }
+
+    pub(super) fn names(&self) -> RecordNames<'l> {
+        RecordNames { client: self.client, server: self.server, failed_server: EndpointNames::default() }
+    }
+}
+
+impl<'r> From<&'r Record> for RecordNames<'r> {
+    fn from(Record { client, server, failure, .. }: &'r Record) -> Self {
+        let failed_server = failure.as_ref().and_then(|failure| failure.server.as_ref());
+        Self {
+            client: EndpointNames {
+                namespace: client.namespace.as_deref(),
+                pod: client.pod.as_deref(),
+                workload: client.workload.as_deref(),
+                service: None,
+            },
+            server: EndpointNames {
+                namespace: server.namespace.as_deref(),
+                pod: server.pod.as_deref(),
+                workload: server.workload.as_deref(),
+                service: server.service.as_deref(),
+            },
+            failed_server: EndpointNames {
+                namespace: failed_server.map(|server| &*server.namespace),
+                pod: failed_server.map(|server| &*server.pod),
+                workload: failed_server.map(|server| &*server.workload),
+                service: None,
+            },
+        }
+    }
+}

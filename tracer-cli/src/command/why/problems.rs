@@ -1,0 +1,130 @@
+//! Groups reports into the problems of an answer. The flows and requests of one problem have the same destination and
+//! failed in the same way (`ProblemKey`).
+
+use super::series::{ProblemKey, RecordTexts, Report, ReportKind, Series, SeriesKey};
+use jiff::Timestamp;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use tracer_api::{Candidate, Example, Problem};
+
+/// The maximum number of examples for one problem.
+const MAX_EXAMPLES: usize = 8;
+
+/// A number of flows or requests. One record may stand for many similar flows, which are called repeated flows. The
+/// client's node and the server's node may each write such a record for the same flows. To avoid counting these flows
+/// twice, `total` uses only the larger of `repeated_by_source` and `repeated_by_destination`.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct FlowCount {
+    distinct: u64,
+    repeated_by_source: u64,
+    repeated_by_destination: u64,
+}
+
+impl FlowCount {
+    pub(super) fn add(&mut self, count: u64, is_repeated: bool, by_source: bool) {
+        let sum = match (is_repeated, by_source) {
+            (false, _) => &mut self.distinct,
+            (true, true) => &mut self.repeated_by_source,
+            (true, false) => &mut self.repeated_by_destination,
+        };
+        *sum = sum.saturating_add(count);
+    }
+
+    pub(super) fn total(self) -> u64 {
+        self.distinct.saturating_add(self.repeated_by_source.max(self.repeated_by_destination))
+    }
+}
+
+/// Returns the problems, the most important first. `is_in_series` returns whether the flow with an id still has the
+/// verdict of the series with an index.
+pub(super) fn group_problems(
+    series: &[Series],
+    reports: &[Report],
+    is_in_series: impl Fn(&str, usize) -> bool,
+) -> Vec<Problem> {
+    let mut groups: HashMap<&ProblemKey, Vec<&Report>> = HashMap::new();
+    for report in reports {
+        groups.entry(&series[report.explained_by].key.problem).or_default().push(report);
+    }
+    let to_problem = |reports: Vec<&Report>| to_problem(series, &reports, &is_in_series);
+    let mut problems: Vec<Problem> = groups.into_values().filter_map(to_problem).collect();
+    problems.sort_by(|a, b| {
+        let rank = |p: &Problem| (p.class != "rejected", p.traffic != "app", Reverse(p.count), Reverse(p.last));
+        (rank(a), &a.to, &a.id).cmp(&(rank(b), &b.to, &b.id))
+    });
+    problems
+}
+
+/// Returns the problem of one group, or `None` if the group is empty.
+fn to_problem(series: &[Series], reports: &[&Report], is_in_series: impl Fn(&str, usize) -> bool) -> Option<Problem> {
+    let explaining = reports.iter().map(|report| &series[report.explained_by]);
+    let Series { key, newest, .. } = explaining.max_by_key(|series| (series.key.has_failure, series.newest.time))?;
+    let ProblemKey { class, reason, cause, candidates, ended_at, symptom, connecting, traffic, to } =
+        key.problem.clone();
+    let RecordTexts { time: _, id, explanation, remedy, failure } = newest;
+    let failure = failure.as_deref();
+    let has_requests = reports.iter().any(|report| report.kind == ReportKind::FailedRequests);
+    let response = |report: &&Report| {
+        [report.explained_by, report.series].into_iter().find_map(|index| series[index].key.response.as_ref())
+    };
+    let responses: BTreeSet<&String> = reports.iter().filter_map(response).collect();
+    Some(Problem {
+        class,
+        reason,
+        cause,
+        candidates: candidates.into_iter().map(|(class, reason, cause)| Candidate { class, reason, cause }).collect(),
+        ended_at,
+        symptom,
+        connecting,
+        scope: if has_requests { "failure" } else { "flow" }.into(),
+        status: failure.and_then(|failure| failure.status),
+        grpc_status: failure.and_then(|failure| failure.grpc_status),
+        response_flag: failure.and_then(|failure| failure.response_flag.clone()),
+        written_by: failure.and_then(|failure| failure.written_by.clone()),
+        responses: responses.into_iter().cloned().collect(),
+        traffic,
+        to,
+        count: count(series, reports),
+        first: reports.iter().map(|report| report.since).min()?,
+        last: reports.iter().map(|report| report.time).max()?,
+        examples: find_examples(series, reports, is_in_series),
+        id: id.clone(),
+        explanation: explanation.clone(),
+        remedy: remedy.clone(),
+        fix: failure.and_then(|failure| failure.fix.clone()).unwrap_or_default(),
+        patch_unknown: None,
+        caveats: Vec::new(),
+    })
+}
+
+fn count(series: &[Series], reports: &[&Report]) -> u64 {
+    let mut count = FlowCount::default();
+    for report in reports {
+        count.add(report.count, report.kind == ReportKind::RepeatedFlows, series[report.series].key.by_source);
+    }
+    count.total()
+}
+
+/// Returns the most frequent pairs of client and server, each with its newest flow.
+fn find_examples(series: &[Series], reports: &[&Report], is_in_series: impl Fn(&str, usize) -> bool) -> Vec<Example> {
+    let mut pairs: BTreeMap<_, Vec<&Report>> = BTreeMap::new();
+    for report in reports {
+        let SeriesKey { from, to, failed_pod, .. } = &series[report.series].key;
+        pairs.entry((from, to, failed_pod)).or_default().push(report);
+    }
+    let mut examples = Vec::new();
+    for ((from, to, pod), reports) in pairs {
+        let Some(newest) = reports.iter().max_by_key(|report| report.time) else { continue };
+        let flows = &series[newest.series].examples;
+        let is_example = |(time, id): &&(Timestamp, String)| match newest.kind {
+            ReportKind::FailedRequests => *time <= newest.time,
+            _ => is_in_series(id, newest.series),
+        };
+        let id = flows.iter().find(is_example).or(flows.first()).map(|(_, id)| id.clone()).unwrap_or_default();
+        let (from, to, pod) = (from.clone(), to.clone(), pod.clone());
+        examples.push(Example { from, to, pod, count: count(series, &reports), id, last: newest.time });
+    }
+    examples.sort_by_key(|example| Reverse((example.count, example.last)));
+    examples.truncate(MAX_EXAMPLES);
+    examples
+}

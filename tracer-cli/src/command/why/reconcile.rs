@@ -1,0 +1,145 @@
+//! Matches the reports that the client's node and the server's node make of the same failed requests.
+//!
+//! The two reports share no id: the proxies pool their connections, and each node combines repeated failures on its
+//! own. So reports match by their endpoints, their verdicts and their times. A matched request counts once, with the
+//! verdict of the node that knows more.
+
+use super::series::{ProblemKey, Report, ReportKind, Series};
+use jiff::SignedDuration;
+use std::collections::{BTreeSet, HashMap};
+
+/// The longest time between two reports of one request. A verdict may take 12 seconds, and the clocks of nodes differ.
+pub(super) const MAX_DISTANCE: SignedDuration = SignedDuration::from_secs(15);
+
+/// The relation of a destination's series to a source's series that may have the same requests.
+#[derive(Clone, Copy, Debug)]
+struct Counterpart {
+    destination: usize,
+    /// The one of the two series that knows more.
+    explained_by: usize,
+    /// Whether that verdict also applies to the requests that only one node counted.
+    explains_all: bool,
+}
+
+/// Returns the reports with their final verdicts and counts. A request that both nodes reported stays in the source's
+/// report, because that report names the client.
+pub(super) fn reconcile(series: &[Series], mut reports: Vec<Report>) -> Vec<Report> {
+    reports.sort_by_key(|report| (report.time, report.series));
+    let mut sources = Vec::new();
+    let mut destinations: Vec<Vec<Report>> = vec![Vec::new(); series.len()];
+    for report in reports {
+        if series[report.series].key.by_source { &mut sources } else { &mut destinations[report.series] }.push(report);
+    }
+    let counterparts = find_counterparts(series);
+    let mut result = Vec::new();
+    for mut source in sources {
+        for &Counterpart { destination, explained_by, explains_all } in &counterparts[source.series] {
+            // One node reports each request only once.
+            let is_other_node = series[destination].key.node != series[source.series].key.node;
+            for other in find_near(&mut destinations[destination], &source) {
+                let both = if is_other_node { source.count.min(other.count) } else { 0 };
+                if both > 0 {
+                    result.push(Report { explained_by, count: both, ..source });
+                    source.count -= both;
+                    other.count -= both;
+                    if other.kind == ReportKind::RepeatedFlows {
+                        // The rest is known to be missing from the source's count.
+                        other.kind = ReportKind::Flow;
+                    }
+                }
+                for report in [&mut source, other] {
+                    if explains_all && report.explained_by == report.series {
+                        report.explained_by = explained_by;
+                    }
+                }
+            }
+        }
+        result.push(source);
+    }
+    result.extend(destinations.into_iter().flatten());
+    result.retain(|report| report.count > 0 && report.kind != ReportKind::Related);
+    result
+}
+
+/// Returns those of the sorted `reports` that are close in time to `source`.
+fn find_near<'r>(reports: &'r mut [Report], source: &Report) -> impl Iterator<Item = &'r mut Report> + use<'r> {
+    let Report { since, time, .. } = *source;
+    let first = reports.partition_point(|report| since.duration_since(report.time) > MAX_DISTANCE);
+    reports[first..].iter_mut().take_while(move |report| report.since.duration_since(time) <= MAX_DISTANCE)
+}
+
+/// Returns the counterparts of each series, the most certain ones first. A destination's series has none.
+fn find_counterparts(series: &[Series]) -> Vec<Vec<Counterpart>> {
+    let mut by_server: HashMap<&str, Vec<usize>> = HashMap::new();
+    for (index, destination) in series.iter().enumerate().filter(|(_, series)| !series.key.by_source) {
+        for name in &destination.server_names {
+            by_server.entry(name).or_default().push(index);
+        }
+    }
+    let find = |(index, source): (usize, &Series)| {
+        let names = source.server_names.iter().filter(|_| source.key.by_source);
+        let same_server = names.filter_map(|name| by_server.get(&**name)).flatten().copied();
+        let same_call: BTreeSet<usize> = same_server.filter(|other| is_same_call(source, &series[*other])).collect();
+        let mut found: Vec<_> = same_call.into_iter().filter_map(|other| compare(series, index, other)).collect();
+        found.sort_by_key(|found| {
+            let other = &series[found.destination];
+            (!found.explains_all, other.key.problem.reason.is_none(), other.client_ip.is_unspecified())
+        });
+        found
+    };
+    series.iter().enumerate().map(find).collect()
+}
+
+/// Returns whether two series about one server can have the same requests. Two reports of a flow without failed
+/// requests are left alone: `ReportMerger` matches them exactly, by their handshake.
+fn is_same_call(source: &Series, destination: &Series) -> bool {
+    let client = destination.client_ip;
+    (source.key.has_failure || destination.key.has_failure)
+        && (client.is_unspecified() || client == source.client_ip)
+        && source.key.problem.traffic == destination.key.problem.traffic
+        && source.server_pod.as_ref().zip(destination.server_pod.as_ref()).is_none_or(|(one, other)| one == other)
+        && source.pod_port.zip(destination.pod_port).is_none_or(|(one, other)| one == other)
+}
+
+/// Compares the verdicts of two series. Returns `None` if they cannot describe the same request.
+fn compare(series: &[Series], source: usize, destination: usize) -> Option<Counterpart> {
+    let found = |explained_by, explains_all| Some(Counterpart { destination, explained_by, explains_all });
+    let [client_side, server_side] = [source, destination].map(|index| &series[index]);
+    let (ours, theirs) = (&client_side.key.problem, &server_side.key.problem);
+    let more_detailed = if rank_details(server_side) > rank_details(client_side) { destination } else { source };
+    let status = |series: &Series| series.newest.failure.as_ref().map(|failure| (failure.status, failure.grpc_status));
+    let is_same_status = status(client_side) == status(server_side);
+    if theirs.symptom.is_some() {
+        let failure = client_side.newest.failure.as_ref();
+        let is_local = failure.is_some_and(|failure| failure.written_by.as_deref() == Some("source-proxy"));
+        return match (&ours.symptom, &ours.reason) {
+            _ if !is_same_status || is_local => None,
+            (Some(_), _) if ours.symptom == theirs.symptom => found(source, true),
+            (None, None) => found(destination, false),
+            _ => None,
+        };
+    }
+    if ours.class != "rejected" || theirs.class != "rejected" {
+        return None;
+    }
+    match (&ours.reason, &theirs.reason) {
+        (Some(one), Some(other)) if one == other => found(more_detailed, true),
+        (None, Some(reason)) if has_candidate(ours, reason) => found(destination, true),
+        (Some(reason), None) if has_candidate(theirs, reason) => found(source, true),
+        (None, _) if ours.candidates.is_empty() => found(destination, false),
+        (_, None) if theirs.candidates.is_empty() => found(source, false),
+        (None, None) if theirs.candidates.iter().any(|(_, reason, _)| has_candidate(ours, reason)) => {
+            found(source, false)
+        }
+        _ => None,
+    }
+}
+
+fn has_candidate(problem: &ProblemKey, wanted: &str) -> bool {
+    problem.candidates.iter().any(|(_, reason, _)| reason == wanted)
+}
+
+/// Ranks two series with the same reason: a cause counts most, then a patch.
+fn rank_details(series: &Series) -> (bool, bool) {
+    (series.key.problem.cause.is_some(), series.newest.failure.as_ref().is_some_and(|failure| failure.fix.is_some()))
+}

@@ -1,0 +1,249 @@
+//! Tests how `why`, `observe` and `explain` show failed requests, and which time `why` claims to cover.
+
+use super::flow_records::*;
+use super::{join_lines, serve, status};
+use serde_json::{Value, json};
+use std::fs;
+use std::path::Path;
+use std::process::{Command, Output};
+
+const RACE: Flow = Flow { second: 10, reason: Some("keep-alive-race"), cause: None, ..REJECTED };
+const PATCH: &str = "kubectl create -f - <<'EOF'\nkind: DestinationRule\nEOF";
+
+/// Returns a record of `count` requests that got a `503 UC`, after `change` has modified it.
+fn failure(flow: &Flow, count: u64, change: impl FnOnce(&mut Value)) -> String {
+    let mut value: Value = serde_json::from_str(&record(flow)).unwrap();
+    value["scope"] = json!("failure");
+    value["failure"] = json!({"status": 503, "written_by": "destination-proxy", "response_flag": "UC"});
+    value["explanation"] = json!(format!("The case of second {}.", flow.second));
+    if count > 1 {
+        value["repeated"] = json!({"count": count, "since": time(flow.second - 1), "various": []});
+    }
+    change(&mut value);
+    value.as_object_mut().unwrap().retain(|key, _| key != "version" && key != "time");
+    format!(r#"{{"version":"v1","time":"{}",{}"#, time(flow.second), &value.to_string()[1..])
+}
+
+fn add_patch(value: &mut Value) {
+    value["failure"]["fix"] = json!({"patch": "kind: DestinationRule\n", "patched": null, "commands": [PATCH]});
+}
+
+fn call_service(value: &mut Value) {
+    value["server"] = json!({"ip": "10.96.0.9", "port": 80, "namespace": "shop", "pod": null, "pod_unknown": "service",
+                             "workload": null, "workload_kind": null, "service": "shop/web", "mesh": "unknown"});
+}
+
+/// Makes the record that of a client's node, which has only candidates.
+fn leave_open(value: &mut Value) {
+    call_service(value);
+    let candidate = |reason| json!({"class": "rejected", "reason": reason, "cause": null});
+    value["reason"] = Value::Null;
+    value["candidates"] = json!([candidate("keep-alive-race"), candidate("server-crashed")]);
+}
+
+/// Makes the record that of the server's node, which does not know the client.
+fn report_by_server(value: &mut Value) {
+    (value["node"], value["id"], value["reporter"]) = (json!("n2"), json!("n2-1-1"), json!("destination"));
+    value["client"] = json!({"ip": "0.0.0.0", "port": 0, "namespace": null, "pod": null, "workload": null,
+                             "workload_kind": null, "mesh": "unknown"});
+}
+
+fn ask(lines: &[String], subject: &str) -> Value {
+    answer(&why(journal(lines).path(), &[subject, "-o", "json"]))
+}
+
+fn run(args: &[&str], journal: &Path) -> Output {
+    Command::new(env!("CARGO_BIN_EXE_mesh-tracer")).args(args).arg("--journal").arg(journal).output().unwrap()
+}
+
+#[test]
+fn counts_the_failed_requests_of_a_healthy_flow() {
+    let lines = [record(&ROUTED), failure(&RACE, 60, |_| ()), failure(&Flow { second: 20, ..RACE }, 2, add_patch)];
+    let answer = ask(&lines, "shop/web");
+    assert_eq!(problems(&answer), ["rejected keep-alive-race shop/web:8080 62"]);
+    assert_eq!((&answer["flows"], &answer["failed_requests"]), (&json!(1), &json!(62)));
+    let problem = &answer["troubles"][0];
+    let keys = ["scope", "status", "response_flag", "explanation", "first", "patch_unknown"];
+    assert_eq!(
+        json!(keys.map(|key| &problem[key])),
+        json!(["failure", 503, "UC", "The case of second 20.", time(9), null])
+    );
+    let output = why(journal(&lines).path(), &["shop/web", "--fail-on", "rejected"]);
+    let text = stdout(&output);
+    assert_eq!(output.status.code(), Some(1));
+    assert!(text.starts_with("shop/web: 62 requests failed\n"), "{text}");
+    assert!(text.contains("62 requests to shop/web:8080 (503 UC), ends at") && text.contains(PATCH), "{text}");
+}
+
+#[test]
+fn joins_a_rejected_flow_with_the_later_requests_that_failed_alike() {
+    let first = failure(&REJECTED, 1, |value| value["scope"] = json!("first-request"));
+    let answer = ask(&[first, failure(&Flow { second: 5, ..REJECTED }, 9, |_| ())], "shop/web");
+    assert_eq!(problems(&answer), ["rejected plaintext-to-strict shop/web:8080 10"]);
+}
+
+#[test]
+fn shows_the_error_of_an_application_as_a_symptom() {
+    let error = failure(&Flow { second: 10, symptom: true, ..ROUTED }, 3, |value| {
+        value["symptom"]["code"] = json!("application-error");
+    });
+    let output = why(journal(&[record(&ROUTED), error]).path(), &["shop/web", "--fail-on", "rejected"]);
+    let text = stdout(&output);
+    assert!(text.starts_with("shop/web: 3 requests failed\n"), "{text}");
+    assert!(text.contains("application-error") && text.contains("The case of second 10."), "{text}");
+    assert_eq!(output.status.code(), Some(0));
+}
+
+#[test]
+fn finds_the_pod_behind_a_service() {
+    let lines = [failure(&RACE, 2, |value| {
+        call_service(value);
+        value["failure"]["server"] = json!({"namespace": "shop", "pod": "blue-0", "workload": "blue"});
+    })];
+    for subject in ["shop/blue-0", "shop/blue", "shop/web"] {
+        assert_eq!(ask(&lines, subject)["troubles"][0]["examples"][0]["pod"], "shop/blue-0", "{subject}");
+    }
+    assert_eq!(problems(&ask(&lines, "shop/blue-1")), [""; 0]);
+    let file = journal(&lines);
+    for filter in [["--to-pod", "shop/blue-0"], ["--workload", "blue"]] {
+        assert_eq!(stdout(&run(&[&["observe"], &filter[..]].concat(), file.path())).lines().count(), 1, "{filter:?}");
+    }
+}
+
+#[test]
+fn lets_the_node_of_the_server_explain_the_failures_of_a_client() {
+    let lines = [failure(&RACE, 5, leave_open), failure(&Flow { second: 12, ..RACE }, 8, report_by_server)];
+    let of_client = ask(&lines, "shop/cart");
+    assert_eq!(problems(&of_client), ["rejected keep-alive-race shop/web:8080 5"], "other clients had the rest");
+    assert_eq!(of_client["troubles"][0]["explanation"], "The case of second 12.");
+    let of_server = ask(&lines, "shop/web");
+    assert_eq!(problems(&of_server), ["rejected keep-alive-race shop/web:8080 8"]);
+    let examples = &of_server["troubles"][0]["examples"];
+    assert_eq!((&examples[0]["from"], &examples[1]["from"]), (&json!("shop/cart-0"), &json!("unknown client")));
+}
+
+#[test]
+fn keeps_the_candidates_if_the_report_of_the_server_does_not_fit() {
+    for other in [
+        failure(&Flow { second: 100, ..RACE }, 5, report_by_server),
+        failure(&Flow { reason: Some("listener-drained"), ..RACE }, 5, report_by_server),
+        failure(&Flow { server: "data/web-0", ..RACE }, 5, report_by_server),
+        failure(&Flow { client: "shop/other-0", ..RACE }, 5, |value| {
+            (value["node"], value["reporter"]) = (json!("n2"), json!("destination"));
+            value["client"]["ip"] = json!("10.244.0.6");
+        }),
+    ] {
+        let answer = ask(&[failure(&RACE, 5, leave_open), other.clone()], "shop/cart");
+        assert_eq!(problems(&answer), ["rejected - svc/shop/web:80 5"], "{other}");
+    }
+}
+
+#[test]
+fn counts_requests_once_if_both_nodes_know_the_reason() {
+    let by_client = |second, count| failure(&Flow { second, ..RACE }, count, call_service);
+    let lines = [by_client(10, 4), failure(&Flow { second: 11, ..RACE }, 6, report_by_server), by_client(12, 3)];
+    assert_eq!(problems(&ask(&lines, "shop/web")), ["rejected keep-alive-race svc/shop/web:80 7"]);
+}
+
+#[test]
+fn reassures_only_about_application_flows_and_covered_time() {
+    let probe = record(&Flow { second: 30, id: 2, traffic: "probe", ..ROUTED });
+    let text = stdout(&why(journal(std::slice::from_ref(&probe)).path(), &["shop/web"]));
+    assert!(text.starts_with("shop/web: no application flows were seen\n"), "{text}");
+    let text = stdout(&why(journal(&[record(&ROUTED), probe]).path(), &["shop/web"]));
+    assert_eq!(
+        text.lines().take(2).collect::<Vec<_>>(),
+        [
+            "shop/web: no problems in 1 application flow since 10:00:01, but this answer may be incomplete",
+            "2026-11-23 10:00:01 to 10:00:30 UTC, reported by n1"
+        ]
+    );
+    assert!(text.contains("not visible: answers inside the application's own TLS; gRPC statuses"), "{text}");
+}
+
+#[test]
+fn reads_the_failure_journal_without_duplicates() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("flows.jsonl");
+    let at = |second| failure(&Flow { second, ..RACE }, 1, |_| ());
+    let healthy: Vec<_> = (0..200).map(|id| record(&Flow { second: 300, id, ..ROUTED })).collect();
+    // The record of second 290 was written late.
+    let copied = [at(290), at(310), lost(311, 2, 0)];
+    fs::write(&path, join_lines(&[&[at(299)], &healthy[..], &copied].concat())).unwrap();
+    fs::write(dir.path().join("flows.jsonl.failures.1"), join_lines(&[at(10), lost(11, 1, 0)])).unwrap();
+    fs::write(dir.path().join("flows.jsonl.failures"), join_lines(&[&[at(20), at(299)], &copied[..]].concat()))
+        .unwrap();
+    let answer = answer(&why(&path, &["shop/web", "-o", "json", "--since", "2026-11-23T10:00:10Z"]));
+    assert_eq!(problems(&answer), ["rejected keep-alive-race shop/web:8080 5"]);
+    let limitations = answer["unknown"].to_string();
+    assert!(limitations.contains("3 kernel events") && limitations.contains("it has all failures"), "{limitations}");
+    let observed = stderr(&run(&["observe"], &path));
+    assert!(observed.starts_with("205 shown for 200 flows and 5 failed requests, 0 lost, 3 kernel"), "{observed}");
+}
+
+#[test]
+fn observe_and_explain_show_a_failure() {
+    let file = journal(&[record(&ROUTED), failure(&RACE, 62, add_patch), failure(&RACE, 60, report_by_server)]);
+    let output = run(&["observe", "--failures"], file.path());
+    let text = stdout(&output);
+    assert!(text.contains("keep-alive-race, 503 UC, 62 requests") && text.contains("unknown client -> "), "{text}");
+    assert_eq!(stderr(&output), "2 shown for 0 flows and at least 62 failed requests, 0 lost\n");
+    for args in [&["observe", "-o", "wide"][..], &["explain", "n1-1-1"]] {
+        let text = stdout(&run(args, file.path()));
+        for wanted in ["62 requests, 503 UC, written by the destination-proxy", "The case of second 10.", PATCH] {
+            assert!(text.contains(wanted), "{wanted}: {text}");
+        }
+    }
+    assert_eq!(run(&["explain", "n1-1-1", "--fail-on", "rejected"], file.path()).status.code(), Some(1));
+    assert_eq!(run(&["explain", "n1-1-9"], file.path()).status.code(), Some(2));
+}
+
+#[test]
+fn explains_a_flow_that_only_the_journal_of_the_daemon_has() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("flows.sock");
+    let refusal = "{\"error\":\"the flow is too old\"}\n".to_owned();
+    let records = join_lines(&[failure(&RACE, 2, add_patch), lost(20, 0, 0)]);
+    let server = serve(&path, vec![refusal.clone(), records, refusal, join_lines(&[lost(20, 0, 0)])]);
+    let mut explain = Command::new(env!("CARGO_BIN_EXE_mesh-tracer"));
+    explain.args(["explain", "n1-1-1", "-o", "json", "--socket"]).arg(&path);
+    let answer = answer(&explain.output().unwrap());
+    assert_eq!((&answer["failed_requests"], &answer["commands"]), (&json!(2), &json!([PATCH])));
+    let unknown = explain.output().unwrap();
+    assert!(unknown.status.code() == Some(3) && stderr(&unknown).contains("too old"), "{unknown:?}");
+    assert!(server.join().unwrap()[1].contains(r#""since":"1970"#));
+}
+
+#[test]
+fn describes_the_records_that_old_and_new_daemons_lack() {
+    // The daemon started at second 0, and its backlog begins at second 90. The question begins at second 30.
+    for (journal_since, failures_since, written, wanted) in [
+        (Some(0), Some(0), 9, None),
+        (Some(60), Some(0), 9, Some("has all failures and rejected flows, but its other records only since")),
+        (Some(60), Some(40), 9, Some("only since 2026-11-23T10:00:40Z, and its other records since")),
+        (Some(60), Some(60), 9, Some("complete only since 2026-11-23T10:01:00Z; to keep more, raise its")),
+        (None, Some(90), 0, Some("run it with --journal FILE")),
+        (None, None, 9, Some("this older version does not search its journal")),
+    ] {
+        let mut status = status();
+        (status["journal_since"], status["failures_since"]) =
+            (json!(journal_since.map(time)), json!(failures_since.map(time)));
+        status["records"]["complete_since"] = json!(time(90));
+        status["records"]["journal_written"] = json!(written);
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("flows.sock");
+        let lines = join_lines(&[status.to_string(), record(&Flow { second: 95, ..ROUTED }), lost(100, 0, 0)]);
+        let server = serve(&path, vec![lines; 2]);
+        let args = ["--since", "2026-11-23T10:00:30Z", "--socket", path.to_str().unwrap()];
+        let answer = answer(&command(&args).args(["-o", "json"]).output().unwrap());
+        let observed = Command::new(env!("CARGO_BIN_EXE_mesh-tracer")).arg("observe").args(args).output().unwrap();
+        assert!(server.join().unwrap().iter().all(|request| request.contains(r#""since":"2026-11-23T10:00:30Z""#)));
+        let covered = time(failures_since.unwrap_or(90).max(30)).replace(".000000000", "");
+        assert_eq!(answer["covered_since"], covered);
+        assert_eq!(limitation_codes(&answer).contains(&"later-requests"), failures_since.is_none());
+        for text in [answer["unknown"].to_string(), stderr(&observed)] {
+            assert!(wanted.map_or(!text.contains("daemon"), |wanted| text.contains(wanted)), "{wanted:?}: {text}");
+            assert_eq!(text.contains("--journal FILE"), written == 0, "{text}");
+        }
+    }
+}
