@@ -45,8 +45,8 @@ pub struct ObserveSummary {
     /// The numbers of failed requests that the shown failures stand for, as the clients' nodes and the servers' nodes
     /// report them. Both may report the same requests.
     pub requests: [u64; 2],
-    /// The number of flows and requests that were left out, because they are kubelet probes, metric scrapes or control plane
-    /// traffic.
+    /// The number of flows and requests that were left out, because they are kubelet probes, metric scrapes or
+    /// control plane traffic.
     pub hidden: u64,
     pub invalid: u64,
     /// The number of lines in another version of the record format.

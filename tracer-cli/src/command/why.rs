@@ -1,7 +1,7 @@
 //! `mesh-tracer why`: shows what went wrong with the flows of a pod, a workload or a Service.
 //!
-//! The answer groups the failed flows and requests by cause, and has a remedy for each cause. If the answer may be incomplete, it
-//! also lists the reasons.
+//! The answer groups the failed flows and requests by cause, and has a remedy for each cause. If the answer may be
+//! incomplete, it also lists the reasons.
 
 mod answer_text;
 mod flows;

@@ -30,8 +30,8 @@ pub(super) struct OlderFailures {
 }
 
 impl OlderFailures {
-    /// Opens the failure journal of the journal at `path`, if there is one. `oldest` is the journal's oldest file, which
-    /// must not have been read yet.
+    /// Opens the failure journal of the journal at `path`, if there is one. `oldest` is the journal's oldest file,
+    /// which must not have been read yet.
     pub(super) fn open(path: &Path, mut oldest: &File) -> io::Result<Self> {
         let path = failure_journal(path);
         let files = [predecessor(&path), path].into_iter().filter_map(|path| File::open(path).ok());
