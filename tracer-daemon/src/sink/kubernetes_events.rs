@@ -37,7 +37,7 @@ const COUNTED: usize = 1024;
 /// The length of the longest Event note that the Kubernetes API accepts (`NoteLengthLimit`,
 /// pkg/apis/core/validation/events.go).
 const NOTE_BYTES: usize = 1024;
-/// Takes the place of the reason for a failure that has only candidates.
+/// Takes the place of the reason for a failure that has none.
 const UNEXPLAINED: &str = "request-failed";
 
 /// Counts rejections, and decides when to write an Event. It limits both its own memory and the rate of Events.
