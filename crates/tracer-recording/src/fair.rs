@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::Hash;
-use tracer_engine::record::{Attribution, FlowRecord, Reporter};
+use tracer_engine::record::{Attribution, FlowRecord, Reporter, VerdictScope};
 use tracer_istio::mesh::facts::ObjectKey;
 use tracer_istio::net::Name;
 
@@ -128,11 +128,13 @@ impl RecordOwner {
     /// Returns the owner of a record. If the client's identity is proven, the owner is the client. Otherwise, if the
     /// destination's node reported the flow, the owner is the server.
     pub fn of(record: &FlowRecord) -> Self {
-        let FlowRecord { reporter, client, server, handshake, .. } = record;
+        let FlowRecord { reporter, client, server, handshake, scope, .. } = record;
         match reporter {
             Reporter::Source => Self::from_identity(&client.identity).unwrap_or(Self::Unknown),
             Reporter::Destination => {
-                let client = handshake.and_then(|_| Self::from_identity(&client.identity));
+                // A failure has no `handshake`, but its request came on an established connection.
+                let is_proven = handshake.is_some() || *scope == VerdictScope::Failure;
+                let client = is_proven.then(|| Self::from_identity(&client.identity)).flatten();
                 client.or_else(|| Self::from_identity(&server.identity)).unwrap_or(Self::Unknown)
             }
         }

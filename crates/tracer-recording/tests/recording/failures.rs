@@ -1,14 +1,15 @@
 //! Tests how failures are counted, combined and distinguished from flows.
 
-use crate::sample::{application_error, epoch, failure, healthy, origin, pod, rejected};
+use crate::sample::{application_error, epoch, failure, healthy, key, origin, pod, rejected};
 use jiff::Timestamp;
 use std::sync::Arc;
 use std::time::Duration;
-use tracer_engine::record::FlowRecord;
+use tracer_engine::record::{FlowRecord, Reporter};
 use tracer_istio::net::{Endpoint, Ktime};
 use tracer_istio::verdict::{CandidateReason, Class, Reason};
 use tracer_istio::walk::outcome::{Call, CallSource, Circumstances, ClientBytes};
 use tracer_recording::aggregate::FlowAggregator;
+use tracer_recording::fair::RecordOwner;
 use tracer_recording::inventory::Inventory;
 use tracer_recording::output::{KEPT_APART_TEXTS, OutputRecord};
 
@@ -54,6 +55,12 @@ fn a_flood_keeps_exact_counts_and_delays_no_other_failure() {
     assert_eq!(counts("flood", "service-vip").iter().sum::<u64>(), 100 * 100 * 3);
     assert_eq!(counts("busy", "keep-alive-race"), [5; 200]);
     assert_eq!(counts("busy", "service-vip").iter().sum::<u64>(), 100 * 100);
+}
+
+#[test]
+fn a_failure_at_the_destination_is_charged_to_its_client() {
+    let arrived = FlowRecord { reporter: Reporter::Destination, handshake: None, ..failure(1) };
+    assert_eq!(RecordOwner::of(&arrived), RecordOwner::Pod(key("shop", "web-0")));
 }
 
 #[test]
