@@ -1,4 +1,4 @@
-//! Explains failed requests (`docs/classification.md#failures`).
+//! Explains failed requests (`docs/failures.md`).
 //!
 //! A failure is what the client's socket saw: an error answer, or an end while a request was open. [`sign`] reads this
 //! from an event. The proxies' sockets serve many flows, so their events become [`clues`] instead. Equal signs are

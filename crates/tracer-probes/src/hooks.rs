@@ -151,7 +151,8 @@ const SEND_RESET: Hook = Hook {
     without: "resets that this node sends before it closes the socket",
 };
 
-/// `__tcp_retransmit_skb`. The program reports only a SYN's first retransmission (after one second) and its third.
+/// `__tcp_retransmit_skb`. The program reports only a SYN's first retransmission (after one second) and its third. On
+/// an established socket, it reports the retransmissions of a stall.
 ///
 /// A retransmitted SYN shows early that a connect gets no answer. The connect itself times out only after two minutes.
 /// Misses: retransmitted SYN-ACKs, which have their own tracepoint. Since 4.15; with BTF since 5.5.
@@ -160,7 +161,7 @@ const RETRANSMIT: Hook = Hook {
     program: "tcp_retransmit_skb",
     point: AttachPoint::Tracepoint("tcp_retransmit_skb"),
     required: false,
-    without: "unanswered connection attempts, until they time out",
+    without: "unanswered connection attempts until they time out, and connections that hang",
 };
 
 /// `sk_error_report`, for every error of a socket. Only errors that answer a SYN are used.
@@ -201,15 +202,14 @@ const KFREE_SKB: Hook = Hook {
 ///
 /// The first payload shows the protocol, the host and the kind of TLS. The program is attached to the root of cgroup2,
 /// so it sees every socket of the node. It also sees the last ACK of a client's handshake. If the kernel skipped
-/// `inet_sock_set_state` for that connect, this program reports the connect instead. Misses: payload after the first
-/// packet, or after the fifth if the stream is HTTP/2. Needs CAP_NET_ADMIN and the host's cgroup2. Since 4.10; with BPF
-/// links since 5.7.
+/// `inet_sock_set_state` for that connect, this program reports the connect instead. Of later payload, it reports
+/// only error answers. Needs CAP_NET_ADMIN and the host's cgroup2. Since 4.10; with the coarse clock since 5.11.
 const FIRST_BYTES_SENT: Hook = Hook {
     name: "cgroup_skb/egress",
     program: "first_bytes_sent",
     point: AttachPoint::Cgroup(CgroupSkbAttachType::Egress),
     required: false,
-    without: "the protocol, Host and TLS of sent data (first bytes)",
+    without: "the protocol, Host and TLS of sent data (first bytes), and failed requests",
 };
 
 /// `sk_filter_trim_cap`, for every packet that is about to be delivered to a socket.
@@ -237,7 +237,7 @@ const FIRST_BYTES_RECEIVED: Hook = Hook {
 /// Without the iterator, these sockets would become known only at their next event, which may be their close. Misses:
 /// sockets that no process has open any more, and sockets of processes outside of the daemon's pid namespace. So in a
 /// pod without hostPID, the iterator finds only the daemon's own sockets. The probes adopt any other socket at its next
-/// event (trap 19). Since 5.11.
+/// event or sent payload (trap 19). Since 5.11.
 const OPEN_SOCKETS: Hook = Hook {
     name: "iter/task_file",
     program: "open_sockets",

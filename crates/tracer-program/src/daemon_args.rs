@@ -57,8 +57,8 @@ pub struct RunArgs {
     /// Set the mount point of the host's cgroup2 [default: as in /proc/self/mountinfo]
     #[arg(long, value_name = "PATH")]
     pub cgroup: Option<PathBuf>,
-    /// Read the first bytes of each connection, to find the protocol and the Host. Without them, more verdicts are
-    /// undetermined
+    /// Read the first bytes of each connection, to find the protocol and the Host, and the start of error answers.
+    /// Without them, more verdicts are undetermined, and failed requests are not reported
     #[arg(long, value_name = "ON|OFF", default_value = "on")]
     pub first_bytes: Switch,
     /// Set the time limit for a verdict, counted from when the connection is established. The verdict can come later if

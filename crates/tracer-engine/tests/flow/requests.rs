@@ -275,8 +275,8 @@ fn healthy_endings_and_an_applications_4xx_are_no_failures() {
 #[test]
 fn a_later_request_gets_the_reason_of_a_changed_configuration() {
     let mut scene = Scene::new();
-    let mut app = scene.lab.connect_captured(CLIENT, "10.244.1.20:9090");
-    scene.lab.wire.send(&mut app, Sender::Client, &payloads::http("10.244.1.20:9090"));
+    let mut app = scene.lab.connect_captured(CLIENT, "10.244.1.20:80");
+    scene.lab.wire.send(&mut app, Sender::Client, &payloads::http("10.244.1.20:80"));
     scene.lab.wire.send(&mut app, Sender::Server, &payloads::app_response(200));
     let strict = Cluster::default().mtls(MtlsMode::Strict).facts.remove(0);
     scene.change(10 * SECOND, strict);

@@ -251,3 +251,26 @@ async fn reports_a_connection_while_it_hangs() {
     assert_eq!((stall.heard, stall.dialogue.map(|dialogue| dialogue.open_requests)), (0, Some(1)));
     assert!(stall.lasted.0 >= 1900 && stall.retransmits >= 2, "{stall:?}");
 }
+
+#[tokio::test]
+async fn trap_24_the_ports_change_when_conntrack_forgets_a_connection() {
+    let namespace = Namespace::new();
+    let mut trace = Trace::of(&namespace);
+    let _client = namespace.run(|| {
+        sh("iptables -t nat -A OUTPUT -p tcp --dport 80 -j REDIRECT --to-ports 15001");
+        let listener = TcpListener::bind("127.0.0.1:15001").expect("a listener");
+        let client = TcpStream::connect("127.0.0.1:80").expect("a connection");
+        let mut pair = Pair { client, server: listener.accept().expect("a connection").0 };
+        pair.ask(GET).answer(OK);
+        std::fs::write("/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_established", "1").expect("a sysctl");
+        pair.ask(GET);
+        std::thread::sleep(Duration::from_millis(2500));
+        pair.server.write_all(OK).expect("a write");
+        pair.server.read(&mut [0]).expect_err("a reset");
+        pair.client
+    });
+    trace.wait_for_ends(1, 0).await;
+    let close = trace.close_of(trace.only_connection().1.socket.cookie);
+    let Dialogue { wire_port, ports_changed, .. } = dialogue(&close);
+    assert_eq!((wire_port, ports_changed, close.reset), (80, true, Some(Reset::Received)));
+}
