@@ -56,12 +56,12 @@ fn writer(case: &Case<'_>, head: HttpResponse) -> Option<Component> {
         case.is_by_sidecar() && any(|outcome| outcome.path.http_chain || outcome.path.proxy_answers.is_some());
     let has_waypoint = any(|outcome| outcome.path.by_waypoint);
     let has_gateway = any(|outcome| outcome.reason == Reason::ToGateway)
-        || case.called_pod().is_some_and(|pod| *pod.enrolment == Enrolment::Gateway);
+        || case.called_pod.is_some_and(|pod| *pod.enrolment == Enrolment::Gateway);
     let has_far_envoy = match case.seen.vantage {
         // Without a ready endpoint, the simulation has no path to a server. The answer still came from one.
         Vantage::Source => any(|outcome| outcome.path.reaches_envoy() || outcome.path.hop.is_none()) || has_gateway,
         Vantage::Destination => {
-            case.seen.role == SocketRole::Inbound && case.called_pod().is_none_or(|pod| has_sidecar(pod)) || has_gateway
+            case.seen.role == SocketRole::Inbound && case.called_pod.is_none_or(|pod| has_sidecar(pod)) || has_gateway
         }
         Vantage::Local => false,
     };
@@ -94,7 +94,7 @@ fn writer(case: &Case<'_>, head: HttpResponse) -> Option<Component> {
 pub(super) fn app_error(case: &Case<'_>, shown: Option<Related<'_>>) -> Finding {
     let by = Some(Component::Application);
     let finding = Finding { is_app_error: true, is_final: true, ended_at: by, written_by: by, ..Finding::default() };
-    finding.shown_by(shown).at_pod(case.called_pod())
+    finding.shown_by(shown).at_pod(case.called_pod)
 }
 
 /// Explains RST_STREAM or GOAWAY.
@@ -134,7 +134,7 @@ fn stream_timeout(case: &Case<'_>, by: Component) -> Finding {
 }
 
 fn overflow(case: &Case<'_>, by: Component) -> Finding {
-    let inbound = || limits::inbound_pool(case.known.index, case.called_pod()?, case.seen.server.port);
+    let inbound = || limits::inbound_pool(case.known.index, case.called_pod?, case.seen.server.port);
     let limit = match case.limits.pool.clone().or_else(inbound) {
         Some(Setting { value, source }) => format!("The limits are in {source}: {value}."),
         None => "No known DestinationRule limits this pool; look for a Sidecar or an EnvoyFilter that does.".to_owned(),

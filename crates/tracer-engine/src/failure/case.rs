@@ -36,6 +36,8 @@ pub(super) struct Case<'a> {
     /// When the last of them failed.
     pub until: Ktime,
     pub client: Option<&'a Arc<Pod>>,
+    /// The pod whose own address the client called, unless a proxy chooses another one.
+    pub called_pod: Option<&'a Arc<Pod>>,
     /// The call, if an application's own socket shows it. Other sockets do not show the address that was called.
     pub call: Option<Call>,
     pub outcomes: Vec<Outcome>,
@@ -73,7 +75,9 @@ impl<'a> Knowledge<'a> {
         let limits = call.as_ref().map(|call| limits::call_limits(self.index, call, &outcomes, seen.at));
         let asked = seen.at.before(seen.waited.unwrap_or_default());
         let limits = limits.unwrap_or_default();
-        let mut case = Case { known: self, seen, asked, until, client, call, outcomes, limits, clues: Vec::new() };
+        let called_pod = self.pod_with(seen.server.ip, seen.at).filter(|_| !is_balanced(&outcomes, seen.server.ip));
+        let mut case =
+            Case { known: self, seen, asked, until, client, called_pod, call, outcomes, limits, clues: Vec::new() };
         let nearby = self.clues.between(asked.before(SLACK), until + SLACK);
         case.clues = nearby.filter_map(|(pod, clue)| case.relate(pod, clue)).collect();
         case.clues.sort_by_key(|related| related.clue.last);
@@ -91,6 +95,11 @@ fn pod_of(owner: AddressOwner<'_>) -> Option<&Arc<Pod>> {
         AddressOwner::Pod(pod) | AddressOwner::Tombstone(pod) => Some(pod),
         _ => None,
     }
+}
+
+fn is_balanced(outcomes: &[Outcome], called: IpAddr) -> bool {
+    let mut hops = outcomes.iter().filter_map(|outcome| outcome.path.hop.as_ref());
+    hops.any(|hop| matches!(&hop.to, HopTarget::OneOf(all) if all.iter().any(|to| to.ip != called)))
 }
 
 /// Returns what a client sends whose first bytes were not seen.
@@ -137,19 +146,9 @@ impl<'a> Case<'a> {
         })
     }
 
-    /// Returns the pod whose own address the client called, unless a proxy chooses another one.
-    pub(super) fn called_pod(&self) -> Option<&'a Arc<Pod>> {
-        self.known.pod_with(self.seen.server.ip, self.seen.at).filter(|_| !self.is_balanced())
-    }
-
-    fn is_balanced(&self) -> bool {
-        let mut hops = self.outcomes.iter().filter_map(|outcome| outcome.path.hop.as_ref());
-        hops.any(|hop| matches!(&hop.to, HopTarget::OneOf(all) if all.iter().any(|to| to.ip != self.seen.server.ip)))
-    }
-
     /// Returns whether this pod may have served the call, or would have if it had not ended.
     pub(super) fn is_server(&self, pod: &Pod) -> bool {
-        match self.called_pod() {
+        match self.called_pod {
             Some(called) => called.uid == pod.uid,
             None => limits::serves(self.known.index, &self.limits.services, pod),
         }
@@ -159,7 +158,7 @@ impl<'a> Case<'a> {
         let called = self.seen.server.port;
         let targets = limits::target_ports(self.known.index, &self.limits.services, called, pod);
         // An inbound socket does not always show the called port.
-        let is_unknown = targets.is_empty() && (self.called_pod().is_none() || self.seen.role == SocketRole::Inbound);
+        let is_unknown = targets.is_empty() && (self.called_pod.is_none() || self.seen.role == SocketRole::Inbound);
         port == called || port == HBONE_PORT || targets.contains(&port) || is_unknown
     }
 

@@ -18,6 +18,8 @@ use tracer_istio::net::{Cookie, Endpoint, Ktime};
 pub(super) struct Clue {
     pub first: Ktime,
     pub last: Ktime,
+    /// The time of the first event. A close can be reported long after its FIN.
+    noted: Ktime,
     pub count: u64,
     pub leg: LegKind,
     /// The server of the leg. For an inbound leg, it is the client, without its port.
@@ -78,6 +80,8 @@ pub(super) struct ClueTable {
     pub conntrack: Option<ConntrackFull>,
 }
 
+/// The longest time that one clue covers.
+const SPAN: Duration = Duration::from_secs(1);
 const MAX_CLUES_PER_POD: usize = 192;
 /// The largest number of keys in each map, and of clients for each pod.
 const MAX_KEYS: usize = 4096;
@@ -140,7 +144,19 @@ impl ClueTable {
         if seen.vantage != Vantage::Local && !seen.is_doubtful() {
             let pod = if seen.vantage == Vantage::Source { seen.client.ip } else { seen.server.ip };
             let (leg, peer, kind) = (LegKind::App, seen.server, ClueKind::Failed { is_ejection });
-            self.add(pod, Clue { first: seen.at, last: seen.at, count: seen.count, leg, peer, kind, ending: None });
+            self.add(
+                pod,
+                Clue {
+                    first: seen.at,
+                    last: seen.at,
+                    noted: seen.noticed,
+                    count: seen.count,
+                    leg,
+                    peer,
+                    kind,
+                    ending: None,
+                },
+            );
         }
     }
 
@@ -254,7 +270,7 @@ impl ClueTable {
             SocketRole::App | SocketRole::Dns | SocketRole::Accepted => return,
         };
         let at = ending.map_or(event.at, |ending| ending.at);
-        self.add(pod, Clue { first: at, last: at, count: 1, leg, peer, kind, ending });
+        self.add(pod, Clue { first: at, last: at, noted: event.at, count: 1, leg, peer, kind, ending });
     }
 
     fn add(&mut self, pod: IpAddr, clue: Clue) {
@@ -267,7 +283,7 @@ impl ClueTable {
         let is_same = |other: &&mut Clue| {
             (other.kind, other.leg, other.peer) == (clue.kind, clue.leg, clue.peer)
                 && clue.last >= other.first
-                && clue.last.since(other.first) < Duration::from_secs(1)
+                && clue.last.since(other.first) < SPAN
         };
         if let Some(same) = clues.iter_mut().rev().take(NEARBY).find(is_same) {
             (same.last, same.ending) = (same.last.max(clue.last), clue.ending);
@@ -302,7 +318,9 @@ impl ClueTable {
 
     /// Returns the clues of all pods that overlap the time from `since` to `until`.
     pub(super) fn between(&self, since: Ktime, until: Ktime) -> impl Iterator<Item = (IpAddr, &Clue)> {
-        let all = self.by_pod.iter().flat_map(|(pod, clues)| clues.iter().map(|clue| (*pod, clue)));
+        let all = self.by_pod.iter().flat_map(move |(pod, clues)| {
+            clues.iter().rev().take_while(move |clue| clue.noted + SPAN >= since).map(|clue| (*pod, clue))
+        });
         all.filter(move |(_, clue)| clue.last >= since && clue.first <= until)
     }
 

@@ -130,7 +130,7 @@ fn drained(case: &Case<'_>) -> Option<Finding> {
     upstream(Side::Server)
         .chain(case.closes(LegKind::Local))
         .find_map(|related| Some(at_server(related.server)?.shown_by(Some(related))))
-        .or_else(|| at_server(case.called_pod()))
+        .or_else(|| at_server(case.called_pod))
         .or_else(|| {
             let own = upstream(Side::Client).next()?;
             Some(find(case.client?, outbound, Component::SourceProxy)?.shown_by(Some(own)))
@@ -191,7 +191,7 @@ fn idle_closes<'a>(case: &Case<'a>) -> Vec<IdleClose<'a>> {
         })
     };
     let own = case.seen.ending.and_then(idle_time);
-    let own = own.map(|idle| IdleClose { server: case.seen.server, pod: case.called_pod(), idle, related: None });
+    let own = own.map(|idle| IdleClose { server: case.seen.server, pod: case.called_pod, idle, related: None });
     case.closes(LegKind::Local).chain(case.closes(LegKind::Upstream)).filter_map(of_clue).chain(own).collect()
 }
 

@@ -20,7 +20,7 @@ pub(super) fn judge(case: &Case<'_>) -> Option<Finding> {
         Sign::Cut { .. } => cuts::explain_close(case)?,
         Sign::Hung => explain_stall(case)?,
         Sign::StateLost => state_lost(case),
-        Sign::HandshakeFailed => connects::handshake_failed(case, Side::Client, case.called_pod()),
+        Sign::HandshakeFailed => connects::handshake_failed(case, Side::Client, case.called_pod),
         Sign::ConnectFailed(_) => connects::refused_by_app(case, None),
     };
     // The clients on this node report their failures first. What remains on a local leg belongs to other clients.
@@ -29,7 +29,7 @@ pub(super) fn judge(case: &Case<'_>) -> Option<Finding> {
 
 fn state_lost(case: &Case<'_>) -> Finding {
     let (own, peer) = (case.seen.socket.local, case.seen.socket.remote);
-    let pod = if case.seen.vantage == Vantage::Source { case.client } else { case.called_pod() };
+    let pod = if case.seen.vantage == Vantage::Source { case.client } else { case.called_pod };
     let place = pod.map_or_else(|| own.ip.to_string(), |pod| format!("pod {}", pod.key));
     Finding::new(Reason::ConnectionStateLost, Component::Network)
         .say(format!("In {place}, the ports of the packets from {own} to {peer} changed during the connection."))

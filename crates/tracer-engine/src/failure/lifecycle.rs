@@ -69,7 +69,7 @@ fn terminating_behind(case: &Case<'_>, writer: Option<Component>) -> Option<Find
     let is_ending = |event: &&PodEvent| event.kind == PodEventKind::Terminating && event.at <= case.until + WATCH_DELAY;
     let event = events(case, Ktime(0)).rev().filter(is_ending).find(|event| !is_gone_before(&event.pod))?;
     let (pod, clue) = (&event.pod, clue_of(case, &event.pod));
-    let is_chosen = case.is_by_sidecar() && case.called_pod().is_none();
+    let is_chosen = case.is_by_sidecar() && case.called_pod.is_none();
     let is_late = case.asked.since(event.at) > PUSH_DELAY && case.seen.ending.is_none() && clue.is_some();
     if is_chosen
         && case.asked > event.at + WATCH_DELAY / 3
@@ -78,7 +78,7 @@ fn terminating_behind(case: &Case<'_>, writer: Option<Component>) -> Option<Find
         return Some(connects::out_of_date(case, Some(pod)).shown_by(clue));
     }
     // A client that calls a deleted pod by its address needs to resolve the address again.
-    if case.called_pod().is_some() && case.known.index.pod_at(case.seen.server.ip, case.asked).is_none() {
+    if case.called_pod.is_some() && case.known.index.pod_at(case.seen.server.ip, case.asked).is_none() {
         return None;
     }
     let cause = first_to_exit(case, pod, clue, writer);
@@ -91,7 +91,7 @@ fn terminating_behind(case: &Case<'_>, writer: Option<Component>) -> Option<Find
     let finding = Finding::new(Reason::ServerTerminating, ended_at).cause(cause).at_pod(Some(pod)).shown_by(clue);
     let finding =
         finding.say(format!("The deletion of pod {} began {when}.", pod.key)).say(describe_shutdown(case, pod));
-    Some(Finding { is_inferred: clue.is_none() && case.called_pod().is_none(), ..finding })
+    Some(Finding { is_inferred: clue.is_none() && case.called_pod.is_none(), ..finding })
 }
 
 fn first_to_exit(case: &Case<'_>, pod: &Pod, clue: Option<Related<'_>>, writer: Option<Component>) -> Option<Cause> {
@@ -133,7 +133,7 @@ fn crashed(case: &Case<'_>) -> Option<Finding> {
     let clue = clue_of(case, &event.pod);
     let finding = Finding::new(Reason::ServerCrashed, ended_at).cause(exit.is_oom_killed().then_some(Cause::OomKilled));
     let finding = finding.at_pod(Some(&event.pod)).shown_by(clue).say(describe_exit(event));
-    Some(Finding { is_inferred: clue.is_none() && case.called_pod().is_none(), ..finding })
+    Some(Finding { is_inferred: clue.is_none() && case.called_pod.is_none(), ..finding })
 }
 
 fn describe_exit(event: &PodEvent) -> Option<String> {

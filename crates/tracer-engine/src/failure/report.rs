@@ -94,7 +94,7 @@ fn remote_share(case: &Case<'_>) -> Option<(Endpoint, u64, u64)> {
     let first = clients.next()?;
     let leads_here = |called: Endpoint| match known.index.address_owner(called.ip, seen.at) {
         AddressOwner::Service(service) => {
-            case.called_pod().is_some_and(|pod| limits::serves(known.index, std::slice::from_ref(&service.key), pod))
+            case.called_pod.is_some_and(|pod| limits::serves(known.index, std::slice::from_ref(&service.key), pod))
         }
         _ => called.ip == seen.server.ip,
     };
