@@ -58,6 +58,11 @@ impl Pair {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "the silence itself is what the probes measure")]
+fn stay_silent(milliseconds: u64) {
+    std::thread::sleep(Duration::from_millis(milliseconds));
+}
+
 fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let length = u32::try_from(payload.len()).expect("a length").to_be_bytes();
     [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
@@ -115,7 +120,7 @@ fn dialogue(close: &Close) -> Dialogue {
 async fn reports_each_error_of_a_kept_alive_connection_once() {
     let (answers, close) = trace(|pair| {
         pair.ask(GET).answer(OVERFLOW).ask(GET).answer(OK).ask(GET);
-        std::thread::sleep(Duration::from_millis(100));
+        stay_silent(100);
         pair.answer(b"HTTP/1.1 100 Continue\r\n\r\n").ask(b"a body").answer(b"HTTP/1.1 404 Not Found\r\n\r\n");
     })
     .await;
@@ -156,9 +161,9 @@ async fn reads_split_and_pipelined_responses() {
 async fn a_close_shows_the_request_that_came_too_late() {
     let (_, close) = trace_to_end(|mut pair| {
         pair.ask(GET).answer(OK);
-        std::thread::sleep(Duration::from_millis(200));
+        stay_silent(200);
         let mut client = pair.close_server();
-        std::thread::sleep(Duration::from_millis(100));
+        stay_silent(100);
         client.write_all(GET).expect("a write");
         while client.take_error().expect("an option").is_none() {
             std::thread::yield_now();
@@ -264,7 +269,7 @@ async fn trap_24_the_ports_change_when_conntrack_forgets_a_connection() {
         pair.ask(GET).answer(OK);
         std::fs::write("/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_established", "1").expect("a sysctl");
         pair.ask(GET);
-        std::thread::sleep(Duration::from_millis(2500));
+        stay_silent(2500);
         pair.server.write_all(OK).expect("a write");
         pair.server.read(&mut [0]).expect_err("a reset");
         pair.client
