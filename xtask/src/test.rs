@@ -122,6 +122,7 @@ impl TestPart {
 fn part_of_ignored_test(program: &str, test: &str) -> TestPart {
     match program {
         "mesh-tracer tests/commands" if test.starts_with("page::browser::") => TestPart::Browser,
+        "tracer-probes tests/kernel" if test.starts_with("conntrack::") => TestPart::Vm,
         "tracer-tests tests/services" => TestPart::Store,
         "tracer-tests tests/cluster" => TestPart::Cluster,
         _ => TestPart::Slow,

@@ -4,6 +4,7 @@
 
 mod btf;
 mod cgroups;
+mod conntrack;
 pub mod decode;
 mod drops;
 mod event_kind;
@@ -26,6 +27,7 @@ use tracer_system::clock;
 use tracer_system::memory;
 
 use cgroups::CgroupOwners;
+pub use conntrack::ConntrackWatch;
 use decode::Decoder;
 use drops::DropCounter;
 pub use drops::DropReasons;

@@ -5,6 +5,7 @@
 //! So other traffic does not disturb the tests.
 
 mod connections;
+mod conntrack;
 mod coverage;
 mod dialogue;
 mod drops;
