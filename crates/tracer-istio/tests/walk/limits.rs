@@ -99,7 +99,7 @@ fn finds_the_limits_of_a_waypoint() {
     let mut mesh = crate::waypoint::mesh();
     set_rule(&mut mesh, "shop/web", "web", policy(pool(2)));
     mesh.virtual_service("shop/web", &["web"], |service| {
-        service.http = vec![timed(route(destination("web", Some(80))), 3)]
+        service.http = vec![timed(route(destination("web", Some(80))), 3)];
     });
     let limits = limits_of(&mesh, crate::waypoint::CLIENT);
     assert_eq!(timeouts(&limits), [3]);

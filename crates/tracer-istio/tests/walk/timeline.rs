@@ -19,7 +19,9 @@ impl Cluster {
         let mut mesh = Mesh::strict();
         mesh.cluster_ip("app/db", "10.96.0.2", &[("tcp", 5432)], &["app/db-0"]);
         let mut cluster = Self { mesh, timeline: Timeline::default(), now: Ktime(SECOND) };
-        Kind::ALL.iter().for_each(|kind| cluster.apply(&Delta::Synced(*kind)));
+        for kind in Kind::ALL {
+            cluster.apply(&Delta::Synced(*kind));
+        }
         cluster
     }
 
