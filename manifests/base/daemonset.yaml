@@ -47,6 +47,7 @@ spec:
         - --journal=/var/log/mesh-tracer/flows.jsonl
         - --journal-size=256MiB
         - --inventory=/var/log/mesh-tracer/connections.zst
+        - --conntrack-stats=/host/net-stat/nf_conntrack
         - --cgroup=/host/cgroup
         env:
         - name: NODE_NAME
@@ -105,6 +106,9 @@ spec:
         - name: cgroup
           mountPath: /host/cgroup
           readOnly: true
+        - name: net-stat
+          mountPath: /host/net-stat
+          readOnly: true
         - name: run
           mountPath: /run/mesh-tracer
         - name: journal
@@ -115,6 +119,11 @@ spec:
       - name: cgroup
         hostPath:
           path: /sys/fs/cgroup
+          type: Directory
+      # Counters of the node's network namespace, without addresses. They show whether the conntrack table is full.
+      - name: net-stat
+        hostPath:
+          path: /proc/1/net/stat
           type: Directory
       - name: run
         emptyDir:

@@ -17,6 +17,10 @@ ambient: false
 # Write Kubernetes Events for repeated rejections. `kubectl describe` shows them on the called pod or Service.
 events: false
 
+# Mount the node's /proc/1/net/stat read-only, to recognize a full conntrack table. Set this to false if a policy forbids
+# that hostPath.
+conntrack: true
+
 istio:
   # The namespace of istiod.
   namespace: istio-system

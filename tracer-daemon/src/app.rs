@@ -39,7 +39,7 @@ use tracer_istio::net::Ktime;
 use tracer_kube::event::EventWriter;
 use tracer_kube::watch::{ApiTarget, ClusterWatch};
 use tracer_objects::ClusterChange;
-use tracer_probes::{ProbeConfig, ProbeError, Probes};
+use tracer_probes::{ConntrackWatch, ProbeConfig, ProbeError, Probes};
 use tracer_program::exit::CommandError;
 use tracer_program::http_listener::HttpListener;
 use tracer_recording::inventory::file::{InventoryError, InventoryWriter};
@@ -115,6 +115,7 @@ impl Daemon {
             facts,
             istio,
             probes,
+            conntrack_stats,
             engine,
             scope,
             journal,
@@ -276,7 +277,8 @@ impl Daemon {
             socket.file().path().display(),
             journal_thread.as_ref().map_or("off", |_| "on")
         );
-        let probes = ProbeForwarder::new(probes, to_engine, Arc::clone(&status), catch_up);
+        let probes =
+            ProbeForwarder::new(probes, ConntrackWatch::new(conntrack_stats), to_engine, Arc::clone(&status), catch_up);
         Ok(Self {
             publishing: tokio::spawn(publish_when_ready(Arc::downgrade(socket.file()), ready)),
             probes: tokio::spawn(probes.run(stop.clone())),

@@ -27,6 +27,8 @@ pub struct DaemonConfig {
     pub facts: FactsConfig,
     pub istio: IstioInstallation,
     pub probes: ProbeConfig,
+    /// The node's `/proc/net/stat/nf_conntrack`.
+    pub conntrack_stats: PathBuf,
     pub engine: EngineConfig,
     pub scope: ScopeConfig,
     pub journal: Option<JournalConfig>,
@@ -108,6 +110,7 @@ impl TryFrom<RunArgs> for DaemonConfig {
             pod_cidr,
             scope,
             cgroup,
+            conntrack_stats,
             first_bytes,
             events,
             idle_probes,
@@ -157,6 +160,7 @@ impl TryFrom<RunArgs> for DaemonConfig {
             facts,
             istio,
             probes: ProbeConfig { first_bytes, cgroup2: cgroup, idle: idle_probes, ..ProbeConfig::default() },
+            conntrack_stats,
             engine: EngineConfig {
                 verdict_deadline,
                 stall_deadline,

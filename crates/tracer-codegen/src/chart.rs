@@ -83,6 +83,34 @@ kind: ClusterRoleBinding"#,
                 r#"image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}""#,
             ),
             (
+                "        - --conntrack-stats=/host/net-stat/nf_conntrack",
+                "        {{- if .Values.conntrack }}
+        - --conntrack-stats=/host/net-stat/nf_conntrack
+        {{- end }}",
+            ),
+            (
+                "        - name: net-stat
+          mountPath: /host/net-stat
+          readOnly: true",
+                "        {{- if .Values.conntrack }}
+        - name: net-stat
+          mountPath: /host/net-stat
+          readOnly: true
+        {{- end }}",
+            ),
+            (
+                "      - name: net-stat
+        hostPath:
+          path: /proc/1/net/stat
+          type: Directory",
+                "      {{- if .Values.conntrack }}
+      - name: net-stat
+        hostPath:
+          path: /proc/1/net/stat
+          type: Directory
+      {{- end }}",
+            ),
+            (
                 "        - --cgroup=/host/cgroup",
                 r#"        - --cgroup=/host/cgroup
         {{- if .Values.events }}

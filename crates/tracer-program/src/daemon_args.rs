@@ -57,6 +57,9 @@ pub struct RunArgs {
     /// Set the mount point of the host's cgroup2 [default: as in /proc/self/mountinfo]
     #[arg(long, value_name = "PATH")]
     pub cgroup: Option<PathBuf>,
+    /// Set the path of the node's conntrack statistics, which show a full table
+    #[arg(long, value_name = "FILE", default_value = "/proc/net/stat/nf_conntrack")]
+    pub conntrack_stats: PathBuf,
     /// Read the first bytes of each connection, to find the protocol and the Host, and the start of error answers.
     /// Without them, more verdicts are undetermined, and failed requests are not reported
     #[arg(long, value_name = "ON|OFF", default_value = "on")]

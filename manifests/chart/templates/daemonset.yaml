@@ -52,6 +52,9 @@ spec:
         - --journal=/var/log/mesh-tracer/flows.jsonl
         - --journal-size=256MiB
         - --inventory=/var/log/mesh-tracer/connections.zst
+        {{- if .Values.conntrack }}
+        - --conntrack-stats=/host/net-stat/nf_conntrack
+        {{- end }}
         - --cgroup=/host/cgroup
         {{- if .Values.events }}
         - --events
@@ -121,6 +124,11 @@ spec:
         - name: cgroup
           mountPath: /host/cgroup
           readOnly: true
+        {{- if .Values.conntrack }}
+        - name: net-stat
+          mountPath: /host/net-stat
+          readOnly: true
+        {{- end }}
         - name: run
           mountPath: /run/mesh-tracer
         - name: journal
@@ -132,6 +140,13 @@ spec:
         hostPath:
           path: /sys/fs/cgroup
           type: Directory
+      # Counters of the node's network namespace, without addresses. They show whether the conntrack table is full.
+      {{- if .Values.conntrack }}
+      - name: net-stat
+        hostPath:
+          path: /proc/1/net/stat
+          type: Directory
+      {{- end }}
       - name: run
         emptyDir:
           medium: Memory

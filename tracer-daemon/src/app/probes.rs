@@ -12,10 +12,10 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::sync::mpsc::Sender;
 use tokio::time::{Interval, MissedTickBehavior};
-use tracer_engine::socket::KernelEvent;
+use tracer_engine::socket::{ConntrackFull, KernelEvent};
 use tracer_istio::mesh::facts::{Delta, Fact, Kind, Node, ObjectKey, Pod};
 use tracer_istio::net::{Ktime, Name};
-use tracer_probes::{ProbeError, Probes, TraceScope};
+use tracer_probes::{ConntrackWatch, ProbeError, Probes, TraceScope};
 use tracer_system::clock;
 use tracing::{info, warn};
 
@@ -23,6 +23,7 @@ use tracing::{info, warn};
 #[derive(Debug)]
 pub(super) struct ProbeForwarder {
     probes: Probes,
+    conntrack: ConntrackWatch,
     engine: Sender<EngineMessage>,
     status: Arc<DaemonStatus>,
     /// The signal with which the engine asks for all events that are still in the ring buffer.
@@ -58,11 +59,12 @@ const SWEEP_AFTER_LOSS: Duration = Duration::from_secs(1);
 impl ProbeForwarder {
     pub(super) fn new(
         probes: Probes,
+        conntrack: ConntrackWatch,
         engine: Sender<EngineMessage>,
         status: Arc<DaemonStatus>,
         catch_up: Arc<Notify>,
     ) -> Self {
-        Self { probes, engine, status, catch_up, lost: 0, is_busy: true }
+        Self { probes, conntrack, engine, status, catch_up, lost: 0, is_busy: true }
     }
 
     /// Runs until `stop` is set. Then it detaches the probes, and sends the events that are left in the ring buffer.
@@ -113,6 +115,9 @@ impl ProbeForwarder {
     async fn forward_drop_counts(&mut self) -> Result<(), ProbeError> {
         let counts = self.probes.take_drop_counts(clock::ktime())?;
         self.forward_after_pending(counts.into_iter().map(KernelEvent::DropCount)).await;
+        if let Some(size) = self.conntrack.check() {
+            self.forward_after_pending([KernelEvent::ConntrackFull(ConntrackFull { at: clock::ktime(), size })]).await;
+        }
         Ok(())
     }
 
@@ -156,7 +161,11 @@ impl ProbeForwarder {
         self.forward(all).await;
     }
 
-    async fn forward(&self, events: Vec<KernelEvent>) {
+    async fn forward(&mut self, mut events: Vec<KernelEvent>) {
+        // The engine gets the full table before the drop, so that its first verdict has the cause.
+        if let Some((position, at, size)) = self.conntrack.check_after_drop(&events) {
+            events.insert(position, KernelEvent::ConntrackFull(ConntrackFull { at, size }));
+        }
         // The engine normally runs until this task has ended, so an error means that the engine's thread panicked.
         if !events.is_empty() && self.engine.send(EngineMessage::Events(events)).await.is_err() {
             warn!("the engine has stopped");
