@@ -83,11 +83,25 @@ fn writer(case: &Case<'_>, head: HttpResponse) -> Option<Component> {
         Some(true) if !(has_source_envoy || has_gateway || has_waypoint && has_far_envoy) => {
             Some(Component::Application)
         }
-        Some(true) if phrase.is_some() && may_be_far => far,
+        Some(true) if may_be_far && phrase.is_some_and(|phrase| has_gateway || is_configured(case, phrase)) => far,
         Some(true) if is_unread && far.is_some() => None,
         None if needs_router && (has_source_envoy || may_be_far) => nearest,
         None if phrase.is_some() && !needs_router || is_unread => nearest.filter(|_| nearest == far || far.is_none()),
         _ => Some(Component::Application),
+    }
+}
+
+/// Returns whether the facts have the object without which a proxy does not write this phrase.
+fn is_configured(case: &Case<'_>, phrase: ResponseBody) -> bool {
+    let can_deny = |outcome: &Outcome| {
+        let is_policy =
+            |caveat: &Caveat| matches!(caveat, Caveat::AuthorizationPolicy { .. } | Caveat::WaypointPolicy(_));
+        outcome.reason == Reason::AuthorizationDenied || outcome.caveats.iter().any(is_policy)
+    };
+    match phrase {
+        ResponseBody::AccessDenied => case.outcomes.iter().any(can_deny),
+        ResponseBody::Overflow => case.limits.pool.is_some(),
+        _ => true,
     }
 }
 

@@ -257,6 +257,27 @@ fn an_application_that_imitates_envoy_is_a_symptom() {
 }
 
 #[test]
+fn the_clients_node_alone_trusts_a_forwarded_phrase_only_if_the_facts_allow_it() {
+    for has_policy in [false, true] {
+        let mut scene = Scene::new();
+        let (app, _) = scene.kept_alive_call();
+        if has_policy {
+            scene.change(Duration::ZERO, Cluster::default().authorization("shop/nobody").facts.remove(0));
+        }
+        for (status, phrase) in [(403, ResponseBody::AccessDenied), (503, ResponseBody::Overflow)] {
+            scene.answer(&app, &payloads::destination_proxy_response(status, phrase), false);
+        }
+        let failures = scene.failures(&[CLIENT]);
+        let mut rejected = failures.iter().filter(|record| record.symptom.is_none());
+        assert_eq!(
+            rejected.next().and_then(|record| record.verdict.reason),
+            has_policy.then_some(Reason::AuthorizationDenied)
+        );
+        assert_eq!((rejected.next(), failures.len()), (None, 1 + usize::from(has_policy)));
+    }
+}
+
+#[test]
 fn healthy_endings_and_an_applications_4xx_are_no_failures() {
     let mut scene = Scene::new();
     let (app, local) = scene.kept_alive_call();
