@@ -56,8 +56,8 @@ impl FailureTracker {
         self.timeline.record(index, at, delta);
     }
 
-    pub(crate) fn note_drop(&mut self, dropped: &DroppedSegment) {
-        self.clues.note_drop(dropped);
+    pub(crate) fn note_drop(&mut self, flows: &FlowTable, dropped: &DroppedSegment) {
+        self.clues.note_drop(dropped, flows.has_proxy_for(dropped.source.ip));
     }
 
     pub(crate) fn note_conntrack(&mut self, full: ConntrackFull) {
@@ -118,7 +118,8 @@ impl FailureTracker {
         if !is_final && !is_last && at < deadline {
             drop(case);
             self.groups.postpone(group, deadline);
-        } else if let Some(record) = finding.and_then(|finding| report::failure_record(&case, &group, finding)) {
+        } else if let Some(mut record) = finding.and_then(|finding| report::failure_record(&case, &group, finding)) {
+            self.explain_drop(&mut record);
             emit(Record::Failure(Box::new(record)));
         }
         true

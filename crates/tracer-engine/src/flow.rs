@@ -217,9 +217,14 @@ impl FlowTable {
         }
     }
 
+    /// Returns whether a proxy on this node has accepted a connection for the pod with this address.
+    pub fn has_proxy_for(&self, pod: IpAddr) -> bool {
+        self.pods.contains_key(&pod)
+    }
+
     /// Adds a segment that the kernel dropped.
     pub fn add_drop(&mut self, dropped: &DroppedSegment) {
-        let is_from_this_node = self.pods.contains_key(&dropped.source.ip);
+        let is_from_this_node = self.has_proxy_for(dropped.source.ip);
         let extra = if is_from_this_node { LATE_RETRANSMISSION } else { Duration::ZERO };
         self.drops.add(dropped, self.limits.verdict_deadline + extra);
     }

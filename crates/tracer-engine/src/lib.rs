@@ -199,7 +199,7 @@ impl Engine {
             Input::Dropped(dropped) => {
                 self.advance(dropped.at, emit);
                 self.flows.add_drop(&dropped);
-                self.failures.note_drop(&dropped);
+                self.failures.note_drop(&self.flows, &dropped);
             }
             Input::ConntrackFull(full) => self.failures.note_conntrack(full),
             Input::DropCount(DropCount { at, reason, between, count }) => {
@@ -273,7 +273,8 @@ impl Engine {
         }
         // The table forgets a socket at its close, and learns of it at its first event.
         let cookie = event.socket.cookie;
-        let is_end = matches!(event.change, SocketChange::Closed(_) | SocketChange::Gone);
+        let is_end =
+            matches!(event.change, SocketChange::Closed(_) | SocketChange::ConnectFailed { .. } | SocketChange::Gone);
         let before = if is_end { self.flows.socket_view(cookie) } else { None };
         if let Some(view) = &before {
             self.failures.note_socket(&self.flows, event, view);

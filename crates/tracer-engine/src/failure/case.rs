@@ -126,7 +126,10 @@ impl<'a> Case<'a> {
         let server = self.known.pod_with(server_ip, clue.last);
         let is_related = match server {
             Some(server) => {
-                self.is_server(server) && (clue.leg == LegKind::Inbound || self.is_port_of(server, clue.peer.port))
+                self.is_server(server)
+                    && (clue.leg == LegKind::Inbound
+                        || clue.kind == ClueKind::SynDropped
+                        || self.is_port_of(server, clue.peer.port))
             }
             // The facts lack a pod that was deleted before they were read.
             None if clue.leg == LegKind::Upstream => {

@@ -2,16 +2,17 @@
 //! flows, so it belongs to a failure only by its pod and its time.
 
 use super::sign::{Ending, Sighting, Sign, Vantage, failed_handshake};
+use crate::evidence::NO_SOCKET;
 use crate::flow::{Side, SocketRole, SocketView};
 use crate::record::LegKind;
 use crate::socket::{
-    AnswerError, Close, ConnectError, ConntrackFull, Direction, DroppedSegment, Payload, ResponseBody, SocketChange,
-    SocketEvent,
+    AnswerError, Close, ConnectError, ConntrackFull, Direction, DroppedSegment, Payload, ResponseBody, Segment,
+    SocketChange, SocketEvent,
 };
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::net::IpAddr;
 use std::time::Duration;
-use tracer_istio::net::{Cookie, Endpoint, Ktime};
+use tracer_istio::net::{Cookie, Endpoint, Ktime, Name};
 
 /// Equal events of one pod, at most a second apart.
 #[derive(Clone, Debug)]
@@ -27,11 +28,15 @@ pub(super) struct Clue {
     pub kind: ClueKind,
     /// The story of the last close.
     pub ending: Option<Ending>,
+    /// The kernel's reason for [`ClueKind::SynDropped`].
+    pub drop_reason: Option<Name>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum ClueKind {
     ConnectFailed(ConnectError),
+    /// The kernel dropped a SYN from this pod. A redirect may already have changed the port.
+    SynDropped,
     /// This side ended the TLS handshake.
     HandshakeFailed(Side),
     Ended {
@@ -155,13 +160,30 @@ impl ClueTable {
                     peer,
                     kind,
                     ending: None,
+                    drop_reason: None,
                 },
             );
         }
     }
 
-    pub(super) fn note_drop(&mut self, dropped: &DroppedSegment) {
-        let DroppedSegment { at, source, destination, reason, .. } = dropped;
+    /// `is_from_this_node` shows whether the segment is from a pod with a proxy on this node.
+    pub(super) fn note_drop(&mut self, dropped: &DroppedSegment, is_from_this_node: bool) {
+        let DroppedSegment { at, source, destination, reason, segment, .. } = dropped;
+        if matches!(segment, Segment::Syn { .. }) && **reason != *NO_SOCKET && is_from_this_node {
+            let (leg, kind, drop_reason) = (LegKind::Upstream, ClueKind::SynDropped, Some(reason.clone()));
+            let clue = Clue {
+                first: *at,
+                last: *at,
+                noted: *at,
+                count: 1,
+                leg,
+                peer: *destination,
+                kind,
+                ending: None,
+                drop_reason,
+            };
+            self.add(source.ip, clue);
+        }
         for (client, server) in [(source, destination), (destination, source)] {
             if ISTIOD_PORTS.contains(&server.port) && **reason == *"NETFILTER_DROP" {
                 self.note_lost_istiod(client.ip, *at);
@@ -270,7 +292,10 @@ impl ClueTable {
             SocketRole::App | SocketRole::Dns | SocketRole::Accepted => return,
         };
         let at = ending.map_or(event.at, |ending| ending.at);
-        self.add(pod, Clue { first: at, last: at, noted: event.at, count: 1, leg, peer, kind, ending });
+        self.add(
+            pod,
+            Clue { first: at, last: at, noted: event.at, count: 1, leg, peer, kind, ending, drop_reason: None },
+        );
     }
 
     fn add(&mut self, pod: IpAddr, clue: Clue) {

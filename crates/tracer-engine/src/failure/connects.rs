@@ -85,6 +85,15 @@ pub(super) fn by_upstream(case: &Case<'_>) -> Option<Finding> {
     {
         return Some(finding);
     }
+    // A missing route or neighbour also drops the SYN, but the error of the connect says more.
+    let is_cause = |drop: &Related<'_>| {
+        !matches!(error, ConnectError::Unreachable(_)) || drop.clue.drop_reason.as_deref() == Some("NETFILTER_DROP")
+    };
+    if let Some(drop) = case.find(LegKind::Upstream, |kind| kind == ClueKind::SynDropped).filter(is_cause) {
+        let finding =
+            Finding { kernel: drop.clue.drop_reason.clone(), ..Finding::new(Reason::Dropped, Component::Network) };
+        return Some(finding.shown_by(Some(drop)));
+    }
     let has_proxy = |pod: &Arc<Pod>| has_sidecar(pod) || matches!(*pod.enrolment, Enrolment::Ambient(_));
     let finding = match (error, related.server) {
         (_, Some(pod)) if pod.gone || case.known.index.pod(&pod.key).is_none() => {
@@ -131,7 +140,8 @@ pub(super) fn out_of_date(case: &Case<'_>, old: Option<&Arc<Pod>>) -> Finding {
 /// Gives a flow that netfilter dropped the cause `conntrack-full`, if the table dropped packets during its connect.
 pub(super) fn explain_drop(record: &mut FlowRecord, full: Option<ConntrackFull>) {
     const TOLERANCE: Duration = Duration::from_secs(2);
-    let started = record.simulation.as_of;
+    // A proxy gives up its connect ten seconds after the drop, and its retransmissions are dropped until then.
+    let started = record.simulation.as_of.before(if record.failure.is_some() { TOLERANCE * 3 } else { Duration::ZERO });
     let Some(ConntrackFull { size, .. }) = full.filter(|full| full.at + TOLERANCE >= started) else { return };
     if record.verdict.reason != Some(Reason::Dropped) || record.verdict.kernel.as_deref() != Some("NETFILTER_DROP") {
         return;
@@ -140,6 +150,6 @@ pub(super) fn explain_drop(record: &mut FlowRecord, full: Option<ConntrackFull>)
     record.verdict.causes.insert(0, Cause::ConntrackFull);
     let text = "the node's conntrack table dropped packets at that time".into();
     record.evidence.push(EvidenceLine { kind: EvidenceKind::Dropped, leg: LegKind::App, text });
-    let failure = record.failure.get_or_insert_with(|| Box::new(Failure::without_answer(started)));
+    let failure = record.failure.get_or_insert_with(|| Box::new(Failure::without_answer(record.simulation.as_of)));
     failure.details = format!("The table has room for {size} connections.");
 }

@@ -34,7 +34,12 @@ pub(super) fn explain_close(case: &Case<'_>) -> Option<Finding> {
         Doubt::SpokeLast => {
             let is_waiting = ending.waited < MAX_OPAQUE_WAIT;
             let ended = || lifecycle::explain(case, None).filter(|_| is_waiting);
-            connects::by_handshake(case).or_else(ended).or_else(|| drained(case)).or_else(|| idle_timeout(case))?
+            let unconnected = || connects::by_upstream(case).filter(|_| case.seen.is_first);
+            connects::by_handshake(case)
+                .or_else(unconnected)
+                .or_else(ended)
+                .or_else(|| drained(case))
+                .or_else(|| idle_timeout(case))?
         }
         Doubt::InUse => drained(case)?,
     };
@@ -148,7 +153,9 @@ fn idle_timeout(case: &Case<'_>) -> Option<Finding> {
     if !case.is_by_sidecar() && !has_far_envoy {
         return None;
     }
-    let settings = [&case.limits.tcp_idle_timeout, &case.limits.http_idle_timeout];
+    let server = upstream.and_then(|related| related.server).or(case.called_pod);
+    let at_server = server.and_then(|pod| limits::proxy_idle_timeout(case.known.index, pod));
+    let settings = [&case.limits.tcp_idle_timeout, &case.limits.http_idle_timeout, &at_server];
     let setting = match settings.into_iter().flatten().find(|setting| has_expired(setting.value, ending.idle)) {
         Some(Setting { value, source }) => format!("An `idleTimeout` of {} is set in {source}.", Time(*value)),
         None if has_expired(DEFAULT_IDLE_TIMEOUT, ending.idle) => "That is Envoy's default of one hour.".to_owned(),

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tracer_istio::fix::Fix;
 use tracer_istio::mesh::facts::Pod;
+use tracer_istio::net::Name;
 use tracer_istio::verdict::{CandidateReason, Cause, Reason};
 use tracer_istio::walk::outcome::Component;
 
@@ -17,6 +18,8 @@ use tracer_istio::walk::outcome::Component;
 pub(super) struct Finding {
     pub reason: Option<Reason>,
     pub cause: Option<Cause>,
+    /// The kernel's reason for dropping the SYN.
+    pub kernel: Option<Name>,
     /// The possible reasons, if `reason` is `None`.
     pub candidates: Vec<CandidateReason>,
     /// Whether the application itself wrote the error.
@@ -73,6 +76,10 @@ impl Finding {
             ClueKind::ConnectFailed(error) => {
                 let (kind, text) = describe_failure(error, true);
                 (kind, format!("{peer}: {text}"))
+            }
+            ClueKind::SynDropped => {
+                let reason = clue.drop_reason.as_deref().unwrap_or_default();
+                (EvidenceKind::Dropped, format!("{peer}: the kernel dropped the SYN ({reason})"))
             }
             ClueKind::HandshakeFailed(side) => {
                 let side = if side == Side::Client { "the client's" } else { "the server's" };

@@ -111,7 +111,7 @@ pub(super) fn verdict(case: &Case<'_>, finding: &Finding) -> Verdict {
         class: Class::Rejected,
         reason: finding.reason,
         causes: Causes::from_iter(finding.cause),
-        kernel: None,
+        kernel: finding.kernel.clone(),
         security: predicted(case).map_or(Security::Unknown, |verdict| verdict.security),
         basis: if is_observed { Basis::Observed } else { Basis::Predicted },
         candidates: finding.candidates.clone(),

@@ -48,7 +48,7 @@ pub(super) struct DropTable {
     /// Dropped SYNs, each as a deadline and the client's initial sequence number, sorted by deadline. If no socket on
     /// this node matches the SYN by the deadline, the SYN gets a record of its own.
     unmatched_syns: VecDeque<(Ktime, u32)>,
-    /// Failed connection attempts that have a record, by the client's initial sequence number. A SYN can wait in a
+    /// Unanswered connection attempts that have left the flow table, by the client's initial sequence number. A SYN can wait in a
     /// queue until ARP finds the next hop's MAC address, so the kernel may drop the SYN seconds after the attempt was
     /// reported. The table ignores such late drops.
     finished_attempts: HashMap<u32, Ktime>,
@@ -119,14 +119,15 @@ impl DropTable {
 
     /// Removes the drops of a leg whose flow has its verdict.
     pub(super) fn remove_leg(&mut self, leg: &Leg) {
-        if let (Some(failure), Some(client_isn)) =
-            (leg.client.as_ref().and_then(|client| client.failure), leg.client_isn())
-        {
+        // A proxy's own attempt leaves the table while it is still unanswered.
+        let unanswered = leg.client.as_ref().filter(|client| client.established_at.is_none());
+        if let (Some(client), Some(client_isn)) = (unanswered, leg.client_isn()) {
+            let ended = client.failure.map_or(client.started_at, |failure| failure.at);
             if self.finished_attempts.len() >= MAX_ENTRIES {
-                self.finished_attempts.retain(|_, at| failure.at.since(*at) < MAX_QUEUE_TIME);
+                self.finished_attempts.retain(|_, at| ended.since(*at) < MAX_QUEUE_TIME);
             }
             if self.finished_attempts.len() < MAX_ENTRIES {
-                self.finished_attempts.insert(client_isn, failure.at);
+                self.finished_attempts.insert(client_isn, ended);
             }
         }
         if self.drops.is_empty() {

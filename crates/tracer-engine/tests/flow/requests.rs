@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tracer_engine::record::{FlowRecord, Record, Reporter, VerdictScope};
 use tracer_engine::socket::{
-    Answer, AnswerError, Close, ConntrackFull, Crossing, Dialogue, Direction, DroppedSegment, FinSender, Millis,
-    Payload, Protocol, Reset, ResponseBody, Segment, Socket, SocketChange, SocketEvent, Stall,
+    Answer, AnswerError, Close, ConnectError, ConntrackFull, Crossing, Dialogue, Direction, DroppedSegment, FinSender,
+    Millis, Payload, Protocol, Reset, ResponseBody, Segment, Socket, SocketChange, SocketEvent, Stall, Unreachable,
 };
 use tracer_engine::{Engine, EngineConfig, Input};
 use tracer_istio::mesh::facts::{ContainerExit, Delta, Fact, MtlsMode, PodLifecycle};
@@ -304,6 +304,32 @@ fn a_later_request_gets_the_reason_of_a_changed_configuration() {
     scene.lab.wire.advance(30 * SECOND);
     scene.answer(&app, &payloads::source_proxy_response(503), false);
     assert_eq!(scene.only_failure(&[CLIENT]).verdict.reason, Some(Reason::PlaintextToStrict));
+}
+
+#[test]
+fn a_later_request_gets_the_reason_of_its_proxys_connect_and_counts_once() {
+    let unreachable = ConnectError::Unreachable(Unreachable::Host);
+    let cases = [
+        ("NETFILTER_DROP", ConnectError::Abandoned, Reason::Dropped),
+        ("NEIGH_FAILED", unreachable, Reason::Unreachable),
+    ];
+    for (kernel, error, reason) in cases {
+        let mut scene = Scene::new();
+        let (app, _) = scene.kept_alive_call();
+        let attempt = scene.lab.wire.connect(scene.lab.proxy_process(CLIENT, 0), endpoint("10.244.1.20:8080"));
+        scene.lab.wire.advance(SECOND);
+        scene.lab.wire.retransmit(&attempt, 1);
+        scene.lab.wire.advance(2 * SECOND);
+        let (at, Socket { local: source, remote: destination, .. }) = (scene.lab.wire.now, attempt.client);
+        let segment = Segment::Syn { client_isn: attempt.handshake.expect("a handshake").client_isn };
+        let dropped =
+            DroppedSegment { at, reason: kernel.into(), source, destination, cookie: None, netns: NetNs(1), segment };
+        scene.changes.push((at, Input::Dropped(dropped)));
+        scene.lab.wire.fail(&attempt, error);
+        scene.answer(&app, &payloads::response(503, Some(false), Some(ResponseBody::UpstreamConnectionFailure)), false);
+        assert_eq!(scene.only_failure(&[CLIENT]).verdict.reason, Some(reason));
+        assert_eq!(flows(&scene.records(&[CLIENT])).len(), 1);
+    }
 }
 
 #[test]

@@ -14,10 +14,10 @@ use tracer_istio::verdict::{Cause, Reason, reason_rows};
 use tracer_istio::walk::outcome::{Call, Circumstances, ClientBytes, Outcome};
 use tracer_istio::walk::walk;
 
-/// The reasons and causes that `tests/flow/failures.rs` tests with kernel events. They have no row in the table `ROWS`
+/// The reasons and causes that the engine's tests and the recorded failures cover. They have no row in the table `ROWS`
 /// below. The simulation never returns these reasons, except `Refused` in a few cases, such as a Service without a
 /// ready endpoint.
-const TESTED_WITH_EVENTS: [(Reason, Option<Cause>); 14] = [
+const TESTED_WITH_EVENTS: [(Reason, Option<Cause>); 29] = [
     (Reason::FactsMissing, None),
     (Reason::NoPayload, None),
     (Reason::AppNotListening, None),
@@ -32,6 +32,21 @@ const TESTED_WITH_EVENTS: [(Reason, Option<Cause>); 14] = [
     (Reason::Refused, Some(Cause::SidecarNotReady)),
     (Reason::Refused, Some(Cause::NoReadyEndpoint)),
     (Reason::Refused, Some(Cause::IcmpPortUnreachable)),
+    (Reason::KeepAliveRace, None),
+    (Reason::ServerTerminating, Some(Cause::AppExitedFirst)),
+    (Reason::ServerTerminating, Some(Cause::SidecarExitedFirst)),
+    (Reason::ServerCrashed, Some(Cause::OomKilled)),
+    (Reason::ListenerDrained, None),
+    (Reason::CircuitBreakerOpen, None),
+    (Reason::RouteTimeout, None),
+    (Reason::ProxyIdleTimeout, None),
+    (Reason::MeshHandshakeFailed, None),
+    (Reason::ConnectionStateLost, None),
+    (Reason::PacketsLost, Some(Cause::LargePacketsOnly)),
+    (Reason::PacketsLost, Some(Cause::PeerSilent)),
+    (Reason::NoHealthyUpstream, Some(Cause::OutliersEjected)),
+    (Reason::StalePodIp, Some(Cause::ProxyOutOfDate)),
+    (Reason::Dropped, Some(Cause::ConntrackFull)),
 ];
 
 const POD: &str = "10.0.0.2:9000";
