@@ -223,6 +223,11 @@ fn keep_alive_race(case: &Case<'_>) -> Option<Finding> {
 /// Describes a cut that fits no reason, or too few of them to be sure.
 fn unexplained(case: &Case<'_>, writer: Option<Component>) -> Finding {
     let related = case.closes(LegKind::Local).chain(case.closes(LegKind::Upstream)).next();
+    if let Some(sentence) =
+        lifecycle::describe_client(case).filter(|_| writer.is_none() && closed_by_app(case).is_none())
+    {
+        return Finding { ended_at: Some(Component::SourceProxy), ..Finding::default() }.say(sentence);
+    }
     if let Some(IdleClose { idle, related, .. }) = idle_closes(case).into_iter().next() {
         let sentence = format!(
             "The server closed after an idle time of {}; too few such closes were seen to show a timer.",

@@ -147,6 +147,23 @@ pub(super) fn earlier_exit(case: &Case<'_>) -> Option<String> {
     events(case, Ktime(0)).rev().filter(|event| !event.pod.is_terminating()).find_map(describe_exit)
 }
 
+/// Returns a sentence if the client's own sidecar may have ended the request: its pod was being deleted, or it crashed.
+pub(super) fn describe_client(case: &Case<'_>) -> Option<String> {
+    let client = case.client.filter(|_| case.is_by_sidecar())?;
+    let own = case.known.timeline.pod_events(Ktime(0)).filter(|event| event.pod.uid == client.uid);
+    own.rev().find_map(|event| match &event.kind {
+        PodEventKind::Terminating if event.at <= case.until + WATCH_DELAY => {
+            Some(format!("The client's own pod was being deleted. {}", describe_shutdown(case, client)))
+        }
+        PodEventKind::Exited(exit)
+            if exit.is_proxy() && event.at + SLACK >= case.seen.at && !event.pod.is_terminating() =>
+        {
+            describe_exit(event)
+        }
+        _ => None,
+    })
+}
+
 /// Returns whether a server's readiness changed so recently that the proxy may have known another state than the facts.
 pub(super) fn has_readiness_changed(case: &Case<'_>) -> bool {
     events(case, case.seen.at.before(WATCH_DELAY * 2)).next().is_some()

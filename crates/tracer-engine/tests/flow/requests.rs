@@ -225,6 +225,37 @@ fn a_crash_that_the_kubelet_reports_later_is_named_on_either_node() {
 }
 
 #[test]
+fn a_cut_without_a_reason_says_that_the_clients_pod_was_ending() {
+    let mut scene = Scene::new();
+    let (app, _) = scene.kept_alive_call();
+    scene.change_pod(Duration::ZERO, CLIENT, PodLifecycle { terminating: true, exits: Vec::new() });
+    scene.lab.wire.advance(5 * SECOND);
+    scene.end(&app, FinSender::Peer, Dialogue { waited: Millis(6_000), ..UNANSWERED });
+    let record = scene.only_failure(&[CLIENT]);
+    assert_eq!((record.verdict.reason, record.ended_at), (None, Some(Component::SourceProxy)));
+    assert!(details(&record).contains("own pod was being deleted"), "{record:#?}");
+}
+
+#[test]
+fn an_ambient_client_sees_a_keep_alive_race_at_its_own_socket() {
+    const AMBIENT: &str = "shop/new-0";
+    let mut scene = Scene::new();
+    let cluster = scene.lab.cluster.clone().ambient(AMBIENT, "10.244.1.40").ambient("shop/new-1", "10.244.1.41");
+    scene.lab = Lab::new(cluster);
+    // ztunnel acknowledges the request that the application never reads.
+    for dialogue in [IDLE, IDLE, IDLE, Dialogue { pause: Millis(50), waited: Millis(2), ..UNANSWERED }] {
+        let mut conn = scene.lab.connect_captured(AMBIENT, "10.244.1.41:8080");
+        scene.lab.wire.send(&mut conn, Sender::Client, &payloads::http("new"));
+        scene.lab.wire.send(&mut conn, Sender::Server, &payloads::direct_response(200));
+        scene.lab.wire.advance(3 * SECOND);
+        scene.end(&conn, FinSender::Peer, dialogue);
+    }
+    let record = scene.only_failure(&[AMBIENT]);
+    assert_eq!(record.verdict.reason, Some(Reason::KeepAliveRace));
+    assert_eq!(record.failure.and_then(|failure| failure.fix), None);
+}
+
+#[test]
 fn a_failure_that_the_clients_proxy_retried_is_none() {
     let mut scene = Scene::new();
     let (_, local) = scene.kept_alive_call();
