@@ -40,6 +40,8 @@ pub trait RoutePredictor {
     /// Returns whether ztunnel may have opened this socket. Called only for sockets with ztunnel's socket mark
     /// ([`ZTUNNEL_MARK`]). The mark alone is no proof, because an application can set it too.
     fn may_be_ztunnel(&mut self, socket: &Socket, at: Ktime) -> bool;
+    /// Returns whether a pod of another node is known to have this address.
+    fn is_on_other_node(&mut self, ip: IpAddr, at: Ktime) -> bool;
     /// Returns whether these cgroups are known to belong to different pods.
     fn are_of_different_pods(&mut self, one: CgroupId, other: CgroupId) -> bool;
     /// Returns whether the proxy that accepted this flow may connect to `to` at `time`, according to its routes.
@@ -373,6 +375,15 @@ impl FlowTable {
             None if is_ztunnel_to_app => SocketRole::Local,
             None => role::socket_role(&socket, side, proxy.as_ref()),
         };
+        // If nodes share a kernel, as in kind, the probes also see the far end of a connection from another node. They
+        // do not see what that proxy accepted, so its socket would look like an application with the proxy's user ID.
+        if role == SocketRole::Proxy
+            && !is_marked
+            && self.proxy_cgroup(netns).is_none()
+            && predictor.is_on_other_node(socket.local.ip, event.at)
+        {
+            return None;
+        }
         match role {
             SocketRole::Capture => self.add_proxy(&socket, socket.remote.ip),
             SocketRole::Inbound => self.add_proxy(&socket, socket.local.ip),

@@ -90,6 +90,10 @@ impl RoutePredictor for FactsPredictor<'_> {
             && (is_ambient(socket.local.ip) || is_ambient(socket.remote.ip))
     }
 
+    fn is_on_other_node(&mut self, ip: IpAddr, at: Ktime) -> bool {
+        self.index.is_on_other_node(ip, at)
+    }
+
     fn are_of_different_pods(&mut self, one: CgroupId, other: CgroupId) -> bool {
         self.index.belong_to_different_pods(one, other)
     }

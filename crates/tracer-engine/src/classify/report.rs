@@ -221,10 +221,12 @@ pub(crate) fn unmatched_syn_record(
     let reason = match index.address_owner(server.ip, *first) {
         AddressOwner::Tombstone(_) => Reason::StalePodIp,
         AddressOwner::Pod(_) if !is_refused => Reason::Dropped,
+        AddressOwner::Pod(pod) if pod.is_terminating() => Reason::ServerTerminating,
         AddressOwner::Pod(pod) if is_inbound_port(pod, server.port) => Reason::Refused,
         AddressOwner::Pod(_) => Reason::AppNotListening,
         _ => return None,
     };
+    let is_to_proxy = index.pod_at(server.ip, *first).is_some_and(|pod| is_inbound_port(pod, server.port));
     let party_at = |endpoint: Endpoint| party(endpoint, index.address_owner(endpoint.ip, *first), None);
     let (client, server) = (party_at(*client), party_at(*server));
     let drop_line = |(reason, count): &(Name, u64)| EvidenceLine {
@@ -252,8 +254,10 @@ pub(crate) fn unmatched_syn_record(
             candidates: Vec::new(),
         },
         ended_at: Some(match reason {
-            Reason::AppNotListening => Component::Application,
-            Reason::Refused => Component::DestinationProxy,
+            Reason::AppNotListening | Reason::Refused | Reason::ServerTerminating if is_to_proxy => {
+                Component::DestinationProxy
+            }
+            Reason::AppNotListening | Reason::ServerTerminating => Component::Application,
             _ => Component::Network,
         }),
         symptom: None,

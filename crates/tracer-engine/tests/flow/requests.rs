@@ -1,7 +1,7 @@
 //! Requests that fail after their connection has started. The tapes in `tracer-recording` have the cases that were
 //! recorded on a real Istio. These tests have the other views: one node alone, pods without a sidecar, and imitations.
 
-use crate::lab::{Cluster, Lab, endpoint, flows, key, run};
+use crate::lab::{Cluster, Lab, endpoint, flows, ip, key, run};
 use crate::wire::{Connection, Sender, payloads};
 use std::sync::Arc;
 use std::time::Duration;
@@ -253,6 +253,20 @@ fn an_ambient_client_sees_a_keep_alive_race_at_its_own_socket() {
     let record = scene.only_failure(&[AMBIENT]);
     assert_eq!(record.verdict.reason, Some(Reason::KeepAliveRace));
     assert_eq!(record.failure.and_then(|failure| failure.fix), None);
+}
+
+#[test]
+fn a_node_that_shares_its_kernel_ignores_the_proxy_of_another_node() {
+    let mut scene = Scene::new();
+    scene.kept_alive_call();
+    let is_traced =
+        |event: &SocketEvent| [event.socket.local, event.socket.remote].iter().any(|end| end.ip == ip("10.244.1.20"));
+    scene.lab.wire.events.retain(is_traced);
+    let mut engine = scene.lab.engine_on_demand(&[SERVER]);
+    let records =
+        scene.lab.answer_requests(&mut engine, &[CLIENT, SERVER], |request, _| scene.lab.cluster.answer(request));
+    let reported: Vec<_> = flows(&records).iter().map(|flow| (flow.reporter, &flow.verdict)).collect();
+    assert_eq!(reported, [(Reporter::Destination, &flows(&scene.lab.records_of(&[SERVER]))[0].verdict)]);
 }
 
 #[test]

@@ -195,6 +195,32 @@ impl Index {
         self.known_part.as_ref().is_some_and(|known| known.resolved.contains_key(&ip))
     }
 
+    /// Returns whether a pod of another node has this address. This is known only if facts are read on demand.
+    pub fn is_on_other_node(&self, ip: IpAddr, at: Ktime) -> bool {
+        let Some(known) = self.known_part.as_ref().filter(|known| self.nodes.contains_key(&known.own_node)) else {
+            return false;
+        };
+        match self.addresses.owner_at(ip, at) {
+            Some(AddressOwner::Pod(pod)) => pod.node != known.own_node,
+            _ => {
+                self.addresses.node_of_pod_cidr(ip).is_some_and(|node| *node != known.own_node) && self.sample_pods().1
+            }
+        }
+    }
+
+    /// Returns the addresses and nodes of a few pods, and whether all of them are in their node's pod CIDR. Some network
+    /// plugins, such as Calico, ignore the pod CIDRs.
+    fn sample_pods(&self) -> (SmallVec<[(IpAddr, &Name); SAMPLED_PODS]>, bool) {
+        // The index no longer has the pod CIDR of a deleted node, so that node's pods would wrongly suggest that the
+        // plugin ignores the pod CIDRs.
+        let known_pods = self.pods.values().flat_map(ObjectMap::iter).take(MAX_EXAMINED_PODS);
+        let known_pods = known_pods.filter(|pod| !pod.host_network && !pod.gone && self.nodes.contains_key(&pod.node));
+        let sample: SmallVec<[(IpAddr, &Name); SAMPLED_PODS]> =
+            known_pods.filter_map(|pod| Some((*pod.ips.first()?, &pod.node))).take(SAMPLED_PODS).collect();
+        let follows_cidrs = sample.iter().all(|(ip, node)| self.addresses.node_of_pod_cidr(*ip) == Some(*node));
+        (sample, follows_cidrs)
+    }
+
     /// Returns the request for the pods with this address. Returns `None` if the index has a recent answer, or if no
     /// pod of another node can have the address.
     fn address_request(&self, known: &KnownPart, ip: IpAddr, at: Ktime) -> Option<FactRequest> {
@@ -206,15 +232,7 @@ impl Index {
             return None;
         }
         let cidr_node = self.addresses.node_of_pod_cidr(ip);
-        // Take a sample of pods to learn whether the network plugin uses the pod CIDRs. Skip pods whose node was
-        // deleted. The index no longer has that node's pod CIDR, so these pods would wrongly suggest that the plugin
-        // ignores the pod CIDRs.
-        let known_pods = self.pods.values().flat_map(ObjectMap::iter).take(MAX_EXAMINED_PODS);
-        let known_pods = known_pods.filter(|pod| !pod.host_network && !pod.gone && self.nodes.contains_key(&pod.node));
-        let sample: SmallVec<[(IpAddr, &Name); SAMPLED_PODS]> =
-            known_pods.filter_map(|pod| Some((*pod.ips.first()?, &pod.node))).take(SAMPLED_PODS).collect();
-        // Some network plugins, such as Calico, ignore the pod CIDRs of the nodes.
-        let follows_cidrs = sample.iter().all(|(ip, node)| self.addresses.node_of_pod_cidr(*ip) == Some(*node));
+        let (sample, follows_cidrs) = self.sample_pods();
         let lifetime = match cidr_node {
             Some(_) if follows_cidrs => POD_LOOKUP_LIFETIME,
             Some(_) => EXPENSIVE_LOOKUP_LIFETIME,
