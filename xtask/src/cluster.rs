@@ -24,8 +24,29 @@ const LOG_FILE: &str = "cluster.log";
 /// The maximum number of polls while xtask waits for the cluster to start or to stop. There are two polls a second.
 const MAX_POLLS: u32 = 360;
 
+/// What is installed on a new cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum ClusterContent {
+    Nothing,
+    /// Istio and mesh-tracer.
+    Mesh,
+    MeshAndWorkloads,
+}
+
+#[derive(clap::Args, Default)]
+#[command(disable_help_flag = true)]
+pub(crate) struct FailureTestArgs {
+    /// Use the running cluster of this kubeconfig, instead of a new one
+    #[arg(long, value_name = "FILE")]
+    kubeconfig: Option<PathBuf>,
+    /// The flags and the names of scenarios. --help lists the flags
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+    flags: Vec<String>,
+}
+
 /// Starts a cluster, prints how to use it, and leaves it running. Returns its kubeconfig.
-pub(crate) fn start_cluster(workspace: &Workspace, nodes: u8, with_istio: bool) -> Result<PathBuf> {
+pub(crate) fn start_cluster(workspace: &Workspace, nodes: u8, content: ClusterContent) -> Result<PathBuf> {
+    let with_istio = content != ClusterContent::Nothing;
     setup::ensure(workspace, &Part::CLUSTER)?;
     if with_istio {
         setup::ensure(workspace, &[Part::Envoy, Part::Istio])?;
@@ -56,9 +77,10 @@ pub(crate) fn start_cluster(workspace: &Workspace, nodes: u8, with_istio: bool) 
         if let Some(kubeconfig) = read_kubeconfig(&folder) {
             eprintln!("{nodes} nodes Ready after {:.1} s, with {} on them", elapsed(), image::NAME);
             if with_istio {
-                shell::run(istio_tests(workspace)?.arg("install").arg(&kubeconfig))?;
+                let bare = (content == ClusterContent::Mesh).then_some("--bare");
+                shell::run(istio_tests(workspace)?.arg("install").arg(&kubeconfig).args(bare))?;
             }
-            print_instructions(workspace, &kubeconfig, with_istio);
+            print_instructions(workspace, &kubeconfig, content);
             return Ok(kubeconfig);
         }
         pause();
@@ -86,15 +108,45 @@ pub(crate) fn stop_cluster(workspace: &Workspace) -> Result<()> {
 
 /// Starts a cluster with a real Istio, makes calls in its mesh, and counts each call as a test.
 pub(crate) fn run_istio_tests(workspace: &Workspace) -> Result<Tally> {
+    test_on_new_cluster(workspace, 1, ClusterContent::MeshAndWorkloads, |kubeconfig| {
+        test_programs::run_and_count(istio_tests(workspace)?.arg("test").arg(kubeconfig), Tally::parse)
+    })
+}
+
+/// Provokes failed requests with a real Istio, and counts each scenario of `testing/failures` as a test.
+pub(crate) fn run_failure_tests(workspace: &Workspace, args: &FailureTestArgs) -> Result<Tally> {
+    let FailureTestArgs { kubeconfig, flags } = args;
+    let program = workspace.build_programs(Profile::Dev, &["mesh-tracer", "failure-tests"])?.join("failure-tests");
+    if flags.iter().any(|flag| flag == "--help" || flag == "-h") {
+        return Err(Command::new(program).arg("--help").exec()).context("cannot start failure-tests");
+    }
+    setup::ensure(workspace, &[Part::Nginx])?;
+    let test = |kubeconfig: &Path| {
+        test_programs::run_and_count(
+            Command::new(&program).arg("--kubeconfig").arg(kubeconfig).args(flags),
+            Tally::parse,
+        )
+    };
+    match kubeconfig {
+        Some(kubeconfig) => test(kubeconfig),
+        None => test_on_new_cluster(workspace, 2, ClusterContent::Mesh, test),
+    }
+}
+
+/// Starts a cluster, passes its kubeconfig to `test`, and stops the cluster.
+fn test_on_new_cluster(
+    workspace: &Workspace,
+    nodes: u8,
+    content: ClusterContent,
+    test: impl FnOnce(&Path) -> Result<Tally>,
+) -> Result<Tally> {
     if running_pid(&workspace.target_folder()?).is_some() {
         bail!("a cluster is already running; stop it with `cargo xtask cluster down`");
     }
-    let calls = start_cluster(workspace, 1, true).and_then(|kubeconfig| {
-        test_programs::run_and_count(istio_tests(workspace)?.arg("test").arg(kubeconfig), Tally::parse)
-    });
+    let result = start_cluster(workspace, nodes, content).and_then(|kubeconfig| test(&kubeconfig));
     // Stop the cluster even if only a part of it has started.
     let stopped = stop_cluster(workspace);
-    let tally = calls?;
+    let tally = result?;
     stopped.map(|()| tally)
 }
 
@@ -109,20 +161,22 @@ pub(crate) fn prepare_tests(workspace: &Workspace) -> Result<()> {
     image::build_test_image(workspace).map(drop)
 }
 
-fn print_instructions(workspace: &Workspace, kubeconfig: &Path, with_istio: bool) {
+fn print_instructions(workspace: &Workspace, kubeconfig: &Path, content: ClusterContent) {
     let kubectl = workspace.tools().join("kubernetes/bin/kubectl");
     println!("export KUBECONFIG={}", kubeconfig.display());
     println!("alias kubectl={}", kubectl.display());
-    if with_istio {
+    if content != ClusterContent::Nothing {
         let istioctl = istio_folder(workspace).join("bin/istioctl");
         println!("alias istioctl={}", istioctl.display());
+    }
+    if content == ClusterContent::MeshAndWorkloads {
         eprintln!("For example, call a pod's IP and show the result:");
         eprintln!("  IP=$(kubectl get pod es-1 -n search -o jsonpath={{.status.podIP}})");
         eprintln!(
             r#"  kubectl exec -n monitoring deploy/prometheus-mesh -c app -- /app call '{{"id":"1","to":"'$IP':9200","send":"http"}}'"#
         );
         eprintln!("  kubectl exec -n mesh-tracer ds/mesh-tracer -- /mesh-tracer why search/es");
-    } else {
+    } else if content == ClusterContent::Nothing {
         eprintln!("For example, install mesh-tracer (it needs the namespace of Istio):");
         eprintln!("  kubectl create namespace istio-system && kubectl apply -k manifests/overlays/local");
     }

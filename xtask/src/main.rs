@@ -24,6 +24,7 @@ use clap::{Parser, Subcommand};
 use tracer_harness::{processes, shell, workspace};
 
 use crate::bench::BenchTask;
+use crate::cluster::{ClusterContent, FailureTestArgs};
 use crate::image::Architecture;
 use crate::release::ReleaseTarget;
 use crate::setup::{KernelSeries, Part};
@@ -138,11 +139,16 @@ enum ClusterTask {
         /// Add Istio, workloads in its mesh, and mesh-tracer. The first start compiles Istio for 10 to 25 minutes
         #[arg(long)]
         istio: bool,
+        /// Leave out the workloads
+        #[arg(long, requires = "istio")]
+        bare: bool,
     },
     /// Test an installation from install to uninstall, on a new cluster
     Test,
     /// Test the verdicts and fixes with a real Istio, on a new cluster
     TestIstio,
+    /// Provoke failed requests with a real Istio, and test what `why` reports
+    TestFailures(FailureTestArgs),
     /// Stop the cluster that `up` started
     Down,
 }
@@ -184,8 +190,16 @@ fn main() -> ExitCode {
         Task::Demo { keep, kube } => demo::run_demo(&workspace, keep, kube),
         Task::Lab { task: LabTask::Clean } => clean_lab(&workspace).map(|()| true),
         Task::Image { arch } => image::build_image(&workspace, arch).map(|_| true),
-        Task::Cluster { task: ClusterTask::Up { nodes, istio } } => {
-            cluster::start_cluster(&workspace, nodes, istio).map(|_| true)
+        Task::Cluster { task: ClusterTask::Up { nodes, istio, bare } } => {
+            let content = match (istio, bare) {
+                (false, _) => ClusterContent::Nothing,
+                (true, true) => ClusterContent::Mesh,
+                (true, false) => ClusterContent::MeshAndWorkloads,
+            };
+            cluster::start_cluster(&workspace, nodes, content).map(|_| true)
+        }
+        Task::Cluster { task: ClusterTask::TestFailures(args) } => {
+            cluster::run_failure_tests(&workspace, &args).map(Tally::is_success)
         }
         Task::Cluster { task: ClusterTask::Test } => Ok(test::run_parts(&workspace, &[TestPart::Cluster]).is_success()),
         Task::Cluster { task: ClusterTask::TestIstio } => {

@@ -53,6 +53,8 @@ pub(crate) enum Part {
     /// An OpenTelemetry Collector and VictoriaLogs, for the export tests of `cargo xtask test --full`. This part is not
     /// in `ALL`, because it needs a Go compiler.
     Store,
+    /// A real server for the scenarios of `testing/failures`. Like `Istio`, this part is not in `ALL`.
+    Nginx,
     Helm,
     /// A linter for the GitHub workflows.
     Actionlint,
@@ -125,6 +127,7 @@ impl Part {
             Part::IstioCrds => kubernetes::missing_crds(workspace),
             Part::Istio => istio::missing(workspace),
             Part::Store => store::missing(workspace),
+            Part::Nginx => prebuilt::missing_nginx(workspace),
             Part::Helm => conda_programs::missing(workspace, &conda_programs::HELM),
             Part::Actionlint => conda_programs::missing(workspace, &conda_programs::ACTIONLINT),
             Part::ReleasePrograms => conda_programs::missing(workspace, &conda_programs::RELEASE_PROGRAMS),
@@ -151,6 +154,7 @@ impl Part {
             Part::IstioCrds => kubernetes::install_crds(workspace),
             Part::Istio => istio::install(workspace),
             Part::Store => store::install(workspace),
+            Part::Nginx => prebuilt::install_nginx(workspace),
             Part::Helm => conda_programs::install(workspace, &conda_programs::HELM),
             Part::Actionlint => conda_programs::install(workspace, &conda_programs::ACTIONLINT),
             Part::ReleasePrograms => conda_programs::install(workspace, &conda_programs::RELEASE_PROGRAMS),

@@ -47,6 +47,8 @@ pub(crate) enum TestPart {
     Cluster,
     /// The verdicts and fixes with a real Istio
     Istio,
+    /// Failed requests with a real Istio, and ten minutes of healthy traffic
+    Failures,
     /// Every fuzz target, for a short time
     Fuzz,
     /// The client for macOS and Windows
@@ -94,6 +96,7 @@ impl TestPart {
                 self.run_ignored_tests(workspace, &[Part::Store], "--test=cluster")
             }
             Self::Istio => cluster::run_istio_tests(workspace),
+            Self::Failures => cluster::run_failure_tests(workspace, &cluster::FailureTestArgs::default()),
             Self::Fuzz => fuzz::fuzz_decoders(workspace, FUZZ_SECONDS, None),
             Self::Clients => as_one_test(release::test_clients),
             Self::Install => as_one_test(release::test_installation),

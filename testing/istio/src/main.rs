@@ -17,7 +17,12 @@ use crate::mesh::IstioMesh;
 #[derive(Parser)]
 enum IstioStep {
     /// Install DNS, Istio, mesh-tracer and the workloads
-    Install { kubeconfig: PathBuf },
+    Install {
+        kubeconfig: PathBuf,
+        /// Leave out the workloads, and the parts of Istio that only they need
+        #[arg(long)]
+        bare: bool,
+    },
     /// Make the calls, and check their verdicts and fixes
     Test { kubeconfig: PathBuf },
 }
@@ -25,7 +30,7 @@ enum IstioStep {
 fn main() -> ExitCode {
     let workspace = Workspace::current();
     let done = match IstioStep::parse() {
-        IstioStep::Install { kubeconfig } => IstioMesh::install(&workspace, &kubeconfig).map(|()| true),
+        IstioStep::Install { kubeconfig, bare } => IstioMesh::install(&workspace, &kubeconfig, bare).map(|()| true),
         IstioStep::Test { kubeconfig } => calls::check_calls(&IstioMesh::new(&workspace, kubeconfig)).map(|tally| {
             println!("{tally}");
             tally.is_success()

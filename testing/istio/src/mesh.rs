@@ -29,25 +29,29 @@ impl<'w> IstioMesh<'w> {
         Self { workspace, kubeconfig }
     }
 
-    /// Installs DNS, Istio, mesh-tracer and the workloads, and prints a line for each step.
-    pub(crate) fn install(workspace: &'w Workspace, kubeconfig: &Path) -> Result<()> {
+    /// Installs DNS, Istio, mesh-tracer and, unless `is_bare`, the workloads. Prints a line for each step.
+    pub(crate) fn install(workspace: &'w Workspace, kubeconfig: &Path, is_bare: bool) -> Result<()> {
         let mesh = Self::new(workspace, kubeconfig.to_owned());
         let local = workspace.root().join("manifests/overlays/local");
         let local = local.to_str().context("the path of the checkout is not UTF-8")?;
         run_step("a DNS server", || mesh.apply("dns.yaml"))?;
         run_step("Istio", || mesh.istioctl(&["install", "--skip-confirmation", "--filename", "istio.yaml"]))?;
-        run_step("the Gateway API", || {
-            let definitions = istio_folder(workspace).join(GATEWAY_API_FOLDER).display().to_string();
-            mesh.kubectl(&["apply", "--server-side", "-f", &definitions]).map(drop)
-        })?;
-        run_step("a second revision of Istio, which forbids unknown destinations", || {
-            let settings = ["revision=canary", "meshConfig.outboundTrafficPolicy.mode=REGISTRY_ONLY"];
-            let install = ["install", "--skip-confirmation", "--filename", "istio.yaml"];
-            mesh.istioctl(&[&install[..], &["--set", settings[0], "--set", settings[1]]].concat())
-        })?;
+        if !is_bare {
+            run_step("the Gateway API", || {
+                let definitions = istio_folder(workspace).join(GATEWAY_API_FOLDER).display().to_string();
+                mesh.kubectl(&["apply", "--server-side", "-f", &definitions]).map(drop)
+            })?;
+            run_step("a second revision of Istio, which forbids unknown destinations", || {
+                let settings = ["revision=canary", "meshConfig.outboundTrafficPolicy.mode=REGISTRY_ONLY"];
+                let install = ["install", "--skip-confirmation", "--filename", "istio.yaml"];
+                mesh.istioctl(&[&install[..], &["--set", settings[0], "--set", settings[1]]].concat())
+            })?;
+        }
         run_step("a replacement for Istio's ALPN filter, which the standard Envoy lacks", || mesh.apply("alpn.yaml"))?;
         run_step("mesh-tracer", || mesh.kubectl(&["apply", "-k", local]).map(drop))?;
-        run_step("workloads and their policies", || mesh.apply("workloads.yaml"))?;
+        if !is_bare {
+            run_step("workloads and their policies", || mesh.apply("workloads.yaml"))?;
+        }
         run_step("every pod is ready", || mesh.wait_until_ready())
     }
 

@@ -1,0 +1,199 @@
+package main
+
+import (
+	"bufio"
+	"context"
+	"flag"
+	"fmt"
+	"io"
+	"log"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"net/http/httptrace"
+	"os"
+	"regexp"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+)
+
+// A plan bounds a client: it ends after its steps or at its time limit, whichever comes first.
+type plan struct {
+	*flag.FlagSet
+	gap, jitter, limit, timeout *time.Duration
+
+	sync.Mutex
+	ok, failedFirst, failedLater int
+	failures                     map[string]int
+}
+
+func newPlan(name string) *plan {
+	flags := flag.NewFlagSet(name, flag.ExitOnError)
+	return &plan{
+		FlagSet:  flags,
+		gap:      flags.Duration("gap", 200*time.Millisecond, "the pause after each request"),
+		jitter:   flags.Duration("jitter", 1, "a random addition to the pause"),
+		limit:    flags.Duration("limit", 60*time.Second, "start no request after this time"),
+		timeout:  flags.Duration("timeout", 12*time.Second, "the time limit of one request"),
+		failures: map[string]int{},
+	}
+}
+
+// follow runs the steps. `send` returns "" for a success, and whether it used a connection that had been used before.
+func (p *plan) follow(send func(path string) (failure string, reused bool)) {
+	end := time.Now().Add(*p.limit)
+	for _, step := range p.Args() {
+		if pause, err := time.ParseDuration(step); err == nil {
+			time.Sleep(pause)
+			continue
+		}
+		text, path, _ := strings.Cut(step, "x")
+		count, err := strconv.Atoi(text)
+		must(err)
+		for ; count > 0 && time.Now().Before(end); count-- {
+			p.note(send(path))
+			time.Sleep(*p.gap + rand.N(*p.jitter))
+		}
+	}
+}
+
+var addresses = regexp.MustCompile(`Post "[^"]*": |[0-9.]+:[0-9]+(->)?`)
+
+func (p *plan) note(failure string, reused bool) {
+	p.Lock()
+	defer p.Unlock()
+	switch {
+	case failure == "":
+		if p.ok++; p.ok == 1 {
+			logLine("first success")
+		}
+		return
+	case reused:
+		p.failedLater++
+	default:
+		p.failedFirst++
+	}
+	failure = addresses.ReplaceAllString(failure, "")
+	if p.failures[failure]++; p.failures[failure] <= 3 {
+		logLine("failure (reused connection: %v): %s", reused, failure)
+	}
+}
+
+func (p *plan) report() {
+	for failure, count := range p.failures {
+		fmt.Printf("saw %d times: %s\n", count, failure)
+	}
+	fmt.Printf("ok=%d failed=%d on_first_request=%d on_later_request=%d\n",
+		p.ok, p.failedFirst+p.failedLater, p.failedFirst, p.failedLater)
+}
+
+// dial connects to the Service `server`. The kubelet provides its address, so no scenario depends on DNS.
+func dial(ctx context.Context, port int) (net.Conn, error) {
+	host := os.Getenv("SERVER_SERVICE_HOST")
+	if host == "" {
+		log.Fatal("this namespace has no Service `server`")
+	}
+	return (&net.Dialer{KeepAlive: -1}).DialContext(ctx, "tcp4", net.JoinHostPort(host, strconv.Itoa(port)))
+}
+
+func call(args []string) {
+	p := newPlan("call")
+	workers := p.Int("workers", 1, "how many clients follow the steps, each with its own connection")
+	fresh := p.Bool("fresh", false, "open a new connection for each request")
+	grpc := p.Bool("grpc", false, "use HTTP/2 with gRPC's content type and status trailer")
+	stagger := p.Duration("stagger", 0, "the pause between the starts of two workers")
+	stay := p.Bool("stay", false, "wait for SIGTERM at the end")
+	p.Parse(args)
+
+	port, contentType := httpPort, "application/octet-stream"
+	if *grpc {
+		port, contentType = grpcPort, "application/grpc"
+	}
+	var running sync.WaitGroup
+	for range *workers {
+		transport := &http.Transport{
+			DialContext:       func(ctx context.Context, _, _ string) (net.Conn, error) { return dial(ctx, port) },
+			DisableKeepAlives: *fresh,
+			Protocols:         new(http.Protocols),
+		}
+		transport.Protocols.SetHTTP1(!*grpc)
+		transport.Protocols.SetUnencryptedHTTP2(*grpc)
+		running.Add(1)
+		go func() {
+			defer running.Done()
+			p.follow(func(path string) (string, bool) {
+				return post(transport, fmt.Sprintf("http://server:%d%s", port, path), contentType, *p.timeout)
+			})
+		}()
+		time.Sleep(*stagger)
+	}
+	running.Wait()
+	p.report()
+	if *stay {
+		awaitTerm()
+	}
+}
+
+// post sends one POST. Unlike a GET, a POST is not silently repeated by Go's transport.
+func post(transport *http.Transport, url, contentType string, timeout time.Duration) (failure string, reused bool) {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(c httptrace.GotConnInfo) { reused = c.Reused }})
+	request, err := http.NewRequestWithContext(ctx, "POST", url, strings.NewReader("\x00\x00\x00\x00\x00"))
+	must(err)
+	request.Header.Set("Content-Type", contentType)
+	response, err := transport.RoundTrip(request)
+	if err != nil {
+		return err.Error(), reused
+	}
+	defer response.Body.Close()
+	body, err := io.ReadAll(response.Body)
+	grpcStatus := response.Header.Get("Grpc-Status") + response.Trailer.Get("Grpc-Status")
+	switch {
+	case err != nil:
+		failure = fmt.Sprintf("%d, then %v", response.StatusCode, err)
+	case response.StatusCode != http.StatusOK:
+		failure = fmt.Sprintf("%d %.300s", response.StatusCode, body)
+	case contentType == "application/grpc" && grpcStatus != "0":
+		failure = fmt.Sprintf("grpc-status %q %s", grpcStatus, response.Header.Get("Grpc-Message"))
+	}
+	return failure, reused
+}
+
+// talk behaves like a database client: it keeps one connection, and opens another one after an error.
+func talk(args []string) {
+	p := newPlan("talk")
+	renew := p.Duration("renew", time.Hour, "replace the connection at this age, as a connection pool does")
+	p.Parse(args)
+	var conn net.Conn
+	var opened time.Time
+	p.follow(func(payload string) (string, bool) {
+		var err error
+		if conn != nil && time.Since(opened) > *renew {
+			conn.Close()
+			conn = nil
+		}
+		reused := conn != nil
+		if !reused {
+			ctx, cancel := context.WithTimeout(context.Background(), *p.timeout)
+			defer cancel()
+			if conn, err = dial(ctx, tcpPort); err != nil {
+				return err.Error(), false
+			}
+			opened = time.Now()
+		}
+		conn.SetDeadline(time.Now().Add(*p.timeout))
+		if _, err = fmt.Fprintf(conn, "\x00\x01%s\n", payload); err == nil {
+			_, err = bufio.NewReader(conn).ReadString('\n')
+		}
+		if err != nil {
+			conn.Close()
+			conn = nil
+			return err.Error(), reused
+		}
+		return "", reused
+	})
+	p.report()
+}

@@ -1,0 +1,103 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"flag"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"strconv"
+	"sync/atomic"
+	"time"
+)
+
+func serve(args []string) {
+	flags := flag.NewFlagSet("serve", flag.ExitOnError)
+	bind := flags.String("bind", "", "the address to listen on")
+	idle := flags.Duration("idle", 0, "close a kept-alive connection after this idle time")
+	drain := flags.Bool("drain", false, "finish open requests after SIGTERM, instead of exiting at once")
+	flags.Parse(args)
+
+	listen := func(host string, port int) net.Listener {
+		listener, err := net.Listen("tcp4", fmt.Sprintf("%s:%d", host, port))
+		must(err)
+		return listener
+	}
+	var unready atomic.Bool
+	routes := http.NewServeMux()
+	routes.HandleFunc("/", answer)
+	routes.HandleFunc("/stream", stream)
+	routes.HandleFunc("/crash", func(http.ResponseWriter, *http.Request) { os.Exit(137) })
+	routes.HandleFunc("/grow", grow)
+	routes.HandleFunc("/unready", func(http.ResponseWriter, *http.Request) { unready.Store(true) })
+	server := http.Server{Handler: routes, IdleTimeout: *idle, Protocols: new(http.Protocols)}
+	server.Protocols.SetHTTP1(true)
+	server.Protocols.SetUnencryptedHTTP2(true)
+	go server.Serve(listen(*bind, httpPort))
+	go server.Serve(listen(*bind, grpcPort))
+	go echo(listen(*bind, tcpPort))
+	go http.Serve(listen("", readyPort), http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		if unready.Load() {
+			w.WriteHeader(http.StatusServiceUnavailable)
+		}
+	}))
+
+	awaitTerm()
+	logLine("SIGTERM")
+	if *drain {
+		limit, cancel := context.WithTimeout(context.Background(), 25*time.Second)
+		defer cancel()
+		server.Shutdown(limit)
+	}
+}
+
+// answer obeys the query parameters sleep (a duration), status and size (bytes).
+func answer(w http.ResponseWriter, r *http.Request) {
+	io.Copy(io.Discard, r.Body)
+	pause, _ := time.ParseDuration(r.FormValue("sleep"))
+	time.Sleep(pause)
+	w.WriteHeader(number(r, "status", http.StatusOK))
+	w.Write(bytes.Repeat([]byte("."), min(number(r, "size", 2), 1<<20)))
+}
+
+// stream sends `count` empty gRPC messages, two per second, and then the trailer of a successful gRPC call.
+func stream(w http.ResponseWriter, r *http.Request) {
+	io.Copy(io.Discard, r.Body)
+	w.Header().Set("Content-Type", r.Header.Get("Content-Type"))
+	for range min(number(r, "count", 1), 120) {
+		if _, err := w.Write(make([]byte, 5)); err != nil {
+			return
+		}
+		w.(http.Flusher).Flush()
+		time.Sleep(500 * time.Millisecond)
+	}
+	w.Header().Set(http.TrailerPrefix+"Grpc-Status", "0")
+}
+
+// grow uses 256 MB of memory, which exceeds the limit of the container in the scenario `oom-kill`.
+func grow(w http.ResponseWriter, _ *http.Request) {
+	fmt.Fprintln(w, bytes.Count(bytes.Repeat([]byte("."), 256<<20), []byte(".")))
+}
+
+func echo(listener net.Listener) {
+	for {
+		conn, err := listener.Accept()
+		if err != nil {
+			return
+		}
+		go func() {
+			defer conn.Close()
+			io.Copy(conn, conn)
+		}()
+	}
+}
+
+func number(r *http.Request, name string, otherwise int) int {
+	if value, err := strconv.Atoi(r.FormValue(name)); err == nil {
+		return value
+	}
+	return otherwise
+}

@@ -1,0 +1,204 @@
+# The scenarios. README.md describes the fields and the steps. The slowest ones come first, so that a run ends early.
+
+# HTTP, gRPC and TCP on kept-alive connections, while the server is replaced gracefully again and again.
+- name: healthy-rollouts
+  server:
+    args: [serve, -drain]
+    readinessProbe: &readiness {httpGet: {path: /, port: 7480}, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 2}
+    lifecycle: {preStop: {sleep: {seconds: 10}}}
+  steps:
+  - start call -workers=2 -limit=@HEALTHY@ 1000000x/?sleep=100ms
+  - start call -grpc -limit=@HEALTHY@ 1000000x/stream?count=3
+  - start talk -renew=3s -limit=@HEALTHY@ 1000000xquery
+  - keep-replacing-server
+
+# The client's sidecar has lost istiod, and the server is replaced. The sidecar keeps calling the old pod's address.
+- name: stale-endpoints
+  server: {args: [serve, -drain], readinessProbe: *readiness}
+  steps: [cut-off-istiod client, start call -gap=500ms -limit=55s -timeout=35s 110x/, replace-server]
+  reproduced: " 503 [A-Z,]*UF"
+  expect: stale-pod-ip/proxy-out-of-date
+  also: [server-terminating]
+
+# A harmless edit of an AuthorizationPolicy replaces the server's filter chain. After drainDuration (45 s by default),
+# Envoy closes a TCP connection that is in use.
+- name: listener-drain
+  objects:
+  - kind: AuthorizationPolicy
+    spec: {selector: {matchLabels: {app: server}}, rules: [{from: [{source: {namespaces: ["@NAMESPACE@"]}}]}]}
+  steps:
+  - start talk -gap=500ms -limit=60s 120xquery
+  - kubectl patch authorizationpolicy server --type=json --patch=[{"op":"add","path":"/spec/rules/0/from/0/source/namespaces/-","value":"other"}]
+  reproduced: on_later_request=[1-9]
+  expect: listener-drained
+
+# The server's sidecar cannot reach istiod, so its certificate expires. The certificate lives 45 s instead of 24 hours.
+- name: certificate-expired
+  server: {annotations: {proxy.istio.io/config: "proxyMetadata: {SECRET_TTL: 45s}"}}
+  steps: [cut-off-istiod server, sleep 50, call 10x/]
+  reproduced: certificate_has_expired
+  expect: mesh-handshake-failed
+
+# The application closes an idle connection just when its sidecar sends the next request on it. The idle time is 50 ms
+# instead of the usual 5 s, and the client's pauses are about as long, so that the race happens often.
+- name: keep-alive-race
+  server: {args: [serve, -idle=50ms]}
+  steps: [call -gap=45ms -jitter=5ms -limit=30s 400x/]
+  reproduced: " 503 UC "
+  expect: keep-alive-race
+
+# The same race with a real nginx.
+- name: keep-alive-race-nginx
+  server:
+    command: [/programs/nginx/ld.so, --library-path, /programs/nginx, /programs/nginx/nginx]
+    args: [-e, stderr, -c, /programs/nginx.conf]
+  steps: [call -gap=45ms -jitter=5ms -limit=30s 400x/]
+  reproduced: " 503 UC "
+  expect: keep-alive-race
+
+# A rolling update under traffic. The application exits at once on SIGTERM, with requests in flight.
+- name: rollout
+  server: {readinessProbe: *readiness}
+  steps: [start call -workers=4 -gap=20ms -limit=40s 200x/?sleep=300ms, replace-server]
+  reproduced: " 503 (UC|UF|URX)"
+  expect: server-terminating/app-exited-first
+
+# The application finishes its gRPC stream after SIGTERM, but its classic sidecar exits after 5 s.
+- name: sidecar-exits-first
+  server: {args: [serve, -drain], annotations: {sidecar.istio.io/nativeSidecar: "false"}}
+  steps:
+  - start call -grpc -timeout=40s 1x/stream?count=1 1x/stream?count=50
+  - sleep 1
+  - kubectl delete pod --selector=app=server --wait=false
+  reproduced: " 200 UC "
+  expect: server-terminating/sidecar-exited-first
+
+# The server's pod loses the conntrack entry that redirects a connection to the sidecar, while a response is streamed.
+# Packets then pass without NAT, as do those that conntrack considers INVALID.
+- name: conntrack-lost
+  steps: [start call -timeout=20s 1x/ 1x/stream?count=24 3x/, sleep 2, in server forget]
+  reproduced: deadline exceeded
+  expect: connection-state-lost
+
+# The path to the client stops carrying large packets, and no ICMP error reports it. Small responses still arrive.
+- name: mtu-black-hole
+  steps: [start call -timeout=10s 3x/ 8s 1x/?size=900 2x/, in client mtu 1000]
+  reproduced: deadline exceeded
+  expect: packets-lost/large-packets-only
+
+# The server's pod loses its network between two requests.
+- name: peer-silent
+  steps: [start call -timeout=15s 3x/ 8s 1x/, sleep 1, in server unplug]
+  reproduced: deadline exceeded
+  expect: packets-lost/peer-silent
+
+# The server becomes slow, and the client's sidecar reaches the limits of its connection pool.
+- name: overflow
+  objects:
+  - kind: DestinationRule
+    spec: {trafficPolicy: {connectionPool: {tcp: {maxConnections: 2}, http: {http1MaxPendingRequests: 1}}}}
+  steps: [call -workers=6 -stagger=400ms -gap=400ms 8x/ 8x/?sleep=1s]
+  reproduced: " 503 UO "
+  expect: circuit-breaker-open
+
+# Some requests take longer than the VirtualService's timeout.
+- name: route-timeout
+  objects:
+  - kind: VirtualService
+    spec: {http: [{timeout: 2s, match: [{port: 7481}], route: [{destination: {host: server, port: {number: 7481}}}]}]}
+  steps: [call 5x/ 3x/?sleep=4s 5x/]
+  reproduced: " 504 UT "
+  expect: route-timeout
+
+# Some gRPC streams last longer than the VirtualService's timeout. No TCP socket changes its state.
+- name: grpc-stream-timeout
+  objects:
+  - kind: VirtualService
+    spec: {http: [{timeout: 3s, match: [{port: 7482}], route: [{destination: {host: server, port: {number: 7482}}}]}]}
+  steps: [call -grpc 2x/stream?count=2 3x/stream?count=12]
+  reproduced: " 200 U[TR] "
+  expect: route-timeout
+
+# Envoy closes an idle TCP connection, and the application finds out with its next query. The timeout is 5 s instead of
+# the default of one hour.
+- name: proxy-idle-timeout
+  objects: [{kind: DestinationRule, spec: {trafficPolicy: {connectionPool: {tcp: {idleTimeout: 5s}}}}}]
+  steps: [talk 3xquery 8s 3xquery 8s 3xquery]
+  reproduced: on_later_request=[1-9]
+  expect: proxy-idle-timeout
+
+# The application exits with status 137 during a request, and the kubelet restarts it.
+- name: crash
+  steps: [call -gap=500ms 5x/ 1x/crash 20x/]
+  reproduced: " 503 UC "
+  expect: server-crashed
+  also: [no-healthy-upstream]
+
+# The application exceeds its memory limit during a request.
+- name: oom-kill
+  server: {resources: {limits: {memory: 64Mi}}}
+  steps: [call -gap=500ms 5x/ 1x/grow 20x/]
+  reproduced: OOMKilled
+  expect: server-crashed/oom-killed
+  also: [no-healthy-upstream]
+
+# The only server fails its readiness probe under traffic.
+- name: endpoints-gone
+  server: {readinessProbe: *readiness}
+  steps: [call -gap=500ms 5x/ 1x/unready 30x/]
+  reproduced: " 503 UH "
+  expect: no-healthy-upstream/no-ready-endpoint
+
+# After three errors of the application, the client's sidecar ejects the only endpoint.
+- name: outlier-ejection
+  objects:
+  - kind: DestinationRule
+    spec:
+      trafficPolicy:
+        outlierDetection: {consecutive5xxErrors: 3, interval: 1s, baseEjectionTime: 30s, maxEjectionPercent: 100}
+  steps: [call 5x/ 3x/?status=500 15x/]
+  reproduced: " 503 UH "
+  expect: no-healthy-upstream/outliers-ejected
+  also: [application-error]
+
+# The application listens on 127.0.0.1 only.
+- name: bound-to-localhost
+  server: {args: [serve, -bind=127.0.0.1]}
+  steps: [call 10x/]
+  reproduced: " 503 [A-Z,]*UF"
+  expect: app-not-listening
+
+# The client calls as soon as it starts, before its classic sidecar listens.
+- name: sidecar-not-ready
+  client: {args: [call, -stay, -gap=500ms, 20x/], annotations: {sidecar.istio.io/nativeSidecar: "false"}}
+  steps: [read-client-log]
+  reproduced: connection refused
+  expect: refused/sidecar-not-ready
+
+# A DestinationRule disables TLS for a STRICT server.
+- name: mtls-mismatch
+  objects: [{kind: DestinationRule, spec: {trafficPolicy: {tls: {mode: DISABLE}}}}]
+  steps: [call 10x/]
+  reproduced: " 503 UC "
+  expect: plaintext-to-strict
+
+# The application itself answers 500.
+- name: application-500
+  steps: [call 3x/ 4x/?status=500 3x/]
+  reproduced: "saw 4 times: 500"
+  expect: application-error
+
+# The application itself answers 404, which is no problem.
+- name: application-404
+  steps: [call 3x/ 4x/?status=404 3x/]
+  reproduced: "saw 4 times: 404"
+
+# The application closes idle connections long before the next request, and the client cancels slow requests.
+- name: healthy-endings
+  server: {args: [serve, -idle=1s]}
+  steps: [call 2x/ 3s 2x/, call -timeout=1s 2x/ 2x/?sleep=3s 2x/, call -grpc -timeout=2s 1x/stream?count=1 2x/stream?count=12]
+  reproduced: deadline exceeded
+
+# The control: HTTP, gRPC and TCP all work.
+- name: control
+  steps: [call 10x/, call -grpc 2x/stream?count=2, talk 5xping]

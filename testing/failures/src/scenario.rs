@@ -1,0 +1,108 @@
+//! Reads `scenarios.yaml`, and turns a scenario into Kubernetes objects.
+
+use std::fs;
+use std::path::PathBuf;
+
+use anyhow::{Context, Result, bail};
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+use tracer_harness::workspace::Workspace;
+
+/// One way in which requests fail. `README.md` describes the fields.
+#[derive(Deserialize, Default)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Scenario {
+    pub(crate) name: String,
+    client: Map<String, Value>,
+    server: Map<String, Value>,
+    objects: Vec<IstioObject>,
+    pub(crate) steps: Vec<String>,
+    pub(crate) reproduced: Option<String>,
+    pub(crate) expect: Option<String>,
+    pub(crate) also: Vec<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct IstioObject {
+    kind: String,
+    spec: Value,
+}
+
+pub(crate) fn source_folder(workspace: &Workspace) -> PathBuf {
+    workspace.root().join("testing/failures")
+}
+
+/// Returns the scenarios with these names, or all if there is no name.
+pub(crate) fn read_scenarios(workspace: &Workspace, names: &[String]) -> Result<Vec<Scenario>> {
+    let file = source_folder(workspace).join("scenarios.yaml");
+    let text = fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
+    let mut scenarios: Vec<Scenario> = serde_saphyr::from_str(&text).context("cannot parse scenarios.yaml")?;
+    let known: Vec<_> = scenarios.iter().map(|scenario| &*scenario.name).collect();
+    if let Some(name) = names.iter().find(|name| !known.contains(&name.as_str())) {
+        bail!("cannot find the scenario {name}; try one of {}", known.join(", "));
+    }
+    scenarios.retain(|scenario| names.is_empty() || names.contains(&scenario.name));
+    Ok(scenarios)
+}
+
+impl Scenario {
+    pub(crate) fn has_memory_limit(&self) -> bool {
+        self.server.contains_key("resources")
+    }
+
+    /// Returns the list of all objects except the two Deployments.
+    pub(crate) fn shared_objects(&self) -> Result<Value> {
+        let mut list: Value = serde_saphyr::from_str(include_str!("../namespace.yaml"))?;
+        let items = list["items"].as_array_mut().context("namespace.yaml has no items")?;
+        for IstioObject { kind, spec } in &self.objects {
+            let (group, mut full_spec) = match kind.as_str() {
+                "DestinationRule" => ("networking", json!({ "host": "server", "exportTo": ["."] })),
+                "VirtualService" => ("networking", json!({ "hosts": ["server"], "exportTo": ["."] })),
+                _ => ("security", json!({})),
+            };
+            for (key, value) in spec.as_object().into_iter().flatten() {
+                full_spec[key] = value.clone();
+            }
+            let version = format!("{group}.istio.io/v1");
+            items.push(json!({
+                "apiVersion": version, "kind": kind, "metadata": { "name": "server" }, "spec": full_spec,
+            }));
+        }
+        Ok(list)
+    }
+
+    /// Returns the Deployment of the `client` or the `server`.
+    pub(crate) fn deployment(&self, side: &str, node: &str) -> Result<Value> {
+        let template = include_str!("../deployment.yaml").replace("@SIDE@", side).replace("@NODE@", node);
+        let mut deployment: Value = serde_saphyr::from_str(&template)?;
+        let pod = &mut deployment["spec"]["template"];
+        let (settings, command) = if side == "client" { (&self.client, "idle") } else { (&self.server, "serve") };
+        pod["spec"]["containers"][0]["args"] = json!([command]);
+        for (key, value) in settings {
+            let parent = if key == "annotations" { &mut pod["metadata"] } else { &mut pod["spec"]["containers"][0] };
+            parent[key] = value.clone();
+        }
+        Ok(deployment)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_scenario_has_objects_and_steps() {
+        for scenario in read_scenarios(&Workspace::current(), &[]).unwrap() {
+            scenario.shared_objects().unwrap();
+            scenario.deployment("server", "node1").unwrap();
+            assert!(!scenario.steps.is_empty(), "{}", scenario.name);
+            assert!(scenario.expect.is_none() || scenario.reproduced.is_some(), "{}", scenario.name);
+        }
+    }
+
+    #[test]
+    fn an_unknown_name_is_an_error() {
+        assert!(read_scenarios(&Workspace::current(), &["nothing".to_owned()]).is_err());
+    }
+}

@@ -1,0 +1,235 @@
+//! Runs one scenario in a namespace of its own, and collects its logs and the answers of `why`.
+
+use std::fs::{self, File};
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, bail, ensure};
+use jiff::Timestamp;
+use regex::Regex;
+use serde_json::Value;
+use tracer_harness::processes::{ChildProcess, pause};
+use tracer_harness::shell;
+use tracer_system::clock;
+
+use crate::cluster::{TestCluster, create_empty_folder};
+use crate::scenario::Scenario;
+
+/// The output of all clients, in the folder of a scenario.
+pub(crate) const CLIENT_OUTPUT: &str = "client.txt";
+/// The seconds between the last request and the question. The slowest verdict takes 12 s.
+const VERDICT_SECONDS: u32 = 13;
+/// The seconds between two rollouts of `keep-replacing-server`.
+const ROLLOUT_GAP_SECONDS: u32 = 20;
+
+/// One run of a scenario. Dropping it deletes the namespace.
+pub(crate) struct Trial<'a> {
+    cluster: &'a TestCluster<'a>,
+    scenario: &'a Scenario,
+    namespace: String,
+    folder: PathBuf,
+    healthy_seconds: u32,
+    since: Timestamp,
+}
+
+/// A scenario that was reproduced.
+pub(crate) struct TrialOutcome {
+    pub(crate) name: String,
+    pub(crate) namespace: String,
+    /// The time of the scenario on the kernel's clock, in nanoseconds.
+    pub(crate) time: RangeInclusive<u64>,
+    pub(crate) failed_requests: u64,
+}
+
+impl<'a> Trial<'a> {
+    pub(crate) fn new(cluster: &'a TestCluster<'a>, scenario: &'a Scenario, healthy_seconds: u32) -> Result<Self> {
+        let folder = cluster.out.join(&scenario.name);
+        create_empty_folder(&folder)?;
+        let namespace = format!("{}{}", scenario.name, cluster.suffix);
+        Ok(Self { cluster, scenario, namespace, folder, healthy_seconds, since: clock::wall() })
+    }
+
+    /// Starts the pods and follows the steps. Fails if the scenario's failure did not happen.
+    pub(crate) fn run(&self) -> Result<TrialOutcome> {
+        let start = clock::ktime().0;
+        self.apply("objects", &self.scenario.shared_objects()?)?;
+        let mut logs = Vec::new();
+        // The server starts first, so that the first configuration of the client's sidecar has its endpoint.
+        for (side, node) in [("server", &self.cluster.server_node), ("client", &self.cluster.client_node)] {
+            self.apply(side, &self.scenario.deployment(side, node)?)?;
+            self.wait_until_ready(side)?;
+            let follow = ["logs", &format!("deployment/{side}"), "--follow", "--all-containers"];
+            logs.push(self.start_writing(&format!("{side}.log"), &follow)?);
+        }
+        wait_seconds(2);
+        let mut clients = Vec::new();
+        for step in &self.scenario.steps {
+            let step = step.replace("@HEALTHY@", &format!("{}s", self.healthy_seconds));
+            let words: Vec<_> = step.split_whitespace().collect();
+            self.run_step(&words, &mut clients).with_context(|| format!("the step `{step}` failed"))?;
+        }
+        clients.iter_mut().try_for_each(wait_for_client)?;
+        wait_seconds(VERDICT_SECONDS);
+        self.write("pods.json", &self.kubectl(&["get", "pods", "--output=json"])?)?;
+        Ok(TrialOutcome {
+            name: self.scenario.name.clone(),
+            namespace: self.namespace.clone(),
+            time: start..=clock::ktime().0,
+            failed_requests: self.check_reproduced()?,
+        })
+    }
+
+    /// Returns the problems that `why` finds for the client and for the server.
+    pub(crate) fn ask_why(&self) -> Result<[Vec<Value>; 2]> {
+        let ask = |side: &str| {
+            let why = |format: &str| {
+                let mut why = self.cluster.mesh_tracer();
+                why.args(["why", "--all-nodes", &format!("{}/{side}", self.namespace), "--output", format]);
+                shell::read_output(why.args(["--since", &self.since.to_string()]))
+            };
+            self.write(&format!("why-{side}.txt"), &why("text")?)?;
+            let answer = why("json")?;
+            self.write(&format!("why-{side}.json"), &answer)?;
+            let answer: Value = serde_json::from_str(&answer).context("the answer of `why` is not JSON")?;
+            ensure!(answer["flows"] != 0, "`why` knows no flow of the {side}");
+            answer["troubles"].as_array().cloned().context("the answer of `why` has no troubles")
+        };
+        Ok([ask("client")?, ask("server")?])
+    }
+
+    fn run_step(&self, words: &[&str], clients: &mut Vec<ChildProcess>) -> Result<()> {
+        match *words {
+            ["call" | "talk", ..] => wait_for_client(&mut self.start_client(words)?)?,
+            ["start", ref args @ ..] => {
+                let successes = || self.read(CLIENT_OUTPUT).matches("first success").count();
+                let before = successes();
+                clients.push(self.start_client(args)?);
+                poll("the client's first success", || Ok(successes() > before))?;
+            }
+            ["in", side, ref args @ ..] => self.run_in_tap(side, "/programs/app", args)?,
+            ["cut-off-istiod", side] => {
+                for (chain, port) in [("OUTPUT", "--dport"), ("INPUT", "--sport")] {
+                    let rule = ["-A", chain, "-p", "tcp", port, "15012", "-j", "DROP"];
+                    self.run_in_tap(side, "/usr/sbin/iptables-nft", &rule)?;
+                }
+            }
+            ["replace-server"] => self.replace_server()?,
+            ["keep-replacing-server"] => {
+                while clients.iter_mut().any(|client| matches!(client.child.try_wait(), Ok(None))) {
+                    self.replace_server()?;
+                    wait_seconds(ROLLOUT_GAP_SECONDS);
+                }
+            }
+            ["read-client-log"] => poll("the client's summary", || {
+                let log = self.kubectl(&["logs", "deployment/client", "--container=app"])?;
+                wait_seconds(2);
+                self.write(CLIENT_OUTPUT, &log).map(|()| log.contains(" failed="))
+            })?,
+            ["kubectl", ref args @ ..] => drop(self.kubectl(args)?),
+            ["sleep", seconds] => wait_seconds(seconds.parse()?),
+            _ => bail!("README.md has no such step"),
+        }
+        Ok(())
+    }
+
+    /// Returns the number of requests that failed, as the clients counted them.
+    fn check_reproduced(&self) -> Result<u64> {
+        let output = self.read(CLIENT_OUTPUT);
+        let counts = output.split_whitespace().filter_map(|word| word.strip_prefix("failed=")?.parse::<u64>().ok());
+        let failed = counts.reduce(|sum, count| sum + count).context("no client printed a summary")?;
+        match &self.scenario.reproduced {
+            None => ensure!(failed == 0, "not reproduced: {failed} requests failed, but all must succeed"),
+            Some(pattern) => {
+                let logs = [CLIENT_OUTPUT, "client.log", "server.log", "pods.json"].map(|file| self.read(file));
+                ensure!(failed > 0, "not reproduced: no request failed");
+                ensure!(Regex::new(pattern)?.is_match(&logs.concat()), "not reproduced: no log has `{pattern}`");
+            }
+        }
+        Ok(failed)
+    }
+
+    fn apply(&self, name: &str, object: &Value) -> Result<()> {
+        let programs = self.cluster.programs().display().to_string();
+        let file = format!("{name}.json");
+        let text = object.to_string().replace("@NAMESPACE@", &self.namespace).replace("@PROGRAMS@", &programs);
+        self.write(&file, &text)?;
+        shell::read_output(self.command(&["create", "--validate=false", "--filename"]).arg(self.folder.join(file)))
+            .map(drop)
+    }
+
+    fn replace_server(&self) -> Result<()> {
+        self.kubectl(&["rollout", "restart", "deployment/server"])?;
+        self.wait_until_ready("server")
+    }
+
+    fn wait_until_ready(&self, side: &str) -> Result<()> {
+        self.kubectl(&["rollout", "status", "deployment", side, "--timeout=240s"]).map(drop)
+    }
+
+    fn start_client(&self, args: &[&str]) -> Result<ChildProcess> {
+        let exec = ["exec", "deployment/client", "--container=app", "--", "/programs/app"];
+        self.start_writing(CLIENT_OUTPUT, &[&exec, args].concat())
+    }
+
+    fn run_in_tap(&self, side: &str, program: &str, args: &[&str]) -> Result<()> {
+        let exec = ["exec", &format!("deployment/{side}"), "--container=tap", "--", program];
+        self.kubectl(&[&exec, args].concat()).map(drop)
+    }
+
+    /// Starts kubectl, which appends its output to a file.
+    fn start_writing(&self, file: &str, args: &[&str]) -> Result<ChildProcess> {
+        let output = File::options().create(true).append(true).open(self.folder.join(file));
+        let output = output.with_context(|| format!("cannot open {file}"))?;
+        let mut kubectl = self.command(args);
+        kubectl.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
+        ChildProcess::start(kubectl)
+    }
+
+    fn kubectl(&self, args: &[&str]) -> Result<String> {
+        shell::read_output(&mut self.command(args))
+    }
+
+    fn command(&self, args: &[&str]) -> Command {
+        let mut kubectl = self.cluster.kubectl(&self.namespace);
+        kubectl.args(args);
+        kubectl
+    }
+
+    fn read(&self, file: &str) -> String {
+        String::from_utf8_lossy(&fs::read(self.folder.join(file)).unwrap_or_default()).into_owned()
+    }
+
+    fn write(&self, file: &str, text: &str) -> Result<()> {
+        fs::write(self.folder.join(file), text).with_context(|| format!("cannot write {file}"))
+    }
+}
+
+impl Drop for Trial<'_> {
+    fn drop(&mut self) {
+        if let Err(error) = self.kubectl(&["delete", "namespace", &self.namespace, "--wait=false"]) {
+            eprintln!("warning: the namespace {} remains: {error:#}", self.namespace);
+        }
+    }
+}
+
+/// Waits for the end of a client. Every client has a time limit of its own.
+fn wait_for_client(client: &mut ChildProcess) -> Result<()> {
+    let status = client.child.wait().context("cannot read the exit status of a client")?;
+    ensure!(status.success(), "a client ended with {status}; see {CLIENT_OUTPUT}");
+    Ok(())
+}
+
+fn poll(what: &str, mut is_done: impl FnMut() -> Result<bool>) -> Result<()> {
+    for _ in 0..60 {
+        if is_done()? {
+            return Ok(());
+        }
+        pause();
+    }
+    bail!("gave up waiting for {what}")
+}
+
+fn wait_seconds(seconds: u32) {
+    (0..2 * seconds).for_each(|_| pause());
+}
