@@ -24,6 +24,8 @@ pub(crate) enum BenchTask {
     Fleet(BenchFlags),
     /// Measure the cost of the probes
     Kernel(BenchFlags),
+    /// Measure later packets, open flows and failing requests, beside a released version
+    Failures(BenchFlags),
 }
 
 #[derive(clap::Args)]
@@ -44,6 +46,7 @@ pub(crate) fn start_benchmark(workspace: &Workspace, task: &BenchTask) -> Result
         BenchTask::Cluster(flags) => ("cluster", flags, &[Part::MeshPrograms, Part::KubernetesApi, Part::IstioCrds]),
         BenchTask::Fleet(flags) => ("fleet", flags, &[Part::MeshPrograms, Part::KubernetesApi, Part::IstioCrds]),
         BenchTask::Kernel(flags) => ("kernel", flags, &[Part::MeshPrograms]),
+        BenchTask::Failures(flags) => ("failures", flags, &[Part::MeshPrograms]),
     };
     if !flags.iter().any(|flag| flag == "--help" || flag == "-h") {
         setup::ensure(workspace, parts)?;

@@ -1,6 +1,8 @@
 //! `cargo xtask demo`: starts a real mesh that makes calls of all kinds. mesh-tracer must reach the right verdict on
 //! each call.
 
+mod later_requests;
+
 use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -36,9 +38,9 @@ pub(crate) fn run_demo(workspace: &Workspace, keep: bool, kube: bool) -> Result<
     }
     let programs = workspace.build_programs(Profile::Dev, &["mesh-tracer", "tracer-lab"])?;
     let elapsed = shell::start_stopwatch();
-    let mesh = workspace.root().join("testing/lab/meshes/demo");
-    let expected = count_calls(&mesh)?;
     let folder = create_demo_folder(workspace)?;
+    let mesh = later_requests::copy_mesh_with_limits(&workspace.root().join("testing/lab/meshes/demo"), &folder)?;
+    let expected = count_calls(&mesh)?;
 
     let cluster = mesh.join("cluster.yaml");
     let mut server = kube.then(|| start_api_server(workspace, &programs, &cluster)).transpose()?;
@@ -49,15 +51,20 @@ pub(crate) fn run_demo(workspace: &Workspace, keep: bool, kube: bool) -> Result<
     let mut records = daemon.observe(&["--follow", "--output", "json"], Stdio::piped())?;
     let records = read_lines(&mut records)?;
 
-    let mut lab = processes::start_lab(&programs, keep || kube)?;
+    let mut lab = processes::start_lab(&programs, &mesh, !keep)?;
     let output = read_lines(&mut lab)?;
     let mut verdicts = CallVerdicts::new(read_calls(&output, expected)?);
     collect_records(&records, &mut verdicts);
 
-    println!("\n{}", verdict_table(&verdicts, terminal_width()));
-    let mut problems = verdicts.mismatches();
-    let correct = verdicts.len() - problems.len();
-    println!("{correct} of {} verdicts are right, after {:.0} s.", verdicts.len(), elapsed());
+    println!("\nReal clients keep their connections open. Now some later requests fail:\n");
+    let (later_rows, later_problems) = later_requests::run_sessions(&programs, &records)?;
+
+    let mut rows: Vec<_> = verdicts.iter().map(|(call, record)| table_row(call, record.as_ref())).collect();
+    rows.extend(later_rows);
+    let mut problems = [verdicts.mismatches(), later_problems].concat();
+    let total = rows.len();
+    println!("\n{}", verdict_table(rows, terminal_width()));
+    println!("{} of {total} verdicts are right, after {:.0} s.", total - problems.len(), elapsed());
     if let Some(server) = &mut server {
         let new_problems = run_changes(&daemon, server, &records)?;
         let result = if new_problems.is_empty() { "All" } else { "Not all" };
@@ -147,15 +154,13 @@ fn print_instructions(daemon: &Daemon, workspace: &Workspace) {
 /// The width of the table if the width of the terminal is unknown.
 const DEFAULT_WIDTH: u16 = 160;
 
-fn verdict_table(verdicts: &CallVerdicts, width: u16) -> Table {
+fn verdict_table(rows: Vec<[String; 4]>, width: u16) -> Table {
     let mut table = Table::new();
     *table.style_mut() = UTF8_HORIZONTAL_ONLY;
     table.set_content_arrangement(ContentArrangement::Dynamic).set_width(width);
     table.set_header(["story", "verdict", "why", "remedy"]);
     table.set_constraints([22, 20, 29, 29].map(|share| ColumnConstraint::UpperBoundary(Width::Percentage(share))));
-    for (call, record) in verdicts.iter() {
-        table.add_row(table_row(call, record.as_ref()));
-    }
+    table.add_rows(rows);
     table
 }
 
@@ -288,17 +293,16 @@ impl CallVerdicts {
         Self { pairs: calls.into_iter().map(|call| (call, None)).collect() }
     }
 
-    fn len(&self) -> usize {
-        self.pairs.len()
-    }
-
     fn iter(&self) -> impl Iterator<Item = &(LabCall, Option<Value>)> {
         self.pairs.iter()
     }
 
     /// Stores a record as the latest record of its call. But a record from the destination never replaces a record from
-    /// the source.
+    /// the source. Records of later requests are ignored.
     fn add_record(&mut self, record: Value) {
+        if record["scope"] == "failure" {
+            return;
+        }
         let Some((_, latest)) = self.pairs.iter_mut().find(|(call, _)| call.matches_record(&record)) else { return };
         let from_source = |record: &Value| record["reporter"] == "source";
         if !latest.as_ref().is_some_and(|latest| from_source(latest) && !from_source(&record)) {

@@ -14,6 +14,11 @@ use tracer_harness::workspace::{Profile, Workspace};
 /// `BenchEnvironment::run_lab` adds the range to the loopback interface, so that connections to the pods succeed.
 const POD_RANGE: &str = "10.177.0.1/24";
 
+/// The number of pods that `tracer-lab storm` connects to. They have consecutive addresses
+/// that begin at `FIRST_POD`. The client itself uses the address `FIRST_POD` too.
+const PODS: u8 = 64;
+pub(crate) const FIRST_POD: &str = "10.177.0.1";
+
 /// The built programs, a folder for the daemon, and two files of facts. `facts` describes the demo's cluster, and
 /// `no_facts` is an empty list.
 pub(crate) struct BenchEnvironment {
@@ -25,7 +30,11 @@ pub(crate) struct BenchEnvironment {
 
 impl BenchEnvironment {
     pub(crate) fn prepare(workspace: &Workspace, folder: &str) -> Result<Self> {
-        let programs = workspace.build_programs(Profile::Release, &["mesh-tracer", "tracer-lab"])?;
+        Self::build(workspace, folder, Profile::Release)
+    }
+
+    pub(crate) fn build(workspace: &Workspace, folder: &str, profile: Profile) -> Result<Self> {
+        let programs = workspace.build_programs(profile, &["mesh-tracer", "tracer-lab"])?;
         let folder = workspace.target_folder()?.join(folder);
         fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
         let facts = workspace.root().join("testing/lab/meshes/demo/cluster.yaml");
@@ -33,6 +42,13 @@ impl BenchEnvironment {
         fs::write(&no_facts, "apiVersion: v1\nkind: List\nitems: []\n")
             .context("cannot write an empty list of facts")?;
         Ok(Self { programs, folder, facts, no_facts })
+    }
+
+    /// Replaces the facts of the demo with the pods from `FIRST_POD` on.
+    pub(crate) fn with_pods(self) -> Result<Self> {
+        let facts = self.folder.join("pods.yaml");
+        fs::write(&facts, (1..=PODS).map(pod_manifest).collect::<String>()).context("cannot write the pods")?;
+        Ok(Self { facts, ..self })
     }
 
     /// Starts a daemon with the facts of the demo.
@@ -47,11 +63,27 @@ impl BenchEnvironment {
     /// Runs `tracer-lab` and returns its JSON output. Each run has its own network namespace, so that its sockets in
     /// TIME_WAIT affect no other run.
     pub(crate) fn run_lab(&self, args: &[&str]) -> Result<Value> {
+        serde_json::from_str(&shell::read_output(&mut self.lab_command(args))?)
+            .context("the output of the workload is not JSON")
+    }
+
+    pub(crate) fn lab_command(&self, args: &[&str]) -> Command {
         let script = format!(r#"ip link set lo up && ip addr add {POD_RANGE} dev lo && exec "$0" "$@""#);
         let mut command = Command::new("unshare");
         command.args(["--net", "sh", "-c", &script]).arg(self.programs.join("tracer-lab")).args(args);
-        serde_json::from_str(&shell::read_output(&mut command)?).context("the output of the workload is not JSON")
+        command
     }
+}
+
+/// Returns the manifest of a pod without a sidecar. The pod has no owner, so it is a workload of its own.
+fn pod_manifest(number: u8) -> String {
+    let name = format!("app-{number}");
+    let ip = format!("10.177.0.{number}");
+    format!(
+        "---\napiVersion: v1\nkind: Pod\nmetadata: {{name: {name}, namespace: bench, uid: {name}}}\n\
+         spec: {{nodeName: node-1, containers: [{{name: c}}]}}\n\
+         status: {{phase: Running, podIP: {ip}, podIPs: [{{ip: {ip}}}]}}\n"
+    )
 }
 
 /// Returns a duration from the output of `tracer-lab`, in seconds.

@@ -1,7 +1,6 @@
 //! `cargo xtask bench export`: the cost of exporting 20,000 flows a second to an OpenTelemetry collector. Measures the
 //! daemon's processor time and memory, and the bytes sent to the collector.
 
-use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
@@ -13,17 +12,12 @@ use anyhow::{Context, Result, ensure};
 use tracer_harness::workspace::Workspace;
 
 use crate::cpu_time::read_cpu_time;
-use crate::environment::{BenchEnvironment, wait_until_settled};
+use crate::environment::{BenchEnvironment, FIRST_POD, wait_until_settled};
 use crate::report::{BenchReport, Bound, Figure};
 
 const RATE: u32 = 20_000;
 /// The number of connections in 70 s. Summaries are exported after a minute, so a shorter run would not measure them.
 const CONNECTIONS: u32 = 70 * RATE;
-
-/// The number of pods that the benchmark's client (`tracer-lab storm`) connects to. They have consecutive addresses
-/// that begin at `FIRST_POD`. The client itself uses the address `FIRST_POD` too.
-const PODS: u8 = 64;
-const FIRST_POD: &str = "10.177.0.1";
 
 /// The cost of one run.
 #[derive(Clone, Copy, Debug)]
@@ -42,10 +36,7 @@ struct CountingCollector {
 
 /// Runs the benchmark. Returns whether every figure meets its bound.
 pub(crate) fn run_export_bench(workspace: &Workspace, rounds: usize, json: Option<&Path>) -> Result<bool> {
-    let environment = BenchEnvironment::prepare(workspace, "bench-export")?;
-    let facts = environment.folder.join("pods.yaml");
-    fs::write(&facts, (1..=PODS).map(pod_manifest).collect::<String>()).context("cannot write the pods")?;
-    let environment = BenchEnvironment { facts, ..environment };
+    let environment = BenchEnvironment::prepare(workspace, "bench-export")?.with_pods()?;
     let collector = CountingCollector::start()?;
     let endpoint = format!("http://{}", collector.address);
     let (mut without, mut with, mut sizes) = (Vec::new(), Vec::new(), Vec::new());
@@ -107,17 +98,6 @@ fn measure_run(environment: &BenchEnvironment, flags: &[&str]) -> Result<ExportC
         ensure!(export["lost"] == 0 && export["why"].is_null(), "the export lost records: {export}");
     }
     Ok(ExportCost { cpu, memory: daemon.rss_anon()? as f64 / 1e6 })
-}
-
-/// Returns the manifest of a pod without a sidecar. The pod has no owner, so it is a workload of its own.
-fn pod_manifest(number: u8) -> String {
-    let name = format!("app-{number}");
-    let ip = format!("10.177.0.{number}");
-    format!(
-        "---\napiVersion: v1\nkind: Pod\nmetadata: {{name: {name}, namespace: bench, uid: {name}}}\n\
-         spec: {{nodeName: node-1, containers: [{{name: c}}]}}\n\
-         status: {{phase: Running, podIP: {ip}, podIPs: [{{ip: {ip}}}]}}\n"
-    )
 }
 
 impl CountingCollector {

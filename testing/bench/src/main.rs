@@ -10,6 +10,7 @@ mod cpu_time;
 mod engine;
 mod environment;
 mod export;
+mod failures;
 mod fleet;
 mod kernel;
 mod report;
@@ -77,6 +78,8 @@ enum Benchmark {
         #[command(flatten)]
         figures: FigureArgs,
     },
+    /// Measure later packets, open flows and failing requests, beside a released version
+    Failures(failures::FailureBenchArgs),
 }
 
 #[derive(clap::Args)]
@@ -101,6 +104,7 @@ fn main() -> ExitCode {
             export::run_export_bench(&workspace, pairs, json.as_deref())
         }
         Benchmark::Cluster { pods, json } => cluster::run_cluster_bench(&workspace, pods, json.as_deref()),
+        Benchmark::Failures(args) => failures::run_failure_bench(&workspace, &args),
         Benchmark::Fleet { json } => fleet::run_fleet_bench(&workspace, json.as_deref()),
         Benchmark::Kernel { connections, figures: FigureArgs { pairs, json } } => {
             kernel::run_kernel_bench(&workspace, kernel::KernelBenchPlan { pairs, connections }, json.as_deref())

@@ -15,9 +15,9 @@ use crate::workspace::Workspace;
 
 const LOG_FILE: &str = "mesh-tracer.log";
 const SOCKET_FILE: &str = "flows.sock";
-/// The maximum number of polls until the daemon is ready. There are ten polls a second. The limit is high, because in
+/// The maximum number of polls until the daemon is ready. There are 100 polls a second. The limit is high, because in
 /// `cargo xtask bench cluster` the daemon must first read 100,000 pods.
-const MAX_POLLS: u32 = 600;
+const MAX_POLLS: u32 = 6000;
 
 /// A child process. Dropping this value sends SIGTERM to the process. If its parent dies before the drop, the kernel
 /// sends SIGTERM instead (see `command_with_death_signal`).
@@ -41,10 +41,12 @@ pub enum FactsSource<'a> {
     Kube(&'a Path),
 }
 
-/// Starts the lab with the demo's mesh. The lab makes the calls of the demo, and prints the results as JSON lines.
-pub fn start_lab(programs: &Path, keep: bool) -> Result<ChildProcess> {
+/// Starts the lab with the demo's mesh in the folder `mesh`. The lab makes the calls of the demo, prints the results as
+/// JSON lines, and keeps running. Unless `is_quiet`, it then prints how to enter the pods.
+pub fn start_lab(programs: &Path, mesh: &Path, is_quiet: bool) -> Result<ChildProcess> {
     let mut command = command_with_death_signal(&programs.join("tracer-lab"));
-    command.args(["run", "demo", "--json"]).args(keep.then_some("--keep")).stdout(Stdio::piped());
+    command.args(["run", "demo", "--json", "--keep", "--folder"]).arg(mesh);
+    command.args(is_quiet.then_some("--quiet")).stdout(Stdio::piped());
     ChildProcess::start(command)
 }
 
@@ -108,9 +110,9 @@ impl Daemon {
                 return Ok(());
             }
             #[expect(clippy::disallowed_methods, reason = "polls, because readiness is only available over HTTP")]
-            thread::sleep(Duration::from_millis(100));
+            thread::sleep(Duration::from_millis(10));
         }
-        bail!("mesh-tracer is not ready after {} s:\n{}", MAX_POLLS / 10, self.read_log())
+        bail!("mesh-tracer is not ready after {} s:\n{}", MAX_POLLS / 100, self.read_log())
     }
 
     fn read_log(&self) -> String {

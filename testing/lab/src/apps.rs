@@ -9,6 +9,7 @@
 
 pub mod client;
 pub mod server;
+pub mod session;
 
 use crate::pod::PodName;
 

@@ -2,6 +2,8 @@
 //! connection with much data). The cost of a tracer is the difference between a run with the tracer and a run without
 //! it.
 
+pub mod keep_alive;
+
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener, TcpStream};
 use std::sync::mpsc::sync_channel;

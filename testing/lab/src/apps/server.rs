@@ -223,7 +223,13 @@ impl ServerApp {
     async fn serve_http<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(self: Arc<Self>, stream: S) -> Result<()> {
         let service = service_fn(|request| {
             let response = self.respond(&request);
-            async { Ok::<_, Infallible>(response) }
+            let delay = request.uri().path().strip_prefix("/sleep/").and_then(|delay| delay.parse().ok());
+            async move {
+                if let Some(milliseconds) = delay {
+                    tokio::time::sleep(Duration::from_millis(milliseconds)).await;
+                }
+                Ok::<_, Infallible>(response)
+            }
         });
         let served = auto::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service).await;
         served.map_err(anyhow::Error::from_boxed)

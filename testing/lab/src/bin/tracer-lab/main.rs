@@ -14,7 +14,9 @@ use clap::{Args, Parser, Subcommand};
 use serde_json::json;
 use tracer_lab::apps::client;
 use tracer_lab::apps::server::ServerArgs;
+use tracer_lab::apps::session::SessionArgs;
 use tracer_lab::cluster::{Cluster, ClusterOptions, NodeArgs, RuncArgs};
+use tracer_lab::traffic::keep_alive::KeepAliveArgs;
 use tracer_lab::ztunnel::ZtunnelArgs;
 use tracer_lab::{PodExecArgs, traffic};
 
@@ -61,6 +63,8 @@ enum Command {
         #[arg(long, default_value_t = 200_000)]
         messages: u64,
     },
+    /// Send requests on kept-alive connections between two local addresses, and print the time as JSON
+    KeepAlive(KeepAliveArgs),
     /// Send data on one loopback connection at full speed, and print the time as JSON
     Bulk {
         #[arg(long, default_value_t = 4_000_000_000)]
@@ -83,6 +87,9 @@ enum Command {
     /// Run the application that makes calls, inside a pod
     #[command(hide = true)]
     PodClient,
+    /// Send several requests on one connection, inside a pod
+    #[command(hide = true)]
+    PodSession(SessionArgs),
     /// Run the stand-in for ztunnel, inside a pod in ambient mode
     #[command(hide = true)]
     PodZtunnel(ZtunnelArgs),
@@ -107,6 +114,8 @@ fn main() -> ExitCode {
         Command::PodExec(args) => args.run().map(|never| match never {}),
         Command::PodServer(args) => args.run().map(|()| true),
         Command::PodClient => client::run_client().map(|()| true),
+        Command::PodSession(args) => args.run().map(|()| true),
+        Command::KeepAlive(args) => args.run().map(|()| true),
         Command::PodZtunnel(args) => args.run().map(|()| true),
     };
     match done {

@@ -24,12 +24,15 @@ pub(crate) struct MeshArgs {
     /// Set the number of worker threads of each Envoy
     #[arg(long, value_name = "N", default_value_t = 1)]
     concurrency: u32,
+    /// Read the files of the mesh from this folder [default: meshes/MESH]
+    #[arg(long)]
+    folder: Option<PathBuf>,
 }
 
 impl MeshArgs {
     pub(crate) fn up(self) -> Result<Mesh> {
-        let MeshArgs { mesh, envoy, concurrency } = self;
-        Mesh::up(&mesh, &MeshOptions { envoy, concurrency, program: None, folder: None })
+        let MeshArgs { mesh, envoy, concurrency, folder } = self;
+        Mesh::up(&mesh, &MeshOptions { envoy, concurrency, program: None, folder })
     }
 }
 
@@ -57,6 +60,9 @@ pub(crate) struct RunArgs {
     /// Leave the mesh running until Ctrl-C
     #[arg(long)]
     keep: bool,
+    /// With --keep, do not print how to enter the pods
+    #[arg(long, requires = "keep")]
+    quiet: bool,
     /// Print a JSON object per call instead of text
     #[arg(long)]
     json: bool,
@@ -72,7 +78,7 @@ struct CallLine<'a> {
 
 impl RunArgs {
     pub(crate) fn run(self) -> Result<bool> {
-        let RunArgs { mesh, interval, keep, json } = self;
+        let RunArgs { mesh, interval, keep, quiet, json } = self;
         let mesh = mesh.up()?;
         eprintln!("mesh {}: {} pods are running, {} calls follow", mesh.run(), mesh.pods().len(), mesh.calls().len());
         let results = mesh.call_all(mesh.calls(), Duration::from_millis(interval))?;
@@ -90,6 +96,11 @@ impl RunArgs {
         drop(out);
         if unexpected > 0 {
             eprintln!("{unexpected} calls (marked !) did not end as recorded");
+        }
+        if quiet {
+            loop {
+                thread::park();
+            }
         }
         if keep { leave_up(&mesh) } else { Ok(unexpected == 0) }
     }

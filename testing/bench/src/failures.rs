@@ -1,0 +1,253 @@
+//! `cargo xtask bench failures`: the cost of following connections to their end, beside a released version.
+//!
+//! All connections run between the addresses of pods, so the engine classifies them. The two versions take turns, and
+//! each round begins with the other one.
+
+use std::collections::BTreeMap;
+use std::io::{BufRead, BufReader};
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::{fs, thread};
+
+use anyhow::{Context, Result, anyhow, ensure};
+use serde_json::Value;
+use tracer_harness::processes::{ChildProcess, Daemon, FactsSource, pause};
+use tracer_harness::shell;
+use tracer_harness::workspace::{Profile, Workspace};
+
+use crate::cpu_time::{ProgramStatistics, read_cpu_time, read_packet_runs};
+use crate::environment::{BenchEnvironment, FIRST_POD, read_seconds, wait_until_settled};
+use crate::report::{BenchReport, Bound, Figure};
+
+const REQUESTS: &str = "100000";
+const STORM_CONNECTIONS: u32 = 80_000;
+/// The connections of one process. Each takes two of its files, and the usual hard limits allow at least 20,000.
+const HELD_CONNECTIONS: u32 = 9000;
+const FAILURE_RATE: u32 = 20_000;
+const FAILURES: u32 = 10 * FAILURE_RATE;
+/// The pod with a single failure, beside the pod whose requests all fail.
+const QUIET_POD: &str = "10.177.0.3";
+const BUSY_POD: &str = "10.177.0.2";
+
+#[derive(clap::Args)]
+pub(crate) struct FailureBenchArgs {
+    /// Compare with this program of a released version. Its file name must be mesh-tracer
+    #[arg(long, value_name = "PROGRAM")]
+    released: PathBuf,
+    /// Repeat each comparison this many times
+    #[arg(long, default_value_t = 8)]
+    pairs: usize,
+    /// Use the debug build, to test the benchmark itself
+    #[arg(long)]
+    debug: bool,
+    /// Write all values to this file
+    #[arg(long, value_name = "FILE")]
+    json: Option<PathBuf>,
+}
+
+/// The environment, and the folders with the program of each version: first the new one, then the released one.
+struct VersionPair {
+    environment: BenchEnvironment,
+    folders: [PathBuf; 2],
+}
+
+/// Runs the benchmark. Returns whether every figure meets its bound.
+pub(crate) fn run_failure_bench(workspace: &Workspace, args: &FailureBenchArgs) -> Result<bool> {
+    let FailureBenchArgs { released, pairs, debug, json } = args;
+    let released = fs::canonicalize(released).with_context(|| format!("cannot find {}", released.display()))?;
+    ensure!(released.ends_with("mesh-tracer"), "cannot use {}: its file name must be mesh-tracer", released.display());
+    let profile = if *debug { Profile::Dev } else { Profile::Release };
+    let environment = BenchEnvironment::build(workspace, "bench-failures", profile)?.with_pods()?;
+    let folders = [environment.programs.clone(), released.with_file_name("")];
+    let versions = VersionPair { environment, folders };
+    let mut report = BenchReport::default();
+    measure_packets(&versions, *pairs, &mut report)?;
+    measure_storm(&versions, *pairs, &mut report)?;
+    measure_open_flows(&versions, &mut report)?;
+    measure_failures(&versions, &mut report)?;
+    println!("\n{}", report.markdown());
+    if let Some(file) = json {
+        report.write_json(file)?;
+    }
+    Ok(report.meets_bounds())
+}
+
+impl VersionPair {
+    /// Calls `measure` with the folder of each version in turn. Returns the results of the new version, and those of the
+    /// released one.
+    fn compare<T>(&self, name: &str, rounds: usize, measure: impl Fn(&Path) -> Result<T>) -> Result<[Vec<T>; 2]> {
+        let mut results = [Vec::new(), Vec::new()];
+        for round in 0..rounds {
+            eprintln!("{name}: round {} of {rounds}", round + 1);
+            for index in [round % 2, 1 - round % 2] {
+                results[index].push(measure(&self.folders[index])?);
+            }
+        }
+        Ok(results)
+    }
+
+    /// Starts a daemon with an empty journal.
+    fn start_daemon(&self, programs: &Path, flags: &[&str]) -> Result<Daemon> {
+        let BenchEnvironment { folder, facts, .. } = &self.environment;
+        for journal in ["flows.jsonl", "flows.jsonl.1"].map(|name| folder.join(name)).iter().filter(|it| it.exists()) {
+            fs::remove_file(journal).context("cannot remove an old journal")?;
+        }
+        Daemon::start(programs, folder, FactsSource::File(facts), &[&["--scope", "all"], flags].concat())
+    }
+
+    /// Runs `tracer-lab keep-alive` from this pod.
+    fn send_requests(&self, client: &str, flags: &[&str]) -> Result<Value> {
+        self.environment.run_lab(&keep_alive_args(client, flags))
+    }
+}
+
+fn keep_alive_args<'a>(client: &'a str, flags: &[&'a str]) -> Vec<&'a str> {
+    [&["keep-alive", "--client", client, "--server", FIRST_POD], flags].concat()
+}
+
+/// Returns one of the values of each round.
+fn column<const N: usize>(rounds: &[[f64; N]], index: usize) -> Vec<f64> {
+    rounds.iter().map(|values| values[index]).collect()
+}
+
+/// Adds the rows of a figure that both versions have. Only the new version must meet the bound.
+fn add_both<const N: usize>(
+    report: &mut BenchReport,
+    (name, unit, bound): (&str, &'static str, Option<Bound>),
+    [new, released]: &[Vec<[f64; N]>; 2],
+    index: usize,
+) {
+    match bound {
+        Some(bound) => report.add_with_bound(name, unit, Figure::new(column(new, index)), bound),
+        None => report.add(name, unit, Figure::new(column(new, index))),
+    }
+    report.add("the same, released version", unit, Figure::new(column(released, index)));
+}
+
+/// Measures the run time of the programs on a later packet with the kernel's statistics, minus that of an empty program.
+fn measure_packets(versions: &VersionPair, pairs: usize, report: &mut BenchReport) -> Result<()> {
+    let _statistics = ProgramStatistics::enable()?;
+    let results = versions.compare("later packets", pairs, |programs| {
+        let measure = |flags: &[&str]| -> Result<[f64; 2]> {
+            let daemon = versions.start_daemon(programs, flags)?;
+            let time_per_run = |protocol: &[&str]| {
+                let before = read_packet_runs(daemon.pid())?;
+                versions.send_requests(BUSY_POD, &[&["--requests", REQUESTS], protocol].concat())?;
+                let after = read_packet_runs(daemon.pid())?;
+                ensure!(after.runs > before.runs, "no program ran on the packets");
+                Ok((after.nanoseconds - before.nanoseconds) / (after.runs - before.runs))
+            };
+            Ok([time_per_run(&["--opaque"])?, time_per_run(&[])?])
+        };
+        let (traced, empty) = (measure(&[])?, measure(&["--idle-probes"])?);
+        Ok([traced[0] - empty[0], traced[1] - empty[1]])
+    })?;
+    let bound = Some(Bound::AtMost(60.0));
+    add_both(report, ("later packet of an opaque protocol, above an empty program", "ns", bound), &results, 0);
+    add_both(report, ("later packet of HTTP/1, above an empty program", "ns", bound), &results, 1);
+    Ok(())
+}
+
+/// Measures the start of the daemon, and connections that are opened and closed as fast as possible.
+fn measure_storm(versions: &VersionPair, pairs: usize, report: &mut BenchReport) -> Result<()> {
+    let results = versions.compare("connect storm", pairs, |programs| {
+        let elapsed = shell::start_stopwatch();
+        let daemon = versions.start_daemon(programs, &[])?;
+        let start = elapsed() * 1e3;
+        let before = read_cpu_time(daemon.pid())?;
+        let storm = ["storm", "--connections", &STORM_CONNECTIONS.to_string(), "--address", FIRST_POD];
+        let wall = read_seconds(&versions.environment.run_lab(&storm)?, "wall")?;
+        wait_until_settled(&daemon)?;
+        let cpu = read_cpu_time(daemon.pid())?.saturating_sub(before).as_secs_f64();
+        let count = f64::from(STORM_CONNECTIONS);
+        Ok([count / wall, cpu * 1e6 / count, start])
+    })?;
+    add_both(report, ("connect storm", "connections/s", None), &results, 0);
+    let ratio = Figure::from_pairs(&column(&results[0], 0), &column(&results[1], 0), |new, released| new / released);
+    // Two runs of the same version differ by a few percent.
+    report.add_with_bound("connection rate, divided by that of the released version", "", ratio, Bound::AtLeast(0.97));
+    add_both(report, ("daemon time per connection", "us", None), &results, 1);
+    add_both(report, ("start until the daemon is ready", "ms", None), &results, 2);
+    Ok(())
+}
+
+/// Measures how the daemon's memory grows with idle HTTP/1 connections, both of whose ends are on this node.
+fn measure_open_flows(versions: &VersionPair, report: &mut BenchReport) -> Result<()> {
+    const MEASURED_CLIENTS: u32 = 4;
+    let results = versions.compare("open flows", 1, |programs| {
+        let daemon = versions.start_daemon(programs, &[])?;
+        let (mut clients, mut memory) = (Vec::new(), Vec::new());
+        // The connections of the first client are not counted, because they also fill the daemon's buffers.
+        for number in 0..=MEASURED_CLIENTS {
+            let (address, count) = (format!("10.177.0.{}", 10 + number), HELD_CONNECTIONS.to_string());
+            let flags = keep_alive_args(&address, &["--connections", &count, "--hold"]);
+            let mut command = versions.environment.lab_command(&flags);
+            command.stdin(Stdio::piped()).stdout(Stdio::piped());
+            let mut client = ChildProcess::start(command)?;
+            let output = client.child.stdout.take().context("a client without a pipe")?;
+            ensure!(BufReader::new(output).lines().next().is_some(), "a client has ended; its output is above");
+            clients.push(client);
+            // Wait for the verdict deadline.
+            (0..5).for_each(|_| pause());
+            memory.push(daemon.rss_anon()? as f64);
+        }
+        Ok([(memory[memory.len() - 1] - memory[0]) / f64::from(MEASURED_CLIENTS * HELD_CONNECTIONS)])
+    })?;
+    add_both(report, ("daemon memory per open flow", "B", Some(Bound::AtMost(512.0))), &results, 0);
+    Ok(())
+}
+
+/// Measures one pod whose requests all fail, while another pod has a single failure.
+fn measure_failures(versions: &VersionPair, report: &mut BenchReport) -> Result<()> {
+    let results = versions.compare("failing requests", 1, |programs| {
+        let daemon = versions.start_daemon(programs, &[])?;
+        let before = read_cpu_time(daemon.pid())?;
+        let (count, rate) = (FAILURES.to_string(), FAILURE_RATE.to_string());
+        let flags = ["--status", "503", "--connections", "16", "--requests", &count, "--rate", &rate];
+        let output = thread::scope(|scope| {
+            let busy = scope.spawn(|| versions.send_requests(BUSY_POD, &flags));
+            (0..10).for_each(|_| pause());
+            versions.send_requests(QUIET_POD, &["--status", "503", "--requests", "1"])?;
+            busy.join().map_err(|_| anyhow!("the thread of the requests panicked"))?
+        })?;
+        let wall = read_seconds(&output, "wall")?;
+        let load = read_cpu_time(daemon.pid())?.saturating_sub(before).as_secs_f64() / wall * 100.0;
+        // The daemon reports a failure within about 8 s.
+        (0..20).for_each(|_| pause());
+        let counted = sum_failure_counter(&daemon.metrics()?);
+        drop(daemon);
+        let reported = count_failures_by_client(&versions.environment.folder.join("flows.jsonl"))?;
+        let of = |client: &str| reported.get(client).copied().unwrap_or_default();
+        let sent = f64::from(FAILURES);
+        Ok([sent / wall, load, (of(BUSY_POD) - sent).abs(), (counted - sent - 1.0).abs(), (of(QUIET_POD) - 1.0).abs()])
+    })?;
+    let exact = Some(Bound::AtMost(0.0));
+    let rows = [
+        ("rate of failing HTTP/1 requests", "/s", Some(Bound::AtLeast(0.99 * f64::from(FAILURE_RATE)))),
+        ("load of the daemon at this rate", "% of a core", Some(Bound::AtMost(10.0))),
+        ("error of their count in the journal", "requests", exact),
+        ("error of meshtracer_failures_total", "requests", exact),
+        ("error of the count of another pod's single failure", "requests", exact),
+    ];
+    for (index, row) in rows.into_iter().enumerate() {
+        add_both(report, row, &results, index);
+    }
+    Ok(())
+}
+
+fn sum_failure_counter(metrics: &str) -> f64 {
+    let series = metrics.lines().filter(|line| line.starts_with("meshtracer_failures_total"));
+    series.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
+}
+
+/// Returns the number of failed requests in a journal, by the address of their client.
+fn count_failures_by_client(journal: &Path) -> Result<BTreeMap<String, f64>> {
+    let mut counts = BTreeMap::new();
+    for line in fs::read_to_string(journal).context("cannot read the journal")?.lines() {
+        let record: Value = serde_json::from_str(line).context("a line of the journal is not JSON")?;
+        if let Some(client) = record["client"]["ip"].as_str().filter(|_| record["scope"] == "failure") {
+            *counts.entry(client.to_owned()).or_default() += record["repeated"]["count"].as_f64().unwrap_or(1.0);
+        }
+    }
+    Ok(counts)
+}
