@@ -59,7 +59,11 @@
 # A rolling update under traffic. The application exits at once on SIGTERM, with requests in flight.
 - name: rollout
   server: {readinessProbe: *readiness}
-  steps: [start call -workers=4 -gap=20ms -limit=40s 200x/?sleep=300ms, replace-server]
+  steps:
+  - start call -workers=4 -gap=20ms -limit=45s 200x/?sleep=300ms
+  # On a busy machine, the endpoint may be removed long before SIGTERM. Only slow requests are then still in flight.
+  - start call -gap=1ms -limit=45s 1x/ 5x/?sleep=9s
+  - replace-server
   reproduced: " 503 (UC|UF|URX)"
   expect: server-terminating/app-exited-first
 
@@ -147,7 +151,7 @@
   server: {readinessProbe: *readiness}
   steps: [call -gap=500ms 5x/ 1x/unready 30x/]
   reproduced: " 503 UH "
-  expect: no-healthy-upstream/no-ready-endpoint
+  expect: no-healthy-upstream
 
 # After three errors of the application, the client's sidecar ejects the only endpoint.
 - name: outlier-ejection

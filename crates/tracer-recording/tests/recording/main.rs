@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "in a test an unwrap is an assertion with a line number")]
 
 mod aggregate;
+mod failure_tapes;
 mod failures;
 mod golden;
 mod reality;
