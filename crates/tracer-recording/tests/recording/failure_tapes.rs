@@ -43,6 +43,12 @@ scenarios! {
 /// The scenarios that only some machines can record.
 const WITHOUT_TAPE: [&str; 1] = ["oom_kill"];
 
+/// The scenarios in which the client's node sees only a client that gives up. The server's node must count them.
+const ONLY_AT_THE_SERVER: [&str; 2] = ["conntrack_lost", "mtu_black_hole"];
+
+/// The scenarios in which the client's proxy makes three attempts. The server's node cannot recognize a retry.
+const RETRIED: [&str; 2] = ["certificate_expired", "stale_endpoints"];
+
 #[test]
 fn every_scenario_has_a_test() {
     let names: BTreeSet<_> = read_scenarios().iter().map(|scenario| scenario.name.replace('-', "_")).collect();
@@ -87,8 +93,11 @@ fn check_tapes(placement: &str, test: &str, tapes: &[&str]) {
     assert!(problems().all(can_be_true), "wrong: {summary}");
     let is_named = |record: &Record| matches!(&names_of(record)[..], [name] if is_within(name, expected));
     assert!(problems().any(is_named), "{expected} is not named: {summary}");
-    assert_eq!(counts[0].values().sum::<u64>(), failed, "the client's node miscounts: {summary}");
-    assert!(counts.iter().all(|node| node.values().sum::<u64>() <= failed), "a node counts too many: {summary}");
+    let totals: Vec<u64> = counts.iter().map(|node| node.values().sum()).collect();
+    let witness = if ONLY_AT_THE_SERVER.contains(&test) { totals.len() - 1 } else { 0 };
+    assert_eq!(totals[witness], failed, "{} miscounts: {summary}", tapes[witness]);
+    let attempts = if RETRIED.contains(&test) { 3 } else { 1 };
+    assert!(totals.iter().all(|total| *total <= attempts * failed), "a node counts too many: {summary}");
 }
 
 /// Returns the records of application traffic that `why` would list. A flow's last record replaces its earlier ones.
