@@ -1,7 +1,7 @@
 //! Questions and answers of `explain`.
 
 use crate::encode::{add_details, verdict_text};
-use crate::record::json_line;
+use crate::line::json_line;
 use crate::{
     Candidate, Client, Code, Evidence, Failure, Fix, JsonLine, Origin, PatchedVerdict, Record, Server, Symptom, VERSION,
 };

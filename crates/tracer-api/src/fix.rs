@@ -5,7 +5,7 @@
 
 mod patch;
 
-use crate::record::json_line;
+use crate::line::json_line;
 use crate::{Code, JsonLine};
 use patch::ObjectPatch;
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,6 @@
 //! Answers of `impact`. The commands `impact` and `page` compute these answers in their own process, not in a daemon.
 
-use crate::record::json_line;
+use crate::line::json_line;
 use crate::{Code, Fix, JsonLine, Limitation};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};

@@ -4,7 +4,8 @@
 //! The first line is the header. Each line in the middle lists connections of one client. The last line has the total
 //! number of connections, so that a reader notices if a part is missing.
 
-use crate::record::{Client, json_line};
+use crate::line::json_line;
+use crate::record::Client;
 use crate::{Code, JsonLine, PublicCode, Record, SentPayload, Server, VERSION};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};

@@ -4,6 +4,7 @@
 //! from the engine's types. So a change in the engine cannot silently change the JSON and break a user's dashboard.
 //! Such a change breaks the build of this crate instead.
 
+mod line;
 mod record;
 mod encode;
 mod socket;
@@ -24,9 +25,10 @@ pub use impact::{
     ObjectImpact, StrictAnswer, StrictScope,
 };
 pub use inventory::{ClientConnections, ConnectionPeer, InventoryEnd, InventoryHeader, InventoryLine, SeenConnection};
+pub use line::JsonLine;
 pub use record::{
-    Candidate, Client, DroppedPackets, Evidence, FailedServer, Failure, InvalidLine, JsonLine, LOSS_TEXT, Leg, Line,
-    Loss, Record, RepeatedFlows, RevisedVerdict, SentPayload, Server, Symptom, read_line, split_time,
+    Candidate, Client, DroppedPackets, Evidence, FailedServer, Failure, InvalidLine, LOSS_TEXT, Leg, Line, Loss,
+    Record, RepeatedFlows, RevisedVerdict, SentPayload, Server, Symptom, read_line, split_time,
 };
 pub use socket::{
     Backlog, DaemonVersion, EventCount, ExportStatus, FactsStatus, Hook, IstioVersion, KubernetesEventCounts,

@@ -1,15 +1,12 @@
 //! Lines of the journal and of the live stream: records (`docs/records.md`) and notices of loss.
 
-use crate::{Code, Fix, VERSION};
+use crate::line::json_line;
+use crate::{Code, Fix, JsonLine, VERSION};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
-use std::sync::Arc;
 use tracer_istio::net::Name;
 use tracer_text::read_json;
-
-/// A line of JSON with its newline. All sinks and readers share one copy.
-pub type JsonLine = Arc<str>;
 
 /// A parsed line of the journal or of the live stream.
 #[derive(Clone, PartialEq, Debug)]
@@ -333,13 +330,6 @@ pub fn split_time(line: &[u8]) -> Option<(&[u8], &[u8])> {
     let (time, rest) = line.strip_prefix(HEAD)?.split_at_checked(TIME_LENGTH)?;
     let rest = rest.strip_prefix(br#"","#)?;
     (time.last() == Some(&b'Z') && time.first().is_some_and(u8::is_ascii_digit)).then_some((time, rest))
-}
-
-pub(crate) fn json_line(value: &impl Serialize) -> JsonLine {
-    // Serialization cannot fail: all map keys in our types are strings, and writing to a `String` never fails.
-    let mut line = serde_json::to_string(value).unwrap_or_default();
-    line.push('\n');
-    line.into()
 }
 
 /// Times in JSON: RFC 3339 in UTC, always with nine digits after the second, so that lines sort as text.

@@ -1,6 +1,7 @@
 //! The protocol of the daemon's socket: a client sends one request as a line of JSON and gets lines of JSON.
 
-use crate::record::{LOSS_TEXT, json_line};
+use crate::line::json_line;
+use crate::record::LOSS_TEXT;
 use crate::{FailedCall, JsonLine};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};

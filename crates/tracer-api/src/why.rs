@@ -1,7 +1,7 @@
 //! The answer of `mesh-tracer why`. The command builds this answer from records; it is not part of the socket's
 //! protocol.
 
-use crate::record::json_line;
+use crate::line::json_line;
 use crate::{Candidate, Code, Fix, JsonLine};
 use jiff::Timestamp;
 use serde::Serialize;
