@@ -77,13 +77,14 @@ impl FailureTracker {
             self.first_requests.sweep(event.at);
         }
         self.clues.note_socket(event, view);
-        let was_hanging = match &event.change {
+        let is_counted = match &event.change {
             SocketChange::Stalled(stall) => self.groups.update_stall(event, *stall),
             SocketChange::Closed(close) => self.groups.end_stall(event, Some(close)),
             SocketChange::Gone => self.groups.end_stall(event, None),
+            SocketChange::ConnectFailed { .. } if view.role == SocketRole::Local => self.clues.is_local_retry(event),
             _ => false,
         };
-        let Some(mut seen) = Sighting::of(event, view).filter(|_| !was_hanging) else { return };
+        let Some(mut seen) = Sighting::of(event, view).filter(|_| !is_counted) else { return };
         if view.role == SocketRole::Capture && seen.sign != Sign::StateLost {
             return;
         }

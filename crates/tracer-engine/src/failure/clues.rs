@@ -82,6 +82,8 @@ pub(super) struct ClueTable {
     last_stall: Option<Ktime>,
     /// Clients whose sidecar removes the header `x-envoy-upstream-service-time` from the answers that it forwards.
     without_relay_header: HashMap<IpAddr, Ktime>,
+    /// The time and the number of the last attempt of each sidecar's thread that its application refused.
+    refusals: HashMap<(Endpoint, u32), (Ktime, u8)>,
     pub conntrack: Option<ConntrackFull>,
 }
 
@@ -134,6 +136,19 @@ impl ClueTable {
             SocketChange::Gone => self.note_end_of_remote(event),
             _ => {}
         }
+    }
+
+    /// Notes a failed connect of a sidecar to its application. Returns whether it looks like a retry: Istio repeats such
+    /// a connect twice, from the same thread and within 75 ms.
+    pub(super) fn is_local_retry(&mut self, SocketEvent { at, socket, .. }: &SocketEvent) -> bool {
+        const ATTEMPTS: u8 = 3;
+        const BACKOFF: Duration = Duration::from_millis(100);
+        let key = (socket.remote, socket.owner.tid);
+        let earlier =
+            self.refusals.get(&key).filter(|(last, attempt)| at.since(*last) < BACKOFF && *attempt < ATTEMPTS);
+        let attempt = earlier.map_or(1, |(_, attempt)| attempt + 1);
+        insert_bounded(&mut self.refusals, key, (*at, attempt));
+        attempt > 1
     }
 
     /// Notes a failure that a client on this node saw. Also corrects what the sighting says about the header that shows
@@ -337,6 +352,7 @@ impl ClueTable {
             clients.retain(|_, client| client.open > 0 || now.since(client.closed_at) < RETENTION / 10);
             !clients.is_empty()
         });
+        self.refusals.clear();
         self.last_stall = self.last_stall.filter(|at| is_recent(*at));
         self.alive.retain(|_, at| now.since(*at) < RETENTION / 10);
     }

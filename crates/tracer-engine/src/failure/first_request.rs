@@ -256,7 +256,10 @@ fn adopt(result: &mut Classification, seen: &Sighting, Judgement { finding, mut 
 /// Returns a sighting for a flow whose verdict is that a connect failed.
 fn failed_connect(flow: &FlowView<'_>, result: &Classification, now: Ktime) -> Option<Sighting> {
     let is_plain = result.verdict.causes.is_empty();
-    result.verdict.reason.filter(|reason| is_plain && CONNECT_REASONS.contains(reason))?;
+    let is_refused = || result.evidence.iter().any(|line| line.kind == EvidenceKind::LocalRefused);
+    if !result.verdict.reason.map_or_else(is_refused, |reason| is_plain && CONNECT_REASONS.contains(&reason)) {
+        return None;
+    }
     let socket = flow.primary_socket()?;
     let failed_at = flow.legs().filter_map(|leg| leg.client.as_ref()?.failure).map(|failure| failure.at).max();
     let event = SocketEvent { at: failed_at.unwrap_or(now), socket: socket.socket, change: SocketChange::Found };
