@@ -199,12 +199,14 @@ impl ExportTasks {
 
 impl ExportCounts {
     pub fn status(&self) -> ExportStatus {
+        // A delivery changes the counts before the error. In the opposite order, the counts are never older than it.
+        let why = self.error.lock().unwrap_or_else(PoisonError::into_inner).clone();
         ExportStatus {
             collector: self.collector.clone(),
             sent: self.sent.load(Relaxed),
             lost: self.lost(),
             waiting: self.waiting.load(Relaxed),
-            why: self.error.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            why,
         }
     }
 
