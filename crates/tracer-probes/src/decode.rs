@@ -303,6 +303,14 @@ mod tests {
             Self::with_addresses(kind, (mapped([10, 244, 0, 2]), 57_282), (mapped([10, 244, 0, 3]), 9090))
         }
 
+        /// Returns the close of a socket without a dialogue.
+        fn close([opened, sent, received]: [u64; 3], flags: u32) -> Self {
+            let mut record = Self::new(kind::CLOSE);
+            record.u64(opened).u64(sent).u64(received).u32(flags).u32(0);
+            record.0.resize(size_of::<EventHeader>() + size_of::<CloseBody>(), 0);
+            record
+        }
+
         fn with_addresses(kind: u32, local: (Ipv6Addr, u16), remote: (Ipv6Addr, u16)) -> Self {
             let mut record = Self(Vec::new());
             record.u64(1_000).u64(77).u32(kind).u32(0);
@@ -357,7 +365,7 @@ mod tests {
 
     #[test]
     fn every_event_describes_the_whole_socket() {
-        let event = RecordBuilder::new(kind::CLOSE).u64(0).u64(0).u64(0).u32(0).u32(0).decode();
+        let event = RecordBuilder::close([0, 0, 0], 0).decode();
         let socket = Socket {
             cookie: Cookie(77),
             local: Endpoint::new([10, 244, 0, 2].into(), 57_282),
@@ -449,8 +457,7 @@ mod tests {
 
     #[test]
     fn a_close_shows_resets_and_the_first_fin() {
-        let close = |flags| match RecordBuilder::new(kind::CLOSE).u64(5).u64(6).u64(7).u32(flags).u32(0).decode_change()
-        {
+        let close = |flags| match RecordBuilder::close([5, 6, 7], flags).decode_change() {
             SocketChange::Closed(close) => close,
             other => panic!("{other:?}"),
         };
@@ -474,8 +481,7 @@ mod tests {
 
     #[test]
     fn trap_20_an_unseen_close_has_no_details() {
-        let mut record = RecordBuilder::new(kind::CLOSE);
-        let change = record.u64(5).u64(0).u64(0).u32(close_flags::UNSEEN).u32(0).decode_change();
+        let change = RecordBuilder::close([5, 0, 0], close_flags::UNSEEN).decode_change();
         assert_eq!(change, SocketChange::Gone);
     }
 
