@@ -147,6 +147,10 @@ impl FailureTracker {
                 adopt(result, seen, judgement);
                 return Refinement::Report;
             }
+            // The flow's candidates already list what can have ended it. A second list would contradict them.
+            Some(finding) if !is_answer && finding.reason.is_none() && may_be_rejected(&result.verdict) => {
+                return Refinement::Report;
+            }
             Some(_) => {}
         }
         if result.verdict.class == Class::Rejected {
@@ -186,6 +190,8 @@ impl FailureTracker {
             && flow.is_captured()
             && request.at < answer.at
             && result.verdict.class != Class::Rejected
+            // A server that speaks first also greets a client of another protocol.
+            && result.symptom.is_none()
             && known.len() < MAX_ENTRIES
         {
             known.insert(key, now);
@@ -209,6 +215,10 @@ fn is_open(result: &Classification, finding: Option<&Finding>) -> bool {
         }
         Some(_) => false,
     }
+}
+
+fn may_be_rejected(verdict: &Verdict) -> bool {
+    verdict.candidates.iter().any(|candidate| candidate.reason.class() == Class::Rejected)
 }
 
 /// Returns whether the verdict rests on a phrase that the application itself was seen to write.

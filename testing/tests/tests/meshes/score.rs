@@ -27,14 +27,16 @@ impl Score {
     pub(crate) fn check(&mut self, tested: &TestedCall, record: Option<&Record>) {
         self.checked.insert(tested.call.id.clone());
         let Some(record) = record else { return self.add_wrong(tested, "no record", None) };
-        let ExpectedVerdict { class, reason, causes, security, accepted: _, symptom } = &tested.call.truth;
+        let ExpectedVerdict { class, reason, causes, security, accepted, symptom } = &tested.call.truth;
+        let is_app_error = *accepted && tested.result.status.is_some_and(|status| status >= 500);
+        let symptom = symptom.as_deref().or(is_app_error.then_some("application-error"));
         if record.class != *class || record.reason.as_deref() != Some(reason) {
             self.add_wrong(tested, "unexpected verdict", Some(record));
         } else if !causes.is_empty() && !causes.iter().any(|cause| record.cause.as_deref() == Some(cause)) {
             self.add_wrong(tested, "unexpected cause", Some(record));
         } else if security.as_ref().is_some_and(|security| record.security != *security) {
             self.add_wrong(tested, "unexpected security", Some(record));
-        } else if record.symptom.as_ref().map(|symptom| &*symptom.code) != symptom.as_deref() {
+        } else if record.symptom.as_ref().map(|symptom| &*symptom.code) != symptom {
             self.add_wrong(tested, "unexpected symptom", Some(record));
         } else {
             self.right += 1;

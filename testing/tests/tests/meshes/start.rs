@@ -89,6 +89,14 @@ fn check_records(calls: &[TestedCall], records: &[Record], score: &mut Score) ->
         if record.reason.as_deref() == Some("facts-contradict-evidence") && record.evidence.iter().any(uncaptured) {
             continue;
         }
+        // A daemon that has missed the start of a call can still see its failure, on the connections of the proxies.
+        let has_failed = |tested: &TestedCall| {
+            tested.call.request.to == (record.server.ip, record.server.port).into()
+                && record.reason.as_deref() == Some(&tested.call.truth.reason)
+        };
+        if record.scope == "failure" && calls.iter().any(has_failed) {
+            continue;
+        }
         let Some(tested) = calls.iter().find(|tested| tested.has_record(record)) else {
             invented.push(format!("no call: {record:?}"));
             continue;

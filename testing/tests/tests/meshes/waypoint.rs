@@ -27,7 +27,7 @@ const DESTINATIONS: [&str; 4] = ["web-0", "next-0", "solo-0", "plain-0"];
 const TO_PLAIN_POD: &str = "source: waypoint-0 to plain-0:8080, from-gateway, none";
 
 /// The distinct records of a node that has the destinations, but not the clients.
-const ARRIVALS: [&str; 12] = [
+const ARRIVALS: [&str; 13] = [
     "destination: waypoint-0 to web-0:8080, from-gateway, mutual-tls",
     "destination: waypoint-0 to web-0:9000, from-gateway, mutual-tls",
     "destination: waypoint-0 to web-0:2525, from-gateway, mutual-tls",
@@ -36,6 +36,8 @@ const ARRIVALS: [&str; 12] = [
     "destination: waypoint-0 to next-0:8080, from-gateway, mutual-tls",
     "destination: for-pods-0 to solo-0:8080, from-gateway, mutual-tls",
     "destination: for-pods-0 to solo-0:9000, from-gateway, mutual-tls",
+    // The failure of the call `http-app-503`.
+    "destination: waypoint-0 to web-0:8080, application-error",
     // The call `denied-tcp` causes this record. On a TCP port, the waypoint connects to the destination before it
     // checks its policies. The waypoint then denies the call, and sends nothing on that connection.
     "destination: waypoint-0 to web-0:9000, no-payload, unknown",
@@ -51,7 +53,13 @@ fn calls_have_their_verdicts_on_every_node() {
     // `PROXY_DISCOVERY`). To let this time pass, `calls.jsonl` begins with 16 calls that reach no application. At one
     // call every 150 ms, they take more than two seconds.
     let interval = Duration::from_millis(150);
-    let run = MeshRun::with("waypoint", "waypoint", &MeshOptions::default(), interval, |mesh| mesh.calls().to_vec());
+    let mut run =
+        MeshRun::with("waypoint", "waypoint", &MeshOptions::default(), interval, |mesh| mesh.calls().to_vec());
+    // Alone, this call stalls. Here its client sends `auto-http` to the same address, so it looks like an unused
+    // connection of a pool.
+    let unused = &mut run.calls.iter_mut().find(|tested| tested.call.id == "auto-silent").unwrap().call.truth;
+    (unused.class, unused.reason) = ("undetermined".to_owned(), "no-payload".to_owned());
+    (unused.causes, unused.security) = (Vec::new(), None);
     let hidden_from_source = [&NOT_LISTENING[..], &[WITHOUT_POD]].concat();
     let all = replay(&run, &[&CLIENTS, &WAYPOINTS, &DESTINATIONS]);
     let source = replay(&run, &[&CLIENTS]);
@@ -89,14 +97,21 @@ fn replay(run: &MeshRun, pods: &[&[&str]]) -> Vec<Record> {
     records
 }
 
-/// Checks that each call has exactly one record, with the expected verdict. `hidden` has the IDs of the calls whose
+/// Checks that each call has exactly one flow record, with the expected verdict. `hidden` has the IDs of the calls whose
 /// failure this node cannot explain. For these calls, it is enough that the expected verdict is among the candidates.
 fn score(run: &MeshRun, perspective: &str, records: &[Record], hidden: &[&str]) -> Score {
     let mut score = Score::new("waypoint", perspective);
     for tested in &run.calls {
-        let own: Vec<_> = records.iter().filter(|record| tested.has_record(record)).collect();
+        let own = records.iter().filter(|record| tested.has_record(record));
+        let (failures, own): (Vec<_>, Vec<_>) = own.partition(|record| record.scope == "failure");
         assert!(own.len() <= 1, "{perspective}: {} has several records: {own:#?}", tested.call.id);
+        // An error status that the flow's verdict does not stand for has a record of its own.
+        let is_counted = own.iter().any(|flow| flow.class == "rejected" || flow.symptom.is_some());
+        let expected = tested.result.status.filter(|status| *status >= 500 && !is_counted);
+        let statuses: Vec<_> = failures.iter().map(|record| record.failure.as_ref()?.status).collect();
+        assert_eq!(statuses, Vec::from_iter(expected.map(Some)), "{perspective}: {}: {failures:#?}", tested.call.id);
         match own.first() {
+            Some(record) if expected.is_some() => score.check_not_wrong(tested, record),
             Some(record) if hidden.contains(&tested.call.id.as_str()) => score.check_not_wrong(tested, record),
             record => score.check(tested, record.copied()),
         }
@@ -107,5 +122,8 @@ fn score(run: &MeshRun, perspective: &str, records: &[Record], hidden: &[&str]) 
 fn describe(record: &Record) -> String {
     let Record { reporter, client, server, reason, security, .. } = record;
     let [from, to] = [&client.pod, &server.pod].map(|pod| pod.as_deref().unwrap_or("no pod"));
+    if let Some(symptom) = record.symptom.as_ref().filter(|_| record.scope == "failure") {
+        return format!("{reporter}: {from} to {to}:{}, {}", server.port, symptom.code);
+    }
     format!("{reporter}: {from} to {to}:{}, {}, {security}", server.port, reason.as_deref().unwrap_or("no reason"))
 }
