@@ -9,6 +9,7 @@ use aya_ebpf::programs::SkBuffContext;
 use tracer_common::dialogue::{AnswerBody, Dialogue, UNKNOWN_TICKS, protocol};
 use tracer_common::{Event, MAX_FIRST_BYTES, direction, kind};
 
+use crate::dialogue::ticks_since;
 use crate::live_sockets::TrackedSocket;
 use crate::packet::{ReadPacket, TcpSegment};
 use crate::ring::{self, EventContext};
@@ -135,7 +136,7 @@ pub fn follow_http1(payload: &Payload<'_>, socket: &mut TrackedSocket) {
         100 | 102..200 => {}
         _ => {
             if status >= 400 {
-                let waited = payload.now.wrapping_sub(socket.reader.asked_at);
+                let waited = ticks_since(socket.reader.asked_at, payload.now);
                 if payload.segment.length <= SHORT_ANSWER as u32 {
                     payload.emit::<SHORT_ANSWER>(socket, 0, status, waited);
                 } else {
@@ -378,5 +379,5 @@ fn stream_age(payload: &Payload<'_>, cookie: u64, stream: u32, ends: bool) -> Op
         // SAFETY: as above.
         unsafe { entry.write_volatile(tag) };
     }
-    (value as u32 != 0).then(|| payload.now.wrapping_sub(value as u32))
+    (value as u32 != 0).then(|| ticks_since(value as u32, payload.now))
 }

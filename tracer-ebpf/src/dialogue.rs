@@ -1,7 +1,7 @@
 //! Follows a connection after its first bytes: who spoke when, who closed first, and whether payload missed a closing
 //! peer. This runs for every packet with payload, so it reads payload only where a protocol or a message can begin.
 
-use aya_ebpf::helpers::generated::bpf_ktime_get_coarse_ns;
+use aya_ebpf::helpers::generated::bpf_jiffies64;
 use aya_ebpf::programs::SkBuffContext;
 use tracer_common::dialogue::{Dialogue, TICK_SHIFT, crossing, protocol};
 use tracer_common::direction::{RECEIVED, SENT};
@@ -9,12 +9,29 @@ use tracer_common::direction::{RECEIVED, SENT};
 use crate::answers;
 use crate::live_sockets::TrackedSocket;
 use crate::packet::{ReadPacket, TcpSegment, starts_http2};
+use crate::ring::{self, SharedWord};
 
-/// Returns the time in ticks, never 0. The coarse clock lags by up to one jiffy, but costs no access to the hardware.
+/// The last reading of the clock: the time in ticks in the upper half, and its jiffy in the lower half.
+static CLOCK: SharedWord = SharedWord::new(0);
+
+/// Returns the time in ticks, never 0. It lags by up to one jiffy, because the clock is read once per jiffy. Even the
+/// kernel's coarse clock needs a call for each packet, whereas the verifier replaces `bpf_jiffies64` by a load.
 #[inline(always)]
 fn coarse_ticks() -> u32 {
     // SAFETY: a helper without arguments.
-    to_ticks(unsafe { bpf_ktime_get_coarse_ns() })
+    let (jiffy, last) = (unsafe { bpf_jiffies64() } as u32, CLOCK.read());
+    if last as u32 == jiffy && last != 0 {
+        return (last >> 32) as u32;
+    }
+    let now = to_ticks(ring::now());
+    CLOCK.write(u64::from(now) << 32 | u64::from(jiffy));
+    now
+}
+
+/// Returns the ticks between two times. If two CPUs read the clock in the same jiffy, `now` can be the earlier one.
+#[inline(always)]
+pub fn ticks_since(earlier: u32, now: u32) -> u32 {
+    now.wrapping_sub(earlier).cast_signed().max(0).cast_unsigned()
 }
 
 #[inline(always)]
@@ -66,7 +83,7 @@ fn note_turn(dialogue: &mut Dialogue, length: u32, direction: u32, now: u32) -> 
     let (index, speaker) = ((direction & 1) as usize, direction as u8 + 1);
     let begins_turn = dialogue.speaker != speaker;
     if begins_turn {
-        dialogue.pause = if dialogue.spoke_at == 0 { 0 } else { now.wrapping_sub(dialogue.spoke_at) };
+        dialogue.pause = if dialogue.spoke_at == 0 { 0 } else { ticks_since(dialogue.spoke_at, now) };
         dialogue.speaker = speaker;
         dialogue.turn_at = now;
         dialogue.turn_bytes = 0;
@@ -134,7 +151,7 @@ pub fn follow_fin(socket: &mut TrackedSocket, segment: TcpSegment, direction: u3
     let now = coarse_ticks();
     dialogue.fin_direction = direction as u8 + 1;
     dialogue.fin_at = now;
-    dialogue.pause_before_fin = if dialogue.spoke_at == 0 { 0 } else { now.wrapping_sub(dialogue.spoke_at) };
+    dialogue.pause_before_fin = if dialogue.spoke_at == 0 { 0 } else { ticks_since(dialogue.spoke_at, now) };
     let unacknowledged = socket.reader.expected[SENT as usize].wrapping_sub(segment.acknowledgement) as i32;
     if direction == RECEIVED && dialogue.speaker == SENT as u8 + 1 && unacknowledged > 0 {
         dialogue.crossing = crossing::UNACKNOWLEDGED;

@@ -203,7 +203,7 @@ const KFREE_SKB: Hook = Hook {
 /// The first payload shows the protocol, the host and the kind of TLS. The program is attached to the root of cgroup2,
 /// so it sees every socket of the node. It also sees the last ACK of a client's handshake. If the kernel skipped
 /// `inet_sock_set_state` for that connect, this program reports the connect instead. Of later payload, it reports
-/// only error answers. Needs CAP_NET_ADMIN and the host's cgroup2. Since 4.10; with the coarse clock since 5.11.
+/// only error answers. Needs CAP_NET_ADMIN and the host's cgroup2. Since 4.10; with `bpf_jiffies64` since 5.6.
 const FIRST_BYTES_SENT: Hook = Hook {
     name: "cgroup_skb/egress",
     program: "first_bytes_sent",
