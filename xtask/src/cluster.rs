@@ -33,7 +33,7 @@ pub(crate) enum ClusterContent {
     MeshAndWorkloads,
 }
 
-#[derive(clap::Args)]
+#[derive(clap::Args, Default)]
 #[command(disable_help_flag = true)]
 pub(crate) struct FailureTestArgs {
     /// Use the running cluster of this kubeconfig, instead of a new one
@@ -42,14 +42,6 @@ pub(crate) struct FailureTestArgs {
     /// The flags and the names of scenarios. --help lists the flags
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     flags: Vec<String>,
-}
-
-impl FailureTestArgs {
-    /// Returns the arguments of `cargo xtask test --only failures`. The lab's nodes share a kernel, so `why` is only
-    /// reliable with both pods on one node.
-    pub(crate) fn on_one_node() -> Self {
-        Self { kubeconfig: None, flags: vec!["--same-node".to_owned()] }
-    }
 }
 
 /// Starts a cluster, prints how to use it, and leaves it running. Returns its kubeconfig.

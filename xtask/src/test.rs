@@ -96,7 +96,7 @@ impl TestPart {
                 self.run_ignored_tests(workspace, &[Part::Store], "--test=cluster")
             }
             Self::Istio => cluster::run_istio_tests(workspace),
-            Self::Failures => cluster::run_failure_tests(workspace, &cluster::FailureTestArgs::on_one_node()),
+            Self::Failures => cluster::run_failure_tests(workspace, &cluster::FailureTestArgs::default()),
             Self::Fuzz => fuzz::fuzz_decoders(workspace, FUZZ_SECONDS, None),
             Self::Clients => as_one_test(release::test_clients),
             Self::Install => as_one_test(release::test_installation),

@@ -10,7 +10,7 @@ use crate::scenario::Scenario;
 pub(crate) fn grade_answers(scenario: &Scenario, failed: u64, answers: &[Vec<Value>; 2]) -> Result<String> {
     let [client, server] = answers.each_ref().map(|problems| describe_all(problems));
     let summary = format!("{failed} requests failed; client: {client}; server: {server}");
-    let problems = || answers.iter().flatten();
+    let problems = || answers.iter().flatten().filter(|problem| !is_only_route_unknown(problem));
     let Some(expected) = &scenario.expect else {
         ensure!(problems().next().is_none(), "false alarm: {summary}");
         return Ok(summary);
@@ -20,6 +20,16 @@ pub(crate) fn grade_answers(scenario: &Scenario, failed: u64, answers: &[Vec<Val
     let is_named = problems().filter_map(name_of).any(|name| is_within(&name, expected));
     ensure!(is_named, "{expected} is not named: {summary}");
     Ok(summary)
+}
+
+/// Returns whether a problem stands for flows whose route is unknown, without a sign that they failed. The server's node
+/// cannot tell which route led to a further connection of the client's proxy.
+fn is_only_route_unknown(problem: &Value) -> bool {
+    let mut candidates = problem["candidates"].as_array().into_iter().flatten();
+    problem["class"] == "undetermined"
+        && problem["scope"] == "flow"
+        && name_of(problem).is_none()
+        && candidates.all(|candidate| candidate["class"] != "rejected")
 }
 
 /// Returns `SYMPTOM`, `REASON` or `REASON/CAUSE`.
@@ -97,5 +107,12 @@ mod tests {
             assert!(!passes(None, &[&wrong]), "{wrong}");
         }
         assert!(passes(None, &[]));
+    }
+
+    #[test]
+    fn an_unknown_route_is_no_alarm_unless_it_may_be_rejected() {
+        let with = |class| json!({ "class": "undetermined", "scope": "flow", "candidates": [{ "class": "mesh-routed" }, { "class": class }] });
+        assert!(passes(None, &[&with("mesh-routed")]));
+        assert!(!passes(None, &[&with("rejected")]));
     }
 }
