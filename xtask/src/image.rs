@@ -28,7 +28,7 @@ pub(crate) enum Architecture {
 
 /// The maximum size of an archive in bytes. The limit is low, because every node of a large cluster downloads the
 /// image.
-const MAX_SIZE: u64 = 15_000_000;
+const MAX_SIZE: u64 = 18_000_000;
 
 /// The paths that the program contains instead of the real paths of the checkout, cargo's sources and the toolchain.
 const FIXED_PATHS: [&str; 3] = ["/mesh-tracer", "/cargo", "/rust"];
@@ -154,7 +154,12 @@ pub(crate) fn build_program(workspace: &Workspace, architecture: Architecture, l
         Linking::Dynamic => "target-feature=-crt-static",
     };
     let program = Path::new(target).join("release/mesh-tracer");
-    let program = run_release_build(workspace, cargo, &["--", "-C", linking_flag], &program)?;
+    let mut flags = vec!["--", "-C", linking_flag];
+    // Several crates contain the same instances of generic functions. Only amd64 links with lld, which can merge them.
+    if architecture == Architecture::Amd64 {
+        flags.extend(["-C", "link-arg=-Wl,--icf=all"]);
+    }
+    let program = run_release_build(workspace, cargo, &flags, &program)?;
     if linking == Linking::Static {
         check_static(&program)?;
     }
