@@ -129,7 +129,7 @@ impl TcpSegment {
     /// Copies the payload, up to N bytes. Returns the number of bytes, or `None` if the helper failed.
     ///
     /// # Safety
-    /// `to` must have room for N bytes.
+    /// `to` must have room for N bytes, and be aligned to four bytes.
     #[inline(always)]
     pub unsafe fn copy<const N: usize>(self, ctx: &SkBuffContext, to: *mut c_void) -> Option<u32> {
         let length = if self.length > N as u32 { N as u32 } else { self.length };
@@ -138,13 +138,22 @@ impl TcpSegment {
         //
         // Before Linux 6.8, the verifier learns nothing from a comparison with 0. So the code checks only that
         // `length - 1` is below N. This excludes 0 too, because `0 - 1` wraps around to a huge number.
-        let last = length.wrapping_sub(1);
-        // SAFETY: a value on the stack.
-        let last = unsafe { core::ptr::read_volatile(&raw const last) };
+        //
+        // The value passes through `to`. On the stack, the verifier would trace it back to its origins, and check the
+        // program again for each of their ranges.
+        let place = to.cast::<u32>();
+        // SAFETY: the caller's promise.
+        let last = unsafe {
+            place.write_volatile(length.wrapping_sub(1));
+            place.read_volatile()
+        };
         if last >= N as u32 {
             return None;
         }
-        let length = last + 1;
+        // LLVM may copy the value before the check, and Linux 6.1 does not apply the check to the copy. A mask on a new
+        // read needs no check.
+        // SAFETY: as above.
+        let length = 1 + if N.is_power_of_two() { (unsafe { place.read_volatile() }) & (N as u32 - 1) } else { last };
         // SAFETY: the caller's promise; the verifier checks the bound too.
         let status = unsafe { bpf_skb_load_bytes(ctx.as_ptr(), self.offset, to, length) };
         (status == 0).then_some(length)
