@@ -9,7 +9,6 @@ use aya_ebpf::programs::SkBuffContext;
 use tracer_common::dialogue::{AnswerBody, Dialogue, UNKNOWN_TICKS, protocol};
 use tracer_common::{Event, MAX_FIRST_BYTES, direction, kind};
 
-use crate::dialogue::ticks_since;
 use crate::live_sockets::TrackedSocket;
 use crate::packet::{ReadPacket, TcpSegment};
 use crate::ring::{self, EventContext};
@@ -41,6 +40,12 @@ const SHORT_ANSWER: usize = 512;
 /// The length of `HTTP/1.1 200`.
 const STATUS_LINE: u8 = 12;
 const HTTP1_PREFIX: u64 = u64::from_le_bytes(*b"HTTP/1.\0");
+
+/// Returns the ticks between two times. If two CPUs read the clock in the same jiffy, `now` can be the earlier one.
+#[inline(always)]
+pub fn ticks_since(earlier: u32, now: u32) -> u32 {
+    now.wrapping_sub(earlier).cast_signed().max(0).cast_unsigned()
+}
 
 /// Returns whether these four bytes begin a request.
 #[inline(always)]

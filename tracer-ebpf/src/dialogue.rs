@@ -6,7 +6,7 @@ use aya_ebpf::programs::SkBuffContext;
 use tracer_common::dialogue::{Dialogue, TICK_SHIFT, crossing, protocol};
 use tracer_common::direction::{RECEIVED, SENT};
 
-use crate::answers;
+use crate::answers::{self, ticks_since};
 use crate::live_sockets::TrackedSocket;
 use crate::packet::{ReadPacket, TcpSegment, starts_http2};
 use crate::ring::{self, SharedWord};
@@ -26,12 +26,6 @@ fn coarse_ticks() -> u32 {
     let now = to_ticks(ring::now());
     CLOCK.write(u64::from(now) << 32 | u64::from(jiffy));
     now
-}
-
-/// Returns the ticks between two times. If two CPUs read the clock in the same jiffy, `now` can be the earlier one.
-#[inline(always)]
-pub fn ticks_since(earlier: u32, now: u32) -> u32 {
-    now.wrapping_sub(earlier).cast_signed().max(0).cast_unsigned()
 }
 
 #[inline(always)]
