@@ -50,18 +50,18 @@ pub fn ticks_since(earlier: u32, now: u32) -> u32 {
 /// Returns whether these four bytes begin a request.
 #[inline(always)]
 pub fn is_method(start: [u8; 4]) -> bool {
-    const fn word(bytes: &[u8; 4]) -> u32 {
-        u32::from_ne_bytes(*bytes)
+    const fn word(bytes: [u8; 4]) -> u32 {
+        u32::from_ne_bytes(bytes)
     }
     let start = u32::from_ne_bytes(start);
-    start == word(b"GET ")
-        || start == word(b"POST")
-        || start == word(b"PUT ")
-        || start == word(b"DELE")
-        || start == word(b"HEAD")
-        || start == word(b"OPTI")
-        || start == word(b"PATC")
-        || start == word(b"CONN")
+    start == word(*b"GET ")
+        || start == word(*b"POST")
+        || start == word(*b"PUT ")
+        || start == word(*b"DELE")
+        || start == word(*b"HEAD")
+        || start == word(*b"OPTI")
+        || start == word(*b"PATC")
+        || start == word(*b"CONN")
 }
 
 #[inline(always)]
@@ -171,6 +171,7 @@ fn note_request(payload: &Payload<'_>, socket: &mut TrackedSocket) {
 }
 
 /// Returns the status at the start of the payload, or 0 if no status line begins there.
+#[expect(clippy::many_single_char_names, reason = "each name is one byte of the status line")]
 #[inline(always)]
 fn read_status(payload: &Payload<'_>) -> u16 {
     let Some([a, b, c, d, e, f, g, _, space, x, y, z]) = payload.ctx.read_bytes::<12>(payload.segment.offset) else {
@@ -277,14 +278,14 @@ pub fn follow_http2(payload: &Payload<'_>, socket: &mut TrackedSocket) {
 /// Reads a frame header. If the frames' boundaries were lost, only a header that fits the connection well counts.
 #[inline(always)]
 fn read_frame(payload: &Payload<'_>, socket: &TrackedSocket, at: u32, index: usize) -> Option<Frame> {
+    /// How far a stream's number may be from the latest known one.
+    const NEAR: u32 = 4096;
     let [a, b, c, kind, flags, s0, s1, s2, s3] = payload.ctx.read_bytes(payload.segment.offset + at)?;
     let frame =
         Frame { length: u32::from_be_bytes([0, a, b, c]), kind, flags, stream: u32::from_be_bytes([s0, s1, s2, s3]) };
     if socket.reader.has_lost_frames[index] == 0 {
         return (s0 < 0x80).then_some(frame);
     }
-    /// How far a stream's number may be from the latest known one.
-    const NEAR: u32 = 4096;
     let last = socket.reader.last_stream;
     let is_near = last == 0 || frame.stream.wrapping_sub(last).wrapping_add(NEAR) < 2 * NEAR;
     let fits = match kind {
