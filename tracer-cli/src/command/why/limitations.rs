@@ -51,7 +51,8 @@ pub(super) fn find_limitations(
         limitations.push(limitation(
             "status",
             "a recording does not show whether all hooks were attached and all facts were up to date; `mesh-tracer \
-             status` shows this for a running daemon",
+             status` shows this for a running daemon. A recording of an older daemon lacks the \
+             failures of later requests",
         ));
     }
     limitations
