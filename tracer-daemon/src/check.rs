@@ -12,9 +12,6 @@ use tracer_program::exit::{CommandAnswer, CommandError};
 use tracer_system::process;
 
 const BTF: &str = "/sys/kernel/btf/vmlinux";
-/// The oldest supported kernel. The probes call `bpf_get_socket_cookie`, which eBPF tracing programs can use since
-/// Linux 5.12. The first long-term kernel after 5.12 is 5.15.
-const MIN_KERNEL: (u32, u32) = (5, 15);
 /// The capabilities that tracing needs, each with its name, number and purpose.
 const CAPABILITIES: [(&str, u32, &str); 3] = [
     ("CAP_BPF", 39, "load the probes"),
@@ -83,10 +80,11 @@ fn show(requirements: &[Requirement], out: &mut (impl Write + ?Sized)) -> io::Re
 /// Checks all requirements. In the result, each requirement comes after those that it depends on.
 fn check_all(options: &CheckOptions) -> Vec<Requirement> {
     let CheckOptions { cgroup2, node, facts } = options;
-    let mut all =
-        vec![check_kernel(&process::kernel_release()), check_btf(Path::new(BTF)), check_cgroup2(cgroup2.as_deref())];
+    let hooks = check_hooks(cgroup2.clone());
+    let kernel = check_kernel(&process::kernel_release(), &hooks);
+    let mut all = vec![kernel, check_btf(Path::new(BTF)), check_cgroup2(cgroup2.as_deref())];
     all.extend(check_capabilities(&fs::read_to_string("/proc/self/status").unwrap_or_default()));
-    all.extend(check_hooks(cgroup2.clone()));
+    all.extend(hooks);
     all.extend(check_facts(facts, node));
     all
 }
@@ -95,14 +93,13 @@ fn requirement(name: impl Into<String>, state: RequirementState, details: impl D
     Requirement { name: name.into(), state, details: format!("{details}") }
 }
 
-fn check_kernel(release: &str) -> Requirement {
-    let mut numbers = release.split(['.', '-']).map_while(|part| part.parse::<u32>().ok());
-    let version = numbers.next().zip(numbers.next());
-    let state = match version {
-        Some(version) if version >= MIN_KERNEL => RequirementState::Met,
-        _ => RequirementState::Unmet { fix: format!("use Linux {}.{} or later", MIN_KERNEL.0, MIN_KERNEL.1) },
-    };
-    requirement("kernel", state, release)
+/// Judges the kernel by whether the probes load, because distributions add newer eBPF features to an old version. If the
+/// probes do not load, the line of the hooks names the cause.
+fn check_kernel(release: &str, hooks: &[Requirement]) -> Requirement {
+    if hooks.iter().any(|hook| matches!(hook.state, RequirementState::Unmet { .. })) {
+        return requirement("kernel", RequirementState::Skipped, format_args!("{release}: the probes did not load"));
+    }
+    requirement("kernel", RequirementState::Met, release)
 }
 
 fn check_btf(path: &Path) -> Requirement {
@@ -254,12 +251,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requires_a_kernel_version() {
-        for (release, is_supported) in
-            [("6.18.0-1-amd64", true), ("5.15.0", true), ("5.14.21-150500", false), ("4.18.0", false), ("odd", false)]
-        {
-            assert_eq!(check_kernel(release).state == RequirementState::Met, is_supported, "{release}");
-        }
+    fn judges_the_kernel_by_its_hooks() {
+        let hook = |state| [requirement("hook", state, "")];
+        assert_eq!(check_kernel("5.14.0-570.el9_6.x86_64", &hook(RequirementState::Met)).state, RequirementState::Met);
+        let refused = hook(RequirementState::Unmet { fix: String::new() });
+        assert_eq!(check_kernel("6.18.0-1-amd64", &refused).state, RequirementState::Skipped);
     }
 
     #[test]

@@ -12,7 +12,7 @@ use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 use std::{fs, thread};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use crate::setup::kernel::KernelPackage;
 use crate::setup::{self, KernelSeries, Part};
@@ -29,6 +29,8 @@ struct GuestKernel {
     kernel: KernelPackage,
     /// The arguments of the program that the guest runs. Without arguments, the test program runs all tests.
     args: Vec<String>,
+    /// Further arguments of the kernel.
+    boot_args: &'static str,
 }
 
 /// The test program's arguments on Linux 5.10. They select a single test, which checks that mesh-tracer refuses such an
@@ -44,7 +46,7 @@ fn fetch_kernels(workspace: &Workspace, series: &[KernelSeries]) -> Result<Vec<G
             .installed_kernel(workspace)
             .with_context(|| format!("cannot find a kernel of series {} after its installation", series.name()))?;
         let args = if *series == KernelSeries::V5_10 { REFUSAL_TEST.map(str::to_owned).to_vec() } else { Vec::new() };
-        kernels.push(GuestKernel { label: series.name().to_owned(), kernel, args });
+        kernels.push(GuestKernel { label: series.name().to_owned(), kernel, args, boot_args: "" });
     }
     Ok(kernels)
 }
@@ -62,7 +64,7 @@ fn unpack_kernel(debs: &[PathBuf], folder: &Path) -> Result<GuestKernel> {
     }
     let kernel = KernelPackage::collect(&unpacked, &arranged)?;
     let version = kernel.release.split(['-', '+']).next().unwrap_or_default();
-    Ok(GuestKernel { label: version.to_owned(), kernel, args: Vec::new() })
+    Ok(GuestKernel { label: version.to_owned(), kernel, args: Vec::new(), boot_args: "" })
 }
 
 /// The options of `cargo xtask vm`.
@@ -140,6 +142,28 @@ pub(crate) fn run_kernel_tests(workspace: &Workspace) -> Result<Tally> {
     for run in GuestJob::for_tests(workspace, &built)?.run_on_kernels(&kernels) {
         run.report(&mut tally);
     }
+    tally += test_lockdown(workspace, &KernelSeries::SUPPORTED)?;
+    Ok(tally)
+}
+
+/// Boots each kernel with a lockdown that forbids the probes. `mesh-tracer check` must name it as the cause.
+pub(crate) fn test_lockdown(workspace: &Workspace, series: &[KernelSeries]) -> Result<Tally> {
+    setup::ensure(workspace, &Part::VM)?;
+    let built = test_programs::build_tests(workspace, "--test=kernel")?;
+    let mut kernels = fetch_kernels(workspace, series)?;
+    for kernel in &mut kernels {
+        (kernel.args, kernel.boot_args) = (vec!["check".to_owned()], "lockdown=confidentiality");
+    }
+    let job = GuestJob::new(workspace, &built, "mesh-tracer check", built.program("mesh-tracer")?, false)?;
+    let mut tally = Tally::default();
+    for KernelRun { release, outcome, seconds: _ } in job.run_on_kernels(&kernels) {
+        tally.run_item(&format!("Linux {release} with lockdown"), || {
+            outcome?;
+            let report = fs::read_to_string(job.folder.join(&release).join(guest::REPORT_FILE))?;
+            ensure!(report.contains("boot with lockdown=integrity"), "`check` does not name the lockdown");
+            Ok(String::new())
+        });
+    }
     Ok(tally)
 }
 
@@ -175,7 +199,7 @@ impl<'a> GuestJob<'a> {
         results.into_iter().map(|(_, run)| run).collect()
     }
 
-    fn run_on_kernel(&self, GuestKernel { label, kernel, args }: &GuestKernel) -> KernelRun {
+    fn run_on_kernel(&self, GuestKernel { label, kernel, args, boot_args }: &GuestKernel) -> KernelRun {
         let elapsed = shell::start_stopwatch();
         let boot = || {
             let folder = self.folder.join(&kernel.release);
@@ -183,7 +207,7 @@ impl<'a> GuestJob<'a> {
             let program = GuestProgram { name: self.name, path: self.program, args };
             let programs = [program];
             let initramfs = self.userland.archive(kernel, &programs)?;
-            let guest = Guest { label, image: &kernel.image(), folder: &folder, are_tests: self.is_test };
+            let guest = Guest { label, image: &kernel.image(), boot_args, folder: &folder, are_tests: self.is_test };
             guest.run(&initramfs, programs.len())
         };
         KernelRun { release: kernel.release.clone(), outcome: boot(), seconds: elapsed() }

@@ -51,10 +51,14 @@ impl ProbeError {
 
 /// Chooses a fix from the kernel's own message, the known restrictions of this process and the kernel's release.
 ///
-/// With lockdown=confidentiality, eBPF programs cannot call the helper that reads the kernel's memory. The verifier
-/// then reports that the program cannot use this helper.
+/// With lockdown=confidentiality, eBPF programs cannot call the helpers that read the kernel's memory. The verifier
+/// then reports that the program cannot use such a helper. Before Linux 6.9, it calls the helper unknown. A kernel
+/// without lockdown has `bpf_probe_read`, and since Linux 5.5 also `bpf_probe_read_kernel`.
 fn suggest_fix(why: &str, restrictions: &[&str], release: &str) -> String {
-    if why.contains("cannot use helper bpf_probe_read") {
+    let is_helper_hidden = why.contains("cannot use helper bpf_probe_read")
+        || why.contains("unknown func bpf_probe_read#")
+        || (why.contains("unknown func bpf_probe_read_kernel") && parse_version(release) >= (5, 5));
+    if is_helper_hidden || restrictions.contains(&LOCKDOWN) {
         return "boot with lockdown=integrity or none, because lockdown=confidentiality hides the kernel's memory"
             .to_owned();
     }
@@ -78,10 +82,16 @@ fn suggest_fix(why: &str, restrictions: &[&str], release: &str) -> String {
 /// Suggests a newer kernel if `release` is too old. For a supported release, suggests `other_fix`.
 fn suggest_upgrade_or(release: &str, other_fix: &str) -> String {
     if parse_version(release) < (5, 15) {
+        // RHEL 9 keeps the number 5.14, and gets newer eBPF features with each minor release.
+        if release.contains(".el9") {
+            return format!("update to the latest minor release of RHEL 9; if {release} is the latest, {other_fix}");
+        }
         return "use Linux 5.15 or later".to_owned();
     }
     format!("Linux {release} is new enough, so {other_fix}")
 }
+
+const LOCKDOWN: &str = "lockdown=confidentiality";
 
 const NET_ADMIN: (u32, &str) = (12, "NET_ADMIN");
 const SYS_ADMIN: (u32, &str) = (21, "SYS_ADMIN");
@@ -126,6 +136,10 @@ fn find_restrictions() -> Vec<&'static str> {
     if has_seccomp_filter(&status) {
         found.push("a seccomp filter");
     }
+    // A container usually lacks this file. The verifier's message shows the lockdown there.
+    if fs::read_to_string("/sys/kernel/security/lockdown").is_ok_and(|modes| modes.contains("[confidentiality]")) {
+        found.push(LOCKDOWN);
+    }
     found
 }
 
@@ -159,6 +173,9 @@ mod tests {
     fn suggests_a_fix_for_each_kind_of_refusal() {
         let locked = "EINVAL (Invalid argument); verifier: program of this type cannot use helper bpf_probe_read#4";
         assert!(suggest_fix(locked, &[], "6.12.0").contains("lockdown=integrity"));
+        let locked = "EINVAL (Invalid argument); verifier: unknown func bpf_probe_read#4";
+        assert!(suggest_fix(locked, &[], "6.1.0").contains("lockdown=integrity"));
+        assert!(suggest_fix("EPERM (Operation not permitted)", &[LOCKDOWN], "6.1.0").contains("lockdown=integrity"));
         let old = "EINVAL (Invalid argument); verifier: unknown func bpf_get_socket_cookie#46";
         assert_eq!(suggest_fix(old, &["a seccomp filter"], "5.10.0"), "use Linux 5.15 or later");
         let forbidden = "EPERM (Operation not permitted)";
@@ -173,6 +190,7 @@ mod tests {
         assert!(suggest_fix(denied, &[], "5.14.0").contains("SELinux"));
         let rejected = "EACCES (Permission denied); verifier: R1 invalid mem access 'scalar'";
         assert!(suggest_fix(rejected, &[], "5.15.0").starts_with("Linux 5.15.0 is new enough"));
+        assert!(suggest_fix(rejected, &[], "5.14.0-70.el9_0.x86_64").starts_with("update to the latest minor release"));
         assert_eq!(suggest_fix(rejected, &[], "5.14.21"), "use Linux 5.15 or later");
     }
 

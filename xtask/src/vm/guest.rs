@@ -29,11 +29,16 @@ const KERNEL_ARGUMENTS: &str =
 /// The number of console lines that are shown if a guest never came up.
 const SHOWN_CONSOLE_LINES: usize = 10;
 
+/// The file in the guest's folder that gets the output of its programs.
+pub(super) const REPORT_FILE: &str = "report.log";
+
 /// A virtual machine to boot.
 pub(super) struct Guest<'a> {
     /// The prefix of the guest's output lines.
     pub(super) label: &'a str,
     pub(super) image: &'a Path,
+    /// Arguments of the kernel, after `KERNEL_ARGUMENTS`.
+    pub(super) boot_args: &'a str,
     /// The folder for the guest's initramfs and logs.
     pub(super) folder: &'a Path,
     /// Whether the guest's programs are test programs.
@@ -86,7 +91,8 @@ impl Guest<'_> {
         // `rep movsb`, which QEMU emulates byte by byte.
         qemu.args(["-accel", "tcg", "-cpu", "qemu64", "-smp", "1", "-m", "768"]);
         qemu.args(["-nodefaults", "-no-user-config", "-display", "none", "-no-reboot"]);
-        qemu.arg("-kernel").arg(self.image).arg("-initrd").arg(archive).args(["-append", KERNEL_ARGUMENTS]);
+        qemu.arg("-kernel").arg(self.image).arg("-initrd").arg(archive);
+        qemu.arg("-append").arg(format!("{KERNEL_ARGUMENTS} {}", self.boot_args));
         // The first serial port is for the kernel, the second for the report.
         qemu.arg("-serial").arg(format!("file:{}", self.console().display())).args(["-serial", "stdio"]);
         qemu
@@ -104,7 +110,7 @@ impl Guest<'_> {
         output: UnixStream,
         report: &mut GuestReport,
     ) -> Result<Option<ExitStatus>> {
-        let copy = self.folder.join("report.log");
+        let copy = self.folder.join(REPORT_FILE);
         let mut copy = File::create(&copy).with_context(|| format!("cannot create {}", copy.display()))?;
         let mut line = Vec::new();
         let mut output = BufReader::new(output);
@@ -272,7 +278,7 @@ mod tests {
         let folder = std::env::temp_dir().join(format!("xtask-guest-{}-{test}", std::process::id()));
         fs::create_dir_all(&folder).unwrap();
         fs::write(folder.join("console.log"), console).unwrap();
-        let guest = Guest { label: "x", image: Path::new("/"), folder: &folder, are_tests: true };
+        let guest = Guest { label: "x", image: Path::new("/"), boot_args: "", folder: &folder, are_tests: true };
         let mut script = Command::new("sh");
         script.args(["-c", report]);
         let outcome = guest.run_machine(Duration::from_secs(1), &script, 1);
