@@ -3,7 +3,7 @@
 use crate::otlp_args::OtlpArgs;
 use crate::socket::DEFAULT_SOCKET;
 use crate::source::KubeArgs;
-use crate::values::{SizeArg, parse_duration};
+use crate::values::{SizeArg, parse_duration, parse_listen_address};
 use clap::{Args, ValueEnum};
 use ipnet::IpNet;
 use std::net::SocketAddr;
@@ -39,8 +39,8 @@ pub struct RunArgs {
     /// size is not limited
     #[arg(long, value_name = "FILE")]
     pub tape: Option<PathBuf>,
-    /// Serve /metrics, /livez and /readyz on this address
-    #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:9464")]
+    /// Serve /metrics, /livez and /readyz on this address. An IPv6 address needs no brackets
+    #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:9464", value_parser = parse_listen_address)]
     pub listen: SocketAddr,
     /// Create the socket for `observe`, `why` and other commands at this path
     #[arg(long, value_name = "PATH", default_value = DEFAULT_SOCKET)]

@@ -1,7 +1,8 @@
-//! Parsers for the sizes and durations in flags.
+//! Parsers for the sizes, durations and addresses in flags.
 
 use bytesize::ByteSize;
 use jiff::SignedDuration;
+use std::net::{Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -30,5 +31,36 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     match Duration::try_from(duration) {
         Ok(duration) if duration > Duration::ZERO => Ok(duration),
         _ => Err("expected a duration longer than 0s".to_owned()),
+    }
+}
+
+/// Parses `ADDR:PORT`. An IPv6 address needs no brackets, so that `$(POD_IP):9464` in a manifest fits both families.
+pub fn parse_listen_address(text: &str) -> Result<SocketAddr, String> {
+    let without_brackets = || {
+        let (address, port) = text.rsplit_once(':')?;
+        Some(SocketAddr::new(address.parse::<Ipv6Addr>().ok()?.into(), port.parse().ok()?))
+    };
+    let address = text.parse().ok().or_else(without_brackets);
+    address.ok_or_else(|| "expected an IP address and a port, such as 127.0.0.1:9464 or [::1]:9464".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_number_of_a_listen_address_is_the_port() {
+        for (text, address) in [
+            ("10.0.0.5:9464", "10.0.0.5:9464"),
+            ("[fd00::5]:9464", "[fd00::5]:9464"),
+            ("fd00::5:9464", "[fd00::5]:9464"),
+            ("fd00:::9464", "[fd00::]:9464"),
+            ("2600:1f14:a:b:c:d:e:f:19464", "[2600:1f14:a:b:c:d:e:f]:19464"),
+        ] {
+            assert_eq!(parse_listen_address(text).unwrap().to_string(), address);
+        }
+        for text in ["::1", "fd00::5", ":9464", "10.0.0.5", "localhost:9464", "fd00::5:99999", "$(POD_IP):9464"] {
+            assert!(parse_listen_address(text).is_err(), "{text}");
+        }
     }
 }
