@@ -31,6 +31,19 @@ pub(crate) enum ClusterContent {
     /// Istio and mesh-tracer.
     Mesh,
     MeshAndWorkloads,
+    /// The same with the custom installation of `testing/istio`, on nodes without pod CIDRs.
+    CustomMeshAndWorkloads,
+}
+
+impl ClusterContent {
+    /// Returns the flag that selects this content in `istio-tests`.
+    fn flag(self) -> Option<&'static str> {
+        match self {
+            Self::Nothing | Self::MeshAndWorkloads => None,
+            Self::Mesh => Some("--bare"),
+            Self::CustomMeshAndWorkloads => Some("--custom"),
+        }
+    }
 }
 
 #[derive(clap::Args, Default)]
@@ -60,6 +73,7 @@ pub(crate) fn start_cluster(workspace: &Workspace, nodes: u8, content: ClusterCo
     let elapsed = shell::start_stopwatch();
     let mut command = Command::new(programs.join("tracer-lab"));
     command.args(["cluster", "--nodes", &nodes.to_string(), "--image"]).arg(&image);
+    command.args((content == ClusterContent::CustomMeshAndWorkloads).then_some("--no-pod-cidrs"));
     for image in if with_istio { setup::istio::image_archives(workspace) } else { Vec::new() } {
         command.arg("--image").arg(image);
     }
@@ -77,8 +91,7 @@ pub(crate) fn start_cluster(workspace: &Workspace, nodes: u8, content: ClusterCo
         if let Some(kubeconfig) = read_kubeconfig(&folder) {
             eprintln!("{nodes} nodes Ready after {:.1} s, with {} on them", elapsed(), image::NAME);
             if with_istio {
-                let bare = (content == ClusterContent::Mesh).then_some("--bare");
-                shell::run(istio_tests(workspace)?.arg("install").arg(&kubeconfig).args(bare))?;
+                shell::run(istio_tests(workspace)?.arg("install").arg(&kubeconfig).args(content.flag()))?;
             }
             print_instructions(workspace, &kubeconfig, content);
             return Ok(kubeconfig);
@@ -107,9 +120,12 @@ pub(crate) fn stop_cluster(workspace: &Workspace) -> Result<()> {
 }
 
 /// Starts a cluster with a real Istio, makes calls in its mesh, and counts each call as a test.
-pub(crate) fn run_istio_tests(workspace: &Workspace) -> Result<Tally> {
-    test_on_new_cluster(workspace, 1, ClusterContent::MeshAndWorkloads, |kubeconfig| {
-        test_programs::run_and_count(istio_tests(workspace)?.arg("test").arg(kubeconfig), Tally::parse)
+pub(crate) fn run_istio_tests(workspace: &Workspace, nodes: u8, content: ClusterContent) -> Result<Tally> {
+    test_on_new_cluster(workspace, nodes, content, |kubeconfig| {
+        test_programs::run_and_count(
+            istio_tests(workspace)?.arg("test").arg(kubeconfig).args(content.flag()),
+            Tally::parse,
+        )
     })
 }
 
@@ -169,16 +185,16 @@ fn print_instructions(workspace: &Workspace, kubeconfig: &Path, content: Cluster
         let istioctl = istio_folder(workspace).join("bin/istioctl");
         println!("alias istioctl={}", istioctl.display());
     }
-    if content == ClusterContent::MeshAndWorkloads {
+    if matches!(content, ClusterContent::MeshAndWorkloads | ClusterContent::CustomMeshAndWorkloads) {
         eprintln!("For example, call a pod's IP and show the result:");
         eprintln!("  IP=$(kubectl get pod es-1 -n search -o jsonpath={{.status.podIP}})");
         eprintln!(
             r#"  kubectl exec -n monitoring deploy/prometheus-mesh -c app -- /app call '{{"id":"1","to":"'$IP':9200","send":"http"}}'"#
         );
-        eprintln!("  kubectl exec -n mesh-tracer ds/mesh-tracer -- /mesh-tracer why search/es");
+        eprintln!("  kubectl exec -n mesh-tracer ds/mesh-tracer -- mesh-tracer why search/es");
     } else if content == ClusterContent::Nothing {
-        eprintln!("For example, install mesh-tracer (it needs the namespace of Istio):");
-        eprintln!("  kubectl create namespace istio-system && kubectl apply -k manifests/overlays/local");
+        eprintln!("For example, install mesh-tracer:");
+        eprintln!("  kubectl apply -k manifests/overlays/local");
     }
     eprintln!("`cargo xtask cluster down` stops the cluster.");
 }

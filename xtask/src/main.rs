@@ -109,6 +109,9 @@ enum Task {
         /// Run `mesh-tracer check` instead of the tests
         #[arg(long, conflicts_with = "args")]
         check: bool,
+        /// Boot with lockdown=confidentiality, and test that `mesh-tracer check` names it
+        #[arg(long, conflicts_with_all = ["args", "check", "deb"])]
+        lockdown: bool,
         /// Pass these arguments to the test program, such as a part of a test's name or --nocapture
         #[arg(last = true)]
         args: Vec<String>,
@@ -142,6 +145,10 @@ enum ClusterTask {
         /// Leave out the workloads
         #[arg(long, requires = "istio")]
         bare: bool,
+        /// Install Istio's default profile as a named revision, in another namespace and with another domain, on nodes
+        /// without pod CIDRs
+        #[arg(long, requires = "istio", conflicts_with = "bare")]
+        custom: bool,
     },
     /// Test an installation from install to uninstall, on a new cluster
     Test,
@@ -190,10 +197,11 @@ fn main() -> ExitCode {
         Task::Demo { keep, kube } => demo::run_demo(&workspace, keep, kube),
         Task::Lab { task: LabTask::Clean } => clean_lab(&workspace).map(|()| true),
         Task::Image { arch } => image::build_image(&workspace, arch).map(|_| true),
-        Task::Cluster { task: ClusterTask::Up { nodes, istio, bare } } => {
+        Task::Cluster { task: ClusterTask::Up { nodes, istio, bare, custom } } => {
             let content = match (istio, bare) {
                 (false, _) => ClusterContent::Nothing,
                 (true, true) => ClusterContent::Mesh,
+                (true, false) if custom => ClusterContent::CustomMeshAndWorkloads,
                 (true, false) => ClusterContent::MeshAndWorkloads,
             };
             cluster::start_cluster(&workspace, nodes, content).map(|_| true)
@@ -203,7 +211,7 @@ fn main() -> ExitCode {
         }
         Task::Cluster { task: ClusterTask::Test } => Ok(test::run_parts(&workspace, &[TestPart::Cluster]).is_success()),
         Task::Cluster { task: ClusterTask::TestIstio } => {
-            Ok(test::run_parts(&workspace, &[TestPart::Istio]).is_success())
+            Ok(test::run_parts(&workspace, &[TestPart::Istio, TestPart::Custom]).is_success())
         }
         Task::Cluster { task: ClusterTask::Down } => cluster::stop_cluster(&workspace).map(|()| true),
         Task::Bench { task } => bench::start_benchmark(&workspace, &task),
@@ -228,7 +236,10 @@ fn main() -> ExitCode {
             release::publish_release(&workspace, &target, None).map(|()| true)
         }
         Task::Release { task: ReleaseTask::Test } => release::test_release(&workspace).map(|()| true),
-        Task::Vm { kernel: KernelSelection(kernels), deb: debs, check, args } => {
+        Task::Vm { kernel: KernelSelection(kernels), lockdown: true, .. } => {
+            vm::test_lockdown(&workspace, &kernels).map(Tally::is_success)
+        }
+        Task::Vm { kernel: KernelSelection(kernels), deb: debs, check, args, lockdown: false } => {
             let kernels = if debs.is_empty() { kernels } else { Vec::new() };
             vm::run_in_guests(&workspace, &vm::VmRequest { kernels, debs, check, args })
         }

@@ -6,6 +6,7 @@
 use anyhow::{Result, ensure};
 use clap::ValueEnum;
 
+use crate::cluster::ClusterContent;
 use crate::setup::{self, Part};
 use crate::test_programs::{self, Tally, TestProgram};
 use crate::workspace::Workspace;
@@ -47,6 +48,8 @@ pub(crate) enum TestPart {
     Cluster,
     /// The verdicts and fixes with a real Istio
     Istio,
+    /// The same on two nodes without pod CIDRs, with Istio's default profile as a named revision in another namespace
+    Custom,
     /// Failed requests with a real Istio, and ten minutes of healthy traffic
     Failures,
     /// Every fuzz target, for a short time
@@ -95,7 +98,8 @@ impl TestPart {
                 cluster::prepare_tests(workspace)?;
                 self.run_ignored_tests(workspace, &[Part::Store], "--test=cluster")
             }
-            Self::Istio => cluster::run_istio_tests(workspace),
+            Self::Istio => cluster::run_istio_tests(workspace, 1, ClusterContent::MeshAndWorkloads),
+            Self::Custom => cluster::run_istio_tests(workspace, 2, ClusterContent::CustomMeshAndWorkloads),
             Self::Failures => cluster::run_failure_tests(workspace, &cluster::FailureTestArgs::default()),
             Self::Fuzz => fuzz::fuzz_decoders(workspace, FUZZ_SECONDS, None),
             Self::Clients => as_one_test(release::test_clients),

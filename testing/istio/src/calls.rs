@@ -1,21 +1,20 @@
 //! Makes the calls of `testing/lab/istio/calls.txt`. For each call, three descriptions must agree: the client's result,
 //! mesh-tracer's record, and the access log of the client's proxy (if the client has a proxy).
 
+mod nodes;
 mod strict;
 
 use std::collections::HashMap;
-use std::fs;
 use std::io::Write;
 use std::process::Stdio;
 
 use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
-use tracer_harness::istio_files::source_folder;
 use tracer_harness::processes::pause;
 use tracer_harness::tally::Tally;
 
 use crate::fixes;
-use crate::mesh::IstioMesh;
+use crate::mesh::{Installation, IstioMesh};
 
 /// A line of `calls.txt`. An expected value may list alternatives: `503|timeout` accepts either result.
 struct ExpectedCall {
@@ -53,17 +52,22 @@ const MAX_POLLS: u32 = 60;
 
 /// Makes all calls and checks the answers. Each call counts as a test.
 pub(crate) fn check_calls(mesh: &IstioMesh<'_>) -> Result<Tally> {
-    let file = source_folder(mesh.workspace).join("calls.txt");
-    let text = fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
+    let mut text = mesh.read_file("calls.txt")?;
+    if mesh.installation == Installation::Custom {
+        text += &mesh.read_file("custom-calls.txt")?;
+    }
     let calls: Vec<ExpectedCall> = text.lines().filter_map(ExpectedCall::parse).collect();
     if calls.is_empty() {
-        bail!("{} has no calls", file.display());
+        bail!("calls.txt has no calls");
     }
     let (forwarded, calls): (Vec<_>, Vec<_>) = calls.into_iter().partition(|call| call.sends == FORWARDED);
     let addresses = list_addresses(mesh)?;
     let answers = make_calls(mesh, &calls.iter().collect::<Vec<_>>(), &addresses)?;
     let records = read_records(mesh, &answers)?;
     let mut tally = Tally::default();
+    tally.run_item("each node reports only its own pods, and the nodes agree", || {
+        nodes::check_reporters(mesh, &answers)
+    });
     for call in &forwarded {
         let mismatch = call.find_forwarded(&records);
         print_result(call, mismatch.as_slice(), &mut tally);
@@ -175,6 +179,10 @@ impl ExpectedCall {
     }
 }
 
+fn client_address(record: &Value) -> String {
+    format!("{}:{}", record["client"]["ip"].as_str().unwrap_or_default(), record["client"]["port"])
+}
+
 /// Returns class, reason and cause.
 fn verdict_of(record: &Value) -> [&str; 3] {
     ["class", "reason", "cause"].map(|key| record[key].as_str().unwrap_or("-"))
@@ -262,21 +270,18 @@ fn make_calls(
 /// Returns mesh-tracer's records by the client's address. Polls until each call has a record, but at most `MAX_POLLS`
 /// times.
 fn read_records(mesh: &IstioMesh<'_>, answers: &HashMap<String, ClientAnswer>) -> Result<Records> {
-    let command = ["exec", "-n", "mesh-tracer", "daemonset/mesh-tracer", "--", "/mesh-tracer"];
-    let command = [&command[..], &["observe", "--all", "--since", "10m", "-o", "json"]].concat();
     let mut records = HashMap::new();
     for _ in 0..MAX_POLLS {
-        for line in mesh.kubectl(&command)?.lines() {
-            let record: Value = serde_json::from_str(line).context("the record of mesh-tracer is not JSON")?;
-            let client = &record["client"];
-            let address = format!("{}:{}", client["ip"].as_str().unwrap_or_default(), client["port"]);
+        for record in nodes::read_all_records(mesh)? {
+            let address = client_address(&record);
             // Prefer the record of the client's side, which knows more about the connection.
             let better = record["reporter"] == "source" || !records.contains_key(&address);
             if better && record["outcome"] != "still-connecting" {
                 records.insert(address, record);
             }
         }
-        if answers.values().all(|answer| records.contains_key(&answer.local)) {
+        let is_reported = |local: &String| records.get(local).is_some_and(|record| record["reporter"] == "source");
+        if answers.values().all(|answer| is_reported(&answer.local)) {
             break;
         }
         pause();

@@ -8,6 +8,7 @@ use std::process::Stdio;
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
 use tracer_harness::processes::pause;
+use tracer_harness::shell;
 
 use crate::mesh::IstioMesh;
 
@@ -30,9 +31,8 @@ pub(crate) fn check_fix(
     flow: &str,
     mut call_succeeds: impl FnMut() -> Result<bool>,
 ) -> Result<Option<Result<(), String>>> {
-    let explain =
-        ["exec", "-n", "mesh-tracer", "daemonset/mesh-tracer", "--", "/mesh-tracer", "explain", flow, "-o", "json"];
-    let answer: Value = serde_json::from_str(&mesh.kubectl(&explain)?).context("the explanation is not JSON")?;
+    let answer = shell::read_output(mesh.client()?.args(["explain", "--kube", flow, "-o", "json"]))?;
+    let answer: Value = serde_json::from_str(&answer).context("the explanation is not JSON")?;
     let commands: Vec<&str> = answer["commands"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     if commands.is_empty() {
         return Ok(None);

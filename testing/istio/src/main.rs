@@ -3,38 +3,58 @@
 
 mod calls;
 mod fixes;
+mod installation;
 mod mesh;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::Parser;
+use anyhow::Result;
+use clap::{Args, Parser};
 use tracer_harness::workspace::Workspace;
 
-use crate::mesh::IstioMesh;
+use crate::mesh::{Installation, IstioMesh};
 
 /// Test mesh-tracer with a real Istio. Start this program with `cargo xtask test --only istio`
 #[derive(Parser)]
 enum IstioStep {
     /// Install DNS, Istio, mesh-tracer and the workloads
     Install {
-        kubeconfig: PathBuf,
+        #[command(flatten)]
+        cluster: ClusterArgs,
         /// Leave out the workloads, and the parts of Istio that only they need
         #[arg(long)]
         bare: bool,
     },
     /// Make the calls, and check their verdicts and fixes
-    Test { kubeconfig: PathBuf },
+    Test(ClusterArgs),
+}
+
+#[derive(Args)]
+struct ClusterArgs {
+    kubeconfig: PathBuf,
+    /// Use Istio's default profile as a named revision, in another namespace and with another domain
+    #[arg(long)]
+    custom: bool,
+}
+
+impl ClusterArgs {
+    fn open(self, workspace: &Workspace) -> Result<IstioMesh<'_>> {
+        IstioMesh::new(workspace, self.kubeconfig, if self.custom { Installation::Custom } else { Installation::Plain })
+    }
+}
+
+fn run_step(step: IstioStep, workspace: &Workspace) -> Result<bool> {
+    match step {
+        IstioStep::Install { cluster, bare } => installation::install(&cluster.open(workspace)?, bare).map(|()| true),
+        IstioStep::Test(cluster) => {
+            let tally = calls::check_calls(&cluster.open(workspace)?)?;
+            println!("{tally}");
+            Ok(tally.is_success())
+        }
+    }
 }
 
 fn main() -> ExitCode {
-    let workspace = Workspace::current();
-    let done = match IstioStep::parse() {
-        IstioStep::Install { kubeconfig, bare } => IstioMesh::install(&workspace, &kubeconfig, bare).map(|()| true),
-        IstioStep::Test { kubeconfig } => calls::check_calls(&IstioMesh::new(&workspace, kubeconfig)).map(|tally| {
-            println!("{tally}");
-            tally.is_success()
-        }),
-    };
-    tracer_harness::shell::exit_code(done)
+    tracer_harness::shell::exit_code(run_step(IstioStep::parse(), &Workspace::current()))
 }

@@ -1,17 +1,52 @@
-//! Installs a real Istio, mesh-tracer and the workloads on a cluster, and runs commands there.
+//! Runs commands on a cluster with a real Istio.
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::fs;
+use std::io::Write;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
 
-use anyhow::{Context, Result};
-use tracer_harness::istio_files::{GATEWAY_API_FOLDER, istio_folder, source_folder};
+use anyhow::{Context, Result, ensure};
+use tracer_harness::istio_files::{istio_folder, source_folder};
 use tracer_harness::shell;
 use tracer_harness::workspace::Workspace;
 
 /// The Istio mesh on a cluster.
 pub(crate) struct IstioMesh<'w> {
     pub(crate) workspace: &'w Workspace,
+    pub(crate) installation: Installation,
     kubeconfig: PathBuf,
+    /// The files of `testing/lab/istio`, with the names of the installation.
+    files: tempfile::TempDir,
+}
+
+/// How Istio is installed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Installation {
+    /// The minimal profile with Istio's default names.
+    Plain,
+    /// The default profile as a named revision with a tag, in another namespace and with another domain.
+    Custom,
+}
+
+impl Installation {
+    pub(crate) fn namespace(self) -> &'static str {
+        match self {
+            Self::Plain => "istio-system",
+            Self::Custom => "mesh-control",
+        }
+    }
+
+    /// Replaces the default names in a file of the lab. The trust domain stays `cluster.local`.
+    fn adapt(self, text: &str) -> String {
+        match self {
+            Self::Plain => text.to_owned(),
+            Self::Custom => text
+                .replace(Self::Plain.namespace(), self.namespace())
+                .replace("svc.cluster.local", "svc.corp.example")
+                .replace("cluster.local]", "corp.example]")
+                .replace("istio-injection: enabled", "istio.io/rev: stable"),
+        }
+    }
 }
 
 /// The arguments of kubectl that list all workloads. Every workload must be ready before the first call.
@@ -25,34 +60,29 @@ const LIST_WORKLOADS: [&str; 6] = [
 ];
 
 impl<'w> IstioMesh<'w> {
-    pub(crate) fn new(workspace: &'w Workspace, kubeconfig: PathBuf) -> Self {
-        Self { workspace, kubeconfig }
+    pub(crate) fn new(workspace: &'w Workspace, kubeconfig: PathBuf, installation: Installation) -> Result<Self> {
+        let files = tempfile::tempdir().context("cannot create a temporary folder")?;
+        for entry in fs::read_dir(source_folder(workspace)).context("cannot list the files of the lab")? {
+            let entry = entry?;
+            if entry.file_type()?.is_file() {
+                fs::write(
+                    files.path().join(entry.file_name()),
+                    installation.adapt(&fs::read_to_string(entry.path())?),
+                )?;
+            }
+        }
+        Ok(Self { workspace, installation, kubeconfig: std::path::absolute(kubeconfig)?, files })
     }
 
-    /// Installs DNS, Istio, mesh-tracer and, unless `is_bare`, the workloads. Prints a line for each step.
-    pub(crate) fn install(workspace: &'w Workspace, kubeconfig: &Path, is_bare: bool) -> Result<()> {
-        let mesh = Self::new(workspace, kubeconfig.to_owned());
-        let local = workspace.root().join("manifests/overlays/local");
-        let local = local.to_str().context("the path of the checkout is not UTF-8")?;
-        run_step("a DNS server", || mesh.apply("dns.yaml"))?;
-        run_step("Istio", || mesh.istioctl(&["install", "--skip-confirmation", "--filename", "istio.yaml"]))?;
-        if !is_bare {
-            run_step("the Gateway API", || {
-                let definitions = istio_folder(workspace).join(GATEWAY_API_FOLDER).display().to_string();
-                mesh.kubectl(&["apply", "--server-side", "-f", &definitions]).map(drop)
-            })?;
-            run_step("a second revision of Istio, which forbids unknown destinations", || {
-                let settings = ["revision=canary", "meshConfig.outboundTrafficPolicy.mode=REGISTRY_ONLY"];
-                let install = ["install", "--skip-confirmation", "--filename", "istio.yaml"];
-                mesh.istioctl(&[&install[..], &["--set", settings[0], "--set", settings[1]]].concat())
-            })?;
-        }
-        run_step("a replacement for Istio's ALPN filter, which the standard Envoy lacks", || mesh.apply("alpn.yaml"))?;
-        run_step("mesh-tracer", || mesh.kubectl(&["apply", "-k", local]).map(drop))?;
-        if !is_bare {
-            run_step("workloads and their policies", || mesh.apply("workloads.yaml"))?;
-        }
-        run_step("every pod is ready", || mesh.wait_until_ready())
+    pub(crate) fn read_file(&self, name: &str) -> Result<String> {
+        fs::read_to_string(self.files.path().join(name)).with_context(|| format!("cannot read {name}"))
+    }
+
+    /// Returns a command for the `mesh-tracer` on this machine, as a user runs it beside kubectl.
+    pub(crate) fn client(&self) -> Result<Command> {
+        let mut client = Command::new(std::env::current_exe()?.with_file_name("mesh-tracer"));
+        client.env("KUBECONFIG", &self.kubeconfig);
+        Ok(client)
     }
 
     /// Runs kubectl and returns its output.
@@ -62,7 +92,7 @@ impl<'w> IstioMesh<'w> {
 
     pub(crate) fn kubectl_command(&self, args: &[&str]) -> Command {
         let mut kubectl = Command::new(self.workspace.tools().join("kubernetes/bin/kubectl"));
-        kubectl.env("KUBECONFIG", &self.kubeconfig).current_dir(source_folder(self.workspace)).args(args);
+        kubectl.env("KUBECONFIG", &self.kubeconfig).current_dir(self.files.path()).args(args);
         kubectl
     }
 
@@ -75,14 +105,22 @@ impl<'w> IstioMesh<'w> {
         shell::read_output(&mut shell).map(drop)
     }
 
-    fn istioctl(&self, args: &[&str]) -> Result<()> {
+    pub(crate) fn istioctl(&self, args: &[&str]) -> Result<()> {
         let mut istioctl = Command::new(istio_folder(self.workspace).join("bin/istioctl"));
-        istioctl.env("KUBECONFIG", &self.kubeconfig).current_dir(source_folder(self.workspace)).args(args);
+        istioctl.env("KUBECONFIG", &self.kubeconfig).current_dir(self.files.path()).args(args);
         shell::read_output(&mut istioctl).map(drop)
     }
 
     pub(crate) fn apply(&self, file: &str) -> Result<()> {
         self.kubectl(&["apply", "-f", file]).map(drop)
+    }
+
+    pub(crate) fn apply_text(&self, manifests: &str) -> Result<()> {
+        let mut apply =
+            self.kubectl_command(&["apply", "-f", "-"]).stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
+        apply.stdin.take().context("the stdin of kubectl is not a pipe")?.write_all(manifests.as_bytes())?;
+        ensure!(apply.wait()?.success(), "kubectl did not apply the manifests");
+        Ok(())
     }
 
     pub(crate) fn wait_until_ready(&self) -> Result<()> {
@@ -93,11 +131,4 @@ impl<'w> IstioMesh<'w> {
         }
         Ok(())
     }
-}
-
-fn run_step(what: &str, run: impl FnOnce() -> Result<()>) -> Result<()> {
-    let elapsed = shell::start_stopwatch();
-    run().with_context(|| format!("this step of the installation failed: {what}"))?;
-    eprintln!("  {what} ({:.1} s)", elapsed());
-    Ok(())
 }

@@ -34,6 +34,8 @@ pub struct ClusterOptions {
     pub nodes: u8,
     /// Archives of images, in the format of Docker or OCI. containerd imports them on every node.
     pub images: Vec<PathBuf>,
+    /// Whether the Node objects name the ranges of their pods. On EKS and OpenShift, they do not.
+    pub has_pod_cidrs: bool,
 }
 
 /// A running cluster. Dropping it removes everything that it created. This cleanup also runs after a panic, SIGHUP,
@@ -70,7 +72,7 @@ impl Cluster {
             nodes.push(NodeHandle::start(&run, netns, &tracer_lab, &settings)?);
         }
         let mut cluster = Self { kubectl, nodes, folder, _run: run };
-        cluster.wait_until_ready().await?;
+        cluster.wait_until_ready(options.has_pod_cidrs).await?;
         Ok(cluster)
     }
 
@@ -104,7 +106,7 @@ impl Cluster {
         run_program(self.kubectl().args(["delete", "node", &format!("node{number}")])).map(drop)
     }
 
-    async fn wait_until_ready(&mut self) -> Result<()> {
+    async fn wait_until_ready(&mut self, has_pod_cidrs: bool) -> Result<()> {
         let api = self.api();
         let nodes = &self.nodes;
         let check_nodes = || nodes.iter().try_for_each(NodeHandle::check_running);
@@ -113,7 +115,7 @@ impl Cluster {
             Ok(count_items(&api, "/api/v1/nodes", |_| true).await == nodes.len())
         })
         .await?;
-        for number in (1..).take(nodes.len()) {
+        for number in (1..).take(if has_pod_cidrs { nodes.len() } else { 0 }) {
             let node = json!({ "apiVersion": "v1", "kind": "Node", "metadata": { "name": format!("node{number}") } });
             let range = pod_range(number).to_string();
             api.patch(&node, "", &json!({ "spec": { "podCIDR": range, "podCIDRs": [range] } })).await?;

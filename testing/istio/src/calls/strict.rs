@@ -32,11 +32,11 @@ pub(super) fn check_strict_plan(
     addresses: &Addresses,
 ) -> Result<Result<usize, String>> {
     let permissive = r#"{"spec":{"mtls":{"mode":"PERMISSIVE"}}}"#;
-    mesh.kubectl(&["patch", "peerauthentication/default", "-n", "istio-system", "--type=merge", "-p", permissive])?;
+    let root = mesh.installation.namespace();
+    mesh.kubectl(&["patch", "peerauthentication/default", "-n", root, "--type=merge", "-p", permissive])?;
     let working = wait_for_plaintext(mesh, calls, addresses)?;
-    let impact = ["exec", "-n", "mesh-tracer", "daemonset/mesh-tracer", "--", "/mesh-tracer", "impact"];
     // Ignore the exit status: it is 1 if the policies need exceptions.
-    let output = mesh.kubectl_command(&[&impact[..], &["--strict", "-o", "json"]].concat()).output()?;
+    let output = mesh.client()?.args(["impact", "-A", "--strict", "-o", "json"]).output()?;
     let errors = String::from_utf8_lossy(&output.stderr);
     let answer: Value =
         serde_json::from_slice(&output.stdout).with_context(|| format!("`impact` has no answer: {errors}"))?;

@@ -36,7 +36,8 @@ fn crate_path(path: &str) -> PathBuf {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: a Kubernetes of two nodes, a minute"]
 async fn installs_traces_upgrades_and_uninstalls() {
-    let cluster = Cluster::up(&ClusterOptions { nodes: 2, images: vec![image_path()] }).await.unwrap();
+    let cluster =
+        Cluster::up(&ClusterOptions { nodes: 2, images: vec![image_path()], has_pod_cidrs: true }).await.unwrap();
     let kubectl = Kubectl::new(&cluster);
     let probes = loaded_probes();
     assert!(probes.is_empty(), "another tracer runs on this machine: {probes:?}");

@@ -154,13 +154,16 @@ struct ClusterArgs {
     /// Load this image, a Docker or OCI archive, on every node
     #[arg(long = "image", value_name = "TAR")]
     images: Vec<PathBuf>,
+    /// Leave the ranges of the pods out of the Node objects
+    #[arg(long)]
+    no_pod_cidrs: bool,
 }
 
 impl ClusterArgs {
     fn run(self) -> Result<bool> {
-        let Self { nodes, images } = self;
+        let Self { nodes, images, no_pod_cidrs } = self;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let cluster = runtime.block_on(Cluster::up(&ClusterOptions { nodes, images }))?;
+        let cluster = runtime.block_on(Cluster::up(&ClusterOptions { nodes, images, has_pod_cidrs: !no_pod_cidrs }))?;
         println!("{}", json!({ "kubeconfig": cluster.kubeconfig(), "folder": cluster.folder() }));
         loop {
             thread::park();

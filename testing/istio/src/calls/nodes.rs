@@ -1,0 +1,56 @@
+//! Reads the records of each node, and checks that no node reports the pods of another. The lab's nodes share a kernel.
+
+use std::collections::HashMap;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+
+use super::{ClientAnswer, client_address, verdict_of};
+use crate::mesh::IstioMesh;
+
+/// Returns the records of all daemons, without merging them.
+pub(super) fn read_all_records(mesh: &IstioMesh<'_>) -> Result<Vec<Value>> {
+    let mut records = Vec::new();
+    for pod in mesh.kubectl(&["get", "pods", "-n", "mesh-tracer", "-o", "name"])?.lines() {
+        let observe =
+            ["exec", "-n", "mesh-tracer", pod, "--", "mesh-tracer", "observe", "--all", "--since=1h", "-o=json"];
+        for line in mesh.kubectl(&observe)?.lines() {
+            records.push(serde_json::from_str(line).context("the record of mesh-tracer is not JSON")?);
+        }
+    }
+    Ok(records)
+}
+
+/// Checks all records since the start of the daemons: the side that a node reports must be a pod of this node. Also checks
+/// that the destination's node does not contradict the source's node about a call.
+pub(super) fn check_reporters(mesh: &IstioMesh<'_>, answers: &HashMap<String, ClientAnswer>) -> Result<String> {
+    let pods: Value = serde_json::from_str(&mesh.kubectl(&["get", "pods", "-A", "-o", "json"])?)?;
+    let pods = pods["items"].as_array().context("kubectl lists no pods")?;
+    let records: Vec<Value> = read_all_records(mesh)?.into_iter().filter(|line| line["reporter"].is_string()).collect();
+    let mut faults = Vec::new();
+    for record in &records {
+        let own = if record["reporter"] == "source" { &record["client"] } else { &record["server"] };
+        let is_own = |pod: &Value| {
+            pod["spec"]["nodeName"] == record["node"]
+                && pod["metadata"]["namespace"] == own["namespace"]
+                && pod["metadata"]["name"] == own["pod"]
+        };
+        if !pods.iter().any(is_own) {
+            faults.push(format!("not about a pod of its node: {record}"));
+        }
+    }
+    for (id, answer) in answers {
+        let last = |reporter: &str| {
+            let of_call = |record: &&Value| record["reporter"] == reporter && client_address(record) == answer.local;
+            records.iter().rfind(of_call).map(verdict_of)
+        };
+        if let (Some(source), Some(destination)) = (last("source"), last("destination"))
+            && ![source[0], destination[0]].contains(&"undetermined")
+            && (source[0] == "rejected") != (destination[0] == "rejected")
+        {
+            faults.push(format!("{id} is {source:?} at its source, but {destination:?} at its destination"));
+        }
+    }
+    ensure!(faults.is_empty(), "{} faults:\n{}", faults.len(), faults.join("\n"));
+    Ok(format!("{} records", records.len()))
+}
