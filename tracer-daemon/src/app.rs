@@ -13,14 +13,14 @@ mod engine;
 mod probes;
 mod status;
 
-use crate::config::{DaemonConfig, FactsConfig, JournalConfig};
+use crate::config::{DaemonConfig, ExportConfig, FactsConfig, JournalConfig};
 use crate::lifecycle::{Readiness, StopSignal};
 use crate::server::http::HttpState;
 use crate::server::socket::{self, DaemonSocket, EngineQuestion, PendingAnswer, SocketFile, SocketState};
 use crate::sink::RecordHub;
 use crate::sink::journal::Journal;
 use crate::sink::metrics::{self, MetricsOptions};
-use crate::sink::otlp::{self, ExportTasks};
+use crate::sink::otlp::{self, ExportCounts, ExportTasks};
 use cluster::{ClusterForwarder, ConnectResult, FactDemands, FileFactsForwarder, ToCluster, event_queue};
 use engine::{EngineMessage, EngineThread, RecordSinks};
 use probes::{ProbeForwarder, ScopeUpdater};
@@ -105,7 +105,8 @@ impl OpenedFacts {
 
 impl Daemon {
     /// Starts the daemon. It binds its addresses and opens all files before it attaches the probes. A wrong setting is
-    /// therefore reported before anything is traced.
+    /// therefore reported before anything is traced. A journal or an export that does not work only degrades the
+    /// daemon, and its status says so.
     ///
     /// This function does not wait for the API server, because the ring buffer of the probes could fill up meanwhile.
     /// If the API server refuses the daemon, `wait_for_error` returns the error.
@@ -133,12 +134,9 @@ impl Daemon {
 
         let socket = DaemonSocket::bind(&socket).map_err(CommandError::unavailable)?;
         let listener = HttpListener::bind(listen).await.map_err(CommandError::unavailable)?;
-        let journal = journal
-            .map(|JournalConfig { target, size }| {
-                Journal::open(target, size).map(|journal| journal.with_failure_journal(size))
-            })
-            .transpose()
-            .map_err(CommandError::unavailable)?;
+        let journal = journal.map(|JournalConfig { target, size }| {
+            Journal::open_or_retry_later(&target, size).with_failure_journal(size)
+        });
 
         let kernel = process::kernel_release();
         let epoch = Epoch::now();
@@ -158,7 +156,15 @@ impl Daemon {
         hub.publish(&earlier);
         let (inventory, inventory_writer) = open_inventory(inventory, &origin).map_err(CommandError::unavailable)?;
         let journal_counts = journal.as_ref().map(Journal::counts);
-        let export = otlp.map(|config| otlp::start(config, &origin)).transpose().map_err(CommandError::input)?;
+        let (export, export_counts) = match otlp {
+            ExportConfig::Off => (None, None),
+            ExportConfig::Invalid(error) => (None, Some(ExportCounts::without_export(&error))),
+            ExportConfig::On(config) => {
+                let (exporter, tasks) = otlp::start(*config, &origin).map_err(CommandError::unavailable)?;
+                let counts = tasks.counts();
+                (Some((exporter, tasks)), Some(counts))
+            }
+        };
         let (exporter, export) = export.unzip();
         let status = DaemonStatus::new(
             Arc::clone(&origin),
@@ -167,7 +173,7 @@ impl Daemon {
             ready.clone(),
             Arc::clone(&hub),
             journal_counts,
-            export.as_ref().map(ExportTasks::counts),
+            export_counts,
         );
 
         let (event_sender, event_task) = match &facts {

@@ -105,6 +105,9 @@ pub struct Status {
     /// The journal has all records from this time on. Absent if the daemon has no journal file to search.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub journal_since: Option<Timestamp>,
+    /// Why the journal cannot be written. Absent while it works.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub journal_error: Option<String>,
     /// The daemon has all failures and rejected flows from this time on. Absent if it ignores `ObserveRequest::since`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failures_since: Option<Timestamp>,
@@ -225,7 +228,7 @@ pub struct KubernetesEventCounts {
 /// The export of records by OpenTelemetry. A summary counts as one record.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ExportStatus {
-    /// The URL that the records are sent to.
+    /// The URL that the records are sent to. Empty if the settings are invalid.
     pub collector: String,
     pub sent: u64,
     pub lost: u64,

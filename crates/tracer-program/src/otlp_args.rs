@@ -36,15 +36,18 @@ pub struct OtelVariable {
     pub value: String,
 }
 
-/// Values of `OTEL_*` variables. An empty variable counts as unset.
+/// Values of `OTEL_*` variables. An empty variable counts as unset. A list has the variables of one setting, in the
+/// order of their priority.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct OtelVariables {
+    pub disabled: Option<OtelVariable>,
+    pub logs_exporter: Option<OtelVariable>,
     pub endpoint: Option<String>,
     pub logs_endpoint: Option<String>,
-    pub protocol: Option<OtelVariable>,
+    pub protocol: Vec<OtelVariable>,
     pub headers: Option<OtelVariable>,
-    pub compression: Option<OtelVariable>,
-    pub timeout: Option<OtelVariable>,
+    pub compression: Vec<OtelVariable>,
+    pub timeout: Vec<OtelVariable>,
     pub certificate: Option<String>,
     pub client_certificate: Option<String>,
     pub client_key: Option<String>,
@@ -58,18 +61,21 @@ impl OtelVariables {
     pub fn read(find: impl Fn(&str) -> Option<String>) -> Self {
         let find = |name: &str| find(name).filter(|value| !value.is_empty());
         let variable = |name: String| find(&name).map(|value| OtelVariable { name, value });
-        let setting = |name: &str| {
-            let for_logs = variable(format!("OTEL_EXPORTER_OTLP_LOGS_{name}"));
-            for_logs.or_else(|| variable(format!("OTEL_EXPORTER_OTLP_{name}")))
+        let settings = |name: &str| -> Vec<OtelVariable> {
+            let names = [format!("OTEL_EXPORTER_OTLP_LOGS_{name}"), format!("OTEL_EXPORTER_OTLP_{name}")];
+            names.into_iter().filter_map(variable).collect()
         };
+        let setting = |name: &str| settings(name).into_iter().next();
         let setting_value = |name: &str| setting(name).map(|variable| variable.value);
         Self {
+            disabled: variable("OTEL_SDK_DISABLED".to_owned()),
+            logs_exporter: variable("OTEL_LOGS_EXPORTER".to_owned()),
             endpoint: find("OTEL_EXPORTER_OTLP_ENDPOINT"),
             logs_endpoint: find("OTEL_EXPORTER_OTLP_LOGS_ENDPOINT"),
-            protocol: setting("PROTOCOL"),
+            protocol: settings("PROTOCOL"),
             headers: setting("HEADERS"),
-            compression: setting("COMPRESSION"),
-            timeout: setting("TIMEOUT"),
+            compression: settings("COMPRESSION"),
+            timeout: settings("TIMEOUT"),
             certificate: setting_value("CERTIFICATE"),
             client_certificate: setting_value("CLIENT_CERTIFICATE"),
             client_key: setting_value("CLIENT_KEY"),

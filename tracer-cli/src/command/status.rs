@@ -61,6 +61,7 @@ fn show_daemon(
     let has_failed_export = status.export.as_ref().is_some_and(|export| export.why.is_some());
     let is_degraded = has_failed_event
         || has_failed_export
+        || status.journal_error.is_some()
         || !status.ready
         || status.hooks.iter().any(|hook| !hook.attached && !hook.disabled)
         || status.facts.iter().any(has_failed);
@@ -88,6 +89,7 @@ fn write_text(status: &Status, out: &mut (impl Write + ?Sized)) -> io::Result<()
         istio: _,
         records,
         journal_since: _,
+        journal_error,
         failures_since: _,
         kubernetes_events,
         export,
@@ -151,13 +153,20 @@ fn write_text(status: &Status, out: &mut (impl Write + ?Sized)) -> io::Result<()
         records.readers_dropped,
         records.readers_skipped
     )?;
+    if let Some(why) = journal_error {
+        writeln!(out, "journal  {why}")?;
+    }
     if let Some(KubernetesEventCounts { written, failed, why }) = kubernetes_events {
         let why = why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
         writeln!(out, "events   Kubernetes Events: {written} written, {failed} failed{why}")?;
     }
     if let Some(ExportStatus { collector, sent, lost, waiting, why }) = export {
         let why = why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
-        writeln!(out, "export   {sent} records sent to {collector}, {waiting} waiting, {lost} lost{why}")?;
+        if collector.is_empty() {
+            writeln!(out, "export   off{why}")?;
+        } else {
+            writeln!(out, "export   {sent} records sent to {collector}, {waiting} waiting, {lost} lost{why}")?;
+        }
     }
     writeln!(out, "memory   {} anonymous, {} resident", ByteSize(memory.rss_anon_bytes), ByteSize(memory.rss_bytes))
 }

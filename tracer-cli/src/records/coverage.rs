@@ -52,13 +52,18 @@ pub(crate) fn describe_gap(status: &Status, since: Timestamp) -> Option<String> 
 
 /// Returns the end of a sentence, with the way to get older records from this daemon.
 fn advise(status: &Status) -> &'static str {
+    if status.journal_error.is_some() {
+        return "; its journal cannot be written, and `mesh-tracer status` shows why";
+    }
     let is_older_version = status.failures_since.is_none();
     match (status.journal_since, status.records.journal_written > 0, is_older_version) {
         (Some(_), _, _) => "; to keep more, raise its --journal-size",
         (None, true, true) => {
             "; this older version does not search its journal, so upgrade it, or read the file itself"
         }
-        (None, true, false) => "; it cannot search a journal that goes to stdout",
+        (None, true, false) => {
+            "; it cannot search a journal that goes to stdout, or that it could not open at its start"
+        }
         (None, false, true) => "; to keep more, run it with --journal FILE and use `why --journal FILE`",
         (None, false, false) => "; to keep more, run it with --journal FILE",
     }

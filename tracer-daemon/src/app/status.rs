@@ -301,6 +301,7 @@ impl DaemonStatus {
             istio: self.with_state(|state| state.istio.iter().cloned().collect()),
             records: RecordCounts { oldest: self.hub.oldest(), ..self.record_counts() },
             journal_since: self.hub.journal().journal_since(),
+            journal_error: self.journal.as_deref().and_then(JournalCounts::error),
             failures_since: Some(self.hub.failures_since()),
             kubernetes_events: self.with_state(|state| state.kubernetes_events.clone()),
             export: self.export.as_deref().map(ExportCounts::status),

@@ -52,18 +52,28 @@ pub struct JournalCounts {
     pub lost: AtomicU64,
     /// The time from which the files have all records. `None` unless the journal is a regular file.
     since: Mutex<Option<Timestamp>>,
+    /// Why the journal could not be opened, or why its last write failed.
+    error: Mutex<Option<String>>,
 }
 
 impl JournalCounts {
+    pub fn error(&self) -> Option<String> {
+        self.error.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn set_error(&self, error: Option<String>) {
+        *self.error.lock().unwrap_or_else(PoisonError::into_inner) = error;
+    }
+
     fn since(&self) -> Option<Timestamp> {
         *self.since.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("cannot write the journal {path}: {error}; try a file in a writable folder (--journal FILE)")]
+#[error("cannot write the journal {}: {error}; try a file in a writable folder (--journal FILE)", path.display())]
 pub struct JournalError {
-    path: String,
+    path: PathBuf,
     error: io::Error,
 }
 
@@ -75,6 +85,11 @@ pub struct StdoutClosed;
 enum JournalWriter {
     Stdout(io::Stdout),
     File(RotatingFile),
+    /// A file that could not be opened so far. Each write tries again.
+    Unopened {
+        path: PathBuf,
+        limit: u64,
+    },
 }
 
 impl Journal {
@@ -84,13 +99,29 @@ impl Journal {
             JournalTarget::Stdout => JournalWriter::Stdout(io::stdout()),
             JournalTarget::File(path) => JournalWriter::File(
                 RotatingFile::open(path.clone(), size / 2)
-                    .map_err(|error| JournalError { path: path.display().to_string(), error })?,
+                    .map_err(|error| JournalError { path: path.clone(), error })?,
             ),
         };
+        Ok(Self::new(writer, target))
+    }
+
+    /// Opens a journal like `open`. If that fails, the journal counts its records as lost until the file can be opened.
+    /// Such a journal has no failure journal and is not searched.
+    pub fn open_or_retry_later(target: &JournalTarget, size: u64) -> Self {
+        Self::open(target.clone(), size).unwrap_or_else(|error| {
+            warn!("{error}; tracing goes on, but records are kept only in memory");
+            let writer = JournalWriter::Unopened { path: error.path.clone(), limit: size / 2 };
+            let journal = Self { failing: Some(0), ..Self::new(writer, target.clone()) };
+            journal.counts.set_error(Some(error.to_string()));
+            journal
+        })
+    }
+
+    fn new(writer: JournalWriter, target: JournalTarget) -> Self {
         let journal =
             Self { writer, target, failing: None, unreported: Loss::default(), counts: Arc::default(), failures: None };
         journal.update_since();
-        Ok(journal)
+        journal
     }
 
     /// Adds a failure journal, if this journal is a regular file. `size` is the size of this journal.
@@ -110,9 +141,9 @@ impl Journal {
 
     /// Returns the path, unless it names a pipe, a device or a link such as `/dev/stdout`.
     fn regular_path(&self) -> Option<&Path> {
-        match &self.target {
-            JournalTarget::File(path) if search::is_regular(path) => Some(path),
-            JournalTarget::File(_) | JournalTarget::Stdout => None,
+        match &self.writer {
+            JournalWriter::File(file) if search::is_regular(&file.path) => Some(&file.path),
+            JournalWriter::File(_) | JournalWriter::Stdout(_) | JournalWriter::Unopened { .. } => None,
         }
     }
 
@@ -123,9 +154,9 @@ impl Journal {
 
     /// Returns the latest records of the journal with their times.
     pub fn read_latest(&self, now: Timestamp) -> Vec<(Timestamp, JsonLine)> {
-        match &self.target {
-            JournalTarget::Stdout => Vec::new(),
-            JournalTarget::File(path) => read_latest_records(path, now),
+        match &self.writer {
+            JournalWriter::Stdout(_) | JournalWriter::Unopened { .. } => Vec::new(),
+            JournalWriter::File(file) => read_latest_records(&file.path, now),
         }
     }
 
@@ -154,6 +185,13 @@ impl Journal {
         let file = match &mut self.writer {
             JournalWriter::Stdout(stdout) => return write_to_stdout(stdout, lines),
             JournalWriter::File(file) => file,
+            JournalWriter::Unopened { path, limit } => match RotatingFile::open(path.clone(), *limit) {
+                Ok(file) => {
+                    self.writer = JournalWriter::File(file);
+                    return self.write_some(lines);
+                }
+                Err(error) => return Ok((0, Some(error))),
+            },
         };
         let result = file.write(lines);
         if std::mem::take(&mut file.has_rotated) {
@@ -194,15 +232,18 @@ impl Journal {
         match (error, self.failing.take()) {
             (None, None) => {}
             (None, Some(before)) => {
+                self.counts.set_error(None);
                 info!("writing to the journal {} works again, {before} records were lost", self.target);
             }
             (Some(_), Some(before)) => self.failing = Some(before + lost),
             (Some(error), None) => {
                 let target = &self.target;
-                warn!(
+                let why = format!(
                     "cannot write the journal {target}: {error}; records are lost until this is solved: free disk space, \
                      or choose another file with --journal"
                 );
+                warn!("{why}");
+                self.counts.set_error(Some(why));
                 self.failing = Some(lost);
             }
         }

@@ -11,10 +11,11 @@ mod delivery;
 mod log_record;
 mod summary;
 
-use crate::config::OtlpConfig;
+use crate::config::{OtlpConfig, OtlpConfigError};
 use delivery::{BatchContent, BatchQueue, Delivery};
 use log_record::{BatchEncoder, to_log_record};
 use opentelemetry_proto::tonic::logs::v1::LogRecord;
+use std::io;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -26,7 +27,6 @@ use tracer_api::{ExportStatus, Loss, Origin};
 use tracer_engine::record::{FlowRecord, VerdictScope};
 use tracer_istio::net::Ktime;
 use tracer_istio::verdict::Class;
-use tracer_program::http_client::HttpClient;
 use tracer_recording::output::OutputRecord;
 use tracer_system::clock::Epoch;
 use tracing::warn;
@@ -83,10 +83,9 @@ enum ExportMessage {
     Flush,
 }
 
-/// Starts the export. Fails if the certificates cannot be read.
-pub fn start(config: OtlpConfig, origin: &Arc<Origin>) -> anyhow::Result<(RecordExporter, ExportTasks)> {
+/// Starts the export. While the certificates cannot be read, records wait as for a collector that is down.
+pub fn start(config: OtlpConfig, origin: &Arc<Origin>) -> io::Result<(RecordExporter, ExportTasks)> {
     let OtlpConfig { collector, resource, full, summary_interval, queue_size } = config;
-    let client = HttpClient::new(&collector.url, &collector.tls)?;
     let counts = Arc::new(ExportCounts { collector: collector.url.to_string(), ..ExportCounts::default() });
     let queue = Arc::new(BatchQueue::new(queue_size, Arc::clone(&counts)));
     let (sender, receiver) = sync_channel(WAITING);
@@ -99,7 +98,7 @@ pub fn start(config: OtlpConfig, origin: &Arc<Origin>) -> anyhow::Result<(Record
         summaries: Vec::new(),
     };
     let encoding = thread::Builder::new().name("export".to_owned()).spawn(move || batches.run(&receiver))?;
-    let delivery = Delivery::new(client, collector, Arc::clone(&queue), Arc::clone(&counts));
+    let delivery = Delivery::new(collector, Arc::clone(&queue), Arc::clone(&counts));
     let delivery = tokio::spawn(delivery.run());
     let exporter = RecordExporter {
         sender,
@@ -198,6 +197,12 @@ impl ExportTasks {
 }
 
 impl ExportCounts {
+    /// Returns the counts of an export that cannot start.
+    pub fn without_export(error: &OtlpConfigError) -> Arc<Self> {
+        warn!("cannot export records: {error}; tracing goes on without the export");
+        Arc::new(Self { error: Mutex::new(Some(error.to_string())), ..Self::default() })
+    }
+
     pub fn status(&self) -> ExportStatus {
         // A delivery changes the counts before the error. In the opposite order, the counts are never older than it.
         let why = self.error.lock().unwrap_or_else(PoisonError::into_inner).clone();

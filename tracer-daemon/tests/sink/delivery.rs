@@ -182,3 +182,23 @@ async fn a_wrong_certificate_is_reported_and_no_record_is_lost() {
         export.finish().await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn records_wait_until_the_authority_can_be_read() {
+    let folder = tempfile::tempdir().unwrap();
+    let authority = folder.path().join("ca.pem");
+    let certificate = generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    let collector = FakeCollector::start_with(Some(&certificate), []);
+    let endpoint = format!("https://localhost:{}", collector.address.port());
+    let variables =
+        [("OTEL_EXPORTER_OTLP_CERTIFICATE", authority.to_str().unwrap()), ("OTEL_EXPORTER_OTLP_TIMEOUT", "0")];
+    let mut export = TestExport::start(config(&["--otlp-endpoint", &endpoint], &variables));
+    assert!(export.tasks.counts().status().why.unwrap().contains("ca.pem"));
+    export.add(rejected(1));
+    export.pass(SECOND);
+    wait_for_status(&export, |status| status.waiting == 1).await;
+    fs::write(&authority, certificate.cert.pem()).unwrap();
+    let status = wait_for_status(&export, |status| status.why.is_none()).await;
+    assert_eq!((status.sent, status.lost, status.waiting), (1, 0, 0));
+    export.finish().await;
+}

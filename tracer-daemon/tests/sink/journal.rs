@@ -103,6 +103,21 @@ fn names_a_missing_folder() {
 }
 
 #[test]
+fn a_journal_that_cannot_be_opened_counts_its_loss_until_it_can() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("later/flows.jsonl");
+    let mut journal = Journal::open_or_retry_later(&JournalTarget::File(path.clone()), 1 << 20);
+    let counts = journal.counts();
+    assert!(counts.error().unwrap().contains("later/flows.jsonl"));
+    assert_eq!(journal.files().journal_since(), None);
+    journal.write(&[line(1), line(2)]).unwrap();
+    fs::create_dir(dir.path().join("later")).unwrap();
+    journal.write(&[line(3)]).unwrap();
+    assert_eq!(fs::read_to_string(&path).unwrap(), line(3).to_string());
+    assert_eq!((counts.written.load(Relaxed), counts.lost.load(Relaxed), counts.error()), (1, 2, None));
+}
+
+#[test]
 fn writes_everything_that_was_queued() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("flows.jsonl");

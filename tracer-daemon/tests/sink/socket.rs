@@ -97,6 +97,7 @@ fn status() -> Status {
         istio: vec![IstioVersion { revision: "default".into(), version: Some("1.30.3".into()) }],
         records: RecordCounts::default(),
         journal_since: None,
+        journal_error: None,
         failures_since: None,
         kubernetes_events: None,
         export: None,

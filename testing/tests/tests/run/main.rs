@@ -4,6 +4,7 @@
 
 mod capabilities;
 mod daemon;
+mod degraded;
 #[path = "../../../../tracer-daemon/tests/sink/http_server.rs"]
 mod http_server;
 

@@ -33,7 +33,8 @@ const LONGEST_RETRY_AFTER: Duration = Duration::from_mins(5);
 const LONGEST_ANSWER: usize = 64 << 10;
 
 pub(super) struct Delivery {
-    client: HttpClient,
+    /// `None` as long as the certificates cannot be read.
+    client: Option<HttpClient>,
     collector: Collector,
     queue: Arc<BatchQueue>,
     counts: Arc<ExportCounts>,
@@ -50,13 +51,20 @@ enum DeliveryError {
 }
 
 impl Delivery {
-    pub(super) fn new(
-        client: HttpClient,
-        collector: Collector,
-        queue: Arc<BatchQueue>,
-        counts: Arc<ExportCounts>,
-    ) -> Self {
-        Self { client, collector, queue, counts, failures: 0 }
+    pub(super) fn new(collector: Collector, queue: Arc<BatchQueue>, counts: Arc<ExportCounts>) -> Self {
+        let mut delivery = Self { client: None, collector, queue, counts, failures: 0 };
+        if let Err(why) = delivery.open_client() {
+            delivery.report_error(&format!("{why}; the records are kept and will be sent later"));
+        }
+        delivery
+    }
+
+    fn open_client(&mut self) -> Result<HttpClient, String> {
+        if let Some(client) = &self.client {
+            return Ok(client.clone());
+        }
+        let client = HttpClient::new(&self.collector.url, &self.collector.tls).map_err(|error| format!("{error:#}"))?;
+        Ok(self.client.insert(client).clone())
     }
 
     /// Delivers batches until the queue is closed and empty. Once the queue is closed, there are no retries: the first
@@ -121,8 +129,9 @@ impl Delivery {
         delay.mul_f64(1.0 + RandomState::new().hash_one(0) as f64 / u64::MAX as f64 / 2.0)
     }
 
-    async fn deliver(&self, batch: &Batch) -> Result<ExportLogsPartialSuccess, DeliveryError> {
+    async fn deliver(&mut self, batch: &Batch) -> Result<ExportLogsPartialSuccess, DeliveryError> {
         let temporary = |why: String| DeliveryError::Temporary { why, retry_after: None };
+        let client = self.open_client().map_err(temporary)?;
         let Collector { url, headers, gzip, timeout, tls: _ } = &self.collector;
         let body = if *gzip { batch.body.clone() } else { decompress(&batch.body).map_err(temporary)? };
         let mut request = Request::builder().method(Method::POST).uri(url);
@@ -136,7 +145,7 @@ impl Delivery {
         }
         let request = request.body(Full::new(body)).map_err(|error| temporary(error.to_string()))?;
         let exchange = async {
-            let response = self.client.send(request).await?;
+            let response = client.send(request).await?;
             let (head, body) = response.into_parts();
             // The HTTP status alone shows whether the delivery worked, so ignore errors while reading the body.
             let body = Limited::new(body, LONGEST_ANSWER).collect().await;
