@@ -248,7 +248,7 @@ impl Cluster {
             for request in requests {
                 let (namespaces, resolved): (BTreeSet<Name>, _) = match request {
                     FactRequest::Namespace(namespace) => ([namespace].into(), None),
-                    FactRequest::Address { ip, .. } => (self.namespaces_of(ip), Some(ip)),
+                    FactRequest::Address { ip, .. } | FactRequest::Recheck(ip) => (self.namespaces_of(ip), Some(ip)),
                 };
                 for namespace in namespaces {
                     let is_requested = |delta: &&Delta| {

@@ -498,7 +498,7 @@ impl Cluster {
     pub(crate) fn answer(&self, request: &FactRequest) -> Vec<Delta> {
         let (namespace, resolved) = match request {
             FactRequest::Namespace(namespace) => (Some(namespace.clone()), None),
-            FactRequest::Address { ip, .. } => {
+            FactRequest::Address { ip, .. } | FactRequest::Recheck(ip) => {
                 let mut pods = self.facts.iter().filter_map(|fact| match fact {
                     Fact::Pod(pod) if pod.ips.contains(ip) => Some(pod.key.namespace.clone()),
                     _ => None,

@@ -220,7 +220,7 @@ fn run_on_demand(lab: &Lab, known: &[Delta], new_pod: Option<(Ktime, &str)>) -> 
     }
     let records = lab.answer_requests(&mut engine, &[CLIENT], |request, at| match request {
         FactRequest::Namespace(_) => lab.cluster.answer(request),
-        FactRequest::Address { ip, .. } => {
+        FactRequest::Address { ip, .. } | FactRequest::Recheck(ip) => {
             let found = new_pod.filter(|(since, _)| at >= *since).map(|(_, name)| {
                 [pod_upsert(name), Delta::OnDemand(OnDemandChange::NamespaceKnown(key(name).namespace))]
             });

@@ -207,6 +207,9 @@ impl OnDemandWatch {
                     self.waiting_addresses.push(pod, WaitingAddress { ip, node: node.map(|node| node.to_string()) });
                 }
             }
+            FactDemand::Needed { request: FactRequest::Recheck(ip), pod } => {
+                self.waiting_addresses.push(pod, WaitingAddress { ip, node: None });
+            }
             FactDemand::Used(namespace) => drop(self.mark_used(&namespace)),
         }
     }

@@ -24,6 +24,8 @@ pub enum FactRequest {
     Namespace(Name),
     /// The pods with this address. `node` is the node on which they run, if it is known.
     Address { ip: IpAddr, node: Option<Name> },
+    /// The pods with an address that had none at its last look-up. No flow waits for the answer.
+    Recheck(IpAddr),
 }
 
 /// How long the answer to a [`FactRequest::Address`] is valid for an address in a pod CIDR. After this time, a new pod
