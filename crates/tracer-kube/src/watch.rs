@@ -14,10 +14,12 @@
 //!
 //! The drawback is processor time: kube-runtime needs 28 % less than our loop.
 
+mod address_search;
 mod collection;
 mod connection;
 mod list_watch;
 mod on_demand;
+mod pod_lookup;
 mod rbac;
 mod request_limits;
 mod response;
@@ -154,6 +156,7 @@ impl ClusterWatch {
         let count_of = |kind| collections.iter().filter(|collection| collection.kind == kind).count();
         let new_counter = |kind| SyncCounter::new(count_of(kind), ClusterEvent::Synced(kind), Arc::default());
         let counters = BTreeMap::from(ObjectKind::ALL.map(|kind| (kind, new_counter(kind))));
+        let mut sightings = None;
         if let PodScope::OnDemand(_) = self.pods {
             // If facts are read on demand, EndpointSlices have no initial list. So they count as synced from the start.
             let synced = ClusterEvent::Synced(ObjectKind::EndpointSlice);
@@ -162,6 +165,7 @@ impl ClusterWatch {
             }
             let on_demand =
                 OnDemandWatch::new(connection, activity, discovery.clone(), self.timing.clone(), updates.clone());
+            sightings = Some(on_demand.sightings());
             watchers.spawn(on_demand.run(demands));
         }
         for collection in collections {
@@ -177,7 +181,7 @@ impl ClusterWatch {
                 updates.clone(),
                 unsynced,
             );
-            watchers.spawn(watcher.run());
+            watchers.spawn(watcher.with_sightings(sightings.clone()).run());
         }
         drop(updates);
         while watchers.join_next().await.is_some() {}

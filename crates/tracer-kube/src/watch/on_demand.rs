@@ -3,23 +3,20 @@
 //!
 //! A connection often shows only the address of a remote pod. A *look-up* finds the namespace of this pod. A look-up
 //! *by node* lists the pods of the node whose pod CIDR contains the address. Some network plugins ignore the pod CIDRs,
-//! so the node can be unknown. In that case, a look-up *by address alone* searches the whole cluster. This is
-//! expensive, because the API server has to read every pod.
+//! so the node can be unknown. In that case, `address_search` plans a search of the whole cluster.
 //!
 //! Any pod on this node can cause many requests to the API server, for example with a port scan. To limit the load,
 //! look-ups wait in one queue, and new namespaces in another. Each queue has a rate limit. Within a queue, the
 //! requesting pods take turns, so that one pod cannot delay the others. Both queues pause after a look-up fails.
 
+use super::address_search::{AddressAnswer, AddressSearch, PodSightings, Search, SearchResult, Urgency};
 use super::collection::{ApiCollection, ApiDiscovery};
 use super::connection::{ApiConnection, ApiError, ApiErrorKind};
+use super::pod_lookup::{FoundPods, PodLookup};
 use super::request_limits::{FairQueue, Rate, TokenBucket};
-use super::response::ApiResponse;
 use super::timing::{ApiTiming, Backoff};
 use super::watcher::{CollectionWatcher, SyncCounter};
 use super::{ActivityByKind, WatchActivity, WatchScope, WatchState, WatchUpdate, WatchedCollection};
-use hyper::Request;
-use kube::Client;
-use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -30,7 +27,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::MissedTickBehavior;
 use tracer_istio::mesh::index::FactRequest;
 use tracer_istio::net::Ktime;
-use tracer_objects::object::{ClusterEvent, ObjectKind, ProtobufMessage, ResponseContent};
+use tracer_objects::object::{ClusterEvent, ObjectKind};
 use tracer_system::clock;
 use tracing::{debug, warn};
 
@@ -60,13 +57,12 @@ const MAX_LOADING_PER_POD: usize = 4;
 const MAX_LOOKUPS: usize = 4;
 /// The maximum number of addresses in `OnDemandWatch::unresolved`.
 const MAX_UNRESOLVED: usize = 4096;
-/// The largest list of pods that a look-up reads.
-const MAX_LIST_BYTES: usize = 16 << 20;
+/// How long the next search waits for the namespaces that the previous one found. They often contain further waiting
+/// addresses.
+const MAX_SEARCH_HOLD: Duration = Duration::from_secs(1);
 
 /// The rate limit of look-ups by node.
 const NODE_LOOKUPS: Rate = Rate { burst: 50, interval: Duration::from_millis(100) };
-/// The rate limit of look-ups by address alone.
-const ADDRESS_LOOKUPS: Rate = Rate { burst: 20, interval: Duration::from_secs(5) };
 /// The rate limit of new namespaces. Each namespace needs four requests: pods and EndpointSlices are each listed and
 /// then watched.
 const NEW_NAMESPACES: Rate = Rate { burst: 100, interval: Duration::from_millis(250) };
@@ -78,21 +74,27 @@ pub(super) struct OnDemandWatch {
     discovery: ApiDiscovery,
     timing: ApiTiming,
     updates: Sender<WatchUpdate>,
-    client: Client,
+    requests: PodLookup,
     waiting_addresses: FairQueue<WaitingAddress>,
-    lookups: JoinSet<(Lookup, Result<FoundPods, ApiError>)>,
-    /// The addresses of all running look-ups.
+    lookups: JoinSet<(NodeLookup, Result<FoundPods, ApiError>)>,
+    /// The addresses whose node is unknown.
+    search: AddressSearch,
+    /// The running request of `search`.
+    searches: JoinSet<Result<SearchResult, ApiError>>,
+    /// The address that the last search answered, and the end of `MAX_SEARCH_HOLD`.
+    search_hold: Option<(IpAddr, Ktime)>,
+    sightings: PodSightings,
+    /// The addresses of all running look-ups by node.
     running_addresses: BTreeSet<IpAddr>,
     /// The addresses whose look-up has finished, but whose pods are in namespaces that are still loading. When the
     /// namespaces of an address have loaded, the address is removed, and the engine gets the event `AddressResolved`
     /// for it.
-    unresolved: FoundPods,
+    unresolved: BTreeMap<IpAddr, BTreeSet<String>>,
     waiting_namespaces: FairQueue<String>,
     followed: BTreeMap<String, FollowedNamespace>,
     /// Notified when the initial lists of a namespace are complete.
     namespace_known: Arc<Notify>,
     node_lookups: TokenBucket,
-    address_lookups: TokenBucket,
     new_namespaces: TokenBucket,
     /// The end of the pause after a failed look-up. The field stays `Some` after the pause, until a look-up succeeds.
     /// While it is `Some`, only one look-up may start at a time.
@@ -122,27 +124,21 @@ impl Drop for FollowedNamespace {
     }
 }
 
-/// An address that waits for a look-up.
+/// An address that waits for a look-up by node.
 #[derive(PartialEq, Eq)]
 struct WaitingAddress {
     ip: IpAddr,
     /// The node whose pods may have the address.
-    node: Option<String>,
+    node: String,
 }
 
-/// A search for the pods with the given addresses.
+/// A search for the pods of one node with the given addresses.
 #[derive(Debug)]
-struct Lookup {
-    /// The node of these pods. If the node is unknown, `addresses` has only one address.
-    node: Option<String>,
+struct NodeLookup {
+    node: String,
     /// The keys are the addresses to find. Each value is the pod on this node that needs the address.
     addresses: BTreeMap<IpAddr, IpAddr>,
 }
-
-/// For each address, the namespaces of the pods with that address. Several pods can have the same address. For example,
-/// all pods with `hostNetwork` share the address of their node. A finished pod also keeps its address in its status,
-/// even after a new pod has received that address.
-type FoundPods = BTreeMap<IpAddr, BTreeSet<String>>;
 
 impl OnDemandWatch {
     pub(super) fn new(
@@ -152,8 +148,12 @@ impl OnDemandWatch {
         timing: ApiTiming,
         updates: Sender<WatchUpdate>,
     ) -> Self {
+        let sightings = PodSightings::default();
         Self {
-            client: connection.client(pod_activity(activity)),
+            requests: PodLookup {
+                client: connection.client(pod_activity(activity)),
+                idle_timeout: timing.idle_timeout,
+            },
             connection: Arc::clone(connection),
             activity: activity.clone(),
             discovery,
@@ -162,17 +162,25 @@ impl OnDemandWatch {
             updates,
             waiting_addresses: FairQueue::default(),
             lookups: JoinSet::new(),
+            search: AddressSearch::new(sightings.clone()),
+            searches: JoinSet::new(),
+            search_hold: None,
+            sightings,
             running_addresses: BTreeSet::new(),
-            unresolved: FoundPods::new(),
+            unresolved: BTreeMap::new(),
             waiting_namespaces: FairQueue::default(),
             followed: BTreeMap::new(),
             namespace_known: Arc::default(),
             node_lookups: TokenBucket::new(NODE_LOOKUPS),
-            address_lookups: TokenBucket::new(ADDRESS_LOOKUPS),
             new_namespaces: TokenBucket::new(NEW_NAMESPACES),
             paused_until: None,
             has_warned: false,
         }
+    }
+
+    /// Returns the value to which the watch of this node's pods must report them.
+    pub(super) fn sightings(&self) -> PodSightings {
+        self.sightings.clone()
     }
 
     /// Runs until the sender of the demands or the receiver of the updates is dropped.
@@ -183,14 +191,17 @@ impl OnDemandWatch {
         loop {
             let after_pause = |time: Ktime| time.max(self.paused_until.unwrap_or_default());
             let next_lookup = self.next_lookup_at().map(after_pause);
+            let next_search = self.next_search_at().map(after_pause);
             let next_namespace = self.next_namespace_at().map(after_pause);
             tokio::select! {
                 demand = demands.recv() => match demand {
-                    Some(demand) => self.add_demand(demand),
+                    Some(demand) => self.add_demand(demand).await,
                     None => return,
                 },
                 () = sleep_until(next_lookup) => self.start_lookup(),
                 Some(Ok((lookup, found))) = self.lookups.join_next() => self.finish_lookup(lookup, found).await,
+                () = sleep_until(next_search) => self.start_search(),
+                Some(Ok(result)) = self.searches.join_next() => self.finish_search(result).await,
                 () = sleep_until(next_namespace) => self.follow_next().await,
                 () = namespace_known.notified() => self.report_resolved().await,
                 _ = expiry.tick() => self.drop_unused().await,
@@ -199,18 +210,42 @@ impl OnDemandWatch {
         }
     }
 
-    fn add_demand(&mut self, demand: FactDemand) {
-        match demand {
-            FactDemand::Needed { request: FactRequest::Namespace(name), pod } => self.need_namespace(&name, pod),
-            FactDemand::Needed { request: FactRequest::Address { ip, node }, pod } => {
-                if !self.running_addresses.contains(&ip) && !self.unresolved.contains_key(&ip) {
-                    self.waiting_addresses.push(pod, WaitingAddress { ip, node: node.map(|node| node.to_string()) });
-                }
+    async fn add_demand(&mut self, demand: FactDemand) {
+        let (request, pod) = match demand {
+            FactDemand::Needed { request, pod } => (request, pod),
+            FactDemand::Used(namespace) => {
+                self.mark_used(&namespace);
+                return;
             }
-            FactDemand::Needed { request: FactRequest::Recheck(ip), pod } => {
-                self.waiting_addresses.push(pod, WaitingAddress { ip, node: None });
+        };
+        match request {
+            FactRequest::Namespace(name) => self.need_namespace(&name, pod),
+            FactRequest::Address { ip, .. } | FactRequest::Recheck(ip)
+                if self.running_addresses.contains(&ip) || self.unresolved.contains_key(&ip) => {}
+            FactRequest::Address { ip, node: Some(node) } => {
+                self.waiting_addresses.push(pod, WaitingAddress { ip, node: node.to_string() });
             }
-            FactDemand::Used(namespace) => drop(self.mark_used(&namespace)),
+            FactRequest::Address { ip, node: None } => self.search_address(ip, pod, Urgency::Needed).await,
+            FactRequest::Recheck(ip) => self.search_address(ip, pod, Urgency::Recheck).await,
+        }
+    }
+
+    /// Answers an address from the last survey, or queues it for a search.
+    async fn search_address(&mut self, ip: IpAddr, pod: IpAddr, urgency: Urgency) {
+        let now = clock::ktime();
+        // Earlier sightings must not remove the address: the engine asks although it may have seen them.
+        self.search.drop_seen();
+        if self.search.is_absent(ip, now) {
+            return self.report(WatchUpdate::Event(ClusterEvent::AddressResolved(ip))).await;
+        }
+        let mut suggested = self.search.suggest_namespaces(ip);
+        suggested.retain(|name| !self.followed.get(name).is_some_and(|followed| followed.synced.is_complete()));
+        if suggested.is_empty() {
+            return self.search.add(ip, pod, urgency, now);
+        }
+        // If these namespaces lack the pod, the engine asks again, and the address gets a search.
+        for namespace in &suggested {
+            self.need_namespace(namespace, pod);
         }
     }
 
@@ -262,7 +297,7 @@ impl OnDemandWatch {
                 self.updates.clone(),
                 synced.clone(),
             );
-            tokio::spawn(watcher.run()).abort_handle()
+            tokio::spawn(watcher.with_sightings(Some(self.sightings())).run()).abort_handle()
         });
         let usage = NamespaceUsage { pod, last_used: now };
         self.followed.insert(namespace, FollowedNamespace { tasks, synced, usage });
@@ -302,55 +337,95 @@ impl OnDemandWatch {
             self.forget(namespace).await;
         }
         self.has_warned = false;
+        self.search.expire(now);
         self.report_resolved().await;
     }
 
-    /// Returns the time at which the rate limits allow the next look-up. Returns `None` if no address is waiting, or if
-    /// too many look-ups are running.
+    /// Returns whether another look-up or search may start. After a failure, a single request tests whether the server
+    /// works again.
+    fn has_room_for_lookup(&self) -> bool {
+        self.lookups.len() + self.searches.len() < if self.paused_until.is_some() { 1 } else { MAX_LOOKUPS }
+    }
+
+    /// Returns the time at which the rate limit allows the next look-up by node. Returns `None` if no address is
+    /// waiting, or if too many look-ups are running.
     fn next_lookup_at(&self) -> Option<Ktime> {
-        // After a failure, a single look-up tests whether the server works again.
-        let max_lookups = if self.paused_until.is_some() { 1 } else { MAX_LOOKUPS };
-        if self.lookups.len() >= max_lookups {
-            return None;
-        }
-        let is_waiting = |by_node| self.waiting_addresses.has_any(|_, address| address.node.is_some() == by_node);
-        let by_node = is_waiting(true).then(|| self.node_lookups.available_at());
-        let by_address = is_waiting(false).then(|| self.address_lookups.available_at());
-        by_node.into_iter().chain(by_address).min()
+        (self.has_room_for_lookup() && !self.waiting_addresses.is_empty()).then(|| self.node_lookups.available_at())
     }
 
     fn start_lookup(&mut self) {
-        let now = clock::ktime();
-        for (by_node, bucket) in [(true, &mut self.node_lookups), (false, &mut self.address_lookups)] {
-            if bucket.available_at() > now {
-                continue;
+        let Some(lookup) = take_lookup(&mut self.waiting_addresses) else { return };
+        self.node_lookups.take(clock::ktime());
+        let addresses: Vec<_> = lookup.addresses.keys().copied().collect();
+        self.running_addresses.extend(&addresses);
+        let requests = self.requests.clone();
+        self.lookups.spawn(async move {
+            let found = requests.find_on_node(&lookup.node, &addresses).await;
+            (lookup, found)
+        });
+    }
+
+    async fn finish_lookup(&mut self, NodeLookup { node, addresses }: NodeLookup, found: Result<FoundPods, ApiError>) {
+        self.running_addresses.retain(|ip| !addresses.contains_key(ip));
+        match found {
+            Ok(found) => {
+                let answer = |(ip, pod)| AddressAnswer { ip, pod, namespaces: found.namespaces_of(ip) };
+                self.accept_answers(addresses.into_iter().map(answer).collect()).await;
             }
-            let Some(lookup) = take_lookup(&mut self.waiting_addresses, by_node) else { continue };
-            bucket.take(now);
-            self.running_addresses.extend(lookup.addresses.keys());
-            let (client, idle_timeout) = (self.client.clone(), self.timing.idle_timeout);
-            self.lookups.spawn(async move {
-                let found = find_pods(&client, &lookup, idle_timeout).await;
-                (lookup, found)
-            });
-            return;
+            Err(error) => {
+                if self.pause_after(error).await {
+                    for (ip, pod) in addresses {
+                        self.waiting_addresses.push(pod, WaitingAddress { ip, node: node.clone() });
+                    }
+                }
+            }
         }
     }
 
-    /// Handles the result of a look-up: queues the namespaces of the found pods, unless they are already followed. Then
-    /// reports `AddressResolved` for each address whose namespaces have already loaded.
-    async fn finish_lookup(&mut self, lookup: Lookup, found: Result<FoundPods, ApiError>) {
-        self.running_addresses.retain(|ip| !lookup.addresses.contains_key(ip));
-        let mut found = match found {
-            Ok(found) => found,
-            Err(error) => return self.handle_failure(lookup, error).await,
-        };
+    fn next_search_at(&self) -> Option<Ktime> {
+        let at = self.search.next_at(clock::ktime()).filter(|_| self.has_room_for_lookup())?;
+        let hold = self.search_hold.filter(|(ip, _)| self.unresolved.contains_key(ip));
+        Some(hold.map_or(at, |(_, until)| at.max(until)))
+    }
+
+    fn start_search(&mut self) {
+        let Some(search) = self.search.start(clock::ktime()) else { return };
+        let requests = self.requests.clone();
+        self.searches.spawn(async move {
+            match search {
+                Search::Address { ip, .. } => requests.find_by_address(ip).await.map(SearchResult::Pods),
+                Search::Count => requests.count_all().await.map(SearchResult::Count),
+                Search::Survey => requests.find_all().await.map(SearchResult::Pods),
+            }
+        });
+    }
+
+    async fn finish_search(&mut self, result: Result<SearchResult, ApiError>) {
+        let now = clock::ktime();
+        match result {
+            Ok(result) => {
+                let answers = self.search.finish(result, now);
+                self.search_hold = answers.last().map(|answer| (answer.ip, now + MAX_SEARCH_HOLD));
+                self.accept_answers(answers).await;
+            }
+            Err(error) => {
+                if self.pause_after(error).await {
+                    self.search.retry(now);
+                } else {
+                    self.search.abandon(now);
+                }
+            }
+        }
+    }
+
+    /// Queues the namespaces of the found pods, unless they are already followed. Then reports `AddressResolved` for
+    /// each address whose namespaces have already loaded.
+    async fn accept_answers(&mut self, answers: Vec<AddressAnswer>) {
         if self.paused_until.take_if(|until| *until <= clock::ktime()).is_some() {
             self.backoff.reset();
             self.report_lookup_state(WatchState::Watching).await;
         }
-        for (ip, pod) in lookup.addresses {
-            let namespaces = found.remove(&ip).unwrap_or_default();
+        for AddressAnswer { ip, pod, namespaces } in answers {
             for namespace in &namespaces {
                 self.need_namespace(namespace, pod);
             }
@@ -361,23 +436,21 @@ impl OnDemandWatch {
         self.report_resolved().await;
     }
 
-    /// Pauses all new requests, and puts the addresses of the failed look-up back into the queue.
-    async fn handle_failure(&mut self, Lookup { node, addresses }: Lookup, error: ApiError) {
-        warn!("cannot find the pods of {} addresses: {}", addresses.len(), error.why);
+    /// Pauses all new requests after a failed look-up. Returns whether to repeat the look-up.
+    async fn pause_after(&mut self, error: ApiError) -> bool {
+        warn!("cannot find the pod of an address: {}", error.why);
         if error.kind == ApiErrorKind::Unsupported {
             // The problem is in this request, not in the server. Repeating the request would not help, and other
             // look-ups can continue.
-            return;
+            return false;
         }
         let now = clock::ktime();
         // Look-ups that ran at the same time fail together. Only the first of them makes the pause longer.
         let current_pause = self.paused_until.filter(|until| *until > now);
         let pause = current_pause.unwrap_or_else(|| now + self.backoff.next_delay());
         self.paused_until = Some(pause.max(now + error.retry_after()));
-        for (ip, pod) in addresses {
-            self.waiting_addresses.push(pod, WaitingAddress { ip, node: node.clone() });
-        }
         self.report_lookup_state(WatchState::Failing { why: error.why }).await;
+        true
     }
 
     /// Reports `AddressResolved` for each address in `unresolved` whose namespaces have finished loading. At that
@@ -434,13 +507,12 @@ fn choose_eviction<'n>(usages: &[(&'n str, NamespaceUsage)], pod: IpAddr, now: K
     usages.iter().filter(|(_, usage)| can_evict(usage)).min_by_key(|(_, usage)| usage.last_used).map(|(name, _)| *name)
 }
 
-/// Takes the next look-up from the queue: one by node if `by_node` is true, otherwise one by address alone. A look-up
-/// by node includes all waiting addresses of that node.
-fn take_lookup(waiting: &mut FairQueue<WaitingAddress>, by_node: bool) -> Option<Lookup> {
-    let (pod, WaitingAddress { ip, node }) = waiting.pop(|_, address| address.node.is_some() == by_node)?;
-    let others = waiting.remove_all(|other| other.ip == ip || by_node && other.node == node);
+/// Takes the next look-up from the queue. It includes all waiting addresses of its node.
+fn take_lookup(waiting: &mut FairQueue<WaitingAddress>) -> Option<NodeLookup> {
+    let (pod, WaitingAddress { ip, node }) = waiting.pop(|_, _| true)?;
+    let others = waiting.remove_all(|other| other.ip == ip || other.node == node);
     let addresses = others.into_iter().map(|(pod, other)| (other.ip, pod)).chain([(ip, pod)]).collect();
-    Some(Lookup { node, addresses })
+    Some(NodeLookup { node, addresses })
 }
 
 fn pod_activity(activity: &ActivityByKind) -> Arc<WatchActivity> {
@@ -456,89 +528,6 @@ async fn sleep_until(time: Option<Ktime>) {
     }
 }
 
-/// A list of pods, reduced to their addresses.
-#[derive(Deserialize)]
-struct PodAddresses {
-    #[serde(default)]
-    items: Vec<PodAddress>,
-}
-
-#[derive(Deserialize)]
-struct PodAddress {
-    metadata: PodMetadata,
-    #[serde(default)]
-    status: PodStatus,
-}
-
-#[derive(Deserialize)]
-struct PodMetadata {
-    #[serde(default)]
-    namespace: String,
-}
-
-#[derive(Deserialize, Default)]
-#[serde(default, rename_all = "camelCase")]
-struct PodStatus {
-    #[serde(rename = "podIPs")]
-    pod_ips: Vec<PodIp>,
-}
-
-#[derive(Deserialize)]
-struct PodIp {
-    ip: String,
-}
-
-/// Finds the pods of a look-up.
-async fn find_pods(client: &Client, lookup: &Lookup, idle_timeout: Duration) -> Result<FoundPods, ApiError> {
-    let mut addresses = lookup.addresses.keys();
-    let (first, others) = (addresses.next(), addresses.next());
-    let by_address = first.map(|ip| format!("status.podIP={ip}"));
-    match (&lookup.node, by_address) {
-        (None, Some(by_address)) => list_pods(client, &by_address, idle_timeout).await,
-        (None, None) => Ok(FoundPods::new()),
-        (Some(node), by_address) => {
-            let by_node = format!("spec.nodeName={node}");
-            // If only one address is needed, try that address first. Sending one pod costs the server less than sending
-            // all pods of the node.
-            if let Some(by_address) = by_address.filter(|_| others.is_none()) {
-                let found = list_pods(client, &format!("{by_node},{by_address}"), idle_timeout).await?;
-                if !found.is_empty() {
-                    return Ok(found);
-                }
-            }
-            // Either several addresses are needed, or the search above found nothing. That search can miss a dual-stack
-            // pod, because `status.podIP` is only the first of the pod's two addresses. So list all pods of the node,
-            // with all their addresses.
-            list_pods(client, &by_node, idle_timeout).await
-        }
-    }
-}
-
-/// Lists the pods that match a field selector.
-async fn list_pods(client: &Client, selector: &str, idle_timeout: Duration) -> Result<FoundPods, ApiError> {
-    let selector_parameter = selector.replace('=', "%3D").replace(':', "%3A").replace(',', "%2C");
-    // With `resourceVersion=0`, the server answers from its cache. The cache may lack a new pod, but the engine repeats
-    // the look-up if it still needs the address.
-    let path = format!("/api/v1/pods?resourceVersion=0&fieldSelector={selector_parameter}");
-    let request = Request::get(path).body(Vec::new()).map_err(kube::Error::HttpError)?;
-    let response = ApiResponse::open(client, request, true, idle_timeout).await?;
-    let Some(content) = response.read_all(MAX_LIST_BYTES).await? else {
-        let why = format!("the list of pods with {selector} is too large");
-        return Err(ApiError::new(ApiErrorKind::Unsupported, why));
-    };
-    let PodAddresses { items } = match ProtobufMessage::in_response(&content, ResponseContent::Pods) {
-        Some(message) => message.and_then(PodAddresses::deserialize).map_err(ApiError::invalid_protobuf)?,
-        None => serde_json::from_slice(&content).map_err(kube::Error::SerdeError)?,
-    };
-    let mut found = FoundPods::new();
-    for PodAddress { metadata, status } in items {
-        for ip in status.pod_ips.iter().filter_map(|PodIp { ip }| ip.parse::<IpAddr>().ok()) {
-            found.entry(ip.to_canonical()).or_default().insert(metadata.namespace.clone());
-        }
-    }
-    Ok(found)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -550,19 +539,16 @@ mod tests {
     #[test]
     fn finds_all_addresses_of_a_node_at_once() {
         let mut waiting = FairQueue::default();
-        let addresses = [(1, 10, Some("a")), (2, 11, Some("b")), (2, 12, Some("a")), (1, 14, None), (3, 14, None)];
-        for (pod, address, node) in addresses {
-            waiting.push(ip(pod), WaitingAddress { ip: ip(address), node: node.map(str::to_owned) });
+        for (pod, address, node) in [(1, 10, "a"), (2, 11, "b"), (2, 12, "a"), (3, 11, "b")] {
+            waiting.push(ip(pod), WaitingAddress { ip: ip(address), node: node.to_owned() });
         }
-        let mut take = |by_node| {
-            let Lookup { node, addresses } = take_lookup(&mut waiting, by_node)?;
+        let mut take = || {
+            let NodeLookup { node, addresses } = take_lookup(&mut waiting)?;
             Some((node, addresses.into_keys().collect::<Vec<_>>()))
         };
-        assert_eq!(take(true), Some((Some("a".to_owned()), vec![ip(10), ip(12)])));
-        assert_eq!(take(true), Some((Some("b".to_owned()), vec![ip(11)])));
-        assert_eq!(take(true), None);
-        assert_eq!(take(false), Some((None, vec![ip(14)])));
-        assert_eq!(take(false), None, "two pods that need the same address share a look-up");
+        assert_eq!(take(), Some(("a".to_owned(), vec![ip(10), ip(12)])));
+        assert_eq!(take(), Some(("b".to_owned(), vec![ip(11)])));
+        assert_eq!(take(), None, "two pods that need the same address share a look-up");
     }
 
     #[test]

@@ -37,6 +37,10 @@ impl<T: PartialEq> FairQueue<T> {
         }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.pods.is_empty()
+    }
+
     pub(super) fn iter(&self) -> impl Iterator<Item = &T> {
         self.pods.iter().flat_map(|(_, waiting)| waiting)
     }
@@ -91,12 +95,21 @@ impl TokenBucket {
 
     /// Returns the earliest time for the next request.
     pub(super) fn available_at(&self) -> Ktime {
-        let burst = self.rate.interval * (self.rate.burst - 1);
-        Ktime(self.full_at.0.saturating_sub(burst.as_nanos() as u64))
+        self.available_for(1)
+    }
+
+    /// Returns the earliest time at which this many requests may start at once.
+    pub(super) fn available_for(&self, requests: u32) -> Ktime {
+        let rest = self.rate.interval * self.rate.burst.saturating_sub(requests);
+        Ktime(self.full_at.0.saturating_sub(rest.as_nanos() as u64))
     }
 
     pub(super) fn take(&mut self, now: Ktime) {
-        self.full_at = self.full_at.max(now) + self.rate.interval;
+        self.take_many(1, now);
+    }
+
+    pub(super) fn take_many(&mut self, requests: u32, now: Ktime) {
+        self.full_at = self.full_at.max(now) + self.rate.interval * requests;
     }
 }
 

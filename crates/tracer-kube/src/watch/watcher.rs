@@ -1,6 +1,7 @@
 //! The task that watches one collection. A collection is a set of objects that one request can list, such as the pods
 //! of one node. The task finds the collection's API version, lists and watches the objects, and retries after errors.
 
+use super::address_search::PodSightings;
 use super::collection::{ApiCollection, ApiDiscovery};
 use super::connection::{ApiError, ApiErrorKind};
 use super::list_watch::{ListWatch, ListWatchEvent, ReceivedObject};
@@ -16,7 +17,7 @@ use std::sync::atomic::{
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::sync::mpsc::Sender;
-use tracer_objects::object::ClusterEvent;
+use tracer_objects::object::{ClusterEvent, Object};
 use tracer_objects::{KeySet, Relist};
 use tracing::{info, warn};
 
@@ -36,6 +37,7 @@ pub(super) struct CollectionWatcher {
     has_sent_objects: bool,
     state: Option<WatchState>,
     backoff: Backoff,
+    sightings: Option<PodSightings>,
 }
 
 /// Counts the collections whose initial lists are not complete.
@@ -96,7 +98,13 @@ impl CollectionWatcher {
             has_sent_objects: false,
             state: None,
             backoff,
+            sightings: None,
         }
+    }
+
+    /// Also reports the addresses of all received pods to `sightings`.
+    pub(super) fn with_sightings(self, sightings: Option<PodSightings>) -> Self {
+        Self { sightings, ..self }
     }
 
     /// Watches the collection until the receiver is dropped.
@@ -180,6 +188,11 @@ impl CollectionWatcher {
     }
 
     async fn send_object(&mut self, object: ReceivedObject) -> Result<(), ReceiverDropped> {
+        if let (Some(sightings), ReceivedObject::Valid(object)) = (&self.sightings, &object)
+            && let Object::Pod(pod) = &**object
+        {
+            sightings.add(pod);
+        }
         let update = match object {
             ReceivedObject::Valid(object) => WatchUpdate::Event(ClusterEvent::Applied(object)),
             ReceivedObject::Malformed { object, why } => WatchUpdate::Malformed { object, why },

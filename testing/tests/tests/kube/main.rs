@@ -13,6 +13,7 @@ mod manifests;
 mod objects;
 mod on_demand;
 mod outages;
+mod scraper;
 
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

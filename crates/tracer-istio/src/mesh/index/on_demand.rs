@@ -38,6 +38,14 @@ const EXPENSIVE_LOOKUP_LIFETIME: Duration = Duration::from_secs(20);
 /// How long the answer to a [`FactRequest::Address`] is valid for an address outside of the pod CIDRs. Most such
 /// addresses belong to no pod, and a request for them is expensive.
 const OUTSIDE_LOOKUP_LIFETIME: Duration = Duration::from_mins(1);
+/// How long "no pod" stays valid for an address outside of the pod CIDRs while connections keep using the address. Such
+/// an address usually belongs to a database or a load balancer. A [`FactRequest::Recheck`] renews the answer earlier.
+const USED_LOOKUP_LIFETIME: Duration = Duration::from_mins(15);
+/// The longest pause between two connections to an address that is in use. It covers one scrape a minute.
+const MAX_USE_PAUSE: Duration = Duration::from_secs(90);
+/// The age at which the first, the second and each later answer "no pod" is rechecked. The first can be wrong, because
+/// the kubelet reports the address of a new pod up to ten seconds late.
+const RECHECK_AGES: [Duration; 3] = [Duration::from_secs(12), Duration::from_mins(1), Duration::from_mins(5)];
 /// How long the answer to a [`FactRequest::Address`] is valid for the address of a node. The pods that use the node's
 /// address rarely change.
 const NODE_LOOKUP_LIFETIME: Duration = Duration::from_mins(30);
@@ -59,14 +67,30 @@ pub(super) struct KnownPart {
     own_node: Name,
     /// Namespaces whose pods and EndpointSlices are all known.
     namespaces: HashSet<Name>,
-    /// The addresses whose request was answered, with the time of the answer. At that time, either no pod had the
-    /// address, or all pods with the address were in known namespaces.
-    resolved: HashMap<IpAddr, Ktime>,
+    /// The addresses whose request was answered. At the time of the answer, either no pod had the address, or all pods
+    /// with the address were in known namespaces.
+    resolved: HashMap<IpAddr, ResolvedAddress>,
     /// The requests since the last call of `take_requests`. Look-ups borrow the index immutably and still add requests,
     /// so this is a `RefCell`.
     requests: RefCell<BTreeSet<FactRequest>>,
     /// The number of look-ups so far that needed unknown facts.
     misses: Cell<u64>,
+}
+
+/// The latest answer for an address.
+#[derive(Debug)]
+struct ResolvedAddress {
+    at: Ktime,
+    /// The number of earlier answers while the address was in use.
+    rechecks: u8,
+    /// When a connection last used the address as one outside the cluster.
+    used: Cell<Option<Ktime>>,
+}
+
+impl ResolvedAddress {
+    fn is_in_use(&self, at: Ktime) -> bool {
+        self.used.get().is_some_and(|used| at.since(used) < MAX_USE_PAUSE) && at.since(self.at) < USED_LOOKUP_LIFETIME
+    }
 }
 
 impl KnownPart {
@@ -82,6 +106,10 @@ impl KnownPart {
 
     fn request(&self, request: FactRequest) {
         self.misses.set(self.misses.get() + 1);
+        self.add_request(request);
+    }
+
+    fn add_request(&self, request: FactRequest) {
         let mut requests = self.requests.borrow_mut();
         if requests.len() < MAX_REQUESTS {
             requests.insert(request);
@@ -89,7 +117,18 @@ impl KnownPart {
     }
 
     fn is_resolved(&self, ip: IpAddr, at: Ktime, lifetime: Duration) -> bool {
-        self.resolved.get(&ip).is_some_and(|resolved| at.since(*resolved) < lifetime)
+        self.resolved.get(&ip).is_some_and(|resolved| at.since(resolved.at) < lifetime || resolved.is_in_use(at))
+    }
+
+    /// Records a connection to or from an address outside the cluster. Returns whether it requested a recheck.
+    fn use_outside_address(&self, ip: IpAddr, at: Ktime) -> bool {
+        let Some(resolved) = self.resolved.get(&ip) else { return false };
+        resolved.used.set(resolved.used.get().max(Some(at)));
+        let is_due = at.since(resolved.at) >= RECHECK_AGES[usize::from(resolved.rechecks).min(RECHECK_AGES.len() - 1)];
+        if is_due {
+            self.add_request(FactRequest::Recheck(ip));
+        }
+        is_due
     }
 }
 
@@ -133,25 +172,32 @@ impl Index {
     }
 
     /// Requests the pods with the client address `ip` if they are unknown. The request is a side effect of calling
-    /// `address_owner`. Returns whether anything is missing.
+    /// `address_owner`. Returns whether it requested anything.
     pub fn need_client(&self, ip: IpAddr, at: Ktime) -> bool {
+        let Some(known) = &self.known_part else { return false };
         let misses = self.count_misses();
-        if self.known_part.is_some() {
-            self.address_owner(ip, at);
+        let is_outside = self.address_owner(ip, at) == AddressOwner::External;
+        is_outside && self.use_outside_address(known, ip, at) || self.count_misses() != misses
+    }
+
+    /// Requests what a verdict on a connection to `ip` will need. Returns whether it requested anything.
+    pub fn need_destination(&self, ip: IpAddr, at: Ktime) -> bool {
+        let Some(known) = &self.known_part else { return false };
+        let misses = self.count_misses();
+        match self.address_owner(ip, at) {
+            AddressOwner::Service(service) => self.need_namespace(&service.key.namespace),
+            AddressOwner::External if self.use_outside_address(known, ip, at) => return true,
+            _ => self.need_namespaces_of(ip),
         }
         self.count_misses() != misses
     }
 
-    /// Requests what a verdict on a connection to `ip` will need. Returns whether anything is missing.
-    pub fn need_destination(&self, ip: IpAddr, at: Ktime) -> bool {
-        let misses = self.count_misses();
-        if self.known_part.is_some() {
-            match self.address_owner(ip, at) {
-                AddressOwner::Service(service) => self.need_namespace(&service.key.namespace),
-                _ => self.need_namespaces_of(ip),
-            }
-        }
-        self.count_misses() != misses
+    /// Records the use of an address outside the cluster, unless the pod CIDRs prove that no pod can have it. Returns
+    /// whether it requested a recheck.
+    fn use_outside_address(&self, known: &KnownPart, ip: IpAddr, at: Ktime) -> bool {
+        known.resolved.contains_key(&ip)
+            && self.possible_request(known, ip).is_some()
+            && known.use_outside_address(ip, at)
     }
 
     /// Requests the namespaces of all pods with this address.
@@ -205,20 +251,23 @@ impl Index {
         match self.addresses.owner_at(ip, at) {
             Some(AddressOwner::Pod(pod)) => pod.node != known.own_node,
             _ => {
-                self.addresses.node_of_pod_cidr(ip).is_some_and(|node| *node != known.own_node) && self.sample_pods().1
+                self.addresses.node_of_pod_cidr(ip).is_some_and(|node| *node != known.own_node)
+                    && self.sample_pods(ip).1
             }
         }
     }
 
     /// Returns the addresses and nodes of a few pods, and whether all of them are in their node's pod CIDR. Some network
-    /// plugins, such as Calico, ignore the pod CIDRs.
-    fn sample_pods(&self) -> (SmallVec<[(IpAddr, &Name); SAMPLED_PODS]>, bool) {
+    /// plugins, such as Calico, ignore the pod CIDRs. A dual-stack pod contributes its address of the same family as
+    /// `like`, because the nodes may have pod CIDRs for only one family.
+    fn sample_pods(&self, like: IpAddr) -> (SmallVec<[(IpAddr, &Name); SAMPLED_PODS]>, bool) {
         // The index no longer has the pod CIDR of a deleted node, so that node's pods would wrongly suggest that the
         // plugin ignores the pod CIDRs.
         let known_pods = self.pods.values().flat_map(ObjectMap::iter).take(MAX_EXAMINED_PODS);
         let known_pods = known_pods.filter(|pod| !pod.host_network && !pod.gone && self.nodes.contains_key(&pod.node));
+        let address = |pod: &Pod| pod.ips.iter().find(|ip| ip.is_ipv4() == like.is_ipv4()).or(pod.ips.first()).copied();
         let sample: SmallVec<[(IpAddr, &Name); SAMPLED_PODS]> =
-            known_pods.filter_map(|pod| Some((*pod.ips.first()?, &pod.node))).take(SAMPLED_PODS).collect();
+            known_pods.filter_map(|pod| Some((address(pod)?, &pod.node))).take(SAMPLED_PODS).collect();
         let follows_cidrs = sample.iter().all(|(ip, node)| self.addresses.node_of_pod_cidr(*ip) == Some(*node));
         (sample, follows_cidrs)
     }
@@ -233,16 +282,19 @@ impl Index {
         if known.is_resolved(ip, at, POD_LOOKUP_LIFETIME) {
             return None;
         }
-        let cidr_node = self.addresses.node_of_pod_cidr(ip);
-        let (sample, follows_cidrs) = self.sample_pods();
-        let lifetime = match cidr_node {
-            Some(_) if follows_cidrs => POD_LOOKUP_LIFETIME,
-            Some(_) => EXPENSIVE_LOOKUP_LIFETIME,
-            None => OUTSIDE_LOOKUP_LIFETIME,
+        let request = self.possible_request(known, ip)?;
+        let lifetime = match request {
+            FactRequest::Address { node: Some(_), .. } => POD_LOOKUP_LIFETIME,
+            _ if self.addresses.is_in_pod_cidr(ip) => EXPENSIVE_LOOKUP_LIFETIME,
+            _ => OUTSIDE_LOOKUP_LIFETIME,
         };
-        if known.is_resolved(ip, at, lifetime) {
-            return None;
-        }
+        (!known.is_resolved(ip, at, lifetime)).then_some(request)
+    }
+
+    /// Returns the request that finds the pods with this address, or `None` if no pod of another node can have it.
+    fn possible_request(&self, known: &KnownPart, ip: IpAddr) -> Option<FactRequest> {
+        let cidr_node = self.addresses.node_of_pod_cidr(ip);
+        let (sample, follows_cidrs) = self.sample_pods(ip);
         let is_surely_no_pod = if follows_cidrs {
             // An address in the pod CIDR of `own_node` needs no request, because the pods of that node are always
             // known. An address outside of all pod CIDRs has no pod. This second rule needs a sample with at least one
@@ -262,8 +314,10 @@ impl Index {
             OnDemandChange::NamespaceForgotten(namespace) => {
                 known.namespaces.remove(namespace);
                 // An entry in `resolved` means that the index has all pods with that address. This may no longer be
-                // true after the pods of this namespace are removed.
-                known.resolved.clear();
+                // true after the pods of this namespace are removed. The answers for other addresses stay valid.
+                let addresses = &self.addresses;
+                let has_owner = |ip| addresses.owner_at(ip, at).is_some() || addresses.node(ip).is_some();
+                known.resolved.retain(|ip, _| !has_owner(*ip));
                 let own_node = known.own_node.clone();
                 // Remove the pods even if the namespace was not in `known.namespaces`. That set lists only completely
                 // known namespaces, and this one may have been partly known.
@@ -276,7 +330,19 @@ impl Index {
                 }
                 // Report a change even if `ip` was already in `resolved`. Its old entry may have expired, and then the
                 // new entry changes the results of look-ups.
-                known.resolved.insert(*ip, at);
+                let previous = known.resolved.get(ip).filter(|previous| previous.is_in_use(at));
+                // Two requests for one address can get their answers right after each other.
+                let count = |previous: &ResolvedAddress| {
+                    previous.rechecks.saturating_add((at.since(previous.at) >= RECHECK_AGES[0]).into())
+                };
+                // The connection that caused the request is the first use of an address outside the cluster.
+                let is_outside = self.addresses.owner_at(*ip, at).is_none()
+                    && self.addresses.node(*ip).is_none()
+                    && !self.addresses.is_in_pod_cidr(*ip);
+                let (rechecks, used) =
+                    previous.map_or((0, Some(at)), |previous| (count(previous), previous.used.get()));
+                let used = used.filter(|_| is_outside);
+                known.resolved.insert(*ip, ResolvedAddress { at, rechecks, used: Cell::new(used) });
                 true
             }
         }
@@ -322,5 +388,51 @@ fn is_public(ip: IpAddr) -> bool {
         // IPv6 pods commonly have global addresses. So even a global IPv6 address may belong to a pod, and does not
         // count as public here.
         IpAddr::V6(_) => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mesh::facts::Delta;
+
+    const DATABASE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(172, 20, 0, 1));
+
+    fn second(seconds: u64) -> Ktime {
+        Ktime::default() + Duration::from_secs(seconds)
+    }
+
+    /// Connects to `DATABASE` at these times. Returns the times at which a flow had to wait, and those of the rechecks.
+    fn connect(times: impl IntoIterator<Item = u64>, answers_rechecks: bool) -> (Vec<u64>, Vec<u64>) {
+        let mut index = Index::new();
+        index.read_on_demand("n1".into());
+        for kind in Kind::ALL {
+            index.apply(second(0), &Delta::Synced(*kind));
+        }
+        let (mut waits, mut rechecks) = (Vec::new(), Vec::new());
+        for time in times {
+            index.apply(second(time), &Delta::OnDemand(OnDemandChange::NamespaceForgotten("other".into())));
+            if !index.need_destination(DATABASE, second(time)) {
+                continue;
+            }
+            let is_recheck = index.take_requests() == [FactRequest::Recheck(DATABASE)].into();
+            if is_recheck { &mut rechecks } else { &mut waits }.push(time);
+            if answers_rechecks || !is_recheck {
+                index.apply(second(time), &Delta::OnDemand(OnDemandChange::AddressResolved(DATABASE)));
+            }
+        }
+        (waits, rechecks)
+    }
+
+    #[test]
+    fn rechecks_an_outside_address_in_use_ever_more_rarely() {
+        assert_eq!(connect((0..900).step_by(15), true), (vec![0], vec![15, 75, 375, 675]));
+        assert_eq!(connect((0..500).step_by(61), true), (vec![0], vec![61, 122, 427]));
+    }
+
+    #[test]
+    fn waits_for_a_lookup_after_a_pause_or_without_rechecks() {
+        assert_eq!(connect([0, 15, 200], true), (vec![0, 200], vec![15]));
+        assert_eq!(connect((0..1000).step_by(15), false).0, [0, 900]);
     }
 }
