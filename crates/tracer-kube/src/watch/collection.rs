@@ -158,11 +158,20 @@ fn names_by_revision(istio: &IstioInstallation, prefix: &'static str) -> impl It
 ///
 /// The versions of an existing kind never come from the cache, because they may have changed. For such a kind,
 /// discovery always runs again.
+///
+/// If the server answers with `Retry-After`, discovery pauses for all kinds.
 #[derive(Clone)]
 pub(super) struct ApiDiscovery {
     client: Client,
     timing: ApiTiming,
-    groups: Arc<Mutex<BTreeMap<&'static str, DiscoveredGroup>>>,
+    state: Arc<Mutex<DiscoveryState>>,
+}
+
+#[derive(Default)]
+struct DiscoveryState {
+    groups: BTreeMap<&'static str, DiscoveredGroup>,
+    /// The last error, with the end of the pause that it demands.
+    refusal: Option<(Ktime, ApiError)>,
 }
 
 #[derive(Clone)]
@@ -200,7 +209,7 @@ struct ApiResource {
 
 impl ApiDiscovery {
     pub(super) fn new(connection: &Arc<ApiConnection>, timing: &ApiTiming) -> Self {
-        Self { client: connection.client(Arc::default()), timing: timing.clone(), groups: Arc::default() }
+        Self { client: connection.client(Arc::default()), timing: timing.clone(), state: Arc::default() }
     }
 
     /// Returns the version to request, or `None` if the server lacks the kind.
@@ -208,13 +217,18 @@ impl ApiDiscovery {
     /// A kind counts as missing only if discovery succeeds and does not list it. If the server answers a discovery
     /// request with 404, this function returns an error: a 404 does not prove that the kind is missing.
     pub(super) async fn find_version(&self, kind: ObjectKind) -> Result<Option<&'static str>, ApiError> {
-        let mut groups = self.groups.lock().await;
+        let DiscoveryState { groups, refusal } = &mut *self.state.lock().await;
         let now = clock::ktime();
+        if let Some((_, error)) = refusal.as_ref().filter(|(until, _)| now < *until) {
+            return Err(error.clone());
+        }
         let recent = groups.get(kind.group()).filter(|group| now.since(group.requested) < self.timing.absent_retry / 2);
         let group = match recent {
             Some(group) if group.version_of(kind).is_none() => group.clone(),
             _ => {
-                let group = DiscoveredGroup { requested: now, versions: self.request_group(kind.group()).await? };
+                let pause = |error: &ApiError| *refusal = Some((clock::ktime() + error.retry_after(), error.clone()));
+                let versions = self.request_group(kind.group()).await.inspect_err(pause)?;
+                let group = DiscoveredGroup { requested: now, versions };
                 groups.insert(kind.group(), group.clone());
                 group
             }

@@ -4,7 +4,8 @@ use super::WatchActivity;
 use super::timing::{ApiTiming, add_jitter};
 use http_body_util::BodyExt;
 use hyper::body::Buf;
-use hyper::{Request, Response};
+use hyper::header::RETRY_AFTER;
+use hyper::{Request, Response, StatusCode};
 use hyper_rustls::{FixedServerNameResolver, HttpsConnectorBuilder};
 use hyper_util::client::legacy;
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -119,12 +120,37 @@ pub(crate) enum ApiErrorKind {
     NotFound,
     /// The watch cannot continue, because its resource version is too old (410).
     Gone,
-    /// The server limits the rate of requests. The duration is its `Retry-After`, if it sent one.
+    /// The server limits the rate of requests, or is unavailable for a known time. The duration is its `Retry-After`,
+    /// if it sent one.
     TooManyRequests(Option<Duration>),
     /// Any other 4xx status. It usually means that the server does not support the request.
     Unsupported,
     /// A 5xx status, or an invalid response.
     Server,
+}
+
+/// A refusal with the header `Retry-After`.
+///
+/// API Priority and Fairness puts the delay only into this header, and kube's own error for a response has no headers.
+#[derive(Debug, thiserror::Error)]
+#[error("{status}")]
+struct RetryLater {
+    status: StatusCode,
+    delay: Duration,
+}
+
+impl RetryLater {
+    /// Like client-go, accepts the header with the status 429 and with any 5xx status.
+    fn from_response<B>(response: &Response<B>) -> Option<Self> {
+        let status = Some(response.status());
+        let status = status.filter(|status| *status == StatusCode::TOO_MANY_REQUESTS || status.is_server_error())?;
+        let value = response.headers().get(RETRY_AFTER)?.to_str().ok()?.trim();
+        let until_date = || {
+            let date = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(value).ok()?;
+            date.duration_since(clock::wall()).try_into().ok()
+        };
+        Some(Self { status, delay: value.parse().ok().map(Duration::from_secs).or_else(until_date)? })
+    }
 }
 
 impl ApiTarget {
@@ -272,7 +298,10 @@ impl ApiConnection {
             let (connection, activity) = (Arc::clone(&connection), Arc::clone(&activity));
             async move {
                 let response = connection.send(request).await?;
-                Ok::<_, BoxError>(response.map(|body| {
+                if let Some(refusal) = RetryLater::from_response(&response) {
+                    return Err(BoxError::from(refusal));
+                }
+                Ok(response.map(|body| {
                     body.map_frame(move |frame| {
                         activity.add(frame.data_ref().map_or(0, Buf::remaining));
                         frame
@@ -288,7 +317,7 @@ impl ApiConnection {
         let repeated = copy_request(&request)?;
         let CurrentClient { client, created } = self.current();
         let response = self.send_once(&client, request).await?;
-        if response.status() != hyper::StatusCode::UNAUTHORIZED || !self.renew_credentials(created).await {
+        if response.status() != StatusCode::UNAUTHORIZED || !self.renew_credentials(created).await {
             return Ok(response);
         }
         self.send_once(&self.current().client, repeated).await
@@ -383,6 +412,11 @@ impl ApiError {
 
 impl From<kube::Error> for ApiError {
     fn from(error: kube::Error) -> Self {
+        if let kube::Error::Service(error) = &error
+            && let Some(refusal) = error.downcast_ref::<RetryLater>()
+        {
+            return Self::new(ApiErrorKind::TooManyRequests(Some(refusal.delay)), refusal.to_string());
+        }
         match &error {
             kube::Error::Api(status) => Self::from_status(status),
             // The server is reachable, although its answer is invalid.
@@ -411,4 +445,23 @@ fn describe_with_causes(error: &(dyn std::error::Error + 'static)) -> String {
         next = error.source();
     }
     parts.join(": ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_both_forms_of_retry_after() {
+        let delay = |status: u16, value: &str| {
+            let response = Response::builder().status(status).header(RETRY_AFTER, value).body(()).unwrap();
+            RetryLater::from_response(&response).map(|refusal| refusal.delay)
+        };
+        assert_eq!(delay(429, "20"), Some(Duration::from_secs(20)));
+        assert_eq!(delay(503, "1"), Some(Duration::from_secs(1)));
+        assert!(delay(429, "Fri, 01 Jan 2100 00:00:00 GMT") > Some(MAX_RETRY_AFTER));
+        for (status, value) in [(200, "20"), (403, "20"), (429, "-1"), (429, "Sat, 01 Jan 2000 00:00:00 GMT")] {
+            assert_eq!(delay(status, value), None, "{status} {value}");
+        }
+    }
 }

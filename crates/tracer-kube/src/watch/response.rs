@@ -3,7 +3,7 @@
 use super::connection::{ApiError, ApiErrorKind};
 use flate2::write::GzDecoder;
 use http_body_util::BodyExt;
-use hyper::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE, HeaderValue, RETRY_AFTER};
+use hyper::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE, HeaderValue};
 use hyper::{Request, Response};
 use kube::Client;
 use kube::client::Body;
@@ -60,13 +60,12 @@ impl ApiResponse {
             _ => DecompressedContent::Plain(Vec::new()),
         };
         let status = response.status();
-        let retry_after = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
         let opened = Self { response, content, idle_timeout };
         if status.is_success() {
             return Ok(opened);
         }
         let content = opened.read_all(MAX_OBJECT_BYTES).await?.unwrap_or_default();
-        Err(read_error(status.as_u16(), retry_after.map(Duration::from_secs), &content))
+        Err(read_error(status.as_u16(), &content))
     }
 
     /// Returns whether the content is protobuf.
@@ -109,18 +108,14 @@ impl ApiResponse {
     }
 }
 
-fn read_error(code: u16, retry_after: Option<Duration>, content: &[u8]) -> ApiError {
+fn read_error(code: u16, content: &[u8]) -> ApiError {
     let status = match ProtobufMessage::in_response(content, ResponseContent::Status) {
         Some(message) => message.and_then(Status::deserialize).ok(),
         None => serde_json::from_slice(content).ok(),
     };
     // An overloaded API server answers with plain text, and so do proxies in front of it.
     let from_text = || Status::failure(String::from_utf8_lossy(content).trim(), "");
-    let mut error = ApiError::from_status(&status.unwrap_or_else(from_text).with_code(code));
-    if error.kind == ApiErrorKind::TooManyRequests(None) {
-        error.kind = ApiErrorKind::TooManyRequests(retry_after);
-    }
-    error
+    ApiError::from_status(&status.unwrap_or_else(from_text).with_code(code))
 }
 
 impl DecompressedContent {

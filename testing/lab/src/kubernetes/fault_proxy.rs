@@ -178,18 +178,23 @@ impl ProxyShared {
     }
 }
 
-/// Returns an error response in the format of the API server.
+/// Returns an error response in the format of the API server. Like API Priority and Fairness, a response with
+/// `retry_after` is plain text, and has the delay only in its header.
 fn status_response(code: u16, retry_after: Option<u32>) -> Result<ProxyResponse> {
-    let seconds =
-        retry_after.map_or_else(String::new, |seconds| format!(r#","details":{{"retryAfterSeconds":{seconds}}}"#));
-    let status = format!(
-        r#"{{"kind":"Status","apiVersion":"v1","metadata":{{}},"status":"Failure","message":"by the proxy","reason":"Unknown"{seconds},"code":{code}}}"#
-    );
-    let mut response = Response::builder().status(code).header("content-type", "application/json");
-    if let Some(seconds) = retry_after {
-        response = response.header("retry-after", seconds);
-    }
-    Ok(response.body(Full::new(Bytes::from(status)).map_err(|never| match never {}).boxed())?)
+    let response = Response::builder().status(code);
+    let (response, content) = match retry_after {
+        Some(seconds) => (
+            response.header("content-type", "text/plain").header("retry-after", seconds),
+            "Too many requests, please try again later.\n".to_owned(),
+        ),
+        None => (
+            response.header("content-type", "application/json"),
+            format!(
+                r#"{{"kind":"Status","apiVersion":"v1","metadata":{{}},"status":"Failure","message":"by the proxy","reason":"Unknown","code":{code}}}"#
+            ),
+        ),
+    };
+    Ok(response.body(Full::new(Bytes::from(content)).map_err(|never| match never {}).boxed())?)
 }
 
 /// Returns a response to a watch request. Its only event is an error with the status 500.

@@ -138,12 +138,29 @@ async fn waits_as_long_as_retry_after_demands() {
     proxy.set_fault(Fault::Status { code: 429, retry_after: Some(3600) });
     proxy.close_connections();
     let delayed = |w: &TestWatcher| failing(w).iter().filter(|why| why.contains("429")).count();
-    watcher.wait_until("all watches are delayed", |w| delayed(w) == ObjectKind::ALL.len()).await;
+    watcher.wait_until("all watches are delayed", |w| delayed(w) == w.states.len()).await;
     let requests = proxy.requests().len();
     // Wait for five times the maximum backoff. No watch may send a request in this time.
     let _nothing = tokio::time::timeout(timing().max_backoff * 5, watcher.wait_until("never", |_| false)).await;
     assert_eq!(proxy.requests().len(), requests);
     watcher.stop().await;
+}
+
+#[tokio::test]
+async fn discovery_waits_as_long_as_retry_after_demands() {
+    let server = shared_server().await;
+    for code in [429, 503] {
+        let proxy = FaultProxy::start(server.admin()).await.unwrap();
+        proxy.set_fault(Fault::Status { code, retry_after: Some(3600) });
+        let connection = connect(write_kubeconfig(server, &account(), &proxy.url()).await).await;
+        let mut watcher = TestWatcher::start(cluster_watch(), connection);
+        let custom = ObjectKind::ALL.into_iter().filter(|kind| kind.group().ends_with(".istio.io"));
+        let is_delayed = |w: &TestWatcher| custom.clone().all(|kind| w.states.contains_key(kind.name()));
+        watcher.wait_until("all of Istio's kinds are delayed", is_delayed).await;
+        let _nothing = tokio::time::timeout(timing().max_backoff * 5, watcher.wait_until("never", |_| false)).await;
+        assert_eq!(proxy.requests().iter().filter(|path| *path == "/apis").count(), 1, "{code}");
+        watcher.stop().await;
+    }
 }
 
 #[tokio::test]
