@@ -56,16 +56,20 @@ fn show_daemon(
     }
     .and_then(|()| out.flush())
     .map_err(CommandError::output)?;
-    let has_failed = |facts: &FactsStatus| facts.why.is_some();
-    let has_failed_event = status.kubernetes_events.as_ref().is_some_and(|events| events.why.is_some());
-    let has_failed_export = status.export.as_ref().is_some_and(|export| export.why.is_some());
-    let is_degraded = has_failed_event
-        || has_failed_export
-        || status.journal_error.is_some()
-        || !status.ready
-        || status.hooks.iter().any(|hook| !hook.attached && !hook.disabled)
-        || status.facts.iter().any(has_failed);
-    Ok(!is_degraded)
+    Ok(find_problems(status).is_empty())
+}
+
+/// Returns a short text for each problem of a daemon. `status` exits with 0 only if there is none.
+pub(super) fn find_problems(status: &Status) -> Vec<String> {
+    let unready = (!status.ready).then(|| format!("not ready: waiting for {}", status.waiting_for.join(", ")));
+    let hooks = status.hooks.iter().filter(|hook| !hook.attached && !hook.disabled);
+    let hooks = hooks.map(|hook| format!("hook {} is off: {}", hook.name, hook.off_because.as_deref().unwrap_or("")));
+    let facts = status.facts.iter().filter_map(|facts| facts.why.clone());
+    let events = status.kubernetes_events.as_ref().and_then(|events| events.why.as_ref());
+    let export = status.export.as_ref().and_then(|export| export.why.as_ref());
+    let outputs = [("journal", status.journal_error.as_ref()), ("Kubernetes Events", events), ("export", export)];
+    let outputs = outputs.into_iter().filter_map(|(output, why)| Some(format!("{output}: {}", why?)));
+    unready.into_iter().chain(hooks).chain(facts).chain(outputs).collect()
 }
 
 fn write_text(status: &Status, out: &mut (impl Write + ?Sized)) -> io::Result<()> {
