@@ -158,7 +158,8 @@ pub(crate) fn test_lockdown(workspace: &Workspace, series: &[KernelSeries]) -> R
     let mut tally = Tally::default();
     for KernelRun { release, outcome, seconds: _ } in job.run_on_kernels(&kernels) {
         tally.run_item(&format!("Linux {release} with lockdown"), || {
-            outcome?;
+            let error = outcome.err().context("`check` succeeded")?;
+            ensure!(error.to_string().ends_with("exit status: 1"), error);
             let report = fs::read_to_string(job.folder.join(&release).join(guest::REPORT_FILE))?;
             ensure!(report.contains("boot with lockdown=integrity"), "`check` does not name the lockdown");
             Ok(String::new())
