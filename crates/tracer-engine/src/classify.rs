@@ -192,7 +192,7 @@ impl Classifier {
     /// Returns the evidence and the simulated outcomes of a flow, or `None` if this node does not report the flow.
     pub fn analyze<'a, 'v>(
         &mut self,
-        index: &Index,
+        index: &'v Index,
         flow: &'v FlowView<'a>,
         now: Ktime,
     ) -> Option<FlowAnalysis<'a, 'v>> {
@@ -201,7 +201,7 @@ impl Classifier {
 
     fn analyze_as<'a, 'v>(
         &mut self,
-        index: &Index,
+        index: &'v Index,
         flow: &'v FlowView<'a>,
         reporter: Reporter,
         now: Ktime,
@@ -241,12 +241,13 @@ impl Classifier {
         let unanswered = flow.primary_socket().filter(|_| !flow.root.has_server_payload());
         let has_unknown_endpoint =
             unanswered.is_some_and(|socket| late_facts::has_unknown_endpoint(index, &socket.socket, as_of));
-        FlowAnalysis { flow, reporter, evidence, hints, calls, outcomes, has_unknown_endpoint }
+        FlowAnalysis { index, flow, reporter, evidence, hints, calls, outcomes, has_unknown_endpoint }
     }
 }
 
 /// The evidence and the simulated outcomes of one flow.
 pub struct FlowAnalysis<'a, 'v> {
+    index: &'v Index,
     flow: &'v FlowView<'a>,
     reporter: Reporter,
     evidence: EvidenceList<'a>,
@@ -312,7 +313,8 @@ impl FlowAnalysis<'_, '_> {
 
     fn classification(&self, remaining: &Candidates<'_>) -> Classification {
         let verdict = self.verdict_on(remaining);
-        let classification = Classification::new(verdict, self.reporter, self.flow, &self.evidence, remaining);
+        let classification =
+            Classification::new(self.index, verdict, self.reporter, self.flow, &self.evidence, remaining);
         let mut calls = self.calls.clone();
         // The destination's node cannot see the port of a call that ztunnel denied, so it has simulated calls to
         // several ports. If ztunnel denies the client on only one of these ports, keep only the calls to that port.

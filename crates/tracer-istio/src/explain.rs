@@ -1,7 +1,7 @@
 //! The answer of `explain`: the verdict on a call with the steps that lead to it, every outcome that is still possible,
 //! and the caveats. Plain data, which `tracer-api` encodes.
 
-use crate::mesh::facts::{Enrolment, Kind, MtlsMode, ObjectKey, Pod};
+use crate::mesh::facts::{MtlsMode, ObjectKey, Pod};
 use crate::mesh::index::{AddressOwner, Index};
 use crate::mesh::index::{Attribution, PodIdentity, UnknownReason};
 use crate::mesh::peer_authentication::pod_mtls_mode;
@@ -86,7 +86,12 @@ pub fn explain(index: &Index, call: &Call, as_of: Ktime) -> Result<Explanation, 
     let (steps, possible_outcomes) = merge_outcomes(index, &verdict, &[(call, &outcomes)], as_of, &mut caveats);
     Ok(Explanation {
         from,
-        to: called_party(index, call.to, index.address_owner(call.to.ip, as_of), chosen_service(outcomes.iter())),
+        to: called_party(
+            index,
+            call.to,
+            index.address_owner(call.to.ip, as_of),
+            chosen_service(index, outcomes.iter()),
+        ),
         mtls: destination_mtls_mode(index, call.to, as_of),
         ended_at: predicted_end(&verdict, &outcomes),
         verdict,
@@ -284,11 +289,7 @@ fn known_mode(index: &Index, pod: &Pod, port: u16) -> Option<MtlsMode> {
 
 /// Returns a caveat for each missing fact on which the answer depends.
 pub fn find_fact_caveats(index: &Index, call: &Call, as_of: Ktime) -> Vec<Caveat> {
-    let mut caveats = Vec::new();
-    if index.count_objects(Kind::MeshConfig) == 0 {
-        let what = "the mesh configuration (ConfigMap istio) is not among the facts; Istio's defaults are assumed";
-        caveats.push(Caveat::Missing(what.to_owned()));
-    }
+    let mut caveats: Vec<_> = index.mesh_config_gaps().into_iter().map(Caveat::Missing).collect();
     let source = match &call.from {
         CallSource::Pod(key) => index.pod(key),
         CallSource::Ip(ip) => index.pod_at(ip.to_canonical(), as_of),
@@ -306,10 +307,14 @@ pub fn find_fact_caveats(index: &Index, call: &Call, as_of: Ktime) -> Vec<Caveat
         _ => None,
     };
     for pod in source.into_iter().chain(destination) {
-        let Enrolment::Sidecar(sidecar) = &*pod.enrolment else { continue };
-        let Some(revision) = sidecar.revision.as_deref().filter(|revision| *revision != "default") else { continue };
-        if index.mesh_config(Some(revision)).revision != *revision {
+        if let Some(revision) = index.missing_revision(pod) {
             caveats.push(Caveat::missing_revision(&pod.key, revision));
+        } else if index.is_revision_guessed(pod) {
+            caveats.push(Caveat::Missing(format!(
+                "{} names no revision of Istio, and the revisions differ in their mesh configuration; that of {} is assumed",
+                pod.key,
+                index.main_revision().istiod.revision
+            )));
         }
     }
     caveats.dedup();

@@ -5,7 +5,6 @@ use crate::mesh::destination_rule::MergedDestinationRule;
 use crate::mesh::facts::{
     ConnectionPool, Enrolment, MeshConfig, ObjectKey, Pod, ProxySettings, RouteTimeouts, ShutdownSettings, Transport,
 };
-use crate::mesh::hosts::resolve_short_name;
 use crate::mesh::index::Index;
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::registry::{RegistryPort, RegistryService, ServiceRegistry};
@@ -121,7 +120,8 @@ impl CallLimits {
                 continue;
             }
             for route in &routes.http {
-                let mut hosts = route.route.iter().map(|to| resolve_short_name(&to.host, &routes.key.namespace));
+                let mut hosts =
+                    route.route.iter().map(|to| index.domain().resolve_short_name(&to.host, &routes.key.namespace));
                 if hosts.any(|host| host == cluster.host) {
                     self.add_timeouts(&route.timeouts);
                 }
@@ -259,5 +259,5 @@ pub fn drain_duration(index: &Index, pod: &Pod) -> Duration {
 }
 
 fn mesh_proxy_settings(index: &Index, pod: &Pod) -> ProxySettings {
-    index.mesh_config(pod.revision()).limits.proxy
+    index.mesh_config_of(pod).limits.proxy
 }

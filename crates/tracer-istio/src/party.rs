@@ -2,7 +2,6 @@
 
 use crate::mesh::facts::ObjectKey;
 use crate::mesh::index::{AddressOwner, Attribution, Index};
-use crate::mesh::registry::CLUSTER_SUFFIX;
 use crate::net::Endpoint;
 use crate::walk::outcome::Outcome;
 use std::net::IpAddr;
@@ -42,12 +41,12 @@ pub fn called_party(index: &Index, endpoint: Endpoint, owner: AddressOwner<'_>, 
 }
 
 /// Returns the Service to which the proxy routes the call, if it is the same in all of these outcomes.
-pub fn chosen_service<'a>(outcomes: impl Iterator<Item = &'a Outcome>) -> Option<ObjectKey> {
+pub fn chosen_service<'a>(index: &Index, outcomes: impl Iterator<Item = &'a Outcome>) -> Option<ObjectKey> {
     let mut clusters = outcomes.map(|outcome| outcome.path.hop.as_ref()?.cluster.as_ref());
     let first = clusters.next()??;
     if !clusters.all(|other| other.is_some_and(|cluster| cluster.host == first.host)) {
         return None;
     }
-    let (name, namespace) = first.host.strip_suffix(CLUSTER_SUFFIX)?.split_once('.')?;
+    let (name, namespace) = first.host.strip_suffix(index.domain().suffix())?.split_once('.')?;
     Some(ObjectKey { namespace: namespace.into(), name: name.into() })
 }

@@ -90,7 +90,7 @@ impl Timeline {
             }
         } else if reach::can_change_listeners(kind) && index.is_synced(kind) && !index.is_applied(delta) {
             let mut reach = reach::of_known_object(index, kind, &key);
-            reach.extend(delta.fact().into_iter().flat_map(reach::of_object));
+            reach.extend(delta.fact().into_iter().flat_map(|fact| reach::of_object(fact, index.domain())));
             if !reach.is_empty() {
                 push_bounded(&mut self.changes, MAX_CONFIG_CHANGES, (ConfigChange { at, kind, key }, reach));
             }
@@ -133,10 +133,9 @@ impl Timeline {
         since: Ktime,
         until: Ktime,
     ) -> Vec<ConfigChange> {
-        let mesh = index.mesh_config(pod.revision());
         let in_range = self.changes.iter().filter(|(change, _)| (since..=until).contains(&change.at));
         in_range
-            .filter(|(change, reach)| reach.iter().any(|reach| reach.covers(&change.key, mesh, pod, side)))
+            .filter(|(change, reach)| reach.iter().any(|reach| reach.covers(index, &change.key, pod, side)))
             .map(|(change, _)| change.clone())
             .collect()
     }

@@ -220,7 +220,10 @@ fn read_objects(
             for kind in unknown_kinds {
                 *report.unknown_kinds.entry(kind).or_default() += 1;
             }
-            for object in decoded {
+            // A Deployment that no longer runs istiod must be reported as deleted.
+            let is_needed =
+                |object: &Object| object.kind() != ObjectKind::Deployment || istio.find_istiod(object).is_some();
+            for object in decoded.into_iter().filter(is_needed) {
                 match objects.entry(object.reference()) {
                     Entry::Vacant(entry) => drop(entry.insert(object)),
                     Entry::Occupied(mut entry) => {

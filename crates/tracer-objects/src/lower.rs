@@ -4,6 +4,7 @@
 //! all its other values. The unreadable value is listed as unread, and answers that depend on this value are uncertain.
 //! `lower` rejects only objects without a name or namespace.
 
+mod control_plane;
 mod extensions;
 mod gateway_api;
 mod istio;
@@ -65,8 +66,8 @@ pub struct KeySet {
     hashes: HashSet<u64>,
 }
 
-/// Returns how an event changes the facts. Returns `None` if the facts stay the same, as for a ConfigMap that is not
-/// Istio's.
+/// Returns how an event changes the facts. Returns `None` if the facts stay the same, as for a Deployment that is not
+/// istiod's.
 pub fn lower(event: &ClusterEvent, istio: &IstioInstallation) -> Result<Option<Delta>, LowerError> {
     let on_demand = |change| Ok(Some(Delta::OnDemand(change)));
     match event {
@@ -84,6 +85,11 @@ pub fn lower(event: &ClusterEvent, istio: &IstioInstallation) -> Result<Option<D
 fn lower_object(object: &Object, installation: &IstioInstallation) -> Result<Option<Delta>, LowerError> {
     let reference = object.reference();
     let Some(key) = fact_key(&reference, installation) else { return Ok(None) };
+    let istiod = installation.find_istiod(object);
+    let has_usual_name = || installation.has_usual_name(reference.kind, &reference.namespace, &reference.name);
+    if reference.kind == ObjectKind::Deployment && istiod.is_none() && !has_usual_name() {
+        return Ok(None);
+    }
     let missing = missing_names(object.metadata(), object.kind());
     if !missing.is_empty() {
         return Err(LowerError { object: reference, missing });
@@ -97,8 +103,10 @@ fn lower_object(object: &Object, installation: &IstioInstallation) -> Result<Opt
         Object::Pod(o) => Some(Fact::Pod(pod::lower_pod(o, values))),
         Object::Service(o) => Some(Fact::Service(kubernetes::lower_service(o, values))),
         Object::EndpointSlice(o) => Some(Fact::EndpointSlice(kubernetes::lower_endpoint_slice(o, values))),
-        Object::ConfigMap(o) => istio::lower_mesh_config(o, &key.name, values).map(Fact::MeshConfig),
-        Object::Deployment(o) => Some(Fact::ControlPlane(kubernetes::lower_control_plane(o, &key.name))),
+        Object::ConfigMap(o) => control_plane::lower_config_map(o, installation, values).map(Fact::MeshConfig),
+        Object::Deployment(o) => {
+            istiod.map(|istiod| Fact::ControlPlane(control_plane::lower_control_plane(o, &istiod, values)))
+        }
         Object::PeerAuthentication(o) => Some(Fact::PeerAuthentication(security::lower_peer_authentication(o, values))),
         Object::RequestAuthentication(o) => {
             Some(Fact::RequestAuthentication(security::lower_request_authentication(o)))
@@ -130,18 +138,11 @@ fn lower_object(object: &Object, installation: &IstioInstallation) -> Result<Opt
     }))
 }
 
-/// Returns the key of the object's fact, or `None` for a ConfigMap or Deployment that is not Istio's.
+/// Returns the key of the object's fact, or `None` for a ConfigMap or Deployment outside the chosen namespace.
 fn fact_key(object: &ObjectRef, istio: &IstioInstallation) -> Option<ObjectKey> {
     let ObjectRef { kind, namespace, name } = object;
-    Some(match kind {
-        ObjectKind::ConfigMap => {
-            ObjectKey { namespace: to_name(""), name: to_name(istio.config_map_revision(namespace, name)?) }
-        }
-        ObjectKind::Deployment => {
-            ObjectKey { namespace: to_name(""), name: to_name(istio.deployment_revision(namespace, name)?) }
-        }
-        _ => ObjectKey { namespace: to_name(namespace), name: to_name(name) },
-    })
+    let is_excluded = kind.is_of_control_plane() && !istio.reads_namespace(namespace);
+    (!is_excluded).then(|| ObjectKey { namespace: to_name(namespace), name: to_name(name) })
 }
 
 /// Returns which of the fields `metadata.name` and `metadata.namespace` are missing.

@@ -5,6 +5,7 @@
 
 mod gateway_api;
 mod istio;
+mod istiod;
 mod kubernetes;
 mod limits;
 mod protobuf;
@@ -12,6 +13,7 @@ mod repair;
 
 pub use gateway_api::*;
 pub use istio::*;
+pub use istiod::*;
 pub use kubernetes::*;
 pub use limits::*;
 pub use protobuf::{ProtobufList, ProtobufMessage, ResponseContent};
@@ -246,6 +248,11 @@ impl ObjectKind {
         self.schema().plural
     }
 
+    /// Returns whether only the few objects of this kind that belong to Istio become facts.
+    pub(crate) fn is_of_control_plane(self) -> bool {
+        matches!(self, Self::ConfigMap | Self::Deployment)
+    }
+
     pub(crate) fn is_namespaced(self) -> bool {
         self.schema().namespaced
     }
@@ -322,6 +329,20 @@ impl ClusterEvent {
     /// Returns an event that deletes the object with this name, regardless of its creation time.
     pub fn deleted(object: ObjectRef) -> Self {
         Self::Deleted { object, created: String::new() }
+    }
+
+    /// Returns an event for a ConfigMap of Istio that is forbidden or malformed. `why` follows "cannot be read: ".
+    pub fn unreadable_config_map(object: &ObjectRef, why: &str) -> Self {
+        Self::Applied(Box::new(Object::ConfigMap(ConfigMap::unreadable(&object.namespace, &object.name, why))))
+    }
+
+    /// Returns an event for a shared ConfigMap that does not exist according to the API server. istiod then runs
+    /// without it, which has the same effect as an empty one.
+    pub fn absent_shared_config_map(object: &ObjectRef) -> Self {
+        let metadata =
+            Metadata { namespace: object.namespace.clone(), name: object.name.clone(), ..Metadata::default() };
+        let data = ConfigMapData { mesh: Some(EmbeddedMeshConfig(MeshConfig::default())) };
+        Self::Applied(Box::new(Object::ConfigMap(ConfigMap { metadata, data })))
     }
 }
 

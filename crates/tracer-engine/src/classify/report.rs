@@ -61,6 +61,7 @@ pub struct Classification {
 
 impl Classification {
     pub(super) fn new(
+        index: &Index,
         verdict: Verdict,
         reporter: Reporter,
         flow: &FlowView<'_>,
@@ -74,7 +75,7 @@ impl Classification {
             verdict,
             reporter,
             scope: scope(flow),
-            service: chosen_service(remaining.iter().map(|candidate| candidate.outcome)),
+            service: chosen_service(index, remaining.iter().map(|candidate| candidate.outcome)),
             evidence: evidence.iter().map(|piece| piece.to_line(root_kind)).collect(),
             failure: None,
             calls: Calls::new(),

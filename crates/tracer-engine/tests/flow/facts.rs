@@ -4,11 +4,11 @@
 #[path = "../../../tracer-istio/tests/walk/mesh.rs"]
 mod mesh;
 
-use mesh::{Mesh, addr, key, mesh_config};
+use mesh::{Mesh, addr, config_map, key};
 use std::time::Duration;
 use tracer_engine::record::{Attribution, Record};
 use tracer_engine::{Engine, EngineConfig, Input};
-use tracer_istio::mesh::facts::{Delta, Enrolment, Fact, Kind, ObjectKey, Timestamp};
+use tracer_istio::mesh::facts::{Delta, Enrolment, Fact, Kind, MeshConfig, Timestamp};
 use tracer_istio::net::Ktime;
 
 fn at(seconds: u64) -> Ktime {
@@ -60,8 +60,8 @@ fn a_revision_is_missing_if_it_has_pods_but_no_mesh_configuration() {
     let upsert = |fact: &Fact| Delta::Upsert(Box::new(fact.clone()));
     assert_eq!(missing_after(upsert(&mesh.facts[0])), Some(1));
     assert_eq!(missing_after(upsert(&mesh.facts[1])), None, "the number of missing revisions stays the same");
-    assert_eq!(missing_after(upsert(&Fact::MeshConfig(mesh_config("canary")))), Some(0));
-    let config = ObjectKey { namespace: "".into(), name: "canary".into() };
+    assert_eq!(missing_after(upsert(&config_map("canary", MeshConfig::default()))), Some(0));
+    let config = key("istio-system/istio-canary");
     assert_eq!(missing_after(Delta::Remove(Kind::MeshConfig, config)), Some(1));
     assert_eq!(missing_after(Delta::Remove(Kind::Pod, mesh.facts[0].key())), None);
     assert_eq!(missing_after(Delta::Remove(Kind::Pod, mesh.facts[1].key())), Some(0));

@@ -11,10 +11,10 @@ use tracer_engine::record::{FlowRecord, Record, Reporter};
 use tracer_engine::socket::{ConnectError, Payload, SocketEvent};
 use tracer_engine::{Engine, EngineConfig, Input};
 use tracer_istio::mesh::facts::{
-    AmbientCapture, AuthorizationAction, AuthorizationPolicy, CaptureRules, Delta, EndpointSlice, Enrolment, ExportTo,
-    ExternalWorkload, Fact, InterceptionMode, Kind, Labels, MeshConfig, MtlsMode, Namespace, Node, ObjectKey,
-    OnDemandChange, OutboundPolicy, PeerAuthentication, Pod, PodUid, Selection, Service, ServiceKind, ServicePort,
-    SidecarProxy, SliceEndpoint, SlicePort, TargetPort, Timestamp, Transport, Workload, WorkloadEntry,
+    AmbientCapture, AuthorizationAction, AuthorizationPolicy, CaptureRules, Delta, EndpointSlice, Enrolment,
+    ExternalWorkload, Fact, InterceptionMode, Kind, Labels, MeshConfig, MeshConfigMap, MtlsMode, Namespace, Node,
+    ObjectKey, OnDemandChange, OutboundPolicy, PeerAuthentication, Pod, PodUid, Selection, Service, ServiceKind,
+    ServicePort, SidecarProxy, SliceEndpoint, SlicePort, TargetPort, Timestamp, Transport, Workload, WorkloadEntry,
 };
 use tracer_istio::mesh::index::FactRequest;
 use tracer_istio::net::{Endpoint, Ktime, Name, NetNs};
@@ -453,24 +453,8 @@ impl Cluster {
     }
 
     pub(crate) fn outbound_policy(mut self, outbound: OutboundPolicy) -> Self {
-        self.facts.push(Fact::MeshConfig(MeshConfig {
-            revision: "default".into(),
-            root_namespace: "istio-system".into(),
-            outbound,
-            outbound_tls: None,
-            auto_mtls: true,
-            trust_domain: "cluster.local".into(),
-            trust_domain_aliases: Vec::new(),
-            default_service_export_to: ExportTo::All,
-            default_virtual_service_export_to: ExportTo::All,
-            default_destination_rule_export_to: ExportTo::All,
-            discovery_selectors: Vec::new(),
-            protocol_detection_timeout: std::time::Duration::ZERO,
-            service_entry_visibility: None,
-            min_health_percent: 0,
-            limits: tracer_istio::mesh::facts::MeshLimits::default(),
-            authorization_providers: Vec::new(),
-        }));
+        let config = MeshConfig { outbound, ..MeshConfig::default() };
+        self.facts.push(Fact::MeshConfig(MeshConfigMap::of_revision("default", config)));
         self
     }
 

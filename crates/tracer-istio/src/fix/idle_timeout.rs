@@ -5,7 +5,6 @@ use super::{Fix, ObjectChange};
 use crate::mesh::connection_pool::{SettingOwner, find_inbound_pool, find_service_ports};
 use crate::mesh::destination_rule::MergedDestinationRule;
 use crate::mesh::facts::{DestinationRule, Enrolment, ExportTo, Fact, Kind, Pod, TrafficPolicy};
-use crate::mesh::hosts::resolve_short_name;
 use crate::mesh::index::Index;
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::registry::RegistryService;
@@ -77,7 +76,7 @@ fn uses_rule_for_inbound(scope: &ProxyScope<'_>, service: &RegistryService, port
 /// Returns whether the rule is for this Service alone, is in the Service's namespace, and was read completely.
 fn is_own_rule(index: &Index, rule: &DestinationRule, service: &RegistryService) -> bool {
     rule.key.namespace == service.key.namespace
-        && resolve_short_name(&rule.host, &rule.key.namespace) == service.hostname
+        && index.domain().resolve_short_name(&rule.host, &rule.key.namespace) == service.hostname
         && index.unread_of(Kind::DestinationRule, &rule.key).is_none()
 }
 

@@ -10,7 +10,6 @@ use crate::mesh::facts::{
     ClientTls, ClientTlsMode, DestinationRule, Enrolment, Fact, Kind, Labels, MtlsMode, ObjectKey, PeerAuthentication,
     Pod, TrafficPolicy,
 };
-use crate::mesh::hosts::resolve_short_name;
 use crate::mesh::index::{ServiceEndpoint, TlsModeLabel};
 use crate::mesh::peer_authentication::port_mtls_mode;
 use crate::mesh::proxy_scope::ProxyScope;
@@ -38,8 +37,9 @@ pub(super) fn set_client_tls_mode(context: &FixContext<'_>, mode: ClientTlsMode)
     if let Some(merged) = MergedDestinationRule::find(&scope, service) {
         // There is no proposal for a wildcard rule, because a change of it would affect other hosts too. There is also
         // no proposal for a call to a subset, because a subset can have a TLS mode of its own.
-        let names_service =
-            |rule: &&DestinationRule| resolve_short_name(&rule.host, &rule.key.namespace) == service.hostname;
+        let names_service = |rule: &&DestinationRule| {
+            context.index.domain().resolve_short_name(&rule.host, &rule.key.namespace) == service.hostname
+        };
         let Some(rule) = merged.host_rule().filter(names_service).filter(|_| cluster.subset.is_none()) else {
             return Vec::new();
         };
@@ -173,7 +173,7 @@ fn is_accepted_by_endpoints(
 fn enforced_mode(context: &FixContext<'_>, pod: &Pod, endpoint: &ServiceEndpoint<'_>) -> MtlsMode {
     match &*pod.enrolment {
         Enrolment::Sidecar(proxy) if capture::captures_inbound(&proxy.capture, endpoint.port) => {
-            let mesh = context.index.mesh_config(proxy.revision.as_deref());
+            let mesh = context.index.mesh_config_of(pod);
             port_mtls_mode(context.index, mesh, &pod.key.namespace, &pod.labels, endpoint.port).mode
         }
         _ => MtlsMode::Disable,
@@ -189,11 +189,7 @@ pub(super) fn set_port_mtls_mode(context: &FixContext<'_>, mode: MtlsMode) -> Ve
     let Some((pod, port)) = context.destination.filter(|(pod, _)| !pod.host_network && !context.has_gateway()) else {
         return Vec::new();
     };
-    let revision = match &*pod.enrolment {
-        Enrolment::Sidecar(sidecar) => sidecar.revision.as_deref(),
-        Enrolment::Ambient(_) | Enrolment::Gateway | Enrolment::None => None,
-    };
-    let mesh = context.index.mesh_config(revision);
+    let mesh = context.index.mesh_config_of(pod);
     let namespace = &pod.key.namespace;
     // In the root namespace, Istio ignores policies with a selector, so no policy can change a single workload.
     if *namespace == mesh.root_namespace {

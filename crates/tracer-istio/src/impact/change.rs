@@ -204,6 +204,7 @@ fn merge_with_current(index: &Index, fact: &Fact) -> Result<Option<Fact>, String
             service.kind = merge_service_kind(index, current.as_ref(), service)?;
         }
         Fact::ServiceEntry(entry) => entry.created = created,
+        Fact::ControlPlane(istiod) => istiod.created = created,
         Fact::PeerAuthentication(policy) => policy.created = created,
         Fact::DestinationRule(rule) => rule.created = created,
         Fact::Sidecar(sidecar) => sidecar.created = created,
@@ -213,7 +214,6 @@ fn merge_with_current(index: &Index, fact: &Fact) -> Result<Option<Fact>, String
         }
         Fact::EndpointSlice(_)
         | Fact::MeshConfig(_)
-        | Fact::ControlPlane(_)
         | Fact::WorkloadEntry(_)
         | Fact::RequestAuthentication(_)
         | Fact::AuthorizationPolicy(_)
@@ -243,6 +243,7 @@ fn creation_time(index: &Index, kind: Kind, key: &ObjectKey) -> Option<Timestamp
     }
     match index.undo_delta(kind, key).fact()? {
         Fact::Service(service) => Some(service.created),
+        Fact::ControlPlane(istiod) => Some(istiod.created),
         Fact::PeerAuthentication(policy) => Some(policy.created),
         Fact::DestinationRule(rule) => Some(rule.created),
         Fact::Sidecar(sidecar) => Some(sidecar.created),
@@ -256,7 +257,6 @@ fn creation_time(index: &Index, kind: Kind, key: &ObjectKey) -> Option<Timestamp
         | Fact::ServiceEntry(_)
         | Fact::EndpointSlice(_)
         | Fact::MeshConfig(_)
-        | Fact::ControlPlane(_)
         | Fact::WorkloadEntry(_)
         | Fact::RequestAuthentication(_)
         | Fact::AuthorizationPolicy(_)

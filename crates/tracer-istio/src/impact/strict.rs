@@ -3,11 +3,12 @@
 
 use super::{CallPrediction, Effect};
 use crate::fix::{ObjectChange, accept_plaintext};
-use crate::mesh::facts::{Fact, Kind, Labels, MtlsMode, ObjectKey, PeerAuthentication, Timestamp};
+use crate::mesh::facts::{Enrolment, Fact, Kind, Labels, MtlsMode, ObjectKey, PeerAuthentication, Pod, Timestamp};
 use crate::mesh::index::Index;
 use crate::mesh::peer_authentication::namespace_mtls_mode;
 use crate::net::{Ktime, Name};
 use crate::walk::outcome::Call;
+use std::sync::Arc;
 
 /// A call, and its prediction from the current facts.
 pub type PredictedCall<'a> = (&'a Call, &'a CallPrediction);
@@ -79,7 +80,13 @@ pub fn find_strict_plan(index: &mut Index, namespace: &Name, calls: &[PredictedC
 /// If a namespace has several policies without a selector, Istio applies only the oldest one. So an existing policy
 /// must be changed: adding a second policy would have no effect.
 fn strict_policy(index: &Index, namespace: &Name) -> Option<PeerAuthentication> {
-    if namespace_mtls_mode(index, index.mesh_config(None), namespace).mode == MtlsMode::Strict {
+    let is_strict = |mesh| namespace_mtls_mode(index, mesh, namespace).mode == MtlsMode::Strict;
+    // The pods of a namespace can belong to revisions with different root namespaces.
+    let in_mesh = |pod: &&Arc<Pod>| matches!(*pod.enrolment, Enrolment::Sidecar(_) | Enrolment::Ambient(_));
+    let mut meshes = index.known_pods_in(namespace).filter(in_mesh).map(|pod| index.mesh_config_of(pod)).peekable();
+    let is_strict_already =
+        if meshes.peek().is_some() { meshes.all(is_strict) } else { is_strict(index.mesh_config(None)) };
+    if is_strict_already {
         return None;
     }
     let policies = index.peer_authentications(namespace);

@@ -4,6 +4,7 @@
 //! These types do not apply Istio's rules. For example, a port keeps its name and `appProtocol` as written, and
 //! `mesh::protocol` derives the protocol from them.
 
+mod control_plane;
 mod extensions;
 mod gateway_api;
 mod istio;
@@ -13,15 +14,18 @@ mod lifecycle;
 mod limits;
 mod security;
 
+pub use control_plane::{
+    AuthorizationProvider, ControlPlane, DEFAULT_REVISION, MeshConfig, MeshConfigMap, MeshSetting, OutboundPolicy,
+    ServiceEntryVisibility, USUAL_ISTIO_NAMESPACES, Visibility, VisibilityPolicy, name_for_revision,
+};
 pub use extensions::{EnvoyFilter, EnvoyPatch, PatchContext, PatchTarget, TrafficSelector, WasmPlugin};
 pub use gateway_api::{
     BackendHost, GatewayHttpRule, GatewayRoute, GatewayRouteRules, RouteBackend, RouteParent, RouteParentKind,
 };
 pub use istio::{
-    AuthorizationProvider, ClientTls, ClientTlsMode, ControlPlane, DestinationRule, EgressListener, ExternalWorkload,
-    HttpMatch, HttpRoute, IngressListener, IstioPort, L4Match, L4Route, MeshConfig, OutboundPolicy, RouteDestination,
-    ServiceEntry, ServiceEntryLocation, ServiceEntryResolution, ServiceEntryVisibility, Sidecar, StringMatch, Subset,
-    TrafficPolicy, VirtualService, Visibility, VisibilityPolicy, WorkloadEntry,
+    ClientTls, ClientTlsMode, DestinationRule, EgressListener, ExternalWorkload, HttpMatch, HttpRoute, IngressListener,
+    IstioPort, L4Match, L4Route, RouteDestination, ServiceEntry, ServiceEntryLocation, ServiceEntryResolution, Sidecar,
+    StringMatch, Subset, TrafficPolicy, VirtualService, WorkloadEntry,
 };
 pub use kubernetes::{
     AmbientCapture, CaptureRules, EndpointSlice, Enrolment, ExportTo, InterceptionMode, NamedPort, Namespace, Node,
@@ -49,7 +53,7 @@ pub enum Delta {
     /// An object that was added or changed, and has values that could not be read. The `Fact` lacks these values, and
     /// the `UnreadObject` lists them.
     UpsertPartly(Box<Fact>, UnreadObject),
-    /// The object no longer exists. For a `MeshConfig` or `ControlPlane`, the name in the key is the Istio revision.
+    /// The object no longer exists.
     Remove(Kind, ObjectKey),
     /// The initial list of this kind is complete.
     Synced(Kind),
@@ -120,8 +124,8 @@ declare_kinds! {
     Pod(pod: Pod) => pod.key.clone(),
     Service(service: Service) => service.key.clone(),
     EndpointSlice(slice: EndpointSlice) => slice.key.clone(),
-    MeshConfig(config: MeshConfig) => cluster_scoped(&config.revision),
-    ControlPlane(istiod: ControlPlane) => cluster_scoped(&istiod.revision),
+    MeshConfig(config_map: MeshConfigMap) => config_map.key.clone(),
+    ControlPlane(istiod: ControlPlane) => istiod.key.clone(),
     PeerAuthentication(policy: PeerAuthentication) => policy.key.clone(),
     DestinationRule(rule: DestinationRule) => rule.key.clone(),
     ServiceEntry(entry: ServiceEntry) => entry.key.clone(),

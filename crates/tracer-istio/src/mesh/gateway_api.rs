@@ -5,8 +5,8 @@ use super::facts::{
     BackendHost, GatewayHttpRule, GatewayRoute, GatewayRouteRules, HttpMatch, HttpRoute, Kind, L4Match, L4Route,
     ObjectKey, RouteBackend, RouteDestination, RouteParentKind, StringMatch, Timestamp, VirtualService,
 };
-use super::hosts::hosts_overlap;
-use super::registry::{CLUSTER_SUFFIX, RegistryService};
+use super::hosts::{ClusterDomain, hosts_overlap};
+use super::registry::RegistryService;
 use crate::net::Name;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -93,6 +93,7 @@ pub(crate) fn convert_routes(
     parent: &ParentKey,
     hosts: &[Name],
     routes: &[(Kind, Arc<GatewayRoute>)],
+    domain: &ClusterDomain,
 ) -> Vec<HostRoutes> {
     let mut converted = Vec::new();
     // HTTPRoutes and GRPCRoutes are merged if they are in the same namespace and apply to the same port.
@@ -105,7 +106,7 @@ pub(crate) fn convert_routes(
                     groups.entry((&route.key.namespace, port)).or_default().push((*kind, route, rules));
                 }
                 GatewayRouteRules::Tcp(rules) => {
-                    let tcp = rules.iter().map(|backends| convert_tcp_rule(backends, port)).collect();
+                    let tcp = rules.iter().map(|backends| convert_tcp_rule(backends, port, domain)).collect();
                     let service = virtual_service(route, "tcp", hosts.to_vec());
                     converted.push(host_routes(*kind, route, VirtualService { tcp, ..service }));
                 }
@@ -114,7 +115,7 @@ pub(crate) fn convert_routes(
                     let has_weight = |backends: &&Vec<RouteBackend>| backends.iter().any(|backend| backend.weight > 0);
                     let convert = |backends: &Vec<RouteBackend>| L4Route {
                         matches: vec![L4Match { port, sni_hosts: server_names.clone(), ..L4Match::default() }],
-                        route: convert_backends(backends),
+                        route: convert_backends(backends, domain),
                     };
                     let tls = rules.iter().filter(has_weight).map(convert).collect();
                     let service = virtual_service(route, "tls", vec![host.clone()]);
@@ -123,7 +124,9 @@ pub(crate) fn convert_routes(
             }
         }
     }
-    converted.extend(groups.into_iter().map(|((namespace, port), group)| merge_group(namespace, port, hosts, group)));
+    converted.extend(
+        groups.into_iter().map(|((namespace, port), group)| merge_group(namespace, port, hosts, group, domain)),
+    );
     converted
 }
 
@@ -138,10 +141,16 @@ fn parent_ports(route: &GatewayRoute, parent: &ParentKey) -> Vec<Option<u16>> {
 
 /// Merges the rules of several HTTPRoutes and GRPCRoutes into one sorted list. Rules with more specific conditions come
 /// first. If two rules are equally specific, the rule of the older route comes first (`mergeHTTPRoutes`).
-fn merge_group(namespace: &Name, port: Option<u16>, hosts: &[Name], mut group: Vec<HttpRouteRules<'_>>) -> HostRoutes {
+fn merge_group(
+    namespace: &Name,
+    port: Option<u16>,
+    hosts: &[Name],
+    mut group: Vec<HttpRouteRules<'_>>,
+    domain: &ClusterDomain,
+) -> HostRoutes {
     group.sort_by_key(|(_, route, _)| (route.created, &route.key));
     let mut http: Vec<HttpRoute> =
-        group.iter().flat_map(|(_, route, rules)| convert_http_rules(&route.key, rules, port)).collect();
+        group.iter().flat_map(|(_, route, rules)| convert_http_rules(&route.key, rules, port, domain)).collect();
     http.sort_by_key(match_precedence);
     let port = port.map_or_else(String::new, |port| format!("~{port}"));
     let host = hosts.first().map_or("", |host| host);
@@ -161,13 +170,14 @@ fn convert_http_rules<'r>(
     key: &'r ObjectKey,
     rules: &'r [GatewayHttpRule],
     port: Option<u16>,
+    domain: &'r ClusterDomain,
 ) -> impl Iterator<Item = HttpRoute> + 'r {
     rules.iter().enumerate().flat_map(move |(position, rule)| {
         let has_weight = rule.backends.iter().any(|backend| backend.weight > 0);
         let route = HttpRoute {
             name: format!("{}.{}.{position}", key.namespace, key.name).into(),
             matches: Vec::new(),
-            route: if has_weight { convert_backends(&rule.backends) } else { Vec::new() },
+            route: if has_weight { convert_backends(&rule.backends, domain) } else { Vec::new() },
             response: rule.redirect.or((!has_weight).then_some(NO_WEIGHT_STATUS)),
             rewrites: rule.rewrites,
             timeouts: rule.timeouts.clone(),
@@ -198,9 +208,9 @@ fn match_precedence(route: &HttpRoute) -> Reverse<(bool, u8, usize, bool, usize,
 
 /// Converts a rule of a TCPRoute. If no backend has a weight above zero, the route leads to an Envoy cluster that does
 /// not exist (`convertTCPRoute`).
-fn convert_tcp_rule(backends: &[RouteBackend], port: Option<u16>) -> L4Route {
+fn convert_tcp_rule(backends: &[RouteBackend], port: Option<u16>, domain: &ClusterDomain) -> L4Route {
     let matches = port.map(|port| L4Match { port: Some(port), ..L4Match::default() });
-    let mut route = convert_backends(backends);
+    let mut route = convert_backends(backends, domain);
     if route.is_empty() {
         route.push(RouteDestination { host: "internal.cluster.local".into(), port: None, subset: None, weight: 0 });
     }
@@ -223,11 +233,11 @@ fn find_server_names(hostnames: &[Name], hosts: &[Name], host: &Name) -> Vec<Nam
 }
 
 /// Converts the backends with a weight above zero (`buildDestination`).
-fn convert_backends(backends: &[RouteBackend]) -> Vec<RouteDestination> {
+fn convert_backends(backends: &[RouteBackend], domain: &ClusterDomain) -> Vec<RouteDestination> {
     let weighted = backends.iter().filter(|backend| backend.weight > 0);
     let convert = |backend: &RouteBackend| RouteDestination {
         host: match &backend.host {
-            BackendHost::Service(key) => service_host(key),
+            BackendHost::Service(key) => domain.service_host(key),
             BackendHost::Hostname(host) => host.clone(),
             BackendHost::Unsupported => "".into(),
         },
@@ -236,11 +246,6 @@ fn convert_backends(backends: &[RouteBackend]) -> Vec<RouteDestination> {
         weight: backend.weight,
     };
     weighted.map(convert).collect()
-}
-
-/// Returns the DNS name of a Kubernetes Service.
-pub(crate) fn service_host(key: &ObjectKey) -> Name {
-    format!("{}.{}{CLUSTER_SUFFIX}", key.name, key.namespace).into()
 }
 
 fn virtual_service(route: &GatewayRoute, protocol: &str, hosts: Vec<Name>) -> VirtualService {

@@ -1,10 +1,16 @@
 //! Comparison of host names as in Istio (`config/host`), and a map with hosts as keys.
 
-use super::registry::CLUSTER_SUFFIX;
+use super::facts::ObjectKey;
 use crate::net::Name;
 use rustc_hash::FxHashMap as HashMap;
 use smallvec::SmallVec;
 use std::sync::Arc;
+
+/// The DNS domain of the cluster. istiod builds the hosts of Kubernetes Services from it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ClusterDomain {
+    suffix: Name,
+}
 
 /// The objects that a map stores under one key. Usually, there is only one.
 pub(crate) type SharedObjects<T> = SmallVec<[Arc<T>; 1]>;
@@ -103,13 +109,41 @@ fn is_partial_label(suffix: &str) -> bool {
     !suffix.is_empty() && !suffix.starts_with('.')
 }
 
-/// Returns the full host in lower case. A host that has neither a dot nor a wildcard is the short name of a Service in
-/// `namespace` (`model.ResolveShortnameToFQDN`).
+impl ClusterDomain {
+    /// Takes a domain such as `cluster.local`.
+    pub fn new(domain: &str) -> Self {
+        Self { suffix: format!(".svc.{}", domain.to_ascii_lowercase()).into() }
+    }
+
+    /// Returns the text after `name.namespace` in the host of a Kubernetes Service, such as `.svc.cluster.local`.
+    pub fn suffix(&self) -> &str {
+        &self.suffix
+    }
+
+    /// Returns the DNS name of a Kubernetes Service.
+    pub fn service_host(&self, key: &ObjectKey) -> Name {
+        format!("{}.{}{}", key.name, key.namespace, self.suffix).into()
+    }
+
+    /// Returns the full host in lower case. A host that has neither a dot nor a wildcard is the short name of a Service
+    /// in `namespace` (`model.ResolveShortnameToFQDN`).
+    pub fn resolve_short_name(&self, host: &str, namespace: &str) -> Name {
+        if host.contains('.') || host.contains('*') {
+            host.to_ascii_lowercase().into()
+        } else {
+            format!("{}.{namespace}{}", host.to_ascii_lowercase(), self.suffix).into()
+        }
+    }
+}
+
+/// Like [`ClusterDomain::resolve_short_name`], for the default domain.
 pub fn resolve_short_name(host: &str, namespace: &str) -> Name {
-    if host.contains('.') || host.contains('*') {
-        host.to_ascii_lowercase().into()
-    } else {
-        format!("{}.{namespace}{CLUSTER_SUFFIX}", host.to_ascii_lowercase()).into()
+    ClusterDomain::default().resolve_short_name(host, namespace)
+}
+
+impl Default for ClusterDomain {
+    fn default() -> Self {
+        Self::new("cluster.local")
     }
 }
 
@@ -157,8 +191,8 @@ mod tests {
 
     #[test]
     fn completes_names_without_a_dot() {
-        assert_eq!(&*resolve_short_name("Reviews", "shop"), "reviews.shop.svc.cluster.local");
-        assert_eq!(&*resolve_short_name("reviews.shop", "x"), "reviews.shop");
-        assert_eq!(&*resolve_short_name("*", "x"), "*");
+        assert_eq!(&*ClusterDomain::default().resolve_short_name("Reviews", "shop"), "reviews.shop.svc.cluster.local");
+        assert_eq!(&*ClusterDomain::default().resolve_short_name("reviews.shop", "x"), "reviews.shop");
+        assert_eq!(&*ClusterDomain::default().resolve_short_name("*", "x"), "*");
     }
 }

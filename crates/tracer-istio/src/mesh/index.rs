@@ -12,25 +12,27 @@ mod interner;
 mod maps;
 mod on_demand;
 mod owners;
+mod revisions;
 mod services;
+mod trial;
 mod typical_clients;
 mod unread;
 mod virtual_services;
 
-pub use changes::{ConfigHistory, Trial};
 pub(crate) use endpoints::{EndpointName, ServiceEndpoint, TlsModeLabel};
 pub(crate) use maps::HasCreationTime;
 pub use on_demand::FactRequest;
 pub use owners::{AddressOwner, Attribution, DataplaneMode, PodIdentity, UnknownReason};
+pub use revisions::Revision;
+pub use trial::{ConfigHistory, Trial};
 pub(crate) use typical_clients::ClientKind;
 
 use super::facts::{
-    AuthorizationPolicy, ControlPlane, Delta, DestinationRule, EnvoyFilter, ExportTo, Kind, MeshConfig, MeshLimits,
-    Namespace, Node, ObjectKey, OutboundPolicy, PeerAuthentication, Pod, RequestAuthentication, RouteParentKind,
-    Sidecar, Timestamp, WasmPlugin,
+    AuthorizationPolicy, Delta, DestinationRule, EnvoyFilter, Kind, Namespace, Node, ObjectKey, PeerAuthentication,
+    Pod, RequestAuthentication, RouteParentKind, Sidecar, Timestamp, WasmPlugin,
 };
 use super::gateway_api::{HostRoutes, RouteObject};
-use super::hosts::HostMap;
+use super::hosts::{ClusterDomain, HostMap};
 use super::registry::{RegistryPort, RegistryService, ServiceRegistry};
 use crate::net::{CgroupId, CgroupOwner, Ktime, Name, SocketOrigin, ZTUNNEL_MARK};
 use endpoints::{EndpointSlices, ExternalWorkloads, FoundSlices};
@@ -38,6 +40,7 @@ use interner::Interner;
 use maps::{NamespaceMap, ObjectMap};
 use on_demand::KnownPart;
 use owners::{AddressTable, CgroupTable, ProcessOwner};
+use revisions::Revisions;
 use rustc_hash::FxHashMap as HashMap;
 use services::{PortServices, ServiceTable};
 use std::net::IpAddr;
@@ -51,7 +54,7 @@ use virtual_services::VirtualServiceTable;
 const MAX_PUSH_DELAY: Duration = Duration::from_secs(10);
 
 /// All facts, and the recent owners of each address.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Index {
     /// Incremented by every change.
     generation: u64,
@@ -67,12 +70,9 @@ pub struct Index {
     services: ServiceTable,
     slices: EndpointSlices,
     cgroups: CgroupTable,
-    mesh_configs: HashMap<Name, MeshConfig>,
-    /// Istio's defaults, for a cluster without a mesh configuration.
-    default_mesh: MeshConfig,
-    /// The settings of each istiod, by revision.
-    control_planes: HashMap<Name, ControlPlane>,
-    default_control_plane: ControlPlane,
+    revisions: Revisions,
+    /// The domain with which the hosts of services, rules and routes were completed.
+    domain: ClusterDomain,
     peer_authentications: NamespaceMap<PeerAuthentication>,
     destination_rules: NamespaceMap<DestinationRule>,
     /// The same DestinationRules by namespace, and then by host.
@@ -137,7 +137,7 @@ impl Index {
             Kind::Pod => self.pods.values().map(ObjectMap::len).sum(),
             Kind::Service => self.services.service_count(),
             Kind::EndpointSlice => self.slices.len(),
-            Kind::MeshConfig => self.mesh_configs.len(),
+            Kind::MeshConfig => self.revisions.config_maps.len(),
             Kind::PeerAuthentication => self.peer_authentications.len(),
             Kind::DestinationRule => self.destination_rules.len(),
             Kind::ServiceEntry => self.services.entry_count(),
@@ -146,7 +146,7 @@ impl Index {
             Kind::HTTPRoute | Kind::GRPCRoute | Kind::TCPRoute | Kind::TLSRoute => {
                 self.virtual_services.gateway_route_keys(kind).count()
             }
-            Kind::ControlPlane => self.control_planes.len(),
+            Kind::ControlPlane => self.revisions.deployments.len(),
             Kind::WorkloadEntry => self.external_workloads.len(),
             Kind::AuthorizationPolicy => self.authorization_policies.len(),
             Kind::RequestAuthentication => self.request_authentications.len(),
@@ -342,23 +342,6 @@ impl Index {
         self.addresses.is_recently_assigned(ip, at)
     }
 
-    /// Returns the mesh configuration of an Istio revision. Falls back to the configuration of the default revision,
-    /// and then to Istio's built-in defaults.
-    pub fn mesh_config(&self, revision: Option<&str>) -> &MeshConfig {
-        let own = revision.and_then(|revision| self.mesh_configs.get(revision));
-        own.or_else(|| self.mesh_configs.get("default")).unwrap_or(&self.default_mesh)
-    }
-
-    /// Returns the settings of every known istiod.
-    pub fn control_planes(&self) -> impl Iterator<Item = &ControlPlane> {
-        self.control_planes.values()
-    }
-
-    /// Returns istiod's settings for a revision. If they are unknown, returns istiod's defaults.
-    pub(crate) fn control_plane(&self, revision: &str) -> &ControlPlane {
-        self.control_planes.get(revision).unwrap_or(&self.default_control_plane)
-    }
-
     pub(crate) fn services_with_ip(&self, ip: IpAddr) -> &[Arc<RegistryService>] {
         self.services.with_ip(ip)
     }
@@ -466,63 +449,5 @@ impl Index {
             }
             None => !self.services_named(host).is_empty(),
         }
-    }
-}
-
-impl Default for Index {
-    fn default() -> Self {
-        Self {
-            generation: 0,
-            latest_change: Ktime::default(),
-            synced: 0,
-            interner: Interner::default(),
-            namespaces: HashMap::default(),
-            nodes: HashMap::default(),
-            pods: HashMap::default(),
-            addresses: AddressTable::default(),
-            services: ServiceTable::default(),
-            slices: EndpointSlices::default(),
-            cgroups: CgroupTable::default(),
-            mesh_configs: HashMap::default(),
-            default_mesh: istio_defaults(),
-            control_planes: HashMap::default(),
-            default_control_plane: ControlPlane::with_defaults("default".into()),
-            peer_authentications: NamespaceMap::default(),
-            destination_rules: NamespaceMap::default(),
-            rules_by_host: HashMap::default(),
-            sidecars: NamespaceMap::default(),
-            virtual_services: VirtualServiceTable::default(),
-            external_workloads: ExternalWorkloads::default(),
-            authorization_policies: NamespaceMap::default(),
-            request_authentications: NamespaceMap::default(),
-            envoy_filters: NamespaceMap::default(),
-            wasm_plugins: NamespaceMap::default(),
-            unread: UnreadObjects::default(),
-            missing_revisions: MissingRevisions::default(),
-            known_part: None,
-            typical_clients: TypicalClients::default(),
-        }
-    }
-}
-
-/// Returns the mesh configuration of a cluster without the ConfigMap `istio` (`pkg/config/mesh DefaultMeshConfig`).
-fn istio_defaults() -> MeshConfig {
-    MeshConfig {
-        revision: "default".into(),
-        root_namespace: "istio-system".into(),
-        outbound: OutboundPolicy::AllowAny,
-        outbound_tls: None,
-        auto_mtls: true,
-        trust_domain: "cluster.local".into(),
-        trust_domain_aliases: Vec::new(),
-        default_service_export_to: ExportTo::All,
-        default_virtual_service_export_to: ExportTo::All,
-        default_destination_rule_export_to: ExportTo::All,
-        discovery_selectors: Vec::new(),
-        protocol_detection_timeout: Duration::ZERO,
-        service_entry_visibility: None,
-        min_health_percent: 0,
-        limits: MeshLimits::default(),
-        authorization_providers: Vec::new(),
     }
 }

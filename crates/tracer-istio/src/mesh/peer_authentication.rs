@@ -96,12 +96,8 @@ pub fn port_mtls_mode<'a>(
 /// Returns the mode that the pod's proxy enforces on a port. Returns `None` if the pod has no sidecar and is not in
 /// ambient mode.
 pub fn pod_mtls_mode<'a>(index: &'a Index, pod: &Pod, port: u16) -> Option<EffectiveMtlsMode<'a>> {
-    let revision = match &*pod.enrolment {
-        Enrolment::Sidecar(sidecar) => sidecar.revision.as_deref(),
-        Enrolment::Ambient(_) => None,
-        Enrolment::Gateway | Enrolment::None => return None,
-    };
-    Some(port_mtls_mode(index, index.mesh_config(revision), &pod.key.namespace, &pod.labels, port))
+    let has_proxy = matches!(*pod.enrolment, Enrolment::Sidecar(_) | Enrolment::Ambient(_));
+    has_proxy.then(|| port_mtls_mode(index, index.mesh_config_of(pod), &pod.key.namespace, &pod.labels, port))
 }
 
 /// Returns the oldest policy without a selector.

@@ -7,7 +7,7 @@ use super::facts::{
     MeshConfig, ObjectKey, OutboundPolicy, Pod, ServiceEntryVisibility, Sidecar, VirtualService, Visibility,
 };
 use super::gateway_api::HostRoutes;
-use super::hosts::{hosts_overlap, is_subset_of, resolve_short_name};
+use super::hosts::{hosts_overlap, is_subset_of};
 use super::index::Index;
 use super::registry::{RegistryPort, RegistryService, ServiceRegistry};
 use super::release::{self, IstioRelease};
@@ -43,7 +43,7 @@ pub(crate) struct EgressScope<'a> {
 
 impl<'a> ProxyScope<'a> {
     pub fn new(index: &'a Index, proxy: &'a Pod, as_of: Ktime) -> Self {
-        let mesh = index.mesh_config(proxy.revision());
+        let mesh = index.mesh_config_of(proxy);
         Self { index, proxy, mesh, sidecar: find_sidecar(index, mesh, proxy), as_of }
     }
 
@@ -52,7 +52,7 @@ impl<'a> ProxyScope<'a> {
     pub fn outbound_policy(&self) -> EffectiveOutboundPolicy<'a> {
         match self.sidecar.and_then(|sidecar| Some((sidecar.outbound?, &sidecar.key))) {
             Some((policy, key)) => EffectiveOutboundPolicy { policy, sidecar: Some(key) },
-            // The mesh configuration of the proxy's revision is missing, so `self.mesh` is that of the default
+            // The mesh configuration of the proxy's revision is missing, so `self.mesh` is that of the main
             // revision. Do not use its outbound policy, because revisions often differ in this setting. For `Unknown`,
             // the simulation follows both ALLOW_ANY and REGISTRY_ONLY, and the evidence may rule one out.
             None if self.index.missing_revision(self.proxy).is_some() => {
@@ -154,10 +154,14 @@ impl<'a> ProxyScope<'a> {
             && (routes.gateways.is_empty() || routes.gateways.iter().any(|gateway| &**gateway == "mesh"))
             && self.virtual_service_export_rank(routes).is_some()
             && (egress.listener.is_none()
-                || routes
-                    .hosts
-                    .iter()
-                    .any(|host| self.imports_host(egress, namespace, &resolve_short_name(host, namespace), matches)))
+                || routes.hosts.iter().any(|host| {
+                    self.imports_host(
+                        egress,
+                        namespace,
+                        &self.index.domain().resolve_short_name(host, namespace),
+                        matches,
+                    )
+                }))
     }
 
     /// Returns whether the listener imports `host` from the namespace `owner`. The listener's `hosts` must have an
@@ -191,7 +195,7 @@ impl<'a> ProxyScope<'a> {
 
     /// Returns the settings of the istiod that configures the proxy.
     pub(crate) fn control_plane(&self) -> &'a ControlPlane {
-        self.index.control_plane(&self.mesh.revision)
+        &self.index.revision_of(self.proxy).istiod
     }
 
     /// Returns how narrowly the service is exported to the proxy ([`ExportTo::rank`]), or `None` if it is hidden

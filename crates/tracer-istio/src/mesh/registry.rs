@@ -4,15 +4,13 @@ use super::facts::{
     ExportTo, IstioPort, Labels, ObjectKey, Pod, Service, ServiceEntry, ServiceEntryLocation, ServiceEntryResolution,
     ServiceKind, ServicePort, TargetPort, Timestamp, Transport, WorkloadEntry,
 };
+use super::hosts::ClusterDomain;
 use super::protocol::{ListenerProtocol, Protocol};
 use crate::net::Name;
 use ipnet::IpNet;
 use smallvec::SmallVec;
 use std::net::IpAddr;
 use std::sync::Arc;
-
-/// The suffix after `name.namespace` in the host of a Kubernetes Service.
-pub const CLUSTER_SUFFIX: &str = ".svc.cluster.local";
 
 /// A Kubernetes Service, or one host of a ServiceEntry.
 #[derive(Clone, PartialEq, Debug)]
@@ -93,7 +91,7 @@ pub struct RegistryPort {
 
 impl RegistryService {
     /// Converts a Kubernetes Service (`kube.ConvertService`).
-    pub fn from_service(service: &Service) -> Self {
+    pub fn from_service(service: &Service, domain: &ClusterDomain) -> Self {
         let Service {
             key,
             created,
@@ -113,7 +111,7 @@ impl RegistryService {
             ServiceKind::ExternalName(_) => (ServiceResolution::Alias, SmallVec::new()),
         };
         Self {
-            hostname: format!("{}.{}{CLUSTER_SUFFIX}", key.name, key.namespace).into(),
+            hostname: domain.service_host(key),
             key: key.clone(),
             registry: ServiceRegistry::Kubernetes,
             created: *created,
@@ -369,6 +367,7 @@ mod tests {
             publish_not_ready: true,
             prefers_near_endpoints: true,
         };
+        let domain = ClusterDomain::default();
         let ips = ["10.0.0.1", "fd00::1"].map(|ip| ip.parse().expect("an address"));
         let kinds = [
             ServiceKind::Headless,
@@ -377,10 +376,11 @@ mod tests {
             ServiceKind::ExternalName("db.example.com".into()),
         ];
         for service in kinds.map(service) {
-            assert_eq!(RegistryService::from_service(&service).to_service(), Some(service));
+            assert_eq!(RegistryService::from_service(&service, &domain).to_service(), Some(service));
         }
-        let alias = RegistryService::from_service(&service(ServiceKind::ExternalName("DB.example.com.".into())));
-        let again = alias.to_service().map(|service| RegistryService::from_service(&service));
+        let alias =
+            RegistryService::from_service(&service(ServiceKind::ExternalName("DB.example.com.".into())), &domain);
+        let again = alias.to_service().map(|service| RegistryService::from_service(&service, &domain));
         assert_eq!(again, Some(alias), "the spelling of the host must not matter");
     }
 }

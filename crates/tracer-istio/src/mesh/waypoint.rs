@@ -6,7 +6,7 @@
 //! waypoint's pods and its Service from the `Gateway`, so this module uses those pods and that Service instead.
 
 use super::facts::{L4Match, L4Route, Labels, ObjectKey, Pod, PolicyTarget, RouteDestination};
-use super::gateway_api::{HostRoutes, service_host};
+use super::gateway_api::HostRoutes;
 use super::index::Index;
 use super::protocol::{ListenerProtocol, Protocol};
 use super::proxy_scope::{EgressScope, ProxyScope, is_discovered};
@@ -117,7 +117,7 @@ fn find_waypoint(index: &Index, key: ObjectKey, traffic: TrafficType) -> Option<
     if !ready.is_empty() {
         return Some(Waypoint { key, state: WaypointState::Ready(ready) });
     }
-    let services = index.services_named(&service_host(&key));
+    let services = index.services_named(&index.domain().service_host(&key));
     let service = services.iter().find(|service| service.selector.get(GATEWAY_NAME) == Some(&key.name));
     let slices = service.into_iter().flat_map(|service| index.endpoint_slices(&service.key));
     let mut ready_endpoints = slices.flat_map(|slice| &slice.endpoints).filter(|endpoint| endpoint.ready);

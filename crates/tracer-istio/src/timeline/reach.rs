@@ -3,10 +3,9 @@
 
 use super::ListenerSide;
 use crate::mesh::facts::{
-    Fact, Kind, Labels, MeshConfig, ObjectKey, PatchContext, PatchTarget, Pod, PolicyTarget, RouteParentKind,
+    Fact, Kind, Labels, ObjectKey, PatchContext, PatchTarget, Pod, PolicyTarget, RouteParentKind, name_for_revision,
 };
-use crate::mesh::gateway_api::service_host;
-use crate::mesh::hosts::{hosts_overlap, resolve_short_name};
+use crate::mesh::hosts::{ClusterDomain, hosts_overlap};
 use crate::mesh::index::Index;
 use crate::net::Name;
 
@@ -27,17 +26,22 @@ pub(super) enum ChangeReach {
 
 impl ChangeReach {
     /// Returns whether the set has a listener of this pod on this side. `object` is the changed object.
-    pub(super) fn covers(&self, object: &ObjectKey, mesh: &MeshConfig, pod: &Pod, side: ListenerSide<'_>) -> bool {
+    pub(super) fn covers(&self, index: &Index, object: &ObjectKey, pod: &Pod, side: ListenerSide<'_>) -> bool {
+        let revision = index.revision_of(pod);
         match (self, side) {
-            (Self::Revision, _) => object.name == mesh.revision || pod.revision() == Some(&object.name),
+            (Self::Revision, _) => {
+                let own = pod.revision().map(|own| name_for_revision("istio", own));
+                revision.config_maps.contains(object)
+                    || object.namespace == revision.istiod.key.namespace && own.as_ref() == Some(&object.name)
+            }
             (Self::Pods { selector, is_mesh_wide, inbound, outbound }, _) => {
-                let is_in_scope =
-                    object.namespace == pod.key.namespace || *is_mesh_wide && object.namespace == mesh.root_namespace;
+                let is_in_scope = object.namespace == pod.key.namespace
+                    || *is_mesh_wide && object.namespace == revision.mesh.root_namespace;
                 let is_on_side = if matches!(side, ListenerSide::Inbound) { inbound } else { outbound };
                 *is_on_side && is_in_scope && selector.selects(&pod.labels)
             }
             (Self::Host(host), ListenerSide::Outbound { services }) => {
-                services.iter().any(|service| hosts_overlap(host, &service_host(service)))
+                services.iter().any(|service| hosts_overlap(host, &index.domain().service_host(service)))
             }
             (Self::Host(_), ListenerSide::Inbound) => false,
         }
@@ -66,11 +70,11 @@ pub(super) fn of_known_object(index: &Index, kind: Kind, key: &ObjectKey) -> Vec
         let hosts = services.iter().map(|service| service.hostname.clone());
         return of_service(hosts, services.first().map(|service| &service.selector));
     }
-    index.undo_delta(kind, key).fact().map(of_object).unwrap_or_default()
+    index.undo_delta(kind, key).fact().map(|fact| of_object(fact, index.domain())).unwrap_or_default()
 }
 
 /// Returns the listeners that depend on an object.
-pub(super) fn of_object(fact: &Fact) -> Vec<ChangeReach> {
+pub(super) fn of_object(fact: &Fact, domain: &ClusterDomain) -> Vec<ChangeReach> {
     match fact {
         Fact::MeshConfig(_) => vec![ChangeReach::Revision],
         Fact::AuthorizationPolicy(policy) => of_policy(policy.selector.as_ref(), &policy.targets, &[INBOUND]),
@@ -89,15 +93,17 @@ pub(super) fn of_object(fact: &Fact) -> Vec<ChangeReach> {
         }
         Fact::PeerAuthentication(policy) => of_namespace_default(policy.selector.as_ref(), false),
         Fact::Sidecar(sidecar) => of_namespace_default(sidecar.workload_selector.as_ref(), true),
-        Fact::Service(service) => of_service([service_host(&service.key)].into_iter(), Some(&service.selector)),
+        Fact::Service(service) => of_service([domain.service_host(&service.key)].into_iter(), Some(&service.selector)),
         Fact::ServiceEntry(entry) => of_service(entry.hosts.iter().cloned(), entry.workload_selector.as_ref()),
-        Fact::DestinationRule(rule) => vec![ChangeReach::Host(resolve_short_name(&rule.host, &rule.key.namespace))],
+        Fact::DestinationRule(rule) => {
+            vec![ChangeReach::Host(domain.resolve_short_name(&rule.host, &rule.key.namespace))]
+        }
         Fact::VirtualService(service) if !service.tcp.is_empty() || !service.tls.is_empty() => {
-            of_service(service.hosts.iter().map(|host| resolve_short_name(host, &service.key.namespace)), None)
+            of_service(service.hosts.iter().map(|host| domain.resolve_short_name(host, &service.key.namespace)), None)
         }
         Fact::TCPRoute(route) | Fact::TLSRoute(route) => {
             let parents = route.parents.iter().filter(|parent| parent.kind == RouteParentKind::Service);
-            of_service(parents.map(|parent| service_host(&parent.key)), None)
+            of_service(parents.map(|parent| domain.service_host(&parent.key)), None)
         }
         Fact::Namespace(_)
         | Fact::Node(_)

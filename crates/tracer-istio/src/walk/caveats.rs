@@ -31,12 +31,12 @@ pub(super) fn add_caveats<'a, T: Trace>(
         let revision = context.index.missing_revision(pod);
         let missing_revision = revision.map(|revision| Caveat::missing_revision(&pod.key, revision));
         path.caveats.extend(missing_revision.filter(|caveat| !path.caveats.contains(caveat)));
-        let (revision, sidecar_version) = match &*pod.enrolment {
-            Enrolment::Sidecar(proxy) => (proxy.revision.as_deref(), proxy.version.as_ref()),
-            Enrolment::Ambient(_) => (None, None),
+        let sidecar_version = match &*pod.enrolment {
+            Enrolment::Sidecar(proxy) => proxy.version.as_ref(),
+            Enrolment::Ambient(_) => None,
             _ => continue,
         };
-        let istiod = context.index.control_plane(revision.unwrap_or("default"));
+        let istiod = &context.index.revision_of(pod).istiod;
         let unchecked = istiod.version.iter().chain(sidecar_version).find(|version| !release::is_checked(version));
         let caveat = unchecked.cloned().map(Caveat::UncheckedVersion);
         path.caveats.extend(caveat.filter(|caveat| !path.caveats.iter().any(|known| caveat.repeats(known))));
@@ -150,8 +150,9 @@ impl UnreadCaveats<'_, '_> {
     }
 
     fn add_mesh_config(&mut self, scope: &ProxyScope<'_>, is_relevant: impl Fn(&str) -> bool) {
-        let key = ObjectKey { namespace: "".into(), name: scope.mesh.revision.clone() };
-        self.add(Kind::MeshConfig, &key, is_relevant);
+        for key in &scope.index.revision_of(scope.proxy).config_maps {
+            self.add(Kind::MeshConfig, key, &is_relevant);
+        }
     }
 
     fn add_service(&mut self, service: &RegistryService) {

@@ -8,7 +8,7 @@ use super::hop::{self, HopEndpoint, SourceEnd, VisibleTarget};
 use super::outcome::{Caveat, ClientBytes, Component, MaybeKnown, Outcomes};
 use crate::mesh::index::AddressOwner;
 use crate::mesh::proxy_scope::ProxyScope;
-use crate::mesh::registry::{CLUSTER_SUFFIX, RegistryService, ServiceRegistry};
+use crate::mesh::registry::{RegistryService, ServiceRegistry};
 use crate::mesh::xds::client_tls::{self, ClientTlsChoice, HopEncryption};
 use crate::mesh::xds::routes::{normalize_host, parse_ip_host};
 use crate::net::Endpoint;
@@ -116,10 +116,11 @@ fn resolve(scope: &ProxyScope<'_>, host: &str) -> DnsAnswer {
     if let Some(absolute) = host.strip_suffix('.') {
         return look_up(scope, absolute, MAX_ALIASES);
     }
-    let own_namespace = format!(".{}{CLUSTER_SUFFIX}", scope.proxy.key.namespace);
-    let domains = [&own_namespace, CLUSTER_SUFFIX, CLUSTER_SUFFIX.trim_start_matches(".svc")];
+    let suffix = scope.index.domain().suffix();
+    let own_namespace = format!(".{}{suffix}", scope.proxy.key.namespace);
+    let domains = [&own_namespace, suffix, &suffix[".svc".len()..]];
     let in_domains = domains.into_iter().map(|domain| format!("{host}{domain}"));
-    let of_services = in_domains.filter(|name| name.ends_with(CLUSTER_SUFFIX));
+    let of_services = in_domains.filter(|name| name.ends_with(suffix));
     let mut answers = of_services.map(|name| look_up(scope, &name, MAX_ALIASES));
     let exists = |answer: &DnsAnswer| !matches!(answer, DnsAnswer::Addresses(addresses) if addresses.is_empty());
     answers.find(exists).unwrap_or_else(|| look_up(scope, host, MAX_ALIASES))
@@ -128,7 +129,7 @@ fn resolve(scope: &ProxyScope<'_>, host: &str) -> DnsAnswer {
 /// Returns the answer of the cluster's DNS for a fully qualified name. DNS has every Service, even one that `exportTo`
 /// or a `Sidecar` hides from the client.
 fn look_up(scope: &ProxyScope<'_>, name: &str, aliases_left: usize) -> DnsAnswer {
-    if !name.ends_with(CLUSTER_SUFFIX) {
+    if !name.ends_with(scope.index.domain().suffix()) {
         return DnsAnswer::Unknown;
     }
     let find = |name: &str| {

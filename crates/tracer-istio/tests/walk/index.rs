@@ -1,7 +1,7 @@
 //! Tests the index of the facts. The index must know which pod owned an address at a given time, and its content must
 //! not depend on the order of changes.
 
-use crate::mesh::{Mesh, addr, app_label, authorization, call, destination, http, key, mesh_config, route, tls};
+use crate::mesh::{Mesh, addr, app_label, authorization, call, config_map, destination, http, key, route, tls};
 use smallvec::smallvec;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -337,7 +337,7 @@ fn every_kind() -> Vec<Delta> {
             endpoints: [endpoint].into(),
             ports: [SlicePort { name: "http".into(), port: Some(9200), transport: Transport::Tcp }].into(),
         }),
-        Fact::MeshConfig(mesh_config("default")),
+        config_map("default", MeshConfig::default()),
         Fact::PeerAuthentication(PeerAuthentication {
             key: key("app/default"),
             created: Timestamp(4),

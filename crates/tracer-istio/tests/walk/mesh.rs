@@ -180,9 +180,9 @@ impl Mesh {
     }
 
     pub(crate) fn change_config(&mut self, change: impl FnOnce(&mut MeshConfig)) -> &mut Self {
-        let mut config = mesh_config("default");
+        let mut config = MeshConfig::default();
         change(&mut config);
-        self.upsert(Fact::MeshConfig(config))
+        self.upsert(config_map("default", config))
     }
 
     pub(crate) fn registry_only(&mut self) -> &mut Self {
@@ -366,25 +366,8 @@ pub(crate) fn route(destination: RouteDestination) -> HttpRoute {
     }
 }
 
-pub(crate) fn mesh_config(revision: &str) -> MeshConfig {
-    MeshConfig {
-        revision: revision.into(),
-        root_namespace: "istio-system".into(),
-        outbound: OutboundPolicy::AllowAny,
-        outbound_tls: None,
-        auto_mtls: true,
-        trust_domain: "cluster.local".into(),
-        trust_domain_aliases: Vec::new(),
-        default_service_export_to: ExportTo::All,
-        default_virtual_service_export_to: ExportTo::All,
-        default_destination_rule_export_to: ExportTo::All,
-        discovery_selectors: Vec::new(),
-        protocol_detection_timeout: std::time::Duration::ZERO,
-        service_entry_visibility: None,
-        min_health_percent: 0,
-        limits: MeshLimits::default(),
-        authorization_providers: Vec::new(),
-    }
+pub(crate) fn config_map(revision: &str, config: MeshConfig) -> Fact {
+    Fact::MeshConfig(MeshConfigMap::of_revision(revision, config))
 }
 
 /// Returns an AuthorizationPolicy with one rule, which matches the clients in `client_namespace`. If `client_namespace`

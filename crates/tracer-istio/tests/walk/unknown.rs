@@ -1,6 +1,6 @@
 //! Calls and objects with unknown parts: `walk` returns every possible outcome.
 
-use crate::mesh::{Mesh, app_label, call, destination, http, key, mesh_config, route, tls};
+use crate::mesh::{Mesh, app_label, call, config_map, destination, http, key, route, tls};
 use std::collections::BTreeSet;
 use tracer_istio::mesh::facts::*;
 use tracer_istio::mesh::index::Index;
@@ -157,8 +157,8 @@ impl Mesh {
 fn returns_both_outcomes_for_an_unknown_outbound_policy() {
     let mut mesh = Mesh::strict();
     mesh.headless("app/db", &[("tcp", 9000), ("http", 9200)], &["app/db-0"]);
-    let config = MeshConfig { outbound: OutboundPolicy::Unknown, auto_mtls: false, ..mesh_config("default") };
-    mesh.upsert_partly(Fact::MeshConfig(config), "ConfigMap istio-system/istio", "outboundTrafficPolicy.mode");
+    let config = MeshConfig { outbound: OutboundPolicy::Unknown, auto_mtls: false, ..MeshConfig::default() };
+    mesh.upsert_partly(config_map("default", config), "ConfigMap istio-system/istio", "outboundTrafficPolicy.mode");
     let field = &["ConfigMap istio-system/istio: outboundTrafficPolicy.mode"];
     mesh.assert_results(
         ("app/client", "10.0.0.9:7000", ClientBytes::Other),
@@ -308,7 +308,7 @@ fn names_an_ignored_route_beside_many_valid_routes() {
 
 #[test]
 fn removes_unread_values_with_the_next_version_of_an_object() {
-    let fact = || Box::new(Fact::MeshConfig(mesh_config("default")));
+    let fact = || Box::new(config_map("default", MeshConfig::default()));
     let partly = Delta::UpsertPartly(fact(), unread("ConfigMap istio-system/istio", "trustDomain"));
     let whole = Delta::Upsert(fact());
     let gone = Delta::Remove(Kind::MeshConfig, fact().key());
@@ -366,6 +366,6 @@ fn names_a_revision_without_mesh_configuration() {
         outcomes.iter().map(|outcome| outcome.reason).collect::<Vec<_>>()
     };
     assert_eq!((caveats(&mesh), reasons(&mesh)), (1, vec![Reason::Passthrough, Reason::Blackhole]));
-    mesh.upsert(Fact::MeshConfig(mesh_config("canary")));
+    mesh.upsert(config_map("canary", MeshConfig::default()));
     assert_eq!((caveats(&mesh), reasons(&mesh)), (0, vec![Reason::Passthrough]));
 }

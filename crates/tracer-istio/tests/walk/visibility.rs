@@ -1,6 +1,6 @@
 //! The configuration that a proxy can see: `exportTo`, `Sidecar`s, discovery selectors, revisions and DestinationRules.
 
-use crate::mesh::{Mesh, app_label, http, mesh_config, tls};
+use crate::mesh::{Mesh, app_label, config_map, http, tls};
 use tracer_istio::mesh::facts::*;
 use tracer_istio::verdict::{Cause, Reason};
 use tracer_istio::walk::outcome::ClientBytes;
@@ -131,7 +131,7 @@ fn prefers_the_outbound_policy_of_a_sidecar() {
 #[test]
 fn uses_the_mesh_configuration_of_the_proxys_revision() {
     let mut mesh = Mesh::strict();
-    mesh.upsert(Fact::MeshConfig(MeshConfig { outbound: OutboundPolicy::RegistryOnly, ..mesh_config("canary") }));
+    mesh.upsert(config_map("canary", MeshConfig { outbound: OutboundPolicy::RegistryOnly, ..MeshConfig::default() }));
     assert_eq!(mesh.reason("app/client", "10.0.0.2:7777", ClientBytes::Other), Reason::PlaintextToStrict);
     mesh.pod_with("app/client", "10.0.0.1", |pod| {
         if let Enrolment::Sidecar(proxy) = std::sync::Arc::make_mut(&mut pod.enrolment) {

@@ -10,7 +10,7 @@
 
 use super::{FactsError, FactsLocation};
 use crate::IstioInstallation;
-use crate::object::{Object, ObjectKind, POSITION};
+use crate::object::{ConfigMap, Object, ObjectKind, POSITION};
 use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::Value;
@@ -64,6 +64,8 @@ struct HeadMetadata {
 /// The action that the second pass takes for an object or a list.
 enum DecodePlan {
     Decode(ObjectKind),
+    /// A ConfigMap that may be an application's. It is kept only if it has the key `mesh`, and it is never an error.
+    OtherConfigMap,
     Skip,
     List(Vec<DecodePlan>),
 }
@@ -102,8 +104,8 @@ fn is_marker(line: &str) -> bool {
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with([' ', '\t', '\r', '\n']))
 }
 
-/// Decodes the objects of a document. Objects of unknown kinds are skipped, and so are all ConfigMaps except those of
-/// Istio.
+/// Decodes the objects of a document. Objects of unknown kinds are skipped, and so are all ConfigMaps that cannot
+/// have mesh settings.
 ///
 /// If an object has no namespace, the caller will put it in `default_namespace`. This function needs that namespace
 /// only to recognize Istio's ConfigMaps.
@@ -179,7 +181,7 @@ fn plan_decoding(
         return Ok(DecodePlan::List(items.collect::<Result<_, _>>()?));
     }
     match ObjectKind::from_api(api_version, kind) {
-        Some(ObjectKind::ConfigMap) if !is_mesh_config(head) => Ok(DecodePlan::Skip),
+        Some(ObjectKind::ConfigMap) if !is_mesh_config(head) => Ok(DecodePlan::OtherConfigMap),
         Some(kind) => Ok(DecodePlan::Decode(kind)),
         None => {
             unknown_kinds.push(tracer_text::phrase(kind).into_owned());
@@ -191,7 +193,17 @@ fn plan_decoding(
 fn may_be_mesh_config(head: &ObjectHead, default_namespace: &str, istio: &IstioInstallation) -> bool {
     let Some(HeadMetadata { name: Some(name), namespace }) = &head.metadata else { return false };
     let namespace = namespace.as_deref().filter(|namespace| !namespace.is_empty()).unwrap_or(default_namespace);
-    istio.config_map_revision(namespace, name).is_some()
+    istio.has_usual_name(ObjectKind::ConfigMap, namespace, name)
+}
+
+/// Decodes a ConfigMap with an unusual name or namespace. istiod's variable `SHARED_MESH_CONFIG` can name any ConfigMap.
+fn decode_other_config_map(value: Value) -> Option<Object> {
+    value.pointer("/data/mesh")?;
+    let text = |field: &str| tracer_text::object_name(value["metadata"][field].as_str().unwrap_or_default());
+    let (namespace, name) = (text("namespace"), text("name"));
+    let unreadable =
+        || Object::ConfigMap(ConfigMap::unreadable(&namespace, &name, "its key mesh is not a mesh configuration"));
+    Some(ObjectKind::ConfigMap.decode_valid_values(value).unwrap_or_else(|_| unreadable()))
 }
 
 /// Returns options without limits on the size of a document, because the dump of a cluster has millions of YAML nodes.
@@ -231,6 +243,10 @@ impl<'de> DeserializeSeed<'de> for PlannedDecoder<'_> {
         let kind = match plan {
             DecodePlan::Skip => return IgnoredAny::deserialize(from).map(drop),
             DecodePlan::List(plans) => return from.deserialize_map(ListDecoder { plans, skip_invalid, objects }),
+            DecodePlan::OtherConfigMap => {
+                objects.extend(decode_other_config_map(Value::deserialize(from)?));
+                return Ok(());
+            }
             DecodePlan::Decode(kind) => kind,
         };
         objects.push(if skip_invalid {

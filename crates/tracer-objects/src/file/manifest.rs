@@ -133,8 +133,11 @@ impl Manifests {
         let (namespace, name) = object.split_once('/').unwrap_or((namespace, object));
         let namespace = if known.is_namespaced() { namespace.to_owned() } else { String::new() };
         let object = ObjectRef { kind: known, namespace, name: name.to_owned() };
+        // The facts lack the ConfigMaps and Deployments of applications, so their deletion would count as not found.
+        let is_foreign =
+            known.is_of_control_plane() && !name.starts_with("istio") && !istio.trusts_namespace(&object.namespace);
         match lower(&ClusterEvent::deleted(object), istio) {
-            Ok(Some(delta)) => self.deltas.push(delta),
+            Ok(Some(delta)) if !is_foreign => self.deltas.push(delta),
             _ => *self.ignored.entry(known.name().to_owned()).or_default() += 1,
         }
     }

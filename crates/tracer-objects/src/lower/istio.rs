@@ -1,6 +1,6 @@
-//! Lowers Istio's objects and its mesh configuration: turns them into the engine's facts.
+//! Lowers Istio's networking kinds.
 
-use super::limits::{lower_pool, lower_proxy_config, lower_route_timeout};
+use super::limits::{lower_pool, lower_route_timeout};
 use super::values::{
     ValueParser, parse_export_to, to_labels, to_name, to_names, to_object_key, to_optional_name, to_pattern,
     to_patterns,
@@ -8,15 +8,14 @@ use super::values::{
 use crate::object;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::time::Duration;
 use tracer_istio::mesh::facts::{
-    self, ClientTls, ClientTlsMode, ExportTo, IstioPort, ObjectKey, OutboundPolicy, ServiceEntryLocation,
-    ServiceEntryResolution, StringMatch, Visibility,
+    self, ClientTls, ClientTlsMode, IstioPort, ObjectKey, OutboundPolicy, ServiceEntryLocation, ServiceEntryResolution,
+    StringMatch,
 };
 use tracer_istio::net::Name;
 
 /// The modes of `outboundTrafficPolicy`. A missing mode is `REGISTRY_ONLY`, the zero value of Istio's enumeration.
-const MESH_OUTBOUND_MODES: [(&str, OutboundPolicy); 4] = [
+pub(super) const MESH_OUTBOUND_MODES: [(&str, OutboundPolicy); 4] = [
     ("", OutboundPolicy::RegistryOnly),
     ("REGISTRY_ONLY", OutboundPolicy::RegistryOnly),
     ("ALLOW_ANY", OutboundPolicy::AllowAny),
@@ -25,130 +24,7 @@ const MESH_OUTBOUND_MODES: [(&str, OutboundPolicy); 4] = [
 /// The modes that a Sidecar may set: all except `ALLOW_ANY_DYNAMIC_DNS` (`validateSidecarOutboundTrafficPolicy`).
 const SIDECAR_OUTBOUND_MODES: &[(&str, OutboundPolicy)] = MESH_OUTBOUND_MODES.split_at(3).0;
 
-/// Lowers the mesh configuration of a revision, with Istio's defaults for missing settings.
-///
-/// Returns `None` for Istio's other ConfigMaps, such as `istio-ca-root-cert` and `istio-sidecar-injector`.
-pub(super) fn lower_mesh_config(
-    config_map: &object::ConfigMap,
-    revision: &Name,
-    values: &mut ValueParser,
-) -> Option<facts::MeshConfig> {
-    let object::ConfigMap { metadata: _, data } = config_map;
-    let object::EmbeddedMeshConfig(config) = data.mesh.as_ref()?;
-    let object::MeshConfig {
-        root_namespace,
-        outbound_traffic_policy,
-        enable_auto_mtls,
-        trust_domain,
-        trust_domain_aliases,
-        default_service_export_to,
-        default_virtual_service_export_to,
-        default_destination_rule_export_to,
-        discovery_selectors,
-        protocol_detection_timeout,
-        service_entry_visibility,
-        default_traffic_policy: object::DefaultTrafficPolicy { outlier_detection, connection_pool },
-        default_config,
-        extension_providers,
-        unread,
-    } = config;
-    values.add_skipped(unread);
-    let export_to = |to: &[String]| parse_export_to(to.iter().map(String::as_str), ".").unwrap_or(ExportTo::All);
-    let name_or = |text: &str, default: &str| to_name(if text.is_empty() { default } else { text });
-    let selectors = discovery_selectors.iter().enumerate();
-    Some(facts::MeshConfig {
-        revision: revision.clone(),
-        root_namespace: name_or(root_namespace, "istio-system"),
-        // Without `outboundTrafficPolicy`, Istio uses ALLOW_ANY. If the policy is present but has no mode, Istio uses
-        // REGISTRY_ONLY, the zero value of the enum (`ApplyMeshConfig` in istiod).
-        outbound: outbound_traffic_policy.as_ref().map_or(OutboundPolicy::AllowAny, |policy| {
-            parse_outbound_policy("outboundTrafficPolicy.mode", &policy.mode, &MESH_OUTBOUND_MODES, values)
-        }),
-        outbound_tls: outbound_traffic_policy
-            .as_ref()
-            .and_then(|policy| policy.tls.as_ref())
-            .map(|tls| parse_tls_mode("outboundTrafficPolicy.tls.mode", &tls.mode, values)),
-        auto_mtls: enable_auto_mtls.unwrap_or(true),
-        trust_domain: name_or(trust_domain, "cluster.local"),
-        trust_domain_aliases: to_names(trust_domain_aliases),
-        default_service_export_to: export_to(default_service_export_to),
-        default_virtual_service_export_to: export_to(default_virtual_service_export_to),
-        default_destination_rule_export_to: export_to(default_destination_rule_export_to),
-        discovery_selectors: selectors
-            .map(|(at, selector)| values.parse_selector(&format!("discoverySelectors[{at}]"), selector))
-            .collect(),
-        protocol_detection_timeout: parse_timeout(protocol_detection_timeout, values),
-        service_entry_visibility: service_entry_visibility.as_ref().map(|setting| lower_visibility(setting, values)),
-        min_health_percent: outlier_detection.as_ref().map_or(0, |own| own.min_health_percent.clamp(0, 100) as u8),
-        limits: facts::MeshLimits {
-            proxy: lower_proxy_config(default_config),
-            pool: connection_pool.as_deref().map(lower_pool),
-            has_outlier_detection: outlier_detection.is_some(),
-        },
-        authorization_providers: extension_providers.iter().filter_map(lower_authorization_provider).collect(),
-    })
-}
-
-/// Lowers the setting `serviceEntryVisibility` (`CompileServiceEntryVisibility` in istiod).
-fn lower_visibility(
-    setting: &object::ServiceEntryVisibility,
-    values: &mut ValueParser,
-) -> facts::ServiceEntryVisibility {
-    let object::ServiceEntryVisibility { default_visibility, apply_to_sidecars, policies } = setting;
-    let policies = policies.iter().enumerate().filter_map(|(at, policy)| {
-        let field = format!("serviceEntryVisibility.policies[{at}]");
-        // A policy matches only if all its rules match, and a rule without a selector never matches. So a policy with
-        // such a rule is left out.
-        let selectors = policy.matching_rules.iter().map(|rule| {
-            let field = format!("{field}.matchingRules[].namespaceSelector");
-            Some(values.parse_selector(&field, rule.namespace_selector.as_ref()?))
-        });
-        Some(facts::VisibilityPolicy {
-            namespace_selectors: selectors.collect::<Option<_>>()?,
-            visibility: parse_visibility(&format!("{field}.visibility"), &policy.visibility, values),
-        })
-    });
-    facts::ServiceEntryVisibility {
-        policies: policies.collect(),
-        default: parse_visibility("serviceEntryVisibility.defaultVisibility", default_visibility, values),
-        applies_to_sidecars: *apply_to_sidecars,
-    }
-}
-
-fn parse_visibility(field: &str, text: &str, values: &mut ValueParser) -> Visibility {
-    let known = [
-        ("", Visibility::Public),
-        ("VISIBILITY_UNSPECIFIED", Visibility::Public),
-        ("PUBLIC", Visibility::Public),
-        ("NAMESPACE", Visibility::Namespace),
-        ("NONE", Visibility::None),
-    ];
-    values.parse_enum(field, text, &known).unwrap_or(Visibility::Public)
-}
-
-/// Returns `None` for a provider that is not for authorization.
-fn lower_authorization_provider(provider: &object::ExtensionProvider) -> Option<facts::AuthorizationProvider> {
-    let object::FullExtensionProvider { name, envoy_ext_authz_http, envoy_ext_authz_grpc } = provider.0.as_ref()?;
-    let service = envoy_ext_authz_http.as_ref().or(envoy_ext_authz_grpc.as_ref())?;
-    Some(facts::AuthorizationProvider {
-        name: to_name(name),
-        service: to_pattern(&service.service),
-        http_only: envoy_ext_authz_http.is_some(),
-    })
-}
-
-fn parse_timeout(text: &str, values: &mut ValueParser) -> Duration {
-    if text.is_empty() {
-        return Duration::ZERO;
-    }
-    let timeout = text.parse::<jiff::SignedDuration>().ok().and_then(|duration| Duration::try_from(duration).ok());
-    timeout.unwrap_or_else(|| {
-        values.add_unread("protocolDetectionTimeout", text, "is not a duration such as 5s or 100ms");
-        Duration::ZERO
-    })
-}
-
-fn parse_outbound_policy(
+pub(super) fn parse_outbound_policy(
     field: &str,
     mode: &str,
     known: &[(&str, OutboundPolicy)],
@@ -226,7 +102,7 @@ fn lower_client_tls(settings: &object::ClientTlsSettings, values: &mut ValuePars
     }
 }
 
-fn parse_tls_mode(field: &str, mode: &str, values: &mut ValueParser) -> ClientTlsMode {
+pub(super) fn parse_tls_mode(field: &str, mode: &str, values: &mut ValueParser) -> ClientTlsMode {
     let known = [
         ("", ClientTlsMode::Disable),
         ("DISABLE", ClientTlsMode::Disable),

@@ -1,12 +1,10 @@
 //! Lowers Kubernetes' own objects to facts. Pods have their own module, `pod`.
 
-use super::pod::image_tag;
-use super::values::{ValueParser, parse_export_to, parse_go_bool, to_labels, to_name, to_object_key, to_pattern};
-use crate::object::{self, IntOrString, IstiodContainer};
+use super::values::{ValueParser, parse_export_to, to_labels, to_name, to_object_key, to_pattern};
+use crate::object::{self, IntOrString};
 use smallvec::SmallVec;
 use tracer_istio::mesh::facts::{
-    ControlPlane, EndpointSlice, Namespace, Node, Service, ServiceKind, ServicePort, SliceEndpoint, SlicePort,
-    TargetPort,
+    EndpointSlice, Namespace, Node, Service, ServiceKind, ServicePort, SliceEndpoint, SlicePort, TargetPort,
 };
 use tracer_istio::net::Name;
 
@@ -167,30 +165,4 @@ fn lower_endpoint_port(endpoint_port: &object::EndpointPort, at: usize, values: 
         Some(number) => Some(values.check_port(format_args!("ports[{at}].port"), *number)?),
     };
     Some(SlicePort { name: to_name(name), port, transport })
-}
-
-/// Lowers the Deployment of istiod. istiod parses its boolean environment variables with Go's `strconv.ParseBool`, so
-/// `1` and `t` also mean true.
-pub(super) fn lower_control_plane(deployment: &object::Deployment, revision: &Name) -> ControlPlane {
-    let containers = &deployment.spec.template.spec.containers;
-    let istiod = containers.iter().find(|container| container.name == IstiodContainer::NAME);
-    let setting = |name: &str, default: bool| {
-        let variable = istiod.and_then(|istiod| istiod.env.iter().find(|variable| variable.name == name));
-        variable.and_then(|variable| parse_go_bool(&variable.value)).unwrap_or(default)
-    };
-    let defaults = ControlPlane::with_defaults(revision.clone());
-    ControlPlane {
-        version: istiod.and_then(|istiod| image_tag(istiod.image.as_deref()?)),
-        balances_headless: setting(IstiodContainer::BALANCES_HEADLESS, defaults.balances_headless),
-        reads_gateway_api: setting(IstiodContainer::READS_GATEWAY_API, defaults.reads_gateway_api),
-        selects_workload_entries: setting(IstiodContainer::SELECTS_WORKLOAD_ENTRIES, defaults.selects_workload_entries),
-        allows_several_providers: setting(IstiodContainer::ALLOWS_SEVERAL_PROVIDERS, defaults.allows_several_providers),
-        sends_unready_by_default: setting(IstiodContainer::SENDS_UNREADY_BY_DEFAULT, defaults.sends_unready_by_default),
-        always_sends_unready: setting(IstiodContainer::ALWAYS_SENDS_UNREADY, defaults.always_sends_unready),
-        shares_headless_listeners: setting(
-            IstiodContainer::SHARES_HEADLESS_LISTENERS,
-            defaults.shares_headless_listeners,
-        ),
-        ..defaults
-    }
 }

@@ -26,6 +26,7 @@ const STATIC_POD_UID: &str = "kubernetes.io/config.mirror";
 pub(super) fn lower_pod(pod: &object::Pod, values: &mut ValueParser) -> Pod {
     let object::Pod { metadata, spec, status } = pod;
     let label = |key: &str| metadata.labels.get(key).map(String::as_str);
+    let enrolment = lower_enrolment(metadata, spec, values);
     Pod {
         key: to_object_key(metadata),
         uid: PodUid::from(metadata.annotations.get(STATIC_POD_UID).unwrap_or(&metadata.uid)),
@@ -38,18 +39,25 @@ pub(super) fn lower_pod(pod: &object::Pod, values: &mut ValueParser) -> Pod {
         host_network: spec.host_network,
         labels: to_labels(&metadata.labels),
         workload: find_workload(metadata),
-        enrolment: Arc::new(lower_enrolment(metadata, spec, values)),
         tls_mode_istio: label("security.istio.io/tlsMode") == Some("istio"),
-        template: Arc::new(lower_template(metadata, spec, values)),
+        template: Arc::new(lower_template(metadata, spec, &enrolment, values)),
+        enrolment: Arc::new(enrolment),
     }
 }
 
-fn lower_template(metadata: &Metadata, spec: &PodSpec, values: &mut ValueParser) -> PodTemplate {
+fn lower_template(metadata: &Metadata, spec: &PodSpec, enrolment: &Enrolment, values: &mut ValueParser) -> PodTemplate {
     let named_ports = lower_named_ports(spec, values).into();
     let (shutdown, proxy) = (lower_shutdown(spec), lower_proxy_annotation(&metadata.annotations));
+    let annotation = |name| metadata.annotations.get(name);
+    let revision = match enrolment {
+        Enrolment::Sidecar(_) | Enrolment::Ambient(_) => None,
+        Enrolment::Gateway | Enrolment::None => annotation(INJECTION_STATUS)
+            .and_then(|status| parse_revision(status, &mut ValueParser::default()))
+            .or_else(|| to_optional_name(annotation("istio.io/rev")?)),
+    };
     match &*spec.service_account_name {
-        "" => PodTemplate { named_ports, shutdown, proxy, ..PodTemplate::default() },
-        name => PodTemplate { service_account: to_name(name), named_ports, shutdown, proxy },
+        "" => PodTemplate { named_ports, shutdown, proxy, revision, ..PodTemplate::default() },
+        name => PodTemplate { service_account: to_name(name), named_ports, shutdown, proxy, revision },
     }
 }
 
@@ -82,7 +90,7 @@ pub fn raise_ended_pod(pod: &Pod) -> object::Pod {
             annotate("ambient.istio.io/dns-capture", dns.to_string());
         }
         Enrolment::Gateway => {
-            annotate(INJECTION_STATUS, "{}".to_owned());
+            annotate(INJECTION_STATUS, serde_json::json!({ "revision": template.revision.as_deref() }).to_string());
             annotate("inject.istio.io/templates", "gateway".to_owned());
             containers.push(Container { name: Container::PROXY.to_owned(), ..Container::default() });
         }

@@ -390,10 +390,10 @@ api_structs! {
         enable_auto_mtls: Option<bool>,
         trust_domain: String,
         trust_domain_aliases: Vec<String>,
-        default_service_export_to: Vec<String>,
-        default_virtual_service_export_to: Vec<String>,
-        default_destination_rule_export_to: Vec<String>,
-        discovery_selectors: Vec<LabelSelector>,
+        default_service_export_to: Option<Vec<String>>,
+        default_virtual_service_export_to: Option<Vec<String>>,
+        default_destination_rule_export_to: Option<Vec<String>>,
+        discovery_selectors: Option<Vec<LabelSelector>>,
         protocol_detection_timeout: String,
         service_entry_visibility: Option<ServiceEntryVisibility>,
         default_traffic_policy: DefaultTrafficPolicy,
@@ -425,6 +425,21 @@ api_structs! {
     }
     ProviderService {
         service: String,
+    }
+}
+
+impl ConfigMap {
+    /// Returns a placeholder for a ConfigMap whose content is unknown.
+    pub(crate) fn unreadable(namespace: &str, name: &str, why: &str) -> Self {
+        let unread = vec![SkippedValue { field: "data".to_owned(), why: tracer_text::message(why).into_owned() }];
+        let metadata =
+            Metadata { namespace: namespace.to_owned(), name: name.to_owned(), unread, ..Metadata::default() };
+        Self { metadata, data: ConfigMapData::default() }
+    }
+
+    /// Returns the reason that was passed to [`unreadable`](Self::unreadable).
+    pub(crate) fn why_unreadable(&self) -> Option<&str> {
+        self.metadata.unread.iter().find(|value| value.field == "data").map(|value| &*value.why)
     }
 }
 

@@ -201,21 +201,6 @@ api_structs! {
         port: Option<i64>,
         protocol: String,
     }
-
-    /// The Deployment of istiod.
-    Deployment {
-        metadata: Metadata,
-        spec: DeploymentSpec,
-    }
-    DeploymentSpec {
-        template: PodTemplate,
-    }
-    PodTemplate {
-        spec: IstiodPodSpec,
-    }
-    IstiodPodSpec {
-        containers: Vec<IstiodContainer>,
-    }
 }
 
 /// The annotations that the engine needs. All others are skipped while the object is decoded.
@@ -297,6 +282,12 @@ api_structs! {
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct Argument(#[serde(deserialize_with = "tracer_text::uncounted_text")] String);
 
+impl Argument {
+    pub(super) fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
 impl Container {
     pub const PROXY: &str = "istio-proxy";
     /// Containers whose arguments define which traffic the sidecar captures. `istio-init` sets the iptables rules. If
@@ -335,70 +326,14 @@ impl From<FullContainer> for Container {
     }
 }
 
-/// The container of istiod, with its image and the settings that change the configuration of proxies. Every other
-/// container of the pod is decoded to an empty struct.
-#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-#[serde(from = "FullIstiodContainer")]
-pub struct IstiodContainer {
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub name: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub image: Option<String>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub env: Vec<EnvironmentVariable>,
-}
-
-api_structs! {
-    /// A container as the API server sends it.
-    FullIstiodContainer {
-        name: String,
-        image: Option<String>,
-        env: Vec<EnvironmentVariable>,
-    }
-    EnvironmentVariable {
-        name: String,
-        value: String,
-    }
-}
-
-impl IstiodContainer {
-    pub const NAME: &str = "discovery";
-    pub const BALANCES_HEADLESS: &str = "PILOT_ENABLE_EDS_FOR_HEADLESS_SERVICES";
-    pub const READS_GATEWAY_API: &str = "PILOT_ENABLE_GATEWAY_API";
-    pub const SELECTS_WORKLOAD_ENTRIES: &str = "PILOT_ENABLE_K8S_SELECT_WORKLOAD_ENTRIES";
-    pub const ALLOWS_SEVERAL_PROVIDERS: &str = "PILOT_ENABLE_MULTIPLE_CUSTOM_AUTHZ_PROVIDERS";
-    pub const SENDS_UNREADY_BY_DEFAULT: &str = "PILOT_AUTO_SEND_UNHEALTHY_ENDPOINTS";
-    pub const ALWAYS_SENDS_UNREADY: &str = "PILOT_SEND_UNHEALTHY_ENDPOINTS";
-    pub const SHARES_HEADLESS_LISTENERS: &str = "PILOT_ENABLE_HEADLESS_FILTER_CHAIN_LISTENER";
-    const KEPT: [&str; 7] = [
-        Self::BALANCES_HEADLESS,
-        Self::READS_GATEWAY_API,
-        Self::SELECTS_WORKLOAD_ENTRIES,
-        Self::ALLOWS_SEVERAL_PROVIDERS,
-        Self::SENDS_UNREADY_BY_DEFAULT,
-        Self::ALWAYS_SENDS_UNREADY,
-        Self::SHARES_HEADLESS_LISTENERS,
-    ];
-}
-
-impl From<FullIstiodContainer> for IstiodContainer {
-    fn from(container: FullIstiodContainer) -> Self {
-        let FullIstiodContainer { name, image, mut env } = container;
-        if name != Self::NAME {
-            return Self::default();
-        }
-        env.retain(|variable| Self::KEPT.contains(&&*variable.name));
-        Self { name, image, env }
-    }
-}
-
 impl Annotations {
-    const KEPT: [&str; 17] = [
+    const KEPT: [&str; 18] = [
         "ambient.istio.io/bypass-inbound-capture",
         "ambient.istio.io/dns-capture",
         "ambient.istio.io/redirection",
         "inject.istio.io/templates",
         "istio.io/dry-run",
+        "istio.io/rev",
         "kubernetes.io/config.mirror",
         "networking.istio.io/exportTo",
         "networking.istio.io/traffic-distribution",

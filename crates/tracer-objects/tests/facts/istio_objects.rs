@@ -26,13 +26,12 @@ fn config_map(name: &str, config: &str) -> String {
 }
 
 fn mesh_config(config: &str) -> MeshConfig {
-    fact_as!(MeshConfig, &config_map("istio", config))
+    fact_as!(MeshConfig, &config_map("istio", config)).config
 }
 
 #[test]
 fn uses_the_defaults_of_istio_for_missing_settings() {
     let expected = MeshConfig {
-        revision: "default".into(),
         root_namespace: "istio-system".into(),
         outbound: OutboundPolicy::AllowAny,
         outbound_tls: None,
@@ -92,28 +91,31 @@ fn reads_every_format_of_a_duration() {
 
 #[test]
 fn reads_the_config_map_of_each_revision() {
-    let all =
-        [config_map("istio", "trustDomain: a"), config_map("istio-canary", "trustDomain: b"), config_map("other", "{")]
-            .join("---\n");
+    let all = [
+        config_map("istio", "trustDomain: a"),
+        config_map("istio-canary", "trustDomain: b"),
+        config_map("other", "a: b"),
+    ]
+    .join("---\n");
     let revisions = |facts: &[Fact]| {
         let revisions = facts.iter().map(|fact| match fact {
-            Fact::MeshConfig(config) => config.revision.to_string(),
+            Fact::MeshConfig(config_map) => config_map.revision.as_deref().unwrap_or("none").to_owned(),
             other => panic!("expected mesh configuration, got {other:?}"),
         });
         revisions.collect::<Vec<_>>()
     };
-    assert_eq!(revisions(&facts(&all)), ["default", "canary"]);
+    assert_eq!(revisions(&facts(&all)), ["default", "canary", "none"]);
 
     let (_dir, file) = crate::write_temp_file(&all);
     let istio = IstioInstallation { revisions: vec!["canary".to_owned()], ..IstioInstallation::default() };
     let canary = read_facts(&[file], &istio).expect("readable facts");
-    let upserts = canary.deltas.iter().filter(|delta| matches!(delta, Delta::Upsert(_))).count();
-    assert_eq!(upserts, 1);
+    let facts: Vec<_> = canary.deltas.iter().filter_map(Delta::fact).cloned().collect();
+    assert_eq!(revisions(&facts), ["none", "canary", "none"]);
 }
 
 #[test]
 fn skips_other_config_maps() {
-    let text = "{apiVersion: v1, kind: ConfigMap, metadata: {name: istio, namespace: shop}, data: {mesh: '{'}}\n---\n\
+    let text = "{apiVersion: v1, kind: ConfigMap, metadata: {name: istio, namespace: shop}, data: {a: [1]}}\n---\n\
                 {apiVersion: v1, kind: ConfigMap, metadata: {name: istio-ca-root-cert, namespace: istio-system}, data: {a: b}}";
     let read = read(text).expect("readable facts");
     let changes: Vec<_> = read.deltas.iter().filter(|delta| !matches!(delta, Delta::Synced(_))).collect();
@@ -167,7 +169,7 @@ fn reads_the_settings_of_istiod() {
     assert_eq!(fact_as!(ControlPlane, &deployment("istiod-canary", eds)), expected);
     let bare = fact_as!(ControlPlane, &deployment("istiod", "env: [{name: A, valueFrom: {}}]"));
     assert_eq!(bare, ControlPlane::with_defaults("default".into()));
-    assert!(facts(&deployment("web", eds)).is_empty(), "another Deployment became a fact");
+    assert!(facts(&deployment("web", "image: web")).is_empty(), "another Deployment became a fact");
 }
 
 #[test]

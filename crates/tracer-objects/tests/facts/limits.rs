@@ -139,7 +139,8 @@ fn reads_pools_of_rules_sidecars_and_the_mesh() {
     let metadata = json!({"namespace": "istio-system", "name": "istio"});
     let map =
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"mesh": mesh.to_string()}});
-    let Fact::MeshConfig(config) = taped(&map).0 else { panic!("not a mesh configuration") };
+    let Fact::MeshConfig(config_map) = taped(&map).0 else { panic!("not a mesh configuration") };
+    let config = config_map.config;
     let proxy = ProxySettings { drain: Some(seconds(9)), ..ProxySettings::default() };
     assert_eq!(config.limits, MeshLimits { proxy, pool: Some(pool), has_outlier_detection: true });
 }

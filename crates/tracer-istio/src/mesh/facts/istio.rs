@@ -1,10 +1,9 @@
-//! Istio's networking kinds and its mesh configuration.
+//! Istio's networking kinds.
 
-use super::{ConnectionPool, ExportTo, LabelSelector, Labels, MeshLimits, ObjectKey, RouteTimeouts, Timestamp};
+use super::{ConnectionPool, ExportTo, Labels, ObjectKey, OutboundPolicy, RouteTimeouts, Timestamp};
 use crate::net::Name;
 use ipnet::IpNet;
 use std::net::IpAddr;
-use std::time::Duration;
 
 /// The Istio kind `DestinationRule`.
 #[derive(Clone, PartialEq, Debug)]
@@ -246,127 +245,4 @@ pub struct RouteDestination {
     pub port: Option<u16>,
     pub subset: Option<Name>,
     pub weight: u32,
-}
-
-/// The mesh configuration: the key `mesh` of the ConfigMap `istio` or `istio-REVISION` in the root namespace.
-#[derive(Clone, PartialEq, Debug)]
-pub struct MeshConfig {
-    /// The Istio revision. It is `default` for the ConfigMap `istio`.
-    pub revision: Name,
-    pub root_namespace: Name,
-    pub outbound: OutboundPolicy,
-    /// `outboundTrafficPolicy.tls`: the TLS mode for requests that a sidecar forwards by resolving their Host header in
-    /// DNS (see [`OutboundPolicy::AllowAnyDynamicDns`]).
-    pub outbound_tls: Option<ClientTlsMode>,
-    pub auto_mtls: bool,
-    pub trust_domain: Name,
-    pub trust_domain_aliases: Vec<Name>,
-    pub default_service_export_to: ExportTo,
-    pub default_virtual_service_export_to: ExportTo,
-    pub default_destination_rule_export_to: ExportTo,
-    /// istiod watches a namespace if one of these selectors matches. If empty, istiod watches all namespaces.
-    pub discovery_selectors: Vec<LabelSelector>,
-    /// Zero, the default, means no timeout.
-    pub protocol_detection_timeout: Duration,
-    pub service_entry_visibility: Option<ServiceEntryVisibility>,
-    /// `defaultTrafficPolicy.outlierDetection.minHealthPercent`, from 0 to 100.
-    pub min_health_percent: u8,
-    pub limits: MeshLimits,
-    /// The external authorization services that an AuthorizationPolicy with the action CUSTOM can name as its provider.
-    pub authorization_providers: Vec<AuthorizationProvider>,
-}
-
-/// The setting `serviceEntryVisibility`. It limits which clients can see a ServiceEntry, even if the ServiceEntry's
-/// `exportTo` allows more.
-#[derive(Clone, PartialEq, Debug)]
-pub struct ServiceEntryVisibility {
-    /// The visibility of a ServiceEntry that matches no policy.
-    pub default: Visibility,
-    /// The first policy that matches decides.
-    pub policies: Vec<VisibilityPolicy>,
-    /// Whether sidecars obey the limit. ztunnel always does.
-    pub applies_to_sidecars: bool,
-}
-
-#[derive(Clone, PartialEq, Debug)]
-pub struct VisibilityPolicy {
-    pub visibility: Visibility,
-    /// The policy matches a ServiceEntry if all these selectors select the ServiceEntry's namespace.
-    pub namespace_selectors: Vec<LabelSelector>,
-}
-
-/// The clients that may see a ServiceEntry.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Visibility {
-    Public,
-    /// Only the clients in the ServiceEntry's own namespace.
-    Namespace,
-    None,
-}
-
-/// An external authorization service that the mesh configuration declares.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct AuthorizationProvider {
-    pub name: Name,
-    /// A host, or `namespace/host`.
-    pub service: Name,
-    /// The service checks HTTP requests, but not TCP connections (`envoyExtAuthzHttp`).
-    pub http_only: bool,
-}
-
-/// The policy for connections to unknown destinations.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum OutboundPolicy {
-    AllowAny,
-    /// Like `AllowAny`, but the proxy resolves the Host header of an HTTP request in DNS, and sends the request to that
-    /// address. Only the mesh configuration can set this policy.
-    AllowAnyDynamicDns,
-    RegistryOnly,
-    /// The policy is not known, for example because this version of mesh-tracer cannot read the value.
-    Unknown,
-}
-
-/// The settings of istiod that change the configuration of sidecars. They come from istiod's Deployment.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ControlPlane {
-    /// The Istio revision. It is `default` for the Deployment `istiod`.
-    pub revision: Name,
-    /// The image tag as written, such as `1.30.3`.
-    pub version: Option<Name>,
-    /// `PILOT_ENABLE_EDS_FOR_HEADLESS_SERVICES`: for a headless Service, the client's proxy chooses a pod instead of
-    /// keeping the destination address.
-    pub balances_headless: bool,
-    /// `PILOT_ENABLE_GATEWAY_API`: routes of the Gateway API are read.
-    pub reads_gateway_api: bool,
-    /// `PILOT_ENABLE_K8S_SELECT_WORKLOAD_ENTRIES`: Services select WorkloadEntries too.
-    pub selects_workload_entries: bool,
-    /// `PILOT_ENABLE_MULTIPLE_CUSTOM_AUTHZ_PROVIDERS`: the CUSTOM AuthorizationPolicies of one workload may name
-    /// different providers.
-    pub allows_several_providers: bool,
-    /// `PILOT_AUTO_SEND_UNHEALTHY_ENDPOINTS`: proxies also get the endpoints that are not ready, unless a
-    /// DestinationRule sets `minHealthPercent`.
-    pub sends_unready_by_default: bool,
-    /// `PILOT_SEND_UNHEALTHY_ENDPOINTS`: proxies get the endpoints that are not ready, even if a DestinationRule sets
-    /// `minHealthPercent`. Proxies never send traffic to them, because this setting also turns off panic mode.
-    pub always_sends_unready: bool,
-    /// `PILOT_ENABLE_HEADLESS_FILTER_CHAIN_LISTENER`: for a TCP port of a headless Service, each endpoint has a filter
-    /// chain in the listener `0.0.0.0:port` instead of a listener of its own.
-    pub shares_headless_listeners: bool,
-}
-
-impl ControlPlane {
-    /// Returns the settings of an istiod whose Deployment sets none of them.
-    pub fn with_defaults(revision: Name) -> Self {
-        Self {
-            revision,
-            version: None,
-            balances_headless: false,
-            reads_gateway_api: true,
-            selects_workload_entries: true,
-            allows_several_providers: false,
-            sends_unready_by_default: true,
-            always_sends_unready: false,
-            shares_headless_listeners: false,
-        }
-    }
 }

@@ -56,6 +56,9 @@ pub struct PodTemplate {
     pub shutdown: ShutdownSettings,
     /// The annotation `proxy.istio.io/config`.
     pub proxy: ProxySettings,
+    /// For a gateway or ztunnel, the Istio revision or tag in its annotations. A sidecar has its revision in
+    /// [`SidecarProxy`].
+    pub revision: Option<Name>,
 }
 
 /// A container port with a name.
@@ -89,6 +92,7 @@ impl Default for PodTemplate {
             named_ports: Arc::default(),
             shutdown: ShutdownSettings::default(),
             proxy: ProxySettings::default(),
+            revision: None,
         }
     }
 }
@@ -104,11 +108,12 @@ impl Pod {
         self.lifecycle.as_ref().map_or(&[], |lifecycle| &lifecycle.exits)
     }
 
-    /// Returns the Istio revision of the pod's sidecar.
-    pub(crate) fn revision(&self) -> Option<&str> {
+    /// Returns the Istio revision with which the pod's sidecar or gateway was created.
+    pub(crate) fn revision(&self) -> Option<&Name> {
         match &*self.enrolment {
-            Enrolment::Sidecar(sidecar) => sidecar.revision.as_deref(),
-            Enrolment::Gateway | Enrolment::Ambient(_) | Enrolment::None => None,
+            Enrolment::Sidecar(sidecar) => sidecar.revision.as_ref(),
+            Enrolment::Gateway => self.template.revision.as_ref(),
+            Enrolment::Ambient(_) | Enrolment::None => None,
         }
     }
 

@@ -61,6 +61,17 @@ pub struct RouteTimeout {
     pub route: Name,
 }
 
+impl ProxySettings {
+    /// Returns these settings, with those of `fallback` in place of the missing ones.
+    pub(crate) fn or(self, fallback: Self) -> Self {
+        Self {
+            drain: self.drain.or(fallback.drain),
+            termination_drain: self.termination_drain.or(fallback.termination_drain),
+            idle_timeout: self.idle_timeout.or(fallback.idle_timeout),
+        }
+    }
+}
+
 impl ConnectionPool {
     /// Returns the idle timeout of pooled HTTP connections (`applyConnectionPool`).
     pub(crate) fn pooled_idle_timeout(&self) -> Option<Duration> {

@@ -272,11 +272,9 @@ impl Index {
         IstioRelease::of(self.main_control_plane(), pods.map(AsRef::as_ref))
     }
 
-    /// Returns the istiod whose settings decide which workloads are endpoints. If exactly one istiod is known, returns
-    /// that one. Otherwise, returns the istiod of the default revision.
+    /// Returns the istiod whose settings decide which workloads are endpoints.
     fn main_control_plane(&self) -> &ControlPlane {
-        let only = self.control_planes.values().next().filter(|_| self.control_planes.len() == 1);
-        only.unwrap_or_else(|| self.control_plane("default"))
+        &self.main_revision().istiod
     }
 }
 

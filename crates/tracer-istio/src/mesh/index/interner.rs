@@ -61,7 +61,11 @@ impl Interner {
             let PodTemplate { service_account, named_ports, .. } = &**template;
             let intern_port = |port: &NamedPort| NamedPort { name: names.intern(&port.name), ..port.clone() };
             let named_ports = self.named_ports.get_or_insert(named_ports, |all| all.iter().map(intern_port).collect());
-            Arc::new(PodTemplate { service_account: names.intern(service_account), named_ports, ..**template })
+            Arc::new(PodTemplate {
+                service_account: names.intern(service_account),
+                named_ports,
+                ..PodTemplate::clone(template)
+            })
         });
     }
 

@@ -3,7 +3,7 @@
 use super::interner::Interner;
 use super::maps::{IpMap, ObjectMap};
 use crate::mesh::facts::{ObjectKey, Service, ServiceEntry, Transport};
-use crate::mesh::hosts::{HostMap, SharedObjects};
+use crate::mesh::hosts::{ClusterDomain, HostMap, SharedObjects};
 use crate::mesh::protocol::Protocol;
 use crate::mesh::registry::{RegistryPort, RegistryService, ServiceRegistry, is_single_address};
 use crate::net::Name;
@@ -44,8 +44,8 @@ pub(crate) struct PortServices {
 }
 
 impl ServiceTable {
-    pub(super) fn contains_service(&self, service: &Service) -> bool {
-        self.kubernetes.get(&service.key).is_some_and(|known| **known == RegistryService::from_service(service))
+    pub(super) fn contains_service(&self, service: &Service, domain: &ClusterDomain) -> bool {
+        self.kubernetes.get(&service.key).is_some_and(|known| **known == RegistryService::from_service(service, domain))
     }
 
     pub(super) fn contains_entry(&self, entry: &ServiceEntry) -> bool {
@@ -56,14 +56,19 @@ impl ServiceTable {
     }
 
     /// Adds or replaces a Service. Returns whether anything changed.
-    pub(super) fn upsert_service(&mut self, service: &Service, interner: &mut Interner) -> bool {
-        if self.contains_service(service) {
+    pub(super) fn upsert_service(
+        &mut self,
+        service: &Service,
+        domain: &ClusterDomain,
+        interner: &mut Interner,
+    ) -> bool {
+        if self.contains_service(service, domain) {
             return false;
         }
         self.remove_service(&service.key);
         let mut service = service.clone();
         interner.intern_service(&mut service);
-        let mut service = RegistryService::from_service(&service);
+        let mut service = RegistryService::from_service(&service, domain);
         interner.intern_registry_service(&mut service);
         let service = Arc::new(service);
         self.link(&service);

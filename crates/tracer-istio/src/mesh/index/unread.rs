@@ -2,10 +2,11 @@
 
 use super::Index;
 use super::maps::ObjectMap;
-use crate::mesh::facts::{Enrolment, Fact, Kind, ObjectKey, Pod, UnreadObject, UnreadValue};
+use crate::mesh::facts::{
+    ControlPlane, DEFAULT_REVISION, Fact, Kind, ObjectKey, Pod, UnreadObject, UnreadValue, name_for_revision,
+};
 use crate::net::Name;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 /// The objects with unreadable values. A kind without such objects has no entry.
 #[derive(Debug, Default)]
@@ -59,9 +60,6 @@ impl Index {
     }
 }
 
-/// The revision whose mesh configuration is in the ConfigMap `istio`. This revision never counts as missing: if the
-/// ConfigMap does not exist, Istio's defaults apply.
-const DEFAULT_REVISION: &str = "default";
 /// The largest number of revisions in `MissingRevisions`. A real mesh has two or three, but the annotations of pods can
 /// name any number of revisions.
 const MAX_REVISIONS: usize = 20;
@@ -73,26 +71,27 @@ pub(super) struct MissingRevisions {
 }
 
 impl MissingRevisions {
-    /// Removes a revision whose mesh configuration became known.
-    pub(super) fn remove(&mut self, revision: &Name) {
-        self.pods.remove(revision);
+    fn add(&mut self, revision: &Name) {
+        if let Some(count) = self.pods.get_mut(revision) {
+            *count += 1;
+        } else if self.pods.len() < MAX_REVISIONS {
+            self.pods.insert(revision.clone(), 1);
+        }
     }
 }
 
 impl Index {
-    /// Counts a new pod if the mesh configuration of its revision is unknown.
+    /// Records the revision of a new pod.
     pub(super) fn add_revision_of(&mut self, pod: &Pod) {
-        let Some(revision) = self.missing_revision(pod) else { return };
-        let pods = &mut self.missing_revisions.pods;
-        if let Some(count) = pods.get_mut(revision) {
-            *count += 1;
-        } else if pods.len() < MAX_REVISIONS {
-            pods.insert(revision.clone(), 1);
+        self.revisions.add_pod(pod);
+        if let Some(revision) = self.missing_revision(pod) {
+            self.missing_revisions.add(revision);
         }
     }
 
     /// Reverses `add_revision_of` for a pod that is removed or replaced.
     pub(super) fn remove_revision_of(&mut self, pod: &Pod) {
+        self.revisions.remove_pod(pod);
         let Some(revision) = self.missing_revision(pod) else { return };
         if let Some(count) = self.missing_revisions.pods.get_mut(revision) {
             *count -= 1;
@@ -102,23 +101,20 @@ impl Index {
         }
     }
 
-    /// Counts the pods of a revision whose mesh configuration was deleted.
-    pub(super) fn recount_revision(&mut self, revision: &Name) {
-        let has_revision = |pod: &&Arc<Pod>| self.missing_revision(pod) == Some(revision);
-        let count = self.pods.values().flat_map(ObjectMap::iter).filter(has_revision).count();
-        if count > 0 {
-            self.missing_revisions.pods.insert(revision.clone(), count);
-        }
+    /// Counts the pods again after the revisions have changed.
+    pub(super) fn recount_missing_revisions(&mut self) {
+        let mut missing = MissingRevisions::default();
+        let pods = self.pods.values().flat_map(ObjectMap::iter);
+        pods.filter_map(|pod| self.missing_revision(pod)).for_each(|revision| missing.add(revision));
+        self.missing_revisions = missing;
     }
 
-    /// Returns the revision of this pod if the mesh configuration of that revision is unknown. For such a pod, the
-    /// default mesh configuration is used.
+    /// Returns the revision of this pod if that revision is unknown. For such a pod, the main revision is used.
+    ///
+    /// The revision `default` never counts as missing, because the injector and the charts also write this name if the
+    /// user has chosen no revision.
     pub(crate) fn missing_revision<'p>(&self, pod: &'p Pod) -> Option<&'p Name> {
-        let Enrolment::Sidecar(proxy) = &*pod.enrolment else { return None };
-        proxy
-            .revision
-            .as_ref()
-            .filter(|revision| ***revision != *DEFAULT_REVISION && !self.mesh_configs.contains_key(*revision))
+        pod.revision().filter(|name| **name != DEFAULT_REVISION && self.revisions.find_injected(name).is_none())
     }
 
     pub fn count_missing_revisions(&self) -> usize {
@@ -128,14 +124,15 @@ impl Index {
     /// Returns an `UnreadObject` for each missing mesh configuration, so that records can list it like other unreadable
     /// objects.
     pub fn missing_revisions(&self) -> impl Iterator<Item = UnreadObject> {
-        let root = self.mesh_config(None).root_namespace.clone();
+        let ControlPlane { key: ObjectKey { namespace, .. }, revision: main, .. } = &self.main_revision().istiod;
+        let used = name_for_revision("istio", main);
         self.missing_revisions.pods.keys().map(move |revision| {
             // This text starts in mid-sentence, because the output puts "the whole object" in front of it.
             let why = format!(
-                "is not read. For pods of revision {revision}, mesh-tracer uses the ConfigMap istio and treats the mesh's outbound policy as unknown. Add {revision} to --revisions"
+                "is not read. For pods of revision {revision}, mesh-tracer uses the ConfigMap {used} and treats the mesh's outbound policy as unknown. Add {revision} to --revisions"
             );
             let value = UnreadValue { field: "the whole object".into(), value: "".into(), why: why.into() };
-            UnreadObject { object: format!("ConfigMap {root}/istio-{revision}").into(), values: vec![value] }
+            UnreadObject { object: format!("ConfigMap {namespace}/istio-{revision}").into(), values: vec![value] }
         })
     }
 }

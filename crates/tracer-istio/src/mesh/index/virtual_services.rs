@@ -7,8 +7,8 @@ use crate::mesh::facts::{
     ExportTo, GatewayRoute, GatewayRouteRules, HttpMatch, HttpRoute, Kind, ObjectKey, RouteParentKind, StringMatch,
     VirtualService,
 };
-use crate::mesh::gateway_api::{HostRoutes, ParentKey, RouteObject, convert_routes, service_host};
-use crate::mesh::hosts::{HostMap, resolve_short_name};
+use crate::mesh::gateway_api::{HostRoutes, ParentKey, RouteObject, convert_routes};
+use crate::mesh::hosts::{ClusterDomain, HostMap};
 use crate::net::Name;
 use rustc_hash::{FxHashMap as HashMap, FxHashSet as HashSet};
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,6 +17,7 @@ use std::sync::Arc;
 /// All VirtualServices, with delegates merged, and all routes of the Gateway API.
 #[derive(Debug, Default)]
 pub(super) struct VirtualServiceTable {
+    domain: ClusterDomain,
     /// The VirtualServices as the cluster has them, before delegates are merged.
     services: NamespaceMap<VirtualService>,
     /// The routes of each VirtualService that has a host.
@@ -45,6 +46,22 @@ struct RoutesOfParent {
 const MAX_ROUTES_PER_PARENT: usize = 256;
 
 impl VirtualServiceTable {
+    /// Adds all routes again, with their short names completed by another domain.
+    pub(super) fn set_domain(
+        &mut self,
+        domain: &ClusterDomain,
+        default_export: &ExportTo,
+        entry_hosts: impl Fn(&ObjectKey) -> Vec<Name>,
+    ) {
+        let old = std::mem::replace(self, Self { domain: domain.clone(), ..Self::default() });
+        for service in old.services.iter() {
+            self.upsert(service, default_export);
+        }
+        for ((kind, _), route) in &old.gateway_routes {
+            self.upsert_gateway_route(*kind, route, &entry_hosts);
+        }
+    }
+
     /// Adds or replaces a VirtualService. Returns whether anything changed.
     ///
     /// `default_export` applies to VirtualServices without an `exportTo`.
@@ -124,7 +141,7 @@ impl VirtualServiceTable {
             return;
         }
         let hosts = match parent.0 {
-            RouteParentKind::Service => vec![service_host(&parent.1)],
+            RouteParentKind::Service => vec![self.domain.service_host(&parent.1)],
             RouteParentKind::ServiceEntry => entry_hosts(&parent.1),
         };
         let all = routes.objects.iter().map(|((kind, _), route)| (*kind, Arc::clone(route)));
@@ -137,7 +154,7 @@ impl VirtualServiceTable {
         let listed = objects.iter().chain(ignored.iter().take(MAX_ROUTES_PER_PARENT));
         routes.listed = listed.map(|(kind, route)| (*kind, route.key.clone())).collect();
         if !hosts.is_empty() {
-            routes.linked = convert_routes(parent, &hosts, &objects).into_iter().map(Arc::new).collect();
+            routes.linked = convert_routes(parent, &hosts, &objects, &self.domain).into_iter().map(Arc::new).collect();
         }
         for linked in &routes.linked {
             self.link_routes(linked);
@@ -212,18 +229,18 @@ impl VirtualServiceTable {
     fn link_routes(&mut self, routes: &Arc<HostRoutes>) {
         let is_older = |a: &HostRoutes, b: &HostRoutes| a.creation_order() < b.creation_order();
         for host in &routes.hosts {
-            self.by_host.insert(&resolve_short_name(host, &routes.key.namespace), routes, is_older);
+            self.by_host.insert(&self.domain.resolve_short_name(host, &routes.key.namespace), routes, is_older);
         }
-        for host in find_route_hosts(routes) {
+        for host in find_route_hosts(routes, &self.domain) {
             self.by_target.insert(&host, routes, is_older);
         }
     }
 
     fn unlink_routes(&mut self, routes: &Arc<HostRoutes>) {
         for host in &routes.hosts {
-            self.by_host.remove(&resolve_short_name(host, &routes.key.namespace), routes);
+            self.by_host.remove(&self.domain.resolve_short_name(host, &routes.key.namespace), routes);
         }
-        for host in find_route_hosts(routes) {
+        for host in find_route_hosts(routes, &self.domain) {
             self.by_target.remove(&host, routes);
         }
     }
@@ -246,7 +263,7 @@ impl VirtualServiceTable {
             let timeouts = delegate.timeouts.or(&route.timeouts);
             let mut merged = HttpRoute { matches, response, rewrites, timeouts, ..delegate.clone() };
             for destination in &mut merged.route {
-                destination.host = resolve_short_name(&destination.host, &service.key.namespace);
+                destination.host = self.domain.resolve_short_name(&destination.host, &service.key.namespace);
             }
             Some(merged)
         };
@@ -260,10 +277,10 @@ fn parents_of(route: &GatewayRoute) -> BTreeSet<ParentKey> {
 }
 
 /// Returns all hosts to which the routes of a VirtualService lead.
-fn find_route_hosts(service: &VirtualService) -> BTreeSet<Name> {
+fn find_route_hosts(service: &VirtualService, domain: &ClusterDomain) -> BTreeSet<Name> {
     let http = service.http.iter().flat_map(|route| &route.route);
     let l4 = service.tcp.iter().chain(&service.tls).flat_map(|route| &route.route);
-    http.chain(l4).map(|destination| resolve_short_name(&destination.host, &service.key.namespace)).collect()
+    http.chain(l4).map(|destination| domain.resolve_short_name(&destination.host, &service.key.namespace)).collect()
 }
 
 /// Merges the conditions of a delegate's route into those of the root's route. Each match of the delegate must stay

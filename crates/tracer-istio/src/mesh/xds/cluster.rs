@@ -2,7 +2,6 @@
 
 use crate::mesh::destination_rule::{ClusterPolicy, MergedDestinationRule};
 use crate::mesh::facts::{Labels, RouteDestination};
-use crate::mesh::hosts::resolve_short_name;
 use crate::mesh::index::{EndpointName, ServiceEndpoint, TlsModeLabel};
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::registry::{RegistryPort, RegistryService, ServiceRegistry, ServiceResolution};
@@ -66,7 +65,7 @@ impl<'a> OutboundCluster<'a> {
         listener_port: u16,
         is_tcp: bool,
     ) -> Option<Self> {
-        let host = resolve_short_name(&destination.host, namespace);
+        let host = scope.index.domain().resolve_short_name(&destination.host, namespace);
         let named = scope.find_route_target(&host)?;
         // A destination without a port leads to the listener's port. Exception: if the Service has a single port, a
         // `tcp` or `tls` route leads to the Service's port.

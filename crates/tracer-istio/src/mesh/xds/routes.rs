@@ -3,10 +3,10 @@
 
 use crate::mesh::facts::{HttpMatch, HttpRoute, RouteDestination, RouteTimeouts, StringMatch};
 use crate::mesh::gateway_api::HostRoutes;
-use crate::mesh::hosts::{hosts_overlap, resolve_short_name};
+use crate::mesh::hosts::hosts_overlap;
 use crate::mesh::index::HasCreationTime;
 use crate::mesh::proxy_scope::{EgressImports, EgressScope, ProxyScope};
-use crate::mesh::registry::{CLUSTER_SUFFIX, RegistryPort, RegistryService};
+use crate::mesh::registry::{RegistryPort, RegistryService};
 use crate::mesh::request::{MaybeMatch, RequestHead, all_match, any_matches};
 use crate::net::Name;
 use smallvec::SmallVec;
@@ -138,13 +138,12 @@ impl<'a> RouteConfiguration<'_, 'a> {
         if let Some(virtual_host) = by_hostname(name.strip_suffix('.').unwrap_or(name)) {
             return Some(virtual_host);
         }
+        let suffix = index.domain().suffix();
         let mut labels = name.splitn(4, '.');
         match (labels.next()?, labels.next(), labels.next(), labels.next()) {
-            (service, None, ..) => {
-                by_hostname(&format!("{service}.{}{CLUSTER_SUFFIX}", self.scope.proxy.key.namespace))
-            }
+            (service, None, ..) => by_hostname(&format!("{service}.{}{suffix}", self.scope.proxy.key.namespace)),
             (service, Some(namespace), None | Some("svc"), None) => {
-                by_hostname(&format!("{service}.{namespace}{CLUSTER_SUFFIX}"))
+                by_hostname(&format!("{service}.{namespace}{suffix}"))
             }
             _ => None,
         }
@@ -197,7 +196,7 @@ impl<'a> RouteConfiguration<'_, 'a> {
         }
         sort_by_precedence(self.scope, self.egress, virtual_services.iter()).into_iter().find(|routes| {
             let is_served = |host: &Name| {
-                let hostname = resolve_short_name(host, &routes.key.namespace);
+                let hostname = self.scope.index.domain().resolve_short_name(host, &routes.key.namespace);
                 self.has_service(&hostname, |port| port.protocol.is_http_or_sniffed())
             };
             !routes.is_gateway_api()

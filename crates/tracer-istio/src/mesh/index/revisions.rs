@@ -1,0 +1,338 @@
+//! The revisions of Istio in the cluster, and which of them configures a pod.
+//!
+//! A revision is an istiod with its one or two ConfigMaps. Any user can create objects that look like these, so one
+//! namespace is chosen as that of the control plane. An istiod in another namespace configures only the pods that name
+//! its revision, and only if the chosen namespace lacks this revision.
+
+use super::Index;
+use crate::mesh::facts::{
+    ControlPlane, DEFAULT_REVISION, Enrolment, Kind, MeshConfig, MeshConfigMap, MeshSetting, ObjectKey, OutboundPolicy,
+    Pod, Timestamp, USUAL_ISTIO_NAMESPACES, name_for_revision,
+};
+use crate::mesh::hosts::ClusterDomain;
+use crate::net::Name;
+use rustc_hash::FxHashMap as HashMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The label by which a pod or namespace names a revision or a tag.
+const REVISION_LABEL: &str = "istio.io/rev";
+/// The start of the name of a tag's Service.
+const TAG_SERVICE: &str = "istiod-revision-tag-";
+/// The start of the name of the shared ConfigMap on AKS. The revision follows.
+const AKS_SHARED_CONFIG: &str = "istio-shared-configmap-";
+/// The namespaces in which ztunnel runs on some platforms, instead of istiod's.
+const ZTUNNEL_NAMESPACES: [&str; 2] = ["kube-system", "ztunnel"];
+/// The largest number of revisions. A real mesh has two or three.
+const MAX_REVISIONS: usize = 16;
+
+/// An istiod with the mesh configuration that it uses.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Revision {
+    /// istiod's defaults if the Deployment is unknown, as in a managed mesh.
+    pub istiod: ControlPlane,
+    pub mesh: MeshConfig,
+    /// The ConfigMaps that istiod reads, including missing ones.
+    pub(crate) config_maps: Vec<ObjectKey>,
+    has_deployment: bool,
+    /// A sentence for each of `config_maps` that is missing or unreadable.
+    gaps: Vec<String>,
+}
+
+/// The objects of the control plane, and the revisions that follow from them.
+#[derive(Debug)]
+pub(super) struct Revisions {
+    pub(super) config_maps: BTreeMap<ObjectKey, MeshConfigMap>,
+    pub(super) deployments: BTreeMap<ObjectKey, ControlPlane>,
+    /// The keys of the Services whose names begin with `istiod`.
+    services: BTreeSet<ObjectKey>,
+    /// The revision or tag of each ztunnel that names one, by its node.
+    ztunnels: HashMap<Name, Vec<(ObjectKey, Name)>>,
+    /// The main revision comes first. It configures the proxies that name no revision.
+    known: Vec<Revision>,
+    /// The position in `known` of each tag's revision.
+    tags: BTreeMap<Name, usize>,
+    /// Whether another revision with other settings could be the main one as well.
+    is_main_guessed: bool,
+    /// Istio's defaults, for a cluster without a known control plane.
+    fallback: Revision,
+}
+
+impl Default for Revisions {
+    fn default() -> Self {
+        let fallback = Revision {
+            istiod: ControlPlane::with_defaults(DEFAULT_REVISION.into()),
+            mesh: MeshConfig::default(),
+            config_maps: Vec::new(),
+            has_deployment: false,
+            gaps: vec![
+                "the mesh configuration (ConfigMap istio) is not among the facts; Istio's defaults are assumed".into(),
+            ],
+        };
+        Self {
+            config_maps: BTreeMap::new(),
+            deployments: BTreeMap::new(),
+            services: BTreeSet::new(),
+            ztunnels: HashMap::default(),
+            known: Vec::new(),
+            tags: BTreeMap::new(),
+            is_main_guessed: false,
+            fallback,
+        }
+    }
+}
+
+impl Revisions {
+    fn position(&self, revision: &str) -> Option<usize> {
+        self.known.iter().position(|known| known.istiod.revision == revision)
+    }
+
+    /// Finds the revision with which a proxy was created. The injector writes the revision, even if a tag selected it.
+    pub(super) fn find_injected(&self, name: &str) -> Option<&Revision> {
+        self.known.get(self.position(name).or_else(|| self.tags.get(name).copied())?)
+    }
+
+    /// Finds the revision that a label names.
+    fn find_labelled(&self, name: &str) -> Option<&Revision> {
+        self.known.get(self.tags.get(name).copied().or_else(|| self.position(name))?)
+    }
+
+    /// Records the revision of a pod that looks like a ztunnel.
+    pub(super) fn add_pod(&mut self, pod: &Pod) {
+        let named = || pod.template.revision.as_ref().or(pod.labels.get(REVISION_LABEL));
+        if is_ztunnel(pod)
+            && !pod.gone
+            && let Some(revision) = named()
+        {
+            self.ztunnels.entry(pod.node.clone()).or_default().push((pod.key.clone(), revision.clone()));
+        }
+    }
+
+    pub(super) fn remove_pod(&mut self, pod: &Pod) {
+        if is_ztunnel(pod)
+            && let Some(on_node) = self.ztunnels.get_mut(&pod.node)
+        {
+            on_node.retain(|(key, _)| *key != pod.key);
+            if on_node.is_empty() {
+                self.ztunnels.remove(&pod.node);
+            }
+        }
+    }
+
+    /// Merges the ConfigMaps of an istiod (`getConfigurationSources`).
+    fn join(&self, istiod: ControlPlane, has_deployment: bool) -> Revision {
+        let key = |name: Name| ObjectKey { namespace: istiod.key.namespace.clone(), name };
+        let own_key = key(name_for_revision("istio", &istiod.revision));
+        let shared_key = istiod.shared_config.clone().map(key);
+        let mut gaps = Vec::new();
+        let mut read = |key: &ObjectKey, what: &str, consequence: &str| {
+            let problem = match self.config_maps.get(key) {
+                Some(MeshConfigMap { unreadable: Some(why), .. }) => format!("cannot be read: {why}"),
+                Some(config_map) => return Some(config_map),
+                None => "is not among the facts".to_owned(),
+            };
+            gaps.push(format!("the {what} (ConfigMap {key}) {problem}; {consequence}"));
+            None
+        };
+        let own = read(&own_key, "mesh configuration", "Istio's defaults are assumed");
+        let shared =
+            shared_key.as_ref().and_then(|key| read(key, "shared mesh configuration", "its settings are unknown"));
+        let mut mesh = match (own, shared) {
+            (Some(own), Some(shared)) => own.merge_over(&shared.config),
+            (Some(only), None) | (None, Some(only)) => only.config.clone(),
+            // Istio's charts make istiod's namespace the root namespace.
+            (None, None) => MeshConfig { root_namespace: istiod.key.namespace.clone(), ..MeshConfig::default() },
+        };
+        if !gaps.is_empty() && !own.is_some_and(|own| own.written.contains(&MeshSetting::OutboundTrafficPolicy)) {
+            mesh.outbound = OutboundPolicy::Unknown;
+        }
+        let config_maps = [own_key].into_iter().chain(shared_key).collect();
+        Revision { istiod, mesh, config_maps, has_deployment, gaps }
+    }
+}
+
+fn is_ztunnel(pod: &Pod) -> bool {
+    *pod.enrolment == Enrolment::None && pod.labels.get("app").is_some_and(|app| *app == "ztunnel")
+}
+
+impl Index {
+    /// Returns the revision that configures proxies without a revision of their own.
+    pub fn main_revision(&self) -> &Revision {
+        self.revisions.known.first().unwrap_or(&self.revisions.fallback)
+    }
+
+    /// Returns the known revisions, the main one first.
+    pub fn revisions(&self) -> &[Revision] {
+        &self.revisions.known
+    }
+
+    /// Returns the revision that configures the pod's sidecar, gateway or ztunnel. Falls back to the main revision.
+    pub fn revision_of(&self, pod: &Pod) -> &Revision {
+        let has_choice = self.revisions.known.len() > 1;
+        has_choice.then(|| self.find_named_revision(pod)).flatten().unwrap_or_else(|| self.main_revision())
+    }
+
+    fn find_named_revision(&self, pod: &Pod) -> Option<&Revision> {
+        if let Some(injected) = pod.revision() {
+            return self.revisions.find_injected(injected);
+        }
+        let of_ztunnel = || {
+            let home = &self.main_revision().istiod.key.namespace;
+            let is_real = |key: &ObjectKey| key.namespace == *home || ZTUNNEL_NAMESPACES.contains(&&*key.namespace);
+            let (_, name) = self.revisions.ztunnels.get(&pod.node)?.iter().rfind(|(key, _)| is_real(key))?;
+            self.revisions.find_injected(name)
+        };
+        let by_label = || {
+            let of_namespace = || self.namespace(&pod.key.namespace)?.labels.get(REVISION_LABEL);
+            self.revisions.find_labelled(pod.labels.get(REVISION_LABEL).or_else(of_namespace)?)
+        };
+        matches!(*pod.enrolment, Enrolment::Ambient(_)).then(of_ztunnel).flatten().or_else(by_label)
+    }
+
+    /// Returns whether the pod's proxy names no revision, and several revisions with different settings could be its
+    /// own.
+    pub(crate) fn is_revision_guessed(&self, pod: &Pod) -> bool {
+        self.revisions.is_main_guessed && *pod.enrolment != Enrolment::None && self.find_named_revision(pod).is_none()
+    }
+
+    /// Returns the mesh configuration of the pod's revision.
+    pub fn mesh_config_of(&self, pod: &Pod) -> &MeshConfig {
+        &self.revision_of(pod).mesh
+    }
+
+    /// Returns the mesh configuration of an Istio revision or tag. Falls back to that of the main revision.
+    pub fn mesh_config(&self, revision: Option<&str>) -> &MeshConfig {
+        &revision.and_then(|name| self.revisions.find_injected(name)).unwrap_or_else(|| self.main_revision()).mesh
+    }
+
+    /// Returns the settings of the istiod of each revision whose Deployment is known.
+    pub fn control_planes(&self) -> impl Iterator<Item = &ControlPlane> {
+        self.revisions.known.iter().filter(|revision| revision.has_deployment).map(|revision| &revision.istiod)
+    }
+
+    /// Returns the domain of the main revision. All revisions use the domain of the cluster's DNS.
+    pub fn domain(&self) -> &ClusterDomain {
+        &self.domain
+    }
+
+    /// Returns a sentence for each reason why the mesh configuration is unknown, or known only in part.
+    pub fn mesh_config_gaps(&self) -> Vec<String> {
+        let others = self.revisions.known.iter().skip(1);
+        let gaps = [self.main_revision()].into_iter().chain(others).flat_map(|revision| {
+            let unread = self.unread_of(Kind::ControlPlane, &revision.istiod.key);
+            let unread = unread.map(|unread| format!("a setting of istiod is unknown: {unread}"));
+            revision.gaps.iter().cloned().chain(unread)
+        });
+        gaps.collect()
+    }
+
+    /// Updates the revisions after a Service was added, changed or removed.
+    pub(super) fn note_service(&mut self, key: &ObjectKey) {
+        if key.name.starts_with("istiod") {
+            if self.service(key).is_some() {
+                self.revisions.services.insert(key.clone());
+            } else {
+                self.revisions.services.remove(key);
+            }
+            self.resolve_revisions();
+        }
+    }
+
+    /// Derives the revisions from the objects of the control plane, and updates what depends on them.
+    pub(super) fn resolve_revisions(&mut self) {
+        let mut known = self.find_revisions();
+        let tags = self.find_tags(&known);
+        let home = known.first().map(|first| first.istiod.key.namespace.clone());
+        let is_home = |revision: &Revision| Some(&revision.istiod.key.namespace) == home.as_ref();
+        // The revision `default` has the Service `istiod`, to which a proxy without a revision connects.
+        let find = |name: &str| known.iter().position(|known| is_home(known) && known.istiod.revision == name);
+        let default = find(DEFAULT_REVISION).filter(|own| known[*own].has_deployment || !known[0].has_deployment);
+        let main = default.or_else(|| find(tags.get(DEFAULT_REVISION)?));
+        if let Some(main) = main {
+            known[..=main].rotate_right(1);
+        }
+        let is_rival = |other: &Revision| {
+            is_home(other) && other.has_deployment == known[0].has_deployment && other.mesh != known[0].mesh
+        };
+        let is_main_guessed = main.is_none() && known.iter().any(is_rival);
+        let position = |name: &Name| known.iter().position(|known| known.istiod.revision == *name);
+        let tags = tags.into_iter().filter_map(|(tag, revision)| Some((tag, position(&revision)?))).collect();
+        self.revisions.is_main_guessed = is_main_guessed;
+        if self.revisions.known != known || self.revisions.tags != tags {
+            (self.revisions.known, self.revisions.tags) = (known, tags);
+            self.follow_revisions();
+        }
+    }
+
+    /// Returns the revisions. Those in the namespace of the control plane come first.
+    fn find_revisions(&self) -> Vec<Revision> {
+        let revisions = &self.revisions;
+        let deployed = revisions.deployments.values().map(|istiod| (istiod.clone(), true));
+        let managed = revisions.config_maps.values().filter_map(|config_map| self.assume_istiod(config_map));
+        let mut candidates: Vec<_> = deployed.chain(managed.map(|istiod| (istiod, false))).collect();
+        // A user can create an istiod neither in a usual namespace nor before the real one.
+        candidates.sort_by_key(|(istiod, has_deployment)| {
+            (!USUAL_ISTIO_NAMESPACES.contains(&&*istiod.key.namespace), !has_deployment, istiod.created)
+        });
+        let Some(home) = candidates.first().map(|(first, _)| first.key.namespace.clone()) else { return Vec::new() };
+        candidates.sort_by_key(|(istiod, _)| istiod.key.namespace != home);
+        let mut known: Vec<Revision> = Vec::new();
+        for (istiod, has_deployment) in candidates {
+            let is_home = istiod.key.namespace == home;
+            let is_taken = known.iter().any(|known| known.istiod.revision == istiod.revision);
+            // Many pods name the revision `default` without having chosen it.
+            if is_taken || known.len() == MAX_REVISIONS || !is_home && istiod.revision == DEFAULT_REVISION {
+                continue;
+            }
+            let revision = revisions.join(istiod, has_deployment);
+            known.extend((is_home || revision.gaps.is_empty()).then_some(revision));
+        }
+        known
+    }
+
+    /// Returns the istiod that reads this ConfigMap if no Deployment is known, as in a managed mesh or a remote
+    /// cluster. Returns `None` if the ConfigMap may be an application's, or is a shared one.
+    fn assume_istiod(&self, config_map: &MeshConfigMap) -> Option<ControlPlane> {
+        let MeshConfigMap { key, revision, is_trusted, .. } = config_map;
+        let revision = revision.as_ref().filter(|_| !key.name.starts_with(AKS_SHARED_CONFIG))?;
+        let beside = |name: Name| ObjectKey { namespace: key.namespace.clone(), name };
+        let istiod = beside(name_for_revision("istiod", revision));
+        let is_shared = |istiod: &ControlPlane| {
+            istiod.key.namespace == key.namespace && istiod.shared_config.as_ref() == Some(&key.name)
+        };
+        let service = self.service(&istiod);
+        if !is_trusted && service.is_none() || self.revisions.deployments.values().any(is_shared) {
+            return None;
+        }
+        let shared = beside(format!("{AKS_SHARED_CONFIG}{revision}").into());
+        Some(ControlPlane {
+            key: istiod,
+            created: service.map_or(Timestamp(u32::MAX), |service| service.created),
+            shared_config: self.revisions.config_maps.contains_key(&shared).then_some(shared.name),
+            ..ControlPlane::with_defaults(revision.clone())
+        })
+    }
+
+    /// Returns the revision of each tag. A tag's Service selects the pods of the revision's istiod.
+    fn find_tags(&self, known: &[Revision]) -> BTreeMap<Name, Name> {
+        let mut tags = BTreeMap::new();
+        // The revisions of the control plane's namespace come last here, so their tags replace all others.
+        for Revision { istiod, .. } in known.iter().rev() {
+            let services = self.revisions.services.iter().filter(|key| key.namespace == istiod.key.namespace);
+            for service in services.filter_map(|key| self.service(key)) {
+                let revision = service.selector.get(REVISION_LABEL).map_or(DEFAULT_REVISION, Name::as_str);
+                if let Some(tag) = service.key.name.strip_prefix(TAG_SERVICE)
+                    && !service.selector.is_empty()
+                    && istiod.revision == revision
+                {
+                    tags.insert(tag.into(), istiod.revision.clone());
+                }
+            }
+        }
+        let home = known.first().map(|first| &first.istiod.key.namespace);
+        let is_home =
+            |name: &str| known.iter().any(|own| own.istiod.revision == name && Some(&own.istiod.key.namespace) == home);
+        // A tag must not move the pods of the control plane's revisions to an istiod in another namespace.
+        tags.retain(|tag: &Name, revision| is_home(revision) || !is_home(tag) && *tag != DEFAULT_REVISION);
+        tags
+    }
+}

@@ -1,0 +1,267 @@
+//! Temporary changes of the index (see [`Trial`]), and the recent changes that a trial can take back.
+
+use super::{Index, MAX_PUSH_DELAY};
+use crate::mesh::facts::{Delta, Fact, GatewayRoute, Kind, ObjectKey, UnreadObject};
+use crate::mesh::hosts::SharedObjects;
+use crate::mesh::registry::RegistryService;
+use crate::net::Ktime;
+use std::collections::VecDeque;
+use std::ops::Deref;
+use std::sync::Arc;
+
+/// An index with temporary changes, which are taken back when the `Trial` is dropped. Dropping it also restores the
+/// index's change counter, `generation`, because a different value would invalidate all cached simulations.
+#[derive(Debug)]
+pub struct Trial<'i> {
+    index: &'i mut Index,
+    generation: u64,
+    /// For each change of the trial, how to take it back. The last entry is applied first.
+    undo: Vec<Undo>,
+}
+
+/// A change that takes back another one.
+#[derive(Debug)]
+enum Undo {
+    Delta(Ktime, Delta),
+    /// Restores a ServiceEntry from its [`RegistryService`]s, because the index does not keep the original
+    /// `Fact::ServiceEntry`.
+    ServiceEntry(ObjectKey, SharedObjects<RegistryService>, Option<UnreadObject>),
+}
+
+impl Index {
+    pub(crate) fn trial(&mut self) -> Trial<'_> {
+        Trial { generation: self.generation, index: self, undo: Vec::new() }
+    }
+}
+
+impl Trial<'_> {
+    /// Adds or replaces an object. The caller must not change the uid or the addresses of a pod, because a trial cannot
+    /// undo such a change. The index keeps a history of the pods that have had each address, and a new entry would stay
+    /// in this history after the trial.
+    pub(crate) fn apply(&mut self, at: Ktime, fact: &Fact) {
+        self.remember(at, fact.kind(), &fact.key());
+        self.index.unread.clear(fact.kind(), || fact.key());
+        self.index.upsert(at, fact);
+    }
+
+    /// Removes an object. Returns whether it existed.
+    pub(crate) fn remove(&mut self, at: Ktime, kind: Kind, key: &ObjectKey) -> bool {
+        self.remember(at, kind, key);
+        self.index.unread.clear(kind, || key.clone());
+        self.index.remove(at, kind, key)
+    }
+
+    /// Starts a trial on top of this one.
+    pub(crate) fn nested(&mut self) -> Trial<'_> {
+        self.index.trial()
+    }
+
+    /// Takes back a permanent change for the duration of the trial. `at` is the time of that change, and `undo` is the
+    /// delta that reverses it.
+    fn undo_change(&mut self, at: Ktime, undo: &Delta) {
+        match undo {
+            Delta::Upsert(fact) | Delta::UpsertPartly(fact, _) => self.remember(at, fact.kind(), &fact.key()),
+            Delta::Remove(kind, key) => self.remember(at, *kind, key),
+            Delta::Synced(_) | Delta::OnDemand(_) => return,
+        }
+        self.index.apply(at, undo);
+    }
+
+    /// Records how to restore the current state of an object.
+    fn remember(&mut self, at: Ktime, kind: Kind, key: &ObjectKey) {
+        let entry = (kind == Kind::ServiceEntry).then(|| self.index.services.entry(key).cloned()).flatten();
+        self.undo.push(match entry {
+            Some(entry) => Undo::ServiceEntry(key.clone(), entry, self.index.unread_of(kind, key).cloned()),
+            None => Undo::Delta(at, self.index.undo_delta(kind, key)),
+        });
+    }
+
+    /// Returns the number of changes so far. Pass it to `revert_to` to return to the current state later.
+    pub(crate) fn change_count(&self) -> usize {
+        self.undo.len()
+    }
+
+    /// Takes back all changes that were made since `change_count` returned `point`.
+    pub(crate) fn revert_to(&mut self, point: usize) {
+        for undo in self.undo.drain(point..).rev() {
+            match undo {
+                Undo::ServiceEntry(key, entry, unread) => {
+                    if let Some(unread) = &unread {
+                        self.index.unread.set(Kind::ServiceEntry, key.clone(), unread);
+                    }
+                    self.index.services.restore_entry(&key, entry);
+                    self.index.relink_gateway_routes(&key);
+                }
+                Undo::Delta(at, delta) => {
+                    self.index.apply(at, &delta);
+                    if let Some(Fact::Pod(pod)) = delta.fact() {
+                        self.index.addresses.undo_release(pod);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Returns an object as it was before the trial. Returns `None` if the object is new, or if the trial did not
+    /// change it. For a ServiceEntry, the result is always `None`.
+    pub(crate) fn original(&self, object: &Fact) -> Option<Fact> {
+        let (kind, key) = (object.kind(), object.key());
+        let first = self.undo.iter().find_map(|undo| match undo {
+            Undo::Delta(_, Delta::Remove(removed, removed_key)) if *removed == kind && *removed_key == key => {
+                Some(None)
+            }
+            Undo::Delta(_, delta) => {
+                delta.fact().filter(|fact| fact.kind() == kind && fact.key() == key).map(|fact| Some(Fact::clone(fact)))
+            }
+            Undo::ServiceEntry(..) => None,
+        });
+        first.flatten()
+    }
+}
+
+impl Deref for Trial<'_> {
+    type Target = Index;
+
+    fn deref(&self) -> &Index {
+        self.index
+    }
+}
+
+impl Drop for Trial<'_> {
+    fn drop(&mut self) {
+        self.revert_to(0);
+        self.index.generation = self.generation;
+    }
+}
+
+impl Index {
+    /// Returns a delta that, if applied later, puts an object back into its current state.
+    pub(crate) fn undo_delta(&self, kind: Kind, key: &ObjectKey) -> Delta {
+        let known = match kind {
+            Kind::Namespace => self.namespaces.get(&key.name).cloned().map(Fact::Namespace),
+            Kind::Node => self.nodes.get(&key.name).cloned().map(Fact::Node),
+            Kind::Pod => self.known_pod(key).map(|pod| Fact::Pod(clone_object(pod))),
+            Kind::Service => self.service(key).and_then(|service| service.to_service()).map(Fact::Service),
+            Kind::EndpointSlice => self.slices.get(key).map(|slice| Fact::EndpointSlice(clone_object(slice))),
+            Kind::MeshConfig => self.revisions.config_maps.get(key).cloned().map(Fact::MeshConfig),
+            Kind::PeerAuthentication => {
+                self.peer_authentications.get(key).map(|policy| Fact::PeerAuthentication(clone_object(policy)))
+            }
+            Kind::DestinationRule => {
+                self.destination_rules.get(key).map(|rule| Fact::DestinationRule(clone_object(rule)))
+            }
+            Kind::Sidecar => self.sidecars.get(key).map(|sidecar| Fact::Sidecar(clone_object(sidecar))),
+            Kind::VirtualService => {
+                self.virtual_services.get(key).map(|service| Fact::VirtualService(clone_object(service)))
+            }
+            Kind::AuthorizationPolicy => {
+                self.authorization_policies.get(key).map(|policy| Fact::AuthorizationPolicy(clone_object(policy)))
+            }
+            Kind::ControlPlane => self.revisions.deployments.get(key).cloned().map(Fact::ControlPlane),
+            Kind::WorkloadEntry => {
+                self.external_workloads.get(key).map(|workload| Fact::WorkloadEntry(clone_object(workload)))
+            }
+            Kind::RequestAuthentication => {
+                self.request_authentications.get(key).map(|policy| Fact::RequestAuthentication(clone_object(policy)))
+            }
+            Kind::EnvoyFilter => self.envoy_filters.get(key).map(|filter| Fact::EnvoyFilter(clone_object(filter))),
+            Kind::WasmPlugin => self.wasm_plugins.get(key).map(|plugin| Fact::WasmPlugin(clone_object(plugin))),
+            Kind::HTTPRoute => self.gateway_route(kind, key).map(Fact::HTTPRoute),
+            Kind::GRPCRoute => self.gateway_route(kind, key).map(Fact::GRPCRoute),
+            Kind::TCPRoute => self.gateway_route(kind, key).map(Fact::TCPRoute),
+            Kind::TLSRoute => self.gateway_route(kind, key).map(Fact::TLSRoute),
+            // The index does not keep the original `Fact::ServiceEntry`, only the `RegistryService`s made from it.
+            // `Trial` restores a ServiceEntry from these services instead.
+            Kind::ServiceEntry => None,
+        };
+        match (known.map(Box::new), self.unread_of(kind, key)) {
+            (None, _) => Delta::Remove(kind, key.clone()),
+            (Some(fact), None) => Delta::Upsert(fact),
+            (Some(fact), Some(unread)) => Delta::UpsertPartly(fact, unread.clone()),
+        }
+    }
+
+    fn gateway_route(&self, kind: Kind, key: &ObjectKey) -> Option<GatewayRoute> {
+        self.virtual_services.gateway_route(kind, key).map(clone_object)
+    }
+}
+
+fn clone_object<T: Clone>(shared: &Arc<T>) -> T {
+    T::clone(shared)
+}
+
+/// The latest changes of Istio's configuration. Until istiod has pushed a change, proxies use the previous
+/// configuration.
+#[derive(Debug, Default)]
+pub struct ConfigHistory {
+    /// The time of each change, and the delta that reverses the change. The entries are in chronological order.
+    changes: VecDeque<(Ktime, Delta)>,
+}
+
+/// The largest number of changes that a `ConfigHistory` keeps. This limit bounds the memory use if a controller
+/// rewrites objects all the time.
+const MAX_CHANGES: usize = 256;
+
+impl ConfigHistory {
+    /// Records a change that is about to be applied. Ignores the objects that mesh-tracer gets when it first lists a
+    /// kind. They existed before mesh-tracer started, so the proxies already have them.
+    pub fn record(&mut self, index: &Index, at: Ktime, delta: &Delta) {
+        let (kind, key) = match delta {
+            Delta::Upsert(fact) | Delta::UpsertPartly(fact, _) => (fact.kind(), fact.key()),
+            Delta::Remove(kind, key) => (*kind, key.clone()),
+            Delta::Synced(_) | Delta::OnDemand(_) => return,
+        };
+        if !is_configuration(kind) || !index.is_synced(kind) {
+            return;
+        }
+        let is_outdated = |(changed, _): &(Ktime, Delta)| at.since(*changed) > 2 * MAX_PUSH_DELAY;
+        while self.changes.len() >= MAX_CHANGES || self.changes.front().is_some_and(is_outdated) {
+            self.changes.pop_front();
+        }
+        self.changes.push_back((at, index.undo_delta(kind, &key)));
+    }
+
+    /// Returns the index with the configuration that proxies may still have had at the time `since`. This takes back
+    /// all changes after `since`. It also takes back the changes made less than `MAX_PUSH_DELAY` before `since`,
+    /// because istiod may not have pushed them by then. Returns `None` if there is nothing to take back.
+    pub fn before<'i>(&self, index: &'i mut Index, since: Ktime) -> Option<Trial<'i>> {
+        let is_recent = |changed: Ktime| changed >= since || since.since(changed) < MAX_PUSH_DELAY;
+        let mut recent = self.changes.iter().rev().take_while(|(changed, _)| is_recent(*changed)).peekable();
+        recent.peek()?;
+        let mut trial = index.trial();
+        recent.for_each(|(changed, undo)| trial.undo_change(*changed, undo));
+        Some(trial)
+    }
+}
+
+/// Returns whether `ConfigHistory` records changes of this kind. It records the kinds from which istiod builds the
+/// routes and policies of proxies, with these exceptions:
+///
+/// - Endpoints: istiod pushes them separately and faster.
+/// - ServiceEntries: `undo_delta` cannot restore them.
+/// - EnvoyFilters and WasmPlugins: their effect is not simulated.
+fn is_configuration(kind: Kind) -> bool {
+    match kind {
+        Kind::Service
+        | Kind::MeshConfig
+        | Kind::PeerAuthentication
+        | Kind::DestinationRule
+        | Kind::Sidecar
+        | Kind::VirtualService
+        | Kind::HTTPRoute
+        | Kind::GRPCRoute
+        | Kind::TCPRoute
+        | Kind::TLSRoute
+        | Kind::RequestAuthentication
+        | Kind::AuthorizationPolicy => true,
+        Kind::Namespace
+        | Kind::Node
+        | Kind::Pod
+        | Kind::EndpointSlice
+        | Kind::ControlPlane
+        | Kind::ServiceEntry
+        | Kind::WorkloadEntry
+        | Kind::EnvoyFilter
+        | Kind::WasmPlugin => false,
+    }
+}

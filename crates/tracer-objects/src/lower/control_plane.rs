@@ -1,0 +1,213 @@
+//! Lowers the Deployment of istiod, and the ConfigMaps with the mesh configuration.
+
+use super::istio::{MESH_OUTBOUND_MODES, parse_outbound_policy, parse_tls_mode};
+use super::limits::{lower_pool, lower_proxy_config};
+use super::pod::image_tag;
+use super::values::{ValueParser, parse_export_to, parse_go_bool, to_name, to_names, to_object_key, to_pattern};
+use crate::installation::is_object_name;
+use crate::object::{self, IstiodContainer};
+use crate::{IstioInstallation, Istiod};
+use std::time::Duration;
+use tracer_istio::mesh::facts::{self, ControlPlane, ExportTo, MeshSetting, OutboundPolicy, Visibility};
+use tracer_istio::mesh::hosts::ClusterDomain;
+
+/// Lowers the Deployment of istiod. istiod parses its boolean environment variables with Go's `strconv.ParseBool`, so
+/// `1` and `t` also mean true.
+pub(super) fn lower_control_plane(
+    deployment: &object::Deployment,
+    istiod: &Istiod,
+    values: &mut ValueParser,
+) -> ControlPlane {
+    let container = deployment.istiod_container();
+    let variable = |name: &str| container?.variable(name);
+    let setting = |name: &str, default: bool| variable(name).and_then(parse_go_bool).unwrap_or(default);
+    if let Some(shared) = container.and_then(|container| container.definition(IstiodContainer::SHARED_MESH_CONFIG))
+        && istiod.shared_config_map.is_none()
+        && (shared.value_from.is_some() || !shared.value.is_empty())
+    {
+        values.add_unread(IstiodContainer::SHARED_MESH_CONFIG, &shared.value, "is not the plain name of a ConfigMap");
+    }
+    let defaults = ControlPlane::with_defaults(to_name(&istiod.revision));
+    ControlPlane {
+        key: to_object_key(&deployment.metadata),
+        created: values.parse_creation_time(&deployment.metadata),
+        shared_config: istiod.shared_config_map.as_deref().map(to_name),
+        domain: container.and_then(|container| parse_domain(container.domain()?, values)).unwrap_or_default(),
+        version: container.and_then(|container| image_tag(container.image.as_deref()?)),
+        balances_headless: setting(IstiodContainer::BALANCES_HEADLESS, defaults.balances_headless),
+        reads_gateway_api: setting(IstiodContainer::READS_GATEWAY_API, defaults.reads_gateway_api),
+        selects_workload_entries: setting(IstiodContainer::SELECTS_WORKLOAD_ENTRIES, defaults.selects_workload_entries),
+        allows_several_providers: setting(IstiodContainer::ALLOWS_SEVERAL_PROVIDERS, defaults.allows_several_providers),
+        sends_unready_by_default: setting(IstiodContainer::SENDS_UNREADY_BY_DEFAULT, defaults.sends_unready_by_default),
+        always_sends_unready: setting(IstiodContainer::ALWAYS_SENDS_UNREADY, defaults.always_sends_unready),
+        shares_headless_listeners: setting(
+            IstiodContainer::SHARES_HEADLESS_LISTENERS,
+            defaults.shares_headless_listeners,
+        ),
+        ..defaults
+    }
+}
+
+fn parse_domain(text: &str, values: &mut ValueParser) -> Option<ClusterDomain> {
+    if !is_object_name(text) {
+        values.add_unread("argument --domain", text, "is not a DNS name");
+        return None;
+    }
+    Some(ClusterDomain::new(text))
+}
+
+/// Returns `None` for a ConfigMap without the key `mesh`, such as `istio-ca-root-cert` or `istio-sidecar-injector`.
+pub(super) fn lower_config_map(
+    config_map: &object::ConfigMap,
+    installation: &IstioInstallation,
+    values: &mut ValueParser,
+) -> Option<facts::MeshConfigMap> {
+    let object::ConfigMap { metadata, data } = config_map;
+    let unreadable = config_map.why_unreadable().map(Into::into);
+    let (config, written) = match &data.mesh {
+        Some(object::EmbeddedMeshConfig(config)) => (lower_mesh_config(config, values), find_written(config)),
+        None if unreadable.is_some() => Default::default(),
+        None => return None,
+    };
+    Some(facts::MeshConfigMap {
+        key: to_object_key(metadata),
+        revision: installation.config_map_revision(&metadata.name).map(to_name),
+        is_trusted: installation.trusts_namespace(&metadata.namespace),
+        config,
+        written,
+        unreadable,
+    })
+}
+
+fn find_written(config: &object::MeshConfig) -> Vec<MeshSetting> {
+    let settings = [
+        (MeshSetting::RootNamespace, !config.root_namespace.is_empty()),
+        (MeshSetting::OutboundTrafficPolicy, config.outbound_traffic_policy.is_some()),
+        (MeshSetting::EnableAutoMtls, config.enable_auto_mtls.is_some()),
+        (MeshSetting::TrustDomain, !config.trust_domain.is_empty()),
+        (MeshSetting::DefaultServiceExportTo, config.default_service_export_to.is_some()),
+        (MeshSetting::DefaultVirtualServiceExportTo, config.default_virtual_service_export_to.is_some()),
+        (MeshSetting::DefaultDestinationRuleExportTo, config.default_destination_rule_export_to.is_some()),
+        (MeshSetting::DiscoverySelectors, config.discovery_selectors.is_some()),
+        (MeshSetting::ProtocolDetectionTimeout, !config.protocol_detection_timeout.is_empty()),
+        (MeshSetting::ServiceEntryVisibility, config.service_entry_visibility.is_some()),
+        (MeshSetting::DefaultTrafficPolicy, config.default_traffic_policy != object::DefaultTrafficPolicy::default()),
+    ];
+    settings.into_iter().filter_map(|(setting, is_written)| is_written.then_some(setting)).collect()
+}
+
+/// Lowers a mesh configuration, with Istio's defaults for missing settings.
+fn lower_mesh_config(config: &object::MeshConfig, values: &mut ValueParser) -> facts::MeshConfig {
+    let object::MeshConfig {
+        root_namespace,
+        outbound_traffic_policy,
+        enable_auto_mtls,
+        trust_domain,
+        trust_domain_aliases,
+        default_service_export_to,
+        default_virtual_service_export_to,
+        default_destination_rule_export_to,
+        discovery_selectors,
+        protocol_detection_timeout,
+        service_entry_visibility,
+        default_traffic_policy: object::DefaultTrafficPolicy { outlier_detection, connection_pool },
+        default_config,
+        extension_providers,
+        unread,
+    } = config;
+    values.add_skipped(unread);
+    let export_to = |to: &Option<Vec<String>>| {
+        parse_export_to(to.iter().flatten().map(String::as_str), ".").unwrap_or(ExportTo::All)
+    };
+    let name_or = |text: &str, default: &str| to_name(if text.is_empty() { default } else { text });
+    let selectors = discovery_selectors.iter().flatten().enumerate();
+    facts::MeshConfig {
+        root_namespace: name_or(root_namespace, "istio-system"),
+        // Without `outboundTrafficPolicy`, Istio uses ALLOW_ANY. If the policy is present but has no mode, Istio uses
+        // REGISTRY_ONLY, the zero value of the enum (`ApplyMeshConfig` in istiod).
+        outbound: outbound_traffic_policy.as_ref().map_or(OutboundPolicy::AllowAny, |policy| {
+            parse_outbound_policy("outboundTrafficPolicy.mode", &policy.mode, &MESH_OUTBOUND_MODES, values)
+        }),
+        outbound_tls: outbound_traffic_policy
+            .as_ref()
+            .and_then(|policy| policy.tls.as_ref())
+            .map(|tls| parse_tls_mode("outboundTrafficPolicy.tls.mode", &tls.mode, values)),
+        auto_mtls: enable_auto_mtls.unwrap_or(true),
+        trust_domain: name_or(trust_domain, "cluster.local"),
+        trust_domain_aliases: to_names(trust_domain_aliases),
+        default_service_export_to: export_to(default_service_export_to),
+        default_virtual_service_export_to: export_to(default_virtual_service_export_to),
+        default_destination_rule_export_to: export_to(default_destination_rule_export_to),
+        discovery_selectors: selectors
+            .map(|(at, selector)| values.parse_selector(&format!("discoverySelectors[{at}]"), selector))
+            .collect(),
+        protocol_detection_timeout: parse_timeout(protocol_detection_timeout, values),
+        service_entry_visibility: service_entry_visibility.as_ref().map(|setting| lower_visibility(setting, values)),
+        min_health_percent: outlier_detection.as_ref().map_or(0, |own| own.min_health_percent.clamp(0, 100) as u8),
+        limits: facts::MeshLimits {
+            proxy: lower_proxy_config(default_config),
+            pool: connection_pool.as_deref().map(lower_pool),
+            has_outlier_detection: outlier_detection.is_some(),
+        },
+        authorization_providers: extension_providers.iter().filter_map(lower_authorization_provider).collect(),
+    }
+}
+
+/// Lowers the setting `serviceEntryVisibility` (`CompileServiceEntryVisibility` in istiod).
+fn lower_visibility(
+    setting: &object::ServiceEntryVisibility,
+    values: &mut ValueParser,
+) -> facts::ServiceEntryVisibility {
+    let object::ServiceEntryVisibility { default_visibility, apply_to_sidecars, policies } = setting;
+    let policies = policies.iter().enumerate().filter_map(|(at, policy)| {
+        let field = format!("serviceEntryVisibility.policies[{at}]");
+        // A policy matches only if all its rules match, and a rule without a selector never matches. So a policy with
+        // such a rule is left out.
+        let selectors = policy.matching_rules.iter().map(|rule| {
+            let field = format!("{field}.matchingRules[].namespaceSelector");
+            Some(values.parse_selector(&field, rule.namespace_selector.as_ref()?))
+        });
+        Some(facts::VisibilityPolicy {
+            namespace_selectors: selectors.collect::<Option<_>>()?,
+            visibility: parse_visibility(&format!("{field}.visibility"), &policy.visibility, values),
+        })
+    });
+    facts::ServiceEntryVisibility {
+        policies: policies.collect(),
+        default: parse_visibility("serviceEntryVisibility.defaultVisibility", default_visibility, values),
+        applies_to_sidecars: *apply_to_sidecars,
+    }
+}
+
+fn parse_visibility(field: &str, text: &str, values: &mut ValueParser) -> Visibility {
+    let known = [
+        ("", Visibility::Public),
+        ("VISIBILITY_UNSPECIFIED", Visibility::Public),
+        ("PUBLIC", Visibility::Public),
+        ("NAMESPACE", Visibility::Namespace),
+        ("NONE", Visibility::None),
+    ];
+    values.parse_enum(field, text, &known).unwrap_or(Visibility::Public)
+}
+
+/// Returns `None` for a provider that is not for authorization.
+fn lower_authorization_provider(provider: &object::ExtensionProvider) -> Option<facts::AuthorizationProvider> {
+    let object::FullExtensionProvider { name, envoy_ext_authz_http, envoy_ext_authz_grpc } = provider.0.as_ref()?;
+    let service = envoy_ext_authz_http.as_ref().or(envoy_ext_authz_grpc.as_ref())?;
+    Some(facts::AuthorizationProvider {
+        name: to_name(name),
+        service: to_pattern(&service.service),
+        http_only: envoy_ext_authz_http.is_some(),
+    })
+}
+
+fn parse_timeout(text: &str, values: &mut ValueParser) -> Duration {
+    if text.is_empty() {
+        return Duration::ZERO;
+    }
+    let timeout = text.parse::<jiff::SignedDuration>().ok().and_then(|duration| Duration::try_from(duration).ok());
+    timeout.unwrap_or_else(|| {
+        values.add_unread("protocolDetectionTimeout", text, "is not a duration such as 5s or 100ms");
+        Duration::ZERO
+    })
+}
