@@ -3,8 +3,9 @@
 FROM rust:1.95-bookworm AS build
 WORKDIR /mesh-tracer
 COPY . .
-RUN cargo xtask image && cp target/image/mesh-tracer-*.root/mesh-tracer /mesh-tracer.static
+RUN cargo xtask image && mv target/image/mesh-tracer-*.root /image
 
 FROM scratch
-COPY --from=build /mesh-tracer.static /mesh-tracer
+COPY --from=build /image/ /
+ENV PATH=/usr/local/bin
 ENTRYPOINT ["/mesh-tracer"]

@@ -6,6 +6,7 @@
 //! accept.
 
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -29,6 +30,9 @@ pub(crate) enum Architecture {
 /// The maximum size of an archive in bytes. The limit is low, because every node of a large cluster downloads the
 /// image.
 const MAX_SIZE: u64 = 18_000_000;
+
+/// The image's PATH.
+const PATH_FOLDER: &str = "/usr/local/bin";
 
 /// The paths that the program contains instead of the real paths of the checkout, cargo's sources and the toolchain.
 const FIXED_PATHS: [&str; 3] = ["/mesh-tracer", "/cargo", "/rust"];
@@ -75,6 +79,7 @@ pub(crate) fn build_image(workspace: &Workspace, architecture: Architecture) -> 
     let folder = archive.with_extension("root");
     create_empty_folder(&folder)?;
     fs::copy(&program, folder.join("mesh-tracer")).with_context(|| format!("cannot copy {}", program.display()))?;
+    link_into_path(&folder)?;
     let config = tracer_config(architecture, LayerFormat::Compressed);
     let digest = pack_image(&folder, &config, &archive)?;
     let size = fs::metadata(&archive).context("cannot read the size of the image")?.len();
@@ -97,8 +102,17 @@ pub(crate) fn build_test_image(workspace: &Workspace) -> Result<PathBuf> {
     let ldd = shell::read_output(Command::new("ldd").arg(&program))?;
     let libraries = ldd.split_whitespace().filter(|word| word.starts_with('/'));
     shell::run(Command::new("cp").args(["--dereference", "--parents"]).args(libraries).arg(&folder))?;
+    link_into_path(&folder)?;
     pack_image(&folder, &tracer_config(Architecture::HERE, LayerFormat::Plain), &archive)?;
     Ok(archive)
+}
+
+/// Links the program into `PATH_FOLDER`, for `kubectl exec POD -- mesh-tracer`. The program itself stays at
+/// `/mesh-tracer`, where `--all-nodes` runs it.
+fn link_into_path(root: &Path) -> Result<()> {
+    let folder = root.join(PATH_FOLDER.trim_start_matches('/'));
+    fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
+    symlink("/mesh-tracer", folder.join("mesh-tracer")).context("cannot link the program into the image's PATH")
 }
 
 fn tracer_config(architecture: Architecture, layer: LayerFormat) -> ImageConfig {
@@ -107,6 +121,7 @@ fn tracer_config(architecture: Architecture, layer: LayerFormat) -> ImageConfig 
         architecture: architecture.oci_name(),
         container_config: json!({
             "Entrypoint": ["/mesh-tracer"],
+            "Env": [format!("PATH={PATH_FOLDER}")],
             "Labels": {
                 "org.opencontainers.image.title": "mesh-tracer",
                 "org.opencontainers.image.version": env!("CARGO_PKG_VERSION"),
@@ -234,6 +249,18 @@ mod tests {
             flags.unwrap(),
             "--remap-path-prefix=/my mesh=/mesh-tracer\x1f--remap-path-prefix=/crates=/cargo\x1f--remap-path-prefix=/tools=/rust"
         );
+    }
+
+    #[test]
+    fn the_program_is_in_the_path_of_both_images() {
+        let root = std::env::temp_dir().join(format!("xtask-path-{}", std::process::id()));
+        link_into_path(&root).unwrap();
+        let config = tracer_config(Architecture::HERE, LayerFormat::Plain).container_config;
+        let variable = config["Env"][0].as_str().unwrap();
+        let link = root.join(variable.strip_prefix("PATH=/").unwrap()).join("mesh-tracer");
+        assert_eq!(fs::read_link(link).unwrap(), Path::new(config["Entrypoint"][0].as_str().unwrap()));
+        assert!(include_str!("../../Dockerfile").contains(&format!("\nENV {variable}\n")));
+        fs::remove_dir_all(root).unwrap();
     }
 
     #[test]
