@@ -30,6 +30,14 @@ spec:
       terminationGracePeriodSeconds: 10
       nodeSelector:
         kubernetes.io/os: linux
+      affinity:
+        # Fargate and virtual nodes run no DaemonSets. A pod for such a node would stay Pending, and block each rollout.
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+            - matchExpressions:
+              - {key: eks.amazonaws.com/compute-type, operator: NotIn, values: [fargate]}
+              - {key: type, operator: NotIn, values: [virtual-kubelet]}
       tolerations:
       - operator: Exists
       securityContext:
@@ -38,7 +46,6 @@ spec:
       containers:
       - name: mesh-tracer
         image: mesh-tracer
-        # In an IPv6-only cluster, use --listen=[$(POD_IP)]:9464
         args:
         - run
         - --kube

@@ -4,6 +4,7 @@ kind: Kustomization
 resources:
 - namespace.yaml
 - rbac.yaml
+- client-role.yaml
 - daemonset.yaml
 - networkpolicy.yaml
 images:

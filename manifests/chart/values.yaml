@@ -1,4 +1,12 @@
-# Settings of the chart, with their defaults. With the defaults, the chart installs the same objects as manifests/base.
+# Settings of the chart, with their defaults. With the defaults, the chart installs the objects of manifests/base, and a
+# Role in Istio's namespace.
+
+# generic, eks, gke, aks, openshift, kind, k3s, rke2, talos, minikube or docker-desktop. `mesh-tracer install` shows the
+# platform of a cluster.
+#   gke        adds a ResourceQuota for the priority class
+#   openshift  adds the right to use the SCC `privileged`, and the SELinux type spc_t
+#   aks        expects Istio in aks-istio-system, if Helm cannot read the cluster
+platform: generic
 
 # The namespace of mesh-tracer. The chart creates this namespace if the release itself is in another one.
 namespace: mesh-tracer
@@ -22,9 +30,15 @@ events: false
 conntrack: true
 
 istio:
-  # The namespace of istiod.
-  namespace: istio-system
-  # The revisions of the control plane, such as [default, canary].
+  # The namespace of istiod, where the daemon may read all ConfigMaps. The default is each of istio-system and
+  # aks-istio-system that exists. If Helm cannot read the cluster, as in `helm template`, it is istio-system.
+  namespace: ""
+  # The namespaces of more control planes.
+  extraNamespaces: []
+  # Set this to false to create no Role in these namespaces. The daemon can then read only ConfigMaps named `istio`.
+  roles: true
+  # With [default], the daemon finds all revisions itself, also later ones. Any other list, such as [default, canary],
+  # limits it to these revisions.
   revisions: [default]
 
 prometheus:
@@ -32,6 +46,12 @@ prometheus:
   namespace: monitoring
   # Create a PodMonitor, recording rules and alerts. This needs the Prometheus operator.
   operator: false
+  # The labels that your Prometheus selects. For kube-prometheus-stack, both are {release: NAME_OF_ITS_RELEASE}.
+  podMonitorLabels: {}
+  ruleLabels: {}
+  # Set these if your Prometheus selects such objects only in some namespaces. The default is the namespace of mesh-tracer.
+  podMonitorNamespace: ""
+  ruleNamespace: ""
 
 # See docs/performance.md. Small clusters need much less.
 resources:
@@ -46,9 +66,34 @@ nodeSelector:
 # All nodes are traced, tainted ones too.
 tolerations:
 - operator: Exists
+# Replaces the default affinity, which excludes Fargate and virtual nodes.
+affinity: {}
+
+# With "", the pods have no priority class, and a full node is not traced.
+priorityClassName: system-node-critical
+# Create a ResourceQuota for the priority class, as the platform gke does.
+priorityClassQuota: false
+
+# These fields override those of the pod's and the container's security context. For nodes that enforce SELinux:
+# securityContext: {seLinuxOptions: {type: spc_t}}
+podSecurityContext: {}
+securityContext: {}
+
+# More labels for all objects, only for the namespace, and for the pods.
+labels: {}
+namespaceLabels: {}
+podLabels: {}
+podAnnotations: {}
 
 # More flags of `mesh-tracer run`, such as [--journal-size=1GiB, --pods=node]. They override the chart's own flags.
 extraArgs: []
 
 # More environment variables: [{name: RUST_LOG, value: debug}]
 extraEnv: []
+
+# More volumes, such as the certificate authority of a collector:
+#   extraVolumes: [{name: ca, configMap: {name: collector-ca}}]
+#   extraVolumeMounts: [{name: ca, mountPath: /etc/collector, readOnly: true}]
+#   extraEnv: [{name: OTEL_EXPORTER_OTLP_CERTIFICATE, value: /etc/collector/ca.crt}]
+extraVolumes: []
+extraVolumeMounts: []

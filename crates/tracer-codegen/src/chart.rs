@@ -1,8 +1,8 @@
 //! Generates the templates of the Helm chart from the manifests that kustomize installs.
 //!
 //! A template is a manifest in which some texts are replaced by expressions such as `{{ .Values.namespace }}`. The
-//! generator fails if the manifest lacks one of these texts. The system tests in `kube/chart.rs` compare what Helm and
-//! kustomize render.
+//! generator fails if the manifest lacks one of these texts. The expressions use the functions of `_helpers.tpl`, which is
+//! not generated. The system tests in `kube/chart.rs` compare the objects of Helm, kustomize and `mesh-tracer install`.
 
 use anyhow::{Context, Result, bail};
 
@@ -11,35 +11,47 @@ const FOLDER: &str = "manifests/chart/templates";
 /// A manifest, and the texts in it that depend on the chart's values.
 struct Template {
     manifest: &'static str,
-    /// The condition under which Helm creates the objects of this file, in the language of Helm's templates.
-    condition: Option<&'static str>,
+    /// The `if` or `range` that decides how often Helm creates the objects of this file.
+    action: Option<&'static str>,
     /// Pairs of a text of the manifest and its replacement.
     replacements: &'static [(&'static str, &'static str)],
 }
 
-const TEMPLATES: [Template; 6] = [
+const TEMPLATES: [Template; 10] = [
     Template {
         manifest: "manifests/base/namespace.yaml",
         // Create mesh-tracer's namespace only if the Helm release is in a different one. The namespace of the release
         // exists already, so Helm would fail to create it.
-        condition: Some("ne .Release.Namespace .Values.namespace"),
+        action: Some("if ne .Release.Namespace .Values.namespace"),
         replacements: &[
-            ("name: mesh-tracer", "name: {{ .Values.namespace }}"),
+            (
+                "\n  name: mesh-tracer",
+                r#"
+  name: {{ .Values.namespace | quote }}
+  {{- if eq (include "mesh-tracer.platform" .) "openshift" }}
+  annotations:
+    openshift.io/node-selector: ""
+  {{- end }}"#,
+            ),
+            (
+                "\n  labels:",
+                "\n  labels: {{ include \"mesh-tracer.merge\" (list .Values.labels .Values.namespaceLabels (fromYaml `",
+            ),
             (
                 "    istio-injection: disabled",
-                "    istio-injection: disabled
-    {{- if .Values.ambient }}
-    istio.io/dataplane-mode: none
-    {{- end }}",
+                r#"    istio-injection: disabled
+    `) (ternary (dict "istio.io/dataplane-mode" "none") nil (default false .Values.ambient))) }}"#,
             ),
+            // A backtick would end the string that contains this comment.
+            ("`privileged`", "privileged"),
         ],
     },
     Template {
         manifest: "manifests/base/rbac.yaml",
-        condition: None,
+        action: None,
         replacements: &[
             NAMESPACE,
-            ("namespace: istio-system", "namespace: {{ .Values.istio.namespace }}"),
+            LABELS,
             (
                 "
 ---
@@ -53,21 +65,103 @@ kind: ClusterRoleBinding",
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding"#,
             ),
-            (
-                "[istio]",
-                r#"[{{ range .Values.istio.revisions }}istio{{ if ne . "default" }}-{{ . }}{{ end }}, {{ end }}]"#,
-            ),
-            (
-                "[istiod]",
-                r#"[{{ range .Values.istio.revisions }}istiod{{ if ne . "default" }}-{{ . }}{{ end }}, {{ end }}]"#,
-            ),
         ],
     },
     Template {
-        manifest: "manifests/base/daemonset.yaml",
-        condition: None,
+        manifest: "manifests/components/istio-system/role.yaml",
+        action: Some(r#"range include "mesh-tracer.istioNamespaces" . | fromJsonArray"#),
         replacements: &[
             NAMESPACE,
+            LABELS,
+            ("namespace: istio-system", "namespace: {{ quote . }}"),
+            (
+                "resources: [configmaps], verbs: [list, watch]}",
+                r#"resources: [configmaps], verbs: [list, watch]}
+{{- if ne (join "," $.Values.istio.revisions) "default" }}
+- {apiGroups: [""], resources: [configmaps], resourceNames: [{{ range $.Values.istio.revisions }}istio{{ if ne . "default" }}-{{ . }}{{ end }}, {{ end }}], verbs: [list, watch]}
+- {apiGroups: ["apps"], resources: [deployments], resourceNames: [{{ range $.Values.istio.revisions }}istiod{{ if ne . "default" }}-{{ . }}{{ end }}, {{ end }}], verbs: [list, watch]}
+{{- end }}"#,
+            ),
+        ],
+    },
+    Template { manifest: "manifests/base/client-role.yaml", action: None, replacements: &[NAMESPACE, LABELS] },
+    Template {
+        manifest: "manifests/components/gke/quota.yaml",
+        action: Some(
+            r#"if and (include "mesh-tracer.priorityClass" .) (or .Values.priorityClassQuota (eq (include "mesh-tracer.platform" .) "gke"))"#,
+        ),
+        replacements: &[
+            NAMESPACE,
+            LABELS,
+            ("system-node-critical", r#"{{ include "mesh-tracer.priorityClass" . | quote }}"#),
+        ],
+    },
+    Template {
+        manifest: "manifests/components/openshift/scc.yaml",
+        action: Some(r#"if eq (include "mesh-tracer.platform" .) "openshift""#),
+        replacements: &[NAMESPACE, LABELS],
+    },
+    Template {
+        manifest: "manifests/base/daemonset.yaml",
+        action: None,
+        replacements: &[
+            NAMESPACE,
+            (
+                "\n  labels:\n    app.kubernetes.io/name: mesh-tracer",
+                r#"
+  labels: {{ include "mesh-tracer.merge" (list .Values.labels (dict "app.kubernetes.io/name" "mesh-tracer")) }}"#,
+            ),
+            (
+                "\n      labels:",
+                "\n      labels: {{ include \"mesh-tracer.merge\" (list .Values.labels .Values.podLabels (fromYaml `",
+            ),
+            (
+                "\n      annotations:",
+                "\n        `)) }}\n      annotations: {{ include \"mesh-tracer.merge\" (list .Values.podAnnotations (fromYaml `",
+            ),
+            ("\n    spec:", "\n        `)) }}\n    spec:"),
+            (
+                "      priorityClassName: system-node-critical",
+                r#"      {{- with include "mesh-tracer.priorityClass" . }}
+      priorityClassName: {{ quote . }}
+      {{- end }}"#,
+            ),
+            (
+                "\n      affinity:",
+                "
+      affinity:
+        {{- with .Values.affinity }}
+        {{- toYaml . | nindent 8 }}
+        {{- else }}",
+            ),
+            ("\n      tolerations:", "\n        {{- end }}\n      tolerations:"),
+            ("\n      securityContext:", "\n      securityContext: {{ include \"mesh-tracer.merge\" (list (fromYaml `"),
+            ("\n      containers:", "\n        `) .Values.podSecurityContext) }}\n      containers:"),
+            (
+                "\n        securityContext:",
+                "\n        securityContext: {{ include \"mesh-tracer.merge\" (list (fromYaml `",
+            ),
+            (
+                "\n        volumeMounts:",
+                r#"
+          `) (ternary (fromYaml "seLinuxOptions: {type: spc_t}") nil (eq (include "mesh-tracer.platform" .) "openshift")) .Values.securityContext) }}
+        volumeMounts:"#,
+            ),
+            (
+                "\n      volumes:",
+                "
+        {{- with .Values.extraVolumeMounts }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+      volumes:",
+            ),
+            (
+                "          type: DirectoryOrCreate",
+                "          type: DirectoryOrCreate
+      {{- with .Values.extraVolumes }}
+      {{- toYaml . | nindent 6 }}
+      {{- end }}",
+            ),
             (
                 "      serviceAccountName:",
                 "      {{- with .Values.imagePullSecrets }}
@@ -116,7 +210,7 @@ kind: ClusterRoleBinding"#,
         {{- if .Values.events }}
         - --events
         {{- end }}
-        {{- if ne .Values.istio.namespace "istio-system" }}
+        {{- if ne (.Values.istio.namespace | default "istio-system") "istio-system" }}
         - --istio-namespace={{ .Values.istio.namespace }}
         {{- end }}
         {{- if ne (join "," .Values.istio.revisions) "default" }}
@@ -146,22 +240,46 @@ kind: ClusterRoleBinding"#,
     },
     Template {
         manifest: "manifests/base/networkpolicy.yaml",
-        condition: None,
-        replacements: &[NAMESPACE, ("metadata.name: monitoring", "metadata.name: {{ .Values.prometheus.namespace }}")],
+        action: None,
+        replacements: &[
+            NAMESPACE,
+            LABELS,
+            ("metadata.name: monitoring", "metadata.name: {{ .Values.prometheus.namespace | quote }}"),
+        ],
     },
     Template {
         manifest: "manifests/components/prometheus-operator/podmonitor.yaml",
-        condition: Some(".Values.prometheus.operator"),
-        replacements: &[NAMESPACE],
+        action: Some("if .Values.prometheus.operator"),
+        replacements: &[(
+            "  namespace: mesh-tracer\nspec:",
+            r#"  namespace: {{ .Values.prometheus.podMonitorNamespace | default .Values.namespace | quote }}
+  {{- if or .Values.labels .Values.prometheus.podMonitorLabels }}
+  labels: {{ include "mesh-tracer.merge" (list .Values.labels .Values.prometheus.podMonitorLabels) }}
+  {{- end }}
+spec:
+  {{- if .Values.prometheus.podMonitorNamespace }}
+  namespaceSelector:
+    matchNames: [{{ .Values.namespace | quote }}]
+  {{- end }}"#,
+        )],
     },
     Template {
         manifest: "manifests/components/prometheus-operator/rules.yaml",
-        condition: Some(".Values.prometheus.operator"),
-        replacements: &[NAMESPACE],
+        action: Some("if .Values.prometheus.operator"),
+        replacements: &[(
+            "  namespace: mesh-tracer",
+            r#"  namespace: {{ .Values.prometheus.ruleNamespace | default .Values.namespace | quote }}
+  {{- if or .Values.labels .Values.prometheus.ruleLabels }}
+  labels: {{ include "mesh-tracer.merge" (list .Values.labels .Values.prometheus.ruleLabels) }}
+  {{- end }}"#,
+        )],
     },
 ];
 
-const NAMESPACE: (&str, &str) = ("namespace: mesh-tracer", "namespace: {{ .Values.namespace }}");
+const NAMESPACE: (&str, &str) = ("namespace: mesh-tracer", "namespace: {{ $.Values.namespace | quote }}");
+/// For objects that have no labels of their own.
+const LABELS: (&str, &str) =
+    ("\nmetadata:", "\nmetadata:\n  {{- with $.Values.labels }}\n  labels: {{ toJson . }}\n  {{- end }}");
 
 /// Returns the path and the text of each template. `read_manifest` returns the text for a path in the checkout.
 pub(crate) fn generate_templates(read_manifest: impl Fn(&str) -> Result<String>) -> Result<Vec<(String, String)>> {
@@ -186,8 +304,8 @@ impl Template {
         }
         let header =
             format!("{{{{- /* Generated by `cargo xtask generate` from {}. Do not edit. */}}}}\n", self.manifest);
-        Ok(match self.condition {
-            Some(condition) => format!("{header}{{{{- if {condition} }}}}\n{text}{{{{- end }}}}\n"),
+        Ok(match self.action {
+            Some(action) => format!("{header}{{{{- {action} }}}}\n{text}{{{{- end }}}}\n"),
             None => header + &text,
         })
     }
@@ -199,11 +317,14 @@ mod tests {
 
     #[test]
     fn replaces_texts_and_keeps_templates_of_prometheus() {
-        let template = Template { manifest: "a.yaml", condition: Some(".Values.a"), replacements: &[NAMESPACE] };
+        let template = Template { manifest: "a.yaml", action: Some("if .Values.a"), replacements: &[NAMESPACE] };
         let text = template.render("namespace: mesh-tracer\nsummary: {{ $labels.reason }}\n").unwrap();
         let lines: Vec<_> = text.lines().skip(1).collect();
         let summary = "summary: {{ \"{{\" }} $labels.reason }}";
-        assert_eq!(lines, ["{{- if .Values.a }}", "namespace: {{ .Values.namespace }}", summary, "{{- end }}"]);
+        assert_eq!(
+            lines,
+            ["{{- if .Values.a }}", "namespace: {{ $.Values.namespace | quote }}", summary, "{{- end }}"]
+        );
         let error = template.render("namespace: other\n").unwrap_err().to_string();
         assert!(error.contains("a.yaml lacks this text") && error.contains("namespace: mesh-tracer"), "{error}");
     }

@@ -6,6 +6,7 @@ mod alerts;
 mod chart;
 mod dashboard;
 mod flags;
+mod manifests;
 mod reasons;
 
 use std::fs;
@@ -15,7 +16,7 @@ use std::process::ExitCode;
 use anyhow::{Context, Result, ensure};
 use clap::{CommandFactory, Parser};
 
-/// Generate the reference of reasons and flags, the alerts, the dashboard and the templates of the Helm chart
+/// Generate the reference of reasons and flags, the alerts, the dashboard, the daemon's roles and the Helm templates
 #[derive(Parser)]
 struct CodegenArgs {
     /// Generate the files in this checkout of mesh-tracer
@@ -50,14 +51,18 @@ fn generate_files(checkout: &Path) -> Result<Vec<GeneratedFile>> {
         ("manifests/components/prometheus-operator/rules.yaml", alerts::prometheus_rules()),
         (dashboard::PATH, dashboard::dashboard_json()),
     ];
-    let mut files = Vec::from(files.map(|(path, text)| GeneratedFile { path: path.to_owned(), text }));
-    // The chart contains the alert rules. Their file in the checkout may be stale, so the generated text has priority.
-    let templates = chart::generate_templates(|path| match files.iter().find(|file| file.path == path) {
+    let files = files.into_iter().chain(manifests::role_manifests());
+    let mut files: Vec<_> = files.map(|(path, text)| GeneratedFile { path: path.to_owned(), text }).collect();
+    // The chart and the program contain generated manifests. Their files in the checkout may be stale, so the generated
+    // text has priority.
+    let read_manifest = |path: &str| match files.iter().find(|file| file.path == path) {
         Some(file) => Ok(file.text.clone()),
         None => fs::read_to_string(checkout.join(path))
             .with_context(|| format!("cannot read {path} in {}", checkout.display())),
-    })?;
-    files.extend(templates.into_iter().map(|(path, text)| GeneratedFile { path, text }));
+    };
+    let mut derived = chart::generate_templates(read_manifest)?;
+    derived.push((manifests::EMBEDDED_PATH.to_owned(), manifests::embedded_manifests(read_manifest)?));
+    files.extend(derived.into_iter().map(|(path, text)| GeneratedFile { path, text }));
     Ok(files)
 }
 

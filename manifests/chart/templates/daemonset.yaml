@@ -3,9 +3,8 @@ apiVersion: apps/v1
 kind: DaemonSet
 metadata:
   name: mesh-tracer
-  namespace: {{ .Values.namespace }}
-  labels:
-    app.kubernetes.io/name: mesh-tracer
+  namespace: {{ $.Values.namespace | quote }}
+  labels: {{ include "mesh-tracer.merge" (list .Values.labels (dict "app.kubernetes.io/name" "mesh-tracer")) }}
 spec:
   selector:
     matchLabels:
@@ -16,12 +15,14 @@ spec:
       maxUnavailable: 10%
   template:
     metadata:
-      labels:
+      labels: {{ include "mesh-tracer.merge" (list .Values.labels .Values.podLabels (fromYaml `
         app.kubernetes.io/name: mesh-tracer
         sidecar.istio.io/inject: "false"
         istio.io/dataplane-mode: none
-      annotations:
+        `)) }}
+      annotations: {{ include "mesh-tracer.merge" (list .Values.podAnnotations (fromYaml `
         kubectl.kubernetes.io/default-container: mesh-tracer
+        `)) }}
     spec:
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets:
@@ -31,19 +32,33 @@ spec:
       # The daemon needs neither hostNetwork nor hostPID, because the probes see all network namespaces. But without
       # hostPID, the daemon cannot list the sockets that were open before its start. It finds each of them at the
       # socket's next event.
-      priorityClassName: system-node-critical
+      {{- with include "mesh-tracer.priorityClass" . }}
+      priorityClassName: {{ quote . }}
+      {{- end }}
       terminationGracePeriodSeconds: 10
       nodeSelector:
         {{- toYaml .Values.nodeSelector | nindent 8 }}
+      affinity:
+        {{- with .Values.affinity }}
+        {{- toYaml . | nindent 8 }}
+        {{- else }}
+        # Fargate and virtual nodes run no DaemonSets. A pod for such a node would stay Pending, and block each rollout.
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+            - matchExpressions:
+              - {key: eks.amazonaws.com/compute-type, operator: NotIn, values: [fargate]}
+              - {key: type, operator: NotIn, values: [virtual-kubelet]}
+        {{- end }}
       tolerations:
       {{- toYaml .Values.tolerations | nindent 6 }}
-      securityContext:
+      securityContext: {{ include "mesh-tracer.merge" (list (fromYaml `
         seccompProfile:
           type: RuntimeDefault
+        `) .Values.podSecurityContext) }}
       containers:
       - name: mesh-tracer
         image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
-        # In an IPv6-only cluster, use --listen=[$(POD_IP)]:9464
         args:
         - run
         - --kube
@@ -59,7 +74,7 @@ spec:
         {{- if .Values.events }}
         - --events
         {{- end }}
-        {{- if ne .Values.istio.namespace "istio-system" }}
+        {{- if ne (.Values.istio.namespace | default "istio-system") "istio-system" }}
         - --istio-namespace={{ .Values.istio.namespace }}
         {{- end }}
         {{- if ne (join "," .Values.istio.revisions) "default" }}
@@ -104,7 +119,7 @@ spec:
         # the daemon takes less than 30 MB of memory. In small clusters it needs much less.
         resources:
           {{- toYaml .Values.resources | nindent 10 }}
-        securityContext:
+        securityContext: {{ include "mesh-tracer.merge" (list (fromYaml `
           # Only a process with user ID 0 gets the capabilities that are added below. The daemon has no other
           # capabilities.
           runAsUser: 0
@@ -120,6 +135,7 @@ spec:
             # Attach the probes that read the first bytes of connections and notice full accept queues. All other probes
             # work without this capability.
             - NET_ADMIN
+          `) (ternary (fromYaml "seLinuxOptions: {type: spc_t}") nil (eq (include "mesh-tracer.platform" .) "openshift")) .Values.securityContext) }}
         volumeMounts:
         - name: cgroup
           mountPath: /host/cgroup
@@ -133,6 +149,9 @@ spec:
           mountPath: /run/mesh-tracer
         - name: journal
           mountPath: /var/log/mesh-tracer
+        {{- with .Values.extraVolumeMounts }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
       volumes:
       # The host's cgroup2. Probes that are attached to its root see the first bytes of all pods, and its directories
       # identify the pods.
@@ -158,3 +177,6 @@ spec:
         hostPath:
           path: /var/log/mesh-tracer
           type: DirectoryOrCreate
+      {{- with .Values.extraVolumes }}
+      {{- toYaml . | nindent 6 }}
+      {{- end }}

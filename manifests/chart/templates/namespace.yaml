@@ -3,13 +3,16 @@
 apiVersion: v1
 kind: Namespace
 metadata:
-  name: {{ .Values.namespace }}
-  labels:
-    # The daemon needs hostPath volumes and the capabilities BPF and PERFMON. Only the level `privileged` allows them.
+  name: {{ .Values.namespace | quote }}
+  {{- if eq (include "mesh-tracer.platform" .) "openshift" }}
+  annotations:
+    openshift.io/node-selector: ""
+  {{- end }}
+  labels: {{ include "mesh-tracer.merge" (list .Values.labels .Values.namespaceLabels (fromYaml `
+    app.kubernetes.io/name: mesh-tracer
+    # The daemon needs hostPath volumes and the capabilities BPF and PERFMON. Only the level privileged allows them.
     pod-security.kubernetes.io/enforce: privileged
     # The daemon must not be part of the mesh that it traces.
     istio-injection: disabled
-    {{- if .Values.ambient }}
-    istio.io/dataplane-mode: none
-    {{- end }}
+    `) (ternary (dict "istio.io/dataplane-mode" "none") nil (default false .Values.ambient))) }}
 {{- end }}

@@ -4,8 +4,11 @@
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
+  {{- with $.Values.labels }}
+  labels: {{ toJson . }}
+  {{- end }}
   name: mesh-tracer
-  namespace: {{ .Values.namespace }}
+  namespace: {{ $.Values.namespace | quote }}
 spec:
   podSelector:
     matchLabels:
@@ -15,6 +18,6 @@ spec:
   - from:
     - namespaceSelector:
         matchLabels:
-          kubernetes.io/metadata.name: {{ .Values.prometheus.namespace }}
+          kubernetes.io/metadata.name: {{ .Values.prometheus.namespace | quote }}
     ports:
     - port: metrics

@@ -4,8 +4,15 @@ apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
   name: mesh-tracer
-  namespace: {{ .Values.namespace }}
+  namespace: {{ .Values.prometheus.podMonitorNamespace | default .Values.namespace | quote }}
+  {{- if or .Values.labels .Values.prometheus.podMonitorLabels }}
+  labels: {{ include "mesh-tracer.merge" (list .Values.labels .Values.prometheus.podMonitorLabels) }}
+  {{- end }}
 spec:
+  {{- if .Values.prometheus.podMonitorNamespace }}
+  namespaceSelector:
+    matchNames: [{{ .Values.namespace | quote }}]
+  {{- end }}
   selector:
     matchLabels:
       app.kubernetes.io/name: mesh-tracer

@@ -5,7 +5,10 @@ apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
   name: mesh-tracer
-  namespace: {{ .Values.namespace }}
+  namespace: {{ .Values.prometheus.ruleNamespace | default .Values.namespace | quote }}
+  {{- if or .Values.labels .Values.prometheus.ruleLabels }}
+  labels: {{ include "mesh-tracer.merge" (list .Values.labels .Values.prometheus.ruleLabels) }}
+  {{- end }}
 spec:
   groups:
   - name: mesh-tracer
