@@ -11,7 +11,6 @@ use smallvec::SmallVec;
 use std::net::IpAddr;
 use tracer_istio::mesh::authorization;
 use tracer_istio::mesh::facts::{Attribute, Enrolment, Pod, VirtualService};
-use tracer_istio::mesh::hosts::resolve_short_name;
 use tracer_istio::mesh::index::{AddressOwner, Index};
 use tracer_istio::mesh::xds::cluster::ClusterSni;
 use tracer_istio::net::{Endpoint, HBONE_PORT, Ktime, Name};
@@ -274,7 +273,7 @@ fn possible_destinations(index: &Index, arrived: ArrivedConnection<'_>) -> Small
 
 /// Returns the ports that appear in the AuthorizationPolicies and PeerAuthentications of an ambient pod.
 pub(super) fn ports_in_policies<'a>(index: &'a Index, pod: &'a Pod) -> impl Iterator<Item = u16> {
-    let policies = authorization::find_policies(index, index.mesh_config(None), &pod.key.namespace, &pod.labels);
+    let policies = authorization::find_policies(index, index.mesh_config_of(pod), &pod.key.namespace, &pod.labels);
     let rules = policies.flat_map(|policy| &policy.rules);
     let conditions = rules.flat_map(|rule| rule.to.iter().flatten().chain(&rule.when));
     let on_ports = conditions.filter(|condition| condition.attribute == Attribute::DestinationPort);
@@ -298,7 +297,7 @@ fn add_rerouted(
     destinations: &mut SmallVec<[Endpoint; 8]>,
 ) {
     for host in &virtual_service.hosts {
-        for service in index.services_named(&resolve_short_name(host, &virtual_service.key.namespace)) {
+        for service in index.services_named(&index.domain().resolve_short_name(host, &virtual_service.key.namespace)) {
             for port in &*service.ports {
                 let endpoint = || index.endpoints(service, port, at).first().map(|endpoint| endpoint.ip);
                 let vip = service.addresses.first().map(ipnet::IpNet::addr);

@@ -136,11 +136,6 @@ impl ClusterDomain {
     }
 }
 
-/// Like [`ClusterDomain::resolve_short_name`], for the default domain.
-pub fn resolve_short_name(host: &str, namespace: &str) -> Name {
-    ClusterDomain::default().resolve_short_name(host, namespace)
-}
-
 impl Default for ClusterDomain {
     fn default() -> Self {
         Self::new("cluster.local")
