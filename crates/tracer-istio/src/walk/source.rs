@@ -40,7 +40,9 @@ pub(super) fn simulate<T: Trace>(context: &CallContext<'_>, mut trace: T, out: &
             return;
         }
         Some(pod) if capture::is_own_address(pod, context.to.ip) && stays_local() => CaptureBypass::OwnAddress,
-        Some(pod) if pod.host_network => CaptureBypass::Excluded(Cause::SourceNotInMesh),
+        Some(pod) if pod.host_network && *pod.enrolment != Enrolment::Gateway => {
+            CaptureBypass::Excluded(Cause::SourceNotInMesh)
+        }
         Some(pod) => match &*pod.enrolment {
             Enrolment::Ambient(_) => return ambient::simulate_source(context, trace, out),
             Enrolment::Gateway => return gateway::simulate(context, &pod.key, trace, out),

@@ -55,9 +55,12 @@ fn lower_template(metadata: &Metadata, spec: &PodSpec, enrolment: &Enrolment, va
             .and_then(|status| parse_revision(status, &mut ValueParser::default()))
             .or_else(|| to_optional_name(annotation("istio.io/rev")?)),
     };
+    let is_proxyless_grpc = is_proxyless_grpc(metadata, spec);
     match &*spec.service_account_name {
-        "" => PodTemplate { named_ports, shutdown, proxy, revision, ..PodTemplate::default() },
-        name => PodTemplate { service_account: to_name(name), named_ports, shutdown, proxy, revision },
+        "" => PodTemplate { named_ports, shutdown, proxy, revision, is_proxyless_grpc, ..PodTemplate::default() },
+        name => {
+            PodTemplate { service_account: to_name(name), named_ports, shutdown, proxy, revision, is_proxyless_grpc }
+        }
     }
 }
 
@@ -168,34 +171,27 @@ fn lower_ips(status: &PodStatus, values: &mut ValueParser) -> PodIps {
 /// Labels that only request injection, such as `sidecar.istio.io/inject`, are ignored. Istio injects a sidecar only
 /// when a pod is created, so a pod can have such a label but no sidecar.
 fn lower_enrolment(metadata: &Metadata, spec: &PodSpec, values: &mut ValueParser) -> Enrolment {
-    if spec.host_network {
-        return Enrolment::None;
-    }
     let containers = || spec.init_containers.iter().chain(&spec.containers);
     let proxy = containers().find(|container| container.name == Container::PROXY);
     let annotations = &metadata.annotations;
-    // istiod creates the Deployments of waypoints and of other gateways of the Gateway API. Their pods are not
-    // injected, so they do not have the annotation `INJECTION_STATUS`.
-    if proxy.is_some() && metadata.labels.contains_key("gateway.istio.io/managed") {
+    if proxy.is_some_and(|proxy| runs_gateway(metadata, proxy)) {
         return Enrolment::Gateway;
     }
+    if spec.host_network {
+        return Enrolment::None;
+    }
+    let proxy = proxy.filter(|_| !is_proxyless_grpc(metadata, spec));
     let (Some(proxy), Some(status)) = (proxy, annotations.get(INJECTION_STATUS)) else {
         return match annotations.get("ambient.istio.io/redirection") {
             Some("enabled") => Enrolment::Ambient(lower_ambient_capture(annotations, values)),
             _ => Enrolment::None,
         };
     };
+    // An injected proxy that captures nothing and is no agent for gRPC is a gateway with a template of its own.
+    if lacks_capture(metadata, spec) {
+        return Enrolment::Gateway;
+    }
     let capture = containers().find(|container| Container::CAPTURE.contains(&&*container.name));
-    let templates = annotations.get("inject.istio.io/templates").unwrap_or_default();
-    if templates.split(',').any(|template| template.trim() == "gateway") {
-        return Enrolment::Gateway;
-    }
-    let is_capture_off = annotations.get("sidecar.istio.io/interceptionMode") == Some("NONE");
-    // A sidecar normally has a capture container (`istio-init` or `istio-validation`), so an injected proxy without
-    // such a container is a gateway. The exception is a sidecar whose interception mode is NONE.
-    if capture.is_none() && !is_capture_off {
-        return Enrolment::Gateway;
-    }
     if capture.is_some_and(|container| container.lacks_arguments) {
         values.add_unread("capture container: argument list", "", TOO_LARGE);
     }
@@ -205,6 +201,40 @@ fn lower_enrolment(metadata: &Metadata, spec: &PodSpec, values: &mut ValueParser
         revision: parse_revision(status, values),
         capture: lower_capture_rules(capture_args, annotations, values),
     })
+}
+
+/// Returns whether the container is a gateway or a waypoint. Only some of them are injected: istiod deploys those of
+/// the Gateway API itself, and `istioctl install` writes the whole container.
+fn runs_gateway(metadata: &Metadata, proxy: &Container) -> bool {
+    let component = metadata.labels.get("operator.istio.io/component").map(String::as_str);
+    matches!(proxy.proxy_role(), Some("router" | "waypoint"))
+        || metadata.labels.contains_key("gateway.istio.io/managed")
+        || matches!(component, Some("IngressGateways" | "EgressGateways"))
+        || has_template(metadata, "gateway")
+}
+
+/// Returns whether the pod was injected with the template `grpc-agent` or `grpc-simple`. Neither adds an Envoy.
+fn is_proxyless_grpc(metadata: &Metadata, spec: &PodSpec) -> bool {
+    let is_agent =
+        |container: &Container| container.name == Container::PROXY && container.proxy_role() == Some("sidecar");
+    let has_agent = || spec.init_containers.iter().chain(&spec.containers).any(is_agent);
+    lacks_capture(metadata, spec)
+        && (has_template(metadata, "grpc-agent") || has_template(metadata, "grpc-simple") || has_agent())
+}
+
+/// Returns whether the pod was injected, but has no container that a sidecar needs (`istio-init` or
+/// `istio-validation`). A sidecar whose interception mode is NONE needs none.
+fn lacks_capture(metadata: &Metadata, spec: &PodSpec) -> bool {
+    let mut containers = spec.init_containers.iter().chain(&spec.containers);
+    metadata.annotations.get(INJECTION_STATUS).is_some()
+        && metadata.annotations.get("sidecar.istio.io/interceptionMode") != Some("NONE")
+        && !containers.any(|container| Container::CAPTURE.contains(&&*container.name))
+}
+
+fn has_template(metadata: &Metadata, template: &str) -> bool {
+    let is_injected = metadata.annotations.get(INJECTION_STATUS).is_some();
+    let templates = metadata.annotations.get("inject.istio.io/templates").filter(|_| is_injected);
+    templates.is_some_and(|names| names.split(',').any(|name| name.trim() == template))
 }
 
 fn lower_ambient_capture(annotations: &Annotations, values: &mut ValueParser) -> AmbientCapture {

@@ -230,8 +230,8 @@ pub enum IntOrString {
 
 /// A container without private data.
 ///
-/// The named ports and the presence of a `preStop` hook are kept for every container. The name and image are kept for
-/// the proxy's container. The name and arguments are kept for the containers in [`Container::CAPTURE`]. The name is
+/// The named ports and the presence of a `preStop` hook are kept for every container. The name, image and subcommand
+/// are kept for the proxy's container. The name and arguments are kept for the containers in [`Container::CAPTURE`]. The name is
 /// also kept for native sidecars.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(from = "FullContainer")]
@@ -290,11 +290,18 @@ impl Argument {
 
 impl Container {
     pub const PROXY: &str = "istio-proxy";
+    /// The arguments after `proxy` with which Istio's agent starts a gateway, a waypoint or a sidecar.
+    const ROLES: [&str; 3] = ["router", "waypoint", "sidecar"];
     /// Containers whose arguments define which traffic the sidecar captures. `istio-init` sets the iptables rules. If
     /// Istio's CNI plugin sets the rules instead, `istio-validation` checks them.
     pub const CAPTURE: [&str; 2] = ["istio-init", "istio-validation"];
     /// The maximum total size of the arguments of a container in [`Container::CAPTURE`], in bytes.
     const MAX_ARGUMENTS: usize = 16 << 10;
+
+    /// Returns one of `ROLES` for the proxy's container.
+    pub(crate) fn proxy_role(&self) -> Option<&str> {
+        self.args.get(1).map(String::as_str)
+    }
 
     /// Returns whether the kubelet restarts this init container, which makes it a native sidecar.
     pub(crate) fn is_restarted(&self) -> bool {
@@ -308,7 +315,10 @@ impl From<FullContainer> for Container {
         ports.retain(|port| !port.name.is_empty());
         let common = Self { ports, lifecycle, restart_policy, ..Self::default() };
         if name == Self::PROXY {
-            Self { name, image, ..common }
+            let role =
+                args.iter().skip_while(|word| word.0 != "proxy").nth(1).filter(|role| Self::ROLES.contains(&&*role.0));
+            let args = role.map(|role| vec!["proxy".to_owned(), role.0.clone()]).unwrap_or_default();
+            Self { name, image, args, ..common }
         } else if Self::CAPTURE.contains(&&*name) {
             let (all, mut size) = (args.len(), 0);
             let fits = |text: &String| {

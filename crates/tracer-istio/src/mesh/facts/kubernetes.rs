@@ -59,6 +59,8 @@ pub struct PodTemplate {
     /// For a gateway or ztunnel, the Istio revision or tag in its annotations. A sidecar has its revision in
     /// [`SidecarProxy`].
     pub revision: Option<Name>,
+    /// Whether the gRPC library of the application gets its configuration from istiod, without an Envoy.
+    pub is_proxyless_grpc: bool,
 }
 
 /// A container port with a name.
@@ -93,6 +95,7 @@ impl Default for PodTemplate {
             shutdown: ShutdownSettings::default(),
             proxy: ProxySettings::default(),
             revision: None,
+            is_proxyless_grpc: false,
         }
     }
 }
