@@ -423,6 +423,15 @@ fn lower_destinations(
     if let [only] = &mut *destinations {
         only.weight = 100;
     }
+    // Istio's validation rejects such a route. If it is stored anyway, Envoy rejects it and keeps its previous routes,
+    // so each destination counts as possible.
+    if !destinations.is_empty() && destinations.iter().all(|destination| destination.weight == 0) {
+        let why = "is missing or 0 for every destination, which Istio rejects";
+        values.add_unread(format!("{field}.route[].weight"), "", why);
+        for destination in &mut destinations {
+            destination.weight = 1;
+        }
+    }
     destinations
 }
 
