@@ -240,6 +240,7 @@ pub(super) fn declare_in_service_entry(context: &FixContext<'_>) -> Option<Propo
     let port = to.port.to_string();
     let key = context.unused_key(Kind::ServiceEntry, namespace, &format!("external-{}", to.ip), &port)?;
     let entry = ServiceEntry {
+        allocated: None,
         created: PROPOSAL_TIME,
         hosts: vec![format!("{}.external", key.name).into()],
         addresses: vec![IpNet::from(to.ip)],

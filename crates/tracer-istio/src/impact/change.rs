@@ -203,7 +203,14 @@ fn merge_with_current(index: &Index, fact: &Fact) -> Result<Option<Fact>, String
             keep_node_ports(service, current.as_ref());
             service.kind = merge_service_kind(index, current.as_ref(), service)?;
         }
-        Fact::ServiceEntry(entry) => entry.created = created,
+        Fact::ServiceEntry(entry) => {
+            entry.created = created;
+            // A manifest cannot change the status, in which istiod keeps the allocated addresses.
+            let current = index.service_entry(&entry.key).iter().flat_map(|service| {
+                service.allocated_addresses().iter().map(|address| (service.hostname.clone(), address.addr()))
+            });
+            entry.allocated = entry.allocated.is_some().then(|| current.collect());
+        }
         Fact::ControlPlane(istiod) => istiod.created = created,
         Fact::PeerAuthentication(policy) => policy.created = created,
         Fact::DestinationRule(rule) => rule.created = created,

@@ -12,9 +12,11 @@ use super::index::Index;
 use super::registry::{RegistryPort, RegistryService, ServiceRegistry};
 use super::release::{self, IstioRelease};
 use crate::net::{Ktime, Name};
+use ipnet::IpNet;
 use rustc_hash::FxHashMap as HashMap;
 use std::cell::RefCell;
 use std::fmt;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 /// The configuration that is visible to one proxy: Istio's `SidecarScope`.
@@ -25,6 +27,8 @@ pub struct ProxyScope<'a> {
     pub mesh: &'a MeshConfig,
     pub sidecar: Option<&'a Sidecar>,
     pub as_of: Ktime,
+    /// Whether the proxy uses the addresses that istiod allocates for ServiceEntries (`nodeUsesAutoallocatedIPs`).
+    pub(super) uses_allocated: bool,
 }
 
 /// The policy for connections to addresses without a listener.
@@ -44,7 +48,27 @@ pub(crate) struct EgressScope<'a> {
 impl<'a> ProxyScope<'a> {
     pub fn new(index: &'a Index, proxy: &'a Pod, as_of: Ktime) -> Self {
         let mesh = index.mesh_config_of(proxy);
-        Self { index, proxy, mesh, sidecar: find_sidecar(index, mesh, proxy), as_of }
+        let uses_allocated =
+            proxy.template.proxy.or(mesh.limits.proxy).captures_dns == Some(true) || proxy.is_waypoint();
+        Self { index, proxy, mesh, sidecar: find_sidecar(index, mesh, proxy), as_of, uses_allocated }
+    }
+
+    /// Returns the scope for a call to `ip`. A client learns an allocated address only from its sidecar's DNS proxy. So
+    /// a call to such an address shows DNS capture, even if an object that is not among the facts turns it on.
+    pub(crate) fn for_call_to(self, ip: IpAddr) -> Self {
+        let is_allocated = |service: &Arc<RegistryService>| service.allocated_addresses().contains(&IpNet::from(ip));
+        let is_unset = self.proxy.template.proxy.or(self.mesh.limits.proxy).captures_dns.is_none();
+        let is_shown = is_unset && self.index.services_with_ip(ip).iter().any(is_allocated);
+        Self { uses_allocated: self.uses_allocated || is_shown, ..self }
+    }
+
+    /// Returns the virtual addresses of a service as this proxy sees them (`getAllAddressesForProxy`).
+    pub(crate) fn addresses_of<'s>(&self, service: &'s RegistryService) -> &'s [IpNet] {
+        if self.uses_allocated && service.addresses.is_empty() {
+            service.allocated_addresses()
+        } else {
+            &service.addresses
+        }
     }
 
     /// Returns the outbound policy that the `Sidecar` sets. Without such a setting, the mesh configuration of the

@@ -46,6 +46,9 @@ pub struct RegistryService {
 /// The values of a [`RegistryService`] that only a ServiceEntry has.
 #[derive(Clone, PartialEq, Debug)]
 pub struct ServiceEntryDetails {
+    /// The addresses that istiod has allocated for this host. Only ztunnel, waypoints and sidecars with DNS capture use
+    /// them.
+    pub allocated: Box<[IpNet]>,
     /// The server identities that clients accept.
     pub subject_alt_names: Box<[Name]>,
     /// The `endpoints` that the ServiceEntry lists. A Kubernetes Service has its endpoints in EndpointSlices instead.
@@ -180,6 +183,13 @@ impl RegistryService {
             prefers_near_endpoints: false,
             alias_of: None,
             entry: Some(Box::new(ServiceEntryDetails {
+                allocated: entry
+                    .allocated
+                    .iter()
+                    .flatten()
+                    .filter(|(own, _)| own == host)
+                    .map(|(_, ip)| IpNet::from(*ip))
+                    .collect(),
                 subject_alt_names: entry.subject_alt_names.as_slice().into(),
                 endpoints: entry.endpoints.as_slice().into(),
                 has_empty_selector: entry.workload_selector.as_ref().is_some_and(Labels::is_empty),
@@ -197,6 +207,11 @@ impl RegistryService {
     /// Returns the `endpoints` of a ServiceEntry.
     pub fn endpoints(&self) -> &[WorkloadEntry] {
         self.entry.as_ref().map_or(&[], |entry| &entry.endpoints)
+    }
+
+    /// Returns the addresses in the status of a ServiceEntry.
+    pub(crate) fn allocated_addresses(&self) -> &[IpNet] {
+        self.entry.as_ref().map_or(&[], |entry| &entry.allocated)
     }
 
     /// Returns whether this is a ServiceEntry whose `workloadSelector` has no labels.

@@ -55,7 +55,7 @@ pub(super) fn simulate<T: Trace>(context: &CallContext<'_>, mut trace: T, out: &
                             || format!("the sidecar captures {}", context.to),
                             || format!("capture rules of Pod {}", pod.key),
                         );
-                        let scope = ProxyScope::new(context.index, pod, context.as_of);
+                        let scope = ProxyScope::new(context.index, pod, context.as_of).for_call_to(context.to.ip);
                         return SourceProxy { context, scope }.choose_listener(trace, out);
                     }
                     Err(bypass) => bypass,

@@ -202,6 +202,7 @@ fn restores_a_changed_service_entry() {
     mesh.registry_only();
     let entry = |port: u16| {
         Fact::ServiceEntry(ServiceEntry {
+            allocated: None,
             key: key("shop/api"),
             created: Timestamp(7),
             hosts: vec!["api.example.com".into()],

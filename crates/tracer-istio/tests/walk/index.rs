@@ -358,6 +358,7 @@ fn every_kind() -> Vec<Delta> {
             subsets: Vec::new(),
         }),
         Fact::ServiceEntry(ServiceEntry {
+            allocated: None,
             key: key("app/ext"),
             created: Timestamp(6),
             hosts: vec!["ext.org".into()],

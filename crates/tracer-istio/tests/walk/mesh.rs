@@ -221,6 +221,7 @@ impl Mesh {
         change: impl FnOnce(&mut ServiceEntry),
     ) -> &mut Self {
         let mut entry = ServiceEntry {
+            allocated: None,
             key: key(name),
             created: self.next_creation_time(),
             hosts: vec![format!("{}.ext", key(name).name).into()],

@@ -114,7 +114,7 @@ pub(super) fn parse_tls_mode(field: &str, mode: &str, values: &mut ValueParser) 
 }
 
 pub(super) fn lower_service_entry(entry: &object::ServiceEntry, values: &mut ValueParser) -> facts::ServiceEntry {
-    let object::ServiceEntry { metadata, spec } = entry;
+    let object::ServiceEntry { metadata, spec, status } = entry;
     let resolutions = [
         ("", ServiceEntryResolution::None),
         ("NONE", ServiceEntryResolution::None),
@@ -131,7 +131,15 @@ pub(super) fn lower_service_entry(entry: &object::ServiceEntry, values: &mut Val
     let ports = spec.ports.iter().enumerate();
     let ports = ports.filter_map(|(at, port)| lower_port(port, &format!("spec.ports[{at}]"), values)).collect();
     let addresses = values.parse_ranges("spec.addresses", &spec.addresses);
+    // istiod ignores the status unless it would allocate addresses itself (`ShouldV2AutoAllocateIP`).
+    let label = metadata.labels.get("networking.istio.io/enable-autoallocate-ip");
+    let is_allocating = spec.addresses.is_empty()
+        && !matches!(&*spec.resolution, "" | "NONE")
+        && label.is_none_or(|enabled| !enabled.eq_ignore_ascii_case("false"));
+    let allocated =
+        status.addresses.iter().filter_map(|address| Some((to_name(&address.host), address.value.parse().ok()?)));
     facts::ServiceEntry {
+        allocated: is_allocating.then(|| allocated.collect()),
         key: to_object_key(metadata),
         created: values.parse_creation_time(metadata),
         hosts: to_names(&spec.hosts),

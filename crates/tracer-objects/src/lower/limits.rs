@@ -1,7 +1,7 @@
 //! Lowers timeouts, limits and the ends of containers. These values explain failed requests, but the simulation of a
 //! call does not use them. So an unreadable one counts as unset, and is not listed as unread.
 
-use super::values::{parse_time, to_name};
+use super::values::{parse_go_bool, parse_time, to_name};
 use crate::object::{self, Container, ContainerStatus, ContainerTermination, PodSpec, ProxyConfig};
 use std::fmt::Display;
 use std::sync::Arc;
@@ -39,6 +39,7 @@ pub(super) fn lower_proxy_config(config: &ProxyConfig) -> ProxySettings {
         drain: parse_duration(drain_duration),
         termination_drain: parse_duration(termination_drain_duration),
         idle_timeout: parse_duration(&proxy_metadata.idle_timeout),
+        captures_dns: parse_go_bool(&proxy_metadata.dns_capture),
     }
 }
 

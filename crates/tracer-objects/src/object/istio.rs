@@ -66,6 +66,14 @@ api_structs! {
     ServiceEntry {
         metadata: Metadata,
         spec: ServiceEntrySpec,
+        status: ServiceEntryStatus,
+    }
+    ServiceEntryStatus {
+        addresses: Vec<AllocatedAddress>,
+    }
+    AllocatedAddress {
+        host: String,
+        value: String,
     }
     ServiceEntrySpec {
         hosts: Vec<String>,

@@ -33,18 +33,22 @@ api_structs! {
     ProxyMetadata {
         #[serde(rename = "ISTIO_META_IDLE_TIMEOUT")]
         idle_timeout: String,
+        #[serde(rename = "ISTIO_META_DNS_CAPTURE")]
+        dns_capture: String,
     }
 }
 
 impl ProxyConfig {
     pub const ANNOTATION: &str = "proxy.istio.io/config";
+    /// A part of the name of each setting that is read.
+    const KEYWORDS: [&str; 3] = ["rainDuration", "IDLE_TIMEOUT", "DNS_CAPTURE"];
     /// The size of the largest annotation that is parsed, in bytes.
     const MAX_ANNOTATION: usize = 16 << 10;
 
     /// Parses the YAML text of the annotation. Returns `None` if the text is invalid or has none of the settings.
     fn from_annotation(text: &str) -> Option<Self> {
         // Most annotations have other settings only. The search is much faster than the YAML parser.
-        if text.len() > Self::MAX_ANNOTATION || !(text.contains("rainDuration") || text.contains("IDLE_TIMEOUT")) {
+        if text.len() > Self::MAX_ANNOTATION || !Self::KEYWORDS.iter().any(|word| text.contains(word)) {
             return None;
         }
         let guard = InputGuard::new(InputLimits { text: 32, field: 1 << 10 });

@@ -64,7 +64,12 @@ fn reads_how_a_pod_and_its_containers_end() {
     let exits: Vec<_> = pod.exits().iter().map(|exit| (exit.is_proxy(), exit.code, exit.is_oom_killed())).collect();
     assert_eq!((pod.is_terminating(), exits), (true, vec![(false, 137, true), (true, 0, false)]));
     assert_eq!(pod.template.shutdown, ShutdownSettings { has_pre_stop: true, grace: seconds(0), native_sidecar: true });
-    let proxy = ProxySettings { drain: None, termination_drain: Some(seconds(60)), idle_timeout: Some(seconds(7)) };
+    let proxy = ProxySettings {
+        drain: None,
+        termination_drain: Some(seconds(60)),
+        idle_timeout: Some(seconds(7)),
+        ..ProxySettings::default()
+    };
     assert_eq!(pod.template.proxy, proxy);
     assert!(!tape.contains("secret"), "{tape}");
 }

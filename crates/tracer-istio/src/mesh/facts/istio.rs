@@ -65,6 +65,9 @@ pub struct ServiceEntry {
     pub created: Timestamp,
     pub hosts: Vec<Name>,
     pub addresses: Vec<IpNet>,
+    /// `status.addresses`: the addresses that istiod has allocated, each with its host. `None` if istiod allocates none
+    /// for this ServiceEntry.
+    pub allocated: Option<Vec<(Name, IpAddr)>>,
     pub ports: Vec<IstioPort>,
     pub resolution: ServiceEntryResolution,
     pub location: ServiceEntryLocation,

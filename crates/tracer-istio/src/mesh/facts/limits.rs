@@ -30,6 +30,8 @@ pub struct ProxySettings {
     pub termination_drain: Option<Duration>,
     /// `proxyMetadata.ISTIO_META_IDLE_TIMEOUT`. Zero turns the timeout off.
     pub idle_timeout: Option<Duration>,
+    /// `proxyMetadata.ISTIO_META_DNS_CAPTURE`
+    pub captures_dns: Option<bool>,
 }
 
 /// The limits that the mesh configuration sets for all proxies.
@@ -68,6 +70,7 @@ impl ProxySettings {
             drain: self.drain.or(fallback.drain),
             termination_drain: self.termination_drain.or(fallback.termination_drain),
             idle_timeout: self.idle_timeout.or(fallback.idle_timeout),
+            captures_dns: self.captures_dns.or(fallback.captures_dns),
         }
     }
 }

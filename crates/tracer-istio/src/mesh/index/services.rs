@@ -245,7 +245,7 @@ fn tcp_node_ports(service: &RegistryService) -> impl Iterator<Item = (u16, &Regi
 }
 
 fn service_ips(service: &RegistryService) -> impl Iterator<Item = IpAddr> {
-    service.addresses.iter().filter(|net| is_single_address(net)).map(IpNet::addr)
+    service.addresses.iter().chain(service.allocated_addresses()).filter(|net| is_single_address(net)).map(IpNet::addr)
 }
 
 fn endpoint_ips(service: &RegistryService) -> impl Iterator<Item = IpAddr> {

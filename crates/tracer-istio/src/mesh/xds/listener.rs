@@ -138,7 +138,7 @@ fn find_candidates<'a>(
     let imports = EgressImports::new(*scope, egress);
     let candidate = |service: &'a Arc<RegistryService>, port: &'a RegistryPort| -> Option<ListenerCandidate<'a>> {
         let protocol = egress.port().map_or(port.protocol, |own| Protocol::parse(&own.protocol));
-        let (service_bind, cidr) = find_bind(service, port, protocol, egress, to)?;
+        let (service_bind, cidr) = find_bind(scope, service, port, protocol, egress, to)?;
         if has_chain_per_endpoint(scope, egress, service, port) {
             return None;
         }
@@ -260,6 +260,7 @@ fn is_exclusive(protocol: Protocol) -> bool {
 /// one that contains `to`, or else the first range. The listener also accepts connections to addresses outside the
 /// range, but the ServiceEntry's filter chain does not match such connections.
 fn find_bind(
+    scope: &ProxyScope<'_>,
     service: &RegistryService,
     port: &RegistryPort,
     protocol: Protocol,
@@ -276,13 +277,14 @@ fn find_bind(
             if egress.port().is_none() && (service.is_headless() || service.has_listener_per_endpoint(port)) {
                 return Some((ListenerBind::Exact, None));
             }
-            if service.addresses.is_empty() {
+            let addresses = scope.addresses_of(service);
+            if addresses.is_empty() {
                 return Some((ListenerBind::Wildcard, None));
             }
-            if service.has_vip(to.ip) {
+            if addresses.contains(&IpNet::from(to.ip)) {
                 return Some((ListenerBind::Exact, None));
             }
-            let mut ranges = service.addresses.iter().filter(|net| !is_single_address(net));
+            let mut ranges = addresses.iter().filter(|net| !is_single_address(net));
             let cidr = ranges.clone().find(|net| net.contains(&to.ip)).or_else(|| ranges.next())?;
             Some((ListenerBind::Wildcard, Some(*cidr)))
         }
@@ -365,7 +367,10 @@ impl<'a> OutboundListener<'a> {
     /// Returns whether the listener or one of its filter chains exists only because the destination is an endpoint of a
     /// Service.
     pub(crate) fn is_at_endpoint(&self) -> bool {
-        self.has_endpoint_chain || self.bind == ListenerBind::Exact && self.first_service.addresses.is_empty()
+        self.has_endpoint_chain
+            || self.bind == ListenerBind::Exact
+                && self.first_service.addresses.is_empty()
+                && self.first_service.allocated_addresses().is_empty()
     }
 
     /// Describes the Service behind the listener. If several Services share the listener, describes one of them,

@@ -133,7 +133,8 @@ impl<'a> RouteConfiguration<'_, 'a> {
             self.choose_service(services.filter(is_eligible))
         };
         if let Some(ip) = parse_ip_host(name) {
-            return self.choose_service(index.services_with_ip(ip).iter().filter(is_eligible));
+            let has_address = |service: &&Arc<RegistryService>| !self.scope.addresses_of(service).is_empty();
+            return self.choose_service(index.services_with_ip(ip).iter().filter(has_address).filter(is_eligible));
         }
         if let Some(virtual_host) = by_hostname(name.strip_suffix('.').unwrap_or(name)) {
             return Some(virtual_host);
