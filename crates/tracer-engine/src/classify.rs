@@ -3,6 +3,7 @@
 
 mod calls;
 mod candidates;
+mod hidden_headers;
 mod late_facts;
 mod predictor;
 mod report;
@@ -220,6 +221,7 @@ impl Classifier {
             Reporter::Destination => calls::from_destination(index, flow, &evidence),
         };
         let outcomes: SmallVec<[_; 2]> = calls.iter().map(|call| self.cache.outcomes(index, call, as_of)).collect();
+        hidden_headers::correct_responder(index, flow, &outcomes, as_of, &mut evidence);
         if flow.root.closed_at().is_some() && !flow.root.has_server_payload() {
             let by_server = evidence.iter().any(|piece| matches!(piece, Evidence::EndedUnanswered { .. }));
             evidence.extend(tunnelled::find_end(index, flow, &outcomes, as_of, by_server).map(Evidence::Tunnelled));

@@ -3,7 +3,7 @@
 
 mod collect;
 
-pub use collect::{CollectContext, arrival_port, awaits_http_answer, collect, has_non_http_answer};
+pub use collect::{CollectContext, arrival_port, awaits_http_answer, collect, has_non_http_answer, nearest_proxy};
 
 use crate::flow::{ProxyLookalike, TunnelledEnd};
 use crate::record::{EvidenceKind, EvidenceLine, LegKind};
@@ -163,6 +163,27 @@ pub enum Responder {
     Application,
     /// The head of the response was cut off, or only an interim response such as `100 Continue` was seen.
     Unknown,
+    /// The nearest proxy that reads HTTP, or a component behind it. The proxy hides the headers that show which.
+    Undisclosed(NearestProxy),
+}
+
+/// The first proxy that can have read a request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum NearestProxy {
+    Source,
+    AfterZtunnel,
+    Destination,
+}
+
+impl NearestProxy {
+    /// Returns the responder if this proxy wrote the response.
+    pub fn responder(self) -> Responder {
+        match self {
+            Self::Source => Responder::SourceProxy,
+            Self::AfterZtunnel => Responder::ProxyAfterZtunnel,
+            Self::Destination => Responder::DestinationProxy,
+        }
+    }
 }
 
 /// The first payload from the destination's proxy to the application.
@@ -388,6 +409,7 @@ fn describe_response(from: Responder, head: HttpResponse) -> Cow<'static, str> {
         Responder::DestinationProxy => "from the destination's proxy",
         Responder::Application => "from the application",
         Responder::Unknown => "from an unknown component",
+        Responder::Undisclosed(_) => "through a proxy that hides who wrote it",
     };
     let body = describe_body(head.body);
     format!("HTTP {} {sender}{body}", head.status).into()

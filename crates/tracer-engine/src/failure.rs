@@ -28,7 +28,7 @@ use first_request::FirstRequests;
 use groups::GroupTable;
 use sign::{Sighting, Sign};
 use std::time::Duration;
-use tracer_istio::mesh::facts::Delta;
+use tracer_istio::mesh::facts::{Delta, Fact};
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::Ktime;
 use tracer_istio::timeline::Timeline;
@@ -48,12 +48,20 @@ pub(crate) struct FailureTracker {
     groups: GroupTable,
     first_requests: FirstRequests,
     swept: Ktime,
+    /// Whether the facts have had a proxy that hides the header `server`.
+    may_hide_server: bool,
 }
 
 impl FailureTracker {
     /// Notes a change of the facts. Call this before the index applies it.
     pub(crate) fn note_facts(&mut self, index: &Index, at: Ktime, delta: &Delta) {
         self.timeline.record(index, at, delta);
+        let settings = match delta.fact() {
+            Some(Fact::Pod(pod)) => pod.template.proxy,
+            Some(Fact::MeshConfig(config_map)) => config_map.config.limits.proxy,
+            _ => return,
+        };
+        self.may_hide_server |= settings.hides_server == Some(true);
     }
 
     pub(crate) fn note_drop(&mut self, flows: &FlowTable, dropped: &DroppedSegment) {
@@ -84,7 +92,7 @@ impl FailureTracker {
             SocketChange::ConnectFailed { .. } if view.role == SocketRole::Local => self.clues.is_local_retry(event),
             _ => false,
         };
-        let Some(mut seen) = Sighting::of(event, view).filter(|_| !is_counted) else { return };
+        let Some(mut seen) = Sighting::of(event, view, self.may_hide_server).filter(|_| !is_counted) else { return };
         if view.role == SocketRole::Capture && seen.sign != Sign::StateLost {
             return;
         }

@@ -123,10 +123,19 @@ impl DeviationHints {
         hints.app_tls = app_tls(evidence);
         hints.destination_answered = evidence.iter().any(is_destination_answer);
         hints.may_be_unreached = evidence.iter().any(|piece| match piece {
-            Evidence::Response { from, head } => from.is_proxy() && head.status == 503,
+            Evidence::Response { from, head } => {
+                (from.is_proxy() || matches!(from, Responder::Undisclosed(_))) && head.status == 503
+            }
             piece => matches!(piece, Evidence::EndedUnanswered { .. }),
         });
-        for piece in evidence {
+        // If a response has two possible writers, it suggests the deviations of both.
+        let as_written_by_proxy = evidence.iter().find_map(|piece| match *piece {
+            Evidence::Response { from: Responder::Undisclosed(proxy), head } => {
+                Some(Evidence::Response { from: proxy.responder(), head })
+            }
+            _ => None,
+        });
+        for piece in evidence.iter().chain(&as_written_by_proxy) {
             match piece {
                 Evidence::LocalRefused | Evidence::Tunnelled(TunnelledEnd::Refused) => hints.not_listening = true,
                 Evidence::LocalFailed(LocalFailure { error, to, has_waited, drop_reason }) => {

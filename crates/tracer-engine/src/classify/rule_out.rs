@@ -4,7 +4,7 @@
 use super::candidates::{
     CandidateOutcome, Deviation, can_lead_to, is_invalid_request_status, may_refuse_token, sends_mesh_tls,
 };
-use crate::evidence::{Evidence, HopSecurity, LocalPayload, Responder};
+use crate::evidence::{Evidence, HopSecurity, LocalPayload, NearestProxy, Responder};
 use crate::flow::TunnelledEnd;
 use crate::socket::{HttpResponse, ResponseBody};
 use std::net::IpAddr;
@@ -142,6 +142,9 @@ fn by_hop_answer(tls: bool, candidate: &CandidateOutcome<'_>) -> bool {
 /// Rules out candidates by an HTTP response and the component that wrote it.
 fn by_response(from: Responder, head: HttpResponse, candidate: &CandidateOutcome<'_>) -> bool {
     let path = &candidate.outcome.path;
+    if let Responder::Undisclosed(proxy) = from {
+        return by_undisclosed_response(proxy, head, candidate);
+    }
     if candidate.outcome.reason == Reason::ToGateway {
         return by_gateway_response(head, candidate);
     }
@@ -202,8 +205,24 @@ fn by_response(from: Responder, head: HttpResponse, candidate: &CandidateOutcome
         // The responder is unknown if the probes read only a part of the headers. With `TokenRefused`, the sidecar
         // writes a 401 that is short enough for the probes to read completely. So an unknown responder rules out
         // `TokenRefused`.
-        Responder::Unknown => candidate.deviation == Deviation::TokenRefused,
+        Responder::Unknown | Responder::Undisclosed(_) => candidate.deviation == Deviation::TokenRefused,
     }
+}
+
+/// Rules out candidates that fit neither a response of the proxy nor one that it forwarded.
+fn by_undisclosed_response(proxy: NearestProxy, head: HttpResponse, candidate: &CandidateOutcome<'_>) -> bool {
+    let path = &candidate.outcome.path;
+    // A proxy's own 5xx has one of Envoy's phrases, unless its configuration prescribes the response.
+    let lacks_phrase = head.body == Some(ResponseBody::Other) || head.empty_body == Some(true);
+    let may_be_own = path.proxy_answers.is_some() || head.status < 500 || !lacks_phrase;
+    // Only an Envoy writes these phrases, so they are forwarded only if a second Envoy is on the path.
+    let is_error_phrase = matches!(
+        head.body,
+        Some(ResponseBody::NoHealthyUpstream | ResponseBody::DnsFailure | ResponseBody::UpstreamConnectError)
+    );
+    let may_be_forwarded = !(is_error_phrase && path.http_chain && !path.reaches_envoy());
+    (!may_be_own || by_response(proxy.responder(), head, candidate))
+        && (!may_be_forwarded || by_response(Responder::Upstream, head, candidate))
 }
 
 /// Rules out candidates by the body of a waypoint's own response. A waypoint answers 503 in two cases: it has no

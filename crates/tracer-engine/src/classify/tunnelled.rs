@@ -4,7 +4,7 @@
 
 use super::calls::UNDECLARED_PORT;
 use super::candidates::Candidates;
-use crate::evidence::{Evidence, EvidenceList, Responder};
+use crate::evidence::{Evidence, EvidenceList, NearestProxy, Responder};
 use crate::flow::{FlowView, TunnelledEnd};
 use crate::socket::ResponseBody;
 use smallvec::{SmallVec, smallvec};
@@ -79,9 +79,10 @@ fn tunnel_clients(outcome: &Outcome, client: IpAddr) -> SmallVec<[IpAddr; 2]> {
 /// application may have refused the connection, or a policy of the destination may have denied it.
 pub(super) fn is_failure_behind_waypoint(evidence: &EvidenceList<'_>, outcomes: &[Arc<[Outcome]>]) -> bool {
     let is_connect_error = |piece: &Evidence<'_>| match piece {
-        Evidence::Response { from: Responder::ProxyAfterZtunnel, head } => {
-            head.status == 503 && head.body != Some(ResponseBody::NoHealthyUpstream)
-        }
+        Evidence::Response {
+            from: Responder::ProxyAfterZtunnel | Responder::Undisclosed(NearestProxy::AfterZtunnel),
+            head,
+        } => head.status == 503 && head.body != Some(ResponseBody::NoHealthyUpstream),
         _ => false,
     };
     let mut outcomes = outcomes.iter().flat_map(|outcomes| outcomes.iter());

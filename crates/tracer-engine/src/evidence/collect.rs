@@ -1,7 +1,7 @@
 //! Collects the evidence from the legs of a flow. The absence of an event counts as evidence only if no events were
 //! lost.
 
-use super::{Evidence, EvidenceList, HopSecurity, LocalFailure, LocalPayload, NO_SOCKET, Responder};
+use super::{Evidence, EvidenceList, HopSecurity, LocalFailure, LocalPayload, NO_SOCKET, NearestProxy, Responder};
 use crate::flow::{FirstBytes, FlowView, Leg, LegSocket, Side, SocketRole, TunnelledEnd};
 use crate::record::LegKind;
 use crate::socket::{ConnectError, FinSender, HttpResponse, Payload, Reset, ResponseBody};
@@ -269,16 +269,22 @@ fn may_answer_http(leg: &Leg) -> bool {
 }
 
 fn responder(flow: &FlowView<'_>, head: HttpResponse) -> Responder {
-    match (flow.is_captured(), head.upstream_service_time) {
-        (_, Some(true)) => Responder::Upstream,
+    match head.upstream_service_time {
+        Some(true) => Responder::Upstream,
         // Envoy adds the header `x-envoy-upstream-service-time` to the responses that it forwards. If this header is
         // missing, but the header `server` names Envoy (`head.envoy`), a proxy wrote the response itself. Envoy sets
         // `server` only if it handles the connection as HTTP.
-        (true, Some(false)) if head.envoy && is_captured_by_ztunnel(flow) => Responder::ProxyAfterZtunnel,
-        (true, Some(false)) if head.envoy => Responder::SourceProxy,
-        (false, Some(false)) if head.envoy => Responder::DestinationProxy,
-        (_, Some(false)) => Responder::Application,
-        (_, None) => Responder::Unknown,
+        Some(false) if head.envoy => nearest_proxy(flow).responder(),
+        Some(false) => Responder::Application,
+        None => Responder::Unknown,
+    }
+}
+
+pub fn nearest_proxy(flow: &FlowView<'_>) -> NearestProxy {
+    match flow.is_captured() {
+        true if is_captured_by_ztunnel(flow) => NearestProxy::AfterZtunnel,
+        true => NearestProxy::Source,
+        false => NearestProxy::Destination,
     }
 }
 

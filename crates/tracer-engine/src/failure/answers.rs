@@ -12,18 +12,24 @@ use crate::socket::{HttpResponse, ResponseBody};
 use std::time::Duration;
 use tracer_istio::limits::{self, Setting};
 use tracer_istio::mesh::facts::Enrolment;
+use tracer_istio::proxy_headers::HiddenHeaders;
 use tracer_istio::verdict::{Cause, Reason};
 use tracer_istio::walk::outcome::{Caveat, Component, Outcome};
 
 /// Explains a response. Returns `None` for an application's own 4xx.
 pub(super) fn explain(case: &Case<'_>, head: HttpResponse) -> Option<Finding> {
+    let (head, is_undisclosed) = correct_hidden_headers(case, head);
     let is_same = |kind| matches!(kind, ClueKind::AppAnswered { status, body } if status == head.status && (body == head.body || body.is_none() || head.body.is_none()));
     // The client's own proxy marks the answers that it forwards. Without the mark, the application's answer at the same
     // time was to another request.
     let is_unmarked = case.is_by_sidecar() && head.envoy && head.upstream_service_time == Some(false);
     let has_http_chain = case.outcomes.iter().any(|outcome| outcome.path.http_chain);
     let from_app = case.find(LegKind::Local, is_same).filter(|_| !(is_unmarked && has_http_chain));
-    let writer = if from_app.is_some() { Some(Component::Application) } else { writer(case, head) };
+    let writer = match from_app {
+        Some(_) => Some(Component::Application),
+        None if is_undisclosed => undisclosed_writer(case, head),
+        None => writer(case, head),
+    };
     if writer == Some(Component::Application) {
         return (head.status >= 500).then(|| app_error(case, from_app));
     }
@@ -47,6 +53,47 @@ pub(super) fn explain(case: &Case<'_>, head: HttpResponse) -> Option<Finding> {
         Some(ResponseBody::Other) | None => other(case, head, writer),
     };
     Some(Finding { written_by: writer, response_flag: flag, ended_at: finding.ended_at.or(writer), ..finding })
+}
+
+/// Returns the response without the conclusions that hidden headers would suggest. Also returns whether the writer is
+/// undisclosed: the nearest proxy may have written or forwarded the response.
+fn correct_hidden_headers(case: &Case<'_>, head: HttpResponse) -> (HttpResponse, bool) {
+    if head.upstream_service_time == Some(true) || case.seen.vantage == Vantage::Local {
+        return (head, false);
+    }
+    let index = case.known.index;
+    let hidden = match case.called_pod.filter(|_| case.outcomes.is_empty()) {
+        Some(pod) => HiddenHeaders::of_pod(index, pod),
+        None => HiddenHeaders::of_call(index, case.client.map(AsRef::as_ref), &case.outcomes, case.seen.at),
+    };
+    let is_read_by_sidecar = case.is_by_sidecar() && case.outcomes.iter().all(|outcome| outcome.path.http_chain);
+    let lacks_server = !head.envoy && head.upstream_service_time == Some(false);
+    match hidden {
+        HiddenHeaders { server: true, service_time: false } if is_read_by_sidecar => {
+            (HttpResponse { envoy: true, ..head }, false)
+        }
+        // A sidecar that reads HTTP always names itself, unless something hides the header.
+        _ if lacks_server && (hidden.server || is_read_by_sidecar) || head.envoy && hidden.service_time => {
+            (HttpResponse { upstream_service_time: None, ..head }, true)
+        }
+        _ => (head, false),
+    }
+}
+
+/// Returns the writer of a response whose headers do not show it. A proxy's own answer can lack a phrase, such as the
+/// 404 for a request without a route.
+fn undisclosed_writer(case: &Case<'_>, head: HttpResponse) -> Option<Component> {
+    let answering = case.outcomes.iter().find(|outcome| outcome.path.proxy_answers == Some(head.status));
+    let is_certain = || case.outcomes.iter().all(|outcome| outcome.path.proxy_answers == Some(head.status));
+    let lacks_phrase = head.body.is_none_or(|body| !body.is_phrase());
+    match answering {
+        Some(outcome) if is_certain() => {
+            Some(if outcome.path.by_waypoint { Component::Waypoint } else { Component::SourceProxy })
+        }
+        Some(_) if lacks_phrase && head.body.is_none() => None,
+        _ if head.empty_body == Some(true) && matches!(head.status, 502 | 503) => None,
+        _ => writer(case, head),
+    }
 }
 
 /// Returns the component that wrote a response, if the response and the simulated path show it.

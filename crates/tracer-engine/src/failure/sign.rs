@@ -187,13 +187,14 @@ pub(super) fn failed_handshake(close: &Close, side: Side) -> Option<Side> {
 }
 
 impl Sighting {
-    /// Returns the sign that this event shows, if it shows one.
-    pub(super) fn of(event: &SocketEvent, view: &SocketView) -> Option<Self> {
+    /// Returns the sign that this event shows, if it shows one. `may_hide_server` is set if some proxy hides the header
+    /// `server`.
+    pub(super) fn of(event: &SocketEvent, view: &SocketView, may_hide_server: bool) -> Option<Self> {
         let is_local = view.role == SocketRole::Local && !view.is_primary && event.socket.owner.mark != ZTUNNEL_MARK;
         let speaks_for_client = view.is_primary || is_local;
         let new = |sign| Self::new(event, view, sign);
         match &event.change {
-            SocketChange::Answered(answer) if speaks_for_client => Self::of_answer(answer, view, new),
+            SocketChange::Answered(answer) if speaks_for_client => Self::of_answer(answer, view, may_hide_server, new),
             SocketChange::Stalled(stall) if !is_inbound_passthrough(event.socket.local.ip) => {
                 let is_lost = stall.dialogue.is_some_and(|dialogue| dialogue.ports_changed);
                 let seen = new(if is_lost { Sign::StateLost } else { Sign::Hung }).with_wire_port(stall.dialogue);
@@ -243,12 +244,18 @@ impl Sighting {
         }
     }
 
-    fn of_answer(answer: &Answer, view: &SocketView, new: impl Fn(Sign) -> Self) -> Option<Self> {
+    fn of_answer(
+        answer: &Answer,
+        view: &SocketView,
+        may_hide_server: bool,
+        new: impl Fn(Sign) -> Self,
+    ) -> Option<Self> {
         let error =
             answer.error.filter(|_| (answer.direction == Direction::Received) == (view.side == Side::Client))?;
         let count = match error {
             AnswerError::Response { head, .. } => {
-                let may_be_by_proxy = head.envoy && head.upstream_service_time == Some(false);
+                let may_be_envoy = head.envoy || may_hide_server && view.is_primary;
+                let may_be_by_proxy = may_be_envoy && head.upstream_service_time == Some(false);
                 u64::from(head.status >= 500 || may_be_by_proxy || head.body.is_some_and(ResponseBody::is_phrase))
             }
             // UNKNOWN, INTERNAL, UNAVAILABLE and DATA_LOSS. The other statuses blame the call, like a 4xx.

@@ -34,12 +34,16 @@ pub(super) fn lower_pool(object::ConnectionPool { tcp, http }: &object::Connecti
 }
 
 pub(super) fn lower_proxy_config(config: &ProxyConfig) -> ProxySettings {
-    let ProxyConfig { drain_duration, termination_drain_duration, proxy_metadata } = config;
+    let ProxyConfig { drain_duration, termination_drain_duration, proxy_metadata, proxy_headers } = config;
+    let is_unrecognizable =
+        |server: &object::HeaderSetting| server.disabled || !matches!(&*server.value, "" | "envoy" | "istio-envoy");
     ProxySettings {
         drain: parse_duration(drain_duration),
         termination_drain: parse_duration(termination_drain_duration),
         idle_timeout: parse_duration(&proxy_metadata.idle_timeout),
         captures_dns: parse_go_bool(&proxy_metadata.dns_capture),
+        hides_server: proxy_headers.server.as_ref().map(is_unrecognizable),
+        hides_service_time: proxy_headers.envoy_debug_headers.as_ref().map(|headers| headers.disabled),
     }
 }
 

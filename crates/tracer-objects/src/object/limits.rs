@@ -29,6 +29,15 @@ api_structs! {
         drain_duration: String,
         termination_drain_duration: String,
         proxy_metadata: ProxyMetadata,
+        proxy_headers: ProxyHeaders,
+    }
+    ProxyHeaders {
+        server: Option<HeaderSetting>,
+        envoy_debug_headers: Option<HeaderSetting>,
+    }
+    HeaderSetting {
+        disabled: bool,
+        value: String,
     }
     ProxyMetadata {
         #[serde(rename = "ISTIO_META_IDLE_TIMEOUT")]
@@ -41,7 +50,7 @@ api_structs! {
 impl ProxyConfig {
     pub const ANNOTATION: &str = "proxy.istio.io/config";
     /// A part of the name of each setting that is read.
-    const KEYWORDS: [&str; 3] = ["rainDuration", "IDLE_TIMEOUT", "DNS_CAPTURE"];
+    const KEYWORDS: [&str; 4] = ["rainDuration", "IDLE_TIMEOUT", "DNS_CAPTURE", "proxyHeaders"];
     /// The size of the largest annotation that is parsed, in bytes.
     const MAX_ANNOTATION: usize = 16 << 10;
 

@@ -32,6 +32,10 @@ pub struct ProxySettings {
     pub idle_timeout: Option<Duration>,
     /// `proxyMetadata.ISTIO_META_DNS_CAPTURE`
     pub captures_dns: Option<bool>,
+    /// Whether `proxyHeaders.server` removes the header `server`, or gives it a value other than Envoy's.
+    pub hides_server: Option<bool>,
+    /// Whether `proxyHeaders.envoyDebugHeaders` removes `x-envoy-upstream-service-time`.
+    pub hides_service_time: Option<bool>,
 }
 
 /// The limits that the mesh configuration sets for all proxies.
@@ -71,6 +75,8 @@ impl ProxySettings {
             termination_drain: self.termination_drain.or(fallback.termination_drain),
             idle_timeout: self.idle_timeout.or(fallback.idle_timeout),
             captures_dns: self.captures_dns.or(fallback.captures_dns),
+            hides_server: self.hides_server.or(fallback.hides_server),
+            hides_service_time: self.hides_service_time.or(fallback.hides_service_time),
         }
     }
 }
