@@ -224,6 +224,15 @@ const FULL_BUFFER: VerdictText = text(
     "Check why the application does not read (a CPU limit, a blocked thread); raise `net.ipv4.tcp_rmem` only if it does read.",
 );
 
+const TC_PROGRAM: VerdictText = text(
+    "A program or filter at tc dropped packets of this connection. Cilium, Calico's eBPF mode and the network policy agent of EKS enforce NetworkPolicies there.",
+    "Allow this port in the NetworkPolicies that select the destination (or the source, for egress); if there are none, check the network plugin's own policies, and `bpftool net` on the node.",
+);
+const OPEN_VSWITCH: VerdictText = text(
+    "A flow of Open vSwitch dropped packets of this connection. OVN-Kubernetes and Antrea enforce NetworkPolicies there.",
+    "Allow this port in the NetworkPolicies that select the destination (or the source, for egress); if there are none, check the network plugin's own policies and egress firewalls.",
+);
+
 /// Texts for the kernel's drop reasons, by their names in `enum skb_drop_reason`.
 const DROP_REASON_TEXTS: &[(&str, VerdictText)] = &[
     (
@@ -240,6 +249,11 @@ const DROP_REASON_TEXTS: &[(&str, VerdictText)] = &[
             "Check why the application does not accept (a blocked thread, a CPU limit); then raise its listen backlog and `net.core.somaxconn`, or add replicas.",
         ),
     ),
+    ("TC_INGRESS", TC_PROGRAM),
+    ("TC_EGRESS", TC_PROGRAM),
+    ("OVS_DROP_LAST_ACTION", OPEN_VSWITCH),
+    ("OVS_DROP_EXPLICIT", OPEN_VSWITCH),
+    ("OVS_DROP_EXPLICIT_WITH_ERROR", OPEN_VSWITCH),
     ("IP_OUTNOROUTES", NO_ROUTE),
     ("IP_INNOROUTES", NO_ROUTE),
     ("IP_RPFILTER", NO_ROUTE),
@@ -250,6 +264,13 @@ const DROP_REASON_TEXTS: &[(&str, VerdictText)] = &[
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn names_network_policies_for_drops_at_tc_and_in_open_vswitch() {
+        for reason in ["TC_INGRESS", "TC_EGRESS", "OVS_DROP_LAST_ACTION", "OVS_DROP_EXPLICIT"] {
+            assert!(drop_reason_text(reason).remedy.starts_with("Allow this port in the NetworkPolicies"), "{reason}");
+        }
+    }
 
     #[test]
     fn has_one_text_per_reason_and_no_duplicates() {
