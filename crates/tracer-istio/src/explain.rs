@@ -9,7 +9,7 @@ use crate::net::{Endpoint, Ktime, Name};
 use crate::party::Party;
 use crate::party::{called_party, chosen_service};
 use crate::predict::{predict_from, predicted_end};
-use crate::verdict::{Causes, Reason, Security, Verdict};
+use crate::verdict::{Basis, CandidateReason, Causes, Class, Reason, Security, Verdict};
 use crate::walk;
 use crate::walk::outcome::{
     Call, CallSource, Caveat, ClientBytes, Component, EnvoyCluster, Hop, HopBytes, HopTarget, MaybeKnown, Outcome, Step,
@@ -81,7 +81,7 @@ const MAX_CONDITIONS: usize = 8;
 pub fn explain(index: &Index, call: &Call, as_of: Ktime) -> Result<Explanation, ExplainError> {
     let from = find_caller(index, &call.from, as_of)?;
     let outcomes = walk::explain(index, call, as_of);
-    let verdict = predict_from(index, call, as_of, &outcomes);
+    let verdict = doubt_rejection(index, predict_from(index, call, as_of, &outcomes), &outcomes);
     let mut caveats = find_fact_caveats(index, call, as_of);
     let (steps, possible_outcomes) = merge_outcomes(index, &verdict, &[(call, &outcomes)], as_of, &mut caveats);
     Ok(Explanation {
@@ -99,6 +99,25 @@ pub fn explain(index: &Index, call: &Call, as_of: Ktime) -> Result<Explanation, 
         outcomes: possible_outcomes,
         caveats,
     })
+}
+
+/// Makes a predicted rejection one possibility, if something that is not simulated can prevent it.
+fn doubt_rejection(index: &Index, verdict: Verdict, outcomes: &[Outcome]) -> Verdict {
+    let mut caveats = outcomes.iter().flat_map(|outcome| &outcome.caveats);
+    let is_doubtful = index.is_remote_cluster() || caveats.any(|caveat| matches!(caveat, Caveat::Unsimulated(_)));
+    if verdict.class != Class::Rejected || !is_doubtful {
+        return verdict;
+    }
+    let rejection = verdict.reason.map(|reason| CandidateReason { reason, cause: verdict.cause() });
+    Verdict {
+        class: Class::Undetermined,
+        reason: None,
+        causes: Causes::new(),
+        kernel: None,
+        security: Security::Unknown,
+        basis: Basis::Predicted,
+        candidates: verdict.candidates.into_iter().chain(rejection).collect(),
+    }
 }
 
 /// Returns the caveats for an observed call, according to the current facts. `reason` is the reason in its record.
@@ -289,7 +308,7 @@ fn known_mode(index: &Index, pod: &Pod, port: u16) -> Option<MtlsMode> {
 
 /// Returns a caveat for each missing fact on which the answer depends.
 pub fn find_fact_caveats(index: &Index, call: &Call, as_of: Ktime) -> Vec<Caveat> {
-    let mut caveats: Vec<_> = index.mesh_config_gaps().into_iter().map(Caveat::Missing).collect();
+    let mut caveats: Vec<_> = index.mesh_doubts().into_iter().map(Caveat::Missing).collect();
     let source = match &call.from {
         CallSource::Pod(key) => index.pod(key),
         CallSource::Ip(ip) => index.pod_at(ip.to_canonical(), as_of),

@@ -38,6 +38,7 @@ mod destination;
 mod access;
 mod causes;
 mod caveats;
+mod unsimulated;
 
 use crate::mesh::index::Index;
 use crate::net::Ktime;

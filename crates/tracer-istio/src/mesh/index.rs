@@ -7,6 +7,7 @@
 //! reports. Most of them are in `changes.rs`.
 
 mod changes;
+mod doubts;
 mod endpoints;
 mod interner;
 mod maps;

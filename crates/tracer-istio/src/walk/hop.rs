@@ -7,7 +7,7 @@ use super::destination::{self, ArrivalDecision, PayloadKind};
 use super::outcome::{
     ArrivalEnd, Component, DestinationArrival, ExpectedPath, Hop, HopBytes, HopTarget, Outcome, Outcomes,
 };
-use super::{causes, caveats};
+use super::{causes, caveats, unsimulated};
 use crate::mesh::facts::{Enrolment, Pod};
 use crate::mesh::index::{AddressOwner, ServiceEndpoint, TlsModeLabel};
 use crate::mesh::peer_authentication::{EffectiveMtlsMode, mode_name};
@@ -86,6 +86,7 @@ pub(super) fn end_at_source<'a, T: Trace>(
     caveats::add_caveats(context, &mut path, std::iter::empty());
     let extensions = caveats::find_extension_caveats(context, &path, &[], None);
     path.caveats.extend(extensions);
+    unsimulated::add_caveats(context, &mut path, &[], reason);
     caveats::add_unread_caveats(context, &mut path, &[], None);
     let expected = ExpectedPath {
         captured: true,
@@ -352,6 +353,7 @@ fn build_outcome<'a, T: Trace>(
     path.caveats.extend(group.iter().filter_map(|endpoint| endpoint.pod).flat_map(|pod| access.caveats(pod)));
     let extensions = caveats::find_extension_caveats(context, &path, group, decision.as_ref());
     path.caveats.extend(extensions);
+    unsimulated::add_caveats(context, &mut path, group, reason);
     caveats::add_unread_caveats(context, &mut path, group, decision.as_ref());
     let expected = ExpectedPath {
         captured: !matches!(path.decisions.capture, SourceCapture::None(_)),

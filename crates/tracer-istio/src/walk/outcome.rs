@@ -273,6 +273,8 @@ pub enum Caveat {
     /// The answer depends on a value that mesh-tracer cannot read. For some fields, such as an mTLS mode, the
     /// simulation tries every valid value in place of the unreadable one.
     Unread { object: Name, value: UnreadValue },
+    /// A part of the mesh that is not simulated can change the result, even from a rejection to a delivery.
+    Unsimulated(String),
     /// The simulation needed a fact that is missing.
     Missing(String),
     /// A route depends on an unknown part of the request, such as the path or a header. `routes` names the object with
@@ -412,7 +414,7 @@ impl fmt::Display for Caveat {
             Caveat::Unread { object, value } => {
                 write!(f, "{object}: {value}; this answer depends on it")
             }
-            Caveat::Missing(what) => f.write_str(what),
+            Caveat::Missing(what) | Caveat::Unsimulated(what) => f.write_str(what),
             Caveat::UnseenMatch { routes } => {
                 write!(
                     f,

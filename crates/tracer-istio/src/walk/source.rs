@@ -5,7 +5,7 @@ use super::context::{CallContext, ChosenCluster, HostMatch, SourceCapture, Sourc
 use super::first_bytes::{ChosenChain, possible_first_bytes, possible_payload_kinds};
 use super::hop::{self, HopEndpoint, SourceEnd, VisibleTarget};
 use super::outcome::{CallSource, Caveat, ClientBytes, Component, MaybeKnown, Outcomes};
-use super::{ambient, dynamic_dns, gateway};
+use super::{ambient, dynamic_dns, gateway, unsimulated};
 use crate::mesh::capture::{self, CaptureBypass};
 use crate::mesh::extensions::UsedRoutes;
 use crate::mesh::facts::{Enrolment, RouteDestination};
@@ -454,9 +454,11 @@ impl<'a> SourceProxy<'_, 'a> {
                 } else {
                     SourceEnd::closed(Reason::NoHealthyUpstream)
                 };
-                hop::end_at_source(context, path, end, out);
+                hop::end_at_source(context, path.clone(), end, out);
+                unsimulated::add_remote_endpoint(context, &path, 0, out);
             }
             ClusterEndpoints::Balanced(endpoints) => {
+                let earlier = out.len();
                 let (names, addresses): (Vec<_>, Vec<_>) =
                     endpoints.iter().partition(|endpoint| endpoint.is_dns_name());
                 for (target, endpoints) in [(VisibleTarget::Endpoints, addresses), (VisibleTarget::Unknown, names)] {
@@ -469,6 +471,7 @@ impl<'a> SourceProxy<'_, 'a> {
                     let endpoints: Vec<_> = endpoints.into_iter().flat_map(with_choices).collect();
                     hop::end_at_endpoints(context, &path, target, &endpoints, out);
                 }
+                unsimulated::add_remote_endpoint(context, &path, out.len() - earlier, out);
             }
         }
     }

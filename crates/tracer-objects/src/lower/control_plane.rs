@@ -33,6 +33,9 @@ pub(super) fn lower_control_plane(
         created: values.parse_creation_time(&deployment.metadata),
         shared_config: istiod.shared_config_map.as_deref().map(to_name),
         domain: container.and_then(|container| parse_domain(container.domain()?, values)).unwrap_or_default(),
+        // `Kubernetes` is the name of a cluster that was not set up for a mesh of several.
+        may_span_clusters: variable(IstiodContainer::CLUSTER_ID).is_some_and(|id| !matches!(id, "" | "Kubernetes"))
+            || setting(IstiodContainer::EXTERNAL_ISTIOD, false),
         version: container.and_then(|container| image_tag(container.image.as_deref()?)),
         balances_headless: setting(IstiodContainer::BALANCES_HEADLESS, defaults.balances_headless),
         reads_gateway_api: setting(IstiodContainer::READS_GATEWAY_API, defaults.reads_gateway_api),

@@ -69,8 +69,12 @@ impl IstiodContainer {
     pub const SHARES_HEADLESS_LISTENERS: &str = "PILOT_ENABLE_HEADLESS_FILTER_CHAIN_LISTENER";
     pub const REVISION: &str = "REVISION";
     pub const SHARED_MESH_CONFIG: &str = "SHARED_MESH_CONFIG";
+    pub const CLUSTER_ID: &str = "CLUSTER_ID";
+    pub const EXTERNAL_ISTIOD: &str = "EXTERNAL_ISTIOD";
     const DOMAIN_FLAG: &str = "--domain=";
-    const KEPT: [&str; 9] = [
+    const KEPT: [&str; 11] = [
+        Self::CLUSTER_ID,
+        Self::EXTERNAL_ISTIOD,
         Self::REVISION,
         Self::SHARED_MESH_CONFIG,
         Self::BALANCES_HEADLESS,

@@ -133,6 +133,8 @@ pub struct ControlPlane {
     pub shared_config: Option<Name>,
     /// The argument `--domain`.
     pub domain: ClusterDomain,
+    /// Whether `CLUSTER_ID` or `EXTERNAL_ISTIOD` is set as for a mesh of several clusters.
+    pub may_span_clusters: bool,
     /// The image tag as written, such as `1.30.3`.
     pub version: Option<Name>,
     /// `PILOT_ENABLE_EDS_FOR_HEADLESS_SERVICES`: for a headless Service, the client's proxy chooses a pod instead of
@@ -168,6 +170,7 @@ impl ControlPlane {
             revision,
             shared_config: None,
             domain: ClusterDomain::default(),
+            may_span_clusters: false,
             version: None,
             balances_headless: false,
             reads_gateway_api: true,

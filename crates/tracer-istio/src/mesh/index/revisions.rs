@@ -6,8 +6,8 @@
 
 use super::Index;
 use crate::mesh::facts::{
-    ControlPlane, DEFAULT_REVISION, Enrolment, Kind, MeshConfig, MeshConfigMap, MeshSetting, ObjectKey, OutboundPolicy,
-    Pod, Timestamp, USUAL_ISTIO_NAMESPACES, name_for_revision,
+    ControlPlane, DEFAULT_REVISION, Enrolment, MeshConfig, MeshConfigMap, MeshSetting, ObjectKey, OutboundPolicy, Pod,
+    Timestamp, USUAL_ISTIO_NAMESPACES, name_for_revision,
 };
 use crate::mesh::hosts::ClusterDomain;
 use crate::net::Name;
@@ -33,9 +33,9 @@ pub struct Revision {
     pub mesh: MeshConfig,
     /// The ConfigMaps that istiod reads, including missing ones.
     pub(crate) config_maps: Vec<ObjectKey>,
-    has_deployment: bool,
+    pub(super) has_deployment: bool,
     /// A sentence for each of `config_maps` that is missing or unreadable.
-    gaps: Vec<String>,
+    pub(super) gaps: Vec<String>,
 }
 
 /// The objects of the control plane, and the revisions that follow from them.
@@ -51,6 +51,8 @@ pub(super) struct Revisions {
     known: Vec<Revision>,
     /// The position in `known` of each tag's revision.
     tags: BTreeMap<Name, usize>,
+    /// The Service by which the proxies reach an istiod in another cluster.
+    pub(super) remote_istiod: Option<ObjectKey>,
     /// Whether another revision with other settings could be the main one as well.
     is_main_guessed: bool,
     /// Istio's defaults, for a cluster without a known control plane.
@@ -75,6 +77,7 @@ impl Default for Revisions {
             ztunnels: HashMap::default(),
             known: Vec::new(),
             tags: BTreeMap::new(),
+            remote_istiod: None,
             is_main_guessed: false,
             fallback,
         }
@@ -214,17 +217,6 @@ impl Index {
         &self.domain
     }
 
-    /// Returns a sentence for each reason why the mesh configuration is unknown, or known only in part.
-    pub fn mesh_config_gaps(&self) -> Vec<String> {
-        let others = self.revisions.known.iter().skip(1);
-        let gaps = [self.main_revision()].into_iter().chain(others).flat_map(|revision| {
-            let unread = self.unread_of(Kind::ControlPlane, &revision.istiod.key);
-            let unread = unread.map(|unread| format!("a setting of istiod is unknown: {unread}"));
-            revision.gaps.iter().cloned().chain(unread)
-        });
-        gaps.collect()
-    }
-
     /// Updates the revisions after a Service was added, changed or removed.
     pub(super) fn note_service(&mut self, key: &ObjectKey) {
         if key.name.starts_with("istiod") {
@@ -257,6 +249,7 @@ impl Index {
         let position = |name: &Name| known.iter().position(|known| known.istiod.revision == *name);
         let tags = tags.into_iter().filter_map(|(tag, revision)| Some((tag, position(&revision)?))).collect();
         self.revisions.is_main_guessed = is_main_guessed;
+        self.revisions.remote_istiod = self.find_remote_istiod(known.first());
         if self.revisions.known != known || self.revisions.tags != tags {
             (self.revisions.known, self.revisions.tags) = (known, tags);
             self.follow_revisions();
@@ -310,6 +303,18 @@ impl Index {
             shared_config: self.revisions.config_maps.contains_key(&shared).then_some(shared.name),
             ..ControlPlane::with_defaults(revision.clone())
         })
+    }
+
+    /// Returns the Service `istiod` of a remote cluster. It selects no pods, because it leads to another cluster.
+    fn find_remote_istiod(&self, main: Option<&Revision>) -> Option<ObjectKey> {
+        let is_remote = |key: &&ObjectKey| {
+            let is_home = match main {
+                Some(main) => !main.has_deployment && main.istiod.key.namespace == key.namespace,
+                None => USUAL_ISTIO_NAMESPACES.contains(&&*key.namespace),
+            };
+            is_home && self.service(key).is_some_and(|service| service.selector.is_empty())
+        };
+        self.revisions.services.iter().filter(|key| !key.name.starts_with(TAG_SERVICE)).find(is_remote).cloned()
     }
 
     /// Returns the revision of each tag. A tag's Service selects the pods of the revision's istiod.

@@ -1,0 +1,49 @@
+//! The parts of the mesh that the facts do not show: an unknown mesh configuration, and other clusters.
+
+use super::Index;
+use crate::mesh::facts::Kind;
+
+/// The label with the network of a cluster, on istiod's namespace.
+const NETWORK_LABEL: &str = "topology.istio.io/network";
+
+impl Index {
+    /// Returns a sentence for each reason why the mesh configuration is unknown, or known only in part.
+    pub fn mesh_config_gaps(&self) -> Vec<String> {
+        let others = self.revisions().iter().skip(1);
+        let gaps = [self.main_revision()].into_iter().chain(others).flat_map(|revision| {
+            let unread = self.unread_of(Kind::ControlPlane, &revision.istiod.key);
+            let unread = unread.map(|unread| format!("a setting of istiod is unknown: {unread}"));
+            revision.gaps.iter().cloned().chain(unread)
+        });
+        gaps.collect()
+    }
+
+    /// Returns the gaps of [`mesh_config_gaps`](Self::mesh_config_gaps), and the other reasons why any answer may be
+    /// wrong.
+    pub fn mesh_doubts(&self) -> Vec<String> {
+        let mut doubts = self.mesh_config_gaps();
+        doubts.extend(self.revisions.remote_istiod.iter().map(|service| {
+            format!(
+                "istiod runs outside this cluster (Service {service}), so it may apply policies and routes that are not among the facts"
+            )
+        }));
+        doubts
+    }
+
+    /// Returns whether the facts show a control plane. If they do not, they may be only the manifests of an application.
+    pub fn has_control_plane(&self) -> bool {
+        !self.revisions().is_empty() || self.is_remote_cluster()
+    }
+
+    pub(crate) fn is_remote_cluster(&self) -> bool {
+        self.revisions.remote_istiod.is_some()
+    }
+
+    /// Returns whether the control plane is set up for several clusters. Only its Secrets show whether there are any.
+    pub(crate) fn may_span_clusters(&self) -> bool {
+        let istiod = &self.main_revision().istiod;
+        let has_network =
+            || self.namespace(&istiod.key.namespace).is_some_and(|own| own.labels.get(NETWORK_LABEL).is_some());
+        istiod.may_span_clusters || self.is_remote_cluster() || has_network()
+    }
+}

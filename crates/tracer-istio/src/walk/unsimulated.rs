@@ -1,0 +1,103 @@
+//! The parts of a mesh that the simulation knows of, but does not follow, such as other clusters. A rejection that one
+//! of them can prevent gets a [`Caveat::Unsimulated`].
+
+use super::context::{CallContext, SourceCapture, SourcePath, Trace};
+use super::hop::{self, HopEndpoint, VisibleTarget};
+use super::outcome::{CallSource, Caveat, Component, Outcome, Outcomes};
+use crate::mesh::facts::Pod;
+use crate::mesh::index::AddressOwner;
+use crate::mesh::registry::{RegistryService, ServiceRegistry};
+use crate::mesh::xds::client_tls::HopEncryption;
+use crate::verdict::{Class, Reason, Security};
+
+/// Adds the caveats of a path that ends with `reason` at one of `endpoints`.
+pub(super) fn add_caveats<'a, T: Trace>(
+    context: &CallContext<'a>,
+    path: &mut SourcePath<'a, T>,
+    endpoints: &[&HopEndpoint<'a>],
+    reason: Reason,
+) {
+    let caveats = [other_clusters(context, path, reason), proxyless_grpc(context, endpoints, reason)];
+    for caveat in caveats.into_iter().flatten() {
+        if !path.caveats.contains(&caveat) {
+            path.caveats.push(caveat);
+        }
+    }
+}
+
+/// Returns the Service or ServiceEntry whose endpoints a proxy uses.
+fn chosen_service<'a, T>(context: &CallContext<'a>, path: &SourcePath<'a, T>) -> Option<&'a RegistryService> {
+    match (&path.decisions.cluster, context.destination) {
+        (Some(cluster), _) => Some(cluster.service),
+        (None, AddressOwner::Service(service)) if path.decisions.capture == SourceCapture::Ztunnel => Some(service),
+        _ => None,
+    }
+}
+
+/// Returns whether istiod merges the endpoints of all clusters for this service (`defaultClusterLocalNamespaces`).
+fn is_global(service: &RegistryService) -> bool {
+    service.registry == ServiceRegistry::Kubernetes && service.key.namespace != "kube-system"
+}
+
+fn other_clusters<'a, T>(context: &CallContext<'a>, path: &SourcePath<'a, T>, reason: Reason) -> Option<Caveat> {
+    if !context.index.may_span_clusters() {
+        return None;
+    }
+    let is_captured = !matches!(path.decisions.capture, SourceCapture::None(_));
+    let is_outside = |ip| matches!(context.owner_of(ip), AddressOwner::External);
+    let (what, can_deliver) = match (chosen_service(context, path), &context.call.from) {
+        (Some(service), _) if is_global(service) => (
+            format!("{} may have endpoints in other clusters", service.display_name()),
+            reason == Reason::NoHealthyUpstream,
+        ),
+        (None, _) if is_captured && is_outside(context.to.ip) => {
+            (format!("{} may belong to another cluster", context.to.ip), true)
+        }
+        (None, _) if matches!(reason, Reason::NoVirtualHost | Reason::NoHealthyUpstream) => {
+            ("another cluster may have the Service".to_owned(), true)
+        }
+        (None, CallSource::Ip(ip)) if is_outside(*ip) => (format!("{ip} may be a pod of another cluster"), true),
+        _ => return None,
+    };
+    let text = format!("Istio is set up for several clusters, but only this one is read: {what}");
+    Some(if can_deliver { Caveat::Unsimulated(text) } else { Caveat::Missing(text) })
+}
+
+fn proxyless_grpc(context: &CallContext<'_>, endpoints: &[&HopEndpoint<'_>], reason: Reason) -> Option<Caveat> {
+    let servers = endpoints.iter().filter_map(|endpoint| endpoint.pod);
+    let pod: &Pod = context.source.into_iter().chain(servers).find(|pod| pod.template.is_proxyless_grpc)?;
+    let text = format!(
+        "{} uses proxyless gRPC: its gRPC library can apply mutual TLS, routes and policies itself, which is not simulated",
+        pod.key
+    );
+    let depends_on_tls =
+        matches!(reason, Reason::PlaintextToStrict | Reason::MtlsNotTerminated | Reason::TlsWithoutMeshCertificate);
+    Some(if depends_on_tls { Caveat::Unsimulated(text) } else { Caveat::Missing(text) })
+}
+
+/// Adds the outcome in which the source's sidecar chooses an endpoint in another cluster. `local` is the number of
+/// outcomes in `out` that the endpoints of this cluster have.
+///
+/// If these endpoints reject the call or get plaintext, that result stands: the other clusters are assumed to be alike.
+pub(super) fn add_remote_endpoint<'a, T: Trace>(
+    context: &CallContext<'a>,
+    path: &SourcePath<'a, T>,
+    local: usize,
+    out: &mut Outcomes,
+) {
+    let is_delivered =
+        |outcome: &Outcome| outcome.security == Security::MutualTls && outcome.reason.class() != Class::Rejected;
+    let is_possible = context.index.may_span_clusters() && chosen_service(context, path).is_some_and(is_global);
+    if !is_possible || local > 0 && !out[out.len() - local..].iter().any(is_delivered) {
+        return;
+    }
+    let mut path = path.clone();
+    path.trace.add_step(
+        Component::SourceProxy,
+        || "an endpoint in another cluster: mesh mTLS".to_owned(),
+        || "istiod merges the endpoints of all clusters",
+    );
+    let endpoint =
+        HopEndpoint { encryption: HopEncryption::MeshTls, has_external_proxy: true, ..HopEndpoint::unknown(context) };
+    hop::end_at_endpoints(context, &path, VisibleTarget::Unknown, &[endpoint], out);
+}
