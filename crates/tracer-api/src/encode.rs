@@ -137,7 +137,7 @@ impl Record {
             evidence: evidence.iter().map(Evidence::from).collect(),
             drops: drops.iter().map(DroppedPackets::from).collect(),
             explanation: add_details(explanation, record),
-            remedy: remedy.to_owned(),
+            remedy: extend_remedy(remedy, record),
             events_lost: *events_lost,
         }
     }
@@ -344,6 +344,14 @@ pub(crate) fn add_details(explanation: &str, record: &FlowRecord) -> String {
     details.map_or_else(|| explanation.to_owned(), |details| format!("{explanation} {details}"))
 }
 
+/// Adds advice for the case that the client already does what the remedy asks for.
+pub(crate) fn extend_remedy(remedy: &str, record: &FlowRecord) -> String {
+    const TRANSLATED: &str = "If the client does connect to the Service, the network plugin replaces the Service's address \
+                              before the sidecar sees it: in Cilium, set `socketLB.hostNamespaceOnly: true`.";
+    let may_be_translated = record.evidence.iter().any(|line| line.kind == EvidenceKind::ServiceTranslated);
+    if may_be_translated { format!("{remedy} {TRANSLATED}") } else { remedy.to_owned() }
+}
+
 pub(crate) fn verdict_text(FlowRecord { verdict, outcome, server, scope, symptom, .. }: &FlowRecord) -> VerdictText {
     if let (VerdictScope::Failure, Some(symptom)) = (scope, symptom) {
         return symptom.text();
@@ -475,6 +483,9 @@ impl PublicCode for EvidenceKind {
             Self::Closed => "closed",
             Self::Retransmit => "retransmit",
             Self::Unconfirmed => "unconfirmed",
+            Self::Assumed => "assumed",
+            Self::ServiceTranslated => "service-translated",
+            Self::Masqueraded => "masqueraded",
         }
     }
 }

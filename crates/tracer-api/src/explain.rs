@@ -1,6 +1,6 @@
 //! Questions and answers of `explain`.
 
-use crate::encode::{add_details, verdict_text};
+use crate::encode::{add_details, extend_remedy, verdict_text};
 use crate::line::json_line;
 use crate::{
     Candidate, Client, Code, Evidence, Failure, Fix, JsonLine, Origin, PatchedVerdict, Record, Server, Symptom, VERSION,
@@ -361,7 +361,8 @@ impl ExplainAnswer {
         };
         let Some(failure) = flow.failure.as_deref() else { return answer };
         let VerdictText { explanation, remedy, fix_goal: _ } = verdict_text(flow);
-        let answer = Self { explanation: add_details(explanation, flow), remedy: remedy.to_owned(), ..answer };
+        let answer =
+            Self { explanation: add_details(explanation, flow), remedy: extend_remedy(remedy, flow), ..answer };
         answer.with_failure(failure.into(), failure.count)
     }
 

@@ -8,12 +8,13 @@ mod late_facts;
 mod predictor;
 mod report;
 mod rule_out;
+mod translation;
 mod tunnelled;
 
 pub(crate) use calls::client_bytes;
 pub use predictor::FactsPredictor;
 pub use report::Classification;
-pub(crate) use report::{connect_outcome, traffic_between, unmatched_syn_record};
+pub(crate) use report::{connect_outcome, find_assumption, traffic_between, unmatched_syn_record};
 
 use crate::evidence::{CollectContext, Evidence, EvidenceList, awaits_http_answer, collect};
 use crate::flow::{
@@ -32,7 +33,8 @@ use tracer_istio::mesh::index::{AddressOwner, Index};
 use tracer_istio::net::{HBONE_PORT, Ktime};
 use tracer_istio::verdict::naming::{self, require_known_endpoints};
 use tracer_istio::verdict::{Basis, Cause, Class, Reason, Verdict};
-use tracer_istio::walk::outcome::Outcome;
+use tracer_istio::walk::outcome::{Caveat, Outcome};
+use translation::{Translation, Translations};
 
 #[derive(Clone, Copy, Debug)]
 pub struct ClassifierConfig {
@@ -57,6 +59,7 @@ pub struct ClassifierConfig {
 pub struct Classifier {
     config: ClassifierConfig,
     cache: OutcomeCache,
+    translations: Translations,
 }
 
 /// What to do with a flow now.
@@ -78,7 +81,7 @@ const MAX_UPSTREAM_WAIT: Duration = Duration::from_secs(12);
 
 impl Classifier {
     pub fn new(config: ClassifierConfig) -> Self {
-        Self { config, cache: OutcomeCache::default() }
+        Self { config, cache: OutcomeCache::default(), translations: Translations::default() }
     }
 
     /// Clears the cache of simulated outcomes if the facts changed. `at` is the time of the change.
@@ -89,7 +92,7 @@ impl Classifier {
     /// Returns a classifier with the same settings and an empty cache, for use with other facts.
     #[must_use]
     pub fn with_empty_cache(&self) -> Self {
-        Self { cache: OutcomeCache::default(), ..*self }
+        Self { cache: OutcomeCache::default(), translations: self.translations.clone(), ..*self }
     }
 
     /// Returns a predictor, which uses the facts to answer the questions of `FlowTable` about proxies and their routes.
@@ -243,7 +246,8 @@ impl Classifier {
         let unanswered = flow.primary_socket().filter(|_| !flow.root.has_server_payload());
         let has_unknown_endpoint =
             unanswered.is_some_and(|socket| late_facts::has_unknown_endpoint(index, &socket.socket, as_of));
-        FlowAnalysis { index, flow, reporter, evidence, hints, calls, outcomes, has_unknown_endpoint }
+        let translation = self.translations.find(index, flow, &evidence, as_of);
+        FlowAnalysis { index, translation, flow, reporter, evidence, hints, calls, outcomes, has_unknown_endpoint }
     }
 }
 
@@ -260,6 +264,7 @@ pub struct FlowAnalysis<'a, 'v> {
     /// Whether the facts show no owner for the client's or the server's address. Always false if the server sent
     /// payload.
     has_unknown_endpoint: bool,
+    translation: Option<Translation>,
 }
 
 impl FlowAnalysis<'_, '_> {
@@ -297,6 +302,9 @@ impl FlowAnalysis<'_, '_> {
         if self.reporter == Reporter::Destination {
             verdict.causes.retain(|cause| self.is_certain_at_destination(*cause, remaining));
         }
+        if let Some(translation) = &self.translation {
+            verdict = translation.correct(verdict);
+        }
         require_known_endpoints(verdict, self.has_unknown_endpoint)
     }
 
@@ -315,8 +323,16 @@ impl FlowAnalysis<'_, '_> {
 
     fn classification(&self, remaining: &Candidates<'_>) -> Classification {
         let verdict = self.verdict_on(remaining);
-        let classification =
+        let translated = self.translation.as_ref().and_then(|translation| translation.describe(&verdict));
+        let mut classification =
             Classification::new(self.index, verdict, self.reporter, self.flow, &self.evidence, remaining);
+        classification.evidence.extend(translated);
+        if classification.is_contradiction() {
+            let mut caveats =
+                self.outcomes.iter().flat_map(|outcomes| outcomes.iter()).flat_map(|outcome| &outcome.caveats);
+            let unsimulated = caveats.find(|caveat| matches!(caveat, Caveat::Unsimulated(_)));
+            classification.evidence.extend(unsimulated.map(|caveat| report::assumed_line(caveat.to_string())));
+        }
         let mut calls = self.calls.clone();
         // The destination's node cannot see the port of a call that ztunnel denied, so it has simulated calls to
         // several ports. If ztunnel denies the client on only one of these ports, keep only the calls to that port.

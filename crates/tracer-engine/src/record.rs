@@ -314,6 +314,12 @@ pub enum EvidenceKind {
     Retransmit,
     /// A part of the record may be forged, or was inferred. The text names this part.
     Unconfirmed,
+    /// The verdict rests on an assumption, because the facts lack a part of the mesh's configuration.
+    Assumed,
+    /// The client may have called a Service, whose address the network plugin replaced in `connect()`.
+    ServiceTranslated,
+    /// The client's address may be that of a node or gateway which forwarded the connection.
+    Masqueraded,
 }
 
 /// The number of packets of a flow that the kernel dropped for one reason.

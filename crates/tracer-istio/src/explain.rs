@@ -325,17 +325,21 @@ pub fn find_fact_caveats(index: &Index, call: &Call, as_of: Ktime) -> Vec<Caveat
         }
         _ => None,
     };
-    for pod in source.into_iter().chain(destination) {
-        if let Some(revision) = index.missing_revision(pod) {
-            caveats.push(Caveat::missing_revision(&pod.key, revision));
-        } else if index.is_revision_guessed(pod) {
-            caveats.push(Caveat::Missing(format!(
-                "{} names no revision of Istio, and the revisions differ in their mesh configuration; that of {} is assumed",
-                pod.key,
-                index.main_revision().istiod.revision
-            )));
-        }
-    }
+    caveats.extend(source.into_iter().chain(destination).filter_map(|pod| find_revision_caveat(index, pod)));
     caveats.dedup();
     caveats
+}
+
+/// Returns a caveat if the pod's revision of Istio is unknown.
+pub fn find_revision_caveat(index: &Index, pod: &Pod) -> Option<Caveat> {
+    if let Some(revision) = index.missing_revision(pod) {
+        return Some(Caveat::missing_revision(&pod.key, revision));
+    }
+    index.is_revision_guessed(pod).then(|| {
+        Caveat::Missing(format!(
+            "{} names no revision of Istio, and the revisions differ in their mesh configuration; that of {} is assumed",
+            pod.key,
+            index.main_revision().istiod.revision
+        ))
+    })
 }

@@ -14,6 +14,7 @@ use crate::record::{
 use crate::socket::{ConnectError, Payload};
 use smallvec::SmallVec;
 use std::net::{IpAddr, Ipv4Addr};
+use tracer_istio::explain::find_revision_caveat;
 use tracer_istio::mesh::facts::{Enrolment, ObjectKey, Pod};
 use tracer_istio::mesh::index::{AddressOwner, Index};
 use tracer_istio::net::ZTUNNEL_MARK;
@@ -169,6 +170,7 @@ impl Classification {
             EvidenceLine { kind: EvidenceKind::Unconfirmed, leg: LegKind::App, text: text.into() }
         });
         let server = called_party(index, server, server_owner, self.service);
+        let assumption = find_assumption(index, &client, &server);
         FlowRecord {
             at,
             id: flow_id(flow),
@@ -193,7 +195,13 @@ impl Classification {
             bytes_received: flow.root.bytes_from_server().unwrap_or(0),
             syn_retransmits: flow.retransmits(),
             legs: leg_records(flow),
-            evidence: self.evidence.into_iter().chain(inferred_port_line).chain(unseen_pod_line).collect(),
+            evidence: self
+                .evidence
+                .into_iter()
+                .chain(inferred_port_line)
+                .chain(unseen_pod_line)
+                .chain(assumption)
+                .collect(),
             drops: drop_summaries(flow),
             events_lost: flow.events_lost,
             simulation: Simulation { as_of, calls: self.calls, remaining: self.remaining },
@@ -202,6 +210,21 @@ impl Classification {
             server,
         }
     }
+}
+
+/// Returns a line if the mesh configuration of this flow's pods is unknown, or known only in part.
+pub(crate) fn find_assumption(index: &Index, client: &Party, server: &Party) -> Option<EvidenceLine> {
+    let pods = [client, server].into_iter().filter_map(|party| match &party.identity {
+        Attribution::Pod(identity) if identity.mesh != DataplaneMode::None => Some(&identity.pod),
+        _ => None,
+    });
+    pods.clone().next()?;
+    let of_pods = || pods.filter_map(|key| index.known_pod(key)).find_map(|pod| find_revision_caveat(index, pod));
+    index.mesh_doubts().into_iter().next().or_else(|| Some(of_pods()?.to_string())).map(assumed_line)
+}
+
+pub(super) fn assumed_line(text: String) -> EvidenceLine {
+    EvidenceLine { kind: EvidenceKind::Assumed, leg: LegKind::App, text: text.into() }
 }
 
 /// Returns the record of a connection attempt without a socket on this node: the SYN came from another node and was

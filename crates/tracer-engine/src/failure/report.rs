@@ -5,7 +5,7 @@ use super::clues::ClueKind;
 use super::finding::{Finding, Time};
 use super::groups::Group;
 use super::sign::{Sighting, Sign, Vantage};
-use crate::classify::traffic_between;
+use crate::classify::{find_assumption, traffic_between};
 use crate::evidence::describe_body;
 use crate::flow::SocketRole;
 use crate::record::{
@@ -52,6 +52,7 @@ pub(super) fn failure_record(case: &Case<'_>, group: &Group, finding: Finding) -
     }
     let remaining =
         finding.reason.filter(|_| finding.is_simulated).map(|reason| CandidateReason { reason, cause: finding.cause });
+    let assumption = find_assumption(index, &client, &server);
     Some(FlowRecord {
         at: group.last,
         id: FlowId(flow),
@@ -74,7 +75,7 @@ pub(super) fn failure_record(case: &Case<'_>, group: &Group, finding: Finding) -
         bytes_received: 0,
         syn_retransmits: 0,
         legs: vec![LegRecord { kind: leg, client: seen.client, server: seen.server, outcome, reset_by }],
-        evidence: [sign_line(seen, finding.written_by)].into_iter().chain(finding.evidence).collect(),
+        evidence: [sign_line(seen, finding.written_by)].into_iter().chain(finding.evidence).chain(assumption).collect(),
         drops: Vec::new(),
         events_lost: 0,
         simulation: Simulation {

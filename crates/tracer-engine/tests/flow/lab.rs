@@ -474,7 +474,10 @@ impl Cluster {
             Kind::VirtualService,
             Kind::AuthorizationPolicy,
         ];
-        upserts.chain(kinds.map(Delta::Synced)).collect()
+        let defaults = Fact::MeshConfig(MeshConfigMap::of_revision("default", MeshConfig::default()));
+        let has_config = self.facts.iter().any(|fact| fact.kind() == Kind::MeshConfig);
+        let defaults = (!has_config).then(|| Delta::Upsert(Box::new(defaults)));
+        upserts.chain(defaults).chain(kinds.map(Delta::Synced)).collect()
     }
 
     /// Returns the facts that answer a request: all pods and EndpointSlices of one namespace. For a requested address,

@@ -22,6 +22,9 @@ pub(super) struct TimeRange {
     pub(super) until: Timestamp,
 }
 
+/// The largest number of assumptions that an answer lists.
+const MAX_ASSUMPTIONS: usize = 3;
+
 /// The flows that were found in the time range, and the reasons why some may be missing.
 #[derive(Debug, Default)]
 pub(super) struct SearchResult {
@@ -43,6 +46,8 @@ pub(super) struct SearchResult {
     pub(super) invalid: u64,
     /// The number of lines in another version of the record format.
     pub(super) other_version: u64,
+    /// The first few assumptions on which the verdicts of the subject's records rest.
+    pub(super) assumptions: BTreeSet<String>,
     /// The reason why some lines could not be read, such as a damaged tape.
     pub(super) early_end: Option<String>,
 }
@@ -108,6 +113,11 @@ impl SearchResult {
     fn add_record(&mut self, record: &Record, subject: &Subject, range: TimeRange) {
         if self.add_time(record.time, range) {
             self.flows.add(subject, record);
+            if subject.namespaces_in(record.into()).next().is_some() {
+                let assumed = record.evidence.iter().filter(|line| line.kind == "assumed");
+                let room = MAX_ASSUMPTIONS.saturating_sub(self.assumptions.len());
+                self.assumptions.extend(assumed.take(room).map(|line| line.says.to_string()));
+            }
         }
     }
 

@@ -26,6 +26,7 @@ pub(super) fn find_limitations(
     let mut limitations = Vec::new();
     limitations.extend(check_subject(answer, source));
     limitations.extend(check_losses(result));
+    limitations.extend(result.assumptions.iter().map(|assumption| limitation("mesh-config", assumption)));
     for (mut limitation, nodes) in check_daemons(&result.statuses, range) {
         if let RecordSource::AllNodes(..) = source {
             let names = nodes.iter().take(MAX_NAMED_NODES).map(|node| node.as_str()).collect::<Vec<_>>().join(", ");

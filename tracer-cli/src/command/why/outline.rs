@@ -53,6 +53,9 @@ pub(super) struct EndpointNames<'r> {
 impl<'l> FlowOutline<'l> {
     /// Returns the outline and the time of a line. Returns `None` if the line must be parsed as a whole.
     pub(super) fn parse(line: &'l str) -> Option<(Self, Timestamp)> {
+        if line.contains(r#""assumed""#) {
+            return None;
+        }
         let outline: Self = serde_json::from_str(line).ok()?;
         let Self { version, time, node, id: _, client, server, class, scope, traffic: _, symptom, revises, repeated } =
             &outline;

@@ -1,0 +1,144 @@
+//! Addresses that the network rewrites: a client's address by masquerading between nodes, and a Service's address in
+//! `connect()`. No object shows either, so the classifier learns them from the flows of this node.
+
+use crate::evidence::{Evidence, EvidenceList, HopSecurity};
+use crate::flow::FlowView;
+use crate::record::{EvidenceKind, EvidenceLine, LegKind};
+use crate::socket::Payload;
+use rustc_hash::FxHashMap;
+use std::net::IpAddr;
+use std::time::Duration;
+use tracer_istio::mesh::index::{AddressOwner, Index};
+use tracer_istio::mesh::xds::cluster::ClusterSni;
+use tracer_istio::net::{Ktime, Name};
+use tracer_istio::verdict::naming::require_known_endpoints;
+use tracer_istio::verdict::{Cause, Verdict};
+
+const MAX_FORWARDERS: usize = 4096;
+/// How long an address counts as a forwarder's after the last sign of it.
+const FORWARDER_LIFETIME: Duration = Duration::from_hours(1);
+
+/// What the flows so far have shown of the network's translations.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Translations {
+    /// The addresses outside the pods from which a proxy of the mesh has connected, with the latest time.
+    forwarders: FxHashMap<IpAddr, Ktime>,
+    /// Whether a sidecar has captured a connection to a Service's address. If so, `connect()` keeps these addresses.
+    has_seen_service_address: bool,
+}
+
+/// A translation that may have hidden the real client or server of one flow.
+#[derive(Clone, Debug)]
+pub(super) enum Translation {
+    /// Proxies of the mesh connect from the client's address.
+    KnownForwarder,
+    /// The client's address is that of another node.
+    OtherNode(Name),
+    /// The called address is an endpoint of this Service.
+    ServiceEndpoint(Name),
+}
+
+impl Translations {
+    /// Learns from a flow, and returns the translation that may concern it.
+    pub(super) fn find(
+        &mut self,
+        index: &Index,
+        flow: &FlowView<'_>,
+        evidence: &EvidenceList<'_>,
+        as_of: Ktime,
+    ) -> Option<Translation> {
+        match (&flow.root.client, &flow.root.server) {
+            (Some(client), _) if flow.is_captured() => {
+                if !self.has_seen_service_address {
+                    let owner = index.address_owner(client.socket.remote.ip, as_of);
+                    self.has_seen_service_address = matches!(owner, AddressOwner::Service(_));
+                }
+                (!self.has_seen_service_address).then(|| find_translated_service(index, flow)).flatten()
+            }
+            (None, Some(server)) => {
+                self.find_forwarder(index, server.socket.remote.ip, server.socket.local.ip, evidence, as_of)
+            }
+            _ => None,
+        }
+    }
+
+    fn find_forwarder(
+        &mut self,
+        index: &Index,
+        client: IpAddr,
+        server: IpAddr,
+        evidence: &EvidenceList<'_>,
+        as_of: Ktime,
+    ) -> Option<Translation> {
+        let node = match index.address_owner(client, as_of) {
+            AddressOwner::Node(node) => Some(node),
+            AddressOwner::External => None,
+            _ => return None,
+        };
+        let is_from_proxy = |piece: &Evidence<'_>| matches!(piece, Evidence::HopSecurity(HopSecurity::MeshTls { sni: Some(sni) }) if ClusterSni::parse(sni).is_some());
+        let is_recent = |seen: &Ktime| as_of.since(*seen) < FORWARDER_LIFETIME;
+        if evidence.iter().any(is_from_proxy) {
+            if self.forwarders.len() >= MAX_FORWARDERS && !self.forwarders.contains_key(&client) {
+                self.forwarders.clear();
+            }
+            self.forwarders.insert(client, as_of);
+        }
+        if self.forwarders.get(&client).is_some_and(is_recent) {
+            return Some(Translation::KnownForwarder);
+        }
+        let node = node.filter(|node| index.pod_at(server, as_of).is_some_and(|pod| pod.node != **node))?;
+        Some(Translation::OtherNode(node.clone()))
+    }
+}
+
+/// Returns the Service whose address the client may have called instead of the pod's.
+fn find_translated_service(index: &Index, flow: &FlowView<'_>) -> Option<Translation> {
+    let to = flow.root.client.as_ref()?.socket.remote;
+    if let Some(Payload::Http1 { host: Some(host) } | Payload::Http2 { authority: Some(host) }) =
+        flow.root.first_from_client().map(|first| &first.payload)
+        && host.contains(&to.ip.to_string())
+    {
+        return None;
+    }
+    let mut services = index.services_with_endpoint(to.ip);
+    let (service, ..) = services.find(|(service, _, target)| *target == to.port && !service.addresses.is_empty())?;
+    Some(Translation::ServiceEndpoint(service.display_name().into()))
+}
+
+impl Translation {
+    /// Removes from the verdict what it claims about a client that may be hidden.
+    pub(super) fn correct(&self, mut verdict: Verdict) -> Verdict {
+        if matches!(self, Self::ServiceEndpoint(_)) {
+            return verdict;
+        }
+        verdict.causes.retain(|cause| *cause != Cause::SourceNotInMesh);
+        for candidate in &mut verdict.candidates {
+            candidate.cause.take_if(|cause| *cause == Cause::SourceNotInMesh);
+        }
+        require_known_endpoints(verdict, matches!(self, Self::KnownForwarder))
+    }
+
+    /// Returns the line for the record, if the translation matters to this verdict.
+    pub(super) fn describe(&self, verdict: &Verdict) -> Option<EvidenceLine> {
+        let (kind, text) = match self {
+            Self::KnownForwarder => (
+                EvidenceKind::Masqueraded,
+                "the client is unknown: proxies of the mesh connect from this address, so it belongs to a node that \
+                 masquerades pods, a gateway or another cluster"
+                    .into(),
+            ),
+            Self::OtherNode(node) => (
+                EvidenceKind::Masqueraded,
+                format!("the client may be a pod or an outside client whose address node {node} has replaced").into(),
+            ),
+            Self::ServiceEndpoint(service) => {
+                let blames_address = |cause: &Cause| matches!(cause, Cause::TargetPortDialled | Cause::PortUndeclared);
+                verdict.causes.iter().any(blames_address).then_some(())?;
+                let text =
+                    format!("this address and port are an endpoint of {service}, which the client may have called");
+                (EvidenceKind::ServiceTranslated, text.into())
+            }
+        };
+        Some(EvidenceLine { kind, leg: LegKind::App, text })
+    }
+}
