@@ -152,7 +152,8 @@ pub struct StrictAnswer {
 pub struct StrictScope {
     /// Null for the whole mesh.
     pub namespace: Option<Name>,
-    /// `already`, `yes`, `with-exceptions`, `no`, or `unknown` if no connection could be simulated
+    /// `already`, `yes`, `with-exceptions`, `no`, or `unknown` if no connection could be simulated or the mesh
+    /// configuration is unknown
     pub strict: Code,
     /// The number of distinct connections that were seen.
     pub connections: u64,

@@ -3,6 +3,7 @@
 
 mod answer_text;
 mod connections;
+mod doubts;
 mod groups;
 
 use super::AnswerFormat;
@@ -14,6 +15,7 @@ use crate::client;
 use crate::records::RecordSource;
 use anyhow::anyhow;
 use connections::SeenConnections;
+use doubts::MeshDoubts;
 use groups::{EvaluatedConnection, group_by_namespace, group_connections};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufWriter, Read, Write};
@@ -80,23 +82,26 @@ struct ImpactInput {
     seen: SeenConnections,
 }
 
-/// Writes the impact of a change. Returns `No` if a connection breaks.
+/// Writes the impact of a change. Returns `No` if a connection breaks, or if istiod's configuration is unknown.
 pub async fn impact(
     manifests: &Manifests,
     options: &ImpactOptions,
     out: &mut (impl Write + ?Sized),
 ) -> Result<CommandAnswer, CommandError> {
-    let answer = read_input(&options.source).await?.evaluate(manifests)?;
+    let input = read_input(&options.source).await?;
+    let is_incomplete = MeshDoubts::new(&input.index).hides_effects();
+    let answer = input.evaluate(manifests)?;
     let text = match options.format {
         AnswerFormat::Json => answer.to_line().to_string(),
         AnswerFormat::Text => answer_text::full_text(&answer, options.columns),
     };
     out.write_all(text.as_bytes()).and_then(|()| out.flush()).map_err(CommandError::output)?;
     let breaks = answer.effects.contains_key(Effect::Breaks.code());
-    Ok(if breaks { CommandAnswer::No } else { CommandAnswer::Yes })
+    Ok(if breaks || is_incomplete { CommandAnswer::No } else { CommandAnswer::Yes })
 }
 
-/// Writes whether each namespace can be STRICT. Returns `No` if a connection would break.
+/// Writes whether each namespace can be STRICT. Returns `No` if a connection would break, or if the mesh
+/// configuration is unknown.
 pub async fn impact_of_strict(
     options: &ImpactOptions,
     out: &mut (impl Write + ?Sized),
@@ -107,7 +112,8 @@ pub async fn impact_of_strict(
         AnswerFormat::Text => answer_text::strict_text(&answer, options.columns),
     };
     out.write_all(text.as_bytes()).and_then(|()| out.flush()).map_err(CommandError::output)?;
-    Ok(if answer.mesh.blockers.is_empty() { CommandAnswer::Yes } else { CommandAnswer::No })
+    let has_doubts = answer.unknown.iter().any(|limitation| limitation.code == doubts::MESH_CONFIG);
+    Ok(if answer.mesh.blockers.is_empty() && !has_doubts { CommandAnswer::Yes } else { CommandAnswer::No })
 }
 
 /// Answers the lines of `calls` in their order. Returns `No` if a call breaks.
@@ -121,6 +127,7 @@ pub fn impact_on_calls(
     out: &mut (impl Write + ?Sized),
 ) -> Result<CommandAnswer, CommandError> {
     let ClusterSnapshot { index, missing_pod_hint, .. } = facts;
+    let doubts = MeshDoubts::new(index);
     let mut questions = QuestionReader::new(calls);
     let mut lines = Vec::new();
     while let Some(line) = questions.next() {
@@ -140,7 +147,7 @@ pub fn impact_on_calls(
     let changed = ChangedFacts::new(index, &manifests.deltas, NOW).map_err(CommandError::input)?;
     // The change can have parts that `impact` does not evaluate, such as a new pod. The answers have no field to list
     // these parts, so log them.
-    for text in describe_gaps(changed.objects(), manifests) {
+    for text in doubts.limitations().map(|doubt| doubt.says).chain(describe_gaps(changed.objects(), manifests)) {
         warn!("{text}");
     }
     let (mut out, mut answered, mut answer) = (BufWriter::new(out), 0, CommandAnswer::Yes);
@@ -148,8 +155,11 @@ pub fn impact_on_calls(
         let text = match line {
             Ok((id, before, call, ignored)) => {
                 answered += 1;
-                let impact = CallImpact::new(id, &before, &changed.predict(&call), ignored);
-                if impact.effect == Effect::Breaks.code() {
+                let mut impact = CallImpact::new(id, &before, &changed.predict(&call), ignored);
+                if impact.effect == Effect::None.code() && doubts.hides_effects() {
+                    impact.effect = Effect::Unknown.code().into();
+                }
+                if impact.effect == Effect::Breaks.code() || doubts.hides_effects() {
                     answer = CommandAnswer::No;
                 }
                 match format {
@@ -190,7 +200,8 @@ pub(super) async fn impact_of_text(
 impl ImpactInput {
     fn evaluate(self, manifests: &Manifests) -> Result<ImpactAnswer, CommandError> {
         let Self { mut index, as_of, left_out, seen } = self;
-        let mut limitations = seen.limitations(&left_out);
+        let doubts = MeshDoubts::new(&index);
+        let mut limitations: Vec<_> = doubts.limitations().chain(seen.limitations(&left_out)).collect();
         let mut connections = EvaluatedConnection::predict_all(&index, &seen, as_of);
         let mut changed = ChangedFacts::new(&mut index, &manifests.deltas, as_of).map_err(CommandError::input)?;
         for connection in &mut connections {
@@ -207,7 +218,7 @@ impl ImpactInput {
         }
         Ok(ImpactAnswer {
             version: VERSION.into(),
-            summary: summarize(&effects),
+            summary: doubts.qualify(summarize(&effects)),
             change,
             ignored: manifests.ignored.clone(),
             basis: seen.basis(&connections),
@@ -385,7 +396,8 @@ fn find_strict_answer(input: ImpactInput) -> StrictAnswer {
     let scopes =
         scopes.map(|namespace| find_strict_scope(&mut index, Some(namespace), namespace, &mut connections, as_of));
     let namespaces = scopes.collect();
-    let mut unknown = seen.limitations(&left_out);
+    let mut unknown: Vec<_> = MeshDoubts::new(&index).limitations().chain(seen.limitations(&left_out)).collect();
+    unknown.extend(find_other_roots(&index, &root));
     unknown.extend(find_own_policies(&index, &root));
     StrictAnswer {
         version: VERSION.into(),
@@ -394,6 +406,19 @@ fn find_strict_answer(input: ImpactInput) -> StrictAnswer {
         mesh: find_strict_scope(&mut index, None, &root, &mut connections, as_of),
         unknown,
     }
+}
+
+/// Returns a limitation for each revision that ignores the mesh-wide policy in `root`.
+fn find_other_roots<'a>(index: &'a Index, root: &'a Name) -> impl Iterator<Item = Limitation> + 'a {
+    index.revisions().iter().filter(move |revision| revision.mesh.root_namespace != *root).map(move |revision| {
+        Limitation {
+            code: "policies".into(),
+            says: format!(
+                "revision {} has the root namespace {}, so a mesh-wide policy in {root} does not apply to its pods",
+                revision.istiod.revision, revision.mesh.root_namespace
+            ),
+        }
+    })
 }
 
 /// Returns a limitation that lists the namespaces whose own PeerAuthentication is weaker than STRICT. Such a policy
@@ -442,14 +467,18 @@ fn find_strict_scope(
     let (positions, calls): (Vec<usize>, Vec<PredictedCall<'_>>) = concerned.unzip();
     let plan = find_strict_plan(index, policy_namespace, &calls, as_of);
     let StrictPlan { policy, exceptions, blockers, unsolved, undecided } = plan;
+    // Without the mesh configuration, even the root namespace is unknown, so no policy can be proposed.
+    let has_doubts = !MeshDoubts::new(index).is_empty();
     let strict = match &policy {
+        _ if has_doubts && unsolved.is_empty() => "unknown",
         None => "already",
         Some(_) if calls.is_empty() => "unknown",
         Some(_) if !unsolved.is_empty() => "no",
         Some(_) if !exceptions.is_empty() => "with-exceptions",
         Some(_) => "yes",
     };
-    let changes: Vec<ObjectChange> = exceptions.into_iter().chain(policy).filter(|_| unsolved.is_empty()).collect();
+    let changes: Vec<ObjectChange> =
+        exceptions.into_iter().chain(policy).filter(|_| unsolved.is_empty() && !has_doubts).collect();
     let Fix { patch, commands, .. } = Fix::for_changes(&changes);
     // A connection cannot be simulated if one of its pods is missing from the facts: the client, or the second of two
     // replicas. The policies may then lack an exception for it.

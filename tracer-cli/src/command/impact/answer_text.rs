@@ -1,5 +1,6 @@
 //! Answers of `impact` as text for a terminal.
 
+use super::doubts::{MESH_CONFIG, qualify_summary};
 use super::groups::MAX_CALLERS;
 use crate::command::batch::id_prefix;
 use crate::command::text::{BOLD, DIM, class_style, count, describe_reason, paint, write_wrapped};
@@ -174,15 +175,20 @@ fn write_fixes(ImpactFixes { breaks, fix }: &ImpactFixes, out: &mut String) -> f
 
 fn write_strict(answer: &StrictAnswer, columns: usize, out: &mut String) -> fmt::Result {
     let StrictAnswer { version: _, basis, mesh, namespaces, unknown } = answer;
+    let has_doubts = unknown.iter().any(|limitation| limitation.code == MESH_CONFIG);
     let summary = match &*mesh.strict {
         "already" => "the mesh is STRICT",
         "yes" => "the whole mesh can be STRICT today",
         "with-exceptions" => "the whole mesh can be STRICT today, with exceptions",
+        "unknown" if has_doubts && mesh.connections > 0 => {
+            "the mesh configuration is not fully known, so nothing can be predicted"
+        }
         "unknown" if mesh.connections == 0 => "no connection was seen, so nothing can be predicted",
         "unknown" => "no connection can be simulated, so nothing can be predicted",
         _ => "the whole mesh cannot be STRICT today",
     };
-    write_wrapped(summary, "", columns, Some(BOLD), out)?;
+    let summary = if has_doubts && mesh.strict != "unknown" { qualify_summary(summary) } else { summary.to_owned() };
+    write_wrapped(&summary, "", columns, Some(BOLD), out)?;
     write_basis(basis, columns, out)?;
     let name = |scope: &StrictScope| scope.namespace.as_ref().map_or("whole mesh".to_owned(), ToString::to_string);
     let scopes = || namespaces.iter().chain([mesh]);
@@ -203,6 +209,8 @@ fn write_strict(answer: &StrictAnswer, columns: usize, out: &mut String) -> fmt:
     if !commands.is_empty() {
         let heading = if policies.iter().any(|scope| scope.undecided > 0) {
             "These policies may break the connections that are not predictable. Check those first, then apply in this order:"
+        } else if has_doubts {
+            "These policies break nothing that was seen, but only with the assumed mesh configuration. Check it, then apply in this order:"
         } else {
             "These policies break nothing that was seen. Apply them in this order:"
         };
