@@ -481,7 +481,7 @@ fn flow_end(ended: EndedFlow) -> FlowEnd {
 fn delta_kind(delta: &Delta) -> Kind {
     match delta {
         Delta::Upsert(fact) | Delta::UpsertPartly(fact, _) => fact.kind(),
-        Delta::Remove(kind, _) | Delta::Synced(kind) => *kind,
+        Delta::Remove(kind, _) | Delta::Synced(kind) | Delta::Withheld(kind) => *kind,
         Delta::OnDemand(_) => Kind::Pod,
     }
 }

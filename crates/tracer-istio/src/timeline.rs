@@ -79,7 +79,7 @@ impl Timeline {
         let (kind, key) = match delta {
             Delta::Upsert(fact) | Delta::UpsertPartly(fact, _) => (fact.kind(), fact.key()),
             Delta::Remove(kind, key) => (*kind, key.clone()),
-            Delta::Synced(_) | Delta::OnDemand(_) => return,
+            Delta::Synced(_) | Delta::Withheld(_) | Delta::OnDemand(_) => return,
         };
         if kind == Kind::Pod {
             let Some(known) = index.known_pod(&key) else { return };

@@ -76,6 +76,7 @@ pub fn lower(event: &ClusterEvent, istio: &IstioInstallation) -> Result<Option<D
             Ok(fact_key(object, istio).map(|key| Delta::Remove(object.kind.fact_kind(), key)))
         }
         ClusterEvent::Synced(kind) => Ok(Some(Delta::Synced(kind.fact_kind()))),
+        ClusterEvent::Withheld(kind) => Ok(Some(Delta::Withheld(kind.fact_kind()))),
         ClusterEvent::NamespaceKnown(name) => on_demand(OnDemandChange::NamespaceKnown(to_name(name))),
         ClusterEvent::NamespaceForgotten(name) => on_demand(OnDemandChange::NamespaceForgotten(to_name(name))),
         ClusterEvent::AddressResolved(ip) => on_demand(OnDemandChange::AddressResolved(*ip)),
@@ -121,6 +122,9 @@ fn lower_object(object: &Object, installation: &IstioInstallation) -> Result<Opt
         Object::WorkloadEntry(o) => Some(Fact::WorkloadEntry(istio::lower_external_workload(o, values))),
         Object::EnvoyFilter(o) => Some(Fact::EnvoyFilter(extensions::lower_envoy_filter(o))),
         Object::WasmPlugin(o) => Some(Fact::WasmPlugin(extensions::lower_wasm_plugin(o))),
+        Object::TrafficExtension(o) => Some(Fact::TrafficExtension(extensions::lower_traffic_extension(o))),
+        Object::BackendTLSPolicy(o) => Some(Fact::BackendTLSPolicy(extensions::lower_backend_tls_policy(o))),
+        Object::MutatingWebhookConfiguration(o) => control_plane::lower_revision_tag(o).map(Fact::RevisionTag),
         Object::DestinationRule(o) => Some(Fact::DestinationRule(istio::lower_destination_rule(o, values))),
         Object::ServiceEntry(o) => Some(Fact::ServiceEntry(istio::lower_service_entry(o, values))),
         Object::Sidecar(o) => Some(Fact::Sidecar(istio::lower_sidecar(o, values))),

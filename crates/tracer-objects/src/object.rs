@@ -47,6 +47,8 @@ pub enum ClusterEvent {
     },
     /// The initial list of this kind is complete.
     Synced(ObjectKind),
+    /// The API server forbids reading this kind. A later `Synced` ends this state.
+    Withheld(ObjectKind),
     /// All pods and EndpointSlices of this namespace have been reported. This event and the next two occur only if
     /// facts are read on demand.
     NamespaceKnown(String),
@@ -222,6 +224,17 @@ declare_kinds! {
         group: "extensions.istio.io", plural: "wasmplugins", namespaced: true,
         required: &["spec.selector", "spec.targetRef"], field_kib: 64,
     }
+    TrafficExtension -> TrafficExtension {
+        group: "extensions.istio.io", plural: "trafficextensions", namespaced: true,
+        required: &["spec.selector", "spec.targetRef"], field_kib: 64,
+    }
+    BackendTLSPolicy -> BackendTLSPolicy {
+        group: GATEWAY_API, plural: "backendtlspolicies", namespaced: true, required: &["spec.targetRefs"], field_kib: 16,
+    }
+    MutatingWebhookConfiguration -> RevisionTag {
+        group: "admissionregistration.k8s.io", plural: "mutatingwebhookconfigurations", namespaced: false,
+        required: &[], field_kib: 16,
+    }
     Pod -> Pod { group: CORE, plural: "pods", namespaced: true, required: &[], field_kib: 16 }
 }
 
@@ -246,6 +259,16 @@ impl ObjectKind {
     /// Returns the name of the collection in API paths and roles.
     pub fn plural(self) -> &'static str {
         self.schema().plural
+    }
+
+    /// Returns whether the daemon works without permission for this kind. The roles of older versions lack it.
+    pub fn is_optional(self) -> bool {
+        matches!(self, Self::TrafficExtension | Self::BackendTLSPolicy | Self::MutatingWebhookConfiguration)
+    }
+
+    /// Returns the label selector for the objects of this kind that can become facts.
+    pub fn label_selector(self) -> Option<&'static str> {
+        (self == Self::MutatingWebhookConfiguration).then_some(MutatingWebhookConfiguration::TAG_LABEL)
     }
 
     /// Returns whether only the few objects of this kind that belong to Istio become facts.

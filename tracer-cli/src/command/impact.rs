@@ -106,14 +106,15 @@ pub async fn impact_of_strict(
     options: &ImpactOptions,
     out: &mut (impl Write + ?Sized),
 ) -> Result<CommandAnswer, CommandError> {
-    let answer = find_strict_answer(read_input(&options.source).await?);
+    let input = read_input(&options.source).await?;
+    let is_incomplete = MeshDoubts::new(&input.index).hides_effects();
+    let answer = find_strict_answer(input);
     let text = match options.format {
         AnswerFormat::Json => answer.to_line().to_string(),
         AnswerFormat::Text => answer_text::strict_text(&answer, options.columns),
     };
     out.write_all(text.as_bytes()).and_then(|()| out.flush()).map_err(CommandError::output)?;
-    let has_doubts = answer.unknown.iter().any(|limitation| limitation.code == doubts::MESH_CONFIG);
-    Ok(if answer.mesh.blockers.is_empty() && !has_doubts { CommandAnswer::Yes } else { CommandAnswer::No })
+    Ok(if answer.mesh.blockers.is_empty() && !is_incomplete { CommandAnswer::Yes } else { CommandAnswer::No })
 }
 
 /// Answers the lines of `calls` in their order. Returns `No` if a call breaks.
@@ -301,11 +302,18 @@ fn describe_gaps(objects: &[ChangedObject], manifests: &Manifests) -> Vec<String
             ObjectAction::NotEvaluated => {
                 Some(format!("{name} is not evaluated, because it is new and has no address yet"))
             }
+            ObjectAction::Created | ObjectAction::Configured | ObjectAction::Deleted if is_unsimulated(object.kind) => {
+                Some(format!("the effect of {name} is not simulated"))
+            }
             _ => None,
         }
     };
     let partly_read = manifests.partly_read.iter().map(ToString::to_string);
     ignored.into_iter().chain(objects.iter().filter_map(describe)).chain(partly_read).collect()
+}
+
+fn is_unsimulated(kind: Kind) -> bool {
+    matches!(kind, Kind::EnvoyFilter | Kind::WasmPlugin | Kind::TrafficExtension | Kind::BackendTLSPolicy)
 }
 
 /// Describes possible effects of the change that the evaluated connections cannot show.
@@ -468,7 +476,7 @@ fn find_strict_scope(
     let plan = find_strict_plan(index, policy_namespace, &calls, as_of);
     let StrictPlan { policy, exceptions, blockers, unsolved, undecided } = plan;
     // Without the mesh configuration, even the root namespace is unknown, so no policy can be proposed.
-    let has_doubts = !MeshDoubts::new(index).is_empty();
+    let has_doubts = MeshDoubts::new(index).hides_effects();
     let strict = match &policy {
         _ if has_doubts && unsolved.is_empty() => "unknown",
         None => "already",

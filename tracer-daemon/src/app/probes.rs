@@ -266,7 +266,7 @@ impl ScopeUpdater {
                 _ => {}
             },
             Delta::Remove(Kind::Pod, key) => self.set_pod(at, key, Vec::new()),
-            Delta::Remove(..) | Delta::Synced(_) | Delta::OnDemand(_) => {}
+            Delta::Remove(..) | Delta::Synced(_) | Delta::Withheld(_) | Delta::OnDemand(_) => {}
         }
     }
 

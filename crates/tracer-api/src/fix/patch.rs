@@ -225,7 +225,10 @@ pub(super) fn new_object(fact: &Fact) -> Option<Value> {
         | Fact::RequestAuthentication(_)
         | Fact::AuthorizationPolicy(_)
         | Fact::EnvoyFilter(_)
-        | Fact::WasmPlugin(_) => return None,
+        | Fact::WasmPlugin(_)
+        | Fact::TrafficExtension(_)
+        | Fact::BackendTLSPolicy(_)
+        | Fact::RevisionTag(_) => return None,
     })
 }
 

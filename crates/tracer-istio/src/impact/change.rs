@@ -88,7 +88,7 @@ impl ChangedFacts<'_> {
                     let is_deleted = self.delete(*kind, key, &mut stale_services);
                     (*kind, key.clone(), if is_deleted { ObjectAction::Deleted } else { ObjectAction::NotFound })
                 }
-                Delta::Synced(_) | Delta::OnDemand(_) => continue,
+                Delta::Synced(_) | Delta::Withheld(_) | Delta::OnDemand(_) => continue,
             };
             self.objects.push(ChangedObject { kind, key, action });
         }
@@ -225,7 +225,10 @@ fn merge_with_current(index: &Index, fact: &Fact) -> Result<Option<Fact>, String
         | Fact::RequestAuthentication(_)
         | Fact::AuthorizationPolicy(_)
         | Fact::EnvoyFilter(_)
-        | Fact::WasmPlugin(_) => {}
+        | Fact::WasmPlugin(_)
+        | Fact::TrafficExtension(_)
+        | Fact::BackendTLSPolicy(_)
+        | Fact::RevisionTag(_) => {}
     }
     Ok(Some(merged))
 }
@@ -268,7 +271,10 @@ fn creation_time(index: &Index, kind: Kind, key: &ObjectKey) -> Option<Timestamp
         | Fact::RequestAuthentication(_)
         | Fact::AuthorizationPolicy(_)
         | Fact::EnvoyFilter(_)
-        | Fact::WasmPlugin(_) => None,
+        | Fact::WasmPlugin(_)
+        | Fact::TrafficExtension(_)
+        | Fact::BackendTLSPolicy(_)
+        | Fact::RevisionTag(_) => None,
     }
 }
 

@@ -16,9 +16,11 @@ mod security;
 
 pub use control_plane::{
     AuthorizationProvider, ControlPlane, DEFAULT_REVISION, MeshConfig, MeshConfigMap, MeshSetting, OutboundPolicy,
-    ServiceEntryVisibility, USUAL_ISTIO_NAMESPACES, Visibility, VisibilityPolicy, name_for_revision,
+    RevisionTag, ServiceEntryVisibility, USUAL_ISTIO_NAMESPACES, Visibility, VisibilityPolicy, name_for_revision,
 };
-pub use extensions::{EnvoyFilter, EnvoyPatch, PatchContext, PatchTarget, TrafficSelector, WasmPlugin};
+pub use extensions::{
+    BackendTlsPolicy, BackendTlsTarget, EnvoyFilter, EnvoyPatch, PatchContext, PatchTarget, TrafficSelector, WasmPlugin,
+};
 pub use gateway_api::{
     BackendHost, GatewayHttpRule, GatewayRoute, GatewayRouteRules, RouteBackend, RouteParent, RouteParentKind,
 };
@@ -57,6 +59,8 @@ pub enum Delta {
     Remove(Kind, ObjectKey),
     /// The initial list of this kind is complete.
     Synced(Kind),
+    /// The objects of this kind may not be read. A later `Synced` ends this state.
+    Withheld(Kind),
     /// The set of known pods and EndpointSlices has changed. This variant occurs only if facts are read on demand
     /// (`--pods on-demand`).
     OnDemand(OnDemandChange),
@@ -140,6 +144,9 @@ declare_kinds! {
     AuthorizationPolicy(policy: AuthorizationPolicy) => policy.key.clone(),
     EnvoyFilter(filter: EnvoyFilter) => filter.key.clone(),
     WasmPlugin(plugin: WasmPlugin) => plugin.key.clone(),
+    TrafficExtension(extension: WasmPlugin) => extension.key.clone(),
+    BackendTLSPolicy(policy: BackendTlsPolicy) => policy.key.clone(),
+    RevisionTag(tag: RevisionTag) => cluster_scoped(&tag.webhook),
 }
 
 /// The namespace and name of an object. `namespace` is empty for cluster-scoped kinds.

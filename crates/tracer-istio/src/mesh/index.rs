@@ -29,8 +29,8 @@ pub use trial::{ConfigHistory, Trial};
 pub(crate) use typical_clients::ClientKind;
 
 use super::facts::{
-    AuthorizationPolicy, Delta, DestinationRule, EnvoyFilter, Kind, Namespace, Node, ObjectKey, PeerAuthentication,
-    Pod, RequestAuthentication, RouteParentKind, Sidecar, Timestamp, WasmPlugin,
+    AuthorizationPolicy, BackendTlsPolicy, Delta, DestinationRule, EnvoyFilter, Kind, Namespace, Node, ObjectKey,
+    PeerAuthentication, Pod, RequestAuthentication, RouteParentKind, Sidecar, Timestamp, WasmPlugin,
 };
 use super::gateway_api::{HostRoutes, RouteObject};
 use super::hosts::{ClusterDomain, HostMap};
@@ -63,6 +63,8 @@ pub struct Index {
     latest_change: Ktime,
     /// A bit for each kind whose initial list is complete.
     synced: u32,
+    /// A bit for each kind that may not be read.
+    withheld: u32,
     interner: Interner,
     namespaces: HashMap<Name, Namespace>,
     nodes: HashMap<Name, Node>,
@@ -85,6 +87,8 @@ pub struct Index {
     request_authentications: NamespaceMap<RequestAuthentication>,
     envoy_filters: NamespaceMap<EnvoyFilter>,
     wasm_plugins: NamespaceMap<WasmPlugin>,
+    traffic_extensions: NamespaceMap<WasmPlugin>,
+    backend_tls_policies: NamespaceMap<BackendTlsPolicy>,
     unread: UnreadObjects,
     missing_revisions: MissingRevisions,
     /// The part of the cluster that has been read so far, if facts are read on demand. `None` if all facts are read up
@@ -107,7 +111,7 @@ impl Index {
             Delta::Upsert(fact) => self.unread.clear(fact.kind(), || fact.key()),
             Delta::UpsertPartly(fact, unread) => self.unread.set(fact.kind(), fact.key(), unread),
             Delta::Remove(kind, key) => self.unread.clear(*kind, || key.clone()),
-            Delta::Synced(_) | Delta::OnDemand(_) => false,
+            Delta::Synced(_) | Delta::Withheld(_) | Delta::OnDemand(_) => false,
         };
         let changed = self.apply_delta(at, delta) || unread_changed;
         self.generation += u64::from(changed);
@@ -153,6 +157,9 @@ impl Index {
             Kind::RequestAuthentication => self.request_authentications.len(),
             Kind::EnvoyFilter => self.envoy_filters.len(),
             Kind::WasmPlugin => self.wasm_plugins.len(),
+            Kind::TrafficExtension => self.traffic_extensions.len(),
+            Kind::BackendTLSPolicy => self.backend_tls_policies.len(),
+            Kind::RevisionTag => self.revisions.webhooks.len(),
         }
     }
 
@@ -427,13 +434,21 @@ impl Index {
         self.envoy_filters.in_namespace(namespace)
     }
 
-    pub(crate) fn wasm_plugins(&self, namespace: &str) -> &[Arc<WasmPlugin>] {
-        self.wasm_plugins.in_namespace(namespace)
+    /// Returns the WasmPlugins and TrafficExtensions of a namespace.
+    pub(crate) fn plugins(&self, namespace: &str) -> impl Iterator<Item = (Kind, &WasmPlugin)> + use<'_> {
+        let wasm = self.wasm_plugins.in_namespace(namespace).iter().map(|plugin| (Kind::WasmPlugin, &**plugin));
+        wasm.chain(
+            self.traffic_extensions.in_namespace(namespace).iter().map(|plugin| (Kind::TrafficExtension, &**plugin)),
+        )
     }
 
-    /// Returns whether any EnvoyFilter or WasmPlugin exists.
+    pub(crate) fn backend_tls_policies(&self, namespace: &str) -> &[Arc<BackendTlsPolicy>] {
+        self.backend_tls_policies.in_namespace(namespace)
+    }
+
+    /// Returns whether any EnvoyFilter, WasmPlugin or TrafficExtension exists.
     pub(crate) fn has_extensions(&self) -> bool {
-        self.envoy_filters.len() + self.wasm_plugins.len() > 0
+        self.envoy_filters.len() + self.wasm_plugins.len() + self.traffic_extensions.len() > 0
     }
 
     /// Returns whether this address belongs to a workload that runs outside of Kubernetes and has a mesh proxy. Such a

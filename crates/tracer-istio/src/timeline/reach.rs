@@ -86,7 +86,7 @@ pub(super) fn of_object(fact: &Fact, domain: &ClusterDomain) -> Vec<ChangeReach>
             let contexts: Vec<_> = patches.map(|patch| patch.context).collect();
             of_policy(filter.selector.as_ref(), &filter.targets, &contexts)
         }
-        Fact::WasmPlugin(plugin) => {
+        Fact::WasmPlugin(plugin) | Fact::TrafficExtension(plugin) => {
             let all = plugin.traffic.is_empty().then_some(PatchContext::Any);
             let contexts: Vec<_> = plugin.traffic.iter().map(|traffic| traffic.context).chain(all).collect();
             of_policy(plugin.selector.as_ref(), &plugin.targets, &contexts)
@@ -111,6 +111,8 @@ pub(super) fn of_object(fact: &Fact, domain: &ClusterDomain) -> Vec<ChangeReach>
         | Fact::EndpointSlice(_)
         | Fact::ControlPlane(_)
         | Fact::WorkloadEntry(_)
+        | Fact::BackendTLSPolicy(_)
+        | Fact::RevisionTag(_)
         | Fact::VirtualService(_)
         | Fact::HTTPRoute(_)
         | Fact::GRPCRoute(_) => Vec::new(),

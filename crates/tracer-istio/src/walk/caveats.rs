@@ -241,8 +241,7 @@ pub(super) fn find_waypoint_extension_caveats<'a>(
     let attached = scope.policy_namespaces(service).into_iter().flat_map(|namespace| {
         let filters = index.envoy_filters(namespace).iter();
         let filters = filters.map(|filter| (Kind::EnvoyFilter, &filter.key, &filter.targets));
-        let plugins = index.wasm_plugins(namespace).iter();
-        filters.chain(plugins.map(|plugin| (Kind::WasmPlugin, &plugin.key, &plugin.targets)))
+        filters.chain(index.plugins(namespace).map(|(kind, plugin)| (kind, &plugin.key, &plugin.targets)))
     });
     attached
         .filter(|(_, key, targets)| scope.is_target(key, targets, service))
@@ -260,13 +259,13 @@ fn add_pod_extensions(context: &CallContext<'_>, pod: &Pod, used: &UsedConfigura
                 && extensions::selects(filter.selector.as_ref(), &pod.labels)
                 && extensions::changes_configuration(filter, used)
         });
-        let plugins = index.wasm_plugins(namespace).iter().filter(|plugin| {
+        let plugins = index.plugins(namespace).filter(|(_, plugin)| {
             plugin.targets.is_empty()
                 && extensions::selects(plugin.selector.as_ref(), &pod.labels)
                 && extensions::handles_traffic(plugin, used)
         });
         let filters = filters.map(|filter| (Kind::EnvoyFilter, &filter.key));
-        for (kind, key) in filters.chain(plugins.map(|plugin| (Kind::WasmPlugin, &plugin.key))) {
+        for (kind, key) in filters.chain(plugins.map(|(kind, plugin)| (kind, &plugin.key))) {
             let caveat = Caveat::Extension { kind, key: key.clone(), pod: pod.key.name.clone() };
             if !caveats.contains(&caveat) {
                 caveats.push(caveat);

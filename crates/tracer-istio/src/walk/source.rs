@@ -446,6 +446,7 @@ impl<'a> SourceProxy<'_, 'a> {
                 for choice in client_tls::choose_for_original_dst(&self.scope, cluster) {
                     let endpoints = hop::destination_endpoints(context, address, Some((choice, cluster, &self.scope)));
                     hop::end_at_endpoints(context, &path, VisibleTarget::OriginalDst(address), &endpoints, out);
+                    unsimulated::add_backend_tls(context, &path, VisibleTarget::OriginalDst(address), &endpoints, out);
                 }
             }
             ClusterEndpoints::Balanced(endpoints) if endpoints.is_empty() => {
@@ -470,6 +471,7 @@ impl<'a> SourceProxy<'_, 'a> {
                     };
                     let endpoints: Vec<_> = endpoints.into_iter().flat_map(with_choices).collect();
                     hop::end_at_endpoints(context, &path, target, &endpoints, out);
+                    unsimulated::add_backend_tls(context, &path, target, &endpoints, out);
                 }
                 unsimulated::add_remote_endpoint(context, &path, out.len() - earlier, out);
             }

@@ -120,6 +120,9 @@ impl Snapshot {
                 | ClusterEvent::NamespaceForgotten(_)
                 | ClusterEvent::AddressResolved(_),
             ) => {}
+            WatchUpdate::Event(ClusterEvent::Withheld(kind)) => {
+                self.facts.deltas.push(Delta::Withheld(kind.fact_kind()));
+            }
             WatchUpdate::Event(ClusterEvent::Deleted { object, .. }) => {
                 self.facts.unreadable.remove(&object);
                 self.objects.remove(&object);

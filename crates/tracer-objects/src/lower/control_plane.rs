@@ -51,6 +51,16 @@ pub(super) fn lower_control_plane(
     }
 }
 
+/// Returns `None` for a webhook that is not a tag's.
+pub(super) fn lower_revision_tag(webhook: &object::MutatingWebhookConfiguration) -> Option<facts::RevisionTag> {
+    let label = |key: &str| webhook.metadata.labels.get(key).map(|value| to_name(value));
+    Some(facts::RevisionTag {
+        webhook: to_name(&webhook.metadata.name),
+        tag: label(object::MutatingWebhookConfiguration::TAG_LABEL)?,
+        revision: label("istio.io/rev")?,
+    })
+}
+
 fn parse_domain(text: &str, values: &mut ValueParser) -> Option<ClusterDomain> {
     if !is_object_name(text) {
         values.add_unread("argument --domain", text, "is not a DNS name");

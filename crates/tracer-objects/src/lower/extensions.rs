@@ -1,7 +1,7 @@
-//! Lowers EnvoyFilters and WasmPlugins.
+//! Lowers the kinds whose effect is not simulated, such as EnvoyFilter.
 
 use super::security::{lower_selector, lower_targets};
-use super::values::{to_labels, to_object_key, to_pattern};
+use super::values::{to_labels, to_name, to_object_key, to_optional_name, to_pattern};
 use crate::object;
 use tracer_istio::mesh::facts::{self, PatchContext, PatchTarget, TrafficSelector};
 use tracer_istio::net::Name;
@@ -59,7 +59,29 @@ fn lower_patch(patch: &object::EnvoyPatch) -> facts::EnvoyPatch {
 pub(super) fn lower_wasm_plugin(plugin: &object::WasmPlugin) -> facts::WasmPlugin {
     let object::WasmPlugin { metadata, spec } = plugin;
     let object::WasmPluginSpec { selector, target_ref, target_refs, r#type, r#match } = spec;
-    let traffic = r#match.iter().map(|traffic| TrafficSelector {
+    facts::WasmPlugin {
+        key: to_object_key(metadata),
+        selector: lower_selector(selector.as_ref()),
+        targets: lower_targets(target_ref.as_ref(), target_refs),
+        is_network_filter: r#type == "NETWORK",
+        traffic: lower_traffic(r#match),
+    }
+}
+
+pub(super) fn lower_traffic_extension(extension: &object::TrafficExtension) -> facts::WasmPlugin {
+    let object::TrafficExtension { metadata, spec } = extension;
+    let object::TrafficExtensionSpec { selector, target_refs, wasm, r#match } = spec;
+    facts::WasmPlugin {
+        key: to_object_key(metadata),
+        selector: lower_selector(selector.as_ref()),
+        targets: lower_targets(None, target_refs),
+        is_network_filter: wasm.r#type == "NETWORK",
+        traffic: lower_traffic(r#match),
+    }
+}
+
+fn lower_traffic(matches: &[object::WasmTraffic]) -> Vec<TrafficSelector> {
+    let traffic = matches.iter().map(|traffic| TrafficSelector {
         context: match &*traffic.mode {
             "CLIENT" => PatchContext::SidecarOutbound,
             "SERVER" => PatchContext::SidecarInbound,
@@ -67,13 +89,16 @@ pub(super) fn lower_wasm_plugin(plugin: &object::WasmPlugin) -> facts::WasmPlugi
         },
         ports: traffic.ports.iter().filter_map(|port| to_optional_port(port.number)).collect(),
     });
-    facts::WasmPlugin {
-        key: to_object_key(metadata),
-        selector: lower_selector(selector.as_ref()),
-        targets: lower_targets(target_ref.as_ref(), target_refs),
-        is_network_filter: r#type == "NETWORK",
-        traffic: traffic.collect(),
-    }
+    traffic.collect()
+}
+
+pub(super) fn lower_backend_tls_policy(policy: &object::BackendTLSPolicy) -> facts::BackendTlsPolicy {
+    let targets = policy.spec.target_refs.iter().map(|target| facts::BackendTlsTarget {
+        kind: to_name(&target.kind),
+        name: to_name(&target.name),
+        port: to_optional_name(&target.section_name),
+    });
+    facts::BackendTlsPolicy { key: to_object_key(&policy.metadata), targets: targets.collect() }
 }
 
 fn to_optional_pattern(text: &str) -> Option<Name> {

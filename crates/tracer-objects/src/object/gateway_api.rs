@@ -1,4 +1,4 @@
-//! Routes of the Gateway API.
+//! Routes and policies of the Gateway API.
 
 use super::istio::Present;
 use super::kubernetes::{Metadata, api_structs};
@@ -81,6 +81,19 @@ api_structs! {
         r#type: Option<String>,
         service: Option<String>,
         method: Option<String>,
+    }
+
+    BackendTLSPolicy {
+        metadata: Metadata,
+        spec: BackendTlsPolicySpec,
+    }
+    BackendTlsPolicySpec {
+        target_refs: Vec<BackendTlsTarget>,
+    }
+    BackendTlsTarget {
+        kind: String,
+        name: String,
+        section_name: String,
     }
 
     TCPRoute {

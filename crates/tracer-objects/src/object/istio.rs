@@ -380,6 +380,19 @@ api_structs! {
         r#type: String,
         r#match: Vec<WasmTraffic>,
     }
+    TrafficExtension {
+        metadata: Metadata,
+        spec: TrafficExtensionSpec,
+    }
+    TrafficExtensionSpec {
+        selector: Option<LabelSelector>,
+        target_refs: Vec<PolicyTargetReference>,
+        wasm: WasmFilter,
+        r#match: Vec<WasmTraffic>,
+    }
+    WasmFilter {
+        r#type: String,
+    }
     WasmTraffic {
         mode: String,
         ports: Vec<PortSelector>,

@@ -1,10 +1,14 @@
-//! The Deployment of istiod.
+//! The Deployment of istiod, and the webhooks of revision tags.
 
 use super::istio::Present;
 use super::kubernetes::{Argument, Metadata, api_structs};
 use serde::{Deserialize, Serialize};
 
 api_structs! {
+    MutatingWebhookConfiguration {
+        metadata: Metadata,
+    }
+
     Deployment {
         metadata: Metadata,
         spec: DeploymentSpec,
@@ -18,6 +22,10 @@ api_structs! {
     IstiodPodSpec {
         containers: Vec<IstiodContainer>,
     }
+}
+
+impl MutatingWebhookConfiguration {
+    pub const TAG_LABEL: &str = "istio.io/tag";
 }
 
 impl Deployment {

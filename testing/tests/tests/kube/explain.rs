@@ -201,6 +201,7 @@ fn by_name(deltas: &[Delta]) -> BTreeMap<String, &Delta> {
         Delta::Upsert(fact) | Delta::UpsertPartly(fact, _) => (format!("{:?} {}", fact.kind(), name(delta)), delta),
         Delta::Remove(kind, key) => (format!("remove {kind:?} {key}"), delta),
         Delta::Synced(kind) => (format!("synced {kind:?}"), delta),
+        Delta::Withheld(kind) => (format!("withheld {kind:?}"), delta),
         Delta::OnDemand(change) => (format!("{change:?}"), delta),
     });
     named.filter(|(_, delta)| !SERVER_OBJECTS.contains(&&*name(delta))).collect()

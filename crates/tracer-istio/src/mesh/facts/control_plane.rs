@@ -30,6 +30,15 @@ pub struct MeshConfigMap {
     pub unreadable: Option<Name>,
 }
 
+/// Another name for a revision, as the injection webhook of the tag has it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RevisionTag {
+    /// The name of the MutatingWebhookConfiguration.
+    pub webhook: Name,
+    pub tag: Name,
+    pub revision: Name,
+}
+
 /// A top-level setting of the mesh configuration that istiod replaces as a whole when it merges two ConfigMaps.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MeshSetting {

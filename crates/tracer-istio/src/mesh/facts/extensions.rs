@@ -1,5 +1,5 @@
-//! The Istio kinds that change Envoy's configuration directly: EnvoyFilter and WasmPlugin. Their effect is not
-//! simulated. If such an object may affect a call, `explain` names the object as a caveat.
+//! The kinds whose effect is not simulated: EnvoyFilter, WasmPlugin, TrafficExtension and BackendTLSPolicy.
+//! If such an object may affect a call, `explain` names the object as a caveat.
 
 use super::{Labels, ObjectKey, PolicyTarget};
 use crate::net::Name;
@@ -63,7 +63,7 @@ pub enum PatchContext {
     Gateway,
 }
 
-/// The Istio kind `WasmPlugin`.
+/// The Istio kind `WasmPlugin`, or a `TrafficExtension`, which selects its traffic in the same way.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WasmPlugin {
     pub key: ObjectKey,
@@ -86,4 +86,20 @@ pub struct TrafficSelector {
     pub context: PatchContext,
     /// Empty: all ports.
     pub ports: Vec<u16>,
+}
+
+/// The kind `BackendTLSPolicy` of the Gateway API. istiod turns it into a DestinationRule with the TLS mode SIMPLE.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct BackendTlsPolicy {
+    pub key: ObjectKey,
+    pub targets: Vec<BackendTlsTarget>,
+}
+
+/// A Service or ServiceEntry in the namespace of a [`BackendTlsPolicy`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct BackendTlsTarget {
+    pub kind: Name,
+    pub name: Name,
+    /// The name of a port. `None`: all ports.
+    pub port: Option<Name>,
 }

@@ -20,9 +20,15 @@ impl Index {
             Delta::Upsert(fact) | Delta::UpsertPartly(fact, _) => self.upsert(at, fact),
             Delta::Remove(kind, key) => self.remove(at, *kind, key),
             Delta::Synced(kind) => {
-                let before = self.synced;
+                let before = (self.synced, self.withheld);
                 self.synced |= 1 << *kind as u32;
-                self.synced != before
+                self.withheld &= !(1 << *kind as u32);
+                (self.synced, self.withheld) != before
+            }
+            Delta::Withheld(kind) => {
+                let is_new = !self.is_withheld(*kind);
+                self.withheld |= 1 << *kind as u32;
+                is_new
             }
             Delta::OnDemand(change) => self.apply_on_demand(at, change),
         }
@@ -66,6 +72,11 @@ impl Index {
             Fact::RequestAuthentication(policy) => self.request_authentications.upsert(policy).is_some(),
             Fact::EnvoyFilter(filter) => self.envoy_filters.upsert(filter).is_some(),
             Fact::WasmPlugin(plugin) => self.wasm_plugins.upsert(plugin).is_some(),
+            Fact::TrafficExtension(plugin) => self.traffic_extensions.upsert(plugin).is_some(),
+            Fact::BackendTLSPolicy(policy) => self.backend_tls_policies.upsert(policy).is_some(),
+            Fact::RevisionTag(tag) => {
+                insert_if_changed(&mut self.revisions.webhooks, &tag.webhook, tag) && self.update_revisions()
+            }
             Fact::HTTPRoute(route) | Fact::GRPCRoute(route) | Fact::TCPRoute(route) | Fact::TLSRoute(route) => {
                 let entry_hosts = |key: &ObjectKey| self.services.entry_hosts(key);
                 self.virtual_services.upsert_gateway_route(fact.kind(), route, entry_hosts)
@@ -108,6 +119,9 @@ impl Index {
             Kind::RequestAuthentication => self.request_authentications.remove(key).is_some(),
             Kind::EnvoyFilter => self.envoy_filters.remove(key).is_some(),
             Kind::WasmPlugin => self.wasm_plugins.remove(key).is_some(),
+            Kind::TrafficExtension => self.traffic_extensions.remove(key).is_some(),
+            Kind::BackendTLSPolicy => self.backend_tls_policies.remove(key).is_some(),
+            Kind::RevisionTag => self.revisions.webhooks.remove(&key.name).is_some() && self.update_revisions(),
             Kind::HTTPRoute | Kind::GRPCRoute | Kind::TCPRoute | Kind::TLSRoute => {
                 let entry_hosts = |key: &ObjectKey| self.services.entry_hosts(key);
                 self.virtual_services.remove_gateway_route(kind, key, entry_hosts)
@@ -220,7 +234,8 @@ impl Index {
                 self.contains_fact(fact) && self.has_unread_values(fact, &unread.values)
             }
             Delta::Remove(kind, key) => !self.has_object(*kind, key),
-            Delta::Synced(kind) => self.is_synced(*kind),
+            Delta::Synced(kind) => self.is_synced(*kind) && !self.is_withheld(*kind),
+            Delta::Withheld(kind) => self.is_withheld(*kind),
             Delta::OnDemand(OnDemandChange::NamespaceKnown(namespace)) => self.is_namespace_known(namespace),
             Delta::OnDemand(_) => false,
         }
@@ -244,6 +259,9 @@ impl Index {
             Fact::RequestAuthentication(policy) => self.request_authentications.contains(policy),
             Fact::EnvoyFilter(filter) => self.envoy_filters.contains(filter),
             Fact::WasmPlugin(plugin) => self.wasm_plugins.contains(plugin),
+            Fact::TrafficExtension(plugin) => self.traffic_extensions.contains(plugin),
+            Fact::BackendTLSPolicy(policy) => self.backend_tls_policies.contains(policy),
+            Fact::RevisionTag(tag) => self.revisions.webhooks.get(&tag.webhook) == Some(tag),
             Fact::HTTPRoute(route) | Fact::GRPCRoute(route) | Fact::TCPRoute(route) | Fact::TLSRoute(route) => {
                 self.virtual_services.gateway_route(fact.kind(), &route.key).is_some_and(|known| **known == *route)
             }
@@ -269,6 +287,9 @@ impl Index {
             Kind::RequestAuthentication => self.request_authentications.get(key).is_some(),
             Kind::EnvoyFilter => self.envoy_filters.get(key).is_some(),
             Kind::WasmPlugin => self.wasm_plugins.get(key).is_some(),
+            Kind::TrafficExtension => self.traffic_extensions.get(key).is_some(),
+            Kind::BackendTLSPolicy => self.backend_tls_policies.get(key).is_some(),
+            Kind::RevisionTag => self.revisions.webhooks.contains_key(&key.name),
             Kind::HTTPRoute | Kind::GRPCRoute | Kind::TCPRoute | Kind::TLSRoute => {
                 self.virtual_services.gateway_route(kind, key).is_some()
             }
@@ -296,6 +317,9 @@ impl Index {
             Kind::RequestAuthentication => self.request_authentications.keys().cloned().collect(),
             Kind::EnvoyFilter => self.envoy_filters.keys().cloned().collect(),
             Kind::WasmPlugin => self.wasm_plugins.keys().cloned().collect(),
+            Kind::TrafficExtension => self.traffic_extensions.keys().cloned().collect(),
+            Kind::BackendTLSPolicy => self.backend_tls_policies.keys().cloned().collect(),
+            Kind::RevisionTag => self.revisions.webhooks.keys().map(cluster_scoped).collect(),
             Kind::HTTPRoute | Kind::GRPCRoute | Kind::TCPRoute | Kind::TLSRoute => {
                 self.virtual_services.gateway_route_keys(kind).cloned().collect()
             }

@@ -27,12 +27,26 @@ impl Index {
                 "istiod runs outside this cluster (Service {service}), so it may apply policies and routes that are not among the facts"
             )
         }));
+        if self.is_withheld(Kind::ControlPlane) {
+            let text = "the Deployment of istiod may not be read, so its cluster domain and its shared mesh configuration are \
+                        unknown; grant the permissions of `mesh-tracer rbac`";
+            doubts.push(text.to_owned());
+        }
         doubts
+    }
+
+    /// Returns whether the API server forbids reading this kind.
+    pub fn is_withheld(&self, kind: Kind) -> bool {
+        self.withheld & (1 << kind as u32) != 0
     }
 
     /// Returns whether the facts show a control plane. If they do not, they may be only the manifests of an application.
     pub fn has_control_plane(&self) -> bool {
-        !self.revisions().is_empty() || self.is_remote_cluster()
+        !self.revisions().is_empty()
+            || !self.revisions.services.is_empty()
+            || self.count_missing_revisions() > 0
+            || self.is_withheld(Kind::MeshConfig)
+            || self.is_withheld(Kind::ControlPlane)
     }
 
     pub(crate) fn is_remote_cluster(&self) -> bool {

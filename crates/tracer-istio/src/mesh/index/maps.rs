@@ -1,8 +1,8 @@
 //! The maps that the index is built from: by key, by namespace, and by IP address. `mesh::hosts` has the map by host.
 
 use crate::mesh::facts::{
-    AuthorizationPolicy, DestinationRule, EndpointSlice, EnvoyFilter, ExternalWorkload, ObjectKey, PeerAuthentication,
-    Pod, RequestAuthentication, Sidecar, Timestamp, VirtualService, WasmPlugin,
+    AuthorizationPolicy, BackendTlsPolicy, DestinationRule, EndpointSlice, EnvoyFilter, ExternalWorkload, ObjectKey,
+    PeerAuthentication, Pod, RequestAuthentication, Sidecar, Timestamp, VirtualService, WasmPlugin,
 };
 use crate::mesh::registry::RegistryService;
 use crate::net::Name;
@@ -90,7 +90,8 @@ implement_key!(
     RequestAuthentication,
     Sidecar,
     VirtualService,
-    WasmPlugin
+    WasmPlugin,
+    BackendTlsPolicy
 );
 
 /// Objects by namespace, the oldest first. As in Istio, objects of the same age are sorted by name.
@@ -182,7 +183,14 @@ macro_rules! implement_order_by_name {
     })* };
 }
 
-implement_order_by_name!(AuthorizationPolicy, EnvoyFilter, ExternalWorkload, RequestAuthentication, WasmPlugin);
+implement_order_by_name!(
+    AuthorizationPolicy,
+    EnvoyFilter,
+    ExternalWorkload,
+    RequestAuthentication,
+    WasmPlugin,
+    BackendTlsPolicy
+);
 
 /// Values by IP address. IPv4-mapped addresses count as IPv4 (trap 11 in `docs/kernel.md`).
 ///

@@ -7,7 +7,7 @@
 use super::Index;
 use crate::mesh::facts::{
     ControlPlane, DEFAULT_REVISION, Enrolment, MeshConfig, MeshConfigMap, MeshSetting, ObjectKey, OutboundPolicy, Pod,
-    Timestamp, USUAL_ISTIO_NAMESPACES, name_for_revision,
+    RevisionTag, Timestamp, USUAL_ISTIO_NAMESPACES, name_for_revision,
 };
 use crate::mesh::hosts::ClusterDomain;
 use crate::net::Name;
@@ -43,8 +43,9 @@ pub struct Revision {
 pub(super) struct Revisions {
     pub(super) config_maps: BTreeMap<ObjectKey, MeshConfigMap>,
     pub(super) deployments: BTreeMap<ObjectKey, ControlPlane>,
+    pub(super) webhooks: HashMap<Name, RevisionTag>,
     /// The keys of the Services whose names begin with `istiod`.
-    services: BTreeSet<ObjectKey>,
+    pub(super) services: BTreeSet<ObjectKey>,
     /// The revision or tag of each ztunnel that names one, by its node.
     ztunnels: HashMap<Name, Vec<(ObjectKey, Name)>>,
     /// The main revision comes first. It configures the proxies that name no revision.
@@ -73,6 +74,7 @@ impl Default for Revisions {
         Self {
             config_maps: BTreeMap::new(),
             deployments: BTreeMap::new(),
+            webhooks: HashMap::default(),
             services: BTreeSet::new(),
             ztunnels: HashMap::default(),
             known: Vec::new(),
@@ -317,7 +319,7 @@ impl Index {
         self.revisions.services.iter().filter(|key| !key.name.starts_with(TAG_SERVICE)).find(is_remote).cloned()
     }
 
-    /// Returns the revision of each tag. A tag's Service selects the pods of the revision's istiod.
+    /// Returns the revision of each tag. A tag has a webhook, a Service that selects the revision's istiod, or both.
     fn find_tags(&self, known: &[Revision]) -> BTreeMap<Name, Name> {
         let mut tags = BTreeMap::new();
         // The revisions of the control plane's namespace come last here, so their tags replace all others.
@@ -338,6 +340,10 @@ impl Index {
             |name: &str| known.iter().any(|own| own.istiod.revision == name && Some(&own.istiod.key.namespace) == home);
         // A tag must not move the pods of the control plane's revisions to an istiod in another namespace.
         tags.retain(|tag: &Name, revision| is_home(revision) || !is_home(tag) && *tag != DEFAULT_REVISION);
+        // Only an administrator can create a webhook.
+        let mut webhooks: Vec<_> = self.revisions.webhooks.values().collect();
+        webhooks.sort_by_key(|webhook| &webhook.webhook);
+        tags.extend(webhooks.into_iter().map(|webhook| (webhook.tag.clone(), webhook.revision.clone())));
         tags
     }
 }

@@ -62,7 +62,7 @@ impl Trial<'_> {
         match undo {
             Delta::Upsert(fact) | Delta::UpsertPartly(fact, _) => self.remember(at, fact.kind(), &fact.key()),
             Delta::Remove(kind, key) => self.remember(at, *kind, key),
-            Delta::Synced(_) | Delta::OnDemand(_) => return,
+            Delta::Synced(_) | Delta::Withheld(_) | Delta::OnDemand(_) => return,
         }
         self.index.apply(at, undo);
     }
@@ -166,6 +166,13 @@ impl Index {
             }
             Kind::EnvoyFilter => self.envoy_filters.get(key).map(|filter| Fact::EnvoyFilter(clone_object(filter))),
             Kind::WasmPlugin => self.wasm_plugins.get(key).map(|plugin| Fact::WasmPlugin(clone_object(plugin))),
+            Kind::TrafficExtension => {
+                self.traffic_extensions.get(key).map(|plugin| Fact::TrafficExtension(clone_object(plugin)))
+            }
+            Kind::BackendTLSPolicy => {
+                self.backend_tls_policies.get(key).map(|policy| Fact::BackendTLSPolicy(clone_object(policy)))
+            }
+            Kind::RevisionTag => self.revisions.webhooks.get(&key.name).cloned().map(Fact::RevisionTag),
             Kind::HTTPRoute => self.gateway_route(kind, key).map(Fact::HTTPRoute),
             Kind::GRPCRoute => self.gateway_route(kind, key).map(Fact::GRPCRoute),
             Kind::TCPRoute => self.gateway_route(kind, key).map(Fact::TCPRoute),
@@ -209,7 +216,7 @@ impl ConfigHistory {
         let (kind, key) = match delta {
             Delta::Upsert(fact) | Delta::UpsertPartly(fact, _) => (fact.kind(), fact.key()),
             Delta::Remove(kind, key) => (*kind, key.clone()),
-            Delta::Synced(_) | Delta::OnDemand(_) => return,
+            Delta::Synced(_) | Delta::Withheld(_) | Delta::OnDemand(_) => return,
         };
         if !is_configuration(kind) || !index.is_synced(kind) {
             return;
@@ -239,7 +246,7 @@ impl ConfigHistory {
 ///
 /// - Endpoints: istiod pushes them separately and faster.
 /// - ServiceEntries: `undo_delta` cannot restore them.
-/// - EnvoyFilters and WasmPlugins: their effect is not simulated.
+/// - Extensions such as EnvoyFilters, and BackendTLSPolicies: their effect is not simulated.
 fn is_configuration(kind: Kind) -> bool {
     match kind {
         Kind::Service
@@ -262,6 +269,9 @@ fn is_configuration(kind: Kind) -> bool {
         | Kind::ServiceEntry
         | Kind::WorkloadEntry
         | Kind::EnvoyFilter
-        | Kind::WasmPlugin => false,
+        | Kind::WasmPlugin
+        | Kind::TrafficExtension
+        | Kind::BackendTLSPolicy
+        | Kind::RevisionTag => false,
     }
 }
