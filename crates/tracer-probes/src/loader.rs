@@ -416,7 +416,10 @@ fn verifier_reason(log: &str) -> Option<String> {
     const STATISTICS: [&str; 4] = ["processed ", "verification time", "stack depth", "mark_precise"];
     const MAX_LENGTH: usize = 200;
     let lines = log.lines().map(str::trim).filter(|line| !line.is_empty());
-    let is_statistic = |line: &str| STATISTICS.iter().any(|statistic| line.starts_with(statistic));
+    let is_statistic = |line: &str| {
+        // Linux 7.3 adds a line for each function.
+        STATISTICS.iter().any(|statistic| line.starts_with(statistic)) || line.contains(" insns_self ")
+    };
     let reason = lines.rev().find(|line| !is_statistic(line))?;
     Some(reason.chars().take(MAX_LENGTH).collect())
 }
@@ -445,6 +448,7 @@ mod tests {
     fn the_verifiers_reason_is_its_last_line_without_statistics() {
         let log = "0: R1=ctx()\n1: (79) r6 = *(u64 *)(r1 +0)\n2: (61) r1 = *(u32 *)(r6 +9000)\n\
                    access beyond struct sock at off 9000 size 4\nverification time 12 usec\nstack depth 0\n\
+                   subprog 2 (close) static insns_self 0 insns_total 0 stack 0\n\
                    processed 3 insns (limit 1000000)\n";
         assert_eq!(verifier_reason(log).as_deref(), Some("access beyond struct sock at off 9000 size 4"));
         assert_eq!(verifier_reason("\nprocessed 0 insns (limit 1000000)\n"), None);
