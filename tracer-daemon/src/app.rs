@@ -11,6 +11,7 @@ mod answers;
 mod cluster;
 mod engine;
 mod probes;
+mod scope;
 mod status;
 
 use crate::config::{DaemonConfig, ExportConfig, FactsConfig, JournalConfig};
@@ -23,7 +24,8 @@ use crate::sink::metrics::{self, MetricsOptions};
 use crate::sink::otlp::{self, ExportCounts, ExportTasks};
 use cluster::{ClusterForwarder, ConnectResult, FactDemands, FileFactsForwarder, ToCluster, event_queue};
 use engine::{EngineMessage, EngineThread, RecordSinks};
-use probes::{ProbeForwarder, ScopeUpdater};
+use probes::ProbeForwarder;
+use scope::ScopeUpdater;
 use status::DaemonStatus;
 use std::io;
 use std::path::PathBuf;
@@ -39,7 +41,7 @@ use tracer_istio::net::Ktime;
 use tracer_kube::event::EventWriter;
 use tracer_kube::watch::{ApiTarget, ClusterWatch};
 use tracer_objects::ClusterChange;
-use tracer_probes::{ConntrackWatch, ProbeConfig, ProbeError, Probes};
+use tracer_probes::{ConntrackWatch, ProbeError, Probes};
 use tracer_program::exit::CommandError;
 use tracer_program::http_listener::HttpListener;
 use tracer_recording::inventory::file::{InventoryError, InventoryWriter};
@@ -115,7 +117,7 @@ impl Daemon {
             node,
             facts,
             istio,
-            probes,
+            mut probes,
             conntrack_stats,
             engine,
             scope,
@@ -193,9 +195,9 @@ impl Daemon {
             }
             FactsConfig::Cluster { target, watch } => OpenedFacts::Cluster(target, *watch),
         };
-        let traced = ScopeUpdater::initial(&scope, &origin.node, &facts.initial());
-        let mut probes = Probes::load(&ProbeConfig { scope: traced, ..probes }).map_err(CommandError::unavailable)?;
-        let engine = EngineConfig { attached: Some(clock::ktime()), ..engine };
+        let mut scope = ScopeUpdater::new(&scope, origin.node.clone(), &facts.initial(), &mut probes);
+        let mut probes = Probes::load(&probes).map_err(CommandError::unavailable)?;
+        let engine = EngineConfig { attached: Some(clock::ktime()), first_bytes: probes.reads_first_bytes(), ..engine };
         let header = TapeHeader {
             kernel,
             node: origin.node.to_string(),
@@ -207,7 +209,6 @@ impl Daemon {
         };
         let tape = tape.map(|file| TapeRecorder::start(file, &header)).transpose();
         let (tape, tape_thread) = tape.map_err(CommandError::unavailable)?.unzip();
-        let mut scope = ScopeUpdater::new(&scope, origin.node.clone());
         scope.attach(probes.take_scope());
         status.set_hooks(probes.hooks(), probes.missing_fields());
         // Set the event counts now. The `ProbeForwarder` updates them regularly, but `mesh-tracer status` may ask for

@@ -1,5 +1,5 @@
 //! Counts the TCP segments that the kernel discards, and emits an event for each of them, up to a rate limit. Ignores
-//! harmless drops, and segments whose addresses are outside the traced ranges (the scope).
+//! harmless drops, and segments that are out of scope (see the module `scope`).
 
 use core::ffi::c_void;
 
@@ -12,9 +12,9 @@ use tracer_common::{ABSENT, DropBody, DropKey, SocketInfo, counter, drop_reason,
 
 use crate::is_idle;
 use crate::kernel_structs::{SkBuff, Sock};
-use crate::live_sockets;
 use crate::packet::SegmentHeader;
 use crate::ring::{self, EventContext};
+use crate::scope;
 
 /// Bit N is 1 if drop reason N also occurs in healthy connections. Such reasons are ignored. The daemon sets the bits
 /// from its list `HARMLESS` (`drops.rs` in tracer-probes).
@@ -45,7 +45,15 @@ pub fn kfree_skb(ctx: BtfTracePointContext) -> i32 {
     // Attribute the drop to the receiving socket, which the kernel passes since Linux 6.11. If there is no receiving
     // socket, use the sending socket.
     let receiver = if has_receiver_argument() { Sock::new(ctx.arg(3)) } else { None };
-    match receiver.or_else(|| skb.sock()) {
+    let sk = receiver.or_else(|| skb.sock());
+    let is_in_scope = match sk.filter(|sk| sk.is_full()) {
+        Some(sk) => scope::has_socket(sk, &header.source, &header.destination),
+        None => scope::has_segment(skb, &header),
+    };
+    if !is_in_scope {
+        return 0;
+    }
+    match sk {
         Some(sk) => report_drop(&header, reason, sk.existing_cookie(), |socket| sk.read_owner(socket)),
         None => report_drop(&header, reason, 0, |socket| socket.netns = skb.netns()),
     }
@@ -85,7 +93,7 @@ pub fn report_listen_overflow(ctx: &SkBuffContext, sk: *mut c_void) {
     }
     let Some(header) = SegmentHeader::parse(ctx) else { return };
     let syn = u32::from(header.flags) & (tcp_flags::SYN | tcp_flags::ACK | tcp_flags::RST) == tcp_flags::SYN;
-    if syn {
+    if syn && scope::has_socket(listener, &header.source, &header.destination) {
         // The event has no cookie (the kernel's ID of a socket), because the listener's cookie would be the same for
         // many flows. The addresses of the SYN identify the flow.
         report_drop(&header, drop_reason::LISTEN_OVERFLOW, 0, |socket| listener.read_owner(socket));
@@ -119,15 +127,12 @@ struct DropAllowance {
 const MAX_EVENTS_PER_SECOND: u64 = 200;
 const SECOND_NS: u64 = 1_000_000_000;
 
-/// Counts a dropped segment, and emits an event if the rate limit allows it. Ignores segments out of scope.
+/// Counts a dropped segment, and emits an event if the rate limit allows it.
 ///
 /// `cookie` is 0 if the connection's own socket is unknown. `read_owner` fills in what is known of the socket's owner,
 /// such as the network namespace.
 #[inline(always)]
 fn report_drop(header: &SegmentHeader, reason: u32, cookie: u64, read_owner: impl FnOnce(&mut SocketInfo)) {
-    if !live_sockets::is_in_scope(&header.source, &header.destination) {
-        return;
-    }
     count_drop(header, reason);
     let mut socket = SocketInfo {
         cgroup: 0,
@@ -139,7 +144,7 @@ fn report_drop(header: &SegmentHeader, reason: u32, cookie: u64, read_owner: imp
         remote: header.destination,
         local_port: header.source_port,
         remote_port: header.destination_port,
-        padding: 0,
+        flags: 0,
     };
     read_owner(&mut socket);
     let at = ring::now();

@@ -22,6 +22,7 @@ use crate::kernel_structs::tcp_state::{ESTABLISHED, FIN_WAIT1, LISTEN};
 use crate::live_sockets::{self, HTTP2_PREFACE_READ, PAYLOAD_DONE, TrackedSocket};
 use crate::packet::{FirstBytesRecord, TcpSegment, starts_http2};
 use crate::ring::{self, EventContext};
+use crate::scope;
 
 const PASS: i32 = 1;
 
@@ -44,9 +45,15 @@ pub fn first_bytes_sent(ctx: SkBuffContext) -> i32 {
         return PASS;
     }
     let Some(segment) = TcpSegment::parse(&ctx) else { return PASS };
-    // Most packets of short connections have no payload, and need no lookup. There are two exceptions: the first FIN,
-    // and the last ACK of a handshake whose `connect` event was not reported.
+    // Most packets of short connections have no payload, and need no lookup. There are three exceptions: the SYN, the
+    // first FIN, and the last ACK of a handshake whose `connect` event was not reported.
     if segment.length == 0 {
+        if segment.flags & (tcp_flags::SYN | tcp_flags::ACK) == tcp_flags::SYN {
+            if live_sockets::find(packet_cookie(&ctx)).is_some() {
+                scope::note_syn(segment.sequence);
+            }
+            return PASS;
+        }
         let wanted = if segment.flags & tcp_flags::FIN == 0 { ESTABLISHED } else { FIN_WAIT1 };
         if socket_state(&ctx) != wanted {
             return PASS;

@@ -12,7 +12,7 @@ use core::ptr::read_volatile;
 
 use aya_ebpf::Global;
 use aya_ebpf::helpers::generated::{bpf_probe_read_kernel, bpf_skc_to_tcp_sock};
-use tracer_common::{ABSENT, SocketInfo};
+use tracer_common::{ABSENT, PROXY_GID, SocketInfo, socket_flags};
 
 use crate::packet::ReadPacket;
 
@@ -24,6 +24,13 @@ macro_rules! define_offsets {
 
 tracer_common::with_kernel_fields!(define_offsets);
 
+/// The byte of `struct inet_sock` that has the option `IP_TRANSPARENT`, and the option's bit in this byte. The option is
+/// a bit field before Linux 6.6, and a bit of `inet_flags` since then.
+#[unsafe(no_mangle)]
+static TRANSPARENT_BYTE: Global<u32> = Global::new(ABSENT);
+#[unsafe(no_mangle)]
+static TRANSPARENT_MASK: Global<u32> = Global::new(0);
+
 /// TCP states as in `include/net/tcp_states.h`. They are part of the kernel's ABI.
 pub mod tcp_state {
     pub const ESTABLISHED: i32 = 1;
@@ -31,11 +38,13 @@ pub mod tcp_state {
     pub const SYN_RECV: i32 = 3;
     pub const FIN_WAIT1: i32 = 4;
     pub const FIN_WAIT2: i32 = 5;
+    pub const TIME_WAIT: i32 = 6;
     pub const CLOSE: i32 = 7;
     pub const CLOSE_WAIT: i32 = 8;
     pub const LAST_ACK: i32 = 9;
     pub const LISTEN: i32 = 10;
     pub const CLOSING: i32 = 11;
+    pub const NEW_SYN_RECV: i32 = 12;
 }
 
 const AF_INET6: u16 = 10;
@@ -51,6 +60,24 @@ pub struct SkBuff(*const c_void);
 /// `struct tcp_sock`. It has the same address as its `struct sock`, but another type for the verifier.
 #[derive(Clone, Copy)]
 pub struct TcpSock(*const c_void);
+
+/// `struct cgroup`
+#[derive(Clone, Copy)]
+pub struct Cgroup(*const c_void);
+
+impl Cgroup {
+    /// Returns the inode of the cgroup's directory.
+    #[inline(always)]
+    pub fn id(self) -> u64 {
+        read_pointer(self.0, &CGROUP__KN).map_or(0, |node| read_field(node, &KERNFS_NODE__ID))
+    }
+
+    /// Returns `None` for the kernel's root cgroup.
+    #[inline(always)]
+    pub fn parent(self) -> Option<Self> {
+        follow_pointer(self.0, &CGROUP__PARENT).and_then(|state| read_pointer(state, &CSS__CGROUP)).map(Self)
+    }
+}
 
 impl Sock {
     /// Wraps the socket argument of a BTF tracepoint. Returns `None` if the kernel passed NULL.
@@ -153,7 +180,7 @@ impl Sock {
         read_field(self.0, &SOCK__ERR_SOFT)
     }
 
-    /// Reads the socket's owner: user, mark, network namespace and cgroup. All values come from the socket, and not
+    /// Reads the socket's owner: user, mark, network namespace, cgroup and flags. All values come from the socket, and not
     /// from the current process. So they are also right in softirq context, where the current process may be unrelated
     /// to the socket.
     #[inline(always)]
@@ -161,9 +188,35 @@ impl Sock {
         socket.uid = read_field(self.0, &SOCK__UID);
         socket.mark = read_field(self.0, &SOCK__MARK);
         socket.netns = read_pointer(self.0, &SOCK__NET).map_or(0, |net| read_field(net, &NET__INUM));
-        socket.cgroup = read_pointer(self.0, &SOCK__CGROUP)
-            .and_then(|cgroup| read_pointer(cgroup, &CGROUP__KN))
-            .map_or(0, |node| read_field(node, &KERNFS_NODE__ID));
+        socket.cgroup = self.cgroup().map_or(0, Cgroup::id);
+        let option = read_at_address::<u8>(self.address(), &TRANSPARENT_BYTE).unwrap_or(0);
+        let transparent = if u32::from(option) & TRANSPARENT_MASK.load() == 0 { 0 } else { socket_flags::TRANSPARENT };
+        socket.flags = transparent | if self.gid() == PROXY_GID { socket_flags::PROXY_GROUP } else { 0 };
+    }
+
+    /// Returns the group that iptables compares with `--gid-owner`. Returns 0 for a socket without a file, such as a
+    /// listener's child before accept(2).
+    #[inline(always)]
+    fn gid(self) -> u32 {
+        let file = follow_pointer(self.0, &SOCK__SOCKET).and_then(|socket| follow_pointer(socket, &SOCKET__FILE));
+        file.and_then(|file| read_pointer(file, &FILE__CRED)).map_or(0, |cred| read_field(cred, &CRED__FSGID))
+    }
+
+    #[inline(always)]
+    pub fn cgroup(self) -> Option<Cgroup> {
+        follow_pointer(self.0, &SOCK__CGROUP).map(Cgroup)
+    }
+
+    /// Returns the cookie of the socket's network namespace. Unlike the namespace's inode, it is never reused.
+    #[inline(always)]
+    pub fn netns_cookie(self) -> u64 {
+        read_pointer(self.0, &SOCK__NET).map_or(0, |net| read_field(net, &NET__COOKIE))
+    }
+
+    /// Same as the kernel's `sk_fullsock`. A connection request and a socket in TIME_WAIT have no owner.
+    #[inline(always)]
+    pub fn is_full(self) -> bool {
+        !matches!(i32::from(self.state()), tcp_state::TIME_WAIT | tcp_state::NEW_SYN_RECV)
     }
 
     /// Returns whether this is a TCP socket over IP, judged by its fields alone. Use it instead of `as_tcp` for a
@@ -223,6 +276,13 @@ impl SkBuff {
     pub fn netns(self) -> u32 {
         let device = read_pointer(self.0, &SK_BUFF__DEV);
         device.and_then(|device| read_pointer(device, &NET_DEVICE__NET)).map_or(0, |net| read_field(net, &NET__INUM))
+    }
+
+    /// Returns the cookie of the same network namespace as `netns`, or 0.
+    #[inline(always)]
+    pub fn netns_cookie(self) -> u64 {
+        let device = read_pointer(self.0, &SK_BUFF__DEV);
+        device.and_then(|device| read_pointer(device, &NET_DEVICE__NET)).map_or(0, |net| read_field(net, &NET__COOKIE))
     }
 }
 
@@ -352,6 +412,12 @@ fn read_pointer(base: *const c_void, offset: &Global<u32>) -> Option<*const c_vo
     // SAFETY: the verifier knows the type of `base` and checks this load against BTF, and the kernel turns a fault into
     // 0.
     Some(unsafe { read_volatile(base.byte_add(offset as usize).cast()) })
+}
+
+/// Same as `read_pointer`, but also returns `None` for NULL.
+#[inline(always)]
+fn follow_pointer(base: *const c_void, offset: &Global<u32>) -> Option<*const c_void> {
+    read_pointer(base, offset).filter(|pointer| !pointer.is_null())
 }
 
 /// Reads a scalar field. Returns zero if this kernel has no such field.

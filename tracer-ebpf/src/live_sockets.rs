@@ -16,8 +16,7 @@ use core::mem::MaybeUninit;
 use aya_ebpf::bindings::{BPF_F_NO_PREALLOC, BPF_NOEXIST};
 use aya_ebpf::helpers::generated::bpf_get_socket_cookie;
 use aya_ebpf::macros::map;
-use aya_ebpf::maps::lpm_trie::Key;
-use aya_ebpf::maps::{Array, HashMap, LpmTrie, LruHashMap, PerCpuArray};
+use aya_ebpf::maps::{Array, HashMap, LruHashMap, PerCpuArray};
 use aya_ebpf::{EbpfContext, Global};
 use aya_log_ebpf::warn;
 use tracer_common::dialogue::Dialogue;
@@ -25,6 +24,7 @@ use tracer_common::{ASSIGNED_COOKIE, NO_SOCKET_ARRAY, SocketInfo, counter};
 
 use crate::kernel_structs::{Sock, TcpSock};
 use crate::ring::{self, SharedWord};
+use crate::scope;
 
 /// The tracked sockets, by the low bits of their cookies. The daemon sets the size: `ProbeConfig::max_sockets`, rounded
 /// up to a power of two.
@@ -186,7 +186,7 @@ impl TrackedSocket {
     pub fn adopt(&mut self, sk: Sock, local_port: u16) -> bool {
         self.address = sk.address();
         sk.read_addresses(local_port, &mut self.info);
-        let in_scope = is_in_scope(&self.info.local, &self.info.remote);
+        let in_scope = scope::has_socket(sk, &self.info.local, &self.info.remote);
         if in_scope {
             sk.read_owner(&mut self.info);
         }
@@ -390,25 +390,8 @@ pub fn map_pointers() -> [*mut c_void; 3] {
     ]
 }
 
-/// The addresses to trace: pod CIDRs and addresses of local pods. IPv4 addresses are stored as `::ffff:a.b.c.d`. The
-/// daemon keeps the map up to date. While the map contains the prefix `::/0`, everything is traced.
-#[map]
-static SCOPE: LpmTrie<[u8; 16], u8> = LpmTrie::with_max_entries(65_536, 0);
-
-/// Returns whether either address is in scope. If the first one is, this costs one lookup.
-#[inline(always)]
-pub fn is_in_scope(local: &[u8; 16], remote: &[u8; 16]) -> bool {
-    has_prefix_of(local) || has_prefix_of(remote)
-}
-
-#[inline(always)]
-fn has_prefix_of(address: &[u8; 16]) -> bool {
-    const WHOLE_ADDRESS: u32 = 128;
-    SCOPE.get(Key::new(WHOLE_ADDRESS, *address)).is_some()
-}
-
 /// Recent sockets that `connection::adopt_sender` could not track, by the low bits of their cookies. Their later packets cost one
-/// lookup here, instead of two in `SCOPE`.
+/// lookup here, instead of several in the maps of the module `scope`.
 #[map]
 static SKIPPED: Array<u64> = Array::with_max_entries(SKIPPED_SLOTS, 0);
 const SKIPPED_SLOTS: u32 = 4096;

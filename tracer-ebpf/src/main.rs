@@ -14,6 +14,7 @@
 //! - `drops`: packets that the kernel discards.
 //! - `socket_scan`: sockets that were open before the probes started, and sockets whose close the kernel did not
 //!   report.
+//! - `scope`: which sockets and dropped packets are traced.
 //! - `live_sockets`: the maps of the sockets that the probes track.
 //! - `kernel_structs`, `packet`, `ring`: access to kernel structures, packets and the event ring.
 //!
@@ -32,6 +33,7 @@ mod kernel_structs;
 mod live_sockets;
 mod packet;
 mod ring;
+mod scope;
 mod socket_scan;
 mod tracepoints;
 

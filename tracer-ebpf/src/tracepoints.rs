@@ -15,6 +15,7 @@ use crate::kernel_structs::tcp_state::{CLOSE, ESTABLISHED, LISTEN, SYN_RECV, SYN
 use crate::kernel_structs::{Sock, TcpSock};
 use crate::live_sockets::{self, Stall, TrackedSocket};
 use crate::ring::{self, EventContext};
+use crate::scope;
 
 /// Runs for every state change of a TCP socket. This program reports that connections open, fail or close.
 #[btf_tracepoint(function = "inet_sock_set_state")]
@@ -207,6 +208,8 @@ pub fn tcp_retransmit_skb(ctx: BtfTracePointContext) -> i32 {
         report_stall(socket, tcp);
         return 0;
     }
+    // The cgroup program `first_bytes_sent` has noted the first SYN, unless it is not attached.
+    scope::note_syn(tcp.snd_una());
     socket.syn_retransmits = socket.syn_retransmits.saturating_add(1);
     if socket.syn_retransmits == 1 || socket.syn_retransmits == 3 {
         sk.read_addresses(tcp.local_port(), &mut socket.info);

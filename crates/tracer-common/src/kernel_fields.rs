@@ -16,6 +16,8 @@ pub struct KernelField {
 
 const REQUIRED: Option<&str> = None;
 const NO_CGROUP: Option<&str> = Some("the pod that owns a socket in the host's network namespace");
+const NO_ANCESTORS: Option<&str> = Some("the first connections of a pod whose address is not reported yet");
+const NO_GROUP: Option<&str> = Some("which sockets belong to a sidecar in the interception mode TPROXY");
 const NO_ICMP: Option<&str> =
     Some("the ICMP error of a failed connect, in applications that read SO_ERROR before closing the socket");
 const NO_OPEN_SOCKETS: Option<&str> = Some("sockets that were open before the daemon started");
@@ -50,6 +52,13 @@ macro_rules! with_kernel_fields {
             NET__INUM: "net", "ns.inum", REQUIRED;
             CGROUP__KN: "cgroup", "kn", NO_CGROUP;
             KERNFS_NODE__ID: "kernfs_node", "id", NO_CGROUP;
+            CGROUP__PARENT: "cgroup", "self.parent", NO_ANCESTORS;
+            CSS__CGROUP: "cgroup_subsys_state", "cgroup", NO_ANCESTORS;
+            NET__COOKIE: "net", "net_cookie", Some("the node that dropped a packet, if several nodes share this kernel");
+            SOCK__SOCKET: "sock", "sk_socket", NO_GROUP;
+            SOCKET__FILE: "socket", "file", NO_GROUP;
+            FILE__CRED: "file", "f_cred", NO_GROUP;
+            CRED__FSGID: "cred", "fsgid.val", NO_GROUP;
             SOCK__COOKIE: "sock", "__sk_common.skc_cookie.counter", Some("the socket that a dropped packet was for");
             SOCK__ACK_BACKLOG: "sock", "sk_ack_backlog", NO_ACCEPT_QUEUE;
             SOCK__MAX_ACK_BACKLOG: "sock", "sk_max_ack_backlog", NO_ACCEPT_QUEUE;

@@ -43,7 +43,8 @@ pub struct SocketInfo {
     /// Ports are in host byte order.
     pub local_port: u16,
     pub remote_port: u16,
-    pub padding: u32,
+    /// Bits of [`socket_flags`].
+    pub flags: u32,
 }
 
 /// Body of [`kind::CONNECT`]: a connect succeeded or failed, so the socket left SYN_SENT.
@@ -170,6 +171,33 @@ pub mod kind {
     pub const ANSWER: u32 = 7;
     pub const STALL: u32 = 8;
     pub const COUNT: u32 = 9;
+}
+
+/// Bits of `SocketInfo::flags`.
+pub mod socket_flags {
+    /// The socket has the option `IP_TRANSPARENT`. An accepted socket inherits it from the listener.
+    pub const TRANSPARENT: u32 = 1;
+    /// A process with the group [`PROXY_GID`](crate::PROXY_GID) created the socket.
+    pub const PROXY_GROUP: u32 = 2;
+}
+
+/// The group of Istio's proxies. In the interception mode TPROXY, a sidecar runs as root, and always with this group.
+pub const PROXY_GID: u32 = 1337;
+
+/// Values of the map `CGROUPS`: the owner of a cgroup and of its descendants.
+pub mod cgroup_scope {
+    /// The value of a cgroup that is not in the map.
+    pub const UNKNOWN: u8 = 0;
+    /// This node's own processes.
+    pub const NODE: u8 = 1;
+    /// This node's pods.
+    pub const PODS: u8 = 2;
+    /// Another node on the same kernel, or the machine that runs these nodes.
+    pub const OTHER_NODE: u8 = 3;
+
+    /// A key that is no cgroup's id. The probes use the map only while it has this key.
+    pub const ENABLED: u64 = u64::MAX;
+    pub const MAX_ENTRIES: u32 = 256;
 }
 
 /// Bits of `ConnectBody::flags` and `AcceptBody::flags`.

@@ -4,17 +4,22 @@
 
 mod correlate;
 mod drops;
+mod due;
 mod leg;
 mod reported;
 mod role;
 mod sharded_map;
 mod socket_view;
+mod tproxy;
 mod tunnels;
 
 pub use drops::{ConnectionDrops, DropReasons};
 pub use leg::{ConnectFailure, FirstBytes, FlowView, Leg, LegKey, LegSocket, Side, SocketClosed};
 pub use reported::{EndReason, EndedFlow, ReportedVerdict};
-pub use role::{ProxyLookalike, ProxySettings, SocketRole, is_inbound_passthrough, is_nodes_own_client};
+pub(crate) use role::pod_ip;
+pub use role::{
+    PROXY_ID, ProxyLookalike, ProxySettings, SocketRole, is_inbound_passthrough, is_nodes_own_client, is_sidecar_to_app,
+};
 pub use socket_view::SocketView;
 use tunnels::AttemptEnd;
 pub use tunnels::{TunnelTable, TunnelledEnd};
@@ -22,13 +27,12 @@ pub use tunnels::{TunnelTable, TunnelledEnd};
 use crate::socket::{ConnectError, Direction, DroppedSegment, Payload, Socket, SocketChange, SocketEvent};
 use correlate::{HalfLegs, ProxyNetns};
 use drops::DropTable;
+use due::DueQueue;
 use reported::ReportedFlow;
 use rustc_hash::{FxBuildHasher, FxHashMap};
 use sharded_map::ShardedMap;
 use slab::Slab;
 use smallvec::SmallVec;
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
 use std::net::IpAddr;
 use std::time::Duration;
 use tracer_istio::net::{CgroupId, Cookie, Endpoint, Ktime, NetNs};
@@ -37,6 +41,12 @@ use tracer_istio::net::{CgroupId, Cookie, Endpoint, Ktime, NetNs};
 pub trait RoutePredictor {
     /// Returns how to recognize the proxy of the pod with this address, or `None` if there is no proxy.
     fn proxy_settings(&mut self, ip: IpAddr, at: Ktime) -> Option<ProxySettings>;
+    /// Returns whether a pod opened this socket, although the facts show no pod with its address yet.
+    fn is_of_unreported_pod(&mut self, socket: &Socket, at: Ktime) -> bool;
+    /// Returns whether a sidecar in the mode TPROXY opened this socket, in the pod that the socket connects to.
+    fn is_opened_by_tproxy_sidecar(&mut self, socket: &Socket, at: Ktime) -> bool;
+    /// Returns whether a sidecar in the mode TPROXY gets the connections to this address and port.
+    fn is_captured_by_tproxy(&mut self, to: Endpoint, at: Ktime) -> bool;
     /// Returns whether ztunnel may have opened this socket. Called only for sockets with ztunnel's socket mark
     /// ([`ZTUNNEL_MARK`]). The mark alone is no proof, because an application can set it too.
     fn may_be_ztunnel(&mut self, socket: &Socket, at: Ktime) -> bool;
@@ -145,30 +155,6 @@ enum SocketState {
     Reported(u32),
     /// A socket that no longer affects the verdict on a flow. `flow` is the serial number of the flow that opened it.
     Detached { role: SocketRole, side: Side, flow: u64, is_adopted: bool },
-}
-
-/// The times at which to classify flows. Entries of flows that are gone or were rescheduled stay in the queue and are
-/// skipped when they are due.
-#[derive(Debug, Default)]
-struct DueQueue {
-    heap: BinaryHeap<Reverse<(Ktime, LegKey)>>,
-}
-
-impl DueQueue {
-    fn push(&mut self, at: Ktime, leg: LegKey) {
-        self.heap.push(Reverse((at, leg)));
-    }
-
-    fn next(&self) -> Option<Ktime> {
-        self.heap.peek().map(|Reverse((at, _))| *at)
-    }
-
-    fn pop(&mut self, now: Ktime) -> Option<(Ktime, LegKey)> {
-        if self.next()? > now {
-            return None;
-        }
-        self.heap.pop().map(|Reverse(entry)| entry)
-    }
 }
 
 impl FlowTable {
@@ -336,6 +322,7 @@ impl FlowTable {
         let socket = event.socket;
         let netns = socket.owner.netns;
         let proxy = predictor.proxy_settings(role::pod_ip(&socket), event.at);
+        let proxy = proxy.or_else(|| predictor.is_of_unreported_pod(&socket, event.at).then(ProxySettings::default));
         let (side, started_at, adopted) = match &event.change {
             SocketChange::SynRetransmitted { since, .. }
             | SocketChange::Connected { since, .. }
@@ -351,7 +338,7 @@ impl FlowTable {
             }
             SocketChange::Listening | SocketChange::Gone => return None,
         };
-        let has_sidecar = proxy.as_ref().is_some_and(|proxy| !proxy.transparent);
+        let has_sidecar = proxy.as_ref().is_some_and(|proxy| !proxy.is_ztunnel);
         if let Some(proxy_cgroup) = self.proxy_cgroup(netns).filter(|_| has_sidecar)
             && predictor.are_of_different_pods(proxy_cgroup, socket.owner.cgroup)
         {
@@ -375,8 +362,12 @@ impl FlowTable {
             None if is_ztunnel_to_app => SocketRole::Local,
             None => role::socket_role(&socket, side, proxy.as_ref()),
         };
-        // If nodes share a kernel, as in kind, the probes also see the far end of a connection from another node. They
-        // do not see what that proxy accepted, so its socket would look like an application with the proxy's user ID.
+        if role == SocketRole::Accepted && self.is_older_leg_behind_tproxy(event, predictor) {
+            return None;
+        }
+        // If nodes share a kernel and the probes trace by address alone, they also see the far end of a connection from
+        // another node. They do not see what that proxy accepted, so its socket would look like an application with the
+        // proxy's user ID.
         if role == SocketRole::Proxy
             && !is_marked
             && self.proxy_cgroup(netns).is_none()

@@ -190,10 +190,11 @@ impl Engine {
     /// Applies an input and emits the records that result from it.
     pub fn handle(&mut self, input: Input, emit: &mut impl FnMut(Record)) {
         match input {
-            Input::Socket(event) => {
+            Input::Socket(mut event) => {
                 // First classify the flows whose verdict was due before this event, so that the event cannot affect
                 // them.
                 self.advance(event.at, emit);
+                self.flows.recognize_tproxy(&mut event, &mut self.classifier.predictor(&self.index));
                 self.apply_socket_event(&event, emit);
             }
             Input::Dropped(dropped) => {

@@ -75,9 +75,24 @@ pub struct SocketOwner {
     pub uid: u32,
     /// Thread that called connect(2); 0 for accepted and adopted sockets.
     pub tid: u32,
-    /// `sk->sk_mark`; ztunnel sets 0x539 on its own sockets.
+    /// `sk->sk_mark`; ztunnel sets 0x539 on its own sockets. So does a sidecar in the mode TPROXY.
     pub mark: u32,
     pub cgroup: CgroupId,
+    /// Whether a process with the group 1337 created the socket. Istio does not capture this group's connections. A
+    /// sidecar in the interception mode TPROXY runs as root, so only the group identifies it.
+    pub has_proxy_group: bool,
+    pub transparency: Transparency,
+}
+
+/// The option `IP_TRANSPARENT`, with which a socket can use an address or port that is not its process's own.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Transparency {
+    #[default]
+    Off,
+    On,
+    /// The socket of a sidecar in the mode TPROXY that connects to the application, from the client's address. The
+    /// probes report `On`, and the engine sets this value (`FlowTable::recognize_tproxy`).
+    SidecarToApp,
 }
 
 /// The two initial sequence numbers of a connection. Both sockets of the connection see the same pair, even on two

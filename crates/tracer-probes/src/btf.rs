@@ -120,11 +120,25 @@ impl KernelTypes {
         let Structure(mut ty) = structure;
         let mut bits = 0_u32;
         for name in path.split('.') {
-            let (offset, member_type) = self.find_member(ty, name, MAX_DEPTH)?;
+            let (offset, member_type) = self.find_member(ty, name, 0, MAX_DEPTH)?;
             bits = bits.checked_add(offset)?;
             ty = self.resolve(member_type).unwrap_or(ty);
         }
         bits.is_multiple_of(8).then_some(bits / 8)
+    }
+
+    /// Returns the offset in bits of a bit field with one bit.
+    pub(super) fn flag_offset(&self, structure: Structure, name: &str) -> Option<u32> {
+        self.find_member(structure.0, name, 1, MAX_DEPTH).map(|(bits, _)| bits)
+    }
+
+    /// Returns the value of a constant in a 32-bit enumeration without a name.
+    pub(super) fn constant(&self, name: &str) -> Option<u32> {
+        let types = self.named_starts.iter().filter_map(|start| type_at(&self.bytes, *start as usize).ok());
+        let unnamed = types.filter(|ty| ty.kind == ENUM && ty.name == 0);
+        let mut members = unnamed.flat_map(|ty| (0..ty.members).map(move |index| ty.body + index * 8));
+        let at = members.find(|at| u32_at(&self.bytes, *at).is_ok_and(|member| self.is_string(member, name)))?;
+        u32_at(&self.bytes, at + 4).ok()
     }
 
     /// Returns names and values of a 32-bit enumeration. The result is empty if this kernel has no such enumeration.
@@ -187,8 +201,9 @@ impl KernelTypes {
         })
     }
 
-    /// Returns the offset in bits and the type id of a member.
-    fn find_member(&self, parent: TypeRecord, name: &str, depth: usize) -> Option<(u32, u32)> {
+    /// Returns the offset in bits and the type id of a member. `wanted_width` is the width of a bit field, or 0 for an
+    /// ordinary member.
+    fn find_member(&self, parent: TypeRecord, name: &str, wanted_width: u32, depth: usize) -> Option<(u32, u32)> {
         if depth == 0 || !matches!(parent.kind, STRUCT | UNION) {
             return None;
         }
@@ -197,14 +212,14 @@ impl KernelTypes {
             let (member, ty) = (u32_at(&self.bytes, at).ok()?, u32_at(&self.bytes, at + 4).ok()?);
             let raw = u32_at(&self.bytes, at + 8).ok()?;
             // If the parent's `kind_flag` is set, the upper byte of `raw` is the width of a bit field, or 0 for an
-            // ordinary member. Bit fields are skipped, because the probes read none.
+            // ordinary member.
             let (bits, width) = if parent.flag { (raw & 0x00ff_ffff, raw >> 24) } else { (raw, 0) };
-            if self.is_string(member, name) && width == 0 {
+            if self.is_string(member, name) && width == wanted_width {
                 return Some((bits, ty));
             }
             if self.is_string(member, "")
                 && let Some((inner, found)) =
-                    self.resolve(ty).and_then(|anonymous| self.find_member(anonymous, name, depth - 1))
+                    self.resolve(ty).and_then(|anonymous| self.find_member(anonymous, name, wanted_width, depth - 1))
             {
                 return Some((bits.checked_add(inner)?, found));
             }

@@ -21,20 +21,23 @@ pub(super) struct CgroupOwners {
     root: Option<PathBuf>,
     /// Pod UIDs by cgroup. `None` if the cgroup belongs to no pod, or was removed before it could be read.
     known: HashMap<CgroupId, Option<Name>>,
-    /// The earliest time of the next scan.
+    /// The time at which the pauses of all scans so far are over. A scan may begin up to `SCAN_BURST` earlier.
     next_scan: Ktime,
 }
 
-/// Minimum time between two scans for unknown cgroups. Until the next scan, a socket of an unknown cgroup is attributed
-/// to a pod by the socket's address.
+/// Minimum average time between two scans for unknown cgroups. Until the next scan, a socket of an unknown cgroup is
+/// attributed to a pod by the socket's address.
 const SCAN_INTERVAL: Duration = Duration::from_millis(200);
+/// How far the scans may be ahead of their average rate. Containers often start together, and only the cgroup shows
+/// that the first connections of a new pod belong to a pod.
+const SCAN_BURST: Duration = Duration::from_secs(4);
 /// The pause after a scan lasts at least this many times as long as the scan itself. So scans take at most a twentieth
 /// of a core, even with many directories and frequent changes.
 const SCAN_PAUSE_FACTOR: u32 = 20;
 /// Maximum depth of a scan. A container's cgroup is usually four levels deep:
 /// `kubepods.slice/kubepods-burstable.slice/...-pod<uid>.slice/<container>`. The path is longer if the node itself runs
 /// in a container.
-const MAX_DEPTH: usize = 12;
+pub(super) const MAX_DEPTH: usize = 12;
 /// Maximum number of entries in `CgroupOwners::known`. Ids of removed cgroups are never reused, so their entries
 /// accumulate. Beyond the limit, all entries are discarded and read again.
 const MAX_KNOWN: usize = 65_536;
@@ -44,17 +47,17 @@ impl CgroupOwners {
         Self { root, ..Self::default() }
     }
 
-    /// Scans the cgroup directories if `events` has a socket of an unknown cgroup and `next_scan` has been reached.
+    /// Scans the cgroup directories if `events` has a socket of an unknown cgroup and the rate limit allows it.
     /// Inserts `CgroupOwner` events for the newly found cgroups at the start of `events`.
     pub(super) fn add_owner_events(&mut self, events: &mut Vec<KernelEvent>) {
         let Some(root) = &self.root else { return };
         let Some(at) = events.first().map(KernelEvent::at) else { return };
-        if at < self.next_scan || cgroups_of(events).all(|cgroup| self.known.contains_key(&cgroup)) {
+        if at + SCAN_BURST < self.next_scan || cgroups_of(events).all(|cgroup| self.known.contains_key(&cgroup)) {
             return;
         }
         let started = clock::ktime();
         let found = scan(root);
-        self.next_scan = at + SCAN_INTERVAL.max(SCAN_PAUSE_FACTOR * clock::ktime().since(started));
+        self.next_scan = self.next_scan.max(at) + SCAN_INTERVAL.max(SCAN_PAUSE_FACTOR * clock::ktime().since(started));
         if self.known.len() >= MAX_KNOWN {
             self.known.clear();
         }
@@ -88,7 +91,7 @@ fn cgroups_of(events: &[KernelEvent]) -> impl Iterator<Item = CgroupId> {
 }
 
 /// Returns all cgroups below `root` and the UID of the pod that each belongs to.
-fn scan(root: &Path) -> Vec<(CgroupId, Option<Name>)> {
+pub(super) fn scan(root: &Path) -> Vec<(CgroupId, Option<Name>)> {
     let mut found = Vec::new();
     if let Ok(folder) = fs::metadata(root) {
         found.push((CgroupId(folder.ino()), None));
@@ -243,7 +246,7 @@ mod tests {
         cgroups.add_owner_events(&mut vec![event(CgroupId(7), 1)]);
         assert!(cgroups.next_scan >= Ktime(1) + SCAN_INTERVAL, "{cgroups:?}");
         // A slow scan postpones `next_scan`. Overwrite it, so that the test does not depend on the machine's speed.
-        cgroups.next_scan = Ktime(1) + SCAN_INTERVAL;
+        cgroups.next_scan = Ktime(1) + SCAN_INTERVAL + SCAN_BURST;
         let pod = root.path().join(format!("pod{UID}"));
         fs::create_dir(&pod).expect("a folder");
         let id = CgroupId(fs::metadata(&pod).expect("a folder").ino());

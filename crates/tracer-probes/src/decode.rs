@@ -17,7 +17,7 @@ use tracer_common::{
 };
 use tracer_engine::socket::{
     Close, ConnectError, Direction, DroppedSegment, FinSender, Handshake, KernelEvent, Reset, Segment, Socket,
-    SocketChange, SocketEvent, SocketOwner, Unreachable,
+    SocketChange, SocketEvent, SocketOwner, Transparency, Unreachable,
 };
 use tracer_istio::net::{CgroupId, Cookie, Endpoint, Ktime, NetNs};
 
@@ -185,6 +185,7 @@ fn size_of_body(kind: EventKind) -> usize {
 
 fn decode_socket(header: &WireBytes<'_>) -> Socket {
     const SOCKET: usize = offset_of!(EventHeader, socket);
+    let has_flag = |flag| header.u32(SOCKET + offset_of!(SocketInfo, flags)) & flag != 0;
     Socket {
         cookie: Cookie(header.u64(offset_of!(EventHeader, cookie))),
         local: header.endpoint(SOCKET + offset_of!(SocketInfo, local), SOCKET + offset_of!(SocketInfo, local_port)),
@@ -195,6 +196,12 @@ fn decode_socket(header: &WireBytes<'_>) -> Socket {
             tid: header.u32(SOCKET + offset_of!(SocketInfo, tid)),
             mark: header.u32(SOCKET + offset_of!(SocketInfo, mark)),
             cgroup: CgroupId(header.u64(SOCKET + offset_of!(SocketInfo, cgroup))),
+            has_proxy_group: has_flag(tracer_common::socket_flags::PROXY_GROUP),
+            transparency: if has_flag(tracer_common::socket_flags::TRANSPARENT) {
+                Transparency::On
+            } else {
+                Transparency::Off
+            },
         },
     }
 }
@@ -376,6 +383,7 @@ mod tests {
                 tid: 4242,
                 mark: 0x539,
                 cgroup: CgroupId(30_026),
+                ..SocketOwner::default()
             },
         };
         assert_eq!((event.at, event.socket), (Ktime(1_000), socket));

@@ -69,6 +69,8 @@ pub(super) const STATE_RECOVERY: [&str; 4] =
 /// The hook for dropped packets. If the kernel skips its program, that does not count as a missed event, because the
 /// engine never draws conclusions from the absence of a drop.
 pub(super) const DROPS: &str = "kfree_skb";
+/// The hooks that read payload.
+pub(super) const FIRST_BYTES: [&str; 2] = [FIRST_BYTES_SENT.name, FIRST_BYTES_RECEIVED.name];
 /// The scan for sockets whose close was not reported.
 pub(super) const GONE_SOCKET_SCAN: &str = "gone_sockets";
 /// The hook for received resets. Without it, the probes cannot know whether a connect was refused by a RST or by an
@@ -186,7 +188,7 @@ const ERROR_REPORT: Hook = Hook {
 /// A packet that is dropped on arrival usually has no socket yet, so its connection is identified by the packet's
 /// addresses (trap 6). Since 6.11, the kernel also passes the receiving socket.
 ///
-/// Misses: packets that are dropped by XDP or tc, and SYNs that a full accept queue rejects. The kernel does not report
+/// Misses: packets that are dropped by XDP, and SYNs that a full accept queue rejects. The kernel does not report
 /// such a SYN as a drop. The hook `cgroup_skb/ingress` detects it instead, by the length of the accept queue (trap 8).
 /// The kernel passes a drop reason since 5.17.
 const KFREE_SKB: Hook = Hook {

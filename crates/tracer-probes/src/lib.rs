@@ -10,6 +10,7 @@ mod drops;
 mod event_kind;
 mod hooks;
 mod loader;
+mod node_cgroups;
 pub mod payload;
 mod requirements;
 mod ring;
@@ -33,6 +34,7 @@ use drops::DropCounter;
 pub use drops::DropReasons;
 pub use event_kind::EventKind;
 use loader::{HookSet, LoadedProbes};
+pub use node_cgroups::NodeCgroups;
 pub use requirements::ProbeError;
 use ring::EventRing;
 pub use ring::{EventCounts, KindCount};
@@ -54,8 +56,10 @@ pub struct ProbeConfig {
     /// Whether to keep tracked sockets in an array. This needs a kernel whose JIT has compare-and-swap. If false, a
     /// hash map is used instead, which costs more processor time.
     pub array: bool,
-    /// Address ranges to trace from the start; empty to trace everything. `Probes::take_scope` allows later changes.
+    /// Address ranges to trace from the start. `Probes::take_scope` allows later changes.
     pub scope: Vec<IpNet>,
+    /// The cgroups to trace from the start. Without cgroups and without address ranges, everything is traced.
+    pub node_cgroups: Option<NodeCgroups>,
     /// Whether the attached programs return at once, without doing any work. Benchmarks use this to measure what an
     /// empty program costs.
     pub idle: bool,
@@ -129,6 +133,7 @@ impl Default for ProbeConfig {
             max_sockets: 65_536,
             array: requirements::has_compare_and_swap(),
             scope: Vec::new(),
+            node_cgroups: None,
             idle: false,
         }
     }
@@ -169,11 +174,17 @@ impl Probes {
         self.hooks.statuses()
     }
 
+    /// Returns whether the probes read the first bytes in both directions. If not, a connection without a `FirstBytes`
+    /// event may still have had payload.
+    pub fn reads_first_bytes(&self) -> bool {
+        hooks::FIRST_BYTES.iter().all(|name| self.hooks.is_attached(name))
+    }
+
     pub fn missing_fields(&self) -> &[FieldStatus] {
         &self.missing_fields
     }
 
-    /// Takes the handle that changes which addresses are traced. Returns `None` after the first call.
+    /// Takes the handle that changes which addresses and cgroups are traced. Returns `None` after the first call.
     pub fn take_scope(&mut self) -> Option<TraceScope> {
         self.scope.take()
     }

@@ -108,6 +108,13 @@ impl KernelLayout {
                 (None, None) => return Err(ProbeError::required_field(structure, path)),
             }
         }
+        let transparent = find_transparent_bit(&types);
+        offsets.push(("TRANSPARENT_BYTE", transparent.map_or(ABSENT, |bit| bit / 8)));
+        offsets.push(("TRANSPARENT_MASK", transparent.map_or(0, |bit| 1 << (bit % 8))));
+        if transparent.is_none() {
+            let without = "which sockets belong to a sidecar in the interception mode TPROXY";
+            missing.push(FieldStatus { structure: "inet_sock", path: "inet_flags", without });
+        }
         let reasons = DropReasons::read(&types);
         offsets.push((KFREE_SKB_ARGUMENTS, types.tracepoint_arguments(KFREE_SKB).unwrap_or(ABSENT)));
         let typedefs: Vec<String> = tracepoints.iter().map(|name| format!("btf_trace_{name}")).collect();
@@ -117,11 +124,27 @@ impl KernelLayout {
         Ok(Self { offsets, missing, hook_types, reasons })
     }
 
+    /// Returns whether the probes can find the ancestors of a socket's cgroup.
+    fn has_cgroup_fields(&self) -> bool {
+        const GLOBALS: [&str; 5] = ["SOCK__CGROUP", "CGROUP__KN", "KERNFS_NODE__ID", "CGROUP__PARENT", "CSS__CGROUP"];
+        self.offsets.iter().all(|(global, offset)| *offset != ABSENT || !GLOBALS.contains(global))
+    }
+
     /// Returns why a tracepoint would be useless on this kernel, although it exists.
     fn why_useless(&self, tracepoint: &str) -> Option<&'static str> {
         let arguments = self.offsets.iter().find(|(global, _)| *global == KFREE_SKB_ARGUMENTS)?.1;
         let lacks_reason = tracepoint == KFREE_SKB && arguments != ABSENT && arguments < KFREE_SKB_WITH_REASON;
         lacks_reason.then_some("this kernel has no drop reasons (Linux 5.17 and later have them)")
+    }
+}
+
+/// Returns the offset in bits of the option `IP_TRANSPARENT` in `struct inet_sock`. Linux 6.6 has moved the option from a
+/// bit field to `inet_flags`.
+fn find_transparent_bit(types: &KernelTypes) -> Option<u32> {
+    let socket = types.find_structure("inet_sock")?;
+    match types.field_offset(socket, "inet_flags") {
+        Some(flags) => Some(flags * 8 + types.constant("INET_FLAGS_TRANSPARENT")?),
+        None => types.flag_offset(socket, "transparent"),
     }
 }
 
@@ -135,7 +158,8 @@ impl HookSet {
         let maps = take_ring_maps(&mut object)?;
         let drops = DropMaps { pairs: take_map(&mut object, "DROPS")?, reasons: take_map(&mut object, "REASONS")? };
         // Set the scope before anything is attached, so that nothing outside of it is ever reported.
-        let scope = TraceScope::open(take_map(&mut object, "SCOPE")?, &config.scope)
+        let cgroups = Some(take_map(&mut object, "CGROUPS")?).filter(|_| layout.has_cgroup_fields());
+        let scope = TraceScope::open(take_map(&mut object, "SCOPE")?, cgroups, config)
             .map_err(|error| ProbeError::failed("set the addresses to trace")(error.to_string()))?;
 
         let cgroup = if !config.first_bytes {
@@ -182,7 +206,7 @@ impl HookSet {
         self.is_attached(hooks::RECEIVED_RESETS)
     }
 
-    fn is_attached(&self, name: &str) -> bool {
+    pub(super) fn is_attached(&self, name: &str) -> bool {
         self.statuses.iter().any(|hook| hook.name == name && hook.state == HookState::Attached)
     }
 

@@ -1,28 +1,42 @@
-//! The addresses whose traffic the probes trace. The probes report nothing about other traffic.
+//! The addresses and cgroups whose traffic the probes trace. The probes report nothing about other traffic. The rules
+//! are in `scope.rs` of tracer-ebpf.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};
 
 use aya::maps::lpm_trie::Key;
-use aya::maps::{LpmTrie, MapData, MapError};
+use aya::maps::{HashMap, LpmTrie, MapData, MapError};
 use ipnet::IpNet;
+use tracer_common::cgroup_scope;
 
-/// A handle to the probes' set of address ranges. While the set is empty, everything is traced.
+use super::{NodeCgroups, ProbeConfig};
+
+/// A handle to the probes' address ranges and cgroups. While there are neither, everything is traced.
 pub struct TraceScope {
     trie: LpmTrie<MapData, [u8; 16], u8>,
     ranges: BTreeSet<IpNet>,
+    /// `None` if the probes cannot read cgroups on this kernel.
+    cgroup_map: Option<HashMap<MapData, u64, u8>>,
+    /// The keys of `cgroup_map`.
+    cgroups: Vec<u64>,
+    /// Whether `trie` has the key `EVERYTHING`.
+    has_everything: bool,
 }
 
 /// The prefix `::/0`, which contains all addresses.
 const EVERYTHING: Key<[u8; 16]> = Key::new(0, [0; 16]);
 
 impl TraceScope {
-    pub(super) fn open(trie: LpmTrie<MapData, [u8; 16], u8>, ranges: &[IpNet]) -> Result<Self, MapError> {
-        let mut scope = Self { trie, ranges: BTreeSet::new() };
-        scope.trie.insert(&EVERYTHING, 1, 0)?;
-        for range in ranges {
+    pub(super) fn open(
+        trie: LpmTrie<MapData, [u8; 16], u8>,
+        cgroup_map: Option<HashMap<MapData, u64, u8>>,
+        config: &ProbeConfig,
+    ) -> Result<Self, MapError> {
+        let mut scope = Self { trie, ranges: BTreeSet::new(), cgroup_map, cgroups: Vec::new(), has_everything: false };
+        for range in &config.scope {
             scope.add(*range)?;
         }
+        scope.set_cgroups(config.node_cgroups.as_ref())?;
         Ok(scope)
     }
 
@@ -30,30 +44,47 @@ impl TraceScope {
         &self.ranges
     }
 
-    /// Adds a range. After an error, the probes trace the same traffic as before.
+    /// Adds a range. After an error, the probes trace at least the same traffic as before.
     pub fn add(&mut self, range: IpNet) -> Result<(), MapError> {
-        if self.ranges.contains(&range) {
-            return Ok(());
-        }
-        self.trie.insert(&trie_key(range), 1, 0)?;
-        if self.ranges.is_empty() && !is_everything(range) {
-            self.trie.remove(&EVERYTHING)?;
+        if !self.ranges.contains(&range) && !is_everything(range) {
+            self.trie.insert(&trie_key(range), 1, 0)?;
         }
         self.ranges.insert(range);
-        Ok(())
+        self.update_everything()
     }
 
     pub fn remove(&mut self, range: IpNet) -> Result<(), MapError> {
-        if !self.ranges.remove(&range) {
-            return Ok(());
+        let is_in_trie = self.ranges.remove(&range) && !is_everything(range);
+        self.update_everything()?;
+        if is_in_trie { self.trie.remove(&trie_key(range)) } else { Ok(()) }
+    }
+
+    /// Replaces the cgroups. With `None`, the addresses alone decide.
+    pub fn set_cgroups(&mut self, cgroups: Option<&NodeCgroups>) -> Result<(), MapError> {
+        let Some(map) = &mut self.cgroup_map else { return self.update_everything() };
+        // The key `ENABLED` is added last and removed first, so that the probes never use an incomplete map.
+        let enabled = (cgroup_scope::ENABLED, cgroup_scope::NODE);
+        let entries: Vec<_> = cgroups.into_iter().flat_map(|cgroups| cgroups.entries().chain([enabled])).collect();
+        for (id, place) in &entries {
+            map.insert(id, place, 0)?;
         }
-        if self.ranges.is_empty() {
-            self.trie.insert(&EVERYTHING, 1, 0)?;
-            if is_everything(range) {
-                return Ok(());
-            }
+        let before = std::mem::replace(&mut self.cgroups, entries.iter().map(|(id, _)| *id).collect());
+        for id in before.iter().rev().filter(|id| !self.cgroups.contains(id)) {
+            map.remove(id)?;
         }
-        self.trie.remove(&trie_key(range))
+        self.update_everything()
+    }
+
+    fn update_everything(&mut self) -> Result<(), MapError> {
+        let is_unlimited = self.ranges.is_empty() && self.cgroups.is_empty();
+        let is_wanted = is_unlimited || self.ranges.iter().copied().any(is_everything);
+        match (self.has_everything, is_wanted) {
+            (false, true) => self.trie.insert(&EVERYTHING, 1, 0)?,
+            (true, false) => self.trie.remove(&EVERYTHING)?,
+            _ => {}
+        }
+        self.has_everything = is_wanted;
+        Ok(())
     }
 }
 

@@ -3,7 +3,7 @@
 
 use super::answers;
 use super::cluster::ToCluster;
-use super::probes::ScopeUpdater;
+use super::scope::ScopeUpdater;
 use super::status::DaemonStatus;
 use crate::lifecycle::ReadinessBlock;
 use crate::server::socket::EngineQuestion;
@@ -241,7 +241,7 @@ impl EngineThread {
 
     /// Does what is due after each message or timeout.
     fn finish_step(&mut self, now: Ktime) {
-        self.scope.expire(now);
+        self.scope.refresh(now);
         if self.postponed.iter().any(|postponed| postponed.deadline <= now) {
             self.answer_postponed();
         }

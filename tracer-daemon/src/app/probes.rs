@@ -1,21 +1,15 @@
-//! The connection between the daemon and its probes. It forwards the probes' events to the engine, and it sets the
-//! addresses that the probes trace.
+//! The connection between the daemon and its probes. It forwards the probes' events to the engine.
 
 use super::engine::EngineMessage;
 use super::status::DaemonStatus;
-use crate::config::ScopeConfig;
 use crate::lifecycle::StopSignal;
-use ipnet::IpNet;
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::sync::mpsc::Sender;
 use tokio::time::{Interval, MissedTickBehavior};
 use tracer_engine::socket::{ConntrackFull, KernelEvent};
-use tracer_istio::mesh::facts::{Delta, Fact, Kind, Node, ObjectKey, Pod};
-use tracer_istio::net::{Ktime, Name};
-use tracer_probes::{ConntrackWatch, ProbeError, Probes, TraceScope};
+use tracer_probes::{ConntrackWatch, ProbeError, Probes};
 use tracer_system::clock;
 use tracing::{info, warn};
 
@@ -196,156 +190,4 @@ fn new_interval(period: Duration) -> Interval {
     let mut interval = tokio::time::interval(period);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     interval
-}
-
-/// Keeps the traced addresses in the probes up to date. By default, the probes trace the addresses of this node's pods.
-#[derive(Debug)]
-pub(super) struct ScopeUpdater {
-    /// The addresses that the probes trace. `None` before `attach`.
-    probes: Option<TraceScope>,
-    /// The name of this node, whose pods are traced. `None` if the user has fixed the traced addresses with
-    /// `--pod-cidr` or `--scope all`.
-    node: Option<Name>,
-    /// The podCIDRs of this node.
-    ranges: Vec<IpNet>,
-    pods: UncoveredPods,
-}
-
-/// Pods of this node whose addresses are outside the node's podCIDRs.
-#[derive(Debug, Default)]
-struct UncoveredPods {
-    known: Vec<(ObjectKey, Vec<IpNet>)>,
-    /// Addresses of deleted pods, with the time of the deletion. The probes trace these addresses for a while longer,
-    /// so that a failed call to a deleted pod still gets a record.
-    gone: VecDeque<(Ktime, Vec<IpNet>)>,
-}
-
-/// How long the addresses of deleted pods are traced. For the same time, the engine keeps a tombstone that attributes
-/// such an address to the deleted pod.
-const TRACE_DELETED: Duration = Duration::from_mins(5);
-
-impl ScopeUpdater {
-    pub(super) fn new(config: &ScopeConfig, node: Name) -> Self {
-        let is_fixed = !matches!(config, ScopeConfig::Pods(ranges) if ranges.is_empty());
-        Self { probes: None, node: (!is_fixed).then_some(node), ranges: Vec::new(), pods: UncoveredPods::default() }
-    }
-
-    /// Returns the addresses to trace at the start. An empty list means all addresses.
-    pub(super) fn initial(config: &ScopeConfig, node: &Name, facts: &[&Delta]) -> Vec<IpNet> {
-        match config {
-            ScopeConfig::All => Vec::new(),
-            ScopeConfig::Pods(ranges) if !ranges.is_empty() => ranges.clone(),
-            ScopeConfig::Pods(_) => {
-                let mut scope = Self::new(config, node.clone());
-                for delta in facts {
-                    scope.apply(Ktime(0), delta);
-                }
-                let pods = scope.pods.known.iter().flat_map(|(_, ips)| ips);
-                scope.ranges.iter().chain(pods).copied().collect()
-            }
-        }
-    }
-
-    /// Connects this updater to the probes. From now on, it updates the probes when the addresses change.
-    pub(super) fn attach(&mut self, probes: Option<TraceScope>) {
-        self.probes = probes;
-    }
-
-    pub(super) fn apply(&mut self, at: Ktime, delta: &Delta) {
-        let Some(own_node) = &self.node else { return };
-        match delta {
-            Delta::Upsert(fact) | Delta::UpsertPartly(fact, _) => match &**fact {
-                Fact::Node(Node { name, pod_cidrs, .. }) if name == own_node => self.set_ranges(pod_cidrs),
-                Fact::Pod(Pod { key, node, ips, host_network: false, gone: false, .. }) if node == own_node => {
-                    let ips = ips.iter().copied().map(IpNet::from).filter(|ip| !is_covered(&self.ranges, ip)).collect();
-                    self.set_pod(at, key, ips);
-                }
-                // This pod has no address to trace, but an earlier pod with the same name may have had one. For
-                // example, a pod of a StatefulSet keeps its name when it moves to another node.
-                Fact::Pod(Pod { key, .. }) => self.set_pod(at, key, Vec::new()),
-                _ => {}
-            },
-            Delta::Remove(Kind::Pod, key) => self.set_pod(at, key, Vec::new()),
-            Delta::Remove(..) | Delta::Synced(_) | Delta::Withheld(_) | Delta::OnDemand(_) => {}
-        }
-    }
-
-    /// Stops tracing the addresses of pods that were deleted at least `TRACE_DELETED` ago.
-    pub(super) fn expire(&mut self, now: Ktime) {
-        while self.pods.gone.front().is_some_and(|(at, _)| now.since(*at) >= TRACE_DELETED) {
-            let Some((_, ips)) = self.pods.gone.pop_front() else { return };
-            let UncoveredPods { known, gone } = &self.pods;
-            let is_reused = |ip: &IpNet| {
-                known.iter().any(|(_, ips)| ips.contains(ip)) || gone.iter().any(|(_, ips)| ips.contains(ip))
-            };
-            let unused: Vec<IpNet> = ips.into_iter().filter(|ip| !is_reused(ip)).collect();
-            self.update_probes(&[], &unused);
-        }
-    }
-
-    fn set_ranges(&mut self, ranges: &[IpNet]) {
-        let before = std::mem::replace(&mut self.ranges, ranges.to_vec());
-        let removed: Vec<IpNet> = before.into_iter().filter(|range| !ranges.contains(range)).collect();
-        self.update_probes(ranges, &removed);
-    }
-
-    fn set_pod(&mut self, at: Ktime, key: &ObjectKey, ips: Vec<IpNet>) {
-        let known = self.pods.known.iter().position(|(known, _)| known == key);
-        let before = known.map(|index| self.pods.known.swap_remove(index).1).unwrap_or_default();
-        let removed: Vec<IpNet> = before.into_iter().filter(|ip| !ips.contains(ip)).collect();
-        if !removed.is_empty() {
-            self.pods.gone.push_back((at, removed));
-        }
-        if !ips.is_empty() {
-            self.update_probes(&ips, &[]);
-            self.pods.known.push((key.clone(), ips));
-        }
-    }
-
-    /// Adds the new ranges before it removes the old ones. In between, the probes trace too much, but never too little.
-    fn update_probes(&mut self, added: &[IpNet], removed: &[IpNet]) {
-        let Some(probes) = &mut self.probes else { return };
-        let result = added.iter().try_for_each(|range| probes.add(*range));
-        let result = result.and_then(|()| removed.iter().try_for_each(|range| probes.remove(*range)));
-        if let Err(error) = result {
-            warn!("cannot update the traced addresses: {error}; flows of some pods may be missing");
-        }
-    }
-}
-
-fn is_covered(ranges: &[IpNet], ip: &IpNet) -> bool {
-    ranges.iter().any(|range| range.contains(ip))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn node(cidrs: &[&str]) -> Delta {
-        let pod_cidrs = cidrs.iter().map(|cidr| cidr.parse().expect("a range")).collect();
-        Delta::Upsert(Box::new(Fact::Node(Node { name: "n1".into(), addresses: [].into_iter().collect(), pod_cidrs })))
-    }
-
-    #[test]
-    fn traces_the_pod_ranges_of_its_own_node() {
-        let config = ScopeConfig::Pods(Vec::new());
-        let ranges = ScopeUpdater::initial(&config, &"n1".into(), &[&node(&["10.244.1.0/24", "fd00::/64"])]);
-        assert_eq!(ranges.len(), 2);
-        assert_eq!(ScopeUpdater::initial(&config, &"n2".into(), &[&node(&["10.244.1.0/24"])]), []);
-        assert_eq!(ScopeUpdater::initial(&ScopeConfig::All, &"n1".into(), &[&node(&["10.244.1.0/24"])]), []);
-    }
-
-    #[test]
-    fn traces_a_deleted_pod_a_while_longer() {
-        let mut scope = ScopeUpdater::new(&ScopeConfig::Pods(Vec::new()), "n1".into());
-        let key = ObjectKey { namespace: "shop".into(), name: "web-0".into() };
-        let ip: IpNet = "10.9.0.7/32".parse().expect("an address");
-        scope.set_pod(Ktime(1), &key, vec![ip]);
-        scope.apply(Ktime(2), &Delta::Remove(Kind::Pod, key));
-        assert_eq!(scope.pods.gone.len(), 1);
-        scope.expire(Ktime(3));
-        assert_eq!(scope.pods.gone.len(), 1);
-        scope.expire(Ktime(2) + TRACE_DELETED);
-        assert!(scope.pods.gone.is_empty() && scope.pods.known.is_empty());
-    }
 }

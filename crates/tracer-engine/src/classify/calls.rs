@@ -5,7 +5,7 @@
 
 use super::late_facts;
 use crate::evidence::{Evidence, EvidenceList, arrival_port};
-use crate::flow::{FirstBytes, FlowView, LegSocket, SocketRole};
+use crate::flow::{FirstBytes, FlowView, LegSocket, PROXY_ID, SocketRole};
 use crate::socket::{Payload, Socket};
 use smallvec::SmallVec;
 use std::net::IpAddr;
@@ -62,6 +62,10 @@ pub(super) fn from_source(
         _ => None,
     };
     let uid = (has_proxy_uid || pod.is_some_and(|pod| is_gateway(pod))).then_some(client.socket.owner.uid);
+    // The capture rules exempt the proxy's group just like its user.
+    let is_exempt_by_group =
+        client.socket.owner.has_proxy_group && pod.and_then(|pod| sidecar_uid(pod)) == Some(PROXY_ID);
+    let uid = if is_exempt_by_group { Some(PROXY_ID) } else { uid };
     let skips_tunnel =
         |to: Endpoint| to.port != HBONE_PORT && index.pod_at(to.ip, as_of).is_some_and(|pod| is_ambient(pod));
     let is_to_gone_pod = |to: &Endpoint| {

@@ -3,15 +3,16 @@
 
 use super::calls;
 use super::candidates::can_lead_to;
-use crate::flow::{FlowView, ProxySettings, RoutePredictor};
+use crate::flow::{FlowView, ProxySettings, RoutePredictor, pod_ip};
 use crate::socket::{Payload, Socket};
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 use std::net::IpAddr;
 use std::sync::Arc;
-use tracer_istio::mesh::facts::{Enrolment, InterceptionMode, Pod};
+use tracer_istio::mesh::capture::captures_inbound;
+use tracer_istio::mesh::facts::{CaptureRules, Enrolment, InterceptionMode, Pod};
 use tracer_istio::mesh::index::{AddressOwner, Index};
-use tracer_istio::net::{CgroupId, Endpoint, Ktime};
+use tracer_istio::net::{CgroupId, Endpoint, Ktime, SocketOrigin};
 use tracer_istio::walk::outcome::{ArrivalEnd, Call, ClientBytes, HopBytes, Outcome};
 use tracer_istio::walk::walk;
 
@@ -78,6 +79,25 @@ impl RoutePredictor for FactsPredictor<'_> {
         }
     }
 
+    fn is_of_unreported_pod(&mut self, socket: &Socket, at: Ktime) -> bool {
+        // Without the mark, the cgroup of ztunnel's pod counts too. ztunnel's sockets are always inside a pod.
+        let origin = SocketOrigin { ip: pod_ip(socket), mark: 0, ..socket.origin() };
+        let is_free =
+            matches!(self.index.address_owner(origin.ip, at), AddressOwner::External | AddressOwner::Tombstone(_));
+        is_free && matches!(self.index.socket_owner(origin, at), AddressOwner::Unknown(_))
+    }
+
+    fn is_opened_by_tproxy_sidecar(&mut self, socket: &Socket, at: Ktime) -> bool {
+        let ip = socket.remote.ip;
+        socket.owner.has_proxy_group
+            && self.tproxy_rules(ip, at).is_some()
+            && self.index.is_opened_by_its_pod(SocketOrigin { ip, ..socket.origin() })
+    }
+
+    fn is_captured_by_tproxy(&mut self, to: Endpoint, at: Ktime) -> bool {
+        self.tproxy_rules(to.ip, at).is_some_and(|rules| captures_inbound(rules, to.port))
+    }
+
     fn may_be_ztunnel(&mut self, socket: &Socket, at: Ktime) -> bool {
         // ztunnel opens connections only from or to pods in ambient mode. If the socket is ztunnel's, one of its two
         // addresses must belong to such a pod.
@@ -87,7 +107,7 @@ impl RoutePredictor for FactsPredictor<'_> {
             AddressOwner::Service(_) | AddressOwner::Node(_) | AddressOwner::External => false,
         };
         !self.index.is_opened_by_its_pod(socket.origin())
-            && (is_ambient(socket.local.ip) || is_ambient(socket.remote.ip))
+            && (is_ambient(socket.local.ip) || is_ambient(socket.remote.ip) || self.is_of_unreported_pod(socket, at))
     }
 
     fn is_on_other_node(&mut self, ip: IpAddr, at: Ktime) -> bool {
@@ -160,6 +180,12 @@ impl RoutePredictor for FactsPredictor<'_> {
 }
 
 impl FactsPredictor<'_> {
+    /// Returns the capture rules of the pod with this address, if its mode is TPROXY.
+    fn tproxy_rules(&self, ip: IpAddr, at: Ktime) -> Option<&CaptureRules> {
+        let Enrolment::Sidecar(sidecar) = &*self.index.pod_at(ip, at)?.enrolment else { return None };
+        Some(&sidecar.capture).filter(|rules| rules.mode == InterceptionMode::Tproxy)
+    }
+
     fn outcomes(
         &mut self,
         flow: &FlowView<'_>,
@@ -177,13 +203,17 @@ fn proxy_settings(pod: &Pod) -> Option<ProxySettings> {
             outbound_port: sidecar.capture.outbound_port,
             inbound_ports: SmallVec::from_slice(&[sidecar.capture.inbound_port]),
             uids: sidecar.capture.proxy_uids.clone(),
-            transparent: sidecar.capture.mode == InterceptionMode::Tproxy,
+            is_ztunnel: false,
+            may_use_tproxy: sidecar.capture.mode == InterceptionMode::Tproxy,
         }),
         // ztunnel listens inside the pod's network namespace. Its sockets are recognized by their socket mark
         // (`ZTUNNEL_MARK`), so no user ID is needed.
-        Enrolment::Ambient(_) => {
-            Some(ProxySettings { uids: SmallVec::new(), transparent: true, ..ProxySettings::default() })
-        }
+        Enrolment::Ambient(_) => Some(ProxySettings {
+            uids: SmallVec::new(),
+            is_ztunnel: true,
+            may_use_tproxy: false,
+            ..ProxySettings::default()
+        }),
         Enrolment::Gateway | Enrolment::None => None,
     }
 }

@@ -206,13 +206,13 @@ fn has_dropped_request(flow: &FlowView<'_>, local: &Leg) -> bool {
 }
 
 /// Returns the pod's port to which the client connected. If the pod's proxy accepted the connection, the port is
-/// unknown until the proxy connects to the application.
+/// unknown until the proxy connects to the application, except in the mode TPROXY.
 pub fn arrival_port(flow: &FlowView<'_>) -> Option<u16> {
     let server = flow.hop()?.server.as_ref()?;
     match server.role {
-        SocketRole::Inbound => {
-            flow.local.last().and_then(|leg| leg.client.as_ref()).map(|client| client.socket.remote.port)
-        }
+        SocketRole::Inbound => server
+            .tproxy_port()
+            .or_else(|| flow.local.last().and_then(|leg| leg.client.as_ref()).map(|client| client.socket.remote.port)),
         _ => Some(server.socket.local.port),
     }
 }
@@ -332,8 +332,10 @@ fn add_silence<'a>(flow: &FlowView<'a>, context: CollectContext, evidence: &mut 
         return;
     }
     let payload_would_be_seen = context.first_bytes && flow.events_lost == 0 && !flow.is_adopted();
+    // A flow that has waited for facts may have closed since it stalled.
+    let silent_until = socket.closed.map_or(context.now, |closed| closed.at);
     match socket.closed {
-        None if payload_would_be_seen && context.now.since(established_at) >= context.stall_deadline => {
+        _ if payload_would_be_seen && silent_until.since(established_at) >= context.stall_deadline => {
             evidence.push(Evidence::Silent);
         }
         Some(closed)

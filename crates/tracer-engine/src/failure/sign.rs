@@ -1,7 +1,7 @@
 //! Reads from one event of a socket whether a request failed. Healthy endings give no sign: a client that closes or
 //! cancels, and a server that closes while no request is open.
 
-use crate::flow::{ReportedVerdict, Side, SocketRole, SocketView, is_inbound_passthrough};
+use crate::flow::{ReportedVerdict, Side, SocketRole, SocketView, is_sidecar_to_app};
 use crate::socket::{
     Answer, AnswerError, Close, ConnectError, Crossing, Dialogue, Direction, FinSender, Protocol, Reset, ResponseBody,
     Socket, SocketChange, SocketEvent, Stall,
@@ -195,7 +195,7 @@ impl Sighting {
         let new = |sign| Self::new(event, view, sign);
         match &event.change {
             SocketChange::Answered(answer) if speaks_for_client => Self::of_answer(answer, view, may_hide_server, new),
-            SocketChange::Stalled(stall) if !is_inbound_passthrough(event.socket.local.ip) => {
+            SocketChange::Stalled(stall) if !is_sidecar_to_app(&event.socket) => {
                 let is_lost = stall.dialogue.is_some_and(|dialogue| dialogue.ports_changed);
                 let seen = new(if is_lost { Sign::StateLost } else { Sign::Hung }).with_wire_port(stall.dialogue);
                 Some(Self { at: event.at.before(stall.lasted.into()), stall: Some(*stall), ..seen })

@@ -11,7 +11,7 @@ use super::role::{self, SocketRole};
 use super::sharded_map::ShardedMap;
 use super::tunnels::AttemptEnd;
 use super::{FlowTable, MAX_CONNECT_TIME, RoutePredictor, SocketState};
-use crate::socket::{Handshake, Payload, Socket};
+use crate::socket::{Handshake, Payload, Socket, Transparency};
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 use std::collections::hash_map::RandomState;
@@ -54,6 +54,8 @@ pub(super) struct ProxyNetns {
     workers: SmallVec<[u32; 4]>,
     /// The proxy's cgroup, from the sockets that it accepted. `None` if it has accepted none.
     cgroup: Option<CgroupId>,
+    /// The proxy's cgroup, if it has accepted a connection in the mode TPROXY.
+    pub(super) tproxy_cgroup: Option<CgroupId>,
     /// The pod's addresses, one of each family.
     ips: SmallVec<[IpAddr; 2]>,
     /// The number of open flows to each address that the application called through this proxy. A flow counts only
@@ -62,7 +64,7 @@ pub(super) struct ProxyNetns {
 }
 
 impl HalfLegs {
-    fn find_by_handshake(&self, handshake: Handshake) -> Option<LegKey> {
+    pub(super) fn find_by_handshake(&self, handshake: Handshake) -> Option<LegKey> {
         self.by_handshake.get(&handshake).copied()
     }
 
@@ -232,6 +234,9 @@ impl FlowTable {
         let netns = accepted.owner.netns;
         let proxy = self.proxies.entry(netns).or_default();
         proxy.cgroup = Some(accepted.owner.cgroup);
+        if role::is_accepted_by_tproxy(accepted) {
+            proxy.tproxy_cgroup = proxy.cgroup;
+        }
         if !proxy.ips.contains(&pod_ip) {
             let is_outdated = |ip: &IpAddr| ip.is_ipv4() == pod_ip.is_ipv4();
             let outdated = proxy.ips.iter().copied().find(is_outdated);
@@ -264,7 +269,7 @@ impl FlowTable {
             && match self.pods.get(&socket.remote.ip) {
                 Some(of_pod) => *of_pod == netns,
                 None if is_known(&netns) => false,
-                None => predictor.proxy_settings(socket.remote.ip, at).is_some_and(|proxy| proxy.transparent),
+                None => predictor.proxy_settings(socket.remote.ip, at).is_some_and(|proxy| proxy.is_ztunnel),
             }
     }
 
@@ -497,11 +502,11 @@ fn onward_role(accepted: &LegSocket) -> Option<SocketRole> {
     }
 }
 
-/// Returns whether a proxy can have opened the socket `onward` for the client of this accepted leg. Only ztunnel's
-/// connections to the application can be checked, because ztunnel opens them from the client's address. For all other
-/// sockets, returns `true`.
+/// Returns whether a proxy can have opened the socket `onward` for the client of this accepted leg. ztunnel and a sidecar
+/// in the mode TPROXY connect to the application from the client's address. For all other sockets, returns `true`.
 fn has_same_client(accepted: &Leg, onward: &Socket) -> bool {
-    let is_local = |server: &LegSocket| server.role == SocketRole::Inbound && role::has_ztunnel_mark(onward);
+    let has_client_ip = role::has_ztunnel_mark(onward) || onward.owner.transparency == Transparency::SidecarToApp;
+    let is_local = |server: &LegSocket| server.role == SocketRole::Inbound && has_client_ip;
     accepted.server.as_ref().is_none_or(|server| !is_local(server) || server.socket.remote.ip == onward.local.ip)
 }
 

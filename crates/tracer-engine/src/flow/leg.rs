@@ -3,7 +3,7 @@
 
 use super::FlowTable;
 use super::drops::ConnectionDrops;
-use super::role::{ProxyLookalike, SocketRole};
+use super::role::{self, ProxyLookalike, SocketRole};
 use super::tunnels::TunnelTable;
 use crate::socket::{Close, ConnectError, Handshake, Payload, Reset, Socket};
 use smallvec::SmallVec;
@@ -288,6 +288,14 @@ impl LegSocket {
             gone_at: None,
             adopted: false,
         }
+    }
+
+    /// Returns the port that the client called, if a sidecar accepted this socket in the mode TPROXY. REDIRECT hides
+    /// that port, and such a sidecar still uses REDIRECT for calls to its own pod.
+    pub fn tproxy_port(&self) -> Option<u16> {
+        let Socket { local, remote, .. } = self.socket;
+        let is_tproxy = self.role == SocketRole::Inbound && role::is_accepted_by_tproxy(&self.socket);
+        (is_tproxy && local.ip != remote.ip && !local.ip.is_loopback()).then_some(local.port)
     }
 
     /// Returns whether the socket failed to connect, closed, or no longer exists.

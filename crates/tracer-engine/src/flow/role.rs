@@ -5,7 +5,7 @@
 //! because an application can use the same values as a proxy ([`ProxyLookalike`]).
 
 use super::leg::Side;
-use crate::socket::{Direction, Payload, Socket, SocketChange};
+use crate::socket::{Direction, Payload, Socket, SocketChange, SocketOwner, Transparency};
 use smallvec::SmallVec;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use tracer_istio::net::ZTUNNEL_MARK;
@@ -24,7 +24,7 @@ pub enum SocketRole {
     Capture,
     /// A server socket on the port of the proxy's DNS server.
     Dns,
-    /// A server socket on the proxy's inbound port.
+    /// A server socket of the proxy's inbound listener.
     Inbound,
     /// Any other server socket.
     Accepted,
@@ -35,7 +35,7 @@ pub enum SocketRole {
 pub enum ProxyLookalike {
     /// The socket has ztunnel's mark, but ztunnel did not open it.
     ZtunnelMark,
-    /// The process has the proxy's user ID, but runs in another container.
+    /// The process has the proxy's user ID or group ID, but runs in another container.
     ProxyUser,
 }
 
@@ -45,10 +45,15 @@ pub struct ProxySettings {
     pub outbound_port: u16,
     pub inbound_ports: SmallVec<[u16; 2]>,
     pub uids: SmallVec<[u32; 1]>,
-    /// Whether the proxy connects to the application from the client's address. ztunnel and sidecars with TPROXY do so.
-    /// Other sidecars use 127.0.0.6.
-    pub transparent: bool,
+    /// Whether the proxy is ztunnel, which connects to the application from the client's address.
+    pub is_ztunnel: bool,
+    /// Whether the proxy may be a sidecar in the interception mode TPROXY. Such a sidecar accepts on the called port,
+    /// and connects to the application from the client's address. Other sidecars use 127.0.0.6.
+    pub may_use_tproxy: bool,
 }
+
+/// Istio's default for the proxy's user ID and group ID.
+pub const PROXY_ID: u32 = 1337;
 
 /// The port of the DNS server in ztunnel, and in a sidecar's agent. DNS over TCP is redirected to it.
 const DNS_PROXY_PORT: u16 = 15053;
@@ -71,21 +76,41 @@ impl Default for ProxySettings {
         Self {
             outbound_port: OUTBOUND_PORT,
             inbound_ports: SmallVec::from_slice(&[INBOUND_PORT, HBONE_PORT]),
-            uids: SmallVec::from_slice(&[1337]),
-            transparent: false,
+            uids: SmallVec::from_slice(&[PROXY_ID]),
+            is_ztunnel: false,
+            may_use_tproxy: true,
         }
     }
 }
 
+impl ProxySettings {
+    /// Returns whether the capture rules take this owner for the proxy. They exempt a user, and the group with the same
+    /// number.
+    fn is_proxy_user(&self, owner: &SocketOwner) -> bool {
+        self.uids.contains(&owner.uid) || owner.has_proxy_group && self.uids.contains(&PROXY_ID)
+    }
+}
+
 /// Returns the address of the pod that a socket belongs to. If the socket's own address is a loopback address, such as
-/// 127.0.0.6, both ends are in the same pod and `remote` has the pod's address.
-pub(super) fn pod_ip(socket: &Socket) -> IpAddr {
-    if is_loopback(socket.local.ip) { socket.remote.ip } else { socket.local.ip }
+/// 127.0.0.6, both ends are in the same pod and `remote` has the pod's address. The same holds if a sidecar has
+/// bound the socket to the client's address.
+pub(crate) fn pod_ip(socket: &Socket) -> IpAddr {
+    if is_loopback(socket.local.ip) || is_sidecar_to_app(socket) { socket.remote.ip } else { socket.local.ip }
 }
 
 /// Returns whether both addresses are loopback addresses. Such connections stay within the pod and are not flows.
 pub(super) fn is_loopback_only(socket: &Socket) -> bool {
     is_loopback(socket.local.ip) && is_loopback(socket.remote.ip)
+}
+
+/// Returns whether a sidecar opened this socket to the application beside it.
+pub fn is_sidecar_to_app(socket: &Socket) -> bool {
+    is_inbound_passthrough(socket.local.ip) || socket.owner.transparency == Transparency::SidecarToApp
+}
+
+/// Returns whether this accepted socket comes from the inbound listener of a sidecar in the mode TPROXY.
+pub(super) fn is_accepted_by_tproxy(socket: &Socket) -> bool {
+    socket.owner.transparency == Transparency::On && !has_ztunnel_mark(socket)
 }
 
 pub(super) fn has_ztunnel_mark(socket: &Socket) -> bool {
@@ -109,7 +134,7 @@ pub(super) fn lookalike(
     proxy_cgroup: Option<CgroupId>,
     may_be_ztunnel: bool,
 ) -> Option<ProxyLookalike> {
-    if is_inbound_passthrough(socket.local.ip) {
+    if is_sidecar_to_app(socket) {
         return None;
     }
     let own_cgroup = socket.owner.cgroup;
@@ -117,7 +142,7 @@ pub(super) fn lookalike(
         .is_some_and(|proxy_cgroup| is_readable(proxy_cgroup) && is_readable(own_cgroup) && proxy_cgroup != own_cgroup);
     if has_ztunnel_mark(socket) && (in_other_container || proxy_cgroup.is_none() || !may_be_ztunnel) {
         Some(ProxyLookalike::ZtunnelMark)
-    } else if in_other_container && proxy.is_some_and(|proxy| proxy.uids.contains(&socket.owner.uid)) {
+    } else if in_other_container && proxy.is_some_and(|proxy| proxy.is_proxy_user(&socket.owner)) {
         Some(ProxyLookalike::ProxyUser)
     } else {
         None
@@ -130,18 +155,13 @@ fn is_readable(cgroup: CgroupId) -> bool {
 }
 
 fn client_role(socket: &Socket, proxy: Option<&ProxySettings>) -> SocketRole {
-    if is_inbound_passthrough(socket.local.ip) {
+    if is_sidecar_to_app(socket) {
         return SocketRole::Local;
     }
     if has_ztunnel_mark(socket) {
         return SocketRole::Proxy;
     }
-    match proxy {
-        Some(proxy) if proxy.uids.contains(&socket.owner.uid) => {
-            if proxy.transparent && socket.remote.ip == socket.local.ip { SocketRole::Local } else { SocketRole::Proxy }
-        }
-        _ => SocketRole::App,
-    }
+    if proxy.is_some_and(|proxy| proxy.is_proxy_user(&socket.owner)) { SocketRole::Proxy } else { SocketRole::App }
 }
 
 fn server_role(socket: &Socket, proxy: Option<&ProxySettings>) -> SocketRole {
@@ -149,6 +169,7 @@ fn server_role(socket: &Socket, proxy: Option<&ProxySettings>) -> SocketRole {
         Some(proxy) if socket.local.port == proxy.outbound_port && is_loopback(socket.local.ip) => SocketRole::Capture,
         Some(_) if socket.local.port == DNS_PROXY_PORT && is_loopback(socket.local.ip) => SocketRole::Dns,
         Some(proxy) if proxy.inbound_ports.contains(&socket.local.port) => SocketRole::Inbound,
+        Some(proxy) if proxy.may_use_tproxy && is_accepted_by_tproxy(socket) => SocketRole::Inbound,
         _ => SocketRole::Accepted,
     }
 }
@@ -156,7 +177,7 @@ fn server_role(socket: &Socket, proxy: Option<&ProxySettings>) -> SocketRole {
 /// Returns the side of a socket that was already open when the probes first saw it. Returns `None` if neither the
 /// address, the payload nor the ports show the side.
 pub(super) fn side_of_adopted(socket: &Socket, change: &SocketChange, proxy: Option<&ProxySettings>) -> Option<Side> {
-    if is_inbound_passthrough(socket.local.ip) {
+    if is_sidecar_to_app(socket) {
         return Some(Side::Client);
     }
     if is_inbound_passthrough(socket.remote.ip) || server_role(socket, proxy) != SocketRole::Accepted {

@@ -227,7 +227,7 @@ prop_compose! {
         cookie in 1u64..24, local in endpoint(), remote in endpoint(), netns in 1u32..4,
         uid in proptest::sample::select(&[0u32, 2000, 1337][..]), tid in 0u32..3,
     ) -> Socket {
-        let owner = SocketOwner { netns: NetNs(netns), uid, tid, mark: 0, cgroup: CgroupId(1) };
+        let owner = SocketOwner { netns: NetNs(netns), uid, tid, cgroup: CgroupId(1), ..SocketOwner::default() };
         Socket { cookie: Cookie(cookie), local, remote, owner }
     }
 }

@@ -198,7 +198,14 @@ impl Wire {
     fn socket(&mut self, process: Process, local: Endpoint, remote: Endpoint, tid: u32) -> Socket {
         self.cookie += 1;
         let Process { netns, uid, .. } = process;
-        let owner = SocketOwner { netns: NetNs(netns), uid, tid, mark: 0, cgroup: CgroupId(u64::from(netns)) };
+        let owner = SocketOwner {
+            netns: NetNs(netns),
+            uid,
+            tid,
+            mark: 0,
+            cgroup: CgroupId(u64::from(netns)),
+            ..SocketOwner::default()
+        };
         Socket { cookie: Cookie(self.cookie), local, remote, owner }
     }
 

@@ -289,9 +289,13 @@ impl Index {
         };
         match self.addresses.pod_with_uid(socket.ip, uid) {
             Some(pod) => AddressOwner::Pod(pod),
-            // The cgroup belongs to one pod, but in the facts, the address belongs to another pod. Conclude that the
-            // facts are not up to date yet.
-            None if matches!(by_address, AddressOwner::Pod(_) | AddressOwner::Tombstone(_)) => {
+            // The cgroup belongs to one pod, but in the facts, the address belongs to another pod or to none. Conclude
+            // that the facts are not up to date yet.
+            None if matches!(
+                by_address,
+                AddressOwner::Pod(_) | AddressOwner::Tombstone(_) | AddressOwner::External
+            ) =>
+            {
                 AddressOwner::Unknown(UnknownReason::PodNotSeenYet)
             }
             None => by_address,

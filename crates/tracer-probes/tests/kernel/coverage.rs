@@ -164,11 +164,11 @@ async fn finds_more_open_sockets_than_fit_into_the_kernels_buffer() {
 }
 
 /// A new cgroup. Dropping this value removes the cgroup.
-struct TestCgroup(PathBuf);
+pub(crate) struct TestCgroup(pub(crate) PathBuf);
 
 impl TestCgroup {
     /// Creates a cgroup below the root. The name must be unique among the tests.
-    fn new(name: &str) -> Self {
+    pub(crate) fn new(name: &str) -> Self {
         let mounts = fs::read_to_string("/proc/self/mounts").expect("mounts");
         let root = mounts.lines().find_map(|line| match line.split(' ').collect::<Vec<_>>()[..] {
             [_, root, "cgroup2", ..] => Some(PathBuf::from(root)),
@@ -179,7 +179,7 @@ impl TestCgroup {
         Self(path)
     }
 
-    fn create_child(&self, name: &str) -> Self {
+    pub(crate) fn create_child(&self, name: &str) -> Self {
         let path = self.0.join(name);
         fs::create_dir(&path).expect("a cgroup within");
         Self(path)
@@ -210,7 +210,7 @@ async fn reports_the_thread_that_called_connect() {
     trace.wait_for_ends(2, 0).await;
 
     let (client, server) = trace.only_connection();
-    let SocketOwner { netns, uid, tid: caller, mark, cgroup } = client.socket.owner;
+    let SocketOwner { netns, uid, tid: caller, mark, cgroup, .. } = client.socket.owner;
     assert_eq!((netns, uid, caller, mark), (namespace.id, 1337, tid, 0x539));
     assert_ne!(cgroup, CgroupId(0));
     assert_eq!((server.socket.owner.uid, server.socket.owner.tid), (0, 0));

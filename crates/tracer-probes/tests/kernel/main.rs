@@ -12,6 +12,7 @@ mod drops;
 mod harness;
 mod loading;
 mod loss;
+mod nodes;
 mod payload;
 mod recovery;
 mod socket_map;

@@ -104,6 +104,10 @@ pub(super) struct SocketLine {
     tid: u32,
     mark: u32,
     cgroup: u64,
+    #[serde(default, rename = "proxy-group", skip_serializing_if = "std::ops::Not::not")]
+    has_proxy_group: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    transparent: bool,
     change: SocketChange,
 }
 
@@ -241,7 +245,7 @@ impl From<&SocketEvent> for SocketLine {
     fn from(event: &SocketEvent) -> Self {
         let SocketEvent { at, socket, change } = event;
         let Socket { cookie, local, remote, owner } = *socket;
-        let SocketOwner { netns, uid, tid, mark, cgroup } = owner;
+        let SocketOwner { netns, uid, tid, mark, cgroup, has_proxy_group, transparency } = owner;
         Self {
             at: at.0,
             cookie: cookie.0,
@@ -252,6 +256,8 @@ impl From<&SocketEvent> for SocketLine {
             tid,
             mark,
             cgroup: cgroup.0,
+            has_proxy_group,
+            transparent: transparency != socket::Transparency::Off,
             change: change.into(),
         }
     }
@@ -259,8 +265,30 @@ impl From<&SocketEvent> for SocketLine {
 
 impl From<SocketLine> for SocketEvent {
     fn from(line: SocketLine) -> Self {
-        let SocketLine { at, cookie, local, remote, netns, uid, tid, mark, cgroup, change } = line;
-        let owner = SocketOwner { netns: NetNs(netns), uid, tid, mark, cgroup: CgroupId(cgroup) };
+        let SocketLine {
+            at,
+            cookie,
+            local,
+            remote,
+            netns,
+            uid,
+            tid,
+            mark,
+            cgroup,
+            has_proxy_group,
+            transparent,
+            change,
+        } = line;
+        let transparency = if transparent { socket::Transparency::On } else { socket::Transparency::Off };
+        let owner = SocketOwner {
+            netns: NetNs(netns),
+            uid,
+            tid,
+            mark,
+            cgroup: CgroupId(cgroup),
+            has_proxy_group,
+            transparency,
+        };
         let endpoint = |address: SocketAddr| Endpoint::new(address.ip(), address.port());
         let socket = Socket { cookie: Cookie(cookie), local: endpoint(local), remote: endpoint(remote), owner };
         Self { at: Ktime(at), socket, change: change.into() }

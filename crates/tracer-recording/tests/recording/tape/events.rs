@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use tracer_engine::socket::{
     Answer, AnswerError, ClientHello, Close, ConnectError, ConntrackFull, Crossing, Dialogue, Direction, DropCount,
     DroppedSegment, FinSender, Handshake, HttpResponse, KernelEvent, MAX_PROTOCOLS, Millis, Payload, Protocol, Reset,
-    ResponseBody, Segment, Socket, SocketChange, SocketEvent, SocketOwner, Stall, Unreachable,
+    ResponseBody, Segment, Socket, SocketChange, SocketEvent, SocketOwner, Stall, Transparency, Unreachable,
 };
 use tracer_istio::net::{CgroupId, Cookie, Endpoint, Ktime, Name, NetNs};
 
@@ -144,7 +144,14 @@ pub(crate) fn one_of_each() -> Vec<SocketEvent> {
         cookie: Cookie(9),
         local: Endpoint::new(IpAddr::from([10, 0, 0, 1]), 50_000),
         remote: Endpoint::new("fd00::2".parse().expect("an ip"), 9300),
-        owner: SocketOwner { netns: NetNs(4_026_531_840), uid: 1337, tid: 7, mark: 0x539, cgroup: CgroupId(1 << 60) },
+        owner: SocketOwner {
+            netns: NetNs(4_026_531_840),
+            uid: 1337,
+            tid: 7,
+            mark: 0x539,
+            cgroup: CgroupId(1 << 60),
+            ..SocketOwner::default()
+        },
     };
     changes.into_iter().map(|change| SocketEvent { at: Ktime(2), socket, change }).collect()
 }
@@ -158,8 +165,16 @@ pub(crate) fn any_event() -> impl Strategy<Value = SocketEvent> {
 }
 
 fn any_socket() -> impl Strategy<Value = Socket> {
-    let owner = (any::<u32>(), any::<u32>(), any::<u32>(), any::<u32>(), any::<u64>()).prop_map(
-        |(netns, uid, tid, mark, cgroup)| SocketOwner { netns: NetNs(netns), uid, tid, mark, cgroup: CgroupId(cgroup) },
+    let owner = (any::<u32>(), any::<u32>(), any::<u32>(), any::<u32>(), any::<u64>(), any::<[bool; 2]>()).prop_map(
+        |(netns, uid, tid, mark, cgroup, [has_proxy_group, is_transparent])| SocketOwner {
+            netns: NetNs(netns),
+            uid,
+            tid,
+            mark,
+            cgroup: CgroupId(cgroup),
+            has_proxy_group,
+            transparency: if is_transparent { Transparency::On } else { Transparency::Off },
+        },
     );
     (any::<u64>(), any_endpoint(), any_endpoint(), owner).prop_map(|(cookie, local, remote, owner)| Socket {
         cookie: Cookie(cookie),

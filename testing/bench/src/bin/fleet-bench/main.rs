@@ -304,7 +304,14 @@ impl FleetNode {
             cookie: Cookie(u64::from(number * 3 + id) + 1),
             local,
             remote,
-            owner: SocketOwner { netns: NetNs(1), uid, tid: uid, mark: 0, cgroup: CgroupId(u64::from(uid)) },
+            owner: SocketOwner {
+                netns: NetNs(1),
+                uid,
+                tid: uid,
+                mark: 0,
+                cgroup: CgroupId(u64::from(uid)),
+                ..SocketOwner::default()
+            },
         };
         let port = 10_000 + 2 * number as u16;
         let (app_address, proxy_address) = (Endpoint::new(own_ip, port), Endpoint::new(own_ip, port + 1));
