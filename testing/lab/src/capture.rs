@@ -1,10 +1,10 @@
 //! The iptables rules that capture a pod's traffic: the rules of `istio-init` for a sidecar, or those of istio-cni for
 //! ztunnel.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use anyhow::{Context, Result, bail};
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 
 /// The port of ztunnel that receives the application's connections.
 pub(crate) const OUTBOUND_PORT: u16 = 15001;
@@ -24,17 +24,19 @@ pub(crate) enum Selection<T> {
     Only(Vec<T>),
 }
 
-/// The traffic that `istio-init` captures, as its arguments define it. The lab supports only the mode REDIRECT.
+/// The traffic that `istio-init` captures, as its arguments define it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct CaptureSettings {
+    /// Whether the mode for inbound connections is TPROXY, instead of REDIRECT.
+    pub(crate) is_tproxy: bool,
     pub(crate) outbound_port: u16,
     pub(crate) inbound_port: u16,
     pub(crate) proxy_uid: u32,
     pub(crate) proxy_gid: u32,
     pub(crate) inbound_ports: Selection<u16>,
     pub(crate) excluded_inbound_ports: Vec<u16>,
-    pub(crate) outbound_ranges: Selection<Ipv4Net>,
-    pub(crate) excluded_outbound_ranges: Vec<Ipv4Net>,
+    pub(crate) outbound_ranges: Selection<IpNet>,
+    pub(crate) excluded_outbound_ranges: Vec<IpNet>,
     pub(crate) outbound_ports: Vec<u16>,
     pub(crate) excluded_outbound_ports: Vec<u16>,
 }
@@ -43,6 +45,7 @@ pub(crate) struct CaptureSettings {
 impl Default for CaptureSettings {
     fn default() -> CaptureSettings {
         CaptureSettings {
+            is_tproxy: false,
             outbound_port: 15001,
             inbound_port: 15006,
             proxy_uid: 1337,
@@ -74,8 +77,8 @@ impl CaptureSettings {
             "-z" => self.inbound_port = value.parse()?,
             "-u" => self.proxy_uid = value.parse()?,
             "-g" => self.proxy_gid = value.parse()?,
-            "-m" if value == "REDIRECT" => {}
-            "-m" => bail!("the lab captures in mode REDIRECT only"),
+            "-m" if matches!(value, "REDIRECT" | "TPROXY") => self.is_tproxy = value == "TPROXY",
+            "-m" => bail!("the lab captures only in the modes REDIRECT and TPROXY"),
             "-b" => self.inbound_ports = parse_selection(value)?,
             "-d" => self.excluded_inbound_ports = parse_list(value)?,
             "-i" => self.outbound_ranges = parse_selection(value)?,
@@ -98,50 +101,103 @@ fn parse_list<T: std::str::FromStr<Err: std::error::Error + Send + Sync + 'stati
     text.split(',').filter(|part| !part.is_empty()).map(|part| Ok(part.parse()?)).collect()
 }
 
-/// Returns the nat table that `istio-init` creates in a pod, with Istio's names for the chains.
-pub(crate) fn sidecar_rules(capture: &CaptureSettings) -> Vec<String> {
+/// The addresses of one family that the rules name.
+#[derive(Clone, Copy)]
+struct LoopbackRanges {
+    localhost: &'static str,
+    /// The address from which the proxy connects to the application.
+    passthrough: &'static str,
+}
+
+/// Returns the tables that `istio-init` creates in a pod, with Istio's names for the chains.
+pub(crate) fn sidecar_rules(capture: &CaptureSettings, is_ipv6: bool) -> Vec<String> {
+    let (localhost, passthrough) = if is_ipv6 { ("::1/128", "::6/128") } else { ("127.0.0.1/32", "127.0.0.6/32") };
+    let loopback = LoopbackRanges { localhost, passthrough };
     let mut rules = vec!["*nat".to_owned()];
     let chains = ["ISTIO_INBOUND", "ISTIO_IN_REDIRECT", "ISTIO_OUTPUT", "ISTIO_REDIRECT"];
     rules.extend(chains.map(|chain| format!(":{chain} - [0:0]")));
     rules.push(format!("-A ISTIO_IN_REDIRECT -p tcp -j REDIRECT --to-ports {}", capture.inbound_port));
     rules.push(format!("-A ISTIO_REDIRECT -p tcp -j REDIRECT --to-ports {}", capture.outbound_port));
-    rules.push("-A PREROUTING -p tcp -j ISTIO_INBOUND".to_owned());
-    rules.extend(inbound_rules(capture).into_iter().map(|rule| format!("-A ISTIO_INBOUND {rule}")));
+    if !capture.is_tproxy {
+        rules.push("-A PREROUTING -p tcp -j ISTIO_INBOUND".to_owned());
+        rules.push("-A ISTIO_INBOUND -p tcp --dport 15008 -j RETURN".to_owned());
+        rules.extend(inbound_rules(capture, &["-j ISTIO_IN_REDIRECT"]));
+    }
     rules.push("-A OUTPUT -j ISTIO_OUTPUT".to_owned());
-    rules.extend(outbound_rules(capture).into_iter().map(|rule| format!("-A ISTIO_OUTPUT {rule}")));
+    rules.extend(outbound_rules(capture, loopback).into_iter().map(|rule| format!("-A ISTIO_OUTPUT {rule}")));
+    rules.push("COMMIT".to_owned());
+    if capture.is_tproxy {
+        rules.extend(tproxy_rules(capture, loopback));
+    }
+    rules
+}
+
+/// Returns the rules of the chain `ISTIO_INBOUND` that apply the `actions` to each captured port.
+fn inbound_rules(capture: &CaptureSettings, actions: &[&str]) -> Vec<String> {
+    let rule = |ports: &str, action: &str| format!("-A ISTIO_INBOUND -p tcp {ports}{action}");
+    let capturing = |ports: String| actions.iter().map(move |action| rule(&ports, action));
+    match &capture.inbound_ports {
+        Selection::All => {
+            let excluded = capture.excluded_inbound_ports.iter();
+            excluded
+                .map(|port| rule(&format!("--dport {port} "), "-j RETURN"))
+                .chain(capturing(String::new()))
+                .collect()
+        }
+        Selection::Only(ports) => ports.iter().flat_map(|port| capturing(format!("--dport {port} "))).collect(),
+    }
+}
+
+/// The mark of the packets that the mode TPROXY delivers to the proxy, and of the proxy's sockets to the application.
+const TPROXY_MARK: u32 = 1337;
+
+/// Returns the arguments of the `ip` commands that deliver marked packets inside the pod.
+pub(crate) fn tproxy_routes() -> [String; 2] {
+    [format!("rule add fwmark {TPROXY_MARK} lookup 133"), "route add local default dev lo table 133".to_owned()]
+}
+
+/// Returns the mangle table of the mode TPROXY (`tproxy.golden` in Istio's `tools/istio-iptables`).
+fn tproxy_rules(capture: &CaptureSettings, LoopbackRanges { localhost, passthrough }: LoopbackRanges) -> Vec<String> {
+    let (port, marked) = (capture.inbound_port, format!("-m mark --mark {TPROXY_MARK}"));
+    let mut rules = vec!["*mangle".to_owned()];
+    rules.extend(["ISTIO_DIVERT", "ISTIO_TPROXY", "ISTIO_INBOUND"].map(|chain| format!(":{chain} - [0:0]")));
+    rules.extend([
+        format!("-A ISTIO_DIVERT -j MARK --set-mark {TPROXY_MARK}"),
+        "-A ISTIO_DIVERT -j ACCEPT".to_owned(),
+        format!("-A ISTIO_TPROXY ! -d {localhost} -p tcp -j TPROXY --tproxy-mark {TPROXY_MARK} --on-port {port}"),
+        "-A PREROUTING -p tcp -j ISTIO_INBOUND".to_owned(),
+        format!("-A PREROUTING -p tcp {marked} -j CONNMARK --save-mark"),
+        format!("-A ISTIO_INBOUND -p tcp {marked} -j RETURN"),
+        format!("-A ISTIO_INBOUND -p tcp -s {passthrough} -i lo -j RETURN"),
+        "-A ISTIO_INBOUND -p tcp -i lo -m mark ! --mark 1338 -j RETURN".to_owned(),
+        format!("-A OUTPUT -p tcp -o lo {marked} -j RETURN"),
+    ]);
+    rules.extend(inbound_rules(
+        capture,
+        &["-m conntrack --ctstate RELATED,ESTABLISHED -j ISTIO_DIVERT", "-j ISTIO_TPROXY"],
+    ));
+    for owner in [format!("--uid-owner {}", capture.proxy_uid), format!("--gid-owner {}", capture.proxy_gid)] {
+        rules.push(format!("-A OUTPUT ! -d {localhost} -p tcp -o lo -m owner {owner} -j MARK --set-mark 1338"));
+    }
+    rules.push(format!("-A OUTPUT -p tcp -m connmark --mark {TPROXY_MARK} -j CONNMARK --restore-mark"));
     rules.push("COMMIT".to_owned());
     rules
 }
 
-fn inbound_rules(capture: &CaptureSettings) -> Vec<String> {
-    let mut rules = vec!["-p tcp --dport 15008 -j RETURN".to_owned()];
-    match &capture.inbound_ports {
-        Selection::All => {
-            let excluded = capture.excluded_inbound_ports.iter();
-            rules.extend(excluded.map(|port| format!("-p tcp --dport {port} -j RETURN")));
-            rules.push("-p tcp -j ISTIO_IN_REDIRECT".to_owned());
-        }
-        Selection::Only(ports) => {
-            rules.extend(ports.iter().map(|port| format!("-p tcp --dport {port} -j ISTIO_IN_REDIRECT")));
-        }
-    }
-    rules
-}
-
-fn outbound_rules(capture: &CaptureSettings) -> Vec<String> {
+fn outbound_rules(capture: &CaptureSettings, LoopbackRanges { localhost, passthrough }: LoopbackRanges) -> Vec<String> {
     let excluded = capture.excluded_outbound_ports.iter();
     let mut rules: Vec<_> = excluded.map(|port| format!("-p tcp --dport {port} -j RETURN")).collect();
     // The proxy connects to the application from 127.0.0.6. These connections are not captured.
-    rules.push("-o lo -s 127.0.0.6/32 -j RETURN".to_owned());
+    rules.push(format!("-o lo -s {passthrough} -j RETURN"));
     for owner in [format!("--uid-owner {}", capture.proxy_uid), format!("--gid-owner {}", capture.proxy_gid)] {
         // If the proxy connects to the pod's own address, the first rule redirects the connection to the proxy's
         // inbound listener. If the application connects to that address, the second rule skips the capture. The third
         // rule skips the capture for all other connections of the proxy.
-        rules.push(format!("-o lo ! -d 127.0.0.1/32 -p tcp ! --dport 15008 -m owner {owner} -j ISTIO_IN_REDIRECT"));
+        rules.push(format!("-o lo ! -d {localhost} -p tcp ! --dport 15008 -m owner {owner} -j ISTIO_IN_REDIRECT"));
         rules.push(format!("-o lo -m owner ! {owner} -j RETURN"));
         rules.push(format!("-m owner {owner} -j RETURN"));
     }
-    rules.push("-d 127.0.0.1/32 -j RETURN".to_owned());
+    rules.push(format!("-d {localhost} -j RETURN"));
     rules.extend(capture.excluded_outbound_ranges.iter().map(|range| format!("-d {range} -j RETURN")));
     rules.extend(capture.outbound_ports.iter().map(|port| format!("-p tcp --dport {port} -j ISTIO_REDIRECT")));
     match &capture.outbound_ranges {
@@ -171,7 +227,7 @@ pub(crate) fn ambient_routes() -> [String; 2] {
 /// Returns the rule that istio-cni sets on the node for an ambient pod (`AppendHostRules`). The rule changes the source
 /// address of the node's own connections to [`PROBE_ADDRESS`]. `--socket-exists` selects these connections, because
 /// forwarded connections have no socket in the node's network namespace.
-pub(crate) fn ambient_node_rule(pod: Ipv4Addr) -> String {
+pub(crate) fn ambient_node_rule(pod: IpAddr) -> String {
     format!("-A POSTROUTING -d {pod}/32 -p tcp -m owner --socket-exists -j SNAT --to-source {PROBE_ADDRESS}")
 }
 
@@ -212,14 +268,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rejects_the_mode_tproxy() {
-        let error = CaptureSettings::from_args(&["-m".to_owned(), "TPROXY".to_owned()]).unwrap_err();
-        assert_eq!(format!("{error:#}"), "-m \"TPROXY\": the lab captures in mode REDIRECT only");
+    fn rejects_an_unknown_mode() {
+        let error = CaptureSettings::from_args(&["-m".to_owned(), "NONE".to_owned()]).unwrap_err();
+        assert_eq!(format!("{error:#}"), "-m \"NONE\": the lab captures only in the modes REDIRECT and TPROXY");
     }
 
     fn rules_for(args: &str) -> Vec<String> {
         let args: Vec<_> = args.split(' ').map(str::to_owned).collect();
-        sidecar_rules(&CaptureSettings::from_args(&args).unwrap())
+        sidecar_rules(&CaptureSettings::from_args(&args).unwrap(), false)
     }
 
     fn rules_of<'a>(chain: &str, rules: &'a [String]) -> Vec<&'a str> {

@@ -2,23 +2,27 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use crate::call::{self, Call};
 use crate::capture::CaptureSettings;
+use crate::platform::{FIRST_NODE, MeshFiles, Platform};
 use crate::pod::PodName;
 use crate::sidecar::ProxyConfigs;
 
 /// A mesh as its files define it.
 pub(crate) struct MeshDefinition {
     pub(crate) folder: PathBuf,
+    /// The text of `cluster.yaml`, if the platform has changed it.
+    pub(crate) rewritten_facts: Option<String>,
     pub(crate) cluster: ClusterManifests,
     pub(crate) apps: BTreeMap<PodName, BTreeMap<u16, PortBehavior>>,
-    pub(crate) routes: BTreeMap<Ipv4Addr, PodlessRoute>,
+    pub(crate) routes: BTreeMap<IpAddr, PodlessRoute>,
     pub(crate) ambient: AmbientSettings,
     pub(crate) calls: Vec<Call>,
     pub(crate) proxies: ProxyConfigs,
@@ -95,24 +99,39 @@ pub(crate) enum PodlessRoute {
 struct AppsFile {
     apps: BTreeMap<PodName, BTreeMap<u16, PortBehavior>>,
     #[serde(default)]
-    routes: BTreeMap<Ipv4Addr, PodlessRoute>,
+    routes: BTreeMap<IpAddr, PodlessRoute>,
     #[serde(default)]
     ambient: AmbientSettings,
 }
 
 impl MeshDefinition {
-    /// Reads the files in `folder`, or by default those in `meshes/NAME`.
-    pub(crate) fn read(name: &str, folder: Option<PathBuf>) -> Result<MeshDefinition> {
+    /// Reads the files in `folder`, or by default those in `meshes/NAME`, and adapts them to the platform.
+    pub(crate) fn read(name: &str, folder: Option<PathBuf>, platform: Platform) -> Result<MeshDefinition> {
         let folder = folder.map_or_else(|| find_mesh(name), Ok)?;
-        let AppsFile { apps, routes, ambient } = serde_saphyr::from_str(&read_file(&folder, "apps.yaml")?)
-            .with_context(|| format!("cannot read apps.yaml of mesh {name}"))?;
-        let calls = call::parse_calls(&read_file(&folder, "calls.jsonl")?)
-            .with_context(|| format!("cannot read calls.jsonl of mesh {name}"))?;
-        let cluster = ClusterManifests::read(&read_file(&folder, "cluster.yaml")?)
-            .with_context(|| format!("cannot read cluster.yaml of mesh {name}"))?;
-        let proxies = ProxyConfigs::read(&read_file(&folder, "envoy.json")?)
-            .with_context(|| format!("cannot read envoy.json of mesh {name}"))?;
-        Ok(MeshDefinition { folder, cluster, apps, routes, ambient, calls, proxies })
+        let unreadable = |file: &str| format!("cannot read {file} of mesh {name}");
+        let read = |file| read_file(&folder, file);
+        let (mut apps, mut facts, mut envoy) = (read("apps.yaml")?, read("cluster.yaml")?, read("envoy.json")?);
+        let mut calls = call::parse_calls(&read("calls.jsonl")?).with_context(|| unreadable("calls.jsonl"))?;
+        if platform != Platform::Plain {
+            let mut files = MeshFiles {
+                objects: serde_saphyr::from_multiple(&facts).with_context(|| unreadable("cluster.yaml"))?,
+                apps: serde_saphyr::from_str(&apps).with_context(|| unreadable("apps.yaml"))?,
+                envoy: serde_json::from_str(&envoy).with_context(|| unreadable("envoy.json"))?,
+                calls,
+            };
+            platform.rewrite(&mut files)?;
+            facts = files.objects.iter().map(Value::to_string).collect::<Vec<_>>().join("\n---\n");
+            (apps, envoy, calls) = (files.apps.to_string(), files.envoy.to_string(), files.calls);
+        }
+        let AppsFile { apps, routes, ambient } = match platform {
+            Platform::Plain => serde_saphyr::from_str(&apps).with_context(|| unreadable("apps.yaml"))?,
+            _ => serde_json::from_str(&apps)
+                .with_context(|| format!("cannot run apps.yaml of mesh {name} on this platform"))?,
+        };
+        let cluster = ClusterManifests::read(&facts).with_context(|| unreadable("cluster.yaml"))?;
+        let proxies = ProxyConfigs::read(&envoy).with_context(|| unreadable("envoy.json"))?;
+        let rewritten_facts = (platform != Platform::Plain).then_some(facts);
+        Ok(MeshDefinition { folder, rewritten_facts, cluster, apps, routes, ambient, calls, proxies })
     }
 }
 
@@ -163,7 +182,8 @@ pub(crate) struct ClusterManifests {
 pub(crate) struct PodSpec {
     pub(crate) name: PodName,
     pub(crate) uid: String,
-    pub(crate) ip: Ipv4Addr,
+    pub(crate) ip: IpAddr,
+    pub(crate) node: String,
     pub(crate) service_account: String,
     /// The capture settings of the container `istio-init`, if the pod has one.
     pub(crate) capture: Option<CaptureSettings>,
@@ -188,11 +208,16 @@ pub(crate) struct Sysctl {
 /// A port of a Service with a cluster IP, and its ready endpoints.
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) struct VirtualIp {
-    pub(crate) address: SocketAddrV4,
-    pub(crate) endpoints: Vec<SocketAddrV4>,
+    pub(crate) address: SocketAddr,
+    pub(crate) endpoints: Vec<SocketAddr>,
 }
 
 impl ClusterManifests {
+    /// Returns the names of the nodes that run a pod, in alphabetical order.
+    pub(crate) fn nodes(&self) -> BTreeSet<&str> {
+        self.pods.iter().map(|pod| &*pod.node).collect()
+    }
+
     fn read(text: &str) -> Result<ClusterManifests> {
         let documents: Vec<ManifestDocument> = serde_saphyr::from_multiple(text)?;
         let mut pods = Vec::new();
@@ -223,13 +248,13 @@ impl ClusterManifests {
 fn virtual_ips_of(spec: &ObjectSpec, ports: &[ServicePort], endpoints: &[SliceEndpoint]) -> Vec<VirtualIp> {
     let Some(ip) = spec.cluster_ip.as_deref().and_then(|ip| ip.parse().ok()) else { return Vec::new() };
     let ready = endpoints.iter().filter(|endpoint| endpoint.conditions.ready);
-    let ips: Vec<Ipv4Addr> = ready.flat_map(|endpoint| &endpoint.addresses).filter_map(|ip| ip.parse().ok()).collect();
+    let ips: Vec<IpAddr> = ready.flat_map(|endpoint| &endpoint.addresses).filter_map(|ip| ip.parse().ok()).collect();
     let tcp_ports = spec.ports.iter().filter(|port| port.protocol == "TCP");
     tcp_ports
         .filter_map(|port| {
             let target = ports.iter().find(|target| target.name == port.name)?.number;
-            let endpoints = ips.iter().map(|ip| SocketAddrV4::new(*ip, target)).collect();
-            Some(VirtualIp { address: SocketAddrV4::new(ip, port.number), endpoints })
+            let endpoints = ips.iter().map(|ip| SocketAddr::new(*ip, target)).collect();
+            Some(VirtualIp { address: SocketAddr::new(ip, port.number), endpoints })
         })
         .collect()
 }
@@ -263,6 +288,7 @@ struct ObjectMetadata {
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct ObjectSpec {
+    node_name: Option<String>,
     service_account_name: String,
     containers: Vec<Container>,
     init_containers: Vec<Container>,
@@ -335,9 +361,8 @@ impl ManifestDocument {
         if self.status.phase != "Running" {
             return Ok(None);
         }
-        let Some(IpAddr::V4(ip)) = self.status.pod_ip else {
-            bail!("pod {name}: no IPv4 address in status.podIP: the lab's network routes IPv4 only");
-        };
+        let ip = self.status.pod_ip.with_context(|| format!("pod {name}: no address in status.podIP"))?;
+        let node = self.spec.node_name.unwrap_or_else(|| FIRST_NODE.to_owned());
         let init = self.spec.init_containers.iter().find(|container| container.name == "istio-init");
         let capture = init.map(|container| CaptureSettings::from_args(&container.args)).transpose();
         let capture = capture.with_context(|| format!("pod {name}: cannot read the arguments of istio-init"))?;
@@ -346,10 +371,25 @@ impl ManifestDocument {
         let service_account = self.spec.service_account_name;
         let redirection = self.metadata.annotations.get("ambient.istio.io/redirection");
         let ambient = redirection.is_some_and(|state| state == "enabled");
+        if ambient && ip.is_ipv6() {
+            bail!("pod {name}: the stand-in for ztunnel supports only IPv4");
+        }
         let ztunnel = self.metadata.labels.get("app").is_some_and(|app| app == "ztunnel");
         let (uid, sysctls, host_network) =
             (self.metadata.uid, self.spec.security_context.sysctls, self.spec.host_network);
-        Ok(Some(PodSpec { name, uid, ip, service_account, capture, sidecar, ambient, ztunnel, host_network, sysctls }))
+        Ok(Some(PodSpec {
+            name,
+            uid,
+            ip,
+            node,
+            service_account,
+            capture,
+            sidecar,
+            ambient,
+            ztunnel,
+            host_network,
+            sysctls,
+        }))
     }
 }
 

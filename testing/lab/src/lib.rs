@@ -11,6 +11,7 @@ mod run;
 mod tls;
 mod call;
 mod capture;
+mod platform;
 mod definition;
 mod network;
 mod pod;
@@ -27,6 +28,7 @@ pub mod traffic;
 
 pub use call::{BlockAction, Call, CallEnding, CallOrigin, CallRequest, CallResult, ClientProtocol, ExpectedVerdict};
 pub use definition::mesh_names;
-pub use mesh::{Mesh, MeshOptions};
+pub use mesh::{Mesh, MeshNode, MeshOptions};
+pub use platform::Platform;
 pub use pod::{Pod, PodExecArgs, PodName};
 pub use run::{RemovedRun, remove_dead_runs};

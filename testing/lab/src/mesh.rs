@@ -15,6 +15,7 @@ use crate::apps::server::ServerHandle;
 use crate::call::{Call, CallOrigin, CallResult};
 use crate::definition::{MeshDefinition, PodSpec};
 use crate::isolation::{self, Netns};
+use crate::platform::Platform;
 use crate::pod::{POD_FILE, Pod, PodName};
 use crate::run::{self, Run, RunGuard};
 use crate::sidecar::{Envoy, Sidecar};
@@ -33,12 +34,22 @@ pub struct MeshOptions {
     pub program: Option<PathBuf>,
     /// The folder with the files of the mesh. The default is `meshes/NAME`.
     pub folder: Option<PathBuf>,
+    pub platform: Platform,
 }
 
 impl Default for MeshOptions {
     fn default() -> MeshOptions {
-        MeshOptions { envoy: None, concurrency: 1, program: None, folder: None }
+        MeshOptions { envoy: None, concurrency: 1, program: None, folder: None, platform: Platform::Plain }
     }
+}
+
+/// A node of a running mesh.
+#[derive(Clone, Debug)]
+pub struct MeshNode {
+    pub name: String,
+    /// The part of cgroup2 that the node would mount if it ran in a container.
+    pub cgroup: PathBuf,
+    netns: Netns,
 }
 
 /// A running mesh. Dropping it removes everything that it created. This cleanup also runs after a panic, SIGHUP, SIGINT
@@ -46,8 +57,8 @@ impl Default for MeshOptions {
 pub struct Mesh {
     calls: Vec<Call>,
     scenario_calls: Vec<Call>,
-    folder: PathBuf,
-    node: Netns,
+    facts: PathBuf,
+    nodes: Vec<MeshNode>,
     pods: Vec<Pod>,
     servers: Vec<ServerHandle>,
     clients: Mutex<BTreeMap<(CallOrigin, u32), Arc<ClientHandle>>>,
@@ -73,7 +84,11 @@ impl Mesh {
 
     /// Returns the file with the cluster's objects, which a tracer can use as its facts.
     pub fn facts(&self) -> PathBuf {
-        self.folder.join("cluster.yaml")
+        self.facts.clone()
+    }
+
+    pub fn nodes(&self) -> &[MeshNode] {
+        &self.nodes
     }
 
     /// Returns the calls in the mesh's `calls.jsonl` that belong to no scenario, in the order of the file.
@@ -121,7 +136,9 @@ impl Mesh {
             call.request.cert.as_deref().map(|identity| self.certificate_folder(identity)).transpose()?;
         if let Some(action) = call.network_policy {
             let CallOrigin::Pod(client) = &call.from else { bail!("{}: a NetworkPolicy blocks only pods", call.id) };
-            network::block_tunnels(&self.node, self.pod(client)?.ip, call.request.to.ip(), action)?;
+            let client = self.pod(client)?;
+            let node = self.nodes.iter().find(|node| node.name == client.node).context("a pod without a node")?;
+            network::block_tunnels(&node.netns, client.ip, call.request.to.ip(), action)?;
         }
         let token = self.tokens.fetch_add(1, Ordering::Relaxed);
         self.client_for(call)?.start_call(token, call.request.clone(), certificate_folder)
@@ -162,7 +179,7 @@ impl Mesh {
     fn create_kubelet(&self, ip: Ipv4Addr) -> Result<Pod> {
         let on_node = self.pods.iter().find(|pod| pod.ip == ip && pod.host_network);
         let on_node = on_node.with_context(|| format!("{ip} is not the address of the node"))?;
-        let cgroup = self.run.node_cgroup();
+        let cgroup = self.run.node_cgroup(&on_node.node).join("kubelet");
         self.run.create_resource(|| isolation::create_cgroup(&cgroup))?;
         Ok(Pod { name: PodName::new("node", "kubelet"), cgroup, ..on_node.clone() })
     }
@@ -186,12 +203,14 @@ fn bring_up(name: &str, options: &MeshOptions) -> Result<Mesh> {
     programs::check_requirements()?;
     let envoy = Envoy { program: programs::locate_envoy(options.envoy.as_deref())?, concurrency: options.concurrency };
     let program = options.program.clone().map_or_else(programs::locate_tracer_lab, Ok)?;
-    let definition = MeshDefinition::read(name, options.folder.clone())?;
+    let definition = MeshDefinition::read(name, options.folder.clone(), options.platform)?;
     run::remove_dead_runs().context("cannot remove what a killed run left behind")?;
 
     // From here on, dropping `run` removes everything that was created.
     let run = run::guard(Run::begin()?)?;
-    let (node, namespaces) = run.create_resource(|| network::create_network(&run, &definition))?;
+    let (nodes, namespaces) = run.create_resource(|| network::create_network(&run, &definition))?;
+    let nodes =
+        nodes.into_iter().map(|(name, netns)| MeshNode { cgroup: run.node_cgroup(&name), name, netns }).collect();
     let specs = &definition.cluster.pods;
     let pods = specs
         .iter()
@@ -202,13 +221,12 @@ fn bring_up(name: &str, options: &MeshOptions) -> Result<Mesh> {
 
     let mut sidecars = Vec::new();
     for (number, (spec, pod)) in specs.iter().zip(&pods).enumerate().filter(|(_, (spec, _))| spec.sidecar) {
-        let account = &spec.service_account;
-        sidecars.push(envoy.start(&run, pod, account, number as u32, &definition.proxies, &authority)?);
+        sidecars.push(envoy.start(&run, pod, spec, number as u32, &definition.proxies, &authority)?);
     }
-    let ztunnel_pod = specs.iter().zip(&pods).find(|(spec, _)| spec.ztunnel).map(|(_, pod)| pod);
     for (spec, pod) in specs.iter().zip(&pods).filter(|(spec, _)| spec.ambient) {
-        let ztunnel_pod = ztunnel_pod
-            .with_context(|| format!("{} is ambient, but the mesh has no ztunnel pod (`app: ztunnel`)", pod.name()))?;
+        let ztunnel_pod = specs.iter().zip(&pods).find(|(other, _)| other.ztunnel && other.node == spec.node);
+        let (_, ztunnel_pod) = ztunnel_pod
+            .with_context(|| format!("{} is ambient, but its node has no ztunnel pod (`app: ztunnel`)", pod.name()))?;
         ztunnel::start_ztunnel(&run, &definition, spec, pod, ztunnel_pod.cgroup(), &authority)?;
     }
     let mut servers = Vec::new();
@@ -220,16 +238,21 @@ fn bring_up(name: &str, options: &MeshOptions) -> Result<Mesh> {
     servers.iter().try_for_each(ServerHandle::wait_until_listening)?;
     sidecars.iter().try_for_each(Sidecar::wait_until_ready)?;
 
-    let MeshDefinition { folder, cluster: _, apps: _, routes: _, ambient: _, calls, proxies: _ } = definition;
+    let MeshDefinition { folder, rewritten_facts, cluster: _, apps: _, routes: _, ambient: _, calls, proxies: _ } =
+        definition;
+    let facts = if rewritten_facts.is_some() { run.folder() } else { &folder }.join("cluster.yaml");
+    if let Some(text) = rewritten_facts {
+        fs::write(&facts, text).with_context(|| format!("cannot write {}", facts.display()))?;
+    }
     let (clients, tokens) = (Mutex::new(BTreeMap::new()), AtomicU64::new(1));
     let (calls, scenario_calls) = calls.into_iter().partition(|call| call.scenario.is_none());
-    Ok(Mesh { calls, scenario_calls, folder, node, pods, servers, clients, authority, tokens, run })
+    Ok(Mesh { calls, scenario_calls, facts, nodes, pods, servers, clients, authority, tokens, run })
 }
 
 /// Creates the cgroup and the folder of a pod.
 fn create_pod(run: &Run, spec: &PodSpec, netns: Netns, program: &Path) -> Result<Pod> {
-    let PodSpec { name, uid, ip, sidecar, host_network, .. } = spec;
-    let cgroup = run.pod_cgroup(uid);
+    let PodSpec { name, uid, ip, node, sidecar, host_network, .. } = spec;
+    let cgroup = run.pod_cgroup(node, uid);
     isolation::create_cgroup(&cgroup)?;
     let folder = run.folder().join(name.dotted());
     fs::create_dir(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
@@ -240,6 +263,7 @@ fn create_pod(run: &Run, spec: &PodSpec, netns: Netns, program: &Path) -> Result
         name,
         uid,
         ip: *ip,
+        node: node.clone(),
         sidecar: *sidecar,
         host_network: *host_network,
         netns,

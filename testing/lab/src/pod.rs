@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use std::fmt;
 use std::fs::{self, File};
 use std::io::ErrorKind;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::os::fd::AsRawFd;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -85,7 +85,8 @@ impl fmt::Display for PodName {
 pub struct Pod {
     pub(crate) name: PodName,
     pub(crate) uid: String,
-    pub(crate) ip: Ipv4Addr,
+    pub(crate) ip: IpAddr,
+    pub(crate) node: String,
     pub(crate) sidecar: bool,
     pub(crate) host_network: bool,
     pub(crate) netns: Netns,
@@ -107,8 +108,13 @@ impl Pod {
         &self.uid
     }
 
-    pub fn ip(&self) -> Ipv4Addr {
+    pub fn ip(&self) -> IpAddr {
         self.ip
+    }
+
+    /// Returns the name of the pod's node.
+    pub fn node(&self) -> &str {
+        &self.node
     }
 
     pub fn has_sidecar(&self) -> bool {
@@ -143,7 +149,12 @@ impl Pod {
     /// Builds a command like `Self::command`, except that the kernel kills the program when the current process ends.
     /// Use it for programs that belong to the mesh, such as a sidecar.
     pub(crate) fn child_command(&self, uid: u32, program: &Path) -> Command {
+        self.child_command_in_group(uid, uid, program)
+    }
+
+    pub(crate) fn child_command_in_group(&self, uid: u32, gid: u32, program: &Path) -> Command {
         let mut command = self.pod_exec(uid);
+        command.arg("--gid").arg(gid.to_string());
         command.arg("--parent").arg(std::process::id().to_string()).arg("--").arg(program);
         command
     }
@@ -192,9 +203,12 @@ pub struct PodExecArgs {
     netns: PathBuf,
     #[arg(long)]
     cgroup: PathBuf,
-    /// The uid and gid of the program.
+    /// The uid of the program.
     #[arg(long, default_value_t = 0)]
     uid: u32,
+    /// The gid of the program [default: the uid]
+    #[arg(long)]
+    gid: Option<u32>,
     /// Kill the program when the process with this ID ends.
     #[arg(long)]
     parent: Option<u32>,
@@ -212,7 +226,8 @@ impl PodExecArgs {
         // The program may be in a folder that only root may enter, such as /root. So open it while this process is
         // still root. If the new uid cannot execute the program by its path, the code below uses this descriptor.
         let opened = File::open(program);
-        switch_user(self.uid).with_context(|| format!("cannot become uid {}", self.uid))?;
+        switch_user(self.uid, self.gid.unwrap_or(self.uid))
+            .with_context(|| format!("cannot become uid {}", self.uid))?;
         if let Some(parent) = self.parent {
             // Set the parent-death signal after `switch_user`, because a change of uid clears this setting.
             set_parent_process_death_signal(Some(Signal::KILL))
@@ -233,8 +248,8 @@ impl PodExecArgs {
     }
 }
 
-fn switch_user(uid: u32) -> rustix::io::Result<()> {
-    let (user, group) = (Uid::from_raw(uid), Gid::from_raw(uid));
+fn switch_user(uid: u32, gid: u32) -> rustix::io::Result<()> {
+    let (user, group) = (Uid::from_raw(uid), Gid::from_raw(gid));
     set_thread_groups(&[])?;
     set_thread_res_gid(group, group, group)?;
     set_thread_res_uid(user, user, user)

@@ -21,6 +21,8 @@ pub enum BpfCommand {
     /// `BPF_PROG_LOAD` of programs whose name starts with this text. Use at most 15 bytes, because the kernel gets only
     /// the first 15 bytes of a program's name.
     LoadProgram(&'static str),
+    /// Same as `LoadProgram`, for several programs.
+    LoadPrograms(&'static [&'static str]),
     /// Every `BPF_LINK_CREATE`.
     CreateLink,
 }
@@ -74,14 +76,16 @@ impl BpfRefusal {
 
     fn applies_to(self, notification: &libc::seccomp_notif) -> bool {
         let [number, attributes, ..] = notification.data.args;
+        let loads_one_of = |prefixes: &[&str]| {
+            let mut name = [0; 16];
+            let memory = File::open(format!("/proc/{}/mem", notification.pid));
+            let read = memory.and_then(|memory| memory.read_exact_at(&mut name, attributes + PROG_NAME));
+            number == PROG_LOAD && read.is_ok() && prefixes.iter().any(|prefix| name.starts_with(prefix.as_bytes()))
+        };
         match self.command {
             BpfCommand::CreateLink => number == LINK_CREATE,
-            BpfCommand::LoadProgram(prefix) => {
-                let mut name = [0; 16];
-                let memory = File::open(format!("/proc/{}/mem", notification.pid));
-                let read = memory.and_then(|memory| memory.read_exact_at(&mut name, attributes + PROG_NAME));
-                number == PROG_LOAD && read.is_ok() && name.starts_with(prefix.as_bytes())
-            }
+            BpfCommand::LoadProgram(prefix) => loads_one_of(&[prefix]),
+            BpfCommand::LoadPrograms(prefixes) => loads_one_of(prefixes),
         }
     }
 }

@@ -75,10 +75,6 @@ impl Run {
         &self.folder
     }
 
-    pub(crate) fn node_netns_name(&self) -> String {
-        self.netns_name("node")
-    }
-
     /// Returns the name of the network namespace for one part of the run.
     pub(crate) fn netns_name(&self, part: &str) -> String {
         format!("{}-{part}", self.name)
@@ -96,13 +92,13 @@ impl Run {
 
     /// Returns the cgroup of a pod. The path follows the kubelet's layout, so that a tracer can read the pod's UID from
     /// the path.
-    pub(crate) fn pod_cgroup(&self, uid: &str) -> PathBuf {
-        self.cgroup.join("kubepods").join(format!("pod{uid}"))
+    pub(crate) fn pod_cgroup(&self, node: &str, uid: &str) -> PathBuf {
+        self.node_cgroup(node).join("kubepods").join(format!("pod{uid}"))
     }
 
-    /// Returns the cgroup of the node's own processes, such as the kubelet.
-    pub(crate) fn node_cgroup(&self) -> PathBuf {
-        self.cgroup.join("kubelet")
+    /// Returns the cgroup that contains all processes of a node.
+    pub(crate) fn node_cgroup(&self, node: &str) -> PathBuf {
+        self.cgroup.join(node)
     }
 
     /// Runs `create`, which creates a resource of the run, such as a network namespace. The run cannot end meanwhile,

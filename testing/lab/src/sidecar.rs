@@ -16,10 +16,11 @@ use anyhow::{Context, Result, bail};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::clock;
+use crate::definition::PodSpec;
 use crate::pod::{Pod, PodName};
 use crate::run::{ChildProcess, Run};
 use crate::tls::CertificateAuthority;
+use crate::{clock, isolation};
 
 /// The placeholder that `envoy.json` uses for the folder with the pod's certificates.
 const CERTIFICATES_PLACEHOLDER: &str = "@CERTS@";
@@ -112,7 +113,7 @@ impl Envoy {
         &self,
         run: &Run,
         pod: &Pod,
-        service_account: &str,
+        spec: &PodSpec,
         number: u32,
         proxies: &ProxyConfigs,
         authority: &CertificateAuthority,
@@ -120,14 +121,21 @@ impl Envoy {
         let name = pod.name();
         let [certificates, config, admin, log] =
             ["certificates", "envoy.json", "admin.sock", "envoy.log"].map(|file| pod.folder.join(file));
-        authority.issue_identity(name.namespace(), service_account, &certificates)?;
+        authority.issue_identity(name.namespace(), &spec.service_account, &certificates)?;
         let bootstrap = proxies.bootstrap(name, &certificates, &admin)?;
         fs::write(&config, bootstrap).with_context(|| format!("cannot write {}", config.display()))?;
         // Envoy creates its admin socket in this folder.
         chown(&pod.folder, Some(PROXY_UID), Some(PROXY_UID))
             .with_context(|| format!("cannot change the owner of {name}'s folder"))?;
         let output = File::create(&log).with_context(|| format!("cannot create {}", log.display()))?;
-        let mut command = pod.child_command(PROXY_UID, &self.program);
+        let mut command = if spec.capture.as_ref().is_some_and(|capture| capture.is_tproxy) {
+            // Such a proxy runs as root, as applications may. So it gets a cgroup of its own, like a real container.
+            let cgroup = pod.cgroup.join("istio-proxy");
+            run.create_resource(|| isolation::create_cgroup(&cgroup))?;
+            Pod { cgroup, ..pod.clone() }.child_command_in_group(0, PROXY_UID, &self.program)
+        } else {
+            pod.child_command(PROXY_UID, &self.program)
+        };
         command.arg("-c").arg(&config);
         command.arg("--concurrency").arg(self.concurrency.to_string());
         // Proxies with the same base id would share memory for hot restarts. Hot restarts are off, so the unique id is

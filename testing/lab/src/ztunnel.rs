@@ -104,7 +104,8 @@ pub(crate) fn start_ztunnel(
 impl ZtunnelWorkloads {
     fn of_pod(definition: &MeshDefinition, name: &PodName) -> Result<ZtunnelWorkloads> {
         let MeshDefinition { cluster, ambient, .. } = definition;
-        let mut known: BTreeSet<Ipv4Addr> = cluster.pods.iter().filter(|pod| pod.ambient).map(|pod| pod.ip).collect();
+        let mut known: BTreeSet<Ipv4Addr> =
+            cluster.pods.iter().filter(|pod| pod.ambient).filter_map(|pod| to_ipv4(pod.ip)).collect();
         for (ip, state) in &ambient.outdated {
             match state {
                 OutdatedState::Ambient => known.insert(*ip),
@@ -113,7 +114,8 @@ impl ZtunnelWorkloads {
         }
         let ip_of = |name: &PodName| {
             let pod = cluster.pods.iter().find(|pod| pod.name == *name);
-            pod.map(|pod| pod.ip).with_context(|| format!("cannot deny the client {name}: the mesh has no such pod"))
+            pod.and_then(|pod| to_ipv4(pod.ip))
+                .with_context(|| format!("cannot deny the client {name}: the mesh has no such pod"))
         };
         let denied = ambient.denied.get(name).into_iter().flatten();
         let denied = denied.map(|(port, clients)| Ok((*port, clients.iter().map(ip_of).collect::<Result<_>>()?)));
@@ -122,9 +124,17 @@ impl ZtunnelWorkloads {
             permissive_ports: ambient.strict.get(name).cloned().unwrap_or_default(),
             denied: denied.collect::<Result<_>>()?,
         };
-        let services = cluster.virtual_ips.iter().map(|ip| (ip.address, ip.endpoints.clone())).collect();
+        let endpoint = |address: &SocketAddr| Some(SocketAddrV4::new(to_ipv4(address.ip())?, address.port()));
+        let services = cluster.virtual_ips.iter();
+        let services = services
+            .filter_map(|ip| Some((endpoint(&ip.address)?, ip.endpoints.iter().filter_map(endpoint).collect())))
+            .collect();
         Ok(ZtunnelWorkloads { ambient: known, services, waypoints: ambient.waypoints.clone(), policy })
     }
+}
+
+fn to_ipv4(ip: IpAddr) -> Option<Ipv4Addr> {
+    if let IpAddr::V4(ip) = ip { Some(ip) } else { None }
 }
 
 #[derive(Args)]

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, HashSet};
 use std::convert::Infallible;
 use std::io::{self, Write};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::unix::process::CommandExt;
 use std::process::{ChildStdin, ChildStdout, Stdio};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -57,6 +57,7 @@ impl ServerHandle {
         let mut command = pod.child_command(SERVER_UID, &pod.program);
         command.arg("pod-server").arg("--pod").arg(pod.name().to_string());
         command.arg("--ports").arg(serde_json::to_string(ports)?);
+        command.args(pod.ip().is_ipv6().then_some("--ipv6"));
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0);
         let process = run.spawn(command)?;
         let mut child = process.lock().unwrap_or_else(PoisonError::into_inner);
@@ -105,6 +106,9 @@ pub struct ServerArgs {
     /// A JSON object: what listens on which port.
     #[arg(long)]
     ports: String,
+    /// Listen on IPv6 instead of IPv4.
+    #[arg(long)]
+    ipv6: bool,
 }
 
 /// The state that all connections of the server share.
@@ -120,17 +124,18 @@ impl ServerArgs {
     pub fn run(self) -> Result<()> {
         let ports = serde_json::from_str(&self.ports).with_context(|| format!("--ports {:?}", self.ports))?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(serve(self.pod, ports))
+        let address = if self.ipv6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
+        runtime.block_on(serve(self.pod, address, ports))
     }
 }
 
-async fn serve(pod: PodName, ports: BTreeMap<u16, PortBehavior>) -> Result<()> {
+async fn serve(pod: PodName, address: IpAddr, ports: BTreeMap<u16, PortBehavior>) -> Result<()> {
     let tls = TlsAcceptor::from(Arc::new(tls::app_server_config()?));
     let app = Arc::new(ServerApp { pod, tls, received: Mutex::default() });
     // These listeners stay open until the server ends.
     let mut full_listeners = Vec::new();
     for (port, behavior) in ports {
-        let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await;
+        let listener = TcpListener::bind((address, port)).await;
         let listener = listener.with_context(|| format!("cannot listen on port {port}"))?;
         if behavior == PortBehavior::Full {
             fill_accept_queue(&listener, port).with_context(|| format!("cannot fill the queue of port {port}"))?;

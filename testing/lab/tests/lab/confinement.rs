@@ -25,7 +25,7 @@ fn processes_below(cgroup: &Path) -> Vec<String> {
 #[test]
 fn the_node_has_links_only_to_pods_and_no_default_route() {
     let mesh = start_mesh("demo");
-    let node = format!("{}-node", mesh.run());
+    let node = format!("{}-node-1", mesh.run());
     let routes = ip_list(&node, &["route", "show", "table", "all"]);
     assert!(routes.iter().all(|route| route["dst"] != "default" && route["gateway"].is_null()), "{routes:#?}");
 

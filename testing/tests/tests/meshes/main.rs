@@ -15,6 +15,7 @@ mod score;
 #[path = "../../../../tracer-cli/tests/commands/explain/kubectl_simulator.rs"]
 mod kubectl_simulator;
 mod mesh_run;
+mod platforms;
 mod start;
 mod waypoint;
 

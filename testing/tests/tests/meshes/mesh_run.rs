@@ -17,13 +17,16 @@ use tracer_cli::command::replay::replay;
 use tracer_engine::socket::KernelEvent;
 use tracer_istio::net::NetNs;
 use tracer_lab::refusal::{BpfCommand, BpfRefusal};
-use tracer_lab::{Call, CallOrigin, CallResult, Mesh, MeshOptions, PodName};
+use tracer_lab::{Call, CallOrigin, CallResult, Mesh, MeshOptions, Platform, PodName};
 use tracer_recording::replay::Replay;
 use tracer_recording::tape::{TapeHeader, TapeInput, TapeReader};
 
 /// Only one mesh may run at a time. All meshes use the same addresses, and a daemon traces the connections of the whole
 /// machine.
-static ALONE: Mutex<()> = Mutex::new(());
+pub(crate) static ALONE: Mutex<()> = Mutex::new(());
+
+/// The time between the starts of two usual calls.
+pub(crate) const CALL_INTERVAL: Duration = Duration::from_millis(60);
 
 /// The calls of one run, with the daemon's tape and journal.
 pub(crate) struct MeshRun {
@@ -47,7 +50,7 @@ pub(crate) struct PodNetns {
     pub(crate) netns: NetNs,
 }
 
-struct Daemon {
+pub(crate) struct Daemon {
     child: Child,
     folder: PathBuf,
     listen: SocketAddr,
@@ -56,7 +59,7 @@ struct Daemon {
 impl MeshRun {
     /// Makes every call of the mesh that belongs to no scenario.
     pub(crate) fn with_all_calls(name: &str) -> Self {
-        Self::with(name, name, &MeshOptions::default(), Duration::from_millis(60), usual_calls)
+        Self::with(name, name, &MeshOptions::default(), CALL_INTERVAL, usual_calls)
     }
 
     /// Makes the calls of one scenario of the mesh, one every `interval`.
@@ -71,7 +74,13 @@ impl MeshRun {
     pub(crate) fn without_first_bytes(name: &str) -> Self {
         let flags = ["--first-bytes", "off"];
         let folder = format!("{name}-without-first-bytes");
-        Self::trace_calls(name, &folder, &flags, &MeshOptions::default(), Duration::from_millis(60), usual_calls)
+        Self::on(name, &folder, Platform::Plain, |folder, facts| Daemon::start(folder, facts, &flags))
+    }
+
+    /// Makes every usual call of the mesh on a platform. `start` gets `folder` and the facts, and starts the daemon.
+    pub(crate) fn on(name: &str, folder: &str, platform: Platform, start: impl FnOnce(&str, &Path) -> Daemon) -> Self {
+        let options = MeshOptions { platform, ..MeshOptions::default() };
+        Self::trace_calls(name, |facts| start(folder, facts), &options, CALL_INTERVAL, usual_calls)
     }
 
     /// Starts the mesh `name`, and makes the calls that `choose` returns, one every `interval`. The tape and the
@@ -83,21 +92,20 @@ impl MeshRun {
         interval: Duration,
         choose: impl Fn(&Mesh) -> Vec<Call>,
     ) -> Self {
-        Self::trace_calls(name, folder, &[], options, interval, choose)
+        Self::trace_calls(name, |facts| Daemon::start(folder, facts, &[]), options, interval, choose)
     }
 
-    /// Makes the calls while a daemon traces them. The tape and the journal stay in `folder` until the next run.
+    /// Makes the calls while a daemon traces them. `start` gets the facts, and starts the daemon.
     fn trace_calls(
         name: &str,
-        folder: &str,
-        flags: &[&str],
+        start: impl FnOnce(&Path) -> Daemon,
         options: &MeshOptions,
         interval: Duration,
         choose: impl Fn(&Mesh) -> Vec<Call>,
     ) -> Self {
         let alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
         let mesh = Mesh::up(name, options).unwrap_or_else(|error| panic!("{error:#}"));
-        let daemon = Daemon::start(folder, &mesh.facts(), flags);
+        let daemon = start(&mesh.facts());
         let calls = choose(&mesh);
         let results = mesh.call_all(&calls, interval).unwrap_or_else(|error| panic!("{error:#}"));
         wait_until_closed(&mesh, &results);
@@ -108,14 +116,7 @@ impl MeshRun {
             netns: NetNs(u32::try_from(pod.netns_inode()).expect("inode numbers of namespaces are 32 bits wide")),
         });
         let pods = pods.collect();
-        let folder = daemon.stop();
-        let tape = folder.join("tape");
-        let written = fs::read_to_string(folder.join("flows.jsonl")).expect("a journal is text");
-        assert!(replay_tape(&tape) == written, "{} does not replay to its journal", tape.display());
-        let mut journal = parse_journal(&written);
-        // The last record of a flow has the final verdict. Reverse the journal, so that `record_of` finds this record
-        // first.
-        journal.reverse();
+        let (tape, journal) = daemon.stop_and_read();
         Self { calls, pods, tape, journal, _alone: alone }
     }
 
@@ -241,7 +242,7 @@ impl MeshRun {
 ///
 /// The kernel sometimes drops a FIN that arrives while the server's socket closes. The client's socket then stays in
 /// LAST_ACK until it has sent the FIN again, about 200 ms after the call has returned.
-fn wait_until_closed(mesh: &Mesh, results: &[CallResult]) {
+pub(crate) fn wait_until_closed(mesh: &Mesh, results: &[CallResult]) {
     let clients: BTreeSet<String> = results.iter().filter_map(|result| Some(result.local?.to_string())).collect();
     for pod in mesh.pods() {
         let is_closed = || {
@@ -287,7 +288,11 @@ impl TestedCall {
 }
 
 impl Daemon {
-    fn start(mesh: &str, facts: &Path, flags: &[&str]) -> Self {
+    pub(crate) fn start(mesh: &str, facts: &Path, flags: &[&str]) -> Self {
+        Self::start_on("node-1", mesh, facts, flags)
+    }
+
+    pub(crate) fn start_on(node: &str, mesh: &str, facts: &Path, flags: &[&str]) -> Self {
         let folder = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("mesh-{mesh}"));
         if folder.exists() {
             fs::remove_dir_all(&folder).expect("the folder of the last run can be removed");
@@ -295,7 +300,7 @@ impl Daemon {
         fs::create_dir_all(&folder).expect("a folder for this run");
         let listen = TcpListener::bind("127.0.0.1:0").and_then(|free| free.local_addr()).expect("a free port");
         let mut command = Command::new(tracer_tests::mesh_tracer());
-        command.args(["run", "--node-name", "node-1", "--journal", "flows.jsonl", "--tape", "tape"]);
+        command.args(["run", "--node-name", node, "--journal", "flows.jsonl", "--tape", "tape"]);
         // The path of a Unix socket must be shorter than 108 bytes, so use a relative path.
         command.args(["--socket", "flows.sock", "--listen", &listen.to_string(), "--facts"]).arg(facts).args(flags);
         let child = command.current_dir(&folder).stderr(Stdio::piped()).spawn().expect("mesh-tracer starts");
@@ -312,6 +317,7 @@ impl Daemon {
             if seen.lines().last().is_some_and(|line| line.contains("tracing node")) {
                 // Continue to read, because the daemon would block on a full pipe.
                 let mut rest = File::create(self.folder.join("log")).expect("a log file");
+                rest.write_all(seen.as_bytes()).expect("the log can be written");
                 std::thread::spawn(move || std::io::copy(&mut log, &mut rest));
                 return;
             }
@@ -329,6 +335,20 @@ impl Daemon {
             page.lines().find(|line| line.starts_with(name)).map(str::to_owned)
         };
         (0..20_000).find_map(|_| scrape()).unwrap_or_else(|| panic!("no {name} on /metrics"))
+    }
+
+    pub(crate) fn log(&self) -> String {
+        fs::read_to_string(self.folder.join("log")).expect("a log is text")
+    }
+
+    /// Stops the daemon, and returns its tape and its records. The last record of a flow has the final verdict, so the
+    /// newest record is first.
+    pub(crate) fn stop_and_read(self) -> (PathBuf, Vec<Record>) {
+        let folder = self.stop();
+        let tape = folder.join("tape");
+        let written = fs::read_to_string(folder.join("flows.jsonl")).expect("a journal is text");
+        assert!(replay_tape(&tape) == written, "{} does not replay to its journal", tape.display());
+        (tape, parse_journal(&written).into_iter().rev().collect())
     }
 
     fn stop(mut self) -> PathBuf {

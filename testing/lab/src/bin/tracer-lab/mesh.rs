@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use serde::Serialize;
-use tracer_lab::{Call, CallResult, Mesh, MeshOptions, Pod, PodName};
+use tracer_lab::{Call, CallResult, Mesh, MeshOptions, Platform, Pod, PodName};
 
 /// The choice of a mesh, and the settings of its Envoys.
 #[derive(Args)]
@@ -27,12 +27,15 @@ pub(crate) struct MeshArgs {
     /// Read the files of the mesh from this folder [default: meshes/MESH]
     #[arg(long)]
     folder: Option<PathBuf>,
+    /// Run the mesh on this platform
+    #[arg(long, default_value = "plain")]
+    platform: Platform,
 }
 
 impl MeshArgs {
     pub(crate) fn up(self) -> Result<Mesh> {
-        let MeshArgs { mesh, envoy, concurrency, folder } = self;
-        Mesh::up(&mesh, &MeshOptions { envoy, concurrency, program: None, folder })
+        let MeshArgs { mesh, envoy, concurrency, folder, platform } = self;
+        Mesh::up(&mesh, &MeshOptions { envoy, concurrency, program: None, folder, platform })
     }
 }
 
