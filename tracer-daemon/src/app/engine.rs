@@ -195,7 +195,7 @@ impl EngineThread {
                 self.handle(Input::Facts { at, delta });
             }
         }
-        self.sinks.status.set_control_planes(self.engine.index().control_planes());
+        self.sinks.status.set_mesh(self.engine.index());
     }
 
     /// Answers a question. If facts are missing, requests them and postpones the question.

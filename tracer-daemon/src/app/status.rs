@@ -17,6 +17,7 @@ use tracer_api::{
 };
 use tracer_engine::record::FactsRecord;
 use tracer_istio::mesh::facts::{ControlPlane, Kind};
+use tracer_istio::mesh::index::Index;
 use tracer_istio::net::Ktime;
 use tracer_kube::watch::{ActivityByKind, WatchActivity, WatchScope, WatchState, WatchedCollection};
 use tracer_objects::ObjectKind;
@@ -206,10 +207,10 @@ impl DaemonStatus {
         });
     }
 
-    pub(super) fn set_control_planes<'i>(&self, control_planes: impl Iterator<Item = &'i ControlPlane>) {
+    pub(super) fn set_mesh(&self, index: &Index) {
         let version =
             |istiod: &ControlPlane| IstioVersion { revision: istiod.revision.clone(), version: istiod.version.clone() };
-        let istio = control_planes.map(version).collect();
+        let istio = index.control_planes().map(version).collect();
         self.with_state(|state| state.istio = istio);
     }
 
