@@ -153,10 +153,11 @@ pub struct FactsStatus {
     pub synced: bool,
     /// Seconds since the last change.
     pub age_seconds: Option<u64>,
-    /// The state of the watch: `watching`, `listing`, `failing`, `forbidden`, `not-served`. Null for facts from files.
+    /// The state of the watch: `watching`, `listing`, `failing`, `forbidden`, `not-served`, or `withheld` if the
+    /// daemon works without the forbidden objects. Null for facts from files.
     #[serde(default)]
     pub state: Option<String>,
-    /// A description of the problem, if the state is `failing` or `forbidden`.
+    /// A description of the problem, if the state is `failing` or `forbidden`, or if the mesh configuration is unknown.
     #[serde(default)]
     pub why: Option<String>,
     /// Seconds since the API server last sent anything for this kind, bookmarks included.
@@ -173,6 +174,12 @@ pub struct FactsStatus {
     /// answer depends on a partly read object, the answer names that object.
     #[serde(default)]
     pub unread: Vec<String>,
+    /// The commands that grant the permissions whose lack `why` describes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "tracer_text::commands")]
+    pub commands: Vec<String>,
+    /// For the kind `MeshConfig`, a description of each revision that the daemon uses. The main revision comes first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub revisions: Vec<String>,
 }
 
 /// A revision of Istio's control plane.

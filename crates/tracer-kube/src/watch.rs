@@ -17,6 +17,8 @@
 mod address_search;
 mod collection;
 mod connection;
+mod control_planes;
+mod grant;
 mod list_watch;
 mod on_demand;
 mod pod_lookup;
@@ -30,13 +32,16 @@ mod watcher;
 pub use collection::PodScope;
 pub use connection::{ApiConnection, ApiTarget, ApiTargetError, ConnectError};
 pub(crate) use connection::{ApiError, ApiErrorKind, create_client};
+pub use control_planes::{FindError, FoundControlPlane, find_control_planes};
 pub use on_demand::FactDemand;
 pub use rbac::Rbac;
 pub(crate) use rbac::RbacRule;
 pub use snapshot::{ClusterFacts, ClusterReadError};
 pub use timing::ApiTiming;
 
-use collection::{ApiCollection, ApiDiscovery};
+use address_search::PodSightings;
+use collection::ApiCollection;
+use control_planes::ControlPlaneWatch;
 use on_demand::OnDemandWatch;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -49,7 +54,7 @@ use tracer_objects::IstioInstallation;
 use tracer_objects::Relist;
 use tracer_objects::object::{ClusterEvent, ObjectKind, ObjectRef};
 use tracer_system::clock;
-use watcher::{CollectionWatcher, SyncCounter};
+use watcher::{SyncCounter, WatcherSettings};
 
 /// The size of the queue of [`WatchUpdate`]s. Each decoded object holds many small allocations, and a short queue lets
 /// malloc reuse them sooner. With a size of 256, `cargo xtask bench fleet` needs more processor time.
@@ -91,10 +96,11 @@ pub struct WatchedCollection {
 /// The part of a kind's objects that one watch covers.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum WatchScope {
-    /// The objects of the whole cluster. A watch of pods may be limited to one node by [`PodScope`].
+    /// The objects of the whole cluster. A watch of pods may be limited to one node by [`PodScope`], and one of
+    /// Deployments covers only those of istiod.
     All,
     /// The single object with this name.
-    Object(String),
+    Object { namespace: String, name: String },
     /// The objects of one namespace, whose facts are read on demand.
     Namespace(String),
     /// The requests that look up a pod by its address. These requests are not a watch, but their state is reported as a
@@ -115,6 +121,13 @@ pub enum WatchState {
         rule: String,
         why: String,
     },
+    /// Like `Forbidden`, for objects that the daemon may not need. The `Index` reports where they could matter.
+    Withheld {
+        rule: String,
+        why: String,
+    },
+    /// The watch is no longer needed, and has ended.
+    Ended,
     /// The last request failed. Known objects stay in use, but may be stale.
     Failing {
         why: String,
@@ -151,40 +164,34 @@ impl ClusterWatch {
         demands: Receiver<FactDemand>,
     ) {
         let mut watchers = JoinSet::new();
-        let discovery = ApiDiscovery::new(connection, &self.timing);
-        let collections = ApiCollection::all(&self.istio, &self.pods);
-        let count_of = |kind| collections.iter().filter(|collection| collection.kind == kind).count();
-        let new_counter = |kind| SyncCounter::new(count_of(kind), ClusterEvent::Synced(kind), Arc::default());
-        let counters = BTreeMap::from(ObjectKind::ALL.map(|kind| (kind, new_counter(kind))));
-        let mut sightings = None;
+        let mut settings = WatcherSettings::new(connection, activity, &self.timing, self.streaming);
         if let PodScope::OnDemand(_) = self.pods {
             // If facts are read on demand, EndpointSlices have no initial list. So they count as synced from the start.
             let synced = ClusterEvent::Synced(ObjectKind::EndpointSlice);
             if updates.send(WatchUpdate::Event(synced)).await.is_err() {
                 return;
             }
-            let on_demand =
-                OnDemandWatch::new(connection, activity, discovery.clone(), self.timing.clone(), updates.clone());
-            sightings = Some(on_demand.sightings());
-            watchers.spawn(on_demand.run(demands));
+            settings.addresses = Some(PodSightings::default());
+            watchers.spawn(OnDemandWatch::new(settings.clone(), updates.clone()).run(demands));
         }
-        for collection in collections {
-            let Some(unsynced) = counters.get(&collection.kind).cloned() else { continue };
-            let activity = activity.get(&collection.kind).map(Arc::clone).unwrap_or_default();
-            let client = connection.client(activity);
-            let watcher = CollectionWatcher::new(
-                collection,
-                client,
-                discovery.clone(),
-                self.timing.clone(),
-                self.streaming,
-                updates.clone(),
-                unsynced,
-            );
-            watchers.spawn(watcher.with_sightings(sightings.clone()).run());
+        watchers.spawn(ControlPlaneWatch::new(self.istio.clone(), settings.clone(), updates.clone()).run());
+        for collection in ApiCollection::all(&self.pods) {
+            let unsynced = SyncCounter::new(1, ClusterEvent::Synced(collection.kind), Arc::default());
+            watchers.spawn(settings.create_watcher(collection, updates.clone(), unsynced).run());
         }
         drop(updates);
         while watchers.join_next().await.is_some() {}
+    }
+}
+
+impl WatchedCollection {
+    /// Returns whether this state means that the kind will not sync until its permission is granted.
+    pub fn prevents_sync(&self, state: &WatchState) -> bool {
+        match state {
+            WatchState::Forbidden { .. } => true,
+            WatchState::Withheld { .. } => self.kind.is_optional(),
+            _ => false,
+        }
     }
 }
 
@@ -196,6 +203,8 @@ impl WatchState {
             WatchState::Watching => "watching",
             WatchState::NotServed => "not-served",
             WatchState::Forbidden { .. } => "forbidden",
+            WatchState::Withheld { .. } => "withheld",
+            WatchState::Ended => "ended",
             WatchState::Failing { .. } => "failing",
         }
     }
@@ -203,7 +212,11 @@ impl WatchState {
     /// Returns a description of the state if it is a problem.
     pub fn problem(&self) -> Option<String> {
         match self {
-            WatchState::Listing | WatchState::Watching | WatchState::NotServed => None,
+            WatchState::Listing
+            | WatchState::Watching
+            | WatchState::NotServed
+            | WatchState::Withheld { .. }
+            | WatchState::Ended => None,
             WatchState::Forbidden { .. } | WatchState::Failing { .. } => Some(self.to_string()),
         }
     }
@@ -230,7 +243,7 @@ impl fmt::Display for WatchedCollection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.scope {
             WatchScope::All => self.kind.fmt(f),
-            WatchScope::Object(name) => write!(f, "{} {name}", self.kind),
+            WatchScope::Object { namespace, name } => write!(f, "{} {namespace}/{name}", self.kind),
             WatchScope::Namespace(name) => write!(f, "{} in namespace {name}", self.kind),
             WatchScope::Lookups => f.write_str("look-ups of pods by address"),
         }
@@ -243,7 +256,8 @@ impl fmt::Display for WatchState {
             WatchState::Listing => f.write_str("initial list is not complete"),
             WatchState::Watching => f.write_str("watched"),
             WatchState::NotServed => f.write_str("not served: its CRD is not installed"),
-            WatchState::Forbidden { rule, why } => {
+            WatchState::Ended => f.write_str("no longer watched"),
+            WatchState::Forbidden { rule, why } | WatchState::Withheld { rule, why } => {
                 write!(f, "cannot be read: {why}; add this rule to the role: {rule}")
             }
             WatchState::Failing { why } => write!(f, "failing, known objects may be stale: {why}"),

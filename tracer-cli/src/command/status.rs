@@ -129,9 +129,21 @@ fn write_text(status: &Status, out: &mut (impl Write + ?Sized)) -> io::Result<()
     if *untracked_sockets > 0 {
         writeln!(out, "sockets  {untracked_sockets} not tracked, because the socket table was full")?;
     }
-    for FactsStatus { kind, objects, synced, age_seconds, state, why, heard_seconds, malformed, partly_read, unread } in
-        facts
-    {
+    for facts in facts {
+        let FactsStatus {
+            kind,
+            objects,
+            synced,
+            age_seconds,
+            state,
+            why,
+            heard_seconds,
+            malformed,
+            partly_read,
+            unread,
+            commands,
+            revisions,
+        } = facts;
         let synced = if *synced { "" } else { ", not synced" };
         let ago = |what, seconds: &Option<u64>| {
             seconds.map(|s| format!(", {what} {} ago", format_age(s))).unwrap_or_default()
@@ -144,6 +156,15 @@ fn write_text(status: &Status, out: &mut (impl Write + ?Sized)) -> io::Result<()
         writeln!(out, "facts    {kind}: {objects}{synced}{changed}{heard}{malformed}{partly}{state}{why}")?;
         for object in unread {
             writeln!(out, "unread   {object}")?;
+        }
+        for revision in revisions {
+            writeln!(out, "istio    {revision}")?;
+        }
+        if !commands.is_empty() {
+            writeln!(out, "fix      allow the daemon to read these objects; it needs no restart:")?;
+        }
+        for command in commands {
+            writeln!(out, "           {command}")?;
         }
     }
     writeln!(

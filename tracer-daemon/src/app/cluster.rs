@@ -19,8 +19,7 @@ use tracer_istio::mesh::index::FactRequest;
 use tracer_istio::net::{Ktime, Name};
 use tracer_kube::event::{EventError, EventWriter, RegardingKind, WarningEvent};
 use tracer_kube::watch::{
-    ApiConnection, ApiTarget, ClusterWatch, ConnectError, FactDemand, WAITING_UPDATES, WatchState, WatchUpdate,
-    new_activity,
+    ApiConnection, ApiTarget, ClusterWatch, ConnectError, FactDemand, WAITING_UPDATES, WatchUpdate, new_activity,
 };
 use tracer_objects::{ClusterChange, ClusterEvent, FactFiles, FactsError, IstioInstallation, ObjectKind};
 use tracer_program::exit::CommandError;
@@ -264,7 +263,7 @@ impl ClusterForwarder {
                 }
                 WatchUpdate::State(watched, state) => {
                     // A forbidden kind cannot sync, so the daemon becomes ready without it.
-                    if matches!(state, WatchState::Forbidden { .. }) {
+                    if watched.prevents_sync(&state) {
                         self.unsettled.remove(&watched.kind);
                     }
                     self.status.set_watch_state(watched, state);
@@ -286,7 +285,10 @@ impl ClusterForwarder {
             _ => {}
         }
         match ClusterChange::from_event(event, &self.istio) {
-            Ok(change) => change.inspect(ClusterChange::log_unread_values),
+            Ok(change) => change.inspect(|change| {
+                change.log_unread_values();
+                self.status.note_change(&change.delta);
+            }),
             Err(error) => {
                 warn!("facts: {error}; its previous version stays in use");
                 self.status.count_unreadable(error.object.kind.fact_kind());

@@ -1,11 +1,14 @@
 //! The state of the daemon itself, for `status`, `/livez` and its metrics. All parts of the daemon update it.
 
+mod mesh;
+
 use crate::lifecycle::Readiness;
 use crate::sink::RecordHub;
 use crate::sink::journal::JournalCounts;
 use crate::sink::metrics::{DaemonMetrics, EventStage};
 use crate::sink::otlp::ExportCounts;
 use jiff::Timestamp;
+use mesh::MeshStatus;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -16,7 +19,7 @@ use tracer_api::{
     Status, VERSION,
 };
 use tracer_engine::record::FactsRecord;
-use tracer_istio::mesh::facts::{ControlPlane, Kind};
+use tracer_istio::mesh::facts::{ControlPlane, Delta, Kind};
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::Ktime;
 use tracer_kube::watch::{ActivityByKind, WatchActivity, WatchScope, WatchState, WatchedCollection};
@@ -62,6 +65,7 @@ struct StatusData {
     limited_drops: u64,
     facts: BTreeMap<Kind, KnownFacts>,
     istio: BTreeSet<IstioVersion>,
+    mesh: MeshStatus,
     watched: BTreeMap<WatchedCollection, WatchState>,
     kubernetes_events: Option<KubernetesEventCounts>,
     /// The number of objects that could not be read at all.
@@ -199,7 +203,11 @@ impl DaemonStatus {
     pub(super) fn set_facts(&self, record: &FactsRecord, epoch: Epoch) {
         let FactsRecord { kind, objects, synced, unread, ref unread_first, at } = *record;
         let changed = epoch.at(at);
-        self.metrics.set_facts(kind, objects, synced, changed);
+        // The alert on missing facts must not fire because an older role lacks a kind that the daemon can do without.
+        let is_optional = ObjectKind::ALL.into_iter().any(|object| object.is_optional() && object.fact_kind() == kind);
+        if synced || !is_optional {
+            self.metrics.set_facts(kind, objects, synced, changed);
+        }
         self.metrics.set_partly_read(kind, unread);
         let unread_first = unread_first.iter().map(ToString::to_string).collect();
         self.with_state(|state| {
@@ -211,7 +219,22 @@ impl DaemonStatus {
         let version =
             |istiod: &ControlPlane| IstioVersion { revision: istiod.revision.clone(), version: istiod.version.clone() };
         let istio = index.control_planes().map(version).collect();
-        self.with_state(|state| state.istio = istio);
+        self.with_state(|state| {
+            state.istio = istio;
+            let has_changed = state.mesh.update(index);
+            let Some(known) = state.facts.get(&Kind::MeshConfig).filter(|known| known.synced) else { return };
+            let problem = state.mesh.problem();
+            // The alert on missing facts must fire for an unknown mesh configuration too.
+            self.metrics.set_facts(Kind::MeshConfig, known.objects, problem.is_none(), known.changed);
+            if let Some(problem) = problem.filter(|_| has_changed) {
+                warn!("{problem}; see `mesh-tracer status`");
+            }
+        });
+    }
+
+    /// Notes a change of the facts that the engine will get.
+    pub(super) fn note_change(&self, delta: &Delta) {
+        self.with_state(|state| state.mesh.note_change(delta));
     }
 
     pub(super) fn set_watch_state(&self, watched: WatchedCollection, watch_state: WatchState) {
@@ -221,7 +244,7 @@ impl DaemonStatus {
         // state of such an extra watch or look-up only while it has a problem. If its healthy state were stored too,
         // the line could show that state instead of the main watch's state.
         self.with_state(|state| match watch_state.problem() {
-            None if is_on_demand => state.watched.remove(&watched),
+            None if is_on_demand || watch_state == WatchState::Ended => state.watched.remove(&watched),
             _ => state.watched.insert(watched, watch_state),
         });
     }
@@ -326,8 +349,9 @@ impl DaemonStatus {
                 let known = state.facts.get(&kind);
                 // A kind may have several watches. If one of them has a problem, report that watch.
                 let states = state.watched.iter().filter(|(watched, _)| watched.kind.fact_kind() == kind);
-                let worst = states.max_by_key(|(_, state)| state.problem().is_some());
-                FactsStatus {
+                let is_withheld = |state: &WatchState| matches!(state, WatchState::Withheld { .. });
+                let worst = states.max_by_key(|(_, state)| (state.problem().is_some(), !is_withheld(state)));
+                let mut status = FactsStatus {
                     kind: kind.code().to_owned(),
                     objects: known.map_or(0, |known| known.objects as u64),
                     synced: known.is_some_and(|known| known.synced),
@@ -338,7 +362,13 @@ impl DaemonStatus {
                     malformed: state.unreadable.get(&kind).copied().unwrap_or_default(),
                     partly_read: known.map_or(0, |known| known.unread as u64),
                     unread: known.map(|known| known.unread_first.clone()).unwrap_or_default(),
+                    commands: Vec::new(),
+                    revisions: Vec::new(),
+                };
+                if kind == Kind::MeshConfig {
+                    state.mesh.describe(&mut status, &state.watched);
                 }
+                status
             };
             kinds.into_iter().map(status_of).collect()
         })

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::Mutex;
 use tracer_istio::net::Ktime;
-use tracer_objects::IstioInstallation;
+use tracer_objects::Istiod;
 use tracer_objects::object::{ObjectKind, ObjectRef};
 use tracer_system::clock;
 use tracer_text::read_json;
@@ -30,7 +30,7 @@ pub enum PodScope {
     OnDemand(String),
 }
 
-/// A set of objects that one request can list or watch. The daemon's RBAC rules are generated from these sets.
+/// A set of objects that one request can list or watch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct ApiCollection {
     pub(super) kind: ObjectKind,
@@ -43,19 +43,14 @@ pub(super) struct ApiCollection {
 }
 
 impl ApiCollection {
-    /// Returns the collections that are watched from the start. With `PodScope::OnDemand`, the collections of single
-    /// namespaces are added later.
-    pub(super) fn all(istio: &IstioInstallation, pods: &PodScope) -> Vec<Self> {
+    /// Returns the collections that are watched from the start, at most one for each kind. Those of the control planes
+    /// and, with `PodScope::OnDemand`, those of single namespaces are added later.
+    pub(super) fn all(pods: &PodScope) -> Vec<Self> {
         let mut all = Vec::new();
         for kind in ObjectKind::ALL {
             match kind {
                 ObjectKind::EndpointSlice if matches!(pods, PodScope::OnDemand(_)) => {}
-                ObjectKind::ConfigMap => {
-                    all.extend(config_map_names(istio).map(|name| Self::of_one_object(kind, istio, name)));
-                }
-                ObjectKind::Deployment => {
-                    all.extend(deployment_names(istio).map(|name| Self::of_one_object(kind, istio, name)));
-                }
+                ObjectKind::ConfigMap | ObjectKind::Deployment => {}
                 ObjectKind::Pod => {
                     let node = match pods {
                         PodScope::All => None,
@@ -73,8 +68,13 @@ impl ApiCollection {
         Self { kind, single: None, namespace: None, node: None }
     }
 
-    fn of_one_object(kind: ObjectKind, istio: &IstioInstallation, name: String) -> Self {
-        Self { single: Some((istio.namespace.clone(), name)), ..Self::of_all_objects(kind) }
+    /// Returns the Deployments of all namespaces that have istiod's label.
+    pub(super) fn of_istiods() -> Self {
+        Self::of_all_objects(ObjectKind::Deployment)
+    }
+
+    pub(super) fn of_one_object(ObjectRef { kind, namespace, name }: ObjectRef) -> Self {
+        Self { single: Some((namespace, name)), ..Self::of_all_objects(kind) }
     }
 
     pub(super) fn in_namespace(kind: ObjectKind, namespace: &str) -> Self {
@@ -84,11 +84,17 @@ impl ApiCollection {
     /// Returns the key that identifies this collection in reports about the state of its watch.
     pub(super) fn watched(&self) -> WatchedCollection {
         let scope = match self {
-            Self { single: Some((_, name)), .. } => WatchScope::Object(name.clone()),
+            Self { single: Some((namespace, name)), .. } => {
+                WatchScope::Object { namespace: namespace.clone(), name: name.clone() }
+            }
             Self { namespace: Some(name), .. } => WatchScope::Namespace(name.clone()),
             _ => WatchScope::All,
         };
         WatchedCollection { kind: self.kind, scope }
+    }
+
+    pub(super) fn is_of_control_plane(&self) -> bool {
+        matches!(self.kind, ObjectKind::ConfigMap | ObjectKind::Deployment)
     }
 
     /// Returns whether a CustomResourceDefinition defines the kind. A cluster may lack such a kind.
@@ -123,31 +129,15 @@ impl ApiCollection {
         }
     }
 
+    pub(super) fn label_selector(&self) -> Option<String> {
+        let is_search = self.kind == ObjectKind::Deployment && self.single.is_none();
+        is_search.then_some(Istiod::LABEL_SELECTOR).or(self.kind.label_selector()).map(str::to_owned)
+    }
+
     pub(super) fn single_object(&self) -> Option<ObjectRef> {
         let (namespace, name) = self.single.clone()?;
         Some(ObjectRef { kind: self.kind, namespace, name })
     }
-}
-
-/// Returns the names of Istio's ConfigMaps.
-///
-/// These ConfigMaps are requested by name, so the daemon needs no permission for other ConfigMaps of the namespace.
-pub(super) fn config_map_names(istio: &IstioInstallation) -> impl Iterator<Item = String> {
-    names_by_revision(istio, "istio")
-}
-
-/// Returns the names of istiod's Deployments. Like Istio's ConfigMaps, they are requested by name.
-pub(super) fn deployment_names(istio: &IstioInstallation) -> impl Iterator<Item = String> {
-    names_by_revision(istio, "istiod")
-}
-
-fn names_by_revision(istio: &IstioInstallation, prefix: &'static str) -> impl Iterator<Item = String> {
-    let default = ["default".to_owned()];
-    let revisions = if istio.revisions.is_empty() { default.to_vec() } else { istio.revisions.clone() };
-    revisions.into_iter().map(move |revision| match &*revision {
-        "default" => prefix.to_owned(),
-        revision => format!("{prefix}-{revision}"),
-    })
 }
 
 /// Asks the API server which custom kinds (CRDs) it serves, and in which versions.

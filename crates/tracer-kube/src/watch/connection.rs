@@ -291,6 +291,10 @@ impl ApiConnection {
         })
     }
 
+    pub(super) fn timing(&self) -> &ApiTiming {
+        &self.timing
+    }
+
     /// Returns a client that counts the bytes of its responses in `activity`.
     pub(super) fn client(self: &Arc<Self>, activity: Arc<WatchActivity>) -> Client {
         let connection = Arc::clone(self);

@@ -60,6 +60,7 @@ struct CollectionRequests {
     client: Client,
     path: String,
     field_selector: Option<String>,
+    label_selector: Option<String>,
     timing: ApiTiming,
 }
 
@@ -158,7 +159,8 @@ impl ListWatch {
         streaming: bool,
     ) -> Self {
         let (path, field_selector) = (collection.path(version), collection.field_selector());
-        let requests = CollectionRequests { client, path, field_selector, timing };
+        let requests =
+            CollectionRequests { client, path, field_selector, label_selector: collection.label_selector(), timing };
         let protobuf = collection.kind.has_protobuf() && !collection.is_huge();
         Self {
             kind: collection.kind,
@@ -409,8 +411,12 @@ impl CollectionRequests {
     }
 
     async fn get_list(&self, list: &ListParams, protobuf: bool) -> Result<ApiResponse, ApiError> {
-        let Self { client, path, field_selector, timing } = self;
-        let list = ListParams { field_selector: field_selector.clone(), ..list.clone() };
+        let Self { client, path, field_selector, label_selector, timing } = self;
+        let list = ListParams {
+            field_selector: field_selector.clone(),
+            label_selector: label_selector.clone(),
+            ..list.clone()
+        };
         let request = Request::new(path).list(&list).map_err(kube::Error::BuildRequest)?;
         ApiResponse::open(client, request, protobuf, timing.idle_timeout).await
     }
@@ -418,10 +424,11 @@ impl CollectionRequests {
     /// Opens a watch from `version`. With `initial_events`, the watch is a streaming list: the server first sends all
     /// existing objects.
     async fn open_events(&self, version: &str, initial_events: bool) -> Result<EventStream, ApiError> {
-        let Self { client, path, field_selector, timing } = self;
+        let Self { client, path, field_selector, label_selector, timing } = self;
         let seconds = add_jitter(timing.watch_duration).as_secs().try_into().unwrap_or(u32::MAX);
         let mut watch = WatchParams::default().timeout(seconds);
         watch.field_selector.clone_from(field_selector);
+        watch.label_selector.clone_from(label_selector);
         watch.send_initial_events = initial_events;
         let request = Request::new(path).watch(&watch, version).map_err(kube::Error::BuildRequest)?;
         Ok(Box::pin(client.request_events::<RawObject>(request).await?))

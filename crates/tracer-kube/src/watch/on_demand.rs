@@ -9,14 +9,14 @@
 //! look-ups wait in one queue, and new namespaces in another. Each queue has a rate limit. Within a queue, the
 //! requesting pods take turns, so that one pod cannot delay the others. Both queues pause after a look-up fails.
 
-use super::address_search::{AddressAnswer, AddressSearch, PodSightings, Search, SearchResult, Urgency};
-use super::collection::{ApiCollection, ApiDiscovery};
-use super::connection::{ApiConnection, ApiError, ApiErrorKind};
+use super::address_search::{AddressAnswer, AddressSearch, Search, SearchResult, Urgency};
+use super::collection::ApiCollection;
+use super::connection::{ApiError, ApiErrorKind};
 use super::pod_lookup::{FoundPods, PodLookup};
 use super::request_limits::{FairQueue, Rate, TokenBucket};
-use super::timing::{ApiTiming, Backoff};
-use super::watcher::{CollectionWatcher, SyncCounter};
-use super::{ActivityByKind, WatchActivity, WatchScope, WatchState, WatchUpdate, WatchedCollection};
+use super::timing::{Backoff, sleep_until};
+use super::watcher::{SyncCounter, WatcherSettings};
+use super::{WatchScope, WatchState, WatchUpdate, WatchedCollection};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -69,10 +69,7 @@ const NEW_NAMESPACES: Rate = Rate { burst: 100, interval: Duration::from_millis(
 
 /// Watches the pods and EndpointSlices of the namespaces that are in use.
 pub(super) struct OnDemandWatch {
-    connection: Arc<ApiConnection>,
-    activity: ActivityByKind,
-    discovery: ApiDiscovery,
-    timing: ApiTiming,
+    settings: WatcherSettings,
     updates: Sender<WatchUpdate>,
     requests: PodLookup,
     waiting_addresses: FairQueue<WaitingAddress>,
@@ -83,7 +80,6 @@ pub(super) struct OnDemandWatch {
     searches: JoinSet<Result<SearchResult, ApiError>>,
     /// The address that the last search answered, and the end of `MAX_SEARCH_HOLD`.
     search_hold: Option<(IpAddr, Ktime)>,
-    sightings: PodSightings,
     /// The addresses of all running look-ups by node.
     running_addresses: BTreeSet<IpAddr>,
     /// The addresses whose look-up has finished, but whose pods are in namespaces that are still loading. When the
@@ -141,31 +137,20 @@ struct NodeLookup {
 }
 
 impl OnDemandWatch {
-    pub(super) fn new(
-        connection: &Arc<ApiConnection>,
-        activity: &ActivityByKind,
-        discovery: ApiDiscovery,
-        timing: ApiTiming,
-        updates: Sender<WatchUpdate>,
-    ) -> Self {
-        let sightings = PodSightings::default();
+    pub(super) fn new(settings: WatcherSettings, updates: Sender<WatchUpdate>) -> Self {
         Self {
             requests: PodLookup {
-                client: connection.client(pod_activity(activity)),
-                idle_timeout: timing.idle_timeout,
+                client: settings.client(ObjectKind::Pod),
+                idle_timeout: settings.timing.idle_timeout,
             },
-            connection: Arc::clone(connection),
-            activity: activity.clone(),
-            discovery,
-            backoff: Backoff::new(timing.clone()),
-            timing,
+            backoff: Backoff::new(settings.timing.clone()),
+            search: AddressSearch::new(settings.addresses.clone().unwrap_or_default()),
+            settings: WatcherSettings { streaming: false, ..settings },
             updates,
             waiting_addresses: FairQueue::default(),
             lookups: JoinSet::new(),
-            search: AddressSearch::new(sightings.clone()),
             searches: JoinSet::new(),
             search_hold: None,
-            sightings,
             running_addresses: BTreeSet::new(),
             unresolved: BTreeMap::new(),
             waiting_namespaces: FairQueue::default(),
@@ -176,11 +161,6 @@ impl OnDemandWatch {
             paused_until: None,
             has_warned: false,
         }
-    }
-
-    /// Returns the value to which the watch of this node's pods must report them.
-    pub(super) fn sightings(&self) -> PodSightings {
-        self.sightings.clone()
     }
 
     /// Runs until the sender of the demands or the receiver of the updates is dropped.
@@ -287,17 +267,9 @@ impl OnDemandWatch {
         let known = ClusterEvent::NamespaceKnown(namespace.clone());
         let synced = SyncCounter::new(2, known, Arc::clone(&self.namespace_known));
         let tasks = [ObjectKind::EndpointSlice, ObjectKind::Pod].map(|kind| {
-            let activity = self.activity.get(&kind).map(Arc::clone).unwrap_or_default();
-            let watcher = CollectionWatcher::new(
-                ApiCollection::in_namespace(kind, &namespace),
-                self.connection.client(activity),
-                self.discovery.clone(),
-                self.timing.clone(),
-                false,
-                self.updates.clone(),
-                synced.clone(),
-            );
-            tokio::spawn(watcher.with_sightings(Some(self.sightings())).run()).abort_handle()
+            let collection = ApiCollection::in_namespace(kind, &namespace);
+            let watcher = self.settings.create_watcher(collection, self.updates.clone(), synced.clone());
+            tokio::spawn(watcher.run()).abort_handle()
         });
         let usage = NamespaceUsage { pod, last_used: now };
         self.followed.insert(namespace, FollowedNamespace { tasks, synced, usage });
@@ -513,19 +485,6 @@ fn take_lookup(waiting: &mut FairQueue<WaitingAddress>) -> Option<NodeLookup> {
     let others = waiting.remove_all(|other| other.ip == ip || other.node == node);
     let addresses = others.into_iter().map(|(pod, other)| (other.ip, pod)).chain([(ip, pod)]).collect();
     Some(NodeLookup { node, addresses })
-}
-
-fn pod_activity(activity: &ActivityByKind) -> Arc<WatchActivity> {
-    activity.get(&ObjectKind::Pod).map(Arc::clone).unwrap_or_default()
-}
-
-async fn sleep_until(time: Option<Ktime>) {
-    match time.map(|time| time.since(clock::ktime())) {
-        // Even a sleep of zero would wait for the next tick of tokio's timer.
-        Some(Duration::ZERO) => {}
-        Some(delay) => tokio::time::sleep(delay).await,
-        None => std::future::pending().await,
-    }
 }
 
 #[cfg(test)]

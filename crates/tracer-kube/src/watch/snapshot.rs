@@ -1,6 +1,5 @@
 //! Reads the current state of the cluster once: watches until all initial lists are complete.
 
-use super::collection::ApiCollection;
 use super::connection::{ApiConnection, ConnectError};
 use super::{ClusterWatch, WAITING_UPDATES, WatchState, WatchUpdate, WatchedCollection, new_activity};
 use std::collections::{BTreeMap, BTreeSet};
@@ -93,11 +92,10 @@ impl Snapshot {
     fn apply(&mut self, update: WatchUpdate, watch: &ClusterWatch) {
         match update {
             WatchUpdate::State(watched, state) => {
-                let kind = watched.kind;
-                self.states.insert(watched, state);
-                if self.is_partly_forbidden(kind, watch) {
-                    self.incomplete.remove(&kind);
+                if watched.prevents_sync(&state) {
+                    self.incomplete.remove(&watched.kind);
                 }
+                self.states.insert(watched, state);
             }
             WatchUpdate::Malformed { object, why } => {
                 let why = format!("cannot read {object}: {why}");
@@ -141,20 +139,6 @@ impl Snapshot {
         }
     }
 
-    /// Returns whether this kind has at least one forbidden collection, and the kind's other collections are all
-    /// complete. Such a kind is never reported as synced, so `read_once` must stop waiting for it.
-    fn is_partly_forbidden(&self, kind: ObjectKind, watch: &ClusterWatch) -> bool {
-        let collections = ApiCollection::all(&watch.istio, &watch.pods);
-        let states = || {
-            let of_kind = collections.iter().filter(|collection| collection.kind == kind);
-            of_kind.map(|collection| self.states.get(&collection.watched()))
-        };
-        let is_forbidden = |state: &WatchState| matches!(state, WatchState::Forbidden { .. });
-        let is_complete = |state: &WatchState| matches!(state, WatchState::Watching | WatchState::NotServed);
-        states().flatten().any(is_forbidden)
-            && states().all(|state| state.is_some_and(|state| is_forbidden(state) || is_complete(state)))
-    }
-
     fn object_count(&self) -> usize {
         self.objects.len() + self.facts.unreadable.len()
     }
@@ -183,10 +167,15 @@ impl Snapshot {
     fn into_facts(self) -> ClusterFacts {
         let Self { incomplete: _, mut synced, objects, states, mut facts } = self;
         synced.sort_unstable();
+        // Other ConfigMaps are guessed. That they are forbidden matters only if no mesh configuration was found.
+        let mut lacks_mesh_config = objects.keys().all(|object| object.kind != ObjectKind::ConfigMap);
         facts.deltas.extend(objects.into_values());
         facts.deltas.extend(synced.into_iter().map(|kind| Delta::Synced(kind.fact_kind())));
         let forbidden = |(watched, state): (WatchedCollection, WatchState)| match &state {
             WatchState::Forbidden { .. } => Some((watched, state.to_string())),
+            WatchState::Withheld { .. } if watched.kind == ObjectKind::ConfigMap => {
+                std::mem::take(&mut lacks_mesh_config).then(|| (watched, state.to_string()))
+            }
             _ => None,
         };
         facts.withheld = states.into_iter().filter_map(forbidden).collect();

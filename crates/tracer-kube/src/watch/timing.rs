@@ -3,6 +3,8 @@
 //! Delays have a random part, so that a thousand daemons do not reconnect at the same moment.
 
 use std::time::Duration;
+use tracer_istio::net::Ktime;
+use tracer_system::clock;
 
 /// The timeouts and delays of all requests to one API server.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -59,6 +61,16 @@ impl Backoff {
         let delay = self.timing.min_backoff.saturating_mul(1 << self.failures.min(16));
         self.failures += 1;
         add_jitter(delay.min(self.timing.max_backoff))
+    }
+}
+
+/// Waits until `time`, or forever if it is `None`.
+pub(super) async fn sleep_until(time: Option<Ktime>) {
+    match time.map(|time| time.since(clock::ktime())) {
+        // Even a sleep of zero would wait for the next tick of tokio's timer.
+        Some(Duration::ZERO) => {}
+        Some(delay) => tokio::time::sleep(delay).await,
+        None => std::future::pending().await,
     }
 }
 

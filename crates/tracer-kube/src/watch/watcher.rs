@@ -3,11 +3,12 @@
 
 use super::address_search::PodSightings;
 use super::collection::{ApiCollection, ApiDiscovery};
-use super::connection::{ApiError, ApiErrorKind};
+use super::connection::{ApiConnection, ApiError, ApiErrorKind};
+use super::control_planes::RevisionSightings;
 use super::list_watch::{ListWatch, ListWatchEvent, ReceivedObject};
 use super::rbac::RbacRule;
 use super::timing::{ApiTiming, Backoff, add_jitter};
-use super::{WatchState, WatchUpdate};
+use super::{ActivityByKind, WatchScope, WatchState, WatchUpdate};
 use kube::Client;
 use std::sync::Arc;
 use std::sync::atomic::{
@@ -17,17 +18,28 @@ use std::sync::atomic::{
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::sync::mpsc::Sender;
-use tracer_objects::object::{ClusterEvent, Object};
+use tracer_objects::object::{ClusterEvent, Object, ObjectKind};
 use tracer_objects::{KeySet, Relist};
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
+
+/// The values that the watchers of one cluster share.
+#[derive(Clone)]
+pub(super) struct WatcherSettings {
+    pub(super) connection: Arc<ApiConnection>,
+    pub(super) activity: ActivityByKind,
+    pub(super) discovery: ApiDiscovery,
+    pub(super) timing: ApiTiming,
+    pub(super) streaming: bool,
+    /// Gets the addresses of all received pods, if facts are read on demand.
+    pub(super) addresses: Option<PodSightings>,
+    /// Gets the revisions of all received pods.
+    pub(super) revisions: RevisionSightings,
+}
 
 /// Watches one collection and sends its updates.
 pub(super) struct CollectionWatcher {
     collection: ApiCollection,
-    client: Client,
-    discovery: ApiDiscovery,
-    timing: ApiTiming,
-    streaming: bool,
+    settings: WatcherSettings,
     updates: Sender<WatchUpdate>,
     unsynced: SyncCounter,
     /// Whether the initial list of this collection is complete.
@@ -35,9 +47,10 @@ pub(super) struct CollectionWatcher {
     /// Whether this watcher has sent any object to `updates`. If so, the next list must also report which objects were
     /// deleted.
     has_sent_objects: bool,
+    /// Whether `ClusterEvent::Withheld` is in effect for the kind.
+    is_withheld: bool,
     state: Option<WatchState>,
     backoff: Backoff,
-    sightings: Option<PodSightings>,
 }
 
 /// Counts the collections whose initial lists are not complete.
@@ -66,7 +79,7 @@ impl SyncCounter {
 }
 
 /// The receiver of the updates was dropped, so the watcher ends.
-struct ReceiverDropped;
+pub(super) struct ReceiverDropped;
 
 /// The reason why the watcher stopped listing and watching its collection.
 enum FollowEnd {
@@ -75,38 +88,50 @@ enum FollowEnd {
     NotFound,
 }
 
-impl CollectionWatcher {
+impl WatcherSettings {
     pub(super) fn new(
-        collection: ApiCollection,
-        client: Client,
-        discovery: ApiDiscovery,
-        timing: ApiTiming,
+        connection: &Arc<ApiConnection>,
+        activity: &ActivityByKind,
+        timing: &ApiTiming,
         streaming: bool,
+    ) -> Self {
+        Self {
+            connection: Arc::clone(connection),
+            activity: activity.clone(),
+            discovery: ApiDiscovery::new(connection, timing),
+            timing: timing.clone(),
+            streaming,
+            addresses: None,
+            revisions: RevisionSightings::default(),
+        }
+    }
+
+    /// Returns a client that counts its responses as activity of this kind.
+    pub(super) fn client(&self, kind: ObjectKind) -> Client {
+        self.connection.client(self.activity.get(&kind).map(Arc::clone).unwrap_or_default())
+    }
+
+    pub(super) fn create_watcher(
+        &self,
+        collection: ApiCollection,
         updates: Sender<WatchUpdate>,
         unsynced: SyncCounter,
-    ) -> Self {
-        let backoff = Backoff::new(timing.clone());
-        Self {
+    ) -> CollectionWatcher {
+        CollectionWatcher {
             collection,
-            client,
-            discovery,
-            timing,
-            streaming,
+            settings: self.clone(),
             updates,
             unsynced,
             synced: false,
             has_sent_objects: false,
+            is_withheld: false,
             state: None,
-            backoff,
-            sightings: None,
+            backoff: Backoff::new(self.timing.clone()),
         }
     }
+}
 
-    /// Also reports the addresses of all received pods to `sightings`.
-    pub(super) fn with_sightings(self, sightings: Option<PodSightings>) -> Self {
-        Self { sightings, ..self }
-    }
-
+impl CollectionWatcher {
     /// Watches the collection until the receiver is dropped.
     pub(super) async fn run(mut self) {
         while let Err(FollowEnd::NotFound) | Ok(()) = self.find_and_follow().await {}
@@ -115,19 +140,24 @@ impl CollectionWatcher {
     /// Finds the API version of the collection, and watches the collection as long as the server serves that version.
     async fn find_and_follow(&mut self) -> Result<(), FollowEnd> {
         let version = if self.collection.is_custom() {
-            match self.discovery.find_version(self.collection.kind).await {
+            match self.settings.discovery.find_version(self.collection.kind).await {
                 Ok(Some(version)) => version,
                 Ok(None) => {
                     self.report_not_served().await?;
-                    return self.wait(add_jitter(self.timing.absent_retry)).await;
+                    return self.wait(add_jitter(self.settings.timing.absent_retry)).await;
                 }
                 Err(error) => return self.handle_error(&error).await,
             }
         } else {
             "v1"
         };
-        let list_watch =
-            ListWatch::new(self.client.clone(), &self.collection, version, self.timing.clone(), self.streaming);
+        let list_watch = ListWatch::new(
+            self.settings.client(self.collection.kind),
+            &self.collection,
+            version,
+            self.settings.timing.clone(),
+            self.settings.streaming,
+        );
         self.follow(list_watch).await
     }
 
@@ -188,10 +218,11 @@ impl CollectionWatcher {
     }
 
     async fn send_object(&mut self, object: ReceivedObject) -> Result<(), ReceiverDropped> {
-        if let (Some(sightings), ReceivedObject::Valid(object)) = (&self.sightings, &object)
+        if let ReceivedObject::Valid(object) = &object
             && let Object::Pod(pod) = &**object
         {
-            sightings.add(pod);
+            self.settings.addresses.iter().for_each(|addresses| addresses.add(pod));
+            self.settings.revisions.add(pod);
         }
         let update = match object {
             ReceivedObject::Valid(object) => WatchUpdate::Event(ClusterEvent::Applied(object)),
@@ -234,9 +265,8 @@ impl CollectionWatcher {
 
     /// Records that the initial list of this collection is complete.
     ///
-    /// Several collections can share a `SyncCounter`: all collections of one kind (such as Istio's ConfigMaps), or the
-    /// pods and EndpointSlices of a namespace that is watched on demand. The watcher that completes its list last
-    /// reports the kind or namespace as synced.
+    /// The pods and EndpointSlices of a namespace that is watched on demand share a `SyncCounter`. The watcher that
+    /// completes its list last reports the namespace as synced.
     async fn set_synced(&mut self) -> Result<(), ReceiverDropped> {
         if !std::mem::replace(&mut self.synced, true)
             && let Some(event) = self.unsynced.complete_one()
@@ -252,8 +282,11 @@ impl CollectionWatcher {
         let why = error.why.clone();
         let delay = if error.kind == ApiErrorKind::Forbidden {
             let rule = RbacRule::for_collection(&self.collection).to_string();
-            self.set_state(WatchState::Forbidden { rule, why }).await?;
-            add_jitter(self.timing.absent_retry)
+            let is_required = !self.collection.is_of_control_plane() && !self.collection.kind.is_optional();
+            let state =
+                if is_required { WatchState::Forbidden { rule, why } } else { WatchState::Withheld { rule, why } };
+            self.set_state(state).await?;
+            add_jitter(self.settings.timing.absent_retry)
         } else {
             self.set_state(WatchState::Failing { why }).await?;
             self.backoff.next_delay().max(error.retry_after())
@@ -275,12 +308,36 @@ impl CollectionWatcher {
         }
         let watched = self.collection.watched();
         match &state {
-            WatchState::Watching | WatchState::Listing => {}
+            WatchState::Watching | WatchState::Listing | WatchState::Ended => {}
+            WatchState::Withheld { .. } if watched.kind.is_optional() => info!("{watched}: {state}"),
+            WatchState::Withheld { .. } => debug!("{watched}: {state}"),
             WatchState::NotServed => info!("{watched}: {state}"),
             WatchState::Forbidden { .. } | WatchState::Failing { .. } => warn!("{watched}: {state}"),
         }
+        if watched.kind == ObjectKind::Pod && matches!(state, WatchState::Watching | WatchState::Forbidden { .. }) {
+            self.settings.revisions.set_complete();
+        }
+        if watched.scope == WatchScope::All && !self.collection.is_of_control_plane() {
+            self.report_access(&state).await?;
+        }
         self.state = Some(state.clone());
         self.send(WatchUpdate::State(watched, state)).await
+    }
+
+    /// Reports that the whole kind is forbidden, or that it no longer is.
+    async fn report_access(&mut self, state: &WatchState) -> Result<(), ReceiverDropped> {
+        let is_withheld = match state {
+            WatchState::Forbidden { .. } | WatchState::Withheld { .. } => true,
+            WatchState::Watching | WatchState::NotServed => false,
+            _ => return Ok(()),
+        };
+        let kind = self.collection.kind;
+        match (std::mem::replace(&mut self.is_withheld, is_withheld), is_withheld) {
+            (false, true) => self.send(WatchUpdate::Event(ClusterEvent::Withheld(kind))).await,
+            // Before the initial list, `set_synced` sends this event.
+            (true, false) if self.synced => self.send(WatchUpdate::Event(ClusterEvent::Synced(kind))).await,
+            _ => Ok(()),
+        }
     }
 
     async fn send(&self, update: WatchUpdate) -> Result<(), ReceiverDropped> {

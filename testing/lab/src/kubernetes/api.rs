@@ -141,7 +141,7 @@ const EXTENSIONS: &str = "extensions.istio.io";
 const GATEWAY_API: &str = "gateway.networking.k8s.io";
 const RBAC: &str = "rbac.authorization.k8s.io";
 
-const RESOURCES: [Resource; 34] = [
+const RESOURCES: [Resource; 36] = [
     Resource(CORE, "Namespace", "namespaces", None, false),
     Resource(CORE, "Node", "nodes", Some("minions"), false),
     Resource(CORE, "Pod", "pods", None, true),
@@ -165,6 +165,8 @@ const RESOURCES: [Resource; 34] = [
     Resource(SECURITY, "PeerAuthentication", "peerauthentications", None, true),
     Resource(SECURITY, "RequestAuthentication", "requestauthentications", None, true),
     Resource(EXTENSIONS, "WasmPlugin", "wasmplugins", None, true),
+    Resource(EXTENSIONS, "TrafficExtension", "trafficextensions", None, true),
+    Resource(GATEWAY_API, "BackendTLSPolicy", "backendtlspolicies", None, true),
     Resource(GATEWAY_API, "HTTPRoute", "httproutes", None, true),
     Resource(GATEWAY_API, "GRPCRoute", "grpcroutes", None, true),
     Resource(GATEWAY_API, "TCPRoute", "tcproutes", None, true),

@@ -13,7 +13,7 @@ use tracer_kube::watch::{ApiConnection, ApiTarget, ClusterWatch, Rbac, WatchStat
 use tracer_lab::kubernetes::{
     ApiServer, ApiServerOptions, FaultProxy, ServiceAccount, parse_objects, render_kubeconfig,
 };
-use tracer_objects::{IstioInstallation, ObjectKind};
+use tracer_objects::IstioInstallation;
 
 /// Connects with a kubeconfig that must fail, and returns the error message.
 async fn connect_error(file: PathBuf, context: Option<&str>) -> String {
@@ -197,24 +197,28 @@ async fn the_role_has_exactly_the_permissions_that_are_used() {
         // watch afterwards. Wait for this request too, so that the audit log shows the use of the permission `watch`.
         let is_watched = |w: &TestWatcher| w.states.values().all(|state| *state == WatchState::Watching);
         watcher.wait_until("everything is watched", is_watched).await;
-        assert_eq!(watcher.states.len(), ObjectKind::ALL.len(), "{:?}", watcher.states);
         server.admin().apply(&namespace(&format!("seen-{streaming}"))).await.unwrap();
         let name = format!("seen-{streaming}");
         watcher.wait_until("a change", |w| w.index.namespace(&name).is_some()).await;
         watcher.stop().await;
     }
     let (granted, used) = (granted_permissions(), used_permissions(&server));
-    let [missing, superfluous] =
-        [used.difference(&granted), granted.difference(&used)].map(Iterator::collect::<Vec<_>>);
+    let missing: Vec<_> = used.iter().filter(|used| !granted.iter().any(|granted| allows(granted, used))).collect();
+    let superfluous: Vec<_> = granted.iter().filter(|granted| !used.iter().any(|used| allows(granted, used))).collect();
     assert!(missing.is_empty(), "used and not granted: {missing:#?}");
     assert!(superfluous.is_empty(), "granted and not used: {superfluous:#?}");
 }
 
-/// Returns the permissions of the shipped roles.
+fn allows(granted: &Permission, used: &Permission) -> bool {
+    let covers = |granted: &str, used: &str| granted == "*" || granted == used;
+    (&granted.0, &granted.1) == (&used.0, &used.1) && covers(&granted.2, &used.2) && covers(&granted.3, &used.3)
+}
+
+/// Returns the permissions of the roles that `mesh-tracer rbac` prints.
 fn granted_permissions() -> BTreeSet<Permission> {
-    let shipped = concat!(env!("CARGO_MANIFEST_DIR"), "/../../manifests/base/rbac.yaml");
+    let rbac = Rbac { namespace: "mesh-tracer".to_owned(), istio: IstioInstallation::default(), events: false };
     let mut granted = BTreeSet::new();
-    for role in parse_objects(&fs::read_to_string(shipped).unwrap()).unwrap() {
+    for role in parse_objects(&rbac.manifest()).unwrap() {
         let namespace = role["metadata"]["namespace"].as_str().unwrap_or("*");
         for rule in role["rules"].as_array().into_iter().flatten() {
             let group = rule["apiGroups"][0].as_str().unwrap();
@@ -278,12 +282,13 @@ async fn names_the_missing_rule_for_a_forbidden_kind() {
     "halfway".clone_into(&mut account.name);
     let connection = connect(write_kubeconfig(server, &account, &server.url()).await).await;
     let mut watcher = TestWatcher::start(cluster_watch(), connection);
-    let is_forbidden = |w: &TestWatcher, what: &str| matches!(w.states.get(what), Some(WatchState::Forbidden { .. }));
     watcher
-        .wait_until("two kinds are forbidden", |w| is_forbidden(w, "Service") && is_forbidden(w, "ConfigMap istio"))
+        .wait_until("the rest is there", |w| w.index.is_synced(Kind::Pod) && w.index.is_synced(Kind::MeshConfig))
         .await;
-    watcher.wait_until("pods are there", |w| w.index.is_synced(Kind::Pod)).await;
-    let states = [&watcher.states["Service"], &watcher.states["ConfigMap istio"]].map(ToString::to_string);
+    watcher
+        .wait_until("a forbidden kind", |w| matches!(w.states.get("Service"), Some(WatchState::Forbidden { .. })))
+        .await;
+    let states = [&watcher.states["Service"], &watcher.states["ConfigMap istio-system/istio"]].map(ToString::to_string);
     let rule = r#"add this rule to the role: {apiGroups: [""], resources: [services], verbs: [list, watch]}"#;
     assert!(states[0].contains(rule) && states[0].contains("403"), "{}", states[0]);
     assert!(states[1].contains("resources: [configmaps], resourceNames: [istio]"), "{}", states[1]);
@@ -302,16 +307,16 @@ async fn names_the_missing_rule_for_a_forbidden_kind() {
 }
 
 #[tokio::test]
-async fn the_role_allows_no_secrets_and_no_other_config_maps() {
+async fn the_role_allows_no_secrets_and_no_config_maps_of_other_namespaces() {
     let server = shared_server().await;
     let api = server.api_with(&account().token(server).await.unwrap());
     for path in [
         "/api/v1/secrets",
         "/api/v1/namespaces/istio-system/secrets",
         "/api/v1/configmaps",
-        "/api/v1/namespaces/istio-system/configmaps",
+        "/api/v1/namespaces/kube-system/configmaps",
         "/api/v1/namespaces/istio-system/configmaps/istio-ca-root-cert",
-        "/api/v1/namespaces/istio-system/configmaps?fieldSelector=metadata.name%3Dother",
+        "/api/v1/namespaces/kube-system/configmaps?fieldSelector=metadata.name%3Dother",
     ] {
         assert_eq!(api.get(path).await.unwrap().status, 403, "{path}");
     }

@@ -1,5 +1,6 @@
 //! `run --kube`: readiness, status and metrics of the daemon. Needs root.
 
+use crate::control_planes::{apply_all, apply_released_roles, config_map, injected_pod, istiod};
 use crate::{account, namespace, pod, shared_server, start_server, write_kubeconfig};
 use serde_json::Value;
 use std::fs;
@@ -133,11 +134,57 @@ async fn is_ready_but_degraded_if_a_kind_is_forbidden() {
     assert!(facts["why"].as_str().unwrap().contains("resources: [pods]"), "{facts}");
     let (status, text) = daemon.status("text");
     assert_eq!(status, Some(1), "degraded");
-    let line = text.lines().find(|line| line.contains("Deployment istiod: cannot be read"));
+    let line = text.lines().find(|line| line.contains("Deployment istio-system/istiod: cannot be read"));
     let line = line.unwrap_or_else(|| panic!("no line about istiod: {text}"));
     assert!(line.contains("resources: [deployments]"), "{line}");
     assert!(line.ends_with("until this is fixed, istiod's default settings are assumed"), "{line}");
     assert_eq!(text.matches("default settings").count(), 1, "{text}");
+    daemon.stop();
+}
+
+/// Runs the commands that `status` prints.
+fn run_printed_commands(server: &ApiServer, daemon: &Daemon) {
+    let (_, text) = daemon.status("text");
+    let commands: Vec<_> = text.lines().map(str::trim).filter(|line| line.starts_with("kubectl ")).collect();
+    assert!(!commands.is_empty(), "{text}");
+    let output = server.shell(&commands.join(" && ")).unwrap().output().unwrap();
+    assert!(output.status.success(), "{commands:?}: {output:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fails_without_the_mesh_configuration_and_prints_commands_that_cure_it() {
+    let server = start_server(ApiServerOptions::default()).await;
+    apply_released_roles(&server).await;
+    let mut daemon = start_with_kubeconfig(&server, &account()).await;
+    daemon.wait_for("INFO ready");
+    let problem = |daemon: &Daemon| daemon.facts("MeshConfig")["why"].as_str().map(str::to_owned);
+    assert_eq!(problem(&daemon), None, "a cluster without Istio is no problem");
+
+    let own = config_map("mesh", "istio-1-30", "rootNamespace: mesh");
+    apply_all(&server, [namespace("mesh"), istiod("mesh", "1-30", None), own]).await;
+    server.etcd().put(&injected_pod("1-30")).await.unwrap();
+    daemon.wait_for("no control plane of Istio was found, although the pod default/web-1-30 is in a mesh");
+    assert_eq!(daemon.status("text").0, Some(1));
+    assert!(daemon.get("/readyz").starts_with("HTTP/1.1 200"));
+    assert!(daemon.get("/metrics").contains(r#"facts_synced{kind="MeshConfig"} 0"#));
+    run_printed_commands(&server, &daemon);
+
+    // A forbidden watch is repeated after a minute. A new daemon saves this time.
+    daemon.stop();
+    let mut daemon = start_with_kubeconfig(&server, &account()).await;
+    daemon.wait_for("INFO ready");
+    let facts = daemon.facts("MeshConfig");
+    assert!(facts["state"] == "forbidden" && facts["why"].as_str().unwrap().contains("mesh/istio-1-30"), "{facts}");
+    run_printed_commands(&server, &daemon);
+
+    daemon.stop();
+    let mut daemon = start_with_kubeconfig(&server, &account()).await;
+    daemon.wait_for("INFO ready");
+    assert_eq!(problem(&daemon), None);
+    let (_, text) = daemon.status("text");
+    let found = "istio    revision 1-30 in namespace mesh: Deployment istiod-1-30, version 1.30.3, root namespace mesh";
+    assert!(text.contains(found) && !text.contains("kubectl"), "{text}");
+    assert!(daemon.get("/metrics").contains(r#"facts_synced{kind="MeshConfig"} 1"#));
     daemon.stop();
 }
 

@@ -61,7 +61,7 @@ async fn every_answer_names_the_kinds_that_are_forbidden() {
     assert_eq!(status, Some(0), "{errors}");
     let answer: Value = serde_json::from_str(&answer).unwrap();
     let caveats: Vec<_> = answer["caveats"].as_array().unwrap().iter().map(|caveat| caveat.as_str().unwrap()).collect();
-    for kind in ["Pod", "ConfigMap istio", "PeerAuthentication"] {
+    for kind in ["Pod", "ConfigMap istio-system/istio", "PeerAuthentication"] {
         let words = format!("not considered: all objects of kind {kind}: cannot be read: 403 ");
         let caveat = caveats.iter().find(|caveat| caveat.starts_with(&words));
         assert!(caveat.is_some_and(|caveat| caveat.contains("add this rule to the role: ")), "{kind} in {caveats:#?}");

@@ -5,6 +5,7 @@
 
 mod access;
 mod chart;
+mod control_planes;
 mod daemon;
 mod events;
 mod explain;
@@ -140,6 +141,7 @@ impl TestWatcher {
                 self.apply_changes(deletions);
             }
             WatchUpdate::Malformed { object, why } => self.malformed.push(format!("{object}: {why}")),
+            WatchUpdate::State(watched, WatchState::Ended) => drop(self.states.remove(&watched.to_string())),
             WatchUpdate::State(watched, state) => {
                 self.state_history.push(format!("{watched}: {state}"));
                 self.states.insert(watched.to_string(), state);

@@ -93,6 +93,7 @@ async fn a_scraper_gets_its_facts_with_few_requests_and_keeps_them() {
     watcher.call_until_known(&targets).await;
     // The 150 addresses need 70 look-ups one by one. Each batch of 64 addresses needs at most 7 and a survey.
     assert!(count_searches(&proxy) <= 3 * 8 + 1, "{:#?}", proxy.requests());
+    println!("{} searches, {} requests, {} bytes", count_searches(&proxy), proxy.requests().len(), proxy.bytes());
     assert_eq!(watcher.pods().len(), 121);
     assert!(outside.iter().all(|ip| watcher.index.resolve(*ip, watcher.now()) == Attribution::External));
     for round in 0..40 {
