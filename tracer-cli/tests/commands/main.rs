@@ -9,5 +9,6 @@ mod impact;
 mod observe;
 mod page;
 mod replay;
+mod setup;
 mod truth;
 mod why;

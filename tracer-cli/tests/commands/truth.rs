@@ -4,6 +4,8 @@
 //! Every prediction must be right. In one test, the engine does not know what the client sends, so the right outcome
 //! only has to be among the candidates.
 
+mod installations;
+
 use serde::Deserialize;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};

@@ -17,5 +17,6 @@ mod lifecycle;
 mod meshes;
 mod properties;
 mod requests;
+mod translation;
 mod waypoint;
 mod wire;

@@ -430,6 +430,15 @@ fn every_kind() -> Vec<Delta> {
             is_network_filter: false,
             traffic: Vec::new(),
         }),
+        Fact::TrafficExtension(WasmPlugin {
+            key: key("app/lua"),
+            selector: None,
+            targets: Vec::new(),
+            is_network_filter: false,
+            traffic: Vec::new(),
+        }),
+        Fact::BackendTLSPolicy(BackendTlsPolicy { key: key("app/tls"), targets: Vec::new() }),
+        Fact::RevisionTag(RevisionTag { webhook: "tag".into(), tag: "prod".into(), revision: "canary".into() }),
     ];
     facts.into_iter().map(|fact| Delta::Upsert(Box::new(fact))).collect()
 }

@@ -6,6 +6,7 @@ mod aggregate;
 mod failure_tapes;
 mod failures;
 mod golden;
+mod hidden_headers;
 mod reality;
 mod record;
 mod sample;
