@@ -369,3 +369,21 @@ fn names_a_revision_without_mesh_configuration() {
     mesh.upsert(config_map("canary", MeshConfig::default()));
     assert_eq!((caveats(&mesh), reasons(&mesh)), (0, vec![Reason::Passthrough]));
 }
+
+#[test]
+fn names_a_kind_that_may_not_be_read_until_it_is_listed() {
+    let mut mesh = Mesh::strict();
+    mesh.cluster_ip("app/web", "10.96.0.1", &[("http", 9200)], &["app/db-0"]);
+    for kind in [Kind::BackendTLSPolicy, Kind::TrafficExtension] {
+        mesh.index.apply(Ktime(1), &Delta::Withheld(kind));
+        let is_named = |mesh: &Mesh, from: &str, to: &str| {
+            let outcome = mesh.walk_one(from, to, http("web"));
+            outcome.caveats.iter().any(|caveat| caveat.to_string().contains(kind.name()))
+        };
+        assert!(is_named(&mesh, "app/client", "10.96.0.1:9200"), "{kind:?}");
+        assert_eq!(mesh.reason("app/client", "10.96.0.1:9200", http("web")), Reason::ServiceVip);
+        assert!(!is_named(&mesh, "legacy/plain", "192.0.2.7:9200"), "{kind:?}");
+        mesh.index.apply(Ktime(1), &Delta::Synced(kind));
+        assert!(!is_named(&mesh, "app/client", "10.96.0.1:9200"), "{kind:?}");
+    }
+}

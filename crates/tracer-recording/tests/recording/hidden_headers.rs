@@ -1,27 +1,33 @@
 //! Replays recorded tapes as if their proxies hid the headers `server` and `x-envoy-upstream-service-time`.
 
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use tracer_api::{Line, Record};
 use tracer_recording::replay::Replay;
 use tracer_recording::tape::TapeReader;
 
 const SERVER: (&str, &str) = ("server", "envoy");
 const SERVICE_TIME: (&str, &str) = ("envoyDebugHeaders", "upstream-service-time");
+const HIDDEN: [&[(&str, &str)]; 3] = [&[SERVER], &[SERVICE_TIME], &[SERVER, SERVICE_TIME]];
 
-/// Returns the last record of each flow. `hidden` has the names of the settings, and the keys of their headers in a tape.
-/// With `is_declared`, the mesh configuration has the settings.
-fn replay(mesh: &str, hidden: &[(&str, &str)], is_declared: bool) -> BTreeMap<String, Record> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../testing/data/tapes/{mesh}/input.jsonl"));
-    let mut text = fs::read_to_string(path).unwrap();
+fn data_folder() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../testing/data")
+}
+
+/// Returns the records of a tape. `hidden` has the names of the settings, and the keys of their headers in a tape. With
+/// `is_declared`, the mesh configuration has the settings.
+fn replay(tape: &str, hidden: &[(&str, &str)], is_declared: bool) -> Vec<Record> {
+    let mut text = tape.to_owned();
     for (_, key) in hidden {
         text = text.replace(&format!("\"{key}\":true"), &format!("\"{key}\":false"));
     }
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
+    // The last line has the number of inputs.
+    lines.pop();
     if is_declared {
-        let position = lines.iter().rposition(|line| line.contains("\"ConfigMap\"")).unwrap();
+        let position = lines.iter().position(|line| line.contains("\"ConfigMap\"")).unwrap();
         let mut line: Value = serde_json::from_str(&lines[position]).unwrap();
         let mut settings = line["cluster"]["event"]["applied"]["data"]["mesh"].clone();
         for (setting, _) in hidden {
@@ -37,11 +43,18 @@ fn replay(mesh: &str, hidden: &[(&str, &str)], is_declared: bool) -> BTreeMap<St
     let header = tape.header().clone();
     let records = Replay::new(&header, &mut tape).filter_map(|record| {
         match tracer_api::read_line(record.unwrap().line()).unwrap() {
-            Line::Record(record) if !record.is_failure() => Some((record.id.to_string(), *record)),
+            Line::Record(record) => Some(*record),
             _ => None,
         }
     });
     records.collect()
+}
+
+/// Returns the last record of each flow.
+fn replay_flows(mesh: &str, hidden: &[(&str, &str)], is_declared: bool) -> BTreeMap<String, Record> {
+    let tape = fs::read_to_string(data_folder().join(format!("tapes/{mesh}/input.jsonl"))).unwrap();
+    let flows = replay(&tape, hidden, is_declared).into_iter().filter(|record| !record.is_failure());
+    flows.map(|flow| (flow.id.to_string(), flow)).collect()
 }
 
 #[test]
@@ -49,11 +62,11 @@ fn verdicts_stay_right_or_become_undetermined() {
     let mut wrong = Vec::new();
     let (mut all, mut open) = (0, 0);
     for mesh in ["demo", "basic", "strict", "registry-only"] {
-        let truths = replay(mesh, &[], false);
-        for hidden in [&[SERVER][..], &[SERVICE_TIME], &[SERVER, SERVICE_TIME]] {
+        let truths = replay_flows(mesh, &[], false);
+        for hidden in HIDDEN {
             // An EnvoyFilter hides the headers without a trace in the mesh configuration.
             for is_declared in [true, false] {
-                let records = replay(mesh, hidden, is_declared);
+                let records = replay_flows(mesh, hidden, is_declared);
                 assert!(records.keys().eq(truths.keys()), "{mesh} {hidden:?}");
                 for (record, truth) in records.values().zip(truths.values()) {
                     let is_same = (&record.class, &record.reason) == (&truth.class, &truth.reason);
@@ -73,4 +86,38 @@ fn verdicts_stay_right_or_become_undetermined() {
     println!("{open} of {all} verdicts are open");
     assert!(wrong.is_empty(), "{} wrong\n{}", wrong.len(), wrong.join("\n"));
     assert!(open * 20 < all, "{open} of {all} verdicts are open");
+}
+
+/// Returns the number of failed requests, and the reasons and symptoms that the records give for them.
+fn count_problems(records: Vec<Record>) -> (u64, BTreeSet<String>) {
+    let (failures, flows): (Vec<_>, Vec<_>) = records.into_iter().partition(Record::is_failure);
+    let flows: BTreeMap<_, _> = flows.into_iter().map(|flow| (flow.id.to_string(), flow)).collect();
+    let flows = flows.into_values().filter(|flow| flow.class == "rejected" || flow.symptom.is_some());
+    let problems: Vec<_> = failures.into_iter().chain(flows).filter(|record| record.traffic == "app").collect();
+    let name = |record: &Record| {
+        let symptom = record.symptom.as_ref().map(|symptom| symptom.code.to_string());
+        symptom.or_else(|| record.reason.as_ref().map(ToString::to_string))
+    };
+    (problems.iter().map(Record::flow_count).sum(), problems.iter().filter_map(name).collect())
+}
+
+/// These tapes were recorded on a real Istio.
+#[test]
+fn failed_requests_are_counted_and_get_no_other_reason() {
+    let mut wrong = Vec::new();
+    for (placement, file) in [("one-node", "node.tape"), ("two-nodes", "client-node.tape")] {
+        for scenario in fs::read_dir(data_folder().join("failures").join(placement)).unwrap() {
+            let scenario = scenario.unwrap();
+            let tape = zstd::decode_all(fs::File::open(scenario.path().join(file)).unwrap()).unwrap();
+            let tape = String::from_utf8(tape).unwrap();
+            let truth = count_problems(replay(&tape, &[], false));
+            for hidden in HIDDEN {
+                let found = count_problems(replay(&tape, hidden, true));
+                if found.0 != truth.0 || !found.1.is_subset(&truth.1) {
+                    wrong.push(format!("{placement} {:?} {hidden:?}: {found:?}, not {truth:?}", scenario.file_name()));
+                }
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
