@@ -2,7 +2,9 @@
 //! listens and policies allow the call. A deviation from these assumptions becomes a candidate only if some evidence
 //! suggests it.
 
-use crate::evidence::{Evidence, EvidenceList, HopSecurity, LocalFailure, LocalPayload, NO_SOCKET, Responder};
+use crate::evidence::{
+    Evidence, EvidenceList, HopSecurity, LocalFailure, LocalPayload, NO_SOCKET, NearestProxy, Responder,
+};
 use crate::flow::TunnelledEnd;
 use crate::socket::{ConnectError, Payload, ResponseBody, Unreachable};
 use smallvec::SmallVec;
@@ -404,7 +406,8 @@ impl CandidateOutcome<'_> {
 }
 
 fn is_destination_answer(evidence: &Evidence<'_>) -> bool {
-    let beyond_source_proxy = [Responder::Upstream, Responder::DestinationProxy, Responder::Application];
+    let undisclosed = Responder::Undisclosed(NearestProxy::Destination);
+    let beyond_source_proxy = [Responder::Upstream, Responder::DestinationProxy, Responder::Application, undisclosed];
     matches!(evidence, Evidence::Response { from, .. } if beyond_source_proxy.contains(from))
 }
 

@@ -33,7 +33,10 @@ pub(super) fn correct_responder(
     let reads_http = |outcome: &Outcome| outcome.path.http_chain;
     let is_read_by_proxy = flow.is_captured() && outcomes().next().is_some() && outcomes().all(reads_http);
     let is_predicted = outcomes().any(|outcome| outcome.path.proxy_answers == Some(head.status));
-    if is_read_by_proxy && !head.envoy && !hidden.server {
+    // If the called pod is gone, the facts do not show whether its successor has a proxy, nor its settings.
+    let called = flow.root.client.as_ref().and_then(|client| index.pod_at(client.socket.remote.ip, as_of));
+    let is_from_successor = called.is_some_and(|pod| pod.gone) && head.body.is_some_and(ResponseBody::is_phrase);
+    if (is_read_by_proxy || is_from_successor) && !head.envoy && !hidden.server {
         hidden = HiddenHeaders::ALL;
     } else if head.envoy && !is_predicted && is_forwarded(head, proxy, evidence) {
         hidden.service_time = true;
@@ -56,5 +59,7 @@ fn is_forwarded(head: HttpResponse, proxy: NearestProxy, evidence: &EvidenceList
     // After it has forwarded a request, a proxy writes only these statuses, and always with a phrase.
     let may_be_proxy_error = matches!(head.status, 408 | 502..=504) && head.body != Some(ResponseBody::Other);
     let is_denial_behind = proxy == NearestProxy::Source && head.body == Some(ResponseBody::AccessDenied);
-    head.status < 300 || is_denial_behind || has_gone_on && !may_be_proxy_error
+    // A proxy's own 404 has no body.
+    let is_applications_404 = head.status == 404 && head.empty_body == Some(false);
+    head.status < 300 || is_applications_404 || is_denial_behind || has_gone_on && !may_be_proxy_error
 }

@@ -166,7 +166,7 @@ const ROWS: &[ReasonRow] = {
         (R::HeadlessTcp, None, || walk_changed(headless("tcp"), POD, ClientBytes::Nothing)),
         (R::HeadlessTcpBalanced, None, || walk_changed(|m| {
             headless("tcp")(m);
-            m.upsert(Fact::ControlPlane(ControlPlane { balances_headless: true, ..ControlPlane::with_defaults("default".into()) }));
+            m.change_config(|_| {}).upsert(Fact::ControlPlane(ControlPlane { balances_headless: true, ..ControlPlane::with_defaults("default".into()) }));
         }, POD, ClientBytes::Other)),
         (R::ServiceVipTcp, None, || walk_changed(|m| { m.cluster_ip("app/web", "10.96.0.1", &[("x", 80)], &["app/db-0"]); }, "10.96.0.1:80", ClientBytes::Other)),
         (R::VirtualServiceTcp, None, || walk_changed(|m| {
@@ -207,7 +207,7 @@ const ROWS: &[ReasonRow] = {
         (R::PlaintextToStrict, Some(C::EndpointTooNew), || by_outdated_proxy(walk_changed(new_pod, "10.0.0.4:9000", ClientBytes::Other))),
         (R::PlaintextToStrict, Some(C::EndpointTooNew), || by_outdated_proxy(walk_changed(|m| {
             new_pod(m);
-            m.upsert(Fact::ControlPlane(ControlPlane { shares_headless_listeners: true, ..ControlPlane::with_defaults("default".into()) }));
+            m.change_config(|_| {}).upsert(Fact::ControlPlane(ControlPlane { shares_headless_listeners: true, ..ControlPlane::with_defaults("default".into()) }));
         }, "10.0.0.4:9000", ClientBytes::Other))),
 
         (R::TlsWithoutMeshCertificate, Some(C::AppTls), || walk_changed(|_| {}, POD, client_hello("a"))),

@@ -89,7 +89,7 @@ fn hides_services_that_a_sidecar_excludes() {
         ("1.30.3", &["*/*", "~data/*"], false),
     ] {
         let mut mesh = mesh_with_export(None);
-        mesh.upsert(Fact::ControlPlane(ControlPlane {
+        mesh.change_config(|_| {}).upsert(Fact::ControlPlane(ControlPlane {
             version: Some(version.into()),
             ..ControlPlane::with_defaults("default".into())
         }));
@@ -131,6 +131,7 @@ fn prefers_the_outbound_policy_of_a_sidecar() {
 #[test]
 fn uses_the_mesh_configuration_of_the_proxys_revision() {
     let mut mesh = Mesh::strict();
+    mesh.change_config(|_| {});
     mesh.upsert(config_map("canary", MeshConfig { outbound: OutboundPolicy::RegistryOnly, ..MeshConfig::default() }));
     assert_eq!(mesh.reason("app/client", "10.0.0.2:7777", ClientBytes::Other), Reason::PlaintextToStrict);
     mesh.pod_with("app/client", "10.0.0.1", |pod| {

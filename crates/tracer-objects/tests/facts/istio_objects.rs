@@ -440,7 +440,7 @@ fn names_every_unreadable_value() {
         (
             networking(
                 "VirtualService",
-                "tcp: [{match: [{destinationSubnets: [x]}], route: [{destination: {host: a}, weight: -1}, {}]}]",
+                "tcp: [{match: [{destinationSubnets: [x]}], route: [{destination: {host: a}, weight: -1}, {weight: 1}]}]",
             ),
             "VirtualService shop/x: spec.tcp[0].match[].destinationSubnets[0] \"x\" is not an IP address or a range such as 10.0.0.0/8; spec.tcp[0].route[].weight \"-1\" is not a weight",
         ),

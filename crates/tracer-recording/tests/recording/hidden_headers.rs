@@ -70,8 +70,12 @@ fn verdicts_stay_right_or_become_undetermined() {
                 assert!(records.keys().eq(truths.keys()), "{mesh} {hidden:?}");
                 for (record, truth) in records.values().zip(truths.values()) {
                     let is_same = (&record.class, &record.reason) == (&truth.class, &truth.reason);
-                    let is_open = record.reason.is_none()
-                        && record.candidates.iter().any(|candidate| Some(&candidate.reason) == truth.reason.as_ref());
+                    let is_candidate =
+                        record.candidates.iter().any(|candidate| Some(&candidate.reason) == truth.reason.as_ref());
+                    // If nothing shows that the header is hidden, an application's 503 looks like its proxy's.
+                    let is_503 = truth.evidence.iter().any(|line| line.says.starts_with("HTTP 503"));
+                    let is_unknowable = !is_declared && hidden == [SERVICE_TIME] && is_503;
+                    let is_open = record.reason.is_none() && (is_candidate || is_unknowable);
                     (all, open) = (all + 1, open + usize::from(!is_same));
                     if !is_same && !is_open {
                         let (found, expected, evidence) = (&record.reason, &truth.reason, &record.evidence);

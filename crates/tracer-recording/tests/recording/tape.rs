@@ -229,7 +229,9 @@ fn converts_recorded_inputs_to_inputs_of_the_engine() {
     let input = TapeInput::Cluster { at, event }.into_input(&istio).expect("good values");
     assert!(matches!(input, Some(Input::Facts { at: Ktime(1), delta: Delta::Synced(Kind::MeshConfig) })), "{input:?}");
     let other = ObjectRef { kind: ObjectKind::ConfigMap, namespace: "shop".into(), name: "istio".into() };
-    let input = TapeInput::Cluster { at, event: ClusterEvent::deleted(other) }.into_input(&istio).expect("good values");
+    let chosen = IstioInstallation { namespace: "mesh".into(), ..istio.clone() };
+    let input =
+        TapeInput::Cluster { at, event: ClusterEvent::deleted(other) }.into_input(&chosen).expect("good values");
     assert!(input.is_none(), "{input:?}");
     let input = TapeInput::Tick(at).into_input(&istio).expect("good values");
     assert!(matches!(input, Some(Input::Tick(Ktime(1)))), "{input:?}");

@@ -228,6 +228,8 @@ fn check_status(status: &Status) -> Vec<Limitation> {
         if let Some(why) = why {
             let state = state.as_deref().unwrap_or("failing");
             add("facts", format!("{kind}: {state}{heard}: {why}"));
+        } else if state.as_deref() == Some("withheld") {
+            add("facts", format!("{kind}: may not be read; grant the permissions of `mesh-tracer rbac`"));
         } else if !synced {
             add("facts", format!("{kind}: initial sync not complete{heard}"));
         }

@@ -112,7 +112,7 @@ fn names_broken_calls_and_exits_with_1() {
     let (status, text, _) = run_basic(&["-n", "data", "-f", "-"], STRICT);
     assert_eq!(status, Some(1), "{text}");
     for words in [
-        "PeerAuthentication data/default created\n26 of 68 connections would break\n",
+        "PeerAuthentication data/default created\n26 of 68 connections would break, if the assumed mesh configuration is right\n",
         "plaintext-to-strict (source-not-in-mesh)",
         "shop/nomesh  data/db:9200\n",
         // In this connection, one replica of `data/web` calls another.

@@ -129,7 +129,7 @@ impl Index {
         self.missing_revisions.pods.keys().map(move |revision| {
             // This text starts in mid-sentence, because the output puts "the whole object" in front of it.
             let why = format!(
-                "is not read. For pods of revision {revision}, mesh-tracer uses the ConfigMap {used} and treats the mesh's outbound policy as unknown. Add {revision} to --revisions"
+                "is not read. For pods of revision {revision}, mesh-tracer uses the ConfigMap {used} and treats the mesh's outbound policy as unknown. Add it to the facts, or {revision} to --revisions if that flag is set"
             );
             let value = UnreadValue { field: "the whole object".into(), value: "".into(), why: why.into() };
             UnreadObject { object: format!("ConfigMap {namespace}/istio-{revision}").into(), values: vec![value] }
