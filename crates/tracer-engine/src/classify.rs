@@ -3,6 +3,7 @@
 
 mod calls;
 mod candidates;
+mod end_component;
 mod hidden_headers;
 mod late_facts;
 mod predictor;

@@ -7,7 +7,7 @@ use crate::evidence::{Evidence, EvidenceList, NearestProxy, Responder, nearest_p
 use crate::flow::FlowView;
 use crate::socket::{HttpResponse, ResponseBody};
 use std::sync::Arc;
-use tracer_istio::mesh::index::Index;
+use tracer_istio::mesh::index::{AddressOwner, Index};
 use tracer_istio::net::Ktime;
 use tracer_istio::proxy_headers::HiddenHeaders;
 use tracer_istio::walk::outcome::Outcome;
@@ -34,8 +34,9 @@ pub(super) fn correct_responder(
     let is_read_by_proxy = flow.is_captured() && outcomes().next().is_some() && outcomes().all(reads_http);
     let is_predicted = outcomes().any(|outcome| outcome.path.proxy_answers == Some(head.status));
     // If the called pod is gone, the facts do not show whether its successor has a proxy, nor its settings.
-    let called = flow.root.client.as_ref().and_then(|client| index.pod_at(client.socket.remote.ip, as_of));
-    let is_from_successor = called.is_some_and(|pod| pod.gone) && head.body.is_some_and(ResponseBody::is_phrase);
+    let called = flow.root.client.as_ref().map(|client| index.address_owner(client.socket.remote.ip, as_of));
+    let is_from_successor =
+        matches!(called, Some(AddressOwner::Tombstone(_))) && head.body.is_some_and(ResponseBody::is_phrase);
     if (is_read_by_proxy || is_from_successor) && !head.envoy && !hidden.server {
         hidden = HiddenHeaders::ALL;
     } else if head.envoy && !is_predicted && is_forwarded(head, proxy, evidence) {

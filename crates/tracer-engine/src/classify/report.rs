@@ -1,7 +1,8 @@
 //! Turns a classified flow into its record.
 
 use super::calls::{Calls, ports_in_policies};
-use super::candidates::{CandidateOutcome, Candidates, end_component};
+use super::candidates::{CandidateOutcome, Candidates};
+use super::end_component::end_component;
 use super::{late_facts, tunnelled};
 use crate::evidence::{EvidenceList, NO_SOCKET, arrival_port, has_non_http_answer};
 use crate::flow::{
