@@ -178,7 +178,7 @@ kind: ClusterRoleBinding"#,
             ),
             (
                 "        - --conntrack-stats=/host/net-stat/nf_conntrack",
-                "        {{- if .Values.conntrack }}
+                "        {{- if dig \"conntrack\" true .Values.AsMap }}
         - --conntrack-stats=/host/net-stat/nf_conntrack
         {{- end }}",
             ),
@@ -186,7 +186,7 @@ kind: ClusterRoleBinding"#,
                 "        - name: net-stat
           mountPath: /host/net-stat
           readOnly: true",
-                "        {{- if .Values.conntrack }}
+                "        {{- if dig \"conntrack\" true .Values.AsMap }}
         - name: net-stat
           mountPath: /host/net-stat
           readOnly: true
@@ -197,7 +197,7 @@ kind: ClusterRoleBinding"#,
         hostPath:
           path: /proc/1/net/stat
           type: Directory",
-                "      {{- if .Values.conntrack }}
+                "      {{- if dig \"conntrack\" true .Values.AsMap }}
       - name: net-stat
         hostPath:
           path: /proc/1/net/stat

@@ -67,7 +67,7 @@ spec:
         - --journal=/var/log/mesh-tracer/flows.jsonl
         - --journal-size=256MiB
         - --inventory=/var/log/mesh-tracer/connections.zst
-        {{- if .Values.conntrack }}
+        {{- if dig "conntrack" true .Values.AsMap }}
         - --conntrack-stats=/host/net-stat/nf_conntrack
         {{- end }}
         - --cgroup=/host/cgroup
@@ -140,7 +140,7 @@ spec:
         - name: cgroup
           mountPath: /host/cgroup
           readOnly: true
-        {{- if .Values.conntrack }}
+        {{- if dig "conntrack" true .Values.AsMap }}
         - name: net-stat
           mountPath: /host/net-stat
           readOnly: true
@@ -160,7 +160,7 @@ spec:
           path: /sys/fs/cgroup
           type: Directory
       # Counters of the node's network namespace, without addresses. They show whether the conntrack table is full.
-      {{- if .Values.conntrack }}
+      {{- if dig "conntrack" true .Values.AsMap }}
       - name: net-stat
         hostPath:
           path: /proc/1/net/stat
