@@ -7,15 +7,15 @@ mod config_file;
 mod filter_args;
 
 pub use args::{
-    AllNodesArgs, ClientProtocol, ExplainArgs, FactsArgs, ImpactArgs, ObserveArgs, PageArgs, RbacArgs, ReplayArgs,
-    SourceArgs, StatusArgs, TimeArg, WhyArgs,
+    AllNodesArgs, CheckCommandArgs, ClientProtocol, ExplainArgs, FactsArgs, ImpactArgs, InstallArgs, ObserveArgs,
+    PageArgs, RbacArgs, ReplayArgs, SourceArgs, StatusArgs, TimeArg, WhyArgs,
 };
 pub use config_file::ConfigFileError;
 
 use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
-use tracer_program::daemon_args::{CheckArgs, RunArgs};
+use tracer_program::daemon_args::RunArgs;
 use tracer_program::otlp_args::OtelVariables;
 use tracer_program::socket::DEFAULT_SOCKET;
 
@@ -88,9 +88,14 @@ pub enum Command {
     /// Replay a recorded tape, and print the same records as the daemon
     #[command(before_help = "  mesh-tracer replay incident.tape > flows.jsonl")]
     Replay(ReplayArgs),
-    /// Check whether this node can be traced, and how to fix problems
+    /// Print the manifests for a cluster, for `kubectl apply`. This changes nothing in the cluster
+    #[command(
+        before_help = "  mesh-tracer install --image registry.example.com/mesh-tracer:0.1.0 | kubectl apply -f -"
+    )]
+    Install(Box<InstallArgs>),
+    /// Check whether this node can be traced, or with --kube the nodes of a cluster, and how to fix problems
     #[command(before_help = "  sudo mesh-tracer check")]
-    Check(CheckArgs),
+    Check(Box<CheckCommandArgs>),
     /// Show the state of the daemon: hooks, lost events, facts, memory
     #[command(before_help = "  mesh-tracer status")]
     Status(StatusArgs),
@@ -101,7 +106,7 @@ pub enum Command {
     #[command(before_help = "  mesh-tracer page")]
     Page(Box<PageArgs>),
     /// Print the roles that `run --kube` needs, for `kubectl apply`
-    #[command(before_help = "  mesh-tracer rbac --revisions default,canary | kubectl apply -f -")]
+    #[command(before_help = "  mesh-tracer rbac --istio-namespace istio-system | kubectl apply -f -")]
     Rbac(RbacArgs),
     /// Pass a request from stdin to the daemon. `--all-nodes` runs this in the pod of each daemon
     #[command(hide = true)]
@@ -194,5 +199,39 @@ fn run_matches(matches: &ArgMatches) -> Option<&ArgMatches> {
     match matches.subcommand() {
         Some(("run", run)) => Some(run),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(line: &str) -> Result<Command, UsageError> {
+        Cli::parse_all(format!("mesh-tracer {line}").split(' ').map(OsString::from)).map(|cli| cli.command)
+    }
+
+    #[test]
+    fn check_examines_a_cluster_only_with_kube() {
+        let context_of = |line| match parse(line) {
+            Ok(Command::Check(check)) => check.kube.kube,
+            other => panic!("{line}: {other:?}"),
+        };
+        assert_eq!(context_of("check --kubernetes-service-host=10.96.0.1 --cgroup=/host/cgroup"), None);
+        assert_eq!(context_of("check --kube --platform=gke").as_deref(), Some(""));
+        assert_eq!(context_of("check --kube=staging --node-name=a").as_deref(), Some("staging"));
+        for line in
+            ["check --platform=gke", "check --events", "check --kube --facts=a.yaml", "check --kube --cgroup=/a"]
+        {
+            assert!(parse(line).is_err(), "{line}");
+        }
+    }
+
+    #[test]
+    fn install_refuses_invalid_names() {
+        assert!(parse("install --offline -n a-1 --priority-class= --revisions=default,1-30").is_ok());
+        for flag in ["-n=A", "-n=a/b", "-n=", "--revisions=a,,b", "--image=", "--image=a\nb", "--platform=x", "--kube"]
+        {
+            assert!(parse(&format!("install --offline {flag}")).is_err(), "{flag}");
+        }
     }
 }

@@ -1,11 +1,13 @@
-//! The commands of `mesh-tracer`, except `run` and `check`, which are in `tracer-daemon`.
+//! The commands of `mesh-tracer`, except `run` and the `check` of a node, which are in `tracer-daemon`.
 //!
 //! Each command gets its options in parsed form, writes its output to a writer, and returns a result that becomes the
 //! exit status (see [`tracer_program::exit`]).
 
+pub mod check;
 pub mod explain;
 pub mod facts;
 pub mod impact;
+pub mod install;
 pub mod observe;
 pub mod page;
 pub mod relay;

@@ -10,15 +10,17 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use tokio::runtime::Builder;
 use tracer_cli::cli::{
-    AllNodesArgs, Cli, ClientProtocol, Command, ExplainArgs, FactsArgs, GlobalArgs, ImpactArgs, ObserveArgs, PageArgs,
-    RbacArgs, ReplayArgs, SourceArgs, StatusArgs, TimeArg, UsageError, WhyArgs,
+    AllNodesArgs, CheckCommandArgs, Cli, ClientProtocol, Command, ExplainArgs, FactsArgs, GlobalArgs, ImpactArgs,
+    InstallArgs, ObserveArgs, PageArgs, RbacArgs, ReplayArgs, SourceArgs, StatusArgs, TimeArg, UsageError, WhyArgs,
 };
 use tracer_cli::command::AnswerFormat;
+use tracer_cli::command::check::check_cluster;
 use tracer_cli::command::explain::{CallQuestion, Explainer, explain_batch, explain_call, explain_flow};
 use tracer_cli::command::facts::ClusterSnapshot;
 use tracer_cli::command::impact::{
     ConnectionSource, ImpactOptions, ImpactSource, impact, impact_of_strict, impact_on_calls,
 };
+use tracer_cli::command::install::install;
 use tracer_cli::command::observe::{ObserveOptions, observe};
 use tracer_cli::command::page::{PageOptions, page};
 use tracer_cli::command::relay::relay;
@@ -60,7 +62,8 @@ fn main() -> ExitCode {
         Command::Explain(args) => run_explain(*args, &global),
         Command::Impact(args) => run_impact(*args, &global),
         Command::Replay(args) => run_replay(&args, &global),
-        Command::Check(args) => run_check(args, &global),
+        Command::Install(args) => run_install(*args),
+        Command::Check(args) => run_check(*args, &global),
         Command::Status(args) => run_status(args, &global),
         Command::Version(args) => run_version(args, &global),
         Command::Relay { socket } => {
@@ -280,29 +283,40 @@ fn run_daemon(args: RunArgs) -> Result<CommandAnswer, CommandError> {
 
 #[cfg(not(target_os = "linux"))]
 fn run_daemon(_args: RunArgs) -> Result<CommandAnswer, CommandError> {
-    Err(needs_linux("run"))
+    Err(CommandError::unavailable(anyhow!(
+        "cannot use `run` on this system: it needs Linux; to ask the daemons of a cluster, try `mesh-tracer status -A`"
+    )))
 }
 
 #[cfg(not(target_os = "linux"))]
-fn run_check(_args: CheckArgs, _global: &GlobalArgs) -> Result<CommandAnswer, CommandError> {
-    Err(needs_linux("check"))
-}
-
-#[cfg(not(target_os = "linux"))]
-fn needs_linux(command: &str) -> CommandError {
-    CommandError::unavailable(anyhow!(
-        "cannot use `{command}` on this system: it needs Linux; to ask the daemons of a cluster, try `mesh-tracer status -A`"
-    ))
+fn check_node(_args: CheckArgs, _global: &GlobalArgs) -> Result<CommandAnswer, CommandError> {
+    Err(CommandError::unavailable(anyhow!(
+        "cannot use `check` on this system: it needs Linux; to check the nodes of a cluster, try `mesh-tracer check --kube`"
+    )))
 }
 
 #[cfg(target_os = "linux")]
-fn run_check(args: CheckArgs, global: &GlobalArgs) -> Result<CommandAnswer, CommandError> {
+fn check_node(args: CheckArgs, global: &GlobalArgs) -> Result<CommandAnswer, CommandError> {
     use tracer_daemon::check::{CheckOptions, check};
     use tracer_system::process;
     let CheckArgs { cgroup, node_name, facts } = args;
     let options = CheckOptions { cgroup2: cgroup, node: node_name.unwrap_or_else(process::host_name), facts };
     // Loading the probes needs a tokio runtime.
     block_on(async { check(&options, &mut stdout(global)) })
+}
+
+fn run_check(args: CheckCommandArgs, global: &GlobalArgs) -> Result<CommandAnswer, CommandError> {
+    let CheckCommandArgs { node, kube, flags } = args;
+    match kube.kube {
+        Some(_) => block_on(check_cluster(api_server(kube), &flags, &mut stdout(global))),
+        None => check_node(node, global),
+    }
+}
+
+fn run_install(args: InstallArgs) -> Result<CommandAnswer, CommandError> {
+    let InstallArgs { kube, offline, flags } = args;
+    let target = (!offline).then(|| api_server(kube));
+    block_on(install(target, &flags, &mut io::stdout().lock(), &mut io::stderr()))
 }
 
 fn run_status(args: StatusArgs, global: &GlobalArgs) -> Result<CommandAnswer, CommandError> {

@@ -296,7 +296,7 @@ impl ApiConnection {
     }
 
     /// Returns a client that counts the bytes of its responses in `activity`.
-    pub(super) fn client(self: &Arc<Self>, activity: Arc<WatchActivity>) -> Client {
+    pub(crate) fn client(self: &Arc<Self>, activity: Arc<WatchActivity>) -> Client {
         let connection = Arc::clone(self);
         let service = tower::service_fn(move |request: Request<Body>| {
             let (connection, activity) = (Arc::clone(&connection), Arc::clone(&activity));
