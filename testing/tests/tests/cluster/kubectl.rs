@@ -229,15 +229,6 @@ impl<'k> Installation<'k> {
         }
         panic!("node{node} has no such flow:\n{output}")
     }
-
-    /// Runs mesh-tracer in its container on this node. Returns its error, and panics if it succeeds.
-    pub(crate) fn run_and_fail(&self, node: u8, args: &[&str]) -> String {
-        let pod = self.kubectl.pod("mesh-tracer", "mesh-tracer", node);
-        let exec = ["exec", "--namespace=mesh-tracer", &pod.name, "--", "/mesh-tracer"];
-        let (is_success, output) = self.kubectl.try_run(&[&exec, args].concat());
-        assert!(!is_success, "{args:?}: {output}");
-        output
-    }
 }
 
 /// Returns the process ids of all daemons on this machine.

@@ -6,6 +6,7 @@
 #![expect(clippy::unwrap_used, reason = "in a test an unwrap is an assertion with a line number")]
 
 mod kubectl;
+mod platforms;
 
 use kubectl::{
     Installation, Kubectl, Pod, daemon_pid, daemon_pids, documented_commands, get, get_lines, loaded_probes,
@@ -34,7 +35,7 @@ fn crate_path(path: &str) -> PathBuf {
 
 /// The parts of this test share one cluster, and later parts depend on earlier ones.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "full: a Kubernetes of two nodes, a minute"]
+#[ignore = "full: a Kubernetes of two nodes, four minutes"]
 async fn installs_traces_upgrades_and_uninstalls() {
     let cluster =
         Cluster::up(&ClusterOptions { nodes: 2, images: vec![image_path()], has_pod_cidrs: true }).await.unwrap();
@@ -42,11 +43,11 @@ async fn installs_traces_upgrades_and_uninstalls() {
     let probes = loaded_probes();
     assert!(probes.is_empty(), "another tracer runs on this machine: {probes:?}");
 
-    // The manifests have objects in the namespaces `istio-system` and `mesh-tracer`. A dry run creates no namespace, so
-    // create both before the dry runs below.
-    kubectl.run(&["create", "namespace", "istio-system"]);
+    // A dry run creates no namespace. The cluster has no `istio-system`, and these manifests must not need it.
     kubectl.run(&["apply", "-f", crate_path("../../manifests/base/namespace.yaml").to_str().unwrap()]);
-    for overlay in ["base", "overlays/ambient", "overlays/events", "overlays/local"] {
+    for overlay in
+        ["base", "overlays/ambient", "overlays/events", "overlays/local", "overlays/gke", "overlays/openshift"]
+    {
         let overlay = crate_path(&format!("../../manifests/{overlay}"));
         kubectl.run(&["apply", "-k", overlay.to_str().unwrap(), "--dry-run=server", "--validate=strict"]);
     }
@@ -54,7 +55,7 @@ async fn installs_traces_upgrades_and_uninstalls() {
         panic!("README has no installation")
     };
     let installation = Installation::install(&kubectl, install);
-    has_only_the_required_permissions(&kubectl, &installation);
+    has_only_the_required_permissions(&kubectl);
 
     kubectl.run(&["apply", "-f", crate_path("tests/cluster/apps.yaml").to_str().unwrap()]);
     for set in ["web", "agent"] {
@@ -81,6 +82,7 @@ async fn installs_traces_upgrades_and_uninstalls() {
     assert_uninstalled(&kubectl);
     documented_helm_commands_work(&kubectl);
     assert_uninstalled(&kubectl);
+    platforms::install_becomes_ready_on_each_platform(&kubectl);
     explains_flows_of_a_destroyed_node(&cluster, &kubectl).await;
 }
 
@@ -94,7 +96,7 @@ fn assert_uninstalled(kubectl: &Kubectl<'_>) {
 /// variable `IMAGE`, which `Kubectl::run_shell` sets to the locally built image.
 fn documented_installation_works(kubectl: &Kubectl<'_>) {
     let commands = documented_commands("docs/install.md", "Install and uninstall");
-    assert_eq!(commands.len(), 3, "{commands:?}");
+    assert_eq!(commands.len(), 5, "{commands:?}");
     for command in &commands {
         kubectl.run_shell(command);
     }
@@ -130,7 +132,7 @@ async fn explains_flows_of_a_destroyed_node(cluster: &Cluster, kubectl: &Kubectl
     let page = fs::read_to_string(crate_path("../../docs/export.md")).unwrap();
     let documented = page.split("```yaml\n").nth(1).unwrap().split("\n```").next().unwrap();
     let store = LogStore::start(documented, folder.path(), MACHINE_ADDRESS.into()).unwrap();
-    // Run a daemon only on node 2. The nodes share a kernel, so a daemon on node 1 would report the same flows.
+    // Run a daemon only on node 2, so that no daemon is left after that node is destroyed.
     let only_second_node = r"nodeSelector.kubernetes\.io/hostname=node2";
     let endpoint = format!("extraEnv[0].name=OTEL_EXPORTER_OTLP_ENDPOINT,extraEnv[0].value=http://{}", store.collector);
     let install = &documented_commands("docs/install.md", "Helm")[0];
@@ -154,7 +156,7 @@ async fn explains_flows_of_a_destroyed_node(cluster: &Cluster, kubectl: &Kubectl
 }
 
 /// Checks the capabilities, the root file system and the rights in the cluster.
-fn has_only_the_required_permissions(kubectl: &Kubectl<'_>, installation: &Installation<'_>) {
+fn has_only_the_required_permissions(kubectl: &Kubectl<'_>) {
     let pids = daemon_pids();
     assert_eq!(pids.len(), 2, "expected one daemon on each node");
     for pid in pids {
@@ -164,12 +166,11 @@ fn has_only_the_required_permissions(kubectl: &Kubectl<'_>, installation: &Insta
         let expected = "000000c000001000";
         assert_eq!([field("CapEff:"), field("CapPrm:"), field("CapBnd:")], [expected; 3]);
         assert_eq!([field("NoNewPrivs:"), field("Seccomp:")], ["1", "2"]);
+        // The fifth field of a mount is its path, and the sixth has its options.
+        let mounts = fs::read_to_string(format!("/proc/{pid}/mountinfo")).unwrap();
+        let root = mounts.lines().find(|mount| mount.split(' ').nth(4) == Some("/")).unwrap();
+        assert!(root.split(' ').nth(5).unwrap().split(',').any(|option| option == "ro"), "{root}");
     }
-    let error = installation.run_and_fail(
-        1,
-        &["run", "--facts", "/dev/null", "--journal", "/flows.jsonl", "--socket", "/run/mesh-tracer/second.sock"],
-    );
-    assert!(error.contains("/flows.jsonl") && error.contains("Read-only file system"), "{error}");
 
     let account = "--as=system:serviceaccount:mesh-tracer:mesh-tracer";
     for [verb, resource] in
@@ -286,9 +287,7 @@ fn why_and_explain_work_for_flows_of_all_nodes(
 ) {
     // Nothing listens on this port.
     kubectl.call(first, &format!("http://{}:9999/", second.ip));
-    for node in [1, 2] {
-        installation.wait_for_record(node, |record| record["server"]["port"] == 9999 && record["class"] == "rejected");
-    }
+    installation.wait_for_record(1, |record| record["server"]["port"] == 9999 && record["class"] == "rejected");
     let subject = format!("demo/{}", second.name);
     let (status, json, errors) = kubectl.run_plugin(&["why", "-A", &subject, "--output=json"]);
     let why: Value = serde_json::from_str(&json).unwrap_or_else(|_| panic!("{status:?} {json}{errors}"));
@@ -298,8 +297,8 @@ fn why_and_explain_work_for_flows_of_all_nodes(
     assert_eq!(rejected["class"], "rejected", "{rejected}");
     assert!(!rejected["patch_unknown"].as_str().unwrap_or_default().contains("recording"), "{rejected}");
     let id = rejected["examples"][0]["id"].as_str().unwrap();
-    // The nodes share one kernel, so the probes of both nodes see the flow.
-    assert!(id.starts_with("node1-") || id.starts_with("node2-"), "{rejected}");
+    // The server has no socket for a refused call, so only the client's node reports it.
+    assert!(id.starts_with("node1-"), "{rejected}");
     let (status, answer, errors) = kubectl.run_plugin(&["explain", id, "--kube", "--output=json"]);
     let answer: Value = serde_json::from_str(&answer).unwrap_or_else(|_| panic!("{status:?} {answer}{errors}"));
     assert_eq!([&answer["class"], &answer["reason"]], [&rejected["class"], &rejected["reason"]], "{answer}");
@@ -337,8 +336,7 @@ fn writes_an_event_for_repeated_rejections(kubectl: &Kubectl<'_>, from: &Pod, to
     let event = description.lines().find(|line| line.contains(":9999")).unwrap_or_else(|| panic!("{description}"));
     assert!(event.contains("Warning") && event.contains("demo/web"), "{event}");
     let tracer = kubectl.pod("mesh-tracer", "mesh-tracer", 1);
-    // Ask the daemon on node 1, where the client runs. The server has no socket for a refused call, so on real nodes
-    // only the client's node reports the call. In this test, both nodes report it, because they share a kernel.
+    // Ask the daemon on node 1, where the client runs. The server has no socket for a refused call.
     let status = || kubectl.exec(&tracer, &["/mesh-tracer", "status"]);
     let has_events = |text: &String| text.contains("Kubernetes Events: ");
     let text = (0..80).map(|_| status()).find(has_events).unwrap_or_else(status);

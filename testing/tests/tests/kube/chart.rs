@@ -1,10 +1,12 @@
-//! The Helm chart: it renders the same objects as kustomize, and a real Helm installs and removes all of them.
+//! The Helm chart: it renders the same objects as kustomize and `mesh-tracer install`, and a real Helm installs and removes all of them.
 
+use crate::install::run_script;
 use crate::{shared_server, start_server};
+use clap::ValueEnum;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::Path;
+use tracer_cli::command::install::Platform;
 use tracer_kube::watch::Rbac;
 use tracer_lab::kubernetes::{ApiServer, ApiServerOptions, parse_objects};
 use tracer_objects::IstioInstallation;
@@ -13,10 +15,8 @@ type Objects = BTreeMap<[String; 3], Value>;
 
 /// Runs a script in the folder of the manifests. Returns the standard output, or the error output if the script fails.
 fn run(server: &ApiServer, script: &str) -> Result<String, String> {
-    let manifests = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../manifests");
-    let output = server.shell(script).unwrap().current_dir(manifests).output().unwrap();
-    let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
-    if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+    let output = run_script(server, &format!("cd manifests\n{script}"));
+    if output.status == 0 { Ok(output.stdout) } else { Err(output.stderr) }
 }
 
 /// Returns the objects that a script prints, by kind, namespace and name.
@@ -29,24 +29,128 @@ fn objects(server: &ApiServer, script: &str) -> Objects {
     parse_objects(&text).unwrap().into_iter().map(|object| (key(&object), object)).collect()
 }
 
+#[track_caller]
+fn assert_same(actual: &Objects, expected: &Objects, case: &str) {
+    assert!(expected.len() >= 7, "{expected:#?}");
+    assert_eq!(actual.keys().collect::<Vec<_>>(), expected.keys().collect::<Vec<_>>(), "{case}");
+    for (key, object) in expected {
+        assert_eq!(actual[key], *object, "{case}");
+    }
+}
+
 #[tokio::test]
-async fn helm_and_kustomize_render_the_same_objects() {
+async fn helm_kustomize_and_install_render_the_same_objects() {
     let server = shared_server().await;
-    for (values, overlay) in [
-        ("", "base"),
-        ("--set events=true", "overlays/events"),
-        ("--set ambient=true", "overlays/ambient"),
-        ("--set prometheus.operator=true", "overlays/prometheus-operator"),
-        ("--set image.repository=localhost/mesh-tracer", "overlays/local"),
+    let istio_role = objects(server, "cat components/istio-system/role.yaml");
+    for (values, flags, overlay) in [
+        ("platform=generic", "", "base"),
+        ("platform=generic", "", "overlays/istio-system"),
+        ("events=true", "--events", "overlays/events"),
+        ("ambient=true", "--ambient", "overlays/ambient"),
+        ("prometheus.operator=true", "--prometheus-operator", "overlays/prometheus-operator"),
+        (
+            "image.repository=localhost/mesh-tracer",
+            concat!("--image=localhost/mesh-tracer:", env!("CARGO_PKG_VERSION")),
+            "overlays/local",
+        ),
+        ("securityContext.seLinuxOptions.type=spc_t", "--selinux-type=spc_t", "overlays/selinux"),
+        ("platform=eks", "--platform=eks", "overlays/eks"),
+        ("platform=gke", "--platform=gke", "overlays/gke"),
+        ("platform=aks", "--platform=aks", "overlays/aks"),
+        ("platform=openshift", "--platform=openshift", "overlays/openshift"),
+        ("platform=kind", "--platform=kind", "overlays/kind"),
     ] {
-        let rendered = objects(server, &format!("helm template mesh-tracer chart {values}"));
-        let expected = objects(server, &format!("kubectl kustomize {overlay}"));
-        assert!(expected.len() >= 8, "{expected:#?}");
-        assert_eq!(rendered.keys().collect::<Vec<_>>(), expected.keys().collect::<Vec<_>>(), "{overlay}");
-        for (key, object) in &expected {
-            assert_eq!(rendered[key], *object, "{overlay}");
+        let mut expected = objects(server, &format!("kubectl kustomize {overlay}"));
+        // An overlay must apply without `istio-system`, so the Role there is a component of its own.
+        if !["overlays/aks", "overlays/istio-system"].contains(&overlay) {
+            assert!(expected.keys().all(|[_, namespace, _]| namespace != "istio-system"), "{overlay}");
+            expected.extend(istio_role.clone());
+        }
+        assert_same(&objects(server, &format!("helm template mesh-tracer chart --set {values}")), &expected, values);
+        assert_same(&objects(server, &format!("mesh-tracer install --offline {flags}")), &expected, flags);
+    }
+}
+
+#[tokio::test]
+async fn helm_and_install_agree_on_every_platform_and_setting() {
+    let server = shared_server().await;
+    let schema: Value = serde_json::from_str(&run(server, "cat chart/values.schema.json").unwrap()).unwrap();
+    let in_schema = schema["properties"]["platform"]["enum"].as_array().unwrap().iter().skip(1);
+    let platforms: Vec<_> = Platform::value_variants().iter().map(ToString::to_string).collect();
+    assert_eq!(in_schema.map(|name| name.as_str().unwrap()).collect::<Vec<_>>(), platforms);
+    for platform in platforms {
+        let helm = format!(
+            "helm template mesh-tracer chart --set-string platform={platform},namespace=123,istio.namespace=no \
+             --set-string 'prometheus.namespace=1e3,priorityClassName=on,istio.revisions={{default,1-30}}' \
+             --set 'prometheus.operator=true,imagePullSecrets[0].name=registry'"
+        );
+        let install = format!(
+            "mesh-tracer install --offline --platform={platform} --namespace=123 --istio-namespace=no \
+             --prometheus-namespace=1e3 --priority-class=on --revisions=default,1-30 --prometheus-operator \
+             --image-pull-secret=registry"
+        );
+        if ["gke-autopilot", "aks-automatic"].contains(&&*platform) {
+            for script in [helm, install] {
+                assert!(run(server, &script).unwrap_err().contains("refuses the daemon's hostPath"), "{script}");
+            }
+        } else {
+            assert_same(&objects(server, &helm), &objects(server, &install), &platform);
         }
     }
+    for (values, flags) in [
+        ("platform=gke,priorityClassName=", "--platform=gke --priority-class="),
+        ("priorityClassQuota=true", "--priority-class-quota"),
+    ] {
+        let helm = objects(server, &format!("helm template mesh-tracer chart --set {values}"));
+        assert_same(&helm, &objects(server, &format!("mesh-tracer install --offline {flags}")), values);
+    }
+}
+
+#[tokio::test]
+async fn values_add_to_the_defaults_and_cannot_break_the_selector() {
+    let server = shared_server().await;
+    let affinity = json!({ "podAntiAffinity": { "preferredDuringSchedulingIgnoredDuringExecution": [] } });
+    let (volume, mount) =
+        (json!({ "name": "ca", "configMap": { "name": "ca" } }), json!({ "name": "ca", "mountPath": "/ca" }));
+    let values = json!({
+        "platform": "openshift", "priorityClassQuota": true, "affinity": affinity,
+        "labels": { "team": "007" }, "namespaceLabels": { "alerts": "on" },
+        "podLabels": { "app.kubernetes.io/name": "other", "tier": "node" }, "podAnnotations": { "a": "b: c" },
+        "podSecurityContext": { "fsGroup": 5 },
+        "securityContext": { "readOnlyRootFilesystem": false, "seLinuxOptions": { "level": "s0" } },
+        "extraVolumes": [volume], "extraVolumeMounts": [mount],
+        "istio": { "extraNamespaces": ["second"] },
+        "prometheus": {
+            "operator": true, "podMonitorLabels": { "release": "a" }, "ruleLabels": { "release": "b" },
+            "podMonitorNamespace": "metrics", "ruleNamespace": "alerts",
+        },
+    });
+    let file = crate::write_file(server, &values.to_string());
+    let rendered = objects(server, &format!("helm template mesh-tracer chart --values={}", file.display()));
+    assert!(rendered.values().all(|object| object["metadata"]["labels"]["team"] == "007"), "{rendered:#?}");
+    let get = |kind: &str, namespace: &str| &rendered[&[kind, namespace, "mesh-tracer"].map(str::to_owned)];
+    assert_eq!(get("Namespace", "")["metadata"]["labels"]["alerts"], "on");
+    assert_eq!(get("RoleBinding", "second")["subjects"], get("RoleBinding", "istio-system")["subjects"]);
+    assert_eq!(get("PodMonitor", "metrics")["metadata"]["labels"]["release"], "a");
+    assert_eq!(get("PodMonitor", "metrics")["spec"]["namespaceSelector"]["matchNames"], json!(["mesh-tracer"]));
+    assert_eq!(get("PrometheusRule", "alerts")["metadata"]["labels"]["release"], "b");
+
+    let template = &get("DaemonSet", "mesh-tracer")["spec"]["template"];
+    let (metadata, pod) = (&template["metadata"], &template["spec"]);
+    assert_eq!([&metadata["labels"]["app.kubernetes.io/name"], &metadata["labels"]["tier"]], ["mesh-tracer", "node"]);
+    assert_eq!(metadata["annotations"]["a"], "b: c");
+    assert_eq!(pod["affinity"], affinity);
+    assert_eq!(pod["securityContext"], json!({ "fsGroup": 5, "seccompProfile": { "type": "RuntimeDefault" } }));
+    let context = &pod["containers"][0]["securityContext"];
+    assert_eq!(context["seLinuxOptions"], json!({ "type": "spc_t", "level": "s0" }));
+    assert_eq!(
+        [&context["readOnlyRootFilesystem"], &context["capabilities"]["add"][0]],
+        [&json!(false), &json!("BPF")]
+    );
+    assert_eq!([&pod["volumes"][4], &pod["containers"][0]["volumeMounts"][4]], [&volume, &mount]);
+
+    let without_roles = objects(server, "helm template mesh-tracer chart --set istio.roles=false");
+    assert_same(&without_roles, &objects(server, "kubectl kustomize base"), "istio.roles=false");
 }
 
 /// The chart renders the daemon's roles from a template. The rendered roles must be equal to the output of

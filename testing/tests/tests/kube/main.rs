@@ -10,6 +10,7 @@ mod daemon;
 mod events;
 mod explain;
 mod fixes;
+mod install;
 mod manifests;
 mod objects;
 mod on_demand;

@@ -4,6 +4,7 @@ use crate::{NAMESPACE, namespace, start_server};
 use clap::Parser;
 use serde_json::{Value, json};
 use std::fs;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use tracer_cli::cli::{self, Cli};
@@ -86,12 +87,21 @@ async fn components_combine() {
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).unwrap()
     };
-    let all = ["local", "events", "ambient", "prometheus-operator"];
+    let all = ["local", "events", "ambient", "prometheus-operator", "gke", "openshift", "aks", "istio-system"];
     let mut reversed = all;
     reversed.reverse();
     for components in [all, reversed] {
         let rendered = render(&components);
-        for set in ["image: localhost/mesh-tracer:", "- --events", "dataplane-mode: none", "kind: PodMonitor"] {
+        for set in [
+            "image: localhost/mesh-tracer:",
+            "- --events",
+            "dataplane-mode: none",
+            "kind: PodMonitor",
+            "kind: ResourceQuota",
+            "type: spc_t",
+            "namespace: aks-istio-system",
+            "namespace: istio-system",
+        ] {
             assert!(rendered.contains(set), "{components:?} lack {set}");
         }
     }
@@ -100,9 +110,16 @@ async fn components_combine() {
 #[test]
 fn the_daemon_accepts_the_arguments_of_the_manifest() {
     let container = container();
-    let arguments = words(&container["args"]).into_iter().map(|argument| argument.replace("$(POD_IP)", "10.244.0.9"));
-    let parsed = Cli::try_parse_from(["mesh-tracer".to_owned()].into_iter().chain(arguments));
-    let cli::Command::Run(run) = parsed.unwrap().command else { panic!("not run") };
+    let parse = |address: &str| {
+        let arguments = words(&container["args"]).into_iter().map(|argument| argument.replace("$(POD_IP)", address));
+        let parsed = Cli::try_parse_from(["mesh-tracer".to_owned()].into_iter().chain(arguments));
+        let cli::Command::Run(run) = parsed.unwrap().command else { panic!("not run") };
+        run
+    };
+    for address in ["10.244.0.9", "fd00::5", "fd00:1::", "2600:1f14:aa:bb:cc:dd:ee:ff"] {
+        assert_eq!(parse(address).listen, SocketAddr::new(address.parse().unwrap(), 9464));
+    }
+    let run = parse("10.244.0.9");
     let mounted = |path: &Path| {
         let mounts = container["volumeMounts"].as_array().unwrap();
         mounts.iter().any(|mount| path.starts_with(mount["mountPath"].as_str().unwrap()))
