@@ -5,9 +5,9 @@ use std::fmt::Display;
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use tracer_istio::mesh::facts::{Delta, Fact};
+use tracer_istio::mesh::facts::{Delta, Fact, PodUid};
 use tracer_objects::{Facts, IstioInstallation, read_facts};
-use tracer_probes::{FieldStatus, HookState, ProbeConfig, ProbeError, Probes};
+use tracer_probes::{FieldStatus, HookState, NodeCgroups, ProbeConfig, ProbeError, Probes};
 use tracer_program::exit::{CommandAnswer, CommandError};
 use tracer_system::process;
 
@@ -85,7 +85,7 @@ fn check_all(options: &CheckOptions) -> Vec<Requirement> {
     let mut all = vec![kernel, check_btf(Path::new(BTF)), check_cgroup2(cgroup2.as_deref())];
     all.extend(check_capabilities(&fs::read_to_string("/proc/self/status").unwrap_or_default()));
     all.extend(hooks);
-    all.extend(check_facts(facts, node));
+    all.extend(check_facts(facts, node, cgroup2.as_deref()));
     all
 }
 
@@ -200,13 +200,13 @@ fn describe_load_error(error: &ProbeError) -> Requirement {
     requirement("hooks", RequirementState::Unmet { fix: fix.to_owned() }, details)
 }
 
-fn check_facts(paths: &[PathBuf], node: &str) -> [Requirement; 2] {
+fn check_facts(paths: &[PathBuf], node: &str, cgroup2: Option<&Path>) -> [Requirement; 2] {
     let unknown_scope = || requirement("scope", RequirementState::Skipped, "depends on the facts");
     if paths.is_empty() {
         return [requirement("facts", RequirementState::Skipped, "none given (--facts FILE)"), unknown_scope()];
     }
     match read_facts(paths, &IstioInstallation::default()) {
-        Ok(facts) => [check_objects(&facts), check_scope(&facts.deltas, node)],
+        Ok(facts) => [check_objects(&facts), check_scope(&facts.deltas, node, cgroup2)],
         Err(error) => {
             let state = RequirementState::Unmet { fix: "correct the file".to_owned() };
             [requirement("facts", state, error), unknown_scope()]
@@ -227,7 +227,16 @@ fn check_objects(Facts { deltas, skipped, report: _ }: &Facts) -> Requirement {
 }
 
 /// Checks which connections `run` would trace on this node with these facts.
-fn check_scope(facts: &[Delta], node: &str) -> Requirement {
+fn check_scope(facts: &[Delta], node: &str, cgroup2: Option<&Path>) -> Requirement {
+    let own_uid = |fact: &Fact| match fact {
+        Fact::Pod(pod) if *pod.node == *node => Some(pod.uid),
+        _ => None,
+    };
+    let uids: Vec<_> = facts.iter().filter_map(Delta::fact).filter_map(own_uid).collect();
+    if NodeCgroups::find(cgroup2, |uid| uids.contains(&PodUid::from(uid))).is_some() {
+        let details = format_args!("connections from and to the pods of node {node}, by their cgroups");
+        return requirement("scope", RequirementState::Met, details);
+    }
     let (mut ranges, mut pods) = (0, 0);
     for delta in facts {
         let Some(fact) = delta.fact() else { continue };

@@ -48,7 +48,7 @@ pub struct RunArgs {
     /// Set the name of this node, as in the cluster [default: the host's name]
     #[arg(long, value_name = "NAME", env = "NODE_NAME")]
     pub node_name: Option<String>,
-    /// Trace only pods with these addresses. May be repeated [default: the podCIDRs and the pods of this node]
+    /// Trace only pods with these addresses. May be repeated [default: the pods of this node, by their cgroups]
     #[arg(long, value_name = "CIDR")]
     pub pod_cidr: Vec<IpNet>,
     /// Trace only connections of pods, or all connections of the node
@@ -71,11 +71,10 @@ pub struct RunArgs {
     /// Report a connection as stalled after this time without data
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_duration)]
     pub stall_deadline: Duration,
-    /// Set the namespace of istiod and its ConfigMaps
+    /// Use only the istiod in this namespace. With the default, istiod is found in any namespace
     #[arg(long, value_name = "NAMESPACE", default_value = "istio-system")]
     pub istio_namespace: String,
-    /// Read the mesh configuration of these Istio revisions, separated by commas [default: with --kube, the revision
-    /// `default`; with --facts, all revisions]
+    /// Read the mesh configuration of only these Istio revisions, separated by commas [default: all revisions]
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     pub revisions: Vec<String>,
     /// Write Kubernetes Events for repeated rejections, so that `kubectl describe` shows them. Requires --kube and the
