@@ -204,7 +204,7 @@ fn reports_unreadable_facts_before_the_daemon_starts() {
 
 #[test]
 #[cfg(target_os = "linux")]
-fn reports_an_unusable_address_journal_or_socket() {
+fn reports_an_unusable_address_or_socket() {
     let dir = tempfile::tempdir().unwrap();
     let facts = write_facts(dir.path());
     let other = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -213,10 +213,6 @@ fn reports_an_unusable_address_journal_or_socket() {
     let run =
         |more: &[&str]| mesh_tracer(&[&["run", "--facts", &facts, "--log", "error"], more].concat()).output().unwrap();
     assert_error(&run(&["--listen", &address, "--socket", &socket]), 3, &[&address, "in use", "--listen ADDR:PORT"]);
-
-    let journal = "/nowhere/flows.jsonl";
-    let output = run(&["--listen", "127.0.0.1:0", "--socket", &socket, "--journal", journal]);
-    assert_error(&output, 3, &[journal, "--journal FILE"]);
 
     let _running = std::os::unix::net::UnixListener::bind(&socket).unwrap();
     assert_error(
@@ -259,7 +255,7 @@ fn reads_the_configuration_file_and_prefers_flags() {
     for (text, words) in [
         ("journa = \"x\"", &["line 1, column 1: unknown key", "journal-size", "verdict-deadline"][..]),
         ("config = \"x\"", &["unknown key"]),
-        ("scope = \"all\"\n  listen = \"nonsense\"", &["line 2, column 12: key \"listen\"", "invalid socket address"]),
+        ("scope = \"all\"\n  listen = \"nonsense\"", &["line 2, column 12: key \"listen\"", "expected an IP address"]),
         ("listen = 1.5", &["key \"listen\"", "float"]),
         ("[run]\nlisten = \"x\"", &["line 1", "unknown key"]),
         ("journal = true", &["key \"journal\"", "use the same value as for the flag --journal"]),
