@@ -168,7 +168,7 @@ fn test_on_new_cluster(
 
 /// Builds the program of `testing/istio`, and returns a command for it.
 fn istio_tests(workspace: &Workspace) -> Result<Command> {
-    Ok(Command::new(workspace.build_programs(Profile::Dev, &["istio-tests"])?.join("istio-tests")))
+    Ok(Command::new(workspace.build_programs(Profile::Dev, &["istio-tests", "mesh-tracer"])?.join("istio-tests")))
 }
 
 /// Installs the programs and builds the image that the tests use.

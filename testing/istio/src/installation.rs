@@ -38,7 +38,11 @@ fn install_plain(mesh: &IstioMesh<'_>, is_bare: bool) -> Result<()> {
     }
     let local = mesh.workspace.root().join("manifests/overlays/local");
     let local = local.to_str().context("the path of the checkout is not UTF-8")?;
-    run_step("mesh-tracer", || mesh.kubectl(&["apply", "-k", local]).map(drop))
+    run_step("mesh-tracer", || {
+        mesh.kubectl(&["apply", "-k", local])?;
+        // The base manifests may read only the ConfigMap of the default revision.
+        mesh.apply_text(&shell::read_output(mesh.client()?.args(["rbac", "--revisions=default,canary"]))?)
+    })
 }
 
 /// mesh-tracer gets no flag about Istio, and already runs when the second revision is installed.
