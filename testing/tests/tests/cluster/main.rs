@@ -72,7 +72,10 @@ async fn installs_traces_upgrades_and_uninstalls() {
 
     why_and_explain_work_for_flows_of_all_nodes(&kubectl, &installation, &first, &second);
     page_shows_all_nodes(&kubectl);
+    // The documented `mesh-tracer rbac` prints a Role in this namespace.
+    kubectl.run(&["create", "namespace", "istio-system"]);
     documented_commands_work(&kubectl, &first, &second);
+    kubectl.run(&["delete", "namespace", "istio-system"]);
     loses_no_events_in_an_upgrade(&kubectl, &first, &second);
     writes_an_event_for_repeated_rejections(&kubectl, &first, &second);
 

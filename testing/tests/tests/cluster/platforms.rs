@@ -64,7 +64,8 @@ pub(crate) fn install_becomes_ready_on_each_platform(kubectl: &Kubectl<'_>) {
         assert!(status.contains("ready    yes"), "{name}: {status}");
         if name == "kind" {
             // In a pod, `check` examines the node, although the pod could reach an API server.
-            let report = kubectl.exec(&pod, &["mesh-tracer", "check", "--cgroup=/host/cgroup"]);
+            let report =
+                kubectl.try_run(&["exec", "--namespace=mesh-tracer", &pod.name, "--", "mesh-tracer", "check"]).1;
             assert!(report.contains(" hook ") && !report.contains("Traced nodes"), "{report}");
             the_client_role_is_enough(kubectl);
         }
