@@ -1,8 +1,9 @@
 //! Generates the templates of the Helm chart from the manifests that kustomize installs.
 //!
 //! A template is a manifest in which some texts are replaced by expressions such as `{{ .Values.namespace }}`. The
-//! generator fails if the manifest lacks one of these texts. The expressions use the functions of `_helpers.tpl`, which is
-//! not generated. The system tests in `kube/chart.rs` compare the objects of Helm, kustomize and `mesh-tracer install`.
+//! generator fails if the manifest lacks one of these texts. The expressions use the functions of `_helpers.tpl`, which
+//! is not generated. The system tests in `kube/chart.rs` compare the objects of Helm, kustomize and `mesh-tracer
+//! install`.
 
 use anyhow::{Context, Result, bail};
 

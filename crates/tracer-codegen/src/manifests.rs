@@ -1,4 +1,5 @@
-//! Generates the manifests of the daemon's roles, and the copy of the other manifests that `mesh-tracer install` prints.
+//! Generates the manifests of the daemon's roles, and the copy of the other manifests that `mesh-tracer install`
+//! prints.
 
 use std::fmt::Write as _;
 

@@ -53,14 +53,14 @@ pub struct Permission<'a> {
 }
 
 #[derive(Deserialize)]
-struct ListPage<T> {
+struct InspectedPage<T> {
     #[serde(default)]
-    metadata: ListMetadata,
+    metadata: InspectedPageMetadata,
     items: Option<Vec<T>>,
 }
 
 #[derive(Default, Deserialize)]
-struct ListMetadata {
+struct InspectedPageMetadata {
     #[serde(rename = "continue")]
     next: Option<String>,
 }
@@ -95,7 +95,7 @@ impl ClusterInspector {
         let mut params = ListParams::default().limit(PAGE_SIZE).labels(labels).fields(fields);
         let mut all = Vec::new();
         for _ in 0..MAX_PAGES {
-            let ListPage { metadata, items } = self.send(kube::core::Request::new(path).list(&params)).await?;
+            let InspectedPage { metadata, items } = self.send(kube::core::Request::new(path).list(&params)).await?;
             all.extend(items.into_iter().flatten());
             params.continue_token = metadata.next.filter(|token| !token.is_empty());
             if params.continue_token.is_none() {

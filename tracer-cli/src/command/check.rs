@@ -1,7 +1,7 @@
 //! `mesh-tracer check --kube`: shows what would keep the daemons from starting, or whether each node is traced.
 //!
-//! Before the installation, it judges the manifests that `install` prints with the same flags. Afterwards, it judges the
-//! DaemonSet in the cluster. It changes nothing. `check` without `--kube` is in `tracer-daemon`.
+//! Before the installation, it judges the manifests that `install` prints with the same flags. Afterwards, it judges
+//! the DaemonSet in the cluster. It changes nothing. `check` without `--kube` is in `tracer-daemon`.
 
 mod admission;
 mod daemons;

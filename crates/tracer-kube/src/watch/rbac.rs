@@ -1,7 +1,7 @@
 //! The permissions that the daemon needs.
 //!
-//! The rules for read access are generated from the kinds that the daemon watches (`ObjectKind`). So three things always
-//! agree: the daemon's requests, the RBAC manifest, and the rule that an error message asks the user to add.
+//! The rules for read access are generated from the kinds that the daemon watches (`ObjectKind`). So three things
+//! always agree: the daemon's requests, the RBAC manifest, and the rule that an error message asks the user to add.
 
 use super::collection::ApiCollection;
 use std::collections::BTreeMap;

@@ -1,5 +1,5 @@
-//! `mesh-tracer install` and `check --kube`, on API servers that imitate the platforms. No pod runs here: `tests/cluster`
-//! starts the same manifests on real kubelets.
+//! `mesh-tracer install` and `check --kube`, on API servers that imitate the platforms. No pod runs here:
+//! `tests/cluster` starts the same manifests on real kubelets.
 
 mod check;
 mod platforms;
@@ -52,8 +52,8 @@ impl EmptyCluster {
         output
     }
 
-    /// Repeats a script until it ends with this status and prints all these texts, because the API server's caches follow
-    /// a change with a delay. Runs of spaces count as one.
+    /// Repeats a script until it ends with this status and prints all these texts, because the API server's caches
+    /// follow a change with a delay. Runs of spaces count as one.
     #[track_caller]
     fn wait_for(&self, script: &str, status: i32, texts: &[&str]) -> String {
         let mut last = (0, String::new());

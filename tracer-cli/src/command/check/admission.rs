@@ -115,7 +115,8 @@ async fn check_planned_pod(
         Err(InspectError::Refused(why)) if namespace == own => Unmet.of("pod", describe_refusal(&why, own)),
         Err(InspectError::Refused(mut why)) => {
             if why.contains(POD_SECURITY) {
-                // Pod Security hides the policies that run after it. It admits a DaemonSet, which many of them judge too.
+                // Pod Security hides the policies that run after it. It admits a DaemonSet, which many of them judge
+                // too.
                 let mut daemon_set = daemon_set.clone();
                 daemon_set["metadata"]["namespace"] = json!(namespace);
                 let Err(InspectError::Refused(refusal)) = cluster.dry_run(&daemon_set).await else {
@@ -206,7 +207,8 @@ pub(super) async fn check_installed(
     findings
 }
 
-/// Returns the last error of the DaemonSet's controller. Its nodes are reported anyway, so unreadable Events are ignored.
+/// Returns the last error of the DaemonSet's controller. Its nodes are reported anyway, so unreadable Events are
+/// ignored.
 async fn find_failed_creation(cluster: &ClusterInspector, namespace: &str, daemon_set: &Value) -> Option<Finding> {
     let fields = format!("reason=FailedCreate,involvedObject.uid={}", daemon_set["metadata"]["uid"].as_str()?);
     let events = cluster.list::<Value>(&format!("/api/v1/namespaces/{namespace}/events"), "", &fields).await.ok()?;
@@ -266,7 +268,7 @@ async fn check_daemon_rights(
     }
     let fix =
         "apply the output of `mesh-tracer install`, or upgrade the chart with Istio's namespace in istio.namespace";
-    Degraded.of(NAME, format!("it may not watch {}; fix: {fix}", Vec::from_iter(missing).join(", ")))
+    Degraded.of(NAME, format!("it may not watch {}; fix: {fix}", missing.into_iter().collect::<Vec<_>>().join(", ")))
 }
 
 /// Returns a pod as the DaemonSet's controller would create it.

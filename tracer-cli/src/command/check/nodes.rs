@@ -88,7 +88,7 @@ mod tests {
         let linux =
             |machine: &str| json!({ "status": { "nodeInfo": { "kernelVersion": "6.1.0", "architecture": machine } } });
         let states =
-            |nodes| Vec::from_iter(check_nodes(&ClusterSurvey::with_nodes(nodes)).iter().map(|line| line.state));
+            |nodes| check_nodes(&ClusterSurvey::with_nodes(nodes)).iter().map(|line| line.state).collect::<Vec<_>>();
         assert_eq!(states(json!([fargate, windows])), [Skipped, Skipped, Unmet, Skipped]);
         assert_eq!(states(json!([fargate, linux("arm64"), linux("s390x")])), [Skipped, Met, Unmet, Skipped]);
     }

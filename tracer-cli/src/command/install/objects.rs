@@ -1,6 +1,7 @@
 //! Makes the objects of an installation from the manifests in `manifests.yaml`.
 //!
-//! Settings are put into the parsed objects, never into their text. So a value from the cluster always stays one string.
+//! Settings are put into the parsed objects, never into their text. So a value from the cluster always stays one
+//! string.
 
 use super::plan::{ISTIO_NAMESPACE, InstallPlan};
 use super::platform::Platform;
@@ -43,8 +44,8 @@ pub(super) fn to_yaml(objects: &[Value]) -> String {
     objects.iter().map(to_document).collect()
 }
 
-/// Returns the names of the flags and variables that an installed DaemonSet has, and the new one lacks. Their values may
-/// be credentials.
+/// Returns the names of the flags and variables that an installed DaemonSet has, and the new one lacks. Their values
+/// may be credentials.
 pub(super) fn find_dropped_settings<'a>(installed: &'a Value, objects: &'a [Value]) -> Vec<&'a str> {
     let settings_of = |daemon_set: &'a Value| {
         let container = &daemon_set["spec"]["template"]["spec"]["containers"][0];

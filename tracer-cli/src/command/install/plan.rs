@@ -5,7 +5,7 @@ use super::objects::default_namespace_labels;
 use super::platform::{Platform, find_selinux_system};
 use super::prometheus::{MonitorPlacement, MonitoringPlan, TracerNamespace, choose_prometheus, describe_labels};
 use super::selector::Labels;
-use super::survey::{ClusterSurvey, NAME, items};
+use super::survey::{ClusterNode, ClusterSurvey, NAME, items};
 use std::collections::BTreeSet;
 use tracer_kube::watch::FoundControlPlane;
 use tracer_program::daemon_args::Switch;
@@ -160,7 +160,7 @@ impl InstallPlan {
         }
         // Any user can create a Deployment that looks like istiod, so the administrator must see this list.
         if !self.istio_namespaces.is_empty() {
-            let names = Vec::from_iter(self.istio_namespaces.iter().map(String::as_str)).join(", ");
+            let names = self.istio_namespaces.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
             self.note(
                 "roles",
                 format!("the daemon may read all ConfigMaps in {names}; --istio-namespace changes this"),
@@ -185,8 +185,8 @@ impl InstallPlan {
         }
     }
 
-    /// Leaves out a Namespace that has other uses. Its labels would stop the injection of sidecars and lift Pod Security
-    /// for other pods, and `kubectl delete -f` would delete them all.
+    /// Leaves out a Namespace that has other uses. Its labels would stop the injection of sidecars and lift Pod
+    /// Security for other pods, and `kubectl delete -f` would delete them all.
     fn choose_namespace(&mut self, survey: Option<&ClusterSurvey>) {
         let name = self.namespace.clone();
         let is_well_known = name == "default"
@@ -233,7 +233,8 @@ impl InstallPlan {
     fn follow_prometheus(&mut self, survey: &ClusterSurvey) {
         let mut labels = survey.namespace_labels(&self.namespace).cloned().unwrap_or_default();
         if self.owns_namespace {
-            // A label that an earlier installation added must stay in the manifests, or `kubectl apply` would remove it.
+            // A label that an earlier installation added must stay in the manifests, or `kubectl apply` would remove
+            // it.
             labels.clone_from(&self.namespace_labels);
         }
         labels.insert("kubernetes.io/metadata.name".to_owned(), self.namespace.clone());
@@ -302,8 +303,8 @@ impl InstallPlan {
             (false, false) => "not found",
         };
         self.note("addresses", format!("{family}; the daemon listens on its pod's first address, of either family"));
-        let excluded: Vec<String> = nodes.iter().filter_map(|node| node.find_exclusion()).collect();
-        for reason in BTreeSet::from_iter(&excluded) {
+        let excluded: Vec<String> = nodes.iter().filter_map(ClusterNode::find_exclusion).collect();
+        for reason in excluded.iter().collect::<BTreeSet<_>>() {
             let count = excluded.iter().filter(|other| *other == reason).count();
             self.note("nodes", format!("{count} of {} will not be traced: {reason}", nodes.len()));
         }

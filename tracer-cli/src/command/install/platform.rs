@@ -36,7 +36,8 @@ enum PlatformMark {
     Namespace(&'static str),
 }
 
-/// The first mark that a cluster has decides. OpenShift comes first, because it also runs on the machines of the clouds.
+/// The first mark that a cluster has decides. OpenShift comes first, because it also runs on the machines of the
+/// clouds.
 const MARKS: [(Platform, PlatformMark); 19] = {
     use PlatformMark::{ApiGroup, Namespace, NodeLabel, NodeName, OsImage, Provider, Version};
     [

@@ -180,8 +180,8 @@ impl ClusterSurvey {
 }
 
 impl ClusterNode {
-    /// Returns the reason why no daemon can run on this kind of node. The DaemonSet's default node selector and affinity
-    /// exclude the same nodes.
+    /// Returns the reason why no daemon can run on this kind of node. The DaemonSet's default node selector and
+    /// affinity exclude the same nodes.
     pub(crate) fn find_exclusion(&self) -> Option<String> {
         let label = |key| self.metadata.labels.get(key).map(String::as_str);
         match (label("eks.amazonaws.com/compute-type"), label("type"), label("kubernetes.io/os")) {
