@@ -97,6 +97,8 @@ pub(crate) fn build_release(
 ) -> Result<()> {
     setup::ensure(workspace, &Part::RELEASE)?;
     check_versions(workspace)?;
+    // `mesh-tracer install` then names the published image.
+    let workspace = &workspace.with_build_variable("MESH_TRACER_IMAGE_REPOSITORY", target.image());
     let files = ReleaseFiles::new(workspace)?;
     if files.folder.exists() {
         fs::remove_dir_all(&files.folder).context("cannot remove the previous release")?;
@@ -117,7 +119,9 @@ pub(crate) fn build_release(
     let krew = plugin::krew_manifest(&target.repository, &files.downloads(), &platforms)?;
     write(&files.downloads().join("krew.yaml"), &krew)?;
     pack_chart(workspace, target, &files)?;
-    let manifest = shell::read_output(tool(workspace, "helm").args(["template", "mesh-tracer"]).arg(files.chart()))?;
+    // Without the roles in Istio's namespace, the file also applies to a cluster that has no `istio-system`.
+    let template = ["template", "mesh-tracer", "--set=istio.roles=false"];
+    let manifest = shell::read_output(tool(workspace, "helm").args(template).arg(files.chart()))?;
     write(&files.downloads().join("mesh-tracer.yaml"), &manifest)?;
     let dashboard = read(&workspace.root().join("manifests/dashboard/mesh-tracer.json"))?;
     let runbook = format!("https://github.com/{}/blob/v{VERSION}/docs/reasons.md", target.repository);
@@ -218,7 +222,7 @@ pub(crate) fn test_release(workspace: &Workspace) -> Result<()> {
     publish_release(workspace, &target, Some(&folder.join("cosign.key")))?;
     check_signatures(workspace, &target, &files, &folder.join("cosign.pub"))?;
     check_downloads(workspace, &target, &files)?;
-    check_programs(workspace, &files, &folder)
+    check_programs(workspace, &target, &files, &folder)
 }
 
 /// Starts a registry that keeps everything in memory. Returns its address.
@@ -285,11 +289,16 @@ fn check_downloads(workspace: &Workspace, target: &ReleaseTarget, files: &Releas
 }
 
 /// Unpacks the archives into `folder`, and runs the programs for Linux and Windows.
-fn check_programs(workspace: &Workspace, files: &ReleaseFiles, folder: &Path) -> Result<()> {
+fn check_programs(workspace: &Workspace, target: &ReleaseTarget, files: &ReleaseFiles, folder: &Path) -> Result<()> {
     let linux_folder = folder.join("linux");
     let linux = Platform::Linux(Architecture::HERE).unpack(&files.downloads(), &linux_folder)?;
     let version = shell::read_output(Command::new(&linux).arg("--version"))?;
     ensure!(version.trim() == format!("mesh-tracer {VERSION}"), "the plugin is {version}");
+    let manifests = shell::read_output(Command::new(&linux).args(["install", "--offline"]))?;
+    ensure!(
+        manifests.contains(&format!("{}:{VERSION}", target.image())),
+        "`install` does not name the published image"
+    );
     installation::trace_connection(workspace, &linux_folder)?;
     for target in ClientTarget::ALL {
         let program = Platform::Client(target).unpack(&files.downloads(), &folder.join(target.rust_target()))?;

@@ -12,6 +12,8 @@ use crate::shell;
 /// The checkout from which this program was built.
 pub struct Workspace {
     root: PathBuf,
+    /// Environment variables of all cargo commands.
+    variables: Vec<(&'static str, String)>,
 }
 
 /// How programs are compiled.
@@ -26,7 +28,13 @@ pub enum Profile {
 impl Workspace {
     pub fn current() -> Self {
         let harness = Path::new(env!("CARGO_MANIFEST_DIR"));
-        Self { root: harness.ancestors().nth(2).unwrap_or(harness).to_path_buf() }
+        Self { root: harness.ancestors().nth(2).unwrap_or(harness).to_path_buf(), variables: Vec::new() }
+    }
+
+    /// Returns this workspace with an environment variable that its cargo commands pass to the compiler.
+    #[must_use]
+    pub fn with_build_variable(&self, name: &'static str, value: String) -> Self {
+        Self { root: self.root.clone(), variables: self.variables.iter().cloned().chain([(name, value)]).collect() }
     }
 
     pub fn root(&self) -> &Path {
@@ -80,6 +88,7 @@ impl Workspace {
     pub fn cargo(&self, args: &[&str]) -> Command {
         let mut cargo = Command::new("cargo");
         cargo.args(args).current_dir(&self.root).env("PATH", self.search_path());
+        cargo.envs(self.variables.iter().cloned());
         // Remove the variables that `cargo run` has set for xtask. They would make build scripts run again (see
         // `xtask_variables`).
         for name in shell::xtask_variables() {

@@ -23,9 +23,10 @@ const SINCE: &str = "--since=2026-11-24T00:00:00Z";
 const UNTIL: &str = "--until=2026-11-25T00:00:00Z";
 
 /// The commands that are compared besides the README's examples: the arguments, and the file on stdin.
-const COMMANDS: [(&[&str], Option<&str>); 11] = [
+const COMMANDS: [(&[&str], Option<&str>); 12] = [
     (&["--version"], None),
     (&["rbac"], None),
+    (&["install", "--offline", "--platform=openshift"], None),
     (&["replay", TAPE], None),
     (&["replay", "-"], Some(TAPE)),
     (&["observe", "--journal", JOURNAL], None),
