@@ -6,7 +6,7 @@ use std::time::Duration;
 use tracer_istio::mesh::facts::{Delta, OutboundPolicy};
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::Ktime;
-use tracer_kube::watch::{ClusterWatch, FoundControlPlane, WatchState, find_control_planes};
+use tracer_kube::watch::{ApiTiming, ClusterWatch, FoundControlPlane, WatchState, find_control_planes};
 use tracer_lab::kubernetes::{ApiServer, ApiServerOptions, FaultProxy, parse_objects};
 use tracer_objects::{IstioInstallation, ObjectKind};
 
@@ -263,7 +263,8 @@ async fn a_user_with_many_istiods_causes_few_watches_and_does_not_hide_the_mesh(
     .await;
     let proxy = FaultProxy::start(server.admin()).await.unwrap();
     let connection = connect(write_kubeconfig(&server, &account(), &proxy.url()).await).await;
-    let mut watcher = TestWatcher::start(cluster_watch(), connection);
+    // With the short delays of other tests, the retries of 30 forbidden watches would keep the proxy busy.
+    let mut watcher = TestWatcher::start(ClusterWatch { timing: ApiTiming::default(), ..cluster_watch() }, connection);
     watcher.wait_until_synced().await;
     assert_eq!(revisions(&watcher.index), ["istio-system/default:root"]);
     assert!(watcher.index.mesh_config_gaps().is_empty() && !watcher.has_problem());
