@@ -157,6 +157,9 @@ fn write_text(status: &Status, out: &mut (impl Write + ?Sized)) -> io::Result<()
         for object in unread {
             writeln!(out, "unread   {object}")?;
         }
+        if kind == "MeshConfig" && facts.synced && *objects == 0 && revisions.is_empty() {
+            writeln!(out, "istio    no control plane is known; Istio's defaults are assumed")?;
+        }
         for revision in revisions {
             writeln!(out, "istio    {revision}")?;
         }

@@ -221,7 +221,7 @@ impl DaemonStatus {
         let istio = index.control_planes().map(version).collect();
         self.with_state(|state| {
             state.istio = istio;
-            let has_changed = state.mesh.update(index);
+            let has_changed = state.mesh.update(index, self.facts_files.get().is_some());
             let Some(known) = state.facts.get(&Kind::MeshConfig).filter(|known| known.synced) else { return };
             let problem = state.mesh.problem();
             // The alert on missing facts must fire for an unknown mesh configuration too.

@@ -40,14 +40,18 @@ impl MeshStatus {
     }
 
     /// Reads the revisions and gaps from the index. Returns whether the gaps have changed.
-    pub(super) fn update(&mut self, index: &Index) -> bool {
+    ///
+    /// Files need no control plane: their author can leave it out to get Istio's defaults.
+    pub(super) fn update(&mut self, index: &Index, is_from_files: bool) -> bool {
         if !index.is_synced(Kind::MeshConfig) {
             return false;
         }
         self.has_default_namespace = index.namespace(DEFAULT_NAMESPACE).is_some();
         let describe = |revision: &_| describe_revision(index, revision);
         self.revisions = index.revisions().iter().map(describe).collect();
-        let gaps = if self.revisions.is_empty() {
+        let gaps = if self.revisions.is_empty() && is_from_files {
+            Vec::new()
+        } else if self.revisions.is_empty() {
             let describe = |pod: &ObjectKey| {
                 format!(
                     "no control plane of Istio was found, although the pod {pod} is in a mesh; Istio's defaults are \
