@@ -387,7 +387,10 @@ fn has_continued_after_tls(leg: &Leg) -> Option<bool> {
 
 /// Returns whether the flow still waits for the answer to an HTTP request.
 pub fn awaits_http_answer(flow: &FlowView<'_>) -> bool {
-    last_http_request(flow).is_some_and(|(_, leg)| leg.is_open() && !leg.has_server_payload())
+    let is_waiting = |leg: &Leg| leg.is_open() && !leg.has_server_payload();
+    // If the application's answer was not HTTP, the proxy's error is still on its way to the client.
+    let awaits_error = non_http_answer(flow).is_some() && is_waiting(flow.root);
+    awaits_error || last_http_request(flow).is_some_and(|(_, leg)| is_waiting(leg))
 }
 
 /// Returns the leg on which the answer to an HTTP request was not HTTP.
