@@ -24,7 +24,10 @@ use classify::{Classifier, ClassifierConfig, Decision};
 use failure::{FailureTracker, Refinement};
 use flow::{EndReason, EndedFlow, FlowChange, FlowLimits, FlowTable, LegKey, ReportedVerdict};
 use missing_facts::MissingFacts;
-use record::{Attribution, DropsRecord, FactsRecord, FlowEnd, FlowId, FlowOutcome, Record};
+use record::{
+    Attribution, DropsRecord, EvidenceKind, EvidenceLine, FactsRecord, FlowEnd, FlowId, FlowOutcome, FlowRecord,
+    LegKind, Record,
+};
 use socket::{CgroupOwner, ConntrackFull, DropCount, DroppedSegment, KernelEvent, Socket, SocketChange, SocketEvent};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -33,6 +36,7 @@ use tracer_istio::fix::{Fix, RejectedCall};
 use tracer_istio::mesh::facts::{Delta, Kind};
 use tracer_istio::mesh::index::{ConfigHistory, FactRequest, Index};
 use tracer_istio::net::{Ktime, Name};
+use tracer_istio::verdict::Class;
 
 /// The state machine that computes records from inputs.
 #[derive(Debug)]
@@ -43,6 +47,8 @@ pub struct Engine {
     classifier: Classifier,
     failures: FailureTracker,
     missing_facts: MissingFacts,
+    /// The value of [`EngineConfig::first_bytes`].
+    reads_payload: bool,
     /// The engine's current time: the latest timestamp among its inputs. Timestamps of facts do not count, because a
     /// fact can arrive before kernel events that are older than the fact.
     now: Ktime,
@@ -88,7 +94,7 @@ pub struct EngineConfig {
     /// The delay from an event to the classification of its flow. The delay leaves time for events from other CPUs and
     /// from the connection's other socket to arrive.
     pub settle: Duration,
-    /// Whether the probes read first payloads.
+    /// Whether the probes read first payloads. They do not with `--first-bytes off`, or if their hooks are missing.
     pub first_bytes: bool,
     /// Whether mesh-tracer reads the pods of other nodes. If not, the engine does not wait for facts about them.
     pub pods_of_all_nodes: bool,
@@ -174,6 +180,7 @@ impl Engine {
             }),
             failures: FailureTracker::default(),
             missing_facts: MissingFacts::default(),
+            reads_payload: first_bytes,
             now: Ktime::default(),
             expired: Ktime::default(),
         }
@@ -233,7 +240,9 @@ impl Engine {
             let Some(flow) = self.flows.view(key) else { continue };
             if let Some(mut classification) = self.classifier.classify_last(&self.index, &flow, now) {
                 self.failures.refine(&self.index, &flow, &mut classification, now, false);
-                emit(Record::Flow(Box::new(classification.into_record(&self.index, &flow, now, None))));
+                let mut record = classification.into_record(&self.index, &flow, now, None);
+                self.explain_unread_payload(&mut record);
+                emit(Record::Flow(Box::new(record)));
             }
         }
         while self.failures.judge_next(&self.index, Ktime(u64::MAX), true, emit) {}
@@ -414,6 +423,7 @@ impl Engine {
                 if provisional.is_none() || revises.is_some() {
                     let mut record = classification.into_record(&self.index, &flow, now, revises);
                     self.failures.explain_drop(&mut record);
+                    self.explain_unread_payload(&mut record);
                     if let Attribution::Node(node) = &record.client.identity {
                         self.index.add_node_address(record.client.ip, node);
                     }
@@ -439,6 +449,14 @@ impl Engine {
         drop(flow);
         for ended in self.flows.set_verdict(key, verdict, is_revisable) {
             emit(Record::End(flow_end(ended)));
+        }
+    }
+
+    /// Adds the likely reason to an undetermined verdict, if the probes read no payload.
+    fn explain_unread_payload(&self, record: &mut FlowRecord) {
+        if !self.reads_payload && record.verdict.class == Class::Undetermined {
+            let text = "this node reads no first bytes; `mesh-tracer status` shows why".into();
+            record.evidence.push(EvidenceLine { kind: EvidenceKind::Unconfirmed, leg: LegKind::App, text });
         }
     }
 
