@@ -38,6 +38,12 @@ fn registry_only() {
     check_replay("registry-only");
 }
 
+/// The mesh `demo` with sidecars in the interception mode TPROXY.
+#[test]
+fn demo_tproxy() {
+    check_replay("demo-tproxy");
+}
+
 fn check_replay(mesh: &str) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../testing/data/tapes").join(mesh);
     let input = File::open(folder.join("input.jsonl")).unwrap_or_else(|error| panic!("no tape of {mesh}: {error}"));

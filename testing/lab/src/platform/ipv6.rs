@@ -15,9 +15,9 @@ pub(super) fn rewrite(MeshFiles { objects, apps, envoy, calls }: &mut MeshFiles)
             call.request.to.set_ip(convert(ip).into());
         }
         call.request.host = call.request.host.take().map(|host| rewrite_text(&host, true).unwrap_or(host));
-        // The kernel's answer for a route of the type `unreachable` depends on the address family.
-        for cause in call.truth.causes.iter_mut().filter(|cause| *cause == "EHOSTUNREACH") {
-            "ENETUNREACH".clone_into(cause);
+        // With IPv6, a route of the type `unreachable` gives another errno, and the kernel also has a drop reason for it.
+        if call.truth.causes == ["EHOSTUNREACH"] {
+            call.truth.causes = vec!["IP_INNOROUTES".to_owned(), "ENETUNREACH".to_owned()];
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The same meshes on other platforms (`tracer_lab::Platform`), and on nodes that lack something. A platform must give
 //! the verdicts of the plain lab, and no further record. A node that lacks something must give no wrong verdict.
 
-use crate::mesh_run::{ALONE, CALL_INTERVAL, Daemon, MeshRun, TestedCall, wait_until_closed};
+use crate::mesh_run::{ALONE, CALL_INTERVAL, Daemon, MeshRun, TestedCall, replay_pod, wait_until_closed};
 use crate::score::Score;
 use crate::{assert_none_wrong, check_calls};
 use serde_json::Value;
@@ -16,7 +16,9 @@ use tracer_lab::{Call, CallOrigin, Mesh, MeshNode, MeshOptions, Platform, Pod};
 
 const SIDECAR_MESHES: [&str; 3] = ["basic", "strict", "registry-only"];
 
+/// The ordinary tests replay the tape of this test.
 #[test]
+#[ignore = "full: 10 s"]
 fn tproxy() {
     check_platform("demo", Platform::Tproxy).keep_tape("demo-tproxy");
 }
@@ -127,7 +129,7 @@ fn check_platform(mesh: &str, platform: Platform) -> MeshRun {
     run
 }
 
-/// Without cgroup2, the probes see no payload. A missing answer is then no evidence, and neither is a seen one.
+/// Without cgroup2, the probes see no payload. A verdict that needs the payload must be undetermined.
 fn check_without_cgroup2(mesh: &str) {
     let run = MeshRun::on(mesh, &format!("{mesh}-no-cgroup2"), Platform::Plain, |folder, facts| {
         let daemon = Daemon::start(folder, facts, &["--cgroup", "/proc"]);
@@ -138,8 +140,18 @@ fn check_without_cgroup2(mesh: &str) {
     for tested in &run.calls {
         let record = run.record_of(tested).unwrap_or_else(|| panic!("no record of {:?}", tested.result));
         score.check_not_wrong(tested, record);
+        let has_reason = record.evidence.iter().any(|seen| seen.says.starts_with("this node reads no first bytes"));
+        assert_eq!(has_reason, record.class == "undetermined", "{record:?}");
     }
-    assert_none_wrong([score], &run);
+    let mut source = Score::new(mesh, "the source alone, without cgroup2");
+    for pod in &run.pods {
+        let records = replay_pod(&run.tape, pod, &run.pods);
+        for tested in run.calls.iter().filter(|tested| tested.is_from(pod)) {
+            let record = records.iter().find(|record| tested.has_record(record));
+            source.check_not_wrong(tested, record.unwrap_or_else(|| panic!("no record of {:?}", tested.result)));
+        }
+    }
+    assert_none_wrong([score, source], &run);
 }
 
 /// Runs a daemon for each node. With `is_private`, a daemon gets only its node's part of cgroup2, as in kind.
@@ -171,6 +183,8 @@ fn check_late_address(name: &str, late: &str) {
     fs::write(&facts, without_address(&reported, pod)).expect("facts can be written");
     let daemon = start_daemon(&format!("{name}-late"), node, &facts, true);
     let own = mesh.calls().iter().filter(|call| call.from == CallOrigin::Pod(pod.name().clone()));
+    // The daemon waits ten seconds for an address, and a stall would take most of this time.
+    let own = own.filter(|call| call.truth.reason != "server-first-stall");
     let calls = make_calls(&mesh, &own.cloned().collect::<Vec<_>>());
     fs::write(&facts, reported).expect("facts can be written");
     #[expect(clippy::disallowed_methods, reason = "the log is a file, so there is nothing to wait on")]

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tracer_api::{Evidence, Record};
 use tracer_engine::socket::{KernelEvent, SocketChange, SocketEvent};
 use tracer_istio::net::{Cookie, Ktime};
-use tracer_lab::{Mesh, MeshOptions};
+use tracer_lab::{Mesh, MeshOptions, Platform};
 use tracer_recording::tape::TapeInput;
 
 const SIDECAR_CALLS: [&str; 7] =
@@ -31,12 +31,18 @@ fn starts_during_ztunnel_traffic_without_false_records() {
 
 #[test]
 fn starts_at_any_event_of_a_sidecar_call_without_false_records() {
-    check_simulated_starts("basic", &SIDECAR_CALLS);
+    check_simulated_starts("basic", Platform::Plain, &SIDECAR_CALLS);
+}
+
+#[test]
+#[ignore = "full: 20 s"]
+fn starts_at_any_event_of_a_tproxy_call_without_false_records() {
+    check_simulated_starts("basic", Platform::Tproxy, &SIDECAR_CALLS);
 }
 
 #[test]
 fn starts_at_any_event_of_a_ztunnel_call_without_false_records() {
-    check_simulated_starts("ambient", &ZTUNNEL_CALLS);
+    check_simulated_starts("ambient", Platform::Plain, &ZTUNNEL_CALLS);
 }
 
 /// Starts a real daemon twenty times.
@@ -54,10 +60,16 @@ fn check_restarts(mesh: &str, calls: &[&str]) {
 /// Some events are only microseconds apart, such as the client's and the server's end of a handshake. Twenty real
 /// starts rarely fall between two such events. The simulation starts between any two events of the tape. It assumes
 /// that the daemon lists either all open sockets or none, although a real daemon can miss some of them.
-fn check_simulated_starts(mesh: &str, calls: &[&str]) {
+fn check_simulated_starts(mesh: &str, platform: Platform, calls: &[&str]) {
     let choose = |mesh: &Mesh| calls.iter().map(|id| find_call(mesh.calls(), id)).collect();
-    let folder = format!("simulated-starts-{mesh}");
-    let run = MeshRun::with(mesh, &folder, &MeshOptions::default(), Duration::from_millis(4), choose);
+    let folder = format!("simulated-starts-{mesh}-{platform:?}");
+    let run = MeshRun::with(
+        mesh,
+        &folder,
+        &MeshOptions { platform, ..MeshOptions::default() },
+        Duration::from_millis(4),
+        choose,
+    );
     let (mut header, inputs) = read_tape(&run.tape);
     let mut score = Score::new(mesh, "a start at each event");
     let mut checked = 0;
