@@ -239,6 +239,9 @@ impl Classifier {
         }
         let destination = flow.root.client.as_ref().map(|client| client.socket.remote.ip);
         let mut hints = DeviationHints::new(index, &evidence, destination, as_of);
+        if flow.legs().any(|leg| leg.may_be_refused) {
+            hints.add_possible_refusal();
+        }
         // If the first payloads were not read, the byte counts still show which side sent data. The probes never read
         // the first payloads of a connection that was opened before they started.
         if !first_bytes || flow.is_adopted() {

@@ -443,6 +443,7 @@ impl FlowTable {
             parent: None,
             children: SmallVec::new(),
             ambiguous: false,
+            may_be_refused: false,
             unexplained: false,
             lost_before: self.events_lost,
             due: None,

@@ -218,6 +218,11 @@ impl DeviationHints {
         self.unread_request = sent != Some(0);
     }
 
+    /// Adds the hint that the application refused a connection, which may have been for this flow.
+    pub(super) fn add_possible_refusal(&mut self) {
+        self.not_listening = true;
+    }
+
     fn add_possible_connect_failures(&mut self, is_stale: bool) {
         if is_stale {
             self.connect_failures.push(Reason::StalePodIp);

@@ -11,7 +11,7 @@ use super::role::{self, SocketRole};
 use super::sharded_map::ShardedMap;
 use super::tunnels::AttemptEnd;
 use super::{FlowTable, MAX_CONNECT_TIME, RoutePredictor, SocketState};
-use crate::socket::{Handshake, Payload, Socket, Transparency};
+use crate::socket::{ConnectError, Handshake, Payload, Socket, Transparency};
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 use std::collections::hash_map::RandomState;
@@ -190,6 +190,7 @@ impl FlowTable {
             parent,
             children,
             ambiguous,
+            may_be_refused,
             unexplained,
             lost_before,
             retransmits_reported,
@@ -203,6 +204,7 @@ impl FlowTable {
         self.connecting.extend(syn_isn.map(|client_isn| (client_isn, other)));
         let Some(into) = self.leg_mut(other) else { return };
         into.ambiguous |= ambiguous;
+        into.may_be_refused |= may_be_refused;
         into.unexplained |= unexplained;
         into.lost_before = into.lost_before.min(lost_before);
         into.retransmits_reported = into.retransmits_reported.max(retransmits_reported);
@@ -390,9 +392,12 @@ impl FlowTable {
                 }
             }
             _ => {
+                let error = self.leg(key).and_then(Leg::connect_error);
+                let is_refused = role == SocketRole::Local && error == Some(ConnectError::Refused);
                 for ambiguous in candidates.into_iter().chain([key]) {
                     if let Some(leg) = self.leg_mut(ambiguous) {
                         leg.ambiguous = true;
+                        leg.may_be_refused |= is_refused;
                     }
                 }
             }

@@ -39,6 +39,8 @@ pub struct Leg {
     /// Whether this leg's parent or children are uncertain. For example, if a proxy opens a leg that has two possible
     /// parents, all three legs are ambiguous.
     pub ambiguous: bool,
+    /// Whether the application refused a connection of its proxy, and this leg is one of its possible parents.
+    pub may_be_refused: bool,
     /// Whether a proxy accepted this leg and later opened a connection for which no parent was found. That connection
     /// may be a child of this leg. So even if this leg has no known children, the proxy may have forwarded it.
     pub unexplained: bool,

@@ -263,3 +263,19 @@ fn assigns_no_leg_to_rejected_plaintext() {
     let reasons: Vec<_> = flows(&records).into_iter().map(|flow| flow.verdict.reason).collect();
     assert_eq!(reasons, [Some(Reason::AppNotListening), Some(Reason::PlaintextToStrict)], "{records:#?}");
 }
+
+/// The destination's node cannot see which of two connections the application has refused.
+#[test]
+fn a_refusal_with_two_possible_parents_is_a_candidate_of_both() {
+    let mut lab = mesh(MtlsMode::Strict);
+    for worker in 0..2 {
+        let mut up = lab.connect_upstream_by(FROM, "10.244.1.21:9400", AT, worker);
+        lab.wire.send(&mut up, Sender::Client, &payloads::mesh_tls("es.search.svc.cluster.local", 9400));
+        lab.wire.send(&mut up, Sender::Server, &payloads::SERVER_HELLO);
+    }
+    lab.refuse_local(AT, 9400);
+    let records = lab.records_of(&[AT]);
+    let may_be_refused =
+        |flow: &&FlowRecord| flow.verdict.candidates.iter().any(|open| open.reason == Reason::AppNotListening);
+    assert_eq!(flows(&records).iter().map(may_be_refused).collect::<Vec<_>>(), [true, true], "{records:#?}");
+}
