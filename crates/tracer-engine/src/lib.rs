@@ -274,7 +274,9 @@ impl Engine {
         let Socket { local, remote, .. } = &event.socket;
         let is_missing = match event.change {
             _ if remote.ip.is_loopback() => false,
-            SocketChange::Connected { .. } => self.index.need_destination(remote.ip, event.at),
+            SocketChange::Connected { .. } | SocketChange::ConnectFailed { .. } => {
+                self.index.need_destination(remote.ip, event.at)
+            }
             SocketChange::Accepted { .. } => self.index.need_client(remote.ip, event.at),
             _ => false,
         };

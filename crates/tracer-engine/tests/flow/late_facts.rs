@@ -266,6 +266,30 @@ fn only_an_on_demand_engine_notes_that_a_deleted_pod_may_be_unknown() {
     assert!(!has_note(&run_with_changes(EngineConfig::default(), &lab, &lab.wire.events, &[])));
 }
 
+#[test]
+fn only_the_first_failed_call_to_an_address_without_a_pod_waits_for_a_lookup() {
+    let mut lab = lab();
+    for _ in 0..20 {
+        let call = lab.connect(CLIENT, "172.20.0.1:9090");
+        lab.wire.fail(&call, ConnectError::Refused);
+        lab.wire.advance(Duration::from_secs(15));
+    }
+    let requests = std::cell::RefCell::new(Vec::new());
+    let mut engine = lab.engine_on_demand(&[CLIENT]);
+    let without_cidrs =
+        Node { name: "own".into(), addresses: [].into_iter().collect(), pod_cidrs: [].into_iter().collect() };
+    engine
+        .handle(Input::Facts { at: Ktime(2), delta: Delta::Upsert(Box::new(Fact::Node(without_cidrs))) }, &mut |_| {});
+    lab.answer_requests(&mut engine, &[CLIENT], |request, _| {
+        requests.borrow_mut().push(request.clone());
+        lab.cluster.answer(request)
+    });
+    let (requests, ip) = (requests.into_inner(), [172, 20, 0, 1].into());
+    let requests: Vec<_> =
+        requests.into_iter().filter(|request| !matches!(request, FactRequest::Namespace(_))).collect();
+    assert_eq!(requests, [FactRequest::Address { ip, node: None }, FactRequest::Recheck(ip), FactRequest::Recheck(ip)]);
+}
+
 /// istiod needs some time to push a change to the proxy. Until the proxy has the change, the evidence fits the previous
 /// configuration.
 #[test]
