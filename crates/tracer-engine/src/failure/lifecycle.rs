@@ -118,6 +118,10 @@ fn describe_shutdown(case: &Case<'_>, pod: &Arc<Pod>) -> String {
 }
 
 fn crashed(case: &Case<'_>) -> Option<Finding> {
+    // A pod that had ended before the call, such as that of a Job, does not start again. Its address is stale.
+    if case.called_pod.is_some() && case.known.index.pod_at(case.seen.server.ip, case.asked).is_none() {
+        return None;
+    }
     // A connection breaks at the moment of the exit, but connects are refused until the restart.
     let is_refused = matches!(case.seen.sign, Sign::ConnectFailed(_))
         || case.clues.iter().any(|related| matches!(related.clue.kind, ClueKind::ConnectFailed(_)))

@@ -225,6 +225,21 @@ fn a_crash_that_the_kubelet_reports_later_is_named_on_either_node() {
 }
 
 #[test]
+fn a_call_to_a_pod_that_has_just_finished_is_no_crash() {
+    let mut scene = Scene::new();
+    let exit = ContainerExit { container: "app".into(), code: 0, reason: "Completed".into(), ..Default::default() };
+    scene.change_pod(Duration::ZERO, PLAIN_SERVER, PodLifecycle { terminating: false, exits: vec![exit] });
+    let Some((_, Input::Facts { delta: Delta::Upsert(fact), .. })) = scene.changes.last() else { panic!("no change") };
+    let Fact::Pod(mut finished) = (**fact).clone() else { panic!("no pod") };
+    (finished.gone, finished.ready) = (true, false);
+    scene.change(SECOND, Fact::Pod(finished));
+    scene.lab.wire.advance(10 * SECOND);
+    let conn = scene.lab.connect(PLAIN, "10.244.1.31:8080");
+    scene.lab.wire.fail(&conn, ConnectError::Refused);
+    assert_eq!(flows(&scene.records(&[PLAIN]))[0].verdict.reason, Some(Reason::StalePodIp));
+}
+
+#[test]
 fn a_cut_without_a_reason_says_that_the_clients_pod_was_ending() {
     let mut scene = Scene::new();
     let (app, _) = scene.kept_alive_call();
