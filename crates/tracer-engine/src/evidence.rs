@@ -363,6 +363,10 @@ impl Evidence<'_> {
             Evidence::Lookalike(ProxyLookalike::ProxyUser) => {
                 (K::Unconfirmed, root, "the process has the proxy's user ID, but runs in another container".into())
             }
+            // The destination's node cannot tell whether the client's application or its proxy sent it.
+            Evidence::AppMeshTls { .. } if root == LegKind::Inbound => {
+                (K::FirstBytes, root, "the client sent a ClientHello like that of a mesh proxy".into())
+            }
             Evidence::AppMeshTls { .. } => {
                 (K::FirstBytes, root, "the application itself sent a ClientHello like that of a mesh proxy".into())
             }

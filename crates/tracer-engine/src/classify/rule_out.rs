@@ -299,7 +299,11 @@ fn by_answer(tls: bool, http_status: Option<u16>, candidate: &CandidateOutcome<'
         | Deviation::NoPayload
         | Deviation::InvalidRequest
         | Deviation::ConnectFailed(_) => true,
-        Deviation::AuthorizationDenied => !tls,
+        // The destination's proxy answers a ClientHello before it denies the call. But if the source's proxy sent that
+        // ClientHello, the answer ends there, and only the application's answer reaches the client.
+        Deviation::AuthorizationDenied => {
+            !tls || path.captured && path.hop.as_ref().is_some_and(|hop| matches!(hop.begins, HopBytes::MeshTls { .. }))
+        }
         // In some protocols, the server sends the first bytes. On a TCP port, these bytes reach the client before the
         // waypoint denies the call. So a client that has sent nothing can get an answer despite the denial.
         Deviation::RefusedByWaypoint(_) => candidate.outcome.sends != ClientBytes::Nothing,

@@ -366,6 +366,21 @@ fn deny_on_a_tcp_chain() -> Vec<Record> {
     lab.records_of_all()
 }
 
+#[test]
+fn an_answer_to_the_applications_tls_inside_mutual_tls_rules_out_a_denial() {
+    let mut lab = Lab::new(cluster().authorization("search/deny"));
+    let mut app = lab.connect_captured(WEB, "10.244.1.20:9400");
+    lab.wire.send(&mut app, Sender::Client, &payloads::tls("es.example"));
+    let mut up = lab.connect_upstream(WEB, "10.244.1.20:9400", ES);
+    lab.wire.send(&mut up, Sender::Client, &payloads::mesh_tls("es.search.svc.cluster.local", 9400));
+    lab.wire.send(&mut up, Sender::Server, &payloads::SERVER_HELLO);
+    lab.wire.send(&mut app, Sender::Server, &payloads::SERVER_HELLO);
+    let records = lab.records_of(&[WEB]);
+    let verdict = &crate::lab::flows(&records)[0].verdict;
+    let reasons = verdict.candidates.iter().map(|candidate| candidate.reason).chain(verdict.reason);
+    assert!(reasons.into_iter().all(|reason| reason != Reason::AuthorizationDenied), "{verdict:?}");
+}
+
 fn connect_without_listener() -> Vec<Record> {
     let mut lab = lab();
     let mut app = lab.connect_captured(WEB, "10.244.1.20:9400");
