@@ -276,6 +276,8 @@ impl Index {
         if socket.mark == ZTUNNEL_MARK {
             return by_address;
         }
+        // Without pod CIDRs, the address of a bridge shows nothing about its node.
+        let own_node = || self.own_node().filter(|_| !self.addresses.has_pod_cidrs());
         let uid = match self.cgroups.process_owner(socket.cgroup) {
             ProcessOwner::Pod(uid) => uid,
             // The kubelet's health checks come from the address of the node's network bridge. This address is in the
@@ -283,7 +285,10 @@ impl Index {
             // cgroup shows that the socket belongs to the node.
             ProcessOwner::Node if matches!(by_address, AddressOwner::Unknown(UnknownReason::PodNotSeenYet)) => {
                 let node = self.addresses.node_of_pod_cidr(socket.ip.to_canonical());
-                return node.map_or(by_address, AddressOwner::Node);
+                return node.or_else(own_node).map_or(by_address, AddressOwner::Node);
+            }
+            ProcessOwner::Node if matches!(by_address, AddressOwner::External) => {
+                return own_node().map_or(by_address, AddressOwner::Node);
             }
             ProcessOwner::Node | ProcessOwner::Unknown => return by_address,
         };

@@ -459,3 +459,20 @@ fn the_name_of_a_pod_and_its_pod_name_label_share_one_copy() {
     let pod = mesh.index.pod(&key("app/db-0")).expect("app/db-0 is there");
     assert!(Name::ptr_eq(&pod.key.name, pod.labels.get(POD_NAME).expect("its label")));
 }
+
+#[test]
+fn a_process_of_the_node_is_the_node_even_without_pod_cidrs() {
+    use tracer_istio::net::{CgroupId, CgroupOwner, SocketOrigin};
+    let mut index = Index::default();
+    index.read_on_demand("n1".into());
+    for kind in [Kind::Node, Kind::Pod, Kind::Service] {
+        index.apply(at(1), &Delta::Synced(kind));
+    }
+    index.set_cgroup_owner(&CgroupOwner { at: at(1), cgroup: CgroupId(7), pod: None });
+    // The first address waits for a look-up, and the second one is public.
+    for ip in [addr("10.128.0.2"), addr("203.0.114.1")] {
+        let owner = |cgroup| index.socket_owner(SocketOrigin { ip, mark: 0, cgroup: CgroupId(cgroup) }, at(2));
+        assert!(matches!(owner(7), AddressOwner::Node(node) if *node == "n1"), "{ip}");
+        assert!(!matches!(owner(8), AddressOwner::Node(_)), "{ip}");
+    }
+}

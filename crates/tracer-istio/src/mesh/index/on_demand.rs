@@ -154,6 +154,11 @@ impl Index {
         self.known_part.as_ref().is_none_or(|known| known.namespaces.contains(namespace))
     }
 
+    /// Returns the name of this node. The index knows it only if it reads facts on demand.
+    pub(super) fn own_node(&self) -> Option<&Name> {
+        self.known_part.as_ref().map(|known| &known.own_node)
+    }
+
     /// Returns whether the index already has the complete list of pods for `namespace` or for `node`. If so, a pod that
     /// is new to the index comes from a watch event, which means that the pod was just created.
     pub(super) fn is_watched(&self, namespace: &Name, node: &Name) -> bool {

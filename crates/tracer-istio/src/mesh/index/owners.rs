@@ -288,6 +288,10 @@ impl AddressTable {
         self.host_network.get(ip).map_or(&[], |pods| &pods[..])
     }
 
+    pub(super) fn has_pod_cidrs(&self) -> bool {
+        !self.pod_cidrs.is_empty()
+    }
+
     pub(super) fn is_in_pod_cidr(&self, ip: IpAddr) -> bool {
         self.node_of_pod_cidr(ip).is_some()
     }
