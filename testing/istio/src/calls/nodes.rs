@@ -29,14 +29,18 @@ pub(super) fn check_reporters(mesh: &IstioMesh<'_>, answers: &HashMap<String, Cl
     let records: Vec<Value> = read_all_records(mesh)?.into_iter().filter(|line| line["reporter"].is_string()).collect();
     let mut faults = Vec::new();
     for record in &records {
-        let own = if record["reporter"] == "source" { &record["client"] } else { &record["server"] };
-        let is_own = |pod: &Value| {
-            pod["spec"]["nodeName"] == record["node"]
-                && pod["metadata"]["namespace"] == own["namespace"]
-                && pod["metadata"]["name"] == own["pod"]
+        let node_of = |end: &Value| {
+            let is_end = |pod: &&Value| {
+                pod["metadata"]["namespace"] == end["namespace"] && pod["metadata"]["name"] == end["pod"]
+            };
+            pods.iter().find(is_end).map(|pod| &pod["spec"]["nodeName"])
         };
-        if !pods.iter().any(is_own) {
-            faults.push(format!("not about a pod of its node: {record}"));
+        let (own, other) = if record["reporter"] == "source" { ("client", "server") } else { ("server", "client") };
+        // The node's own processes, such as the kubelet, have a record if they talk to a pod of this node.
+        let pod = if record[own]["pod_unknown"] == "node" { other } else { own };
+        if node_of(&record[pod]) != Some(&record["node"]) {
+            let shown = ["id", "reporter", "client", "server"].map(|key| record[key].to_string());
+            faults.push(format!("not about a pod of its node: {}", shown.join(" ")));
         }
     }
     for (id, answer) in answers {
@@ -51,6 +55,6 @@ pub(super) fn check_reporters(mesh: &IstioMesh<'_>, answers: &HashMap<String, Cl
             faults.push(format!("{id} is {source:?} at its source, but {destination:?} at its destination"));
         }
     }
-    ensure!(faults.is_empty(), "{} faults:\n{}", faults.len(), faults.join("\n"));
+    ensure!(faults.is_empty(), "{} faults:\n{}", faults.len(), faults[..faults.len().min(10)].join("\n"));
     Ok(format!("{} records", records.len()))
 }
