@@ -251,7 +251,7 @@ impl Classifier {
         let has_unknown_endpoint =
             unanswered.is_some_and(|socket| late_facts::has_unknown_endpoint(index, &socket.socket, as_of));
         let translation = self.translations.find(index, flow, &evidence, as_of);
-        FlowAnalysis { index, translation, flow, reporter, evidence, hints, calls, outcomes, has_unknown_endpoint }
+        FlowAnalysis { index, flow, reporter, evidence, hints, calls, outcomes, has_unknown_endpoint, translation }
     }
 }
 

@@ -18,7 +18,7 @@ use crate::isolation::{self, Netns};
 use crate::platform::Platform;
 use crate::pod::{POD_FILE, Pod, PodName};
 use crate::run::{self, Run, RunGuard};
-use crate::sidecar::{Envoy, Sidecar};
+use crate::sidecar::{Envoy, Sidecar, SidecarSettings};
 use crate::tls::CertificateAuthority;
 use crate::{clock, network, programs, ztunnel};
 
@@ -221,7 +221,9 @@ fn bring_up(name: &str, options: &MeshOptions) -> Result<Mesh> {
 
     let mut sidecars = Vec::new();
     for (number, (spec, pod)) in specs.iter().zip(&pods).enumerate().filter(|(_, (spec, _))| spec.sidecar) {
-        sidecars.push(envoy.start(&run, pod, spec, number as u32, &definition.proxies, &authority)?);
+        let is_tproxy = spec.capture.as_ref().is_some_and(|capture| capture.is_tproxy);
+        let settings = SidecarSettings { service_account: &spec.service_account, is_tproxy };
+        sidecars.push(envoy.start(&run, pod, settings, number as u32, &definition.proxies, &authority)?);
     }
     for (spec, pod) in specs.iter().zip(&pods).filter(|(spec, _)| spec.ambient) {
         let ztunnel_pod = specs.iter().zip(&pods).find(|(other, _)| other.ztunnel && other.node == spec.node);

@@ -16,7 +16,6 @@ use anyhow::{Context, Result, bail};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::definition::PodSpec;
 use crate::pod::{Pod, PodName};
 use crate::run::{ChildProcess, Run};
 use crate::tls::CertificateAuthority;
@@ -107,13 +106,20 @@ pub(crate) struct Sidecar {
     log: PathBuf,
 }
 
+/// What a proxy needs to know about its pod.
+#[derive(Clone, Copy)]
+pub(crate) struct SidecarSettings<'a> {
+    pub(crate) service_account: &'a str,
+    pub(crate) is_tproxy: bool,
+}
+
 impl Envoy {
     /// Starts a pod's proxy. `number` distinguishes it from the other proxies of the run.
     pub(crate) fn start(
         &self,
         run: &Run,
         pod: &Pod,
-        spec: &PodSpec,
+        settings: SidecarSettings<'_>,
         number: u32,
         proxies: &ProxyConfigs,
         authority: &CertificateAuthority,
@@ -121,14 +127,14 @@ impl Envoy {
         let name = pod.name();
         let [certificates, config, admin, log] =
             ["certificates", "envoy.json", "admin.sock", "envoy.log"].map(|file| pod.folder.join(file));
-        authority.issue_identity(name.namespace(), &spec.service_account, &certificates)?;
+        authority.issue_identity(name.namespace(), settings.service_account, &certificates)?;
         let bootstrap = proxies.bootstrap(name, &certificates, &admin)?;
         fs::write(&config, bootstrap).with_context(|| format!("cannot write {}", config.display()))?;
         // Envoy creates its admin socket in this folder.
         chown(&pod.folder, Some(PROXY_UID), Some(PROXY_UID))
             .with_context(|| format!("cannot change the owner of {name}'s folder"))?;
         let output = File::create(&log).with_context(|| format!("cannot create {}", log.display()))?;
-        let mut command = if spec.capture.as_ref().is_some_and(|capture| capture.is_tproxy) {
+        let mut command = if settings.is_tproxy {
             // Such a proxy runs as root, as applications may. So it gets a cgroup of its own, like a real container.
             let cgroup = pod.cgroup.join("istio-proxy");
             run.create_resource(|| isolation::create_cgroup(&cgroup))?;

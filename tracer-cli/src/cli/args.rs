@@ -96,7 +96,7 @@ pub struct ExplainArgs {
     pub facts: Vec<PathBuf>,
     #[command(flatten, next_help_heading = "Facts")]
     pub kube: KubeArgs,
-    /// Set the namespace of istiod and its ConfigMaps
+    /// Use only the istiod in this namespace. With the default, istiod is found in any namespace
     #[arg(long, value_name = "NAMESPACE", default_value = "istio-system", help_heading = "Facts")]
     pub istio_namespace: String,
     /// Read the mesh configuration of these Istio revisions, separated by commas [default: with --kube, the revision
@@ -210,7 +210,7 @@ pub struct FactsArgs {
     /// objects as the daemon or the tape]
     #[arg(long, value_name = "FILE|DIR|-", help_heading = "Facts")]
     pub facts: Vec<PathBuf>,
-    /// Set the namespace of istiod and its ConfigMaps
+    /// Use only the istiod in this namespace. With the default, istiod is found in any namespace
     #[arg(long, value_name = "NAMESPACE", default_value = "istio-system", help_heading = "Facts")]
     pub istio_namespace: String,
     /// Read the mesh configuration of these Istio revisions, separated by commas [default: with --kube, the revision

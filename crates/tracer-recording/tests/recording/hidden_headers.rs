@@ -44,7 +44,7 @@ fn replay(tape: &str, hidden: &[(&str, &str)], is_declared: bool) -> Vec<Record>
     let records = Replay::new(&header, &mut tape).filter_map(|record| {
         match tracer_api::read_line(record.unwrap().line()).unwrap() {
             Line::Record(record) => Some(*record),
-            _ => None,
+            Line::Lost(_) => None,
         }
     });
     records.collect()
@@ -54,7 +54,7 @@ fn replay(tape: &str, hidden: &[(&str, &str)], is_declared: bool) -> Vec<Record>
 fn replay_flows(mesh: &str, hidden: &[(&str, &str)], is_declared: bool) -> BTreeMap<String, Record> {
     let tape = fs::read_to_string(data_folder().join(format!("tapes/{mesh}/input.jsonl"))).unwrap();
     let flows = replay(&tape, hidden, is_declared).into_iter().filter(|record| !record.is_failure());
-    flows.map(|flow| (flow.id.to_string(), flow)).collect()
+    flows.map(|flow| (flow.id.clone(), flow)).collect()
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn verdicts_stay_right_or_become_undetermined() {
 /// Returns the number of failed requests, and the reasons and symptoms that the records give for them.
 fn count_problems(records: Vec<Record>) -> (u64, BTreeSet<String>) {
     let (failures, flows): (Vec<_>, Vec<_>) = records.into_iter().partition(Record::is_failure);
-    let flows: BTreeMap<_, _> = flows.into_iter().map(|flow| (flow.id.to_string(), flow)).collect();
+    let flows: BTreeMap<_, _> = flows.into_iter().map(|flow| (flow.id.clone(), flow)).collect();
     let flows = flows.into_values().filter(|flow| flow.class == "rejected" || flow.symptom.is_some());
     let problems: Vec<_> = failures.into_iter().chain(flows).filter(|record| record.traffic == "app").collect();
     let name = |record: &Record| {

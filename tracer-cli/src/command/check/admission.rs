@@ -77,7 +77,7 @@ async fn check_objects(cluster: &ClusterInspector, plan: &InstallPlan, objects: 
                 findings.push(Unmet.of("manifests", format!("{name} is refused: {why}")));
             }
             Err(InspectError::Failed(why)) => {
-                findings.push(Unknown.of("manifests", format!("cannot try {name}: {why}")))
+                findings.push(Unknown.of("manifests", format!("cannot try {name}: {why}")));
             }
         }
     }

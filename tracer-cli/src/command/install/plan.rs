@@ -96,10 +96,10 @@ impl InstallPlan {
         let platform = self.platform;
         match (detected, survey.map(|survey| &survey.nodes)) {
             (Some((found, mark)), _) if found == platform => {
-                self.note("platform", format!("{platform}, found by {mark}"))
+                self.note("platform", format!("{platform}, found by {mark}"));
             }
             (Some((found, _)), _) => {
-                self.note("platform", format!("{platform}, by flag; the cluster looks like {found}"))
+                self.note("platform", format!("{platform}, by flag; the cluster looks like {found}"));
             }
             _ if self.flags.platform.is_some() => self.note("platform", format!("{platform}, by flag")),
             (None, None) => self.note("platform", "generic, because no cluster was read; set another with --platform"),
@@ -118,7 +118,7 @@ impl InstallPlan {
         match self.platform {
             Platform::Openshift => self.note("admission", "the daemon's ServiceAccount may use the SCC privileged"),
             Platform::Aks => {
-                self.note("admission", "AKS Automatic refuses the daemon, unless it excludes its namespace")
+                self.note("admission", "AKS Automatic refuses the daemon, unless it excludes its namespace");
             }
             _ => {}
         }

@@ -116,15 +116,17 @@ impl ClusterSurvey {
         let bound_namespace = account.and_then(|account| text(&account["namespace"])).filter(|name| is_dns_label(name));
         let namespace = namespace.or(bound_namespace.as_deref()).unwrap_or(NAME).to_owned();
         let daemon_set = cluster.get(&format!("/apis/apps/v1/namespaces/{namespace}/daemonsets/{NAME}")).await;
-        let monitoring = match api_groups.contains(PROMETHEUS_GROUP) {
-            true => get(&format!("/apis/{PROMETHEUS_GROUP}/v1")).await?,
-            false => Value::Null,
+        let monitoring = if api_groups.contains(PROMETHEUS_GROUP) {
+            get(&format!("/apis/{PROMETHEUS_GROUP}/v1")).await?
+        } else {
+            Value::Null
         };
         let monitoring_kinds: BTreeSet<_> =
             items(&monitoring["resources"]).filter_map(|item| text(&item["kind"])).collect();
-        let prometheuses = match monitoring_kinds.contains("Prometheus") {
-            true => cluster.list(&format!("/apis/{PROMETHEUS_GROUP}/v1/prometheuses"), "", "").await,
-            false => Ok(Vec::new()),
+        let prometheuses = if monitoring_kinds.contains("Prometheus") {
+            cluster.list(&format!("/apis/{PROMETHEUS_GROUP}/v1/prometheuses"), "", "").await
+        } else {
+            Ok(Vec::new())
         };
         let by_name = |NamedObject { metadata }| (metadata.name, metadata.labels);
         Ok(Self {

@@ -116,7 +116,7 @@ impl SearchResult {
             if subject.namespaces_in(record.into()).next().is_some() {
                 let assumed = record.evidence.iter().filter(|line| line.kind == "assumed");
                 let room = MAX_ASSUMPTIONS.saturating_sub(self.assumptions.len());
-                self.assumptions.extend(assumed.take(room).map(|line| line.says.to_string()));
+                self.assumptions.extend(assumed.take(room).map(|line| line.says.clone()));
             }
         }
     }

@@ -55,7 +55,7 @@ impl Simulation {
     }
 
     fn load_namespaces(&mut self, namespaces: BTreeSet<String>) {
-        for namespace in namespaces.iter().map(|name| name.parse::<u32>().unwrap()) {
+        for namespace in namespaces.into_iter().map(|name| name.parse::<u32>().unwrap()) {
             for number in namespace * 3..namespace * 3 + 3 {
                 self.search.sightings.add(&pod(number, "Running"));
                 self.known.extend([first(number), second(number)]);
