@@ -99,8 +99,7 @@ pub struct ExplainArgs {
     /// Use only the istiod in this namespace. With the default, istiod is found in any namespace
     #[arg(long, value_name = "NAMESPACE", default_value = "istio-system", help_heading = "Facts")]
     pub istio_namespace: String,
-    /// Read the mesh configuration of these Istio revisions, separated by commas [default: with --kube, the revision
-    /// `default`; with --facts, all revisions]
+    /// Read the mesh configuration of only these Istio revisions, separated by commas [default: all revisions]
     #[arg(long, value_name = "LIST", value_delimiter = ',', help_heading = "Facts")]
     pub revisions: Vec<String>,
     /// Connect to the daemon at this path
@@ -213,8 +212,7 @@ pub struct FactsArgs {
     /// Use only the istiod in this namespace. With the default, istiod is found in any namespace
     #[arg(long, value_name = "NAMESPACE", default_value = "istio-system", help_heading = "Facts")]
     pub istio_namespace: String,
-    /// Read the mesh configuration of these Istio revisions, separated by commas [default: with --kube, the revision
-    /// `default`; with --facts, all revisions]
+    /// Read the mesh configuration of only these Istio revisions, separated by commas [default: all revisions]
     #[arg(long, value_name = "LIST", value_delimiter = ',', help_heading = "Facts")]
     pub revisions: Vec<String>,
 }

@@ -116,10 +116,12 @@ fn makes_a_thousand_calls_at_500_per_second() {
     let mesh = start_mesh("basic");
     let ids = ["tcp-tcp", "auto-tcp", "auto-http-podip", "undeclared-tcp", "n-tcp"];
     let calls: Vec<_> = ids.iter().cycle().take(1000).map(|id| call_named(&mesh, id).clone()).collect();
+    // A busy machine can delay the first of these calls, but not move the last one forward.
+    let before = mesh.call_all(&calls[..1], Duration::ZERO).unwrap()[0].started;
     let results = mesh.call_all(&calls, Duration::from_millis(2)).unwrap();
     let lost: Vec<_> = calls.iter().zip(&results).filter(|(_, result)| !result.accepted()).collect();
     assert!(lost.is_empty(), "{lost:#?}");
-    let took = results[999].started - results[0].started;
+    let took = results[999].started - before;
     assert!(took > 1_900_000_000, "a thousand calls began in only {took} ns");
 }
 

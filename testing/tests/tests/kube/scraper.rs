@@ -54,10 +54,21 @@ impl TestWatcher {
             self.index.need_destination(*ip, self.now());
             missing.extend((self.index.count_misses() != misses).then_some(*ip));
             for request in self.index.take_requests() {
-                self.demands.send(FactDemand::Needed { request, pod: SCRAPER.into() }).await.unwrap();
+                self.send_demand(FactDemand::Needed { request, pod: SCRAPER.into() }).await;
             }
         }
         missing
+    }
+
+    /// Applies updates meanwhile, because the watches take no demand while their updates wait.
+    async fn send_demand(&mut self, demand: FactDemand) {
+        let demands = self.demands.clone();
+        loop {
+            tokio::select! {
+                permit = demands.reserve() => return permit.unwrap().send(demand),
+                update = self.updates.recv() => self.apply_update(update.unwrap()),
+            }
+        }
     }
 
     fn lacks_facts(&self, ip: IpAddr) -> bool {

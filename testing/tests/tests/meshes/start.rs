@@ -118,6 +118,9 @@ fn check_records(calls: &[TestedCall], records: &[Record], score: &mut Score) ->
         let connection = (client_address(record), record.server.ip, record.server.port, &record.handshake);
         let connection = (connection, daemon_of(record));
         let earlier = checked.insert(connection, record).filter(|_| record.revises.is_none());
+        // If the daemon has missed the handshakes, the records of two calls with the same port look alike.
+        let is_port_reused = || calls.iter().filter(|tested| tested.has_record(record)).count() > 1;
+        let earlier = earlier.filter(|_| record.handshake.is_some() || !is_port_reused());
         match earlier {
             Some(earlier) => invented.push(format!("the same call twice: {earlier:?}\nand {record:?}")),
             None => score.check_not_wrong(tested, record),

@@ -14,6 +14,7 @@ pub(crate) struct Daemon {
     pub(crate) dir: tempfile::TempDir,
     pub(crate) listen: SocketAddr,
     pub(crate) pods: TestPods,
+    _mesh_config: Option<tempfile::NamedTempFile>,
 }
 
 /// A process that is killed when the test ends, even if the test fails.
@@ -29,6 +30,16 @@ impl Drop for ChildGuard {
 impl Daemon {
     pub(crate) fn start(more: &[&str]) -> Self {
         Self::start_with(TestPods::new(), more)
+    }
+
+    /// Starts a daemon whose facts are complete, so that they do not fail its status.
+    pub(crate) fn start_with_mesh_config(more: &[&str]) -> Self {
+        let mut file = tempfile::Builder::new().suffix(".yaml").tempfile().unwrap();
+        let config_map = "{apiVersion: v1, kind: ConfigMap, metadata: {name: istio, namespace: istio-system}, \
+                          data: {mesh: 'rootNamespace: istio-system'}}";
+        writeln!(file, "---\n{config_map}").unwrap();
+        let daemon = Self::start(&[&["--facts", file.path().to_str().unwrap()], more].concat());
+        Self { _mesh_config: Some(file), ..daemon }
     }
 
     /// Starts a daemon for these pods, and waits until it is ready.
@@ -48,7 +59,7 @@ impl Daemon {
             .spawn()
             .unwrap();
         let log = BufReader::new(child.stderr.take().unwrap()).lines();
-        let mut daemon = Self { child: ChildGuard(child), log, dir, listen, pods };
+        let mut daemon = Self { child: ChildGuard(child), log, dir, listen, pods, _mesh_config: None };
         daemon.wait_for("INFO ready");
         daemon
     }

@@ -23,7 +23,8 @@ fn trace_and_read_status(daemon: &Daemon) -> String {
 
 #[test]
 fn traces_without_a_writable_journal_and_inventory() {
-    let daemon = Daemon::start(&["--journal", "/proc/flows.jsonl", "--inventory", "/proc/connections.zst"]);
+    let daemon =
+        Daemon::start_with_mesh_config(&["--journal", "/proc/flows.jsonl", "--inventory", "/proc/connections.zst"]);
     let status = trace_and_read_status(&daemon);
     assert!(status.contains("journal  cannot write the journal /proc/flows.jsonl"), "{status}");
     let (status, _, log, _) = daemon.stop();

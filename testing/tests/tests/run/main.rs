@@ -248,7 +248,7 @@ fn stops_when_the_reader_of_a_journal_on_stdout_leaves() {
 
 #[test]
 fn status_shows_hooks_facts_and_memory() {
-    let daemon = Daemon::start(&[]);
+    let daemon = Daemon::start_with_mesh_config(&[]);
     let run = |args: &[&str]| {
         let mut command = Command::new(tracer_tests::mesh_tracer());
         command.args(["status", "--socket"]).arg(daemon.path("flows.sock")).args(args).output().unwrap()
@@ -271,7 +271,7 @@ fn runs_without_a_refused_hook_and_names_what_is_missing() {
     let refusal = BpfRefusal { command: BpfCommand::LoadProgram("kfree_skb"), errno: libc::EPERM };
     let (daemon, check) = refusal.during(|| {
         let mut check = Command::new(tracer_tests::mesh_tracer());
-        (Daemon::start(&[]), check.arg("check").output().unwrap())
+        (Daemon::start_with_mesh_config(&[]), check.arg("check").output().unwrap())
     });
     let mut status = Command::new(tracer_tests::mesh_tracer());
     let status = status.args(["status", "--socket"]).arg(daemon.path("flows.sock")).output().unwrap();
