@@ -117,7 +117,8 @@ the fix, the lines in Envoy's access log, commands that confirm it without mesh-
 a connection fail, the alert is `MeshTracerRequestsFailed` for every reason.
 
 In the commands, `CLIENT` and `SERVER` are the pods (`name -n namespace`), `IP:PORT` is the destination, `HOST` the Host
-header and `SERVICE` the Service. To see the route of a call before you make it, run
+header and `SERVICE` the Service. The commands use Istio's default names; `mesh-tracer status` shows your namespace and revisions.
+To see the route of a call before you make it, run
 `mesh-tracer explain --kube --from NAMESPACE/POD --to IP:PORT --send http --host HOST`, where `NAMESPACE/POD` is the client.
 
 The log lines have Istio's default format (`meshConfig.accessLogFile: /dev/stdout`): response code, response flags, details,
