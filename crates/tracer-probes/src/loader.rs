@@ -444,7 +444,9 @@ fn verifier_reason(log: &str) -> Option<String> {
         // Linux 7.3 adds a line for each function.
         STATISTICS.iter().any(|statistic| line.starts_with(statistic)) || line.contains(" insns_self ")
     };
-    let reason = lines.rev().find(|line| !is_statistic(line))?;
+    // Linux 7.3 also adds advice after the reason. The name of a refused helper is needed to recognize a lockdown.
+    let refused_helper = lines.clone().find(|line| line.contains("cannot use helper "));
+    let reason = refused_helper.or_else(|| lines.rev().find(|line| !is_statistic(line)))?;
     Some(reason.chars().take(MAX_LENGTH).collect())
 }
 
@@ -475,6 +477,9 @@ mod tests {
                    subprog 2 (close) static insns_self 0 insns_total 0 stack 0\n\
                    processed 3 insns (limit 1000000)\n";
         assert_eq!(verifier_reason(log).as_deref(), Some("access beyond struct sock at off 9000 size 4"));
+        let advised =
+            "program of this type cannot use helper bpf_probe_read#4\nUse a helper allowed for this program type\n";
+        assert_eq!(verifier_reason(advised).as_deref(), advised.lines().next());
         assert_eq!(verifier_reason("\nprocessed 0 insns (limit 1000000)\n"), None);
     }
 
