@@ -225,6 +225,7 @@ async fn keeps_the_facts_and_reports_their_age_during_an_outage() {
 
     server.kill();
     daemon.wait_for("Pod: failing, known objects may be stale: ");
+    wait_until("the status has the problem", || daemon.facts("Pod")["state"] == "failing").await;
     let facts = daemon.facts("Pod");
     assert!(facts["state"] == "failing" && facts["objects"] == 1 && facts["synced"] == true, "{facts}");
     assert!(facts["heard_seconds"].is_u64() && facts["why"].as_str().unwrap().contains("may be stale"), "{facts}");
@@ -238,7 +239,8 @@ async fn keeps_the_facts_and_reports_their_age_during_an_outage() {
     server.restart().await.unwrap();
     server.etcd().put(&pod("down", "web-1", "10.7.1.2")).await.unwrap();
     wait_until("the watch continues", || daemon.facts("Pod")["objects"] == 2).await;
-    assert_eq!(daemon.facts("Pod")["state"], "watching");
+    // A server that has just started may end a watch again, also after it has delivered the new pod.
+    wait_until("the watch works", || daemon.facts("Pod")["state"] == "watching").await;
     daemon.stop();
 }
 
