@@ -8,8 +8,12 @@
 
 mod document;
 mod manifest;
+mod mistake;
+mod source_object;
 
 pub use manifest::{ManifestError, Manifests};
+pub use mistake::Mistake;
+pub use source_object::{ReadOptions, SourceObject, SourceObjects};
 
 use crate::IstioInstallation;
 use crate::lower::{LowerError, lower};
@@ -121,6 +125,11 @@ pub enum FactsRemark {
 
 /// Reads files, directories and standard input (`-`) once.
 pub fn read_facts(paths: &[PathBuf], istio: &IstioInstallation) -> Result<Facts, FactsError> {
+    read_facts_with(paths, &ReadOptions::default(), istio)
+}
+
+/// Reads files, directories and standard input (`-`) once, with the user's options.
+pub fn read_facts_with(paths: &[PathBuf], _: &ReadOptions, istio: &IstioInstallation) -> Result<Facts, FactsError> {
     let (objects, report) = read_objects(&mut FactsLocations::new(paths)?, istio)?;
     let mut facts = Facts { deltas: Vec::new(), skipped: Vec::new(), report };
     let objects = objects.into_values().map(|object| ClusterEvent::Applied(Box::new(object)));
@@ -436,4 +445,14 @@ impl fmt::Display for FactsRemark {
             FactsRemark::NoIp(object) => write!(f, "{object} has no IP yet"),
         }
     }
+}
+
+/// Reads a text file, or standard input for `-`. Fails if it has more than `limit` bytes.
+pub fn read_text_file(path: &Path, limit: u64) -> io::Result<String> {
+    let from: Box<dyn Read> = if is_stdin(path) { Box::new(io::stdin()) } else { Box::new(File::open(path)?) };
+    let text = io::read_to_string(from.take(limit + 1))?;
+    if text.len() as u64 > limit {
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, format!("it has more than {limit} bytes")));
+    }
+    Ok(text)
 }

@@ -11,9 +11,7 @@ mod file;
 mod installation;
 mod lower;
 
-pub use file::{
-    FactFiles, Facts, FactsError, FactsLocation, FactsRemark, FactsReport, ManifestError, Manifests, read_facts,
-};
+pub use file::*;
 pub use installation::{IstioInstallation, Istiod};
 pub use lower::{ClusterChange, KeySet, LowerError, Relist, lower, raise_ended_pod};
 pub use object::{ClusterEvent, Object, ObjectKind, ObjectRef};

@@ -139,6 +139,12 @@ pub(super) fn decode(
     })
 }
 
+/// Returns the first line and the value of a document.
+pub(super) fn parse(section: &Section<'_>) -> Result<(usize, Value), DocumentError> {
+    let value = serde_saphyr::from_str_with_options(section.text, yaml_options());
+    Ok((section.first_line, value.map_err(|error| DocumentError::new(&error))?))
+}
+
 /// Runs the second pass, which decodes the objects. The first attempt is strict: it fails if a value has the wrong
 /// type. After a failure, a second attempt skips such values.
 ///

@@ -1,0 +1,26 @@
+//! Parts of a manifest that the API server would refuse or drop.
+
+use super::FactsLocation;
+use std::fmt;
+
+/// A part of a manifest that does not mean what its author intended. All texts are clean.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Mistake {
+    pub place: FactsLocation,
+    pub line: usize,
+    /// The object, as in `PeerAuthentication shop/default`.
+    pub object: String,
+    /// The field, as in `spec.ports[0].Name` or `apiVersion`.
+    pub field: String,
+    /// The problem, as in `unknown field spec.mTLS`.
+    pub why: String,
+    /// The correction, as in `write mtls`.
+    pub fix: String,
+}
+
+impl fmt::Display for Mistake {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { place, line, object, field: _, why, fix } = self;
+        write!(f, "{place}:{line}: {object}: {why}; {fix}")
+    }
+}
