@@ -12,6 +12,7 @@ pub mod mesh;
 pub mod walk;
 pub mod party;
 pub mod predict;
+pub mod open_connection;
 pub mod proxy_headers;
 pub mod limits;
 pub mod timeline;

@@ -29,6 +29,7 @@ pub mod outcome;
 mod context;
 mod source;
 mod first_bytes;
+pub(crate) mod shared_chain;
 mod dynamic_dns;
 mod gateway;
 mod ambient;

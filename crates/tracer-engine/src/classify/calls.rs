@@ -76,6 +76,7 @@ pub(super) fn from_source(
         by_dns_proxy: flow.root.server.as_ref().map(|server| server.role == SocketRole::Dns),
         forwarded_by_node: false,
         tunnel_to_gone_pod: upstream.filter(is_to_gone_pod).map(|to| to.ip),
+        kept_on: None,
     };
     let from = pod.map_or(CallSource::Ip(client.socket.local.ip), |pod| CallSource::Pod(pod.key.clone()));
     Some(Call { from, to: client.socket.remote, sends, uid, request: None, circumstances })

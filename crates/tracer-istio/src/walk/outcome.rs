@@ -50,6 +50,18 @@ pub struct Circumstances {
     pub forwarded_by_node: bool,
     /// ztunnel tried to open a tunnel to this address, whose pod no longer exists.
     pub tunnel_to_gone_pod: Option<IpAddr>,
+    /// The connection is already open, and this filter chain of the client's sidecar has accepted it. It has no effect
+    /// once the sidecar lacks the chain (see `crate::open_connection`).
+    pub kept_on: Option<SharedChain>,
+}
+
+/// An HTTP filter chain of a sidecar that accepts connections to every address.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum SharedChain {
+    /// The chain of the listener `0.0.0.0:port`.
+    Wildcard,
+    /// The chain of `virtualOutbound`, with the outbound policy `ALLOW_ANY_DYNAMIC_DNS`.
+    CatchAll,
 }
 
 /// The client of a call.

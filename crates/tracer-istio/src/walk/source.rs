@@ -5,7 +5,7 @@ use super::context::{CallContext, ChosenCluster, HostMatch, SourceCapture, Sourc
 use super::first_bytes::{ChosenChain, possible_first_bytes, possible_payload_kinds};
 use super::hop::{self, HopEndpoint, SourceEnd, VisibleTarget};
 use super::outcome::{CallSource, Caveat, ClientBytes, Component, MaybeKnown, Outcomes};
-use super::{ambient, dynamic_dns, gateway, unsimulated};
+use super::{ambient, dynamic_dns, gateway, shared_chain, unsimulated};
 use crate::mesh::capture::{self, CaptureBypass};
 use crate::mesh::extensions::UsedRoutes;
 use crate::mesh::facts::{Enrolment, RouteDestination};
@@ -109,6 +109,11 @@ impl<'a> SourceProxy<'_, 'a> {
     /// S2: finds the listener that accepts the connection.
     fn choose_listener<T: Trace>(&self, trace: T, out: &mut Outcomes) {
         let to = self.context.to;
+        let kept_on = self.context.call.circumstances.kept_on;
+        if let Some(chain) = kept_on.filter(|chain| shared_chain::exists(&self.scope, to, *chain)) {
+            let listener = shared_chain::build_listener(&self.scope, to, chain);
+            return self.choose_filter_chain(trace, listener.as_ref(), false, out);
+        }
         let listener = listener::find_listener(&self.scope, to);
         let at_endpoint = listener.as_ref().is_some_and(OutboundListener::is_at_endpoint);
         // If `at_endpoint` is true, the listener or one of its filter chains exists only because the destination pod is

@@ -11,6 +11,7 @@ mod invariants;
 mod limits;
 mod listeners;
 mod mesh;
+mod open_connection;
 mod reasons;
 mod timeline;
 mod unknown;
