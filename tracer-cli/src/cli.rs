@@ -6,10 +6,7 @@ mod args;
 mod config_file;
 mod filter_args;
 
-pub use args::{
-    AllNodesArgs, CheckCommandArgs, ClientProtocol, ExplainArgs, FactsArgs, ImpactArgs, InstallArgs, ObserveArgs,
-    PageArgs, RbacArgs, ReplayArgs, SourceArgs, StatusArgs, TimeArg, WhyArgs,
-};
+pub use args::*;
 pub use config_file::ConfigFileError;
 
 use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};

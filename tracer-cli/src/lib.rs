@@ -1,7 +1,8 @@
-//! The command line of `mesh-tracer`, and all commands that need no Linux. `main.rs` starts them, and the tests use
-//! them directly.
+//! The command line of `mesh-tracer`, and all commands that need no Linux. `start` runs them, and the tests use them
+//! directly.
 
 mod client;
 pub mod records;
 pub mod command;
 pub mod cli;
+pub mod start;

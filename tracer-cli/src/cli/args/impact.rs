@@ -1,0 +1,42 @@
+//! The arguments of `impact`.
+
+use super::{AllNodesArgs, FactsArgs, SourceArgs, TimeArg};
+use crate::command::AnswerFormat;
+use clap::{ArgGroup, Args};
+use std::path::PathBuf;
+
+/// A change of objects, or the question whether the mesh can be STRICT.
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("change").args(["filename", "delete", "strict"]).required(true).multiple(true))]
+pub struct ImpactArgs {
+    /// Evaluate `kubectl apply` with these manifests: a file, a directory, or - for stdin; may be repeated
+    #[arg(short, long, value_name = "FILE|DIR|-")]
+    pub filename: Vec<PathBuf>,
+    /// Evaluate the deletion of an object, as in --delete Service shop/web; may be repeated
+    #[arg(long, num_args = 2, value_names = ["KIND", "NAMESPACE/NAME"])]
+    pub delete: Vec<String>,
+    /// Show for each namespace whether it can require mutual TLS today, and with which policies
+    #[arg(long, conflicts_with_all = ["filename", "delete", "calls"])]
+    pub strict: bool,
+    /// Set the namespace of objects without one
+    #[arg(short, long, value_name = "NAMESPACE", default_value = "default")]
+    pub namespace: String,
+    /// Evaluate the calls in this file instead of observed connections: one per line, as for `explain --batch`
+    #[arg(long, value_name = "FILE|-", help_heading = "Source")]
+    pub calls: Option<PathBuf>,
+    /// Read connections from a file that `run --inventory` writes; may be repeated, to merge those of several nodes
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["calls", "socket", "journal", "tape", "store", "all_nodes"], help_heading = "Source")]
+    pub inventory: Vec<PathBuf>,
+    /// With --store, read only connections after this time
+    #[arg(long, value_name = "TIME", default_value = "24h", help_heading = "Source")]
+    pub since: TimeArg,
+    #[command(flatten)]
+    pub source: SourceArgs,
+    #[command(flatten)]
+    pub nodes: AllNodesArgs,
+    #[command(flatten)]
+    pub facts: FactsArgs,
+    /// Print text or JSON
+    #[arg(short, long, value_name = "FORMAT", default_value = "text")]
+    pub output: AnswerFormat,
+}

@@ -1,0 +1,24 @@
+//! The arguments of `page`.
+
+use super::{AllNodesArgs, FactsArgs, SourceArgs, TimeArg};
+use clap::Args;
+use std::net::SocketAddr;
+
+#[derive(Debug, Args)]
+pub struct PageArgs {
+    /// Serve the page on this loopback address. Port 0 chooses a free port
+    #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:0")]
+    pub listen: SocketAddr,
+    /// With --store, show only flows after this time [default: 1 hour before --until]
+    #[arg(long, value_name = "TIME", help_heading = "Source")]
+    pub since: Option<TimeArg>,
+    /// With --store, show only flows before this time [default: now]
+    #[arg(long, value_name = "TIME", help_heading = "Source")]
+    pub until: Option<TimeArg>,
+    #[command(flatten)]
+    pub source: SourceArgs,
+    #[command(flatten)]
+    pub nodes: AllNodesArgs,
+    #[command(flatten)]
+    pub facts: FactsArgs,
+}

@@ -1,0 +1,11 @@
+//! The arguments of `replay`.
+
+use clap::Args;
+use std::path::PathBuf;
+
+#[derive(Debug, Args)]
+pub struct ReplayArgs {
+    /// Replay this tape written by `run --tape`, or - for stdin. Tapes of older versions work too
+    #[arg(value_name = "TAPE")]
+    pub tape: PathBuf,
+}

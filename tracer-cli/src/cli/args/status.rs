@@ -1,0 +1,19 @@
+//! The arguments of `status` and `version`.
+
+use super::AllNodesArgs;
+use crate::command::AnswerFormat;
+use clap::Args;
+use std::path::PathBuf;
+use tracer_program::socket::DEFAULT_SOCKET;
+
+#[derive(Debug, Args)]
+pub struct StatusArgs {
+    /// Connect to the daemon at this path
+    #[arg(long, value_name = "PATH", default_value = DEFAULT_SOCKET, conflicts_with = "all_nodes", help_heading = "Source")]
+    pub socket: PathBuf,
+    #[command(flatten)]
+    pub nodes: AllNodesArgs,
+    /// Print text or JSON
+    #[arg(short, long, value_name = "FORMAT", default_value = "text")]
+    pub output: AnswerFormat,
+}

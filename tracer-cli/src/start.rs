@@ -1,0 +1,39 @@
+//! Turns the arguments of each command into its options, and runs it on the standard streams of the process.
+
+mod explain;
+mod impact;
+mod install;
+mod node;
+mod observe;
+mod page;
+mod process;
+mod replay;
+mod sources;
+mod status;
+mod why;
+
+use crate::cli::{Command, GlobalArgs};
+use std::io::{self, BufReader};
+use tracer_program::exit::{CommandAnswer, CommandError};
+
+/// Runs the command to its end.
+pub fn run_command(command: Command, global: &GlobalArgs) -> Result<CommandAnswer, CommandError> {
+    match command {
+        Command::Run(args) => node::run_daemon(*args),
+        Command::Observe(args) => observe::run_observe(*args, global),
+        Command::Why(args) => why::run_why(*args, global),
+        Command::Explain(args) => explain::run_explain(*args, global),
+        Command::Impact(args) => impact::run_impact(*args, global),
+        Command::Replay(args) => replay::run_replay(&args, global),
+        Command::Install(args) => install::run_install(*args),
+        Command::Check(args) => node::run_check(*args, global),
+        Command::Status(args) => status::run_status(args, global),
+        Command::Version(args) => status::run_version(args, global),
+        Command::Relay { socket } => {
+            relay(&socket, BufReader::new(io::stdin()), &mut io::stdout().lock()).map(|()| CommandAnswer::Yes)
+        }
+        Command::Page(args) => page::run_page(*args, global),
+        Command::Rbac(args) => install::print_rbac(args),
+        Command::Completions { shell } => install::print_completions(shell),
+    }
+}

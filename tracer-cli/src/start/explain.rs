@@ -1,0 +1,78 @@
+//! Starts `explain`.
+
+use super::process::{answer_stdout, block_on};
+use super::sources::open_batch;
+use crate::cli::{ClientProtocol, ExplainArgs, GlobalArgs};
+use crate::command::explain::{CallQuestion, Explainer, explain_batch, explain_call, explain_flow};
+use crate::command::facts::ClusterSnapshot;
+use crate::records::RecordSource;
+use anyhow::anyhow;
+use std::io;
+use std::path::PathBuf;
+use tracer_objects::IstioInstallation;
+use tracer_program::exit::{CommandAnswer, CommandError};
+use tracer_program::socket::has_no_daemon;
+use tracer_program::source::{FactsSource, api_server};
+
+pub(super) fn run_explain(args: ExplainArgs, global: &GlobalArgs) -> Result<CommandAnswer, CommandError> {
+    let ExplainArgs {
+        flow,
+        from,
+        to,
+        send,
+        host,
+        path,
+        method,
+        header,
+        sni,
+        alpn,
+        uid,
+        batch,
+        output: format,
+        fail_on,
+        ..
+    } = args;
+    let out = &mut answer_stdout(global, format);
+    if let Some(id) = flow {
+        let is_remote = || global.as_plugin && has_no_daemon(&args.socket);
+        let source = if let Some(path) = args.journal {
+            RecordSource::Journal(path)
+        } else if args.kube.kube.is_some() || is_remote() {
+            RecordSource::AllNodes(api_server(args.kube), args.tracer_namespace)
+        } else {
+            RecordSource::Socket(args.socket)
+        };
+        return block_on(explain_flow(&source, &id, format, &fail_on, out));
+    }
+    let is_stdin = |path: &PathBuf| path.as_os_str() == "-";
+    if batch.as_ref().is_some_and(is_stdin) && args.facts.iter().any(is_stdin) {
+        return Err(CommandError::input(anyhow!(
+            "--facts - and --batch - cannot both read stdin; use a file for one of them"
+        )));
+    }
+    // Reading the facts may take a long time. Open the input file first, so that a wrong path is reported at once.
+    let batch = batch.map(|path| if is_stdin(&path) { Ok(None) } else { open_batch(&path).map(Some) }).transpose()?;
+    let istio = IstioInstallation { namespace: args.istio_namespace, revisions: args.revisions };
+    let source = FactsSource::new(args.facts, args.kube).map_err(CommandError::input)?;
+    let mut explainer = Explainer::new(block_on(ClusterSnapshot::read(source, istio))?);
+    match batch {
+        Some(None) => explain_batch(&mut explainer, io::stdin().lock(), format, &fail_on, out),
+        Some(Some(file)) => explain_batch(&mut explainer, file, format, &fail_on, out),
+        None => {
+            let question = CallQuestion {
+                from: from.unwrap_or_default(),
+                to: to.unwrap_or_default(),
+                send: send.map(ClientProtocol::code).map(str::to_owned),
+                host,
+                sni,
+                alpn,
+                path,
+                method,
+                headers: header,
+                uid,
+                unknown_fields: Vec::new(),
+            };
+            explain_call(&mut explainer, &question, format, &fail_on, out)
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! Starts `impact`.
+
+use super::process::{block_on, stdout, terminal_columns};
+use super::sources::{find_facts, open_batch, record_source};
+use crate::cli::{FactsArgs, GlobalArgs, ImpactArgs};
+use crate::command::facts::ClusterSnapshot;
+use crate::command::impact::{
+    ConnectionSource, ImpactOptions, ImpactSource, impact, impact_of_strict, impact_on_calls,
+};
+use anyhow::anyhow;
+use std::io;
+use tracer_objects::{IstioInstallation, Manifests};
+use tracer_program::exit::{CommandAnswer, CommandError};
+use tracer_program::source::{FactsSource, own_cluster};
+use tracer_system::clock;
+
+pub(super) fn run_impact(args: ImpactArgs, global: &GlobalArgs) -> Result<CommandAnswer, CommandError> {
+    let ImpactArgs {
+        filename,
+        delete,
+        strict,
+        namespace,
+        calls,
+        inventory,
+        since,
+        source,
+        nodes,
+        facts,
+        output: format,
+    } = args;
+    let inputs = filename.iter().chain(&calls).chain(&facts.facts).chain(&source.journal);
+    if inputs.filter(|path| path.as_os_str() == "-").count() > 1 {
+        return Err(CommandError::input(anyhow!("cannot read standard input twice; use a file for one of the inputs")));
+    }
+    let FactsArgs { facts, istio_namespace, revisions } = facts;
+    let istio = IstioInstallation { namespace: istio_namespace, revisions };
+    let mut manifests = Manifests::default();
+    for object in delete.chunks_exact(2) {
+        manifests.delete(&object[0], &object[1], &namespace, &istio);
+    }
+    manifests.read(&filename, &namespace, &istio).map_err(CommandError::input)?;
+    let out = &mut stdout(global);
+    if let Some(calls) = calls {
+        let source = FactsSource::new(facts, nodes.kube).map_err(CommandError::input)?;
+        // Reading the facts may take a long time. Open the input file first, so that a wrong path is reported at once.
+        let file = if calls.as_os_str() == "-" { None } else { Some(open_batch(&calls)?) };
+        let mut facts = block_on(ClusterSnapshot::read(source, istio))?;
+        return match file {
+            Some(file) => impact_on_calls(&mut facts, &manifests, file, format, out),
+            None => impact_on_calls(&mut facts, &manifests, io::stdin().lock(), format, out),
+        };
+    }
+    let (facts, own_cluster) = (find_facts(facts, &nodes)?, own_cluster(&nodes.kube));
+    let connections = match inventory {
+        files if files.is_empty() => {
+            let now = clock::wall();
+            ConnectionSource::Records(record_source(source, nodes, (since.resolve(now), now), global))
+        }
+        files => ConnectionSource::Inventories(files),
+    };
+    let source = ImpactSource { connections, facts, own_cluster, istio };
+    let options = ImpactOptions { source, format, columns: terminal_columns() };
+    if strict {
+        return block_on(impact_of_strict(&options, out));
+    }
+    block_on(impact(&manifests, &options, out))
+}
