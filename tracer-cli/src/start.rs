@@ -13,6 +13,7 @@ mod status;
 mod why;
 
 use crate::cli::{Command, GlobalArgs};
+use crate::command::relay::relay;
 use std::io::{self, BufReader};
 use tracer_program::exit::{CommandAnswer, CommandError};
 
