@@ -2,6 +2,7 @@
 //! directly.
 
 mod client;
+pub mod names;
 pub mod records;
 pub mod command;
 pub mod cli;
