@@ -357,6 +357,11 @@ fn diagnosis(reason: Reason) -> Diagnosis {
             &[IP_OWNER, SLICES, STOPPED_PODS, PROXY_STATUS],
             Some(Alert::Unanswered),
         ),
+        R::SidecarAddressDialled => (
+            "None: the connection never leaves the pod's loopback interface.",
+            &["kubectl logs CLIENT | grep -F 127.0.0.6"],
+            Some(Alert::Rejected),
+        ),
         R::KeepAliveRace => (
             "Destination: `503 UC upstream_reset_before_response_started{connection_termination}` on `inbound|PORT||`. Source: `503 - via_upstream`, or `503 UC` if the server has no sidecar.",
             &[

@@ -10,6 +10,7 @@
 
 pub mod naming;
 mod reasons;
+pub mod sidecar_address;
 mod texts;
 
 pub use texts::{
@@ -99,6 +100,7 @@ codes! {
         Abandoned = "abandoned",
         Dropped = "dropped",
         StalePodIp = "stale-pod-ip",
+        SidecarAddressDialled = "sidecar-address-dialled",
         KeepAliveRace = "keep-alive-race",
         ServerTerminating = "server-terminating",
         ServerCrashed = "server-crashed",
@@ -123,6 +125,8 @@ codes! {
     /// The detail behind a [`Reason`]: why a call failed, why no route of the mesh applied, or why the call had no
     /// mutual TLS. The more specific causes come first.
     Cause {
+        /// The connection is older than a change that repaired new connections, and keeps its old route.
+        ConnectionTooOld = "connection-too-old",
         ProxyUid = "proxy-uid",
         SourcePortExcluded = "source-port-excluded",
         SourceRangeExcluded = "source-range-excluded",
@@ -162,6 +166,8 @@ codes! {
         /// For `no-healthy-upstream`: the destination's waypoint has no ready pod. For `stale-pod-ip`: the client's
         /// ztunnel connected to a deleted pod of the waypoint.
         WaypointNotReady = "waypoint-not-ready",
+        /// For `refused`: an init container called before the pod's proxy started.
+        InitContainer = "init-container",
         /// For `refused`: the client's own proxy did not listen.
         SidecarNotReady = "sidecar-not-ready",
         /// For `refused`: kube-proxy rejected the connection.
@@ -174,6 +180,11 @@ codes! {
         OutliersEjected = "outliers-ejected",
         /// For `stale-pod-ip`: the client called a Service, and its proxy chose a pod that no longer exists.
         ProxyOutOfDate = "proxy-out-of-date",
+        /// For `sidecar-address-dialled`, like the next three: the system whose default port was called.
+        RedisPort = "redis-port",
+        SentinelPort = "sentinel-port",
+        NatsPort = "nats-port",
+        HdfsPort = "hdfs-port",
         LargePacketsOnly = "large-packets-only",
         PeerSilent = "peer-silent",
         ConntrackFull = "conntrack-full",
@@ -269,6 +280,7 @@ impl Reason {
             | R::Abandoned
             | R::Dropped
             | R::StalePodIp
+            | R::SidecarAddressDialled
             | R::KeepAliveRace
             | R::ServerTerminating
             | R::ServerCrashed

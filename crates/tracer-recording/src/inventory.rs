@@ -381,6 +381,7 @@ fn is_decided_by_istio(reason: Option<Reason>) -> bool {
                 | Reason::Abandoned
                 | Reason::Dropped
                 | Reason::StalePodIp
+                | Reason::SidecarAddressDialled
                 | Reason::AppNotListening
                 | Reason::NoPayload
                 | Reason::SelfCall

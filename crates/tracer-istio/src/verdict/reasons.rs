@@ -123,6 +123,9 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
     PlaintextToStrict / EndpointTooNew:
         "The pod became ready after the client's proxy got its last configuration, so the proxy had no route yet and sent plaintext."
         "Retry; if it continues, check istiod's push times and the proxy's sync state (`istioctl proxy-status`).",
+    PlaintextToStrict / ConnectionTooOld:
+        "New connections get through, but the client still uses a connection from before the change, and its proxy keeps that connection on the old route in plaintext."
+        "Restart the client, or make it open new connections.",
     TlsWithoutMeshCertificate:
         "The destination's proxy requires a mesh certificate, and the client's TLS had none."
         "Let the client send plaintext to its own sidecar, or set `portLevelMtls` to PERMISSIVE for this port of the destination.",
@@ -183,6 +186,9 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
     NoVirtualHost / EndpointTooNew:
         "The pod became ready after the client's proxy got its last configuration, so the proxy has no route yet and answers 502 under REGISTRY_ONLY."
         "Retry; if it continues, check istiod's push times and the proxy's sync state (`istioctl proxy-status`).",
+    NoVirtualHost / ConnectionTooOld:
+        "New connections get through, but the client still uses a connection from before the change, and its proxy keeps that connection on the old route and answers 502."
+        "Restart the client, or make it open new connections.",
     NoRoute:
         "A VirtualService, HTTPRoute or GRPCRoute matches this Host, but none of its routes matches the request, so the client's proxy or a waypoint answered 404."
         "Add a route without a match at the end, or correct the matches.",
@@ -267,6 +273,9 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
     Refused:
         "The destination answered the SYN with a reset: no process listens at this address and port."
         "Check the address and the port, whether the Service has ready endpoints, and whether the destination's proxy is running.",
+    Refused / InitContainer:
+        "An init container made the call before the pod's sidecar had started, so the connection was redirected to a closed port and never left the pod."
+        "Use a native sidecar, which starts before the init containers (annotation `sidecar.istio.io/nativeSidecar: \"true\"` in the pod template), or move the call into the application's container; `holdApplicationUntilProxyStarts` does not help an init container.",
     Refused / SidecarNotReady:
         "The client's own sidecar was not listening, so the connection never left the pod: the application started before its sidecar, or outlived it."
         "Use native sidecars (`ENABLE_NATIVE_SIDECARS`), or set `holdApplicationUntilProxyStarts: true` in the client's proxy configuration.",
@@ -303,6 +312,21 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
     StalePodIp / ProxyOutOfDate:
         "The client called the Service, but its proxy's endpoints are old, so the proxy connected to a pod that no longer exists."
         "Check whether the client's proxy reaches istiod on port 15012 (`istioctl proxy-status`); the client's application needs no change.",
+    SidecarAddressDialled:
+        "The application called 127.0.0.6 or ::6, the address under which a server behind a sidecar sees all its clients, and such a call never leaves the pod."
+        "Make each peer announce its own pod IP or DNS name (look for a setting named announce, advertise or broadcast), and then let the peers register again.",
+    SidecarAddressDialled / RedisPort:
+        "Behind a sidecar, Redis sees its peers as 127.0.0.6 or ::6 and passes that address on, but a call to it never leaves the pod."
+        "Start each node with `--cluster-announce-ip $POD_IP` (from `status.podIP`), then repeat `CLUSTER MEET` with the pod IPs; without cluster mode, start each replica with `--replica-announce-ip $POD_IP`.",
+    SidecarAddressDialled / SentinelPort:
+        "Behind a sidecar, Redis Sentinel learned 127.0.0.6 or ::6 as the address of a peer, but a call to it never leaves the pod."
+        "Set `sentinel announce-ip` in each Sentinel and `replica-announce-ip` in each Redis to the pod's own IP, then run `SENTINEL RESET *` on one Sentinel after the other.",
+    SidecarAddressDialled / NatsPort:
+        "Behind a sidecar, NATS sees the servers of its cluster as 127.0.0.6 or ::6 and passes that address on, but a call to it never leaves the pod."
+        "Make each server announce its own address with `--cluster_advertise $POD_IP:6222` (from `status.podIP`), and restart the servers.",
+    SidecarAddressDialled / HdfsPort:
+        "Behind a sidecar, the NameNode of HDFS registers its DataNodes as 127.0.0.6 or ::6, but a call to that address never leaves the pod."
+        "Make each DataNode announce its own DNS name (`dfs.datanode.hostname`), and set `dfs.client.use.datanode.hostname` and `dfs.datanode.use.datanode.hostname` to true.",
     KeepAliveRace:
         "The application closed an idle connection just when the next request was sent on it, so it never read that request."
         "Make the sender give up idle connections first: set `connectionPool.http.idleTimeout` in a DestinationRule (or, without a sidecar, the client's own idle timeout) below the application's idle time, or raise that time.",

@@ -46,8 +46,10 @@ pub fn reason_text_outside(reason: Reason, cause: Option<Cause>) -> VerdictText 
     if (reason, cause) == (Reason::Passthrough, Some(Cause::ServiceEntryNone)) {
         return OUTSIDE_SERVICE_ENTRY;
     }
-    let is_caused_elsewhere =
-        matches!(cause, Some(Cause::SidecarNotReady | Cause::NoLocalPort | Cause::NonHttpOnHttpNamedPort));
+    let is_caused_elsewhere = matches!(
+        cause,
+        Some(Cause::InitContainer | Cause::SidecarNotReady | Cause::NoLocalPort | Cause::NonHttpOnHttpNamedPort)
+    );
     let outside = OUTSIDE_TEXTS.iter().find(|(r, _)| *r == reason).map(|(_, text)| *text);
     outside.filter(|_| !is_caused_elsewhere).unwrap_or_else(|| reason_text(reason, cause))
 }

@@ -17,7 +17,7 @@ use tracer_istio::walk::walk;
 /// The reasons and causes that the engine's tests and the recorded failures cover. They have no row in the table `ROWS`
 /// below. The simulation never returns these reasons, except `Refused` in a few cases, such as a Service without a
 /// ready endpoint.
-const TESTED_WITH_EVENTS: [(Reason, Option<Cause>); 29] = [
+const TESTED_WITH_EVENTS: [(Reason, Option<Cause>); 37] = [
     (Reason::FactsMissing, None),
     (Reason::NoPayload, None),
     (Reason::AppNotListening, None),
@@ -30,6 +30,14 @@ const TESTED_WITH_EVENTS: [(Reason, Option<Cause>); 29] = [
     (Reason::FactsContradictEvidence, None),
     (Reason::Refused, None),
     (Reason::Refused, Some(Cause::SidecarNotReady)),
+    (Reason::Refused, Some(Cause::InitContainer)),
+    (Reason::SidecarAddressDialled, None),
+    (Reason::SidecarAddressDialled, Some(Cause::RedisPort)),
+    (Reason::SidecarAddressDialled, Some(Cause::SentinelPort)),
+    (Reason::SidecarAddressDialled, Some(Cause::NatsPort)),
+    (Reason::SidecarAddressDialled, Some(Cause::HdfsPort)),
+    (Reason::PlaintextToStrict, Some(Cause::ConnectionTooOld)),
+    (Reason::NoVirtualHost, Some(Cause::ConnectionTooOld)),
     (Reason::Refused, Some(Cause::NoReadyEndpoint)),
     (Reason::Refused, Some(Cause::IcmpPortUnreachable)),
     (Reason::KeepAliveRace, None),
