@@ -30,6 +30,8 @@ pub(crate) enum ClusterContent {
     Nothing,
     /// Istio and mesh-tracer.
     Mesh,
+    /// The same, and the image of `testing/apps` on the nodes.
+    MeshAndAppImage,
     MeshAndWorkloads,
     /// The same with the custom installation of `testing/istio`, on nodes without pod CIDRs.
     CustomMeshAndWorkloads,
@@ -40,7 +42,7 @@ impl ClusterContent {
     fn flag(self) -> Option<&'static str> {
         match self {
             Self::Nothing | Self::MeshAndWorkloads => None,
-            Self::Mesh => Some("--bare"),
+            Self::Mesh | Self::MeshAndAppImage => Some("--bare"),
             Self::CustomMeshAndWorkloads => Some("--custom"),
         }
     }
@@ -48,7 +50,7 @@ impl ClusterContent {
 
 #[derive(clap::Args, Default)]
 #[command(disable_help_flag = true)]
-pub(crate) struct FailureTestArgs {
+pub(crate) struct ScenarioArgs {
     /// Use the running cluster of this kubeconfig, instead of a new one
     #[arg(long, value_name = "FILE")]
     kubeconfig: Option<PathBuf>,
@@ -76,6 +78,10 @@ pub(crate) fn start_cluster(workspace: &Workspace, nodes: u8, content: ClusterCo
     command.args((content == ClusterContent::CustomMeshAndWorkloads).then_some("--no-pod-cidrs"));
     for image in if with_istio { setup::istio::image_archives(workspace) } else { Vec::new() } {
         command.arg("--image").arg(image);
+    }
+    if content == ClusterContent::MeshAndAppImage {
+        setup::ensure(workspace, &[Part::Apps])?;
+        command.arg("--image").arg(setup::apps::image_archive(workspace));
     }
     let create = |name: &str| File::create(folder.join(name)).with_context(|| format!("cannot create {name}"));
     command.stdin(Stdio::null()).stdout(create(OUTPUT_FILE)?).stderr(create(LOG_FILE)?);
@@ -130,13 +136,28 @@ pub(crate) fn run_istio_tests(workspace: &Workspace, nodes: u8, content: Cluster
 }
 
 /// Provokes failed requests with a real Istio, and counts each scenario of `testing/failures` as a test.
-pub(crate) fn run_failure_tests(workspace: &Workspace, args: &FailureTestArgs) -> Result<Tally> {
-    let FailureTestArgs { kubeconfig, flags } = args;
-    let program = workspace.build_programs(Profile::Dev, &["mesh-tracer", "failure-tests"])?.join("failure-tests");
+pub(crate) fn run_failure_tests(workspace: &Workspace, args: &ScenarioArgs) -> Result<Tally> {
+    run_scenarios(workspace, "failure-tests", Part::Nginx, (2, ClusterContent::Mesh), args)
+}
+
+/// Deploys real applications with a real Istio, and counts each case of `testing/apps` as a test.
+pub(crate) fn run_app_tests(workspace: &Workspace, args: &ScenarioArgs) -> Result<Tally> {
+    run_scenarios(workspace, "app-tests", Part::Apps, (1, ClusterContent::MeshAndAppImage), args)
+}
+
+/// Runs the program `name`, which needs the part `tools`, on the cluster of `args` or on a new one.
+fn run_scenarios(
+    workspace: &Workspace,
+    name: &str,
+    tools: Part,
+    (nodes, content): (u8, ClusterContent),
+    ScenarioArgs { kubeconfig, flags }: &ScenarioArgs,
+) -> Result<Tally> {
+    let program = workspace.build_programs(Profile::Dev, &["mesh-tracer", name])?.join(name);
     if flags.iter().any(|flag| flag == "--help" || flag == "-h") {
-        return Err(Command::new(program).arg("--help").exec()).context("cannot start failure-tests");
+        return Err(Command::new(program).arg("--help").exec()).with_context(|| format!("cannot start {name}"));
     }
-    setup::ensure(workspace, &[Part::Nginx])?;
+    setup::ensure(workspace, &[tools])?;
     let test = |kubeconfig: &Path| {
         test_programs::run_and_count(
             Command::new(&program).arg("--kubeconfig").arg(kubeconfig).args(flags),
@@ -145,7 +166,7 @@ pub(crate) fn run_failure_tests(workspace: &Workspace, args: &FailureTestArgs) -
     };
     match kubeconfig {
         Some(kubeconfig) => test(kubeconfig),
-        None => test_on_new_cluster(workspace, 2, ClusterContent::Mesh, test),
+        None => test_on_new_cluster(workspace, nodes, content, test),
     }
 }
 

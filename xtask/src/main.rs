@@ -24,7 +24,7 @@ use clap::{Parser, Subcommand};
 use tracer_harness::{processes, shell, workspace};
 
 use crate::bench::BenchTask;
-use crate::cluster::{ClusterContent, FailureTestArgs};
+use crate::cluster::{ClusterContent, ScenarioArgs};
 use crate::image::Architecture;
 use crate::release::ReleaseTarget;
 use crate::setup::{KernelSeries, Part};
@@ -149,13 +149,18 @@ enum ClusterTask {
         /// without pod CIDRs
         #[arg(long, requires = "istio", conflicts_with = "bare")]
         custom: bool,
+        /// Leave out the workloads, and put the image of the real applications on the nodes
+        #[arg(long, requires = "istio", conflicts_with_all = ["bare", "custom"])]
+        apps: bool,
     },
     /// Test an installation from install to uninstall, on a new cluster
     Test,
     /// Test the verdicts and fixes with a real Istio, on a new cluster
     TestIstio,
     /// Provoke failed requests with a real Istio, and test what `why` reports
-    TestFailures(FailureTestArgs),
+    TestFailures(ScenarioArgs),
+    /// Deploy real applications under STRICT, paste the printed commands, and ask each application whether it works
+    TestApps(ScenarioArgs),
     /// Stop the cluster that `up` started
     Down,
 }
@@ -197,10 +202,11 @@ fn main() -> ExitCode {
         Task::Demo { keep, kube } => demo::run_demo(&workspace, keep, kube),
         Task::Lab { task: LabTask::Clean } => clean_lab(&workspace).map(|()| true),
         Task::Image { arch } => image::build_image(&workspace, arch).map(|_| true),
-        Task::Cluster { task: ClusterTask::Up { nodes, istio, bare, custom } } => {
+        Task::Cluster { task: ClusterTask::Up { nodes, istio, bare, custom, apps } } => {
             let content = match (istio, bare) {
                 (false, _) => ClusterContent::Nothing,
                 (true, true) => ClusterContent::Mesh,
+                (true, false) if apps => ClusterContent::MeshAndAppImage,
                 (true, false) if custom => ClusterContent::CustomMeshAndWorkloads,
                 (true, false) => ClusterContent::MeshAndWorkloads,
             };
@@ -208,6 +214,9 @@ fn main() -> ExitCode {
         }
         Task::Cluster { task: ClusterTask::TestFailures(args) } => {
             cluster::run_failure_tests(&workspace, &args).map(Tally::is_success)
+        }
+        Task::Cluster { task: ClusterTask::TestApps(args) } => {
+            cluster::run_app_tests(&workspace, &args).map(Tally::is_success)
         }
         Task::Cluster { task: ClusterTask::Test } => Ok(test::run_parts(&workspace, &[TestPart::Cluster]).is_success()),
         Task::Cluster { task: ClusterTask::TestIstio } => {

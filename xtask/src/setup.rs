@@ -4,6 +4,7 @@
 //! expect them. Each part is built in a separate folder and then moved into place, so an interrupted setup can simply
 //! run again.
 
+pub(crate) mod apps;
 pub(crate) mod client_targets;
 pub(crate) mod istio;
 pub(crate) mod kernel;
@@ -55,6 +56,8 @@ pub(crate) enum Part {
     Store,
     /// A real server for the scenarios of `testing/failures`. Like `Istio`, this part is not in `ALL`.
     Nginx,
+    /// The image for the cases of `testing/apps`. Like `Istio`, this part is not in `ALL`.
+    Apps,
     Helm,
     /// A linter for the GitHub workflows.
     Actionlint,
@@ -128,6 +131,7 @@ impl Part {
             Part::Istio => istio::missing(workspace),
             Part::Store => store::missing(workspace),
             Part::Nginx => prebuilt::missing_nginx(workspace),
+            Part::Apps => apps::missing(workspace),
             Part::Helm => conda_programs::missing(workspace, &conda_programs::HELM),
             Part::Actionlint => conda_programs::missing(workspace, &conda_programs::ACTIONLINT),
             Part::ReleasePrograms => conda_programs::missing(workspace, &conda_programs::RELEASE_PROGRAMS),
@@ -155,6 +159,7 @@ impl Part {
             Part::Istio => istio::install(workspace),
             Part::Store => store::install(workspace),
             Part::Nginx => prebuilt::install_nginx(workspace),
+            Part::Apps => apps::install(workspace),
             Part::Helm => conda_programs::install(workspace, &conda_programs::HELM),
             Part::Actionlint => conda_programs::install(workspace, &conda_programs::ACTIONLINT),
             Part::ReleasePrograms => conda_programs::install(workspace, &conda_programs::RELEASE_PROGRAMS),

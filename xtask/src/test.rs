@@ -52,6 +52,8 @@ pub(crate) enum TestPart {
     Custom,
     /// Failed requests with a real Istio, and ten minutes of healthy traffic
     Failures,
+    /// The printed advice on the real etcd, Redis, Prometheus, Kafka Connect and MariaDB
+    Apps,
     /// Every fuzz target, for a short time
     Fuzz,
     /// The client for macOS and Windows
@@ -100,7 +102,8 @@ impl TestPart {
             }
             Self::Istio => cluster::run_istio_tests(workspace, 1, ClusterContent::MeshAndWorkloads),
             Self::Custom => cluster::run_istio_tests(workspace, 2, ClusterContent::CustomMeshAndWorkloads),
-            Self::Failures => cluster::run_failure_tests(workspace, &cluster::FailureTestArgs::default()),
+            Self::Failures => cluster::run_failure_tests(workspace, &cluster::ScenarioArgs::default()),
+            Self::Apps => cluster::run_app_tests(workspace, &cluster::ScenarioArgs::default()),
             Self::Fuzz => fuzz::fuzz_decoders(workspace, FUZZ_SECONDS, None),
             Self::Clients => as_one_test(release::test_clients),
             Self::Install => as_one_test(release::test_installation),

@@ -6,38 +6,34 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::{Mutex, PoisonError};
+use std::thread;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
+use tracer_harness::processes::pause;
 use tracer_harness::shell;
+use tracer_harness::tally::Tally;
 use tracer_harness::workspace::Workspace;
 use tracer_system::clock;
-
-use crate::scenario::source_folder;
 
 /// The name of the DaemonSet, of its namespace and of its container.
 const TRACER: &str = "mesh-tracer";
 
 /// A running cluster with Istio and mesh-tracer.
-pub(crate) struct TestCluster<'w> {
-    pub(crate) workspace: &'w Workspace,
+pub struct TestCluster<'w> {
+    pub workspace: &'w Workspace,
     kubeconfig: PathBuf,
-    pub(crate) out: PathBuf,
-    pub(crate) client_node: String,
-    pub(crate) server_node: String,
+    pub out: PathBuf,
+    pub client_node: String,
+    pub server_node: String,
     /// The end of the names of this run's namespaces.
-    pub(crate) suffix: String,
+    pub suffix: String,
 }
 
 impl<'w> TestCluster<'w> {
-    /// Chooses the nodes, and puts the programs into the output folder.
-    pub(crate) fn prepare(
-        workspace: &'w Workspace,
-        kubeconfig: &Path,
-        out: Option<&Path>,
-        same_node: bool,
-    ) -> Result<Self> {
-        let out = out.map_or(workspace.target_folder()?.join("failures"), Path::to_owned);
+    /// Chooses the nodes, and puts mesh-tracer into the output folder.
+    pub fn prepare(workspace: &'w Workspace, kubeconfig: &Path, out: &Path, same_node: bool) -> Result<Self> {
         let mut cluster = Self {
             workspace,
             kubeconfig: std::path::absolute(kubeconfig)?,
@@ -51,48 +47,48 @@ impl<'w> TestCluster<'w> {
         let last = nodes.split_whitespace().next_back().context("the cluster has no node")?;
         let first = nodes.split_whitespace().next().filter(|_| !same_node).unwrap_or(last);
         (cluster.client_node, cluster.server_node) = (first.to_owned(), last.to_owned());
-        cluster.copy_programs()?;
+        cluster.copy_program()?;
         Ok(cluster)
     }
 
-    pub(crate) fn programs(&self) -> PathBuf {
+    pub fn programs(&self) -> PathBuf {
         self.out.join("programs")
     }
 
     /// Returns the folder of the nodes' whole tapes.
-    pub(crate) fn tapes(&self) -> PathBuf {
+    pub fn tapes(&self) -> PathBuf {
         self.out.join("tapes")
     }
 
-    pub(crate) fn kubectl(&self, namespace: &str) -> Command {
+    pub fn kubectl(&self, namespace: &str) -> Command {
         let mut kubectl = Command::new(self.workspace.tools().join("kubernetes/bin/kubectl"));
         kubectl.env("KUBECONFIG", &self.kubeconfig).args(["--namespace", namespace]);
         kubectl
     }
 
-    pub(crate) fn mesh_tracer(&self) -> Command {
+    pub fn mesh_tracer(&self) -> Command {
         let mut command = Command::new(self.programs().join(TRACER));
         command.env("KUBECONFIG", &self.kubeconfig);
         command
     }
 
-    fn copy_programs(&self) -> Result<()> {
-        let (programs, sources) = (self.programs(), source_folder(self.workspace));
-        create_empty_folder(&programs)?;
+    fn copy_program(&self) -> Result<()> {
+        create_empty_folder(&self.programs())?;
         create_empty_folder(&self.tapes())?;
         let built = self.workspace.target_folder()?.join("debug").join(TRACER);
-        shell::run(Command::new("strip").arg("-o").arg(programs.join(TRACER)).arg(built))?;
-        let mut go = Command::new("go");
-        go.current_dir(sources.join("app")).env("GOWORK", "off").env("CGO_ENABLED", "0");
-        shell::run(go.args(["build", "-trimpath", "-buildvcs=false", "-o"]).arg(programs.join("app")))?;
-        let nginx = [self.workspace.tools().join("nginx"), sources.join("nginx.conf")];
-        shell::run(Command::new("cp").arg("-r").args(nginx).arg(&programs))?;
-        // The applications do not run as root.
-        shell::run(Command::new("chmod").args(["-R", "a+rX"]).arg(&programs))
+        shell::run(Command::new("strip").arg("-o").arg(self.programs().join(TRACER)).arg(built))
+    }
+
+    /// Returns a shell whose `kubectl` uses this cluster.
+    pub fn shell(&self) -> Result<Command> {
+        let folders = [self.workspace.tools().join("kubernetes/bin")].into_iter().chain(shell::search_path());
+        let mut shell = Command::new("bash");
+        shell.env("KUBECONFIG", &self.kubeconfig).env("PATH", std::env::join_paths(folders)?);
+        Ok(shell)
     }
 
     /// Restarts the daemons with the program of this checkout, and waits until they are ready.
-    pub(crate) fn replace_daemons(&self, has_tapes: bool) -> Result<()> {
+    pub fn replace_daemons(&self, has_tapes: bool) -> Result<()> {
         let get = ["get", "daemonset", TRACER, "--output=jsonpath={.spec.template.spec.containers[0].args}"];
         let mut args: Vec<String> = serde_json::from_str(&shell::read_output(self.kubectl(TRACER).args(get))?)?;
         args.retain(|arg| !arg.starts_with("--tape="));
@@ -119,7 +115,7 @@ impl<'w> TestCluster<'w> {
     }
 
     /// Saves the logs of the daemons. Fails if one of them has restarted.
-    pub(crate) fn check_daemons(&self) -> Result<()> {
+    pub fn check_daemons(&self) -> Result<()> {
         let columns = "--output=custom-columns=POD:.metadata.name,RESTARTS:.status.containerStatuses[0].restartCount";
         let pods = shell::read_output(self.kubectl(TRACER).args(["get", "pods", "--no-headers", columns]))?;
         let mut restarted = Vec::new();
@@ -137,14 +133,44 @@ impl<'w> TestCluster<'w> {
 
 /// Returns whether the lab's nodes enforce memory limits. They use only cgroup2, which has no controllers on a machine
 /// that also mounts cgroup v1.
-pub(crate) fn can_limit_memory() -> bool {
+pub fn can_limit_memory() -> bool {
     let controllers = fs::read_to_string("/sys/fs/cgroup/cgroup.controllers").unwrap_or_default();
     ["cpu", "memory"].iter().all(|needed| controllers.split_whitespace().any(|name| name == *needed))
 }
 
-pub(crate) fn create_empty_folder(folder: &Path) -> Result<()> {
+pub fn create_empty_folder(folder: &Path) -> Result<()> {
     if folder.exists() {
         fs::remove_dir_all(folder).with_context(|| format!("cannot remove {}", folder.display()))?;
     }
     fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))
+}
+
+pub fn wait_seconds(seconds: u32) {
+    (0..2 * seconds).for_each(|_| pause());
+}
+
+/// Runs `work` on each item, `lanes` items at a time. Returns the sum of the tallies, and all that `work` collected.
+pub fn run_in_lanes<I: Sync, O: Send>(
+    items: &[I],
+    lanes: u8,
+    work: impl Fn(&I, &mut Tally, &mut Vec<O>) + Sync,
+) -> (Tally, Vec<O>) {
+    let waiting = Mutex::new(items.iter());
+    let take_next = || waiting.lock().unwrap_or_else(PoisonError::into_inner).next();
+    let run_lane = || {
+        let (mut tally, mut collected) = (Tally::default(), Vec::new());
+        while let Some(item) = take_next() {
+            work(item, &mut tally, &mut collected);
+        }
+        (tally, collected)
+    };
+    let (mut tally, mut collected) = (Tally::default(), Vec::new());
+    thread::scope(|scope| {
+        for lane in (0..lanes).map(|_| scope.spawn(run_lane)).collect::<Vec<_>>() {
+            let (lane_tally, of_lane) = lane.join().unwrap_or((Tally { passed: 0, failed: 1 }, Vec::new()));
+            tally += lane_tally;
+            collected.extend(of_lane);
+        }
+    });
+    (tally, collected)
 }

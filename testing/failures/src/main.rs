@@ -1,26 +1,22 @@
 //! Provokes failed requests on a cluster with a real Istio, and checks what `mesh-tracer why` reports. `README.md`
 //! describes the scenarios. `cargo xtask cluster test-failures` starts the cluster, and then this program.
 
-mod cluster;
 mod grade;
 mod scenario;
-mod tapes;
 mod trial;
 
 use std::path::PathBuf;
-use std::process::ExitCode;
-use std::sync::{Mutex, PoisonError};
-use std::thread;
+use std::process::{Command, ExitCode};
 
 use anyhow::{Result, anyhow};
 use clap::Parser;
+use tracer_failure_tests::cluster::{self, TestCluster, run_in_lanes};
+use tracer_failure_tests::tapes;
 use tracer_harness::shell;
 use tracer_harness::tally::Tally;
 use tracer_harness::workspace::Workspace;
 
-use crate::cluster::TestCluster;
-use crate::scenario::Scenario;
-use crate::trial::{Trial, TrialOutcome};
+use crate::trial::{CLIENT_OUTPUT, Trial};
 
 /// Provoke failed requests, and check what `why` reports
 #[derive(Parser)]
@@ -61,7 +57,9 @@ fn main() -> ExitCode {
 fn run(workspace: &Workspace, options: &Options) -> Result<Tally> {
     let mut scenarios = scenario::read_scenarios(workspace, &options.scenarios)?;
     let kubeconfig = options.kubeconfig.as_ref().ok_or_else(|| anyhow!("no cluster; add --kubeconfig FILE"))?;
-    let cluster = TestCluster::prepare(workspace, kubeconfig, options.out.as_deref(), options.same_node)?;
+    let out = options.out.clone().unwrap_or(workspace.target_folder()?.join("failures"));
+    let cluster = TestCluster::prepare(workspace, kubeconfig, &out, options.same_node)?;
+    copy_programs(&cluster)?;
     if !cluster::can_limit_memory() {
         for scenario in scenarios.extract_if(.., |scenario| scenario.has_memory_limit()) {
             println!("not run {}: this machine's cgroup2 cannot limit the memory of a pod", scenario.name);
@@ -69,15 +67,23 @@ fn run(workspace: &Workspace, options: &Options) -> Result<Tally> {
     }
     let has_tapes = options.tapes || options.keep_tapes;
     cluster.replace_daemons(has_tapes)?;
-    let (mut tally, outcomes) = run_in_lanes(&cluster, &scenarios, options);
+    let (mut tally, parts) = run_in_lanes(&scenarios, options.lanes, |scenario, tally, parts| {
+        tally.run_item(&scenario.name, || {
+            let trial = Trial::new(&cluster, scenario, options.healthy)?;
+            let (part, failed) = trial.run()?;
+            parts.push(part);
+            grade::grade_answers(scenario, failed, &trial.ask_why()?)
+        });
+    });
     tally.run_item("the daemons kept running", || cluster.check_daemons().map(|()| String::new()));
     if has_tapes {
         tally.run_item("tapes", || {
             // A daemon completes its tape when it exits.
             cluster.replace_daemons(false)?;
-            tapes::cut_tapes(&cluster, &outcomes)?;
+            tapes::cut_tapes(&cluster, &parts)?;
             if options.keep_tapes {
-                tapes::keep_tapes(&cluster, &outcomes)?;
+                let placement = if cluster.client_node == cluster.server_node { "one-node" } else { "two-nodes" };
+                tapes::keep_tapes(&cluster, &parts, &format!("testing/data/failures/{placement}"), CLIENT_OUTPUT)?;
             }
             Ok(String::new())
         });
@@ -86,30 +92,14 @@ fn run(workspace: &Workspace, options: &Options) -> Result<Tally> {
     Ok(tally)
 }
 
-/// Runs the scenarios, several at a time, and prints a line for each.
-fn run_in_lanes(cluster: &TestCluster<'_>, scenarios: &[Scenario], options: &Options) -> (Tally, Vec<TrialOutcome>) {
-    let waiting = Mutex::new(scenarios.iter());
-    let take_next = || waiting.lock().unwrap_or_else(PoisonError::into_inner).next();
-    let run_lane = || {
-        let (mut tally, mut outcomes) = (Tally::default(), Vec::new());
-        while let Some(scenario) = take_next() {
-            tally.run_item(&scenario.name, || {
-                let trial = Trial::new(cluster, scenario, options.healthy)?;
-                let outcome = trial.run()?;
-                let failed = outcome.failed_requests;
-                outcomes.push(outcome);
-                grade::grade_answers(scenario, failed, &trial.ask_why()?)
-            });
-        }
-        (tally, outcomes)
-    };
-    let (mut tally, mut outcomes) = (Tally::default(), Vec::new());
-    thread::scope(|scope| {
-        for lane in (0..options.lanes).map(|_| scope.spawn(run_lane)).collect::<Vec<_>>() {
-            let (lane_tally, lane_outcomes) = lane.join().unwrap_or((Tally { passed: 0, failed: 1 }, Vec::new()));
-            tally += lane_tally;
-            outcomes.extend(lane_outcomes);
-        }
-    });
-    (tally, outcomes)
+/// Puts the programs of the scenarios' pods into the output folder.
+fn copy_programs(cluster: &TestCluster<'_>) -> Result<()> {
+    let (programs, sources) = (cluster.programs(), scenario::source_folder(cluster.workspace));
+    let mut go = Command::new("go");
+    go.current_dir(sources.join("app")).env("GOWORK", "off").env("CGO_ENABLED", "0");
+    shell::run(go.args(["build", "-trimpath", "-buildvcs=false", "-o"]).arg(programs.join("app")))?;
+    let nginx = [cluster.workspace.tools().join("nginx"), sources.join("nginx.conf")];
+    shell::run(Command::new("cp").arg("-r").args(nginx).arg(&programs))?;
+    // The applications do not run as root.
+    shell::run(Command::new("chmod").args(["-R", "a+rX"]).arg(&programs))
 }

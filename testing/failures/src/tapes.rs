@@ -5,17 +5,26 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::Read;
+use std::ops::RangeInclusive;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use crate::cluster::{TestCluster, create_empty_folder};
-use crate::trial::{CLIENT_OUTPUT, TrialOutcome};
 
 const ZSTD_LEVEL: i32 = 12;
 /// The maximum size in bytes of a tape in the repository.
 const MAX_KEPT_SIZE: u64 = 150_000;
+
+/// The part of the nodes' tapes that concerns one namespace during some time.
+pub struct TapePart {
+    /// The folder for the cut tapes, below the output folder.
+    pub name: String,
+    pub namespace: String,
+    /// The time on the kernel's clock, in nanoseconds.
+    pub time: RangeInclusive<u64>,
+}
 
 /// One input of a tape.
 struct InputLine<'t> {
@@ -35,17 +44,17 @@ fn nodes_and_files<'c>(cluster: &'c TestCluster<'_>) -> Vec<(&'c str, &'static s
 }
 
 /// Writes the cut tapes to the folders of the scenarios.
-pub(crate) fn cut_tapes(cluster: &TestCluster<'_>, outcomes: &[TrialOutcome]) -> Result<()> {
+pub fn cut_tapes(cluster: &TestCluster<'_>, parts: &[TapePart]) -> Result<()> {
     for (node, file) in nodes_and_files(cluster) {
         let tape = read_tape(&cluster.tapes().join(format!("{node}.tape")))?;
         let (header, inputs) = tape.split_once('\n').context("a tape has no header")?;
         let inputs = parse_inputs(inputs);
-        for outcome in outcomes {
-            let mut kept = select_inputs(&inputs, outcome, &cluster.suffix);
+        for part in parts {
+            let mut kept = select_inputs(&inputs, part, &cluster.suffix);
             remove_other_nodes(&mut kept, node);
             let end = json!({ "end": { "inputs": kept.len() } });
             let text = format!("{header}\n{}\n{end}\n", kept.join("\n"));
-            let path = cluster.out.join(&outcome.name).join(file);
+            let path = cluster.out.join(&part.name).join(file);
             fs::write(&path, zstd::encode_all(text.as_bytes(), ZSTD_LEVEL)?)
                 .with_context(|| format!("cannot write {}", path.display()))?;
         }
@@ -53,22 +62,21 @@ pub(crate) fn cut_tapes(cluster: &TestCluster<'_>, outcomes: &[TrialOutcome]) ->
     Ok(())
 }
 
-/// Copies the cut tapes and the clients' output to `testing/data/failures`.
-pub(crate) fn keep_tapes(cluster: &TestCluster<'_>, outcomes: &[TrialOutcome]) -> Result<()> {
+/// Copies the cut tapes, and the file `extra` beside them, to the folder `data` of the repository.
+pub fn keep_tapes(cluster: &TestCluster<'_>, parts: &[TapePart], data: &str, extra: &str) -> Result<()> {
     let files: Vec<_> = nodes_and_files(cluster).into_iter().map(|(_, file)| file).collect();
-    let placement = if files.len() == 1 { "one-node" } else { "two-nodes" };
     let mut too_large = Vec::new();
-    for TrialOutcome { name, .. } in outcomes {
-        let folder = cluster.workspace.root().join("testing/data/failures").join(placement).join(name);
+    for TapePart { name, .. } in parts {
+        let folder = cluster.workspace.root().join(data).join(name);
         create_empty_folder(&folder)?;
-        for file in files.iter().chain([&CLIENT_OUTPUT]) {
+        for file in files.iter().chain([&extra]) {
             let size = fs::copy(cluster.out.join(name).join(file), folder.join(file));
             if size.with_context(|| format!("cannot copy {name}/{file}"))? > MAX_KEPT_SIZE {
                 too_large.push(format!("{name}/{file}"));
             }
         }
     }
-    ensure!(too_large.is_empty(), "{too_large:?} exceed {MAX_KEPT_SIZE} bytes; try a shorter run, or --healthy 60");
+    ensure!(too_large.is_empty(), "{too_large:?} exceed {MAX_KEPT_SIZE} bytes; try a shorter run");
     Ok(())
 }
 
@@ -91,24 +99,29 @@ fn parse_inputs(inputs: &str) -> Vec<InputLine<'_>> {
 
 /// Returns the inputs of one scenario: the kernel's events of its pods, the ticks of its time, and all objects except
 /// those of other scenarios. The namespaces of all scenarios end with `suffix`.
-fn select_inputs<'t>(inputs: &[InputLine<'t>], outcome: &TrialOutcome, suffix: &str) -> Vec<&'t str> {
-    let namespace = format!("\"{}\"", outcome.namespace);
-    let so_far = || inputs.iter().filter(|input| input.at <= *outcome.time.end());
+fn select_inputs<'t>(inputs: &[InputLine<'t>], part: &TapePart, suffix: &str) -> Vec<&'t str> {
+    let namespace = format!("\"{}\"", part.namespace);
+    let so_far = || inputs.iter().filter(|input| input.at <= *part.time.end());
     let own_objects = so_far().filter(|input| input.kind == "cluster" && input.text.contains(&namespace));
     let addresses: BTreeSet<_> = own_objects.filter_map(|input| pod_address(input.text)).collect();
     let is_kept = |input: &&InputLine<'_>| match input.kind {
         "cluster" => input.text.contains(&namespace) || !input.text.contains(suffix),
         "clock" => true,
-        _ if !outcome.time.contains(&input.at) => false,
+        _ if !part.time.contains(&input.at) => false,
         _ => {
             // All addresses of the lab are in 10.0.0.0/8. An input without one, such as a tick, concerns all scenarios.
             let strings = input.text.split('"').map(|text| text.trim_start_matches("[::ffff:"));
             let mut named = strings.filter(|text| text.starts_with("10.")).peekable();
             let is_own = |text: &str| text.split([':', ']']).next().is_some_and(|ip| addresses.contains(ip));
-            if named.peek().is_some() { named.any(is_own) } else { !input.text.contains("\"remote\":\"127.") }
+            if named.peek().is_some() { named.any(is_own) } else { !is_loopback(input.text) }
         }
     };
     so_far().filter(is_kept).map(|input| input.text).collect()
+}
+
+/// Returns whether an input concerns a connection within a pod. Applications call 127.0.0.6 when they mean a peer.
+fn is_loopback(line: &str) -> bool {
+    line.contains("\"remote\":\"127.") && !line.contains("\"remote\":\"127.0.0.6:")
 }
 
 /// Removes the events that happened in the pods of other nodes. The lab's nodes share a kernel, so a daemon also sees the
@@ -167,9 +180,8 @@ mod tests {
             (false, r#"{"end":{"inputs":8}}"#.to_owned()),
         ];
         let tape = lines.iter().map(|(_, line)| &**line).collect::<Vec<_>>().join("\n");
-        let outcome =
-            TrialOutcome { name: "race".into(), namespace: "race-run1".into(), time: 10..=30, failed_requests: 0 };
+        let part = TapePart { name: "race".into(), namespace: "race-run1".into(), time: 10..=30 };
         let expected: Vec<_> = lines.iter().filter(|(is_kept, _)| *is_kept).map(|(_, line)| &**line).collect();
-        assert_eq!(select_inputs(&parse_inputs(&tape), &outcome, "-run1"), expected);
+        assert_eq!(select_inputs(&parse_inputs(&tape), &part, "-run1"), expected);
     }
 }

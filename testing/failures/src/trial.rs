@@ -1,7 +1,6 @@
 //! Runs one scenario in a namespace of its own, and collects its logs and the answers of `why`.
 
 use std::fs::{self, File};
-use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
@@ -9,11 +8,12 @@ use anyhow::{Context, Result, bail, ensure};
 use jiff::Timestamp;
 use regex::Regex;
 use serde_json::Value;
+use tracer_failure_tests::cluster::{TestCluster, create_empty_folder, wait_seconds};
+use tracer_failure_tests::tapes::TapePart;
 use tracer_harness::processes::{ChildProcess, pause};
 use tracer_harness::shell;
 use tracer_system::clock;
 
-use crate::cluster::{TestCluster, create_empty_folder};
 use crate::scenario::Scenario;
 
 /// The output of all clients, in the folder of a scenario.
@@ -33,15 +33,6 @@ pub(crate) struct Trial<'a> {
     since: Timestamp,
 }
 
-/// A scenario that was reproduced.
-pub(crate) struct TrialOutcome {
-    pub(crate) name: String,
-    pub(crate) namespace: String,
-    /// The time of the scenario on the kernel's clock, in nanoseconds.
-    pub(crate) time: RangeInclusive<u64>,
-    pub(crate) failed_requests: u64,
-}
-
 impl<'a> Trial<'a> {
     pub(crate) fn new(cluster: &'a TestCluster<'a>, scenario: &'a Scenario, healthy_seconds: u32) -> Result<Self> {
         let folder = cluster.out.join(&scenario.name);
@@ -50,8 +41,9 @@ impl<'a> Trial<'a> {
         Ok(Self { cluster, scenario, namespace, folder, healthy_seconds, since: clock::wall() })
     }
 
-    /// Starts the pods and follows the steps. Fails if the scenario's failure did not happen.
-    pub(crate) fn run(&self) -> Result<TrialOutcome> {
+    /// Starts the pods and follows the steps. Fails if the scenario's failure did not happen. Returns the scenario's part
+    /// of the tapes, and the number of failed requests.
+    pub(crate) fn run(&self) -> Result<(TapePart, u64)> {
         let start = clock::ktime().0;
         self.apply("objects", &self.scenario.shared_objects()?)?;
         let mut logs = Vec::new();
@@ -72,12 +64,11 @@ impl<'a> Trial<'a> {
         clients.iter_mut().try_for_each(wait_for_client)?;
         wait_seconds(VERDICT_SECONDS);
         self.write("pods.json", &self.kubectl(&["get", "pods", "--output=json"])?)?;
-        Ok(TrialOutcome {
-            name: self.scenario.name.clone(),
-            namespace: self.namespace.clone(),
-            time: start..=clock::ktime().0,
-            failed_requests: self.check_reproduced()?,
-        })
+        let time = start..=clock::ktime().0;
+        Ok((
+            TapePart { name: self.scenario.name.clone(), namespace: self.namespace.clone(), time },
+            self.check_reproduced()?,
+        ))
     }
 
     /// Returns the problems that `why` finds for the client and for the server.
@@ -228,8 +219,4 @@ fn poll(what: &str, mut is_done: impl FnMut() -> Result<bool>) -> Result<()> {
         pause();
     }
     bail!("gave up waiting for {what}")
-}
-
-fn wait_seconds(seconds: u32) {
-    (0..2 * seconds).for_each(|_| pause());
 }
