@@ -3,7 +3,8 @@
 use crate::encode::{add_details, extend_remedy, verdict_text};
 use crate::line::json_line;
 use crate::{
-    Candidate, Client, Code, Evidence, Failure, Fix, JsonLine, Origin, PatchedVerdict, Record, Server, Symptom, VERSION,
+    Advice, Candidate, Client, Code, Evidence, Failure, Fix, JsonLine, Origin, PatchedVerdict, Record, Server, Symptom,
+    VERSION,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -106,6 +107,12 @@ pub struct ExplainAnswer {
     /// One sentence for each thing that the patch makes less secure.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lowers_protection: Vec<String>,
+    /// What to know before running `commands`, such as a restart, or a tool that will revert the patch.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+    /// The clients whose open connections the patch does not reach, such as `Deployment monitoring/prometheus`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub restarts: Vec<String>,
     /// Fields of the question that were not used.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ignored: Vec<String>,
@@ -337,18 +344,22 @@ impl ExplainAnswer {
             patched: None,
             commands: Vec::new(),
             lowers_protection: Vec::new(),
+            warnings: Vec::new(),
+            restarts: Vec::new(),
             ignored: Vec::new(),
         }
     }
 
-    /// Adds the patch that repairs the call, and its commands.
+    /// Adds the patch that repairs the call, its commands, and the texts for this case.
     #[must_use]
     pub fn with_fix(self, fix: &tracer_istio::fix::Fix) -> Self {
-        self.with_commands(Fix::new(fix))
+        let Advice { explanation, remedy } = fix.advice.first().map(Advice::from).unwrap_or_default();
+        let (explanation, remedy) = (explanation.unwrap_or(self.explanation), remedy.unwrap_or(self.remedy));
+        Self { explanation, remedy, ..self }.with_commands(Fix::new(fix))
     }
 
-    fn with_commands(self, Fix { patch, patched, commands, lowers_protection }: Fix) -> Self {
-        Self { patch, patched, commands, lowers_protection, ..self }
+    fn with_commands(self, Fix { patch, patched, commands, lowers_protection, warnings, restarts }: Fix) -> Self {
+        Self { patch, patched, commands, lowers_protection, warnings, restarts, ..self }
     }
 
     /// Returns the explanation of an observed flow, with its evidence. A failure also brings its details and its patch.
@@ -407,6 +418,8 @@ impl ExplainAnswer {
             patched: None,
             commands: Vec::new(),
             lowers_protection: Vec::new(),
+            warnings: Vec::new(),
+            restarts: Vec::new(),
             ignored: Vec::new(),
         };
         match record.failure {

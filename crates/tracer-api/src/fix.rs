@@ -4,10 +4,12 @@
 //! change.
 
 mod patch;
+mod restart;
 
 use crate::line::json_line;
 use crate::{Code, JsonLine};
 use patch::ObjectPatch;
+use restart::{ClientRestart, WAIT_FOR_PUSH};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use smallvec::SmallVec;
@@ -15,8 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::net::{IpAddr, SocketAddr};
 use tracer_engine::record::FlowRecord;
-use tracer_istio::fix::ObjectChange;
-use tracer_istio::mesh::facts::{Fact, Kind, ObjectKey};
+use tracer_istio::fix::{CallEvidence, ObjectChange, Repair, Restart};
+use tracer_istio::mesh::facts::{Fact, Kind, Manager, ObjectKey};
 use tracer_istio::net::{Endpoint, Name};
 use tracer_istio::verdict::{Cause, Reason, Verdict};
 use tracer_istio::walk::outcome::{Call, CallSource, Circumstances, ClientBytes, MaybeKnown};
@@ -32,6 +34,17 @@ pub struct Fix {
     pub commands: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lowers_protection: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub restarts: Vec<String>,
+}
+
+/// The texts for one call, which name the objects of its case. They replace the general texts of the verdict.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Advice {
+    pub explanation: Option<String>,
+    pub remedy: Option<String>,
 }
 
 /// The fixes for several calls, as the answer to `Request::Fix`. All of them can be applied together.
@@ -50,6 +63,8 @@ struct FixObject {
     #[serde(deserialize_with = "commands")]
     commands: Vec<String>,
     lowers_protection: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
 }
 
 /// The verdict that a call gets once its patch is applied.
@@ -68,6 +83,10 @@ pub struct CallFix {
     /// The objects that repair the call, as indexes into `Fixes::objects`.
     by: Vec<usize>,
     pub caveats: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    restart: Option<ClientRestart>,
+    #[serde(default)]
+    pub advice: Advice,
 }
 
 /// The calls of several flows: the answer to `Request::Calls`, in the order of the request.
@@ -110,6 +129,9 @@ pub struct FailedCall {
     forwarded_by_node: bool,
     reason: Code,
     cause: Option<Code>,
+    /// Whether the client kept its connection open after the failure.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    stays_open: Option<bool>,
 }
 
 /// The client of a failed call.
@@ -142,34 +164,65 @@ enum ObservedName {
 }
 
 impl Fix {
-    pub(super) fn new(fix: &tracer_istio::fix::Fix) -> Self {
-        let Some(repair) = fix.repairs.iter().flatten().next() else { return Self::default() };
-        let objects: Vec<FixObject> = fix.changes.iter().filter_map(FixObject::new).collect();
-        Self::from_objects(objects.iter(), (&repair.then).into())
+    /// Returns the fix for all calls that `fix` repairs. Its field `patched` is the new verdict of the first one.
+    pub fn new(fix: &tracer_istio::fix::Fix) -> Self {
+        Self::for_repairs(fix, fix.repairs.iter().flatten())
+    }
+
+    /// Returns the part of `fix` that these repairs need. Its field `patched` is the new verdict of the first one.
+    pub fn for_repairs<'r>(fix: &tracer_istio::fix::Fix, repairs: impl IntoIterator<Item = &'r Repair>) -> Self {
+        let repairs: Vec<&Repair> = repairs.into_iter().collect();
+        let Some(first) = repairs.first() else { return Self::default() };
+        let indexes: BTreeSet<usize> = repairs.iter().flat_map(|repair| &repair.by).copied().collect();
+        let objects: Vec<FixObject> =
+            indexes.into_iter().filter_map(|index| FixObject::new(fix.changes.get(index)?)).collect();
+        let restarts = repairs.iter().filter_map(|repair| repair.restart.as_ref()).map(ClientRestart::from);
+        Self { patched: Some((&first.then).into()), ..Self::join(objects.iter(), restarts) }
     }
 
     /// Returns a fix with the YAML and the commands for these changes. Its field `patched` is `None`.
     pub fn for_changes(changes: &[ObjectChange]) -> Self {
+        Self::with_restarts(changes, &[])
+    }
+
+    /// Returns a fix that applies these changes, waits for istiod's push, and then restarts these clients. Its field
+    /// `patched` is `None`.
+    pub fn with_restarts(changes: &[ObjectChange], restarts: &[Restart]) -> Self {
         let objects: Vec<FixObject> = changes.iter().filter_map(FixObject::new).collect();
-        Self::join_objects(objects.iter())
+        Self::join(objects.iter(), restarts.iter().map(ClientRestart::from))
     }
 
-    fn from_objects<'o>(objects: impl Iterator<Item = &'o FixObject>, patched: PatchedVerdict) -> Self {
-        Self { patched: Some(patched), ..Self::join_objects(objects) }
-    }
-
-    fn join_objects<'o>(objects: impl Iterator<Item = &'o FixObject>) -> Self {
+    fn join<'o>(objects: impl Iterator<Item = &'o FixObject>, restarts: impl Iterator<Item = ClientRestart>) -> Self {
         let mut fix = Self::default();
-        let patch = fix.patch.get_or_insert_default();
-        for FixObject { patch: document, commands, lowers_protection } in objects {
+        for FixObject { patch: document, commands, lowers_protection, warnings } in objects {
+            let patch = fix.patch.get_or_insert_default();
             if !patch.is_empty() {
                 patch.push_str("---\n");
             }
             patch.push_str(document.as_deref().unwrap_or_default());
             fix.commands.extend(commands.iter().cloned());
             fix.lowers_protection.extend(lowers_protection.iter().cloned());
+            fix.warnings.extend(warnings.iter().cloned());
+        }
+        // A restart that is left to the user sorts first, and takes precedence over others of the same workload.
+        let mut restarts: Vec<ClientRestart> = restarts.collect();
+        restarts.sort();
+        restarts.dedup_by(|later, first| later.workload == first.workload);
+        if !fix.commands.is_empty() && restarts.iter().any(|restart| !restart.commands.is_empty()) {
+            fix.commands.push(WAIT_FOR_PUSH.to_owned());
+        }
+        for ClientRestart { workload, commands, warning } in restarts {
+            fix.restarts.push(workload);
+            fix.commands.extend(commands);
+            fix.warnings.push(warning);
         }
         fix
+    }
+}
+
+impl From<&tracer_istio::fix::Advice> for Advice {
+    fn from(tracer_istio::fix::Advice { explanation, remedy }: &tracer_istio::fix::Advice) -> Self {
+        Self { explanation: explanation.clone(), remedy: remedy.clone() }
     }
 }
 
@@ -182,7 +235,9 @@ impl Fixes {
             indexes.push(object.is_some().then_some(objects.len()));
             objects.extend(object);
         }
-        let repairs = fix.repairs.iter().zip(caveats).map(|(repair, caveats)| CallFix {
+        let repairs = fix.repairs.iter().zip(caveats).zip(&fix.advice).map(|((repair, caveats), advice)| CallFix {
+            restart: repair.as_ref().and_then(|repair| repair.restart.as_ref()).map(ClientRestart::from),
+            advice: advice.into(),
             patched: repair.as_ref().map(|repair| (&repair.then).into()),
             by: repair.iter().flat_map(|repair| &repair.by).filter_map(|change| indexes[*change]).collect(),
             caveats,
@@ -196,7 +251,15 @@ impl Fixes {
         let repairs = || calls.iter().filter_map(|call| self.repairs.get(*call));
         let Some(patched) = repairs().find_map(|repair| repair.patched.clone()) else { return Fix::default() };
         let indexes: BTreeSet<usize> = repairs().flat_map(|repair| &repair.by).copied().collect();
-        Fix::from_objects(indexes.iter().filter_map(|index| self.objects.get(*index)), patched)
+        let objects = indexes.iter().filter_map(|index| self.objects.get(*index));
+        Fix { patched: Some(patched), ..Fix::join(objects, repairs().filter_map(|repair| repair.restart.clone())) }
+    }
+
+    /// Returns the advice for the calls with these indexes: that of the first repaired call, so that it agrees with
+    /// [`Self::for_calls`], or else that of the first call.
+    pub fn advice_for_calls(&self, calls: &[usize]) -> Advice {
+        let repairs = calls.iter().filter_map(|call| self.repairs.get(*call));
+        repairs.min_by_key(|repair| repair.patched.is_none()).map(|repair| repair.advice.clone()).unwrap_or_default()
     }
 
     pub fn to_line(&self) -> JsonLine {
@@ -240,15 +303,52 @@ impl FixObject {
         let Some(before) = before else {
             let yaml = to_yaml(after, patch::new_object(after)?)?;
             let commands = vec![format!("kubectl create -f - <<'EOF'\n{yaml}EOF")];
-            return Some(Self { patch: Some(document + &yaml), commands, lowers_protection });
+            return Some(Self { patch: Some(document + &yaml), commands, lowers_protection, warnings: Vec::new() });
         };
         let ObjectPatch { fields, merge, operations } = patch::diff_objects(before, after)?;
         let merge = (!merge.is_null())
             .then(|| kubectl_patch(after, if has_strategic_merge(after) { "strategic" } else { "merge" }, merge));
         let json = (!operations.is_empty()).then(|| kubectl_patch(after, "json", operations.into()));
         let commands = merge.into_iter().chain(json).collect();
-        Some(Self { patch: Some(document + &to_yaml(after, fields)?), commands, lowers_protection })
+        let warnings = describe_manager(before).into_iter().collect();
+        Some(Self { patch: Some(document + &to_yaml(after, fields)?), commands, lowers_protection, warnings })
     }
+}
+
+/// Returns a warning if a tool or controller will revert a patch of this object.
+fn describe_manager(fact: &Fact) -> Option<String> {
+    let object = format!("{} {}", fact.kind().name(), fact.key());
+    let manager = match fact {
+        Fact::Service(service) => &service.manager,
+        Fact::PeerAuthentication(policy) => &policy.manager,
+        Fact::DestinationRule(rule) => &rule.manager,
+        Fact::Sidecar(sidecar) => &sidecar.manager,
+        Fact::Pod(pod) if pod.workload.kind != "Pod" => {
+            let owner = format!("{} {}", pod.workload.kind, pod.workload.name);
+            return Some(format!(
+                "The successor of {object} will lack this patch; also change the template of {owner}."
+            ));
+        }
+        _ => return None,
+    };
+    Some(match manager.as_ref()? {
+        Manager::Helm(release) => {
+            let release = release.as_ref().map(|release| format!(" (release {release})")).unwrap_or_default();
+            format!(
+                "Helm{release} owns {object}, and an upgrade can revert this patch; also change the chart or its values."
+            )
+        }
+        Manager::ArgoCd => format!("Argo CD owns {object}, and a sync can revert this patch; also change its source."),
+        Manager::Flux => format!("Flux owns {object}, and a sync can revert this patch; also change its source."),
+        Manager::Owner(owner) => {
+            format!(
+                "{owner} owns {object}, and its operator can revert this patch at once; make the change in {owner}."
+            )
+        }
+        Manager::Other(tool) => {
+            format!("{tool} manages {object}, and can revert this patch; also make the change there.")
+        }
+    })
 }
 
 fn to_yaml(fact: &Fact, mut body: Value) -> Option<String> {
@@ -330,12 +430,13 @@ impl FailedCall {
             forwarded_by_node: circumstances.forwarded_by_node,
             reason: flow.verdict.reason?.code().into(),
             cause: flow.verdict.cause().map(|cause| cause.code().into()),
+            stays_open: None,
         })
     }
 
-    /// Returns the call with its reason and cause, or `None` if this version does not know the reason.
-    pub fn into_call(self) -> Option<(Call, Reason, Option<Cause>)> {
-        let Self { from, to, uid, sends, forwarded_by_node, reason, cause } = self;
+    /// Returns the call with its reason, cause and evidence, or `None` if this version does not know the reason.
+    pub fn into_call(self) -> Option<(Call, Reason, Option<Cause>, CallEvidence)> {
+        let Self { from, to, uid, sends, forwarded_by_node, reason, cause, stays_open } = self;
         let from = match from {
             ClientRef::Pod { namespace, name } => CallSource::Pod(ObjectKey { namespace, name }),
             ClientRef::Ip(ip) => CallSource::Ip(ip),
@@ -343,7 +444,12 @@ impl FailedCall {
         let to = Endpoint::new(to.ip(), to.port());
         let circumstances = Circumstances { forwarded_by_node, ..Circumstances::default() };
         let call = Call { from, to, sends: sends.into(), uid, request: None, circumstances };
-        Some((call, Reason::from_code(&reason)?, cause.and_then(|cause| Cause::from_code(&cause))))
+        Some((
+            call,
+            Reason::from_code(&reason)?,
+            cause.and_then(|cause| Cause::from_code(&cause)),
+            CallEvidence { listens: None, stays_open },
+        ))
     }
 }
 
@@ -437,6 +543,7 @@ mod tests {
             waypoint: None,
             publish_not_ready,
             prefers_near_endpoints: false,
+            manager: None,
         })
     }
 
@@ -460,6 +567,7 @@ mod tests {
             let pool = ConnectionPool { http_idle_timeout, ..ConnectionPool::default() };
             Fact::DestinationRule(DestinationRule {
                 key: ObjectKey { namespace: "shop".into(), name: "web".into() },
+                manager: None,
                 created: Timestamp::default(),
                 host: "web".into(),
                 export_to: None,

@@ -19,7 +19,7 @@ pub use explain::{
     BatchError, BatchQuestion, CallDestination, CallSource, CandidatePath, ExplainAnswer, Hop, HopAddress,
     InvalidQuestion, Step,
 };
-pub use fix::{CallFix, CallLookup, Calls, FailedCall, Fix, FixReport, Fixes, PatchedVerdict};
+pub use fix::{Advice, CallFix, CallLookup, Calls, FailedCall, Fix, FixReport, Fixes, PatchedVerdict};
 pub use impact::{
     CallImpact, ImpactAnswer, ImpactBasis, ImpactCaller, ImpactFixes, ImpactGroup, ImpactVerdict, NamespaceImpact,
     ObjectImpact, StrictAnswer, StrictScope,

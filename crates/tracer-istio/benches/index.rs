@@ -150,6 +150,7 @@ fn service(number: u32) -> Fact {
         waypoint: None,
         publish_not_ready: false,
         prefers_near_endpoints: false,
+        manager: None,
     })
 }
 

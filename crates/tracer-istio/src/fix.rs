@@ -10,9 +10,11 @@
 mod idle_timeout;
 mod mutual_tls;
 mod proposals;
+mod restart;
 mod routes;
 
 pub use idle_timeout::shorten_idle_timeout;
+pub use restart::{Restart, RestartMethod};
 
 use crate::mesh::endpoint_controller::change_slices;
 use crate::mesh::facts::{Fact, MtlsMode, ObjectKey, Pod};
@@ -38,6 +40,23 @@ pub struct RejectedCall<'a> {
     pub reason: Reason,
     pub cause: Option<Cause>,
     pub as_of: Ktime,
+    pub evidence: CallEvidence,
+}
+
+/// What the kernel showed of a call. Both fields are `None` for a call that was not observed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct CallEvidence {
+    /// Whether a process listens on the destination's port.
+    pub listens: Option<bool>,
+    /// Whether the client keeps its connection open. If it does not, a fix needs no restart.
+    pub stays_open: Option<bool>,
+}
+
+/// The texts for one call, which name the objects of its case. They replace the general texts of the verdict.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Advice {
+    pub explanation: Option<String>,
+    pub remedy: Option<String>,
 }
 
 /// The changes that repair a list of calls. They can all be applied together.
@@ -47,6 +66,8 @@ pub struct Fix {
     pub changes: Vec<ObjectChange>,
     /// The repair of each call, in the order of the calls. `None` if no change repairs the call.
     pub repairs: Vec<Option<Repair>>,
+    /// The advice for each call, in the order of the calls.
+    pub advice: Vec<Advice>,
 }
 
 /// A new object, or a new version of an existing one.
@@ -66,6 +87,8 @@ pub struct Repair {
     pub then: Verdict,
     /// The changes that the call needs, as indexes of [`Fix::changes`].
     pub by: Vec<usize>,
+    /// Set if the changes do not reach the client's open connections.
+    pub restart: Option<Restart>,
 }
 
 /// A way in which a change weakens security.
@@ -147,7 +170,7 @@ pub(crate) fn accept_plaintext(trial: &mut Trial<'_>, call: &Call, as_of: Ktime)
 impl<'a> RejectedCall<'a> {
     /// Returns `None` if the verdict has no reason.
     pub fn new(call: &'a Call, verdict: &Verdict, as_of: Ktime) -> Option<Self> {
-        Some(Self { call, reason: verdict.reason?, cause: verdict.cause(), as_of })
+        Some(Self { call, reason: verdict.reason?, cause: verdict.cause(), as_of, evidence: CallEvidence::default() })
     }
 
     fn goal(&self) -> FixGoal {
@@ -269,7 +292,7 @@ impl<'i> FixPlan<'i> {
     /// Adds objects that repair this call, unless the accepted objects already repair it. The parameter `before` has
     /// the call's outcomes with the original facts.
     fn repair(&mut self, position: usize, rejected: &RejectedCall<'_>, before: Outcomes) {
-        let RejectedCall { call, reason, cause, as_of } = *rejected;
+        let RejectedCall { call, reason, cause, as_of, .. } = *rejected;
         let goal = rejected.goal();
         let outcomes = if self.trial.change_count() == 0 { before } else { walk(&self.trial, call, as_of) };
         let verdict = predict_from(&self.trial, call, as_of, &outcomes);
@@ -311,9 +334,9 @@ impl<'i> FixPlan<'i> {
         let groups: Vec<Vec<usize>> = self.repaired.iter().filter_map(|repaired| repaired.objects.clone()).collect();
         for RepairedCall { position, objects, verdict: then, .. } in std::mem::take(&mut self.repaired) {
             let by = objects.unwrap_or_else(|| self.find_sufficient_objects(&groups, &rejected[position]));
-            repairs[position] = Some(Repair { then, by });
+            repairs[position] = Some(Repair { then, by, restart: None });
         }
-        Fix { changes, repairs }
+        Fix { changes, repairs, advice: vec![Advice::default(); rejected.len()] }
     }
 
     /// Applies the proposal if it repairs the rejected call and meets all requirements. Returns the indexes of the

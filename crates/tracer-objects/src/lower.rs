@@ -4,12 +4,14 @@
 //! all its other values. The unreadable value is listed as unread, and answers that depend on this value are uncertain.
 //! `lower` rejects only objects without a name or namespace.
 
+mod containers;
 mod control_plane;
 mod extensions;
 mod gateway_api;
 mod istio;
 mod kubernetes;
 mod limits;
+mod manager;
 mod pod;
 mod security;
 mod values;

@@ -42,11 +42,16 @@ pub(super) fn find_fixes(engine: &mut Engine, calls: &[FailedCall], as_of: Ktime
         let error = "cannot read the reason of a call; use the same version of mesh-tracer as the daemon".to_owned();
         return Refusal { error }.to_line();
     };
-    let rejected =
-        calls.iter().map(|(call, reason, cause)| RejectedCall { call, reason: *reason, cause: *cause, as_of });
+    let rejected = calls.iter().map(|(call, reason, cause, evidence)| RejectedCall {
+        call,
+        reason: *reason,
+        cause: *cause,
+        as_of,
+        evidence: *evidence,
+    });
     let rejected: Vec<_> = rejected.collect();
     let fix = engine.fix(&rejected);
-    let caveats = rejected.iter().map(|&RejectedCall { call, reason, cause, as_of }| {
+    let caveats = rejected.iter().map(|&RejectedCall { call, reason, cause, as_of, .. }| {
         let caveats = if is_predictable(reason, cause) {
             find_caveats(engine.index(), call, reason, as_of)
         } else {
@@ -133,9 +138,10 @@ mod tests {
             waypoint: None,
             publish_not_ready: false,
             prefers_near_endpoints: false,
+            manager: None,
         };
         let change = ObjectChange { before: None, after: Fact::Service(service), weakens: Vec::new() };
-        Fix { changes: vec![change], repairs: Vec::new() }
+        Fix { changes: vec![change], ..Fix::default() }
     }
 
     #[test]

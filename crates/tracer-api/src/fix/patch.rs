@@ -243,6 +243,7 @@ fn new_service(service: &Service) -> Value {
         waypoint: _,
         publish_not_ready: _,
         prefers_near_endpoints: _,
+        manager: _,
     } = service;
     let mut body = json!({"spec": {"selector": labels_to_json(selector), "ports": ports.iter().map(service_port).collect::<Value>()}});
     if *kind == ServiceKind::Headless {
@@ -284,7 +285,7 @@ fn protocol(transport: Transport) -> &'static str {
 }
 
 fn new_peer_authentication(policy: &PeerAuthentication) -> Value {
-    let PeerAuthentication { key: _, created: _, selector, mode, port_level } = policy;
+    let PeerAuthentication { key: _, created: _, selector, mode, port_level, manager: _ } = policy;
     let ports: Map<String, Value> =
         port_level.iter().map(|(port, mode)| (port.to_string(), json!({"mode": mode_name(*mode)}))).collect();
     let mut spec = Map::new();

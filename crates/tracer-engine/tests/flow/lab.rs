@@ -428,6 +428,7 @@ impl Cluster {
     pub(crate) fn mtls(mut self, mode: MtlsMode) -> Self {
         self.facts.push(Fact::PeerAuthentication(PeerAuthentication {
             key: key("istio-system/default"),
+            manager: None,
             created: Timestamp(0),
             selector: None,
             mode,
@@ -513,6 +514,7 @@ impl Cluster {
             waypoint: None,
             publish_not_ready: false,
             prefers_near_endpoints: false,
+            manager: None,
         }));
         self.facts.push(Fact::EndpointSlice(EndpointSlice {
             key: ObjectKey { namespace: key.namespace.clone(), name: format!("{}-abcde", key.name).into() },

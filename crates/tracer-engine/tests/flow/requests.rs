@@ -213,7 +213,7 @@ fn a_crash_that_the_kubelet_reports_later_is_named_on_either_node() {
     let (app, local) = scene.kept_alive_call();
     scene.lose_request_at_server(&app, &local, UNANSWERED);
     let exit = ContainerExit { container: "app".into(), code: 137, reason: "OOMKilled".into(), ..Default::default() };
-    scene.change_pod(4 * SECOND, SERVER, PodLifecycle { terminating: false, exits: vec![exit] });
+    scene.change_pod(4 * SECOND, SERVER, PodLifecycle { terminating: false, exits: vec![exit], initializing: None });
     for pods in [&[CLIENT, SERVER][..], &[CLIENT], &[SERVER]] {
         let record = scene.only_failure(pods);
         assert_eq!(
@@ -228,7 +228,11 @@ fn a_crash_that_the_kubelet_reports_later_is_named_on_either_node() {
 fn a_call_to_a_pod_that_has_just_finished_is_no_crash() {
     let mut scene = Scene::new();
     let exit = ContainerExit { container: "app".into(), code: 0, reason: "Completed".into(), ..Default::default() };
-    scene.change_pod(Duration::ZERO, PLAIN_SERVER, PodLifecycle { terminating: false, exits: vec![exit] });
+    scene.change_pod(
+        Duration::ZERO,
+        PLAIN_SERVER,
+        PodLifecycle { terminating: false, exits: vec![exit], initializing: None },
+    );
     let Some((_, Input::Facts { delta: Delta::Upsert(fact), .. })) = scene.changes.last() else { panic!("no change") };
     let Fact::Pod(mut finished) = (**fact).clone() else { panic!("no pod") };
     (finished.gone, finished.ready) = (true, false);
@@ -243,7 +247,7 @@ fn a_call_to_a_pod_that_has_just_finished_is_no_crash() {
 fn a_cut_without_a_reason_says_that_the_clients_pod_was_ending() {
     let mut scene = Scene::new();
     let (app, _) = scene.kept_alive_call();
-    scene.change_pod(Duration::ZERO, CLIENT, PodLifecycle { terminating: true, exits: Vec::new() });
+    scene.change_pod(Duration::ZERO, CLIENT, PodLifecycle { terminating: true, exits: Vec::new(), initializing: None });
     scene.lab.wire.advance(5 * SECOND);
     scene.end(&app, FinSender::Peer, Dialogue { waited: Millis(6_000), ..UNANSWERED });
     let record = scene.only_failure(&[CLIENT]);
@@ -430,7 +434,11 @@ fn a_flood_is_counted_exactly_and_leaves_room_for_other_pods() {
 fn the_ends_of_connections_outside_the_mesh_are_judged() {
     let mut scene = Scene::new();
     let conn = scene.plain_call(&payloads::OTHER, &payloads::OTHER);
-    scene.change_pod(Duration::ZERO, PLAIN_SERVER, PodLifecycle { terminating: true, exits: Vec::new() });
+    scene.change_pod(
+        Duration::ZERO,
+        PLAIN_SERVER,
+        PodLifecycle { terminating: true, exits: Vec::new(), initializing: None },
+    );
     scene.end(&conn, FinSender::Peer, Dialogue { protocol: Protocol::Opaque, open_requests: 0, ..UNANSWERED });
     let verdict = scene.only_failure(&[PLAIN]).verdict;
     assert_eq!((verdict.reason, verdict.cause()), (Some(Reason::ServerTerminating), Some(Cause::AppExitedFirst)));

@@ -51,7 +51,7 @@ pub fn shorten_idle_timeout(index: &Index, pod: &Pod, port: u16, app_idle: Durat
     pool.http_idle_timeout = Some(timeout);
     let before = known.cloned().map(Fact::DestinationRule);
     let change = ObjectChange { before, after: Fact::DestinationRule(rule), weakens: Vec::new() };
-    Some(Fix { changes: vec![change], repairs: Vec::new() })
+    Some(Fix { changes: vec![change], ..Fix::default() })
 }
 
 /// Returns half of `app_idle`, rounded down to a value that a person would write. Istio's minimum is 1 ms.
@@ -92,6 +92,7 @@ fn new_rule(scope: &ProxyScope<'_>, service: &RegistryService) -> Option<Destina
     let (namespace, name) = (&service.key.namespace, &service.key.name);
     Some(DestinationRule {
         key: find_unused_key(scope.index, Kind::DestinationRule, namespace, name, "idle-timeout")?,
+        manager: None,
         created: PROPOSAL_TIME,
         host: service.hostname.clone(),
         export_to: None,

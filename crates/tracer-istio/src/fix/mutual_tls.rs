@@ -57,6 +57,7 @@ pub(super) fn set_client_tls_mode(context: &FixContext<'_>, mode: ClientTlsMode)
     let new_rule = |namespace| {
         let rule = DestinationRule {
             key: context.unused_key(Kind::DestinationRule, namespace, &service.key.name, "tls")?,
+            manager: None,
             created: PROPOSAL_TIME,
             host: service.hostname.clone(),
             export_to: None,
@@ -216,6 +217,7 @@ pub(super) fn set_port_mtls_mode(context: &FixContext<'_>, mode: MtlsMode) -> Ve
     };
     let new_policy = |selector| PeerAuthentication {
         key: key.clone(),
+        manager: None,
         created: PROPOSAL_TIME,
         selector: Some(selector),
         mode: MtlsMode::Unset,

@@ -36,6 +36,7 @@ pub(super) fn declare_in_headless_service(context: &FixContext<'_>) -> Vec<Propo
             waypoint: None,
             publish_not_ready: false,
             prefers_near_endpoints: false,
+            manager: None,
         };
         proposals.push(vec![Fact::Service(service).into()]);
     }

@@ -99,6 +99,7 @@ fn strict_policy(index: &Index, namespace: &Name) -> Option<PeerAuthentication> 
     let mut keys = names.map(|name| ObjectKey { namespace: namespace.clone(), name: name.into() });
     Some(PeerAuthentication {
         key: keys.find(|key| !index.has_object(Kind::PeerAuthentication, key))?,
+        manager: None,
         created: CREATED_NOW,
         selector: None,
         mode: MtlsMode::Strict,

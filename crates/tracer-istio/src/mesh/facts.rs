@@ -12,6 +12,7 @@ mod kubernetes;
 mod labels;
 mod lifecycle;
 mod limits;
+mod manager;
 mod security;
 
 pub use control_plane::{
@@ -36,8 +37,9 @@ pub use kubernetes::{
 };
 pub(crate) use labels::LabelPairs;
 pub use labels::{LabelExpression, LabelOperator, LabelSelector, Labels};
-pub use lifecycle::{ContainerExit, PodLifecycle, ShutdownSettings};
+pub use lifecycle::{ContainerExit, InitContainer, PodLifecycle, ShutdownSettings};
 pub use limits::{ConnectionPool, MeshLimits, ProxySettings, RouteTimeout, RouteTimeouts};
+pub use manager::Manager;
 pub use security::{
     Attribute, AttributeMatch, AuthorizationAction, AuthorizationPolicy, AuthorizationRule, JwtRule, MtlsMode,
     PeerAuthentication, PolicyTarget, RequestAuthentication,

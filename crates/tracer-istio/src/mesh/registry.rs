@@ -1,8 +1,8 @@
 //! The service registry: Kubernetes Services and ServiceEntries, merged into one type as in istiod (`model.Service`).
 
 use super::facts::{
-    ExportTo, IstioPort, Labels, ObjectKey, Pod, Service, ServiceEntry, ServiceEntryLocation, ServiceEntryResolution,
-    ServiceKind, ServicePort, TargetPort, Timestamp, Transport, WorkloadEntry,
+    ExportTo, IstioPort, Labels, Manager, ObjectKey, Pod, Service, ServiceEntry, ServiceEntryLocation,
+    ServiceEntryResolution, ServiceKind, ServicePort, TargetPort, Timestamp, Transport, WorkloadEntry,
 };
 use super::hosts::ClusterDomain;
 use super::protocol::{ListenerProtocol, Protocol};
@@ -37,6 +37,8 @@ pub struct RegistryService {
     pub publish_not_ready: bool,
     /// The Service has a `trafficDistribution`, or Istio's annotation with the same meaning.
     pub prefers_near_endpoints: bool,
+    /// The manager of a Service.
+    pub manager: Option<Manager>,
     /// The host to which a Service of type ExternalName points.
     pub alias_of: Option<Name>,
     /// The values that only a ServiceEntry has.
@@ -105,6 +107,7 @@ impl RegistryService {
             waypoint,
             publish_not_ready,
             prefers_near_endpoints,
+            manager,
         } = service;
         let (resolution, addresses) = match kind {
             ServiceKind::ClusterIp(ips) => {
@@ -127,6 +130,7 @@ impl RegistryService {
             waypoint: waypoint.clone(),
             publish_not_ready: *publish_not_ready,
             prefers_near_endpoints: *prefers_near_endpoints,
+            manager: manager.clone(),
             alias_of: match kind {
                 ServiceKind::ExternalName(target) => Some(target.to_ascii_lowercase().trim_end_matches('.').into()),
                 ServiceKind::ClusterIp(_) | ServiceKind::Headless => None,
@@ -156,6 +160,7 @@ impl RegistryService {
             waypoint: self.waypoint.clone(),
             publish_not_ready: self.publish_not_ready,
             prefers_near_endpoints: self.prefers_near_endpoints,
+            manager: self.manager.clone(),
         })
     }
 
@@ -181,6 +186,7 @@ impl RegistryService {
             waypoint: entry.waypoint.clone(),
             publish_not_ready: false,
             prefers_near_endpoints: false,
+            manager: None,
             alias_of: None,
             entry: Some(Box::new(ServiceEntryDetails {
                 allocated: entry
@@ -381,6 +387,7 @@ mod tests {
             waypoint: Some("waypoint".into()),
             publish_not_ready: true,
             prefers_near_endpoints: true,
+            manager: None,
         };
         let domain = ClusterDomain::default();
         let ips = ["10.0.0.1", "fd00::1"].map(|ip| ip.parse().expect("an address"));

@@ -347,6 +347,7 @@ fn prefers_the_oldest_peer_authentication_of_a_level() {
         let policy = |name: &str, created, mode| {
             Fact::PeerAuthentication(PeerAuthentication {
                 key: key(name),
+                manager: None,
                 created: Timestamp(created),
                 selector: None,
                 mode,
@@ -363,6 +364,7 @@ fn treats_an_empty_selector_as_none() {
     assert!(is_strict(|mesh| {
         mesh.upsert(Fact::PeerAuthentication(PeerAuthentication {
             key: key("app/all"),
+            manager: None,
             created: Timestamp(1),
             selector: Some(Labels::default()),
             mode: Strict,

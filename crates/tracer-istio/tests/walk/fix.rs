@@ -30,7 +30,7 @@ pub(crate) fn fix_call(
     to: &str,
     sends: ClientBytes,
 ) -> Option<(Vec<ObjectChange>, Verdict)> {
-    let Fix { changes, repairs } = fix_calls(mesh, &[(from, to, sends)]);
+    let Fix { changes, repairs, .. } = fix_calls(mesh, &[(from, to, sends)]);
     assert!(repairs.len() <= 1 && repairs.iter().flatten().count() == usize::from(!changes.is_empty()), "{repairs:?}");
     repairs.into_iter().next()?.map(|repair| (changes, repair.then))
 }
@@ -180,7 +180,7 @@ fn does_not_accept_plaintext_for_a_gateway() {
     let call = Call { uid: Some(1337), ..call("edge/ingress", "10.0.0.2:9000", http("shop.example.com")) };
     let verdict = predict(&mesh.index, &call, Ktime(2));
     let rejected = RejectedCall::new(&call, &verdict, Ktime(2)).expect("STRICT rejects plaintext");
-    let Fix { changes, repairs: _ } = find_fix(&mut mesh.index, &[rejected]);
+    let Fix { changes, .. } = find_fix(&mut mesh.index, &[rejected]);
     assert_eq!(weakenings(&changes), [""; 0]);
 }
 
@@ -331,7 +331,7 @@ fn shares_objects_between_the_fixes_of_several_calls() {
         ("app/client", "10.0.0.2:7777", http("db")),
         ("legacy/plain", "10.0.0.2:9001", ClientBytes::Other),
     ];
-    let Fix { changes, repairs } = fix_calls(&mut mesh, &calls);
+    let Fix { changes, repairs, .. } = fix_calls(&mut mesh, &calls);
     let [service, policy] = &changes[..] else { panic!("{changes:?}") };
     let Fact::Service(service) = &service.after else { panic!("{service:?}") };
     assert_eq!(ports(service), [("port-7777", 7777), ("tcp-8888", 8888)]);
@@ -405,7 +405,7 @@ fn restores_the_index_after_a_trial() {
         (answers.collect::<Vec<_>>(), mesh.index.generation(), mesh.index.count_objects(Kind::EndpointSlice))
     };
     let before = state(&mesh);
-    let Fix { changes: _, repairs } = fix_calls(&mut mesh, &calls_to_fix);
+    let Fix { repairs, .. } = fix_calls(&mut mesh, &calls_to_fix);
     assert!(repairs.iter().flatten().count() >= 4, "{repairs:?}");
     assert_eq!(state(&mesh), before);
 }

@@ -15,7 +15,7 @@ const AT: Ktime = Ktime(2);
 
 fn policy(name: &str, mode: MtlsMode) -> Fact {
     let (created, selector, port_level) = (Timestamp::default(), None, Vec::new());
-    Fact::PeerAuthentication(PeerAuthentication { key: key(name), created, selector, mode, port_level })
+    Fact::PeerAuthentication(PeerAuthentication { key: key(name), created, selector, mode, port_level, manager: None })
 }
 
 fn service(name: &str, kind: ServiceKind, port: &str, app: &str) -> Fact {
@@ -36,6 +36,7 @@ fn service(name: &str, kind: ServiceKind, port: &str, app: &str) -> Fact {
         waypoint: None,
         publish_not_ready: false,
         prefers_near_endpoints: false,
+        manager: None,
     })
 }
 

@@ -330,6 +330,7 @@ fn every_kind() -> Vec<Delta> {
             waypoint: None,
             publish_not_ready: false,
             prefers_near_endpoints: false,
+            manager: None,
         }),
         Fact::EndpointSlice(EndpointSlice {
             key: key("app/web-1"),
@@ -340,6 +341,7 @@ fn every_kind() -> Vec<Delta> {
         config_map("default", MeshConfig::default()),
         Fact::PeerAuthentication(PeerAuthentication {
             key: key("app/default"),
+            manager: None,
             created: Timestamp(4),
             selector: None,
             mode: MtlsMode::Strict,
@@ -347,6 +349,7 @@ fn every_kind() -> Vec<Delta> {
         }),
         Fact::DestinationRule(DestinationRule {
             key: key("app/web"),
+            manager: None,
             created: Timestamp(5),
             host: "web".into(),
             export_to: None,
@@ -379,6 +382,7 @@ fn every_kind() -> Vec<Delta> {
         }),
         Fact::Sidecar(Sidecar {
             key: key("app/default"),
+            manager: None,
             created: Timestamp(7),
             workload_selector: None,
             ingress: Vec::new(),

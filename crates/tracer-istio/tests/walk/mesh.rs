@@ -124,6 +124,7 @@ impl Mesh {
             waypoint: None,
             publish_not_ready: false,
             prefers_near_endpoints: false,
+            manager: None,
         };
         change(&mut service);
         self.upsert(Fact::Service(service));
@@ -172,6 +173,7 @@ impl Mesh {
         let created = self.next_creation_time();
         self.upsert(Fact::PeerAuthentication(PeerAuthentication {
             key: key(name),
+            manager: None,
             created,
             selector: app.map(app_label),
             mode,
@@ -203,6 +205,7 @@ impl Mesh {
     ) -> &mut Self {
         let mut rule = DestinationRule {
             key: key(name),
+            manager: None,
             created: self.next_creation_time(),
             host: host.into(),
             export_to: None,
@@ -247,6 +250,7 @@ impl Mesh {
     pub(crate) fn sidecar(&mut self, name: &str, change: impl FnOnce(&mut Sidecar)) -> &mut Self {
         let mut sidecar = Sidecar {
             key: key(name),
+            manager: None,
             created: self.next_creation_time(),
             workload_selector: None,
             ingress: Vec::new(),

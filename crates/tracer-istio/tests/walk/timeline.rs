@@ -61,7 +61,7 @@ fn exit(finished: u32, restarts: u32) -> ContainerExit {
 }
 
 fn with_state(pod: &Pod, ready: bool, terminating: bool, exits: &[ContainerExit]) -> Fact {
-    let lifecycle = Some(Arc::new(PodLifecycle { terminating, exits: exits.to_vec() }));
+    let lifecycle = Some(Arc::new(PodLifecycle { terminating, exits: exits.to_vec(), initializing: None }));
     Fact::Pod(Pod { ready, lifecycle, ..pod.clone() })
 }
 

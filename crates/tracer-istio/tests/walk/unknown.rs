@@ -126,6 +126,7 @@ impl Mesh {
     fn upsert_policy_partly(&mut self, app: Option<&str>, mode: MtlsMode, ports: &[(u16, MtlsMode)], field: &str) {
         let policy = PeerAuthentication {
             key: key("app/new"),
+            manager: None,
             created: Timestamp(9),
             selector: app.map(app_label),
             mode,
@@ -179,6 +180,7 @@ fn limits_an_unknown_outbound_policy_to_the_workloads_of_its_sidecar() {
     mesh.pod("other/client", "10.0.0.3");
     let sidecar = Sidecar {
         key: key("app/default"),
+        manager: None,
         created: Timestamp(9),
         workload_selector: None,
         ingress: Vec::new(),
@@ -240,6 +242,7 @@ fn returns_every_outcome_for_an_unknown_client_tls_mode() {
     let policy = TrafficPolicy { tls: Some(tls(ClientTlsMode::Unknown)), ..TrafficPolicy::default() };
     let rule = DestinationRule {
         key: key("app/rule"),
+        manager: None,
         created: Timestamp(9),
         host: "db.app.svc.cluster.local".into(),
         export_to: None,
@@ -331,6 +334,7 @@ fn proposes_no_fix_that_changes_a_partly_read_object() {
     mesh.headless("app/db", &[("tcp", 9000)], &["app/db-0"]);
     let rule = DestinationRule {
         key: key("app/rule"),
+        manager: None,
         created: Timestamp(9),
         host: "db.app.svc.cluster.local".into(),
         export_to: None,

@@ -1,6 +1,7 @@
 //! Lowers Istio's networking kinds.
 
 use super::limits::{lower_pool, lower_route_timeout};
+use super::manager::find_manager;
 use super::values::{
     ValueParser, parse_export_to, to_labels, to_name, to_names, to_object_key, to_optional_name, to_pattern,
     to_patterns,
@@ -46,6 +47,7 @@ pub(super) fn lower_destination_rule(
     });
     facts::DestinationRule {
         key: to_object_key(metadata),
+        manager: find_manager(metadata),
         host: to_name(host),
         export_to: parse_export_to(export_to.iter().map(String::as_str), &metadata.namespace),
         workload_selector: workload_selector.as_ref().map(|selector| to_labels(&selector.match_labels)),
@@ -227,6 +229,7 @@ pub(super) fn lower_sidecar(sidecar: &object::Sidecar, values: &mut ValueParser)
     });
     facts::Sidecar {
         key: to_object_key(metadata),
+        manager: find_manager(metadata),
         workload_selector: workload_selector.as_ref().map(|selector| to_labels(&selector.labels)),
         ingress,
         inbound_pools,

@@ -1,5 +1,6 @@
 //! Lowers Kubernetes' own objects to facts. Pods have their own module, `pod`.
 
+use super::manager::find_manager;
 use super::values::{ValueParser, parse_export_to, to_labels, to_name, to_object_key, to_pattern};
 use crate::object::{self, IntOrString};
 use smallvec::SmallVec;
@@ -51,6 +52,7 @@ pub(super) fn lower_service(service: &object::Service, values: &mut ValueParser)
         waypoint: lower_waypoint_label(metadata),
         publish_not_ready: spec.publish_not_ready_addresses,
         prefers_near_endpoints: prefers_near_endpoints(service),
+        manager: find_manager(metadata),
     }
 }
 

@@ -1,6 +1,7 @@
 //! Lowers timeouts, limits and the ends of containers. These values explain failed requests, but the simulation of a
 //! call does not use them. So an unreadable one counts as unset, and is not listed as unread.
 
+use super::containers::find_initializing;
 use super::values::{parse_go_bool, parse_time, to_name};
 use crate::object::{self, Container, ContainerStatus, ContainerTermination, PodSpec, ProxyConfig};
 use std::fmt::Display;
@@ -68,15 +69,18 @@ pub(super) fn lower_shutdown(spec: &PodSpec) -> ShutdownSettings {
     }
 }
 
-/// Returns `None` if the pod is not being deleted, and none of its containers has exited.
-pub(super) fn lower_lifecycle(object::Pod { metadata, spec, status }: &object::Pod) -> Option<Arc<PodLifecycle>> {
+/// Returns `None` if the pod is not being initialized or deleted, and none of its containers has exited.
+pub(super) fn lower_lifecycle(pod: &object::Pod) -> Option<Arc<PodLifecycle>> {
+    let object::Pod { metadata, spec, status } = pod;
     let is_sidecar = |status: &&ContainerStatus| {
         spec.init_containers.iter().any(|container| container.name == status.name && container.is_restarted())
     };
     let statuses = status.container_statuses.0.iter().chain(status.init_container_statuses.0.iter().filter(is_sidecar));
     let exits: Vec<_> = statuses.flat_map(lower_exits).take(MAX_EXITS).collect();
     let terminating = !metadata.deletion_timestamp.is_empty();
-    (terminating || !exits.is_empty()).then(|| Arc::new(PodLifecycle { terminating, exits }))
+    let initializing = find_initializing(pod);
+    (terminating || !exits.is_empty() || initializing.is_some())
+        .then(|| Arc::new(PodLifecycle { terminating, exits, initializing }))
 }
 
 fn lower_exits(status: &ContainerStatus) -> impl Iterator<Item = ContainerExit> {

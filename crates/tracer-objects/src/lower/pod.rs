@@ -1,5 +1,6 @@
 //! Lowers pods to facts: their addresses, their workload, and how the mesh captures their connections.
 
+use super::containers::{lower_container_ports, lower_early_init_containers, lower_scrape_port};
 use super::limits::{lower_lifecycle, lower_proxy_annotation, lower_shutdown};
 use super::values::{ValueParser, to_labels, to_name, to_object_key, to_optional_name};
 use crate::object::{self, Annotations, Container, Metadata, OwnerReference, PodSpec, PodStatus, TOO_LARGE};
@@ -55,12 +56,16 @@ fn lower_template(metadata: &Metadata, spec: &PodSpec, enrolment: &Enrolment, va
             .and_then(|status| parse_revision(status, &mut ValueParser::default()))
             .or_else(|| to_optional_name(annotation("istio.io/rev")?)),
     };
-    let is_proxyless_grpc = is_proxyless_grpc(metadata, spec);
-    match &*spec.service_account_name {
-        "" => PodTemplate { named_ports, shutdown, proxy, revision, is_proxyless_grpc, ..PodTemplate::default() },
-        name => {
-            PodTemplate { service_account: to_name(name), named_ports, shutdown, proxy, revision, is_proxyless_grpc }
-        }
+    PodTemplate {
+        service_account: to_optional_name(&spec.service_account_name).unwrap_or_else(|| "default".into()),
+        named_ports,
+        container_ports: lower_container_ports(spec),
+        scrape_port: lower_scrape_port(&metadata.annotations),
+        early_init_containers: lower_early_init_containers(spec),
+        shutdown,
+        proxy,
+        revision,
+        is_proxyless_grpc: is_proxyless_grpc(metadata, spec),
     }
 }
 
@@ -74,7 +79,7 @@ fn lower_named_ports(spec: &PodSpec, values: &mut ValueParser) -> Vec<NamedPort>
         let transport = values.parse_transport(format_args!("spec.containers[].ports[{name}].protocol"), protocol);
         Some(NamedPort { name: to_name(name), number, transport })
     };
-    ports.filter_map(lower).collect()
+    ports.filter(|port| !port.name.is_empty()).filter_map(lower).collect()
 }
 
 /// Reverses lowering: turns the fact of a pod back into a Kubernetes object. The object looks as if the pod had ended:

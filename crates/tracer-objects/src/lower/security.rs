@@ -1,5 +1,6 @@
 //! Lowers PeerAuthentications, AuthorizationPolicies and RequestAuthentications.
 
+use super::manager::find_manager;
 use super::values::{ValueParser, parse_go_bool, to_labels, to_name, to_object_key, to_pattern, to_patterns};
 use crate::object::{self, LabelSelector};
 use tracer_istio::mesh::facts::{self, Attribute, AttributeMatch, AuthorizationAction, Labels, MtlsMode, PolicyTarget};
@@ -16,6 +17,7 @@ pub(super) fn lower_peer_authentication(
     });
     facts::PeerAuthentication {
         key: to_object_key(metadata),
+        manager: find_manager(metadata),
         port_level: port_level.collect(),
         selector: lower_selector(selector.as_ref()),
         mode: parse_mtls_mode("spec.mtls.mode", mtls, values),

@@ -230,9 +230,8 @@ pub enum IntOrString {
 
 /// A container without private data.
 ///
-/// The named ports and the presence of a `preStop` hook are kept for every container. The name, image and subcommand
-/// are kept for the proxy's container. The name and arguments are kept for the containers in [`Container::CAPTURE`]. The name is
-/// also kept for native sidecars.
+/// The name, the ports, the user ID and the presence of a `preStop` hook are kept for every container. The image and
+/// subcommand are kept for the proxy's container. The arguments are kept for the containers in [`Container::CAPTURE`].
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(from = "FullContainer")]
 pub struct Container {
@@ -251,6 +250,8 @@ pub struct Container {
     pub lifecycle: ContainerLifecycle,
     #[serde(rename = "restartPolicy", skip_serializing_if = "String::is_empty")]
     pub restart_policy: String,
+    #[serde(rename = "securityContext", skip_serializing_if = "is_default")]
+    pub security_context: ContainerSecurityContext,
 }
 
 api_structs! {
@@ -264,6 +265,10 @@ api_structs! {
         ports: Vec<ContainerPort>,
         lifecycle: ContainerLifecycle,
         restart_policy: String,
+        security_context: ContainerSecurityContext,
+    }
+    ContainerSecurityContext {
+        run_as_user: Option<i64>,
     }
     ContainerLifecycle {
         pre_stop: Option<Present>,
@@ -311,9 +316,9 @@ impl Container {
 
 impl From<FullContainer> for Container {
     fn from(container: FullContainer) -> Self {
-        let FullContainer { name, image, args, lacks_arguments, mut ports, lifecycle, restart_policy } = container;
-        ports.retain(|port| !port.name.is_empty());
-        let common = Self { ports, lifecycle, restart_policy, ..Self::default() };
+        let FullContainer { name, image, args, lacks_arguments, ports, lifecycle, restart_policy, security_context } =
+            container;
+        let common = Self { ports, lifecycle, restart_policy, security_context, ..Self::default() };
         if name == Self::PROXY {
             let role =
                 args.iter().skip_while(|word| word.0 != "proxy").nth(1).filter(|role| Self::ROLES.contains(&&*role.0));
@@ -328,25 +333,27 @@ impl From<FullContainer> for Container {
             let args: Vec<_> = args.into_iter().map(|Argument(text)| text).take_while(fits).collect();
             let lacks_arguments = lacks_arguments || args.len() < all;
             Self { name, args, lacks_arguments, ..common }
-        } else if common.is_restarted() {
-            Self { name, ..common }
         } else {
-            common
+            Self { name, ..common }
         }
     }
 }
 
 impl Annotations {
-    const KEPT: [&str; 18] = [
+    const KEPT: [&str; 22] = [
         "ambient.istio.io/bypass-inbound-capture",
         "ambient.istio.io/dns-capture",
         "ambient.istio.io/redirection",
+        "argocd.argoproj.io/tracking-id",
         "inject.istio.io/templates",
         "istio.io/dry-run",
         "istio.io/rev",
         "kubernetes.io/config.mirror",
+        "meta.helm.sh/release-name",
         "networking.istio.io/exportTo",
         "networking.istio.io/traffic-distribution",
+        "prometheus.io/port",
+        "prometheus.io/scrape",
         ProxyConfig::ANNOTATION,
         "sidecar.istio.io/interceptionMode",
         "sidecar.istio.io/status",

@@ -87,6 +87,7 @@ const CONTAINER: Fields = &[
     (4, "args", List(&Text)),
     (6, "ports", List(&Message(&[(1, "name", Text), (3, "containerPort", Number), (4, "protocol", Text)]))),
     (12, "lifecycle", Message(&[(2, "preStop", Message(&[]))])),
+    (15, "securityContext", Message(&[(4, "runAsUser", OptionalNumber)])),
     (24, "restartPolicy", Text),
 ];
 const POD_STATUS: Fields = &[

@@ -9,7 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use tracer_api::{BatchQuestion, Fixes};
 use tracer_cli::command::explain::CallQuestion;
-use tracer_istio::fix::{RejectedCall, find_fix};
+use tracer_istio::fix::{CallEvidence, RejectedCall, find_fix};
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::Ktime;
 use tracer_istio::verdict::{Cause, FixGoal, Reason, reason_text};
@@ -118,6 +118,7 @@ fn fix_together(facts: &Path, calls: &[&(&str, Call, Value)]) -> Fixes {
     let mut index = Index::new();
     facts.deltas.iter().for_each(|delta| index.apply(Ktime(0), delta));
     let rejected_calls = calls.iter().map(|(_, call, answer)| RejectedCall {
+        evidence: CallEvidence::default(),
         call,
         reason: Reason::from_code(to_text(&answer["reason"])).expect("a reason"),
         cause: Cause::from_code(to_text(&answer["cause"])),

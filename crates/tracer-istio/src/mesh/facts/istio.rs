@@ -1,6 +1,6 @@
 //! Istio's networking kinds.
 
-use super::{ConnectionPool, ExportTo, Labels, ObjectKey, OutboundPolicy, RouteTimeouts, Timestamp};
+use super::{ConnectionPool, ExportTo, Labels, Manager, ObjectKey, OutboundPolicy, RouteTimeouts, Timestamp};
 use crate::net::Name;
 use ipnet::IpNet;
 use std::net::IpAddr;
@@ -16,6 +16,7 @@ pub struct DestinationRule {
     pub workload_selector: Option<Labels>,
     pub traffic_policy: Option<TrafficPolicy>,
     pub subsets: Vec<Subset>,
+    pub manager: Option<Manager>,
 }
 
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -135,6 +136,7 @@ pub struct Sidecar {
     /// If empty, the proxy imports everything.
     pub egress: Vec<EgressListener>,
     pub outbound: Option<OutboundPolicy>,
+    pub manager: Option<Manager>,
 }
 
 #[derive(Clone, PartialEq, Debug)]

@@ -1,6 +1,8 @@
 //! Kubernetes objects: namespaces, nodes, pods, Services and EndpointSlices.
 
-use super::{ContainerExit, Labels, ObjectKey, PodLifecycle, ProxySettings, ShutdownSettings, Timestamp};
+use super::{
+    ContainerExit, InitContainer, Labels, Manager, ObjectKey, PodLifecycle, ProxySettings, ShutdownSettings, Timestamp,
+};
 use crate::net::Name;
 use ipnet::IpNet;
 use smallvec::SmallVec;
@@ -53,6 +55,14 @@ pub struct PodTemplate {
     pub service_account: Name,
     /// The container ports that a `targetPort` can name.
     pub named_ports: Arc<[NamedPort]>,
+    /// The TCP ports that the application's containers declare, with or without a name, in ascending order. `None` if
+    /// they were not recorded, as in the tapes of older versions.
+    pub container_ports: Option<Box<[u16]>>,
+    /// The annotation `prometheus.io/port`, unless `prometheus.io/scrape` is `false`. The injector sets it to 15020 if
+    /// the sidecar merges the metrics.
+    pub scrape_port: Option<u16>,
+    /// The application's init containers that run before the pod's sidecar has started.
+    pub early_init_containers: Box<[InitContainer]>,
     pub shutdown: ShutdownSettings,
     /// The annotation `proxy.istio.io/config`.
     pub proxy: ProxySettings,
@@ -92,6 +102,9 @@ impl Default for PodTemplate {
         Self {
             service_account: "default".into(),
             named_ports: Arc::default(),
+            container_ports: None,
+            scrape_port: None,
+            early_init_containers: Box::default(),
             shutdown: ShutdownSettings::default(),
             proxy: ProxySettings::default(),
             revision: None,
@@ -109,6 +122,12 @@ impl Pod {
     /// Returns the latest exits of the pod's containers.
     pub fn exits(&self) -> &[ContainerExit] {
         self.lifecycle.as_ref().map_or(&[], |lifecycle| &lifecycle.exits)
+    }
+
+    /// Returns the init container that runs now, if it runs before the pod's sidecar has started.
+    pub fn running_early_init_container(&self) -> Option<&InitContainer> {
+        let name = self.lifecycle.as_ref()?.initializing.as_ref()?;
+        self.template.early_init_containers.iter().find(|container| container.name == *name)
     }
 
     /// Returns the Istio revision with which the pod's sidecar or gateway was created.
@@ -293,6 +312,7 @@ pub struct Service {
     /// The Service prefers nearby endpoints, for example those in the client's zone. The field `trafficDistribution` or
     /// the annotation `networking.istio.io/traffic-distribution` sets this.
     pub prefers_near_endpoints: bool,
+    pub manager: Option<Manager>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]

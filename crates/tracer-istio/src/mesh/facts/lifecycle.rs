@@ -1,4 +1,4 @@
-//! How pods and their containers end.
+//! How pods and their containers start and end.
 
 use super::Timestamp;
 use crate::net::Name;
@@ -12,6 +12,19 @@ pub struct PodLifecycle {
     /// The last two exits of each container, the older one first. Init containers count only if they are native
     /// sidecars.
     pub exits: Vec<ContainerExit>,
+    /// The one of [`super::PodTemplate::early_init_containers`] that the pod is waiting for.
+    pub initializing: Option<Name>,
+}
+
+/// An init container of the application that runs before the pod's sidecar has started.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct InitContainer {
+    pub name: Name,
+    /// Whether the capture rules exist when the container runs. If so, they redirect its connections to a closed port.
+    /// Otherwise, its connections leave the pod in plaintext.
+    pub is_captured: bool,
+    /// `runAsUser` of the container. The capture rules exempt the proxy's user ID.
+    pub uid: Option<u32>,
 }
 
 /// The end of one run of a container: `state.terminated` or `lastState.terminated` in its status.

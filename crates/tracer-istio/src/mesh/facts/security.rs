@@ -1,6 +1,6 @@
 //! Istio's security kinds.
 
-use super::{Labels, ObjectKey, Timestamp};
+use super::{Labels, Manager, ObjectKey, Timestamp};
 use crate::net::Name;
 
 /// The Istio kind `PeerAuthentication`.
@@ -14,6 +14,7 @@ pub struct PeerAuthentication {
     pub mode: MtlsMode,
     /// `portLevelMtls`: modes for individual container ports.
     pub port_level: Vec<(u16, MtlsMode)>,
+    pub manager: Option<Manager>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
