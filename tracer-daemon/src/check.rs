@@ -214,7 +214,7 @@ fn check_facts(paths: &[PathBuf], node: &str, cgroup2: Option<&Path>) -> [Requir
     }
 }
 
-fn check_objects(Facts { deltas, skipped, report: _ }: &Facts) -> Requirement {
+fn check_objects(Facts { deltas, skipped, .. }: &Facts) -> Requirement {
     let skipped = skipped.iter().map(ToString::to_string);
     let partly_read = deltas.iter().filter_map(Delta::unread).map(|unread| format!("unknown values: {unread}"));
     let problems: Vec<String> = skipped.chain(partly_read).collect();

@@ -7,6 +7,7 @@
 //!   same.
 
 pub mod net;
+pub mod assumed;
 pub mod verdict;
 pub mod mesh;
 pub mod walk;

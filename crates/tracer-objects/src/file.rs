@@ -97,6 +97,8 @@ pub struct Facts {
     /// Objects that cannot become facts.
     pub skipped: Vec<LowerError>,
     pub report: FactsReport,
+    /// The objects from which `derive` completes the facts.
+    pub workloads: Vec<SourceObject>,
 }
 
 /// A summary of the objects in the files, with remarks about possible mistakes.
@@ -129,9 +131,19 @@ pub fn read_facts(paths: &[PathBuf], istio: &IstioInstallation) -> Result<Facts,
 }
 
 /// Reads files, directories and standard input (`-`) once, with the user's options.
-pub fn read_facts_with(paths: &[PathBuf], _: &ReadOptions, istio: &IstioInstallation) -> Result<Facts, FactsError> {
-    let (objects, report) = read_objects(&mut FactsLocations::new(paths)?, istio)?;
-    let mut facts = Facts { deltas: Vec::new(), skipped: Vec::new(), report };
+pub fn read_facts_with(
+    paths: &[PathBuf],
+    options: &ReadOptions,
+    istio: &IstioInstallation,
+) -> Result<Facts, FactsError> {
+    let mut locations = FactsLocations::new(paths)?;
+    let (objects, report) = read_objects(&mut locations, istio)?;
+    let mut facts = Facts { deltas: Vec::new(), skipped: Vec::new(), report, workloads: Vec::new() };
+    locations.read(|place, text| {
+        let all = SourceObjects::parse(place, text, &options.namespace).unwrap_or_default();
+        facts.workloads.extend(all.objects.into_iter().filter(|object| crate::derive::is_needed(&object.value)));
+        Ok(())
+    })?;
     let objects = objects.into_values().map(|object| ClusterEvent::Applied(Box::new(object)));
     for event in objects.chain(ObjectKind::ALL.map(ClusterEvent::Synced)) {
         match lower(&event, istio) {

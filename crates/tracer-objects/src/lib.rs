@@ -5,6 +5,7 @@
 //! dropped, and so are the environment variables and arguments of applications. Dropped values do not stay in memory,
 //! and `run --tape` does not record them.
 
+pub mod derive;
 pub mod object;
 
 mod file;

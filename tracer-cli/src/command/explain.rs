@@ -9,7 +9,7 @@ mod tokens;
 
 use super::AnswerFormat;
 use super::batch::{QuestionReader, error_line};
-use super::facts::{ClusterSnapshot, NOW};
+use super::facts::{ClusterSnapshot, NOW, add_assumptions, drop_assumed_changes};
 use crate::client;
 use crate::records::{RecordSource, RecordStream, StreamItem};
 use anyhow::{Context, anyhow};
@@ -17,6 +17,7 @@ use std::io::{self, BufWriter, Read, Write};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use tracer_api::{Backlog, BatchError, BatchQuestion, ExplainAnswer, Line, ObserveRequest, Record};
+use tracer_istio::assumed::hide_placeholders;
 use tracer_istio::explain::explain;
 use tracer_istio::fix::{RejectedCall, find_fix};
 use tracer_istio::mesh::facts::ObjectKey;
@@ -138,7 +139,7 @@ pub fn explain_batch(
                 }
                 match format {
                     AnswerFormat::Json => write_answer(&line, format, &mut out),
-                    AnswerFormat::Text => out.write_all(answer_text::batch_line(&line).as_bytes()),
+                    AnswerFormat::Text => out.write_all(hide_placeholders(&answer_text::batch_line(&line)).as_bytes()),
                 }
             }
             Err(error) => {
@@ -170,7 +171,7 @@ fn answer_question(explainer: &mut Explainer, question: BatchQuestion) -> Result
 fn write_answer(answer: &ExplainAnswer, format: AnswerFormat, out: &mut (impl Write + ?Sized)) -> io::Result<()> {
     match format {
         AnswerFormat::Json => out.write_all(answer.to_line().as_bytes()),
-        AnswerFormat::Text => out.write_all(answer_text::full_text(answer).as_bytes()),
+        AnswerFormat::Text => out.write_all(hide_placeholders(&answer_text::full_text(answer)).as_bytes()),
     }
 }
 
@@ -185,11 +186,13 @@ impl Explainer {
 
     /// Answers one question. The error describes what is wrong with the question, and what to do.
     pub fn answer(&mut self, question: &CallQuestion) -> Result<ExplainAnswer, String> {
-        let ClusterSnapshot { index, left_out, missing_pod_hint } = &mut self.facts;
+        let ClusterSnapshot { index, left_out, missing_pod_hint, assumed } = &mut self.facts;
         let call = question.to_call(index)?;
         let explanation = explain(index, &call, NOW).map_err(|unknown| format!("{unknown}; {missing_pod_hint}"))?;
         let rejected = RejectedCall::new(&call, &explanation.verdict, NOW);
-        let mut answer = ExplainAnswer::new(&explanation).with_fix(&find_fix(index, rejected.as_slice()));
+        let fix = drop_assumed_changes(assumed, find_fix(index, rejected.as_slice()));
+        let mut answer = ExplainAnswer::new(&explanation).with_fix(&fix);
+        add_assumptions(assumed, &mut answer);
         answer.caveats.extend(left_out.iter().map(|object| format!("not considered: {object}")));
         answer.ignored = question.ignored_fields();
         Ok(answer)

@@ -1,5 +1,9 @@
 //! Reads facts from files or from an API server, for the commands that simulate calls.
 
+mod assumed;
+
+pub(super) use assumed::{add_assumptions, drop_assumed_changes};
+
 use std::path::PathBuf;
 use std::time::Duration;
 use tracer_istio::mesh::facts::Delta;
@@ -8,7 +12,8 @@ use tracer_istio::net::Ktime;
 use tracer_kube::watch::{
     ApiConnection, ApiTarget, ApiTiming, ClusterFacts, ClusterReadError, ClusterWatch, ConnectError, PodScope,
 };
-use tracer_objects::{Facts, IstioInstallation, read_facts};
+use tracer_objects::derive::{Assumptions, complete_facts};
+use tracer_objects::{Facts, IstioInstallation, ReadOptions, SourceObject, read_facts_with};
 use tracer_program::exit::CommandError;
 use tracer_program::source::FactsSource;
 use tracing::warn;
@@ -28,6 +33,8 @@ pub struct ClusterSnapshot {
     pub left_out: Vec<String>,
     /// The advice that the user gets after asking about a pod that is not among the facts.
     pub missing_pod_hint: &'static str,
+    /// The pods, addresses and endpoints that were derived, because files lack them.
+    pub assumed: Assumptions,
 }
 
 impl ClusterSnapshot {
@@ -36,27 +43,66 @@ impl ClusterSnapshot {
         for delta in facts {
             index.apply(NOW, &delta);
         }
-        Self { index, left_out, missing_pod_hint }
+        Self { index, left_out, missing_pod_hint, assumed: Assumptions::default() }
+    }
+
+    /// Returns the facts of files, with the pods, addresses and endpoints that follow from them.
+    pub fn from_files(facts: Facts) -> Self {
+        let (mut snapshot, workloads) = Self::split(facts);
+        snapshot.complete(workloads.iter().map(|object| &object.value));
+        snapshot
+    }
+
+    /// Returns the facts of files as they are, and the objects for [`complete`](Self::complete).
+    fn split(Facts { deltas, skipped, workloads, .. }: Facts) -> (Self, Vec<SourceObject>) {
+        let hint = "add it to the facts (kubectl get pods -A -o yaml), or choose another pod";
+        (Self::new(deltas, skipped.iter().map(ToString::to_string).collect(), hint), workloads)
+    }
+
+    /// Derives the pods of workloads, and the addresses and endpoints of Services.
+    pub fn complete<'o>(&mut self, objects: impl Iterator<Item = &'o serde_json::Value>) {
+        self.assumed = complete_facts(&mut self.index, NOW, objects);
+        self.left_out.extend(self.assumed.invalid.iter().map(ToString::to_string));
     }
 
     /// Reads all objects once.
     pub async fn read(source: FactsSource, istio: IstioInstallation) -> Result<Self, CommandError> {
+        Self::read_with(source, &ReadOptions::default(), istio).await
+    }
+
+    /// Reads all objects once. `options` apply to files.
+    pub async fn read_with(
+        source: FactsSource,
+        options: &ReadOptions,
+        istio: IstioInstallation,
+    ) -> Result<Self, CommandError> {
         match source {
-            FactsSource::Files(paths) => read_files(&paths, &istio),
+            FactsSource::Files(paths) => read_files(&paths, options, &istio).map(Self::from_files),
             FactsSource::Cluster(target) => read_cluster(target, istio).await,
+        }
+    }
+
+    /// Reads all objects once, and derives nothing. Also returns the objects for [`complete`](Self::complete).
+    pub async fn read_incomplete(
+        source: FactsSource,
+        options: &ReadOptions,
+        istio: IstioInstallation,
+    ) -> Result<(Self, Vec<SourceObject>), CommandError> {
+        match source {
+            FactsSource::Files(paths) => read_files(&paths, options, &istio).map(Self::split),
+            FactsSource::Cluster(target) => Ok((read_cluster(target, istio).await?, Vec::new())),
         }
     }
 }
 
-fn read_files(paths: &[PathBuf], istio: &IstioInstallation) -> Result<ClusterSnapshot, CommandError> {
-    let Facts { deltas, skipped, report } = read_facts(paths, istio).map_err(CommandError::input)?;
-    report.log();
-    for error in &skipped {
+fn read_files(paths: &[PathBuf], options: &ReadOptions, istio: &IstioInstallation) -> Result<Facts, CommandError> {
+    let facts = read_facts_with(paths, options, istio).map_err(CommandError::input)?;
+    facts.report.log();
+    for error in &facts.skipped {
         warn!("facts: {error}");
     }
-    warn_about_unread_values(&deltas);
-    let missing_pod_hint = "add it to the facts (kubectl get pods -A -o yaml), or choose another pod";
-    Ok(ClusterSnapshot::new(deltas, skipped.iter().map(ToString::to_string).collect(), missing_pod_hint))
+    warn_about_unread_values(&facts.deltas);
+    Ok(facts)
 }
 
 /// Reads all objects once. Objects that cannot be read, or that the API server refuses to return, are listed in

@@ -3,6 +3,7 @@
 //! (`tools/istio-iptables/pkg/rules/run.go`).
 
 use super::facts::{CaptureRules, InterceptionMode, Pod, Selection};
+use crate::assumed::is_assumed;
 use crate::net::Endpoint;
 use crate::verdict::Cause;
 use std::net::IpAddr;
@@ -60,6 +61,8 @@ pub fn check_outbound(pod: &Pod, rules: &CaptureRules, uid: Option<u32>, to: End
     match &rules.include_outbound_ranges {
         Selection::All => Ok(()),
         Selection::Only(ranges) if ranges.iter().any(|range| range.contains(&to.ip)) => Ok(()),
+        // The ranges of a sidecar are meant to contain the cluster's addresses.
+        Selection::Only(ranges) if !ranges.is_empty() && is_assumed(to.ip) => Ok(()),
         Selection::Only(_) => Err(CaptureBypass::Excluded(Cause::SourceRangeExcluded)),
     }
 }

@@ -1,10 +1,15 @@
 //! The EndpointSlices that Kubernetes' controller will write for a Service after a change
-//! (`endpointslice/reconciler.go`). The modules `impact` and `fix` simulate calls with these slices.
+//! (`endpointslice/reconciler.go`). The modules `impact` and `fix` simulate calls with these slices. Facts
+//! without slices get them here too.
 
 use super::facts::{
-    EndpointSlice, NamedPort, ObjectKey, Pod, Service, ServiceKind, ServicePort, SliceEndpoint, SlicePort, TargetPort,
+    Delta, EndpointSlice, Fact, Kind, NamedPort, ObjectKey, Pod, Service, ServiceKind, ServicePort, SliceEndpoint,
+    SlicePort, TargetPort,
 };
 use super::index::Index;
+use crate::net::Name;
+use rustc_hash::{FxHashMap as HashMap, FxHashSet as HashSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -24,7 +29,15 @@ pub(crate) fn write_slices(index: &Index, service: &Service) -> Vec<EndpointSlic
     if service.selector.is_empty() || matches!(service.kind, ServiceKind::ExternalName(_)) {
         return Vec::new();
     }
-    let current = index.endpoint_slices(&service.key);
+    select_endpoints(service, index.pods_in(&service.key.namespace).collect(), &index.endpoint_slices(&service.key))
+}
+
+/// Returns the slices with those of `pods` that the Service selects. They take the names of the slices in `current`.
+fn select_endpoints(
+    service: &Service,
+    mut pods: Vec<&Arc<Pod>>,
+    current: &[&Arc<EndpointSlice>],
+) -> Vec<EndpointSlice> {
     let uses_family = |ip: &IpAddr| {
         let mut known = current.iter().flat_map(|slice| &slice.endpoints).map(|endpoint| endpoint.address).peekable();
         match &service.kind {
@@ -33,7 +46,6 @@ pub(crate) fn write_slices(index: &Index, service: &Service) -> Vec<EndpointSlic
             ServiceKind::Headless | ServiceKind::ExternalName(_) => false,
         }
     };
-    let mut pods: Vec<&Arc<Pod>> = index.pods_in(&service.key.namespace).collect();
     pods.retain(|pod| !pod.gone && service.selector.selects(&pod.labels));
     pods.sort_by_key(|pod| &pod.key);
     let mut groups: Vec<(SliceGroup, Vec<SliceEndpoint>)> = Vec::new();
@@ -47,9 +59,9 @@ pub(crate) fn write_slices(index: &Index, service: &Service) -> Vec<EndpointSlic
             if pod.ips.iter().any(uses_family) { in_family.collect() } else { Vec::from_iter(pod.ips.first()) };
         for address in addresses {
             let group = SliceGroup { is_ipv6: address.is_ipv6(), ports: ports.clone() };
-            let ready = pod.ready || service.publish_not_ready;
-            let endpoint =
-                SliceEndpoint { address: *address, ready, terminating: false, pod: Some(pod.key.name.clone()) };
+            let ready = pod.ready && !pod.is_terminating() || service.publish_not_ready;
+            let terminating = !ready && pod.is_terminating();
+            let endpoint = SliceEndpoint { address: *address, ready, terminating, pod: Some(pod.key.name.clone()) };
             match groups.iter_mut().find(|(known, _)| *known == group) {
                 Some((_, endpoints)) => endpoints.push(endpoint),
                 None => groups.push((group, vec![endpoint])),
@@ -127,4 +139,67 @@ fn find_slice_port(pod: &Pod, port: &ServicePort) -> Option<SlicePort> {
         }
     };
     Some(SlicePort { name: port.name.clone(), port: Some(number), transport: port.transport })
+}
+
+impl Index {
+    pub fn has_endpoint_slices(&self, service: &ObjectKey) -> bool {
+        !self.endpoint_slices(service).is_empty()
+    }
+
+    /// Returns the slices that the facts lack, by Service. A Service without slices gets all pods that it selects, and
+    /// is in the result even if there are none. A Service with slices gets only the pods for which `is_new` is true.
+    pub fn write_missing_slices(&self, is_new: impl Fn(&ObjectKey) -> bool) -> Vec<(ObjectKey, Vec<EndpointSlice>)> {
+        let mut by_label: HashMap<(&Name, &Name, &Name), Vec<&Arc<Pod>>> = HashMap::default();
+        for pod in self.keys(Kind::Pod).iter().filter_map(|key| self.known_pod(key)) {
+            for (key, value) in pod.labels.iter() {
+                by_label.entry((&pod.key.namespace, key, value)).or_default().push(pod);
+            }
+        }
+        let write = |key: ObjectKey| {
+            let service = self.service(&key)?.to_service()?;
+            if matches!(service.kind, ServiceKind::ExternalName(_)) {
+                return None;
+            }
+            let with_label = |(label, value): &(Name, Name)| by_label.get(&(&key.namespace, label, value)).cloned();
+            let count = |(label, value): &&(Name, Name)| by_label.get(&(&key.namespace, label, value)).map(Vec::len);
+            let mut pods = service.selector.iter().min_by_key(count).and_then(with_label).unwrap_or_default();
+            let current = self.endpoint_slices(&key);
+            if !current.is_empty() {
+                let listed: HashSet<IpAddr> =
+                    current.iter().flat_map(|own| &own.endpoints).map(|own| own.address).collect();
+                pods.retain(|pod| is_new(&pod.key) && !pod.ips.iter().any(|ip| listed.contains(ip)));
+            }
+            let slices = select_endpoints(&service, pods, &[]);
+            (current.is_empty() || !slices.is_empty()).then_some((key, slices))
+        };
+        self.keys(Kind::Service).into_iter().filter_map(write).collect()
+    }
+
+    /// Returns the pods that an EndpointSlice lists and that the facts lack, with their address and readiness.
+    pub fn find_missing_endpoint_pods(&self) -> BTreeMap<ObjectKey, (IpAddr, bool)> {
+        let mut services = self.keys(Kind::Service);
+        services.sort();
+        let mut missing = BTreeMap::new();
+        for slice in services.iter().flat_map(|service| self.endpoint_slices(service)) {
+            for endpoint in &slice.endpoints {
+                if let Some(pod) = slice.pod_of(endpoint).filter(|pod| self.known_pod(pod).is_none()) {
+                    missing.entry(pod).or_insert((endpoint.address, endpoint.ready));
+                }
+            }
+        }
+        missing
+    }
+
+    /// Returns the names of the slices of a Service.
+    pub fn endpoint_slice_keys(&self, service: &ObjectKey) -> Vec<ObjectKey> {
+        self.endpoint_slices(service).iter().map(|slice| slice.key.clone()).collect()
+    }
+
+    /// Returns a change that replaces an object, and keeps the list of its unreadable values.
+    pub fn keep_unread(&self, fact: Fact) -> Delta {
+        match self.unread_of(fact.kind(), &fact.key()) {
+            Some(unread) => Delta::UpsertPartly(Box::new(fact), unread.clone()),
+            None => Delta::Upsert(Box::new(fact)),
+        }
+    }
 }

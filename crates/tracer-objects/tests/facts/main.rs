@@ -37,7 +37,7 @@ fn facts(text: &str) -> Vec<Fact> {
 
 /// Returns the facts of a text, and a description of each object with unreadable values.
 fn facts_and_unread(text: &str) -> (Vec<Fact>, Vec<String>) {
-    let Facts { deltas, skipped, report: _ } = read(text).expect("readable facts");
+    let Facts { deltas, skipped, .. } = read(text).expect("readable facts");
     assert_eq!(skipped, [], "{text}");
     let unread = deltas.iter().filter_map(Delta::unread).map(ToString::to_string).collect();
     let upserts = deltas.into_iter().filter_map(|delta| match delta {
