@@ -352,6 +352,15 @@ fn diagnosis(reason: Reason) -> Diagnosis {
             ],
             Some(Alert::Dropped),
         ),
+        R::NetworkPolicyDenied => (
+            "As for `timed-out`: the proxy only notices that there is no answer. ztunnel logs `connection timed out, maybe a NetworkPolicy is blocking HBONE port 15008`.",
+            &[
+                "kubectl get networkpolicy -A",
+                "kubectl get pods -A --show-labels",
+                "kubectl get namespaces --show-labels",
+            ],
+            Some(Alert::Dropped),
+        ),
         R::StalePodIp => (
             "Source: as for `unreachable`, `timed-out` or `refused`, on `PassthroughCluster`. If the proxy is out of date: `503 URX,UF` on `outbound|PORT||SERVICE`, with the deleted pod as upstream host.",
             &[IP_OWNER, SLICES, STOPPED_PODS, PROXY_STATUS],

@@ -18,7 +18,7 @@ pub fn explain_flow(index: &Index, flow: &FlowRecord) -> Explanation {
         let cause = outcome.causes.first().copied();
         remaining.iter().any(|known| known.reason == outcome.reason && known.cause == cause)
     };
-    let mut found: Vec<_> = calls.iter().map(|call| (call, walk::explain(index, call, *as_of))).collect();
+    let mut found: Vec<_> = calls.iter().map(|call| (call, walk::explain_mesh(index, call, *as_of))).collect();
     let has_remaining = found.iter().any(|(_, outcomes)| outcomes.iter().any(is_remaining));
     if has_remaining {
         for (_, outcomes) in &mut found {

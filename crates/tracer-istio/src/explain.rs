@@ -239,6 +239,9 @@ impl NextHop {
 /// names the bytes that lead to this outcome, such as `the client sends TLS`. If the first bytes are known, the
 /// condition names what the proxy does.
 fn describe_condition(index: &Index, call: &Call, outcome: &Outcome, as_of: Ktime) -> String {
+    if outcome.reason == Reason::NetworkPolicyDenied {
+        return "the NetworkPolicies deny the connection to the chosen endpoint".to_owned();
+    }
     if has_unknown_bytes(&call.sends) {
         return describe_first_bytes(&outcome.sends);
     }

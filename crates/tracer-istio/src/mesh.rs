@@ -16,6 +16,7 @@
 //! | `request` | the head of a request, and how routes and policies match it |
 //! | `peer_authentication` | which mTLS mode a workload enforces |
 //! | `request_authentication`, `authorization` | which requests a workload accepts |
+//! | `network_policy` | N: which connections the network plugin admits |
 //! | `extensions` | the EnvoyFilters and WasmPlugins that change the configuration of a call |
 //! | `destination_rule` | the traffic policy that a client's proxy applies to a destination |
 //! | `connection_pool` | the limits that a sidecar applies to its own application |
@@ -36,6 +37,7 @@ pub mod facts;
 pub(crate) mod gateway_api;
 pub mod hosts;
 pub mod index;
+pub mod network_policy;
 pub mod peer_authentication;
 pub mod protocol;
 pub mod proxy_scope;

@@ -99,6 +99,7 @@ codes! {
         Unreachable = "unreachable",
         Abandoned = "abandoned",
         Dropped = "dropped",
+        NetworkPolicyDenied = "network-policy-denied",
         StalePodIp = "stale-pod-ip",
         SidecarAddressDialled = "sidecar-address-dialled",
         KeepAliveRace = "keep-alive-race",
@@ -188,6 +189,10 @@ codes! {
         LargePacketsOnly = "large-packets-only",
         PeerSilent = "peer-silent",
         ConntrackFull = "conntrack-full",
+        /// For `network-policy-denied`: the policies that select the client admit no such connection.
+        PolicyEgress = "policy-egress",
+        /// For `network-policy-denied`: the policies that select the destination admit no such connection.
+        PolicyIngress = "policy-ingress",
     }
 }
 
@@ -279,6 +284,7 @@ impl Reason {
             | R::Unreachable
             | R::Abandoned
             | R::Dropped
+            | R::NetworkPolicyDenied
             | R::StalePodIp
             | R::SidecarAddressDialled
             | R::KeepAliveRace

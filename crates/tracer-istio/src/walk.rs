@@ -13,6 +13,7 @@
 //! | S4 | Which virtual host matches? | `SourceProxy::choose_virtual_host` | `mesh::xds::routes` |
 //! | S5 | Which address does the proxy connect to? | `SourceProxy::connect_to_cluster` | `mesh::xds::cluster` |
 //! | S6 | How is that connection secured? | `SourceProxy::connect_to_cluster` | `mesh::xds::client_tls`, `mesh::destination_rule` |
+//! | N | Do the NetworkPolicies of both pods admit it? | `network_policy` | `mesh::network_policy` |
 //! | D1 | Does a proxy capture it at the destination? | `destination::simulate` | `mesh::capture` |
 //! | D2 | Which filter chain matches? | `destination::simulate` | `mesh::xds::inbound`, `mesh::peer_authentication` |
 //! | D2 | Do the policies of the destination allow it? | `access::check` | `mesh::authorization`, `mesh::request_authentication` |
@@ -35,6 +36,8 @@ mod gateway;
 mod ambient;
 mod waypoint;
 mod hop;
+mod hop_steps;
+mod network_policy;
 mod destination;
 mod access;
 mod causes;
@@ -42,22 +45,43 @@ mod caveats;
 mod unsimulated;
 
 use crate::mesh::index::Index;
+use crate::mesh::network_policy::WireConnection;
 use crate::net::Ktime;
-use context::{CallContext, NoSteps, RecordedSteps, Trace};
+use context::{CallContext, NoSteps, PolicyUse, RecordedSteps, Trace};
 use outcome::{Call, Outcomes};
+use std::cell::RefCell;
 
 /// Returns every outcome that the facts allow for this call. The field `steps` of each outcome stays empty.
 pub fn walk(index: &Index, call: &Call, as_of: Ktime) -> Outcomes {
-    simulate::<NoSteps>(index, call, as_of)
+    simulate::<NoSteps>(index, call, as_of, PolicyUse::Enforce)
 }
 
 /// Returns the same outcomes as [`walk`], each with the steps that lead to it.
 pub fn explain(index: &Index, call: &Call, as_of: Ktime) -> Outcomes {
-    simulate::<RecordedSteps>(index, call, as_of)
+    simulate::<RecordedSteps>(index, call, as_of, PolicyUse::Enforce)
 }
 
-fn simulate<T: Trace>(index: &Index, call: &Call, as_of: Ktime) -> Outcomes {
+/// Like [`walk`], but assumes that the network admits every connection. This suits an observed flow, whose evidence
+/// shows what the network did. Not every network plugin enforces NetworkPolicies.
+pub fn walk_mesh(index: &Index, call: &Call, as_of: Ktime) -> Outcomes {
+    simulate::<NoSteps>(index, call, as_of, PolicyUse::Ignore)
+}
+
+/// Returns the same outcomes as [`walk_mesh`], each with the steps that lead to it.
+pub fn explain_mesh(index: &Index, call: &Call, as_of: Ktime) -> Outcomes {
+    simulate::<RecordedSteps>(index, call, as_of, PolicyUse::Ignore)
+}
+
+/// Returns the connections on the wire that this call may need, including both parts of a call through a waypoint. A
+/// connection can occur several times.
+pub fn find_wire_connections(index: &Index, call: &Call, as_of: Ktime) -> Vec<WireConnection> {
+    let found = RefCell::default();
+    simulate::<NoSteps>(index, call, as_of, PolicyUse::Collect(&found));
+    found.into_inner()
+}
+
+fn simulate<T: Trace>(index: &Index, call: &Call, as_of: Ktime, policies: PolicyUse<'_>) -> Outcomes {
     let mut outcomes = Outcomes::new();
-    source::simulate(&CallContext::new(index, call, as_of), T::default(), &mut outcomes);
+    source::simulate(&CallContext::new(index, call, as_of, policies), T::default(), &mut outcomes);
     outcomes
 }

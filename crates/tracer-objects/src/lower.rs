@@ -12,6 +12,7 @@ mod istio;
 mod kubernetes;
 mod limits;
 mod manager;
+mod network_policy;
 mod pod;
 mod security;
 mod values;
@@ -21,6 +22,7 @@ pub use pod::raise_ended_pod;
 
 use crate::IstioInstallation;
 use crate::object::{ClusterEvent, Metadata, Object, ObjectKind, ObjectRef};
+use network_policy::lower_plugin_policy;
 use std::collections::HashSet;
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
@@ -127,6 +129,16 @@ fn lower_object(object: &Object, installation: &IstioInstallation) -> Result<Opt
         Object::TrafficExtension(o) => Some(Fact::TrafficExtension(extensions::lower_traffic_extension(o))),
         Object::BackendTLSPolicy(o) => Some(Fact::BackendTLSPolicy(extensions::lower_backend_tls_policy(o))),
         Object::MutatingWebhookConfiguration(o) => control_plane::lower_revision_tag(o).map(Fact::RevisionTag),
+        Object::NetworkPolicy(o) => Some(Fact::NetworkPolicy(network_policy::lower_network_policy(o, values))),
+        Object::AdminNetworkPolicy(o) => Some(Fact::AdminNetworkPolicy(lower_plugin_policy(o, values))),
+        Object::BaselineAdminNetworkPolicy(o) => Some(Fact::BaselineAdminNetworkPolicy(lower_plugin_policy(o, values))),
+        Object::ClusterNetworkPolicy(o) => Some(Fact::ClusterNetworkPolicy(lower_plugin_policy(o, values))),
+        Object::CiliumNetworkPolicy(o) => Some(Fact::CiliumNetworkPolicy(lower_plugin_policy(o, values))),
+        Object::CiliumClusterwideNetworkPolicy(o) => {
+            Some(Fact::CiliumClusterwideNetworkPolicy(lower_plugin_policy(o, values)))
+        }
+        Object::CalicoNetworkPolicy(o) => Some(Fact::CalicoNetworkPolicy(lower_plugin_policy(o, values))),
+        Object::CalicoGlobalNetworkPolicy(o) => Some(Fact::CalicoGlobalNetworkPolicy(lower_plugin_policy(o, values))),
         Object::DestinationRule(o) => Some(Fact::DestinationRule(istio::lower_destination_rule(o, values))),
         Object::ServiceEntry(o) => Some(Fact::ServiceEntry(istio::lower_service_entry(o, values))),
         Object::Sidecar(o) => Some(Fact::Sidecar(istio::lower_sidecar(o, values))),

@@ -8,6 +8,7 @@ mod istio;
 mod istiod;
 mod kubernetes;
 mod limits;
+mod network_policy;
 mod protobuf;
 mod repair;
 
@@ -16,6 +17,7 @@ pub use istio::*;
 pub use istiod::*;
 pub use kubernetes::*;
 pub use limits::*;
+pub use network_policy::*;
 pub use protobuf::{ProtobufList, ProtobufMessage, ResponseContent};
 
 use serde::de::{DeserializeSeed, Error};
@@ -109,7 +111,7 @@ macro_rules! declare_kinds {
         impl ObjectKind {
             pub const ALL: [ObjectKind; [$(ObjectKind::$kind),+].len()] = [$(ObjectKind::$kind),+];
 
-            /// Returns the value of the field `kind` in the API.
+            /// Returns the value of the field `kind` in the API. Calico's kinds get the prefix `Calico`.
             pub fn name(self) -> &'static str {
                 match self {
                     $(ObjectKind::$kind => stringify!($kind),)+
@@ -159,6 +161,9 @@ const CORE: &str = "";
 const NETWORKING: &str = "networking.istio.io";
 const SECURITY: &str = "security.istio.io";
 const GATEWAY_API: &str = "gateway.networking.k8s.io";
+const ADMIN_POLICIES: &str = "policy.networking.k8s.io";
+const CILIUM: &str = "cilium.io";
+const CALICO: &str = "crd.projectcalico.org";
 
 // Watches start in the order of these rows, and objects read from files are reported in the same order. Kinds with few
 // objects come first, and pods come last. Pods, namespaces and nodes have the lowest `field_kib`, because their fields
@@ -235,6 +240,31 @@ declare_kinds! {
         group: "admissionregistration.k8s.io", plural: "mutatingwebhookconfigurations", namespaced: false,
         required: &[], field_kib: 16,
     }
+    NetworkPolicy -> NetworkPolicy {
+        group: "networking.k8s.io", plural: "networkpolicies", namespaced: true, required: &[], field_kib: 256,
+    }
+    // Only the selectors of these policies are stored.
+    AdminNetworkPolicy -> AdminNetworkPolicy {
+        group: ADMIN_POLICIES, plural: "adminnetworkpolicies", namespaced: false, required: &[], field_kib: 16,
+    }
+    BaselineAdminNetworkPolicy -> BaselineAdminNetworkPolicy {
+        group: ADMIN_POLICIES, plural: "baselineadminnetworkpolicies", namespaced: false, required: &[], field_kib: 16,
+    }
+    ClusterNetworkPolicy -> ClusterNetworkPolicy {
+        group: ADMIN_POLICIES, plural: "clusternetworkpolicies", namespaced: false, required: &[], field_kib: 16,
+    }
+    CiliumNetworkPolicy -> CiliumNetworkPolicy {
+        group: CILIUM, plural: "ciliumnetworkpolicies", namespaced: true, required: &[], field_kib: 16,
+    }
+    CiliumClusterwideNetworkPolicy -> CiliumClusterwideNetworkPolicy {
+        group: CILIUM, plural: "ciliumclusterwidenetworkpolicies", namespaced: false, required: &[], field_kib: 16,
+    }
+    CalicoNetworkPolicy -> CalicoNetworkPolicy {
+        group: CALICO, plural: "networkpolicies", namespaced: true, required: &[], field_kib: 16,
+    }
+    CalicoGlobalNetworkPolicy -> CalicoGlobalNetworkPolicy {
+        group: CALICO, plural: "globalnetworkpolicies", namespaced: false, required: &[], field_kib: 16,
+    }
     Pod -> Pod { group: CORE, plural: "pods", namespaced: true, required: &[], field_kib: 16 }
 }
 
@@ -244,7 +274,9 @@ impl ObjectKind {
     /// The API group must match too: a `Service` of `serving.knative.dev` is not a Kubernetes Service.
     pub(crate) fn from_api(api_version: &str, kind: &str) -> Option<Self> {
         let group = api_version.rsplit_once('/').map_or("", |(group, _)| group);
-        Self::ALL.into_iter().find(|known| known.name() == kind && known.group() == group)
+        // Calico stores its objects in one group, and manifests use another.
+        let group = if group == "projectcalico.org" { CALICO } else { group };
+        Self::ALL.into_iter().find(|known| known.name().trim_start_matches("Calico") == kind && known.group() == group)
     }
 
     /// Returns the kind of the resulting facts. For example, a `ConfigMap` becomes a `MeshConfig`.
@@ -264,6 +296,7 @@ impl ObjectKind {
     /// Returns whether the daemon works without permission for this kind. The roles of older versions lack it.
     pub fn is_optional(self) -> bool {
         matches!(self, Self::TrafficExtension | Self::BackendTLSPolicy | Self::MutatingWebhookConfiguration)
+            || self.fact_kind().is_network_policy()
     }
 
     /// Returns the label selector for the objects of this kind that can become facts.
@@ -276,7 +309,7 @@ impl ObjectKind {
         matches!(self, Self::ConfigMap | Self::Deployment)
     }
 
-    pub(crate) fn is_namespaced(self) -> bool {
+    pub fn is_namespaced(self) -> bool {
         self.schema().namespaced
     }
 

@@ -314,6 +314,7 @@ fn describe_gaps(objects: &[ChangedObject], manifests: &Manifests) -> Vec<String
 
 fn is_unsimulated(kind: Kind) -> bool {
     matches!(kind, Kind::EnvoyFilter | Kind::WasmPlugin | Kind::TrafficExtension | Kind::BackendTLSPolicy)
+        || Kind::PLUGIN_POLICIES.contains(&kind)
 }
 
 /// Describes possible effects of the change that the evaluated connections cannot show.

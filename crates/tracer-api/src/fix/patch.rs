@@ -228,6 +228,8 @@ pub(super) fn new_object(fact: &Fact) -> Option<Value> {
         | Fact::WasmPlugin(_)
         | Fact::TrafficExtension(_)
         | Fact::BackendTLSPolicy(_)
+        | Fact::NetworkPolicy(_)
+        | tracer_istio::plugin_policy!(Fact(_))
         | Fact::RevisionTag(_) => return None,
     })
 }

@@ -14,7 +14,7 @@ use tracer_istio::mesh::facts::{CaptureRules, Enrolment, InterceptionMode, Pod};
 use tracer_istio::mesh::index::{AddressOwner, Index};
 use tracer_istio::net::{CgroupId, Endpoint, Ktime, SocketOrigin};
 use tracer_istio::walk::outcome::{ArrivalEnd, Call, ClientBytes, HopBytes, Outcome};
-use tracer_istio::walk::walk;
+use tracer_istio::walk::walk_mesh;
 
 /// How many calls the cache holds before it is cleared. Without a limit, a client that sends a new Host in each request
 /// could fill the memory.
@@ -52,7 +52,7 @@ impl OutcomeCache {
         // called pod is very new. For a short time, the simulation assumes that proxies may not know such a pod yet, so
         // the same call will soon have different outcomes.
         if as_of < self.changed_at || index.is_recently_assigned(call.to.ip, as_of) {
-            return walk(index, call, as_of).into();
+            return walk_mesh(index, call, as_of).into();
         }
         if let Some(outcomes) = self.outcomes.get(call) {
             return Arc::clone(outcomes);
@@ -61,7 +61,7 @@ impl OutcomeCache {
             self.outcomes.clear();
         }
         let misses = index.count_misses();
-        let outcomes: Arc<[Outcome]> = walk(index, call, as_of).into();
+        let outcomes: Arc<[Outcome]> = walk_mesh(index, call, as_of).into();
         // Do not cache an outcome for which facts were still missing.
         if index.count_misses() == misses {
             self.outcomes.insert(call.clone(), Arc::clone(&outcomes));

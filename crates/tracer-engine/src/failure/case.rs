@@ -15,7 +15,7 @@ use tracer_istio::mesh::index::{AddressOwner, Index};
 use tracer_istio::net::{Endpoint, HBONE_PORT, Ktime};
 use tracer_istio::timeline::Timeline;
 use tracer_istio::walk::outcome::{Call, CallSource, Circumstances, ClientBytes, HopTarget, MaybeKnown, Outcome};
-use tracer_istio::walk::walk;
+use tracer_istio::walk::walk_mesh;
 
 /// How much later than its cause a failure can reach the client, on a busy node.
 pub(super) const SLACK: Duration = Duration::from_millis(300);
@@ -71,7 +71,7 @@ impl<'a> Knowledge<'a> {
             request: None,
             circumstances: Circumstances::default(),
         });
-        let outcomes = call.as_ref().map(|call| walk(self.index, call, seen.at)).unwrap_or_default();
+        let outcomes = call.as_ref().map(|call| walk_mesh(self.index, call, seen.at)).unwrap_or_default();
         let limits = call.as_ref().map(|call| limits::call_limits(self.index, call, &outcomes, seen.at));
         let asked = seen.at.before(seen.waited.unwrap_or_default());
         let limits = limits.unwrap_or_default();

@@ -228,6 +228,8 @@ fn merge_with_current(index: &Index, fact: &Fact) -> Result<Option<Fact>, String
         | Fact::WasmPlugin(_)
         | Fact::TrafficExtension(_)
         | Fact::BackendTLSPolicy(_)
+        | Fact::NetworkPolicy(_)
+        | crate::plugin_policy!(Fact(_))
         | Fact::RevisionTag(_) => {}
     }
     Ok(Some(merged))
@@ -274,6 +276,8 @@ fn creation_time(index: &Index, kind: Kind, key: &ObjectKey) -> Option<Timestamp
         | Fact::WasmPlugin(_)
         | Fact::TrafficExtension(_)
         | Fact::BackendTLSPolicy(_)
+        | Fact::NetworkPolicy(_)
+        | crate::plugin_policy!(Fact(_))
         | Fact::RevisionTag(_) => None,
     }
 }

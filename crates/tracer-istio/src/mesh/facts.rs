@@ -13,6 +13,7 @@ mod labels;
 mod lifecycle;
 mod limits;
 mod manager;
+mod network_policy;
 mod security;
 
 pub use control_plane::{
@@ -40,6 +41,9 @@ pub use labels::{LabelExpression, LabelOperator, LabelSelector, Labels};
 pub use lifecycle::{ContainerExit, InitContainer, PodLifecycle, ShutdownSettings};
 pub use limits::{ConnectionPool, MeshLimits, ProxySettings, RouteTimeout, RouteTimeouts};
 pub use manager::Manager;
+pub use network_policy::{
+    NetworkPeer, NetworkPolicy, NetworkPort, NetworkRule, PluginPolicy, PolicyDirection, PolicySubject, PortSelection,
+};
 pub use security::{
     Attribute, AttributeMatch, AuthorizationAction, AuthorizationPolicy, AuthorizationRule, JwtRule, MtlsMode,
     PeerAuthentication, PolicyTarget, RequestAuthentication,
@@ -149,6 +153,14 @@ declare_kinds! {
     TrafficExtension(extension: WasmPlugin) => extension.key.clone(),
     BackendTLSPolicy(policy: BackendTlsPolicy) => policy.key.clone(),
     RevisionTag(tag: RevisionTag) => cluster_scoped(&tag.webhook),
+    NetworkPolicy(policy: NetworkPolicy) => policy.key.clone(),
+    AdminNetworkPolicy(policy: PluginPolicy) => policy.key.clone(),
+    BaselineAdminNetworkPolicy(policy: PluginPolicy) => policy.key.clone(),
+    ClusterNetworkPolicy(policy: PluginPolicy) => policy.key.clone(),
+    CiliumNetworkPolicy(policy: PluginPolicy) => policy.key.clone(),
+    CiliumClusterwideNetworkPolicy(policy: PluginPolicy) => policy.key.clone(),
+    CalicoNetworkPolicy(policy: PluginPolicy) => policy.key.clone(),
+    CalicoGlobalNetworkPolicy(policy: PluginPolicy) => policy.key.clone(),
 }
 
 /// The namespace and name of an object. `namespace` is empty for cluster-scoped kinds.

@@ -11,6 +11,7 @@ mod doubts;
 mod endpoints;
 mod interner;
 mod maps;
+mod network_policies;
 mod on_demand;
 mod owners;
 mod revisions;
@@ -22,6 +23,7 @@ mod virtual_services;
 
 pub(crate) use endpoints::{EndpointName, ServiceEndpoint, TlsModeLabel};
 pub(crate) use maps::HasCreationTime;
+pub(crate) use network_policies::SelectingPolicies;
 pub use on_demand::FactRequest;
 pub use owners::{AddressOwner, Attribution, DataplaneMode, PodIdentity, UnknownReason};
 pub use revisions::Revision;
@@ -36,9 +38,11 @@ use super::gateway_api::{HostRoutes, RouteObject};
 use super::hosts::{ClusterDomain, HostMap};
 use super::registry::{RegistryPort, RegistryService, ServiceRegistry};
 use crate::net::{CgroupId, CgroupOwner, Ktime, Name, SocketOrigin, ZTUNNEL_MARK};
+use crate::plugin_policy;
 use endpoints::{EndpointSlices, ExternalWorkloads, FoundSlices};
 use interner::Interner;
 use maps::{NamespaceMap, ObjectMap};
+use network_policies::NetworkPolicies;
 use on_demand::KnownPart;
 use owners::{AddressTable, CgroupTable, ProcessOwner};
 use revisions::Revisions;
@@ -62,9 +66,9 @@ pub struct Index {
     /// The latest time at which a change became known.
     latest_change: Ktime,
     /// A bit for each kind whose initial list is complete.
-    synced: u32,
+    synced: u64,
     /// A bit for each kind that may not be read.
-    withheld: u32,
+    withheld: u64,
     interner: Interner,
     namespaces: HashMap<Name, Namespace>,
     nodes: HashMap<Name, Node>,
@@ -89,6 +93,7 @@ pub struct Index {
     wasm_plugins: NamespaceMap<WasmPlugin>,
     traffic_extensions: NamespaceMap<WasmPlugin>,
     backend_tls_policies: NamespaceMap<BackendTlsPolicy>,
+    network_policies: NetworkPolicies,
     unread: UnreadObjects,
     missing_revisions: MissingRevisions,
     /// The part of the cluster that has been read so far, if facts are read on demand. `None` if all facts are read up
@@ -160,6 +165,7 @@ impl Index {
             Kind::TrafficExtension => self.traffic_extensions.len(),
             Kind::BackendTLSPolicy => self.backend_tls_policies.len(),
             Kind::RevisionTag => self.revisions.webhooks.len(),
+            Kind::NetworkPolicy | plugin_policy!(Kind) => self.network_policies.count(kind),
         }
     }
 

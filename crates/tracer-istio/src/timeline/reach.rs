@@ -60,6 +60,8 @@ pub(super) fn can_change_listeners(kind: Kind) -> bool {
             | Kind::WorkloadEntry
             | Kind::HTTPRoute
             | Kind::GRPCRoute
+            | Kind::NetworkPolicy
+            | crate::plugin_policy!(Kind)
     )
 }
 
@@ -113,6 +115,8 @@ pub(super) fn of_object(fact: &Fact, domain: &ClusterDomain) -> Vec<ChangeReach>
         | Fact::WorkloadEntry(_)
         | Fact::BackendTLSPolicy(_)
         | Fact::RevisionTag(_)
+        | Fact::NetworkPolicy(_)
+        | crate::plugin_policy!(Fact(_))
         | Fact::VirtualService(_)
         | Fact::HTTPRoute(_)
         | Fact::GRPCRoute(_) => Vec::new(),

@@ -7,11 +7,13 @@ use crate::mesh::extensions::UsedRoutes;
 use crate::mesh::facts::{Enrolment, ObjectKey, Pod, RouteTimeouts};
 use crate::mesh::gateway_api::HostRoutes;
 use crate::mesh::index::{AddressOwner, Index};
+use crate::mesh::network_policy::WireConnection;
 use crate::mesh::registry::{RegistryPort, RegistryService};
 use crate::mesh::xds::cluster::{ClusterSni, OutboundCluster};
 use crate::mesh::xds::listener::ListenerBind;
 use crate::net::{Endpoint, Ktime, Name};
 use crate::verdict::{Cause, Reason};
+use std::cell::RefCell;
 use std::fmt::Display;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -27,6 +29,16 @@ pub(super) struct CallContext<'a> {
     /// The owner of the address in `to`, such as a pod, a Service or a node.
     pub(super) destination: AddressOwner<'a>,
     pub(super) caveats: Vec<Caveat>,
+    pub(super) policies: PolicyUse<'a>,
+}
+
+/// What a simulation does with the connections to which NetworkPolicies apply.
+#[derive(Clone, Copy)]
+pub(super) enum PolicyUse<'a> {
+    Enforce,
+    Ignore,
+    /// Lets all connections pass, and adds them to the list.
+    Collect(&'a RefCell<Vec<WireConnection>>),
 }
 
 /// One path through the decisions at the source.
@@ -108,7 +120,7 @@ pub(super) struct ChosenCluster<'a> {
 }
 
 impl<'a> CallContext<'a> {
-    pub(super) fn new(index: &'a Index, call: &'a Call, as_of: Ktime) -> Self {
+    pub(super) fn new(index: &'a Index, call: &'a Call, as_of: Ktime, policies: PolicyUse<'a>) -> Self {
         let to = Endpoint::new(call.to.ip, call.to.port);
         let mut caveats = Vec::new();
         let source = match &call.from {
@@ -121,7 +133,7 @@ impl<'a> CallContext<'a> {
             }
             CallSource::Ip(ip) => index.pod_at(ip.to_canonical(), as_of),
         };
-        Self { index, as_of, call, to, source, destination: index.address_owner(to.ip, as_of), caveats }
+        Self { index, as_of, call, to, source, destination: index.address_owner(to.ip, as_of), caveats, policies }
     }
 
     /// Returns the live pod with this address.

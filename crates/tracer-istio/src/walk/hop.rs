@@ -7,15 +7,16 @@ use super::destination::{self, ArrivalDecision, PayloadKind};
 use super::outcome::{
     ArrivalEnd, Component, DestinationArrival, ExpectedPath, Hop, HopBytes, HopTarget, Outcome, Outcomes,
 };
-use super::{causes, caveats, unsimulated};
+use super::{causes, caveats, hop_steps, network_policy, unsimulated};
 use crate::mesh::facts::{Enrolment, Pod};
 use crate::mesh::index::{AddressOwner, ServiceEndpoint, TlsModeLabel};
-use crate::mesh::peer_authentication::{EffectiveMtlsMode, mode_name};
+use crate::mesh::network_policy::WireCheck;
+use crate::mesh::peer_authentication::EffectiveMtlsMode;
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::xds::client_tls::{ClientTlsChoice, HopEncryption};
 use crate::mesh::xds::cluster::OutboundCluster;
 use crate::net::{Endpoint, HBONE_PORT};
-use crate::verdict::{Cause, Causes, Reason, Security};
+use crate::verdict::{Cause, Causes, Class, Reason, Security};
 use smallvec::{SmallVec, smallvec};
 use std::sync::Arc;
 
@@ -128,9 +129,8 @@ pub(super) fn end_at_endpoints<'a, T: Trace>(
     } else {
         endpoints
     };
-    let mut groups: Vec<(HopResult<'a>, Vec<&HopEndpoint<'a>>)> = Vec::new();
-    for endpoint in endpoints {
-        let result = evaluate_endpoint(context, path, endpoint);
+    let mut groups: Vec<(HopResult<'a>, Vec<&HopEndpoint<'a>>, Vec<WireCheck<'a>>)> = Vec::new();
+    let mut add = |result: HopResult<'a>, endpoint, check: Option<WireCheck<'a>>| {
         let is_same = |known: &HopResult<'_>| {
             known.reason == result.reason
                 && known.causes == result.causes
@@ -138,13 +138,32 @@ pub(super) fn end_at_endpoints<'a, T: Trace>(
                 && known.access == result.access
                 && known.decision.map(|decision| decision.arrival) == result.decision.map(|decision| decision.arrival)
         };
-        match groups.iter_mut().find(|(known, _)| is_same(known)) {
-            Some((_, group)) => group.push(endpoint),
-            None => groups.push((result, vec![endpoint])),
+        match groups.iter_mut().find(|(known, ..)| is_same(known)) {
+            Some((_, group, checks)) => {
+                group.push(endpoint);
+                checks.extend(check);
+            }
+            None => groups.push((result, vec![endpoint], check.into_iter().collect())),
+        }
+    };
+    for endpoint in endpoints {
+        let check = network_policy::check_hop(context, path, target, endpoint);
+        let is_denied = check.as_ref().is_some_and(|check| check.denial().is_some());
+        let arrived = (!is_denied).then(|| evaluate_endpoint(context, path, endpoint));
+        // A rejection at the destination stands, even if a policy may drop the connection before.
+        let is_rejected = arrived.as_ref().is_some_and(|result| result.reason.class() == Class::Rejected);
+        if let Some(side) = check.as_ref().and_then(WireCheck::possible_denial).filter(|_| !is_rejected) {
+            let causes = Causes::from_slice(&[side.cause()]);
+            add(HopResult::unconnected(Reason::NetworkPolicyDenied, causes, endpoint), endpoint, check.clone());
+        }
+        if let Some(result) = arrived {
+            add(result, endpoint, check);
         }
     }
-    for (result, group) in groups {
-        out.push(build_outcome(context, path.clone(), target, result, &group));
+    // An answer shows the steps of the first outcome, and its cause is egress if any endpoint has that cause.
+    groups.sort_by_key(|(result, ..)| result.causes.first() != Some(&Cause::PolicyEgress));
+    for (result, group, checks) in groups {
+        out.push(build_outcome(context, path.clone(), target, result, &group, &checks));
     }
 }
 
@@ -158,7 +177,7 @@ pub(super) fn end_at_own_address<'a, T: Trace>(context: &CallContext<'a>, path: 
         access: AccessCheck::default(),
     };
     let endpoint = HopEndpoint::new(context.to, context.source, None, true);
-    out.push(build_outcome(context, path, VisibleTarget::OriginalDst(context.to), result, &[&endpoint]));
+    out.push(build_outcome(context, path, VisibleTarget::OriginalDst(context.to), result, &[&endpoint], &[]));
 }
 
 /// Adds the outcome of a connection that the mesh's DNS server in the source's pod accepts.
@@ -257,7 +276,7 @@ fn evaluate_endpoint<'a, T: Trace>(
     let encryption = endpoint.encryption;
     let payload = PayloadKind::of(&path.sends);
     if let Some(reason) = endpoint.unreachable {
-        return HopResult { reason, causes: Causes::new(), encryption, decision: None, access: AccessCheck::default() };
+        return HopResult::unconnected(reason, Causes::new(), endpoint);
     }
     let has_external_proxy = || endpoint.has_external_proxy || context.index.has_external_proxy(endpoint.address.ip);
     let mut decision = match endpoint.pod {
@@ -320,6 +339,7 @@ fn build_outcome<'a, T: Trace>(
     target: VisibleTarget,
     result: HopResult<'a>,
     group: &[&HopEndpoint<'a>],
+    checks: &[WireCheck<'a>],
 ) -> Outcome {
     let HopResult { reason, causes, encryption, decision, access } = result;
     let cluster = path.decisions.cluster.as_ref();
@@ -347,7 +367,14 @@ fn build_outcome<'a, T: Trace>(
         VisibleTarget::Unknown => (HopTarget::Unknown, Vec::new()),
     };
     let hop = Hop { to, via, begins, cluster: cluster.map(ChosenCluster::envoy_cluster) };
-    add_hop_steps(context, &mut path, &hop, decision.as_ref(), &access, reason, group[0]);
+    hop_steps::add_security_step(&mut path.trace, &hop, group[0]);
+    let is_denied = reason == Reason::NetworkPolicyDenied;
+    if reason != Reason::SelfCall {
+        network_policy::describe(context, &mut path, checks, is_denied);
+    }
+    if !is_denied {
+        hop_steps::add_arrival_step(context, &mut path, &hop, decision.as_ref(), &access, reason, group[0]);
+    }
     access.add_step(Component::DestinationProxy, &mut path.trace);
     caveats::add_caveats(context, &mut path, group.iter().filter_map(|endpoint| endpoint.pod));
     path.caveats.extend(group.iter().filter_map(|endpoint| endpoint.pod).flat_map(|pod| access.caveats(pod)));
@@ -379,94 +406,10 @@ fn build_outcome<'a, T: Trace>(
     }
 }
 
-/// Adds the last steps: how the hop is secured, and what the destination decides.
-fn add_hop_steps<T: Trace>(
-    context: &CallContext<'_>,
-    path: &mut SourcePath<'_, T>,
-    hop: &Hop,
-    decision: Option<&ArrivalDecision<'_>>,
-    access: &AccessCheck<'_>,
-    reason: Reason,
-    endpoint: &HopEndpoint<'_>,
-) {
-    if let Some(choice) = endpoint.tls_choice {
-        let what = match choice.encryption {
-            HopEncryption::MeshTls => "mesh mTLS",
-            HopEncryption::ForeignTls => "TLS without a mesh certificate",
-            HopEncryption::Hbone => "HBONE",
-            HopEncryption::AsSent => "bytes unchanged",
-        };
-        let to = || match &hop.to {
-            HopTarget::OriginalDst(address) => address.to_string(),
-            HopTarget::OneOf(addresses) => addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(" or "),
-            HopTarget::Unknown => "an address from DNS".to_owned(),
-        };
-        path.trace.add_step(Component::SourceProxy, || format!("to {}: {what}", to()), || choice);
-    }
-    let name = || match endpoint.pod {
-        Some(pod) => pod.key.to_string(),
-        None if hop.to == HopTarget::Unknown && endpoint.tls_choice.is_some() => "the address from DNS".to_owned(),
-        None => endpoint.address.to_string(),
-    };
-    let Some(decision) = decision else {
-        path.trace.add_step(
-            Component::Network,
-            || format!("{} cannot be reached: {reason}", endpoint.address),
-            || match context.owner_of(endpoint.address.ip) {
-                AddressOwner::Tombstone(pod) => format!("Pod {} had this IP and no longer exists", pod.key),
-                owner => context.index.forwarded_port(owner, endpoint.address.port).map_or_else(
-                    || "no running pod has this IP".to_owned(),
-                    |(service, _)| format!("{} has no ready endpoint", service.display_name()),
-                ),
-            },
-        );
-        return;
-    };
-    let end = match decision.arrival.end {
-        ArrivalEnd::Delivered => "delivered to the application",
-        ArrivalEnd::NoFilterChain => "no filter chain matches, the proxy resets the connection",
-        ArrivalEnd::HandshakeFails => "the client has no certificate, the TLS handshake fails",
-        ArrivalEnd::CodecError => "not HTTP, the proxy answers 400",
-        ArrivalEnd::Stalls => "waits for bytes that never come",
-        ArrivalEnd::MtlsNotTerminated => "no proxy terminates the mesh mTLS",
-        ArrivalEnd::IdentityMismatch => "the client's proxy does not accept the pod's certificate for this Service",
-        ArrivalEnd::PolicyDenied if access.refusal.is_some() => "ztunnel accepts the connection",
-        ArrivalEnd::PolicyDenied => "a policy of ztunnel denies it",
-        ArrivalEnd::AccessDenied | ArrivalEnd::TokenRefused | ArrivalEnd::NotForwarded => "a filter chain matches",
-    };
-    if let (true, Some(mode)) = (decision.arrival.captured, decision.mode) {
-        let port = || match decision.port {
-            Some(port) => format!("port {} ({})", endpoint.address.port, port.describe()),
-            // ztunnel treats declared and undeclared ports alike.
-            None if decision.arrival.by_ztunnel => format!("port {}", endpoint.address.port),
-            None => format!("port {} (undeclared)", endpoint.address.port),
-        };
-        path.trace.add_step(
-            decision.arrival.at,
-            || format!("{}, {}, {}: {end}", name(), port(), mode_name(mode.mode)),
-            || mode.source,
-        );
-    } else {
-        path.trace.add_step(
-            decision.arrival.at,
-            || format!("{}: {end}", name()),
-            || match endpoint.pod {
-                Some(pod) if matches!(*pod.enrolment, Enrolment::Gateway) => {
-                    "the proxy of a gateway listens on the port itself"
-                }
-                Some(_) if reason == Reason::SelfCall => "its own loopback interface",
-                Some(pod) if pod.host_network => "hostNetwork: no proxy captures it",
-                Some(pod) if matches!(*pod.enrolment, Enrolment::Sidecar(_)) => {
-                    "excludeInboundPorts (istio-init -d, -b)"
-                }
-                Some(pod) => match &*pod.enrolment {
-                    Enrolment::Ambient(capture) if capture.inbound => "connections from its own node bypass ztunnel",
-                    Enrolment::Ambient(_) => "ambient.istio.io/bypass-inbound-capture: ztunnel does not capture it",
-                    _ => "no sidecar",
-                },
-                None => "not a pod of this cluster",
-            },
-        );
+impl HopResult<'_> {
+    /// Creates the result of a connect that fails.
+    fn unconnected(reason: Reason, causes: Causes, endpoint: &HopEndpoint<'_>) -> Self {
+        Self { reason, causes, encryption: endpoint.encryption, decision: None, access: AccessCheck::default() }
     }
 }
 
@@ -543,7 +486,7 @@ impl<'a> HopEndpoint<'a> {
     }
 
     /// Creates an endpoint that the source's proxy may choose. If the endpoint has a DNS name, its IP address is
-    /// unknown. The field `address` then holds the address that the client called, as a placeholder.
+    /// unknown. The field `address` then holds the IP address that the client called, as a placeholder.
     pub(super) fn for_cluster_endpoint(
         context: &CallContext<'a>,
         scope: &ProxyScope<'a>,
@@ -554,7 +497,7 @@ impl<'a> HopEndpoint<'a> {
         let pod = endpoint.pod.or_else(|| context.pod_at(endpoint.ip));
         let accepts = pod.is_none_or(|pod| accepts_certificate(scope, cluster, choice, pod));
         let address =
-            if endpoint.is_dns_name() { context.to } else { Endpoint { ip: endpoint.ip, port: endpoint.port } };
+            Endpoint { ip: if endpoint.is_dns_name() { context.to.ip } else { endpoint.ip }, port: endpoint.port };
         let has_external_proxy = pod.is_none() && endpoint.tls_mode_label == TlsModeLabel::Yes;
         Self { has_external_proxy, ..Self::new(address, pod, Some(choice), accepts) }
     }

@@ -2,6 +2,7 @@
 
 use crate::mesh::authorization::AccessDoubt;
 use crate::mesh::facts::{Kind, ObjectKey, RouteTimeouts, UnreadValue};
+use crate::mesh::network_policy::CutLifeline;
 use crate::mesh::release::{NEWEST_CHECKED, OLDEST_CHECKED};
 use crate::mesh::request::RequestHead;
 use crate::mesh::xds::routes::is_valid_authority;
@@ -287,6 +288,10 @@ pub enum Caveat {
     Unread { object: Name, value: UnreadValue },
     /// A part of the mesh that is not simulated can change the result, even from a rejection to a delivery.
     Unsimulated(String),
+    /// It is unknown whether a network policy denies the call.
+    NetworkPolicy(String),
+    /// NetworkPolicies cut a pod of the call off from istiod or DNS.
+    CutLifeline(CutLifeline),
     /// The simulation needed a fact that is missing.
     Missing(String),
     /// A route depends on an unknown part of the request, such as the path or a header. `routes` names the object with
@@ -426,7 +431,8 @@ impl fmt::Display for Caveat {
             Caveat::Unread { object, value } => {
                 write!(f, "{object}: {value}; this answer depends on it")
             }
-            Caveat::Missing(what) | Caveat::Unsimulated(what) => f.write_str(what),
+            Caveat::Missing(what) | Caveat::Unsimulated(what) | Caveat::NetworkPolicy(what) => f.write_str(what),
+            Caveat::CutLifeline(cut) => cut.fmt(f),
             Caveat::UnseenMatch { routes } => {
                 write!(
                     f,

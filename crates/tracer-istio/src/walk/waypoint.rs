@@ -12,7 +12,7 @@ use super::outcome::{
     ArrivalEnd, Call, CallSource, Caveat, ClientBytes, Component, DestinationArrival, ExpectedPath, Hop, HopBytes,
     HopTarget, MaybeKnown, Outcome, Outcomes, Step,
 };
-use super::{ambient, caveats, source};
+use super::{ambient, caveats, network_policy, source};
 use crate::mesh::authorization::{self, AccessDoubt, AccessRequest, HttpAccess};
 use crate::mesh::facts::{ClientTlsMode, ObjectKey, Pod, RouteDestination};
 use crate::mesh::gateway_api::HostRoutes;
@@ -179,6 +179,9 @@ fn enter_waypoint<'a, T: Trace>(
     );
     caveats::add_caveats(context, &mut tunnel, std::iter::empty());
     caveats::add_unread_caveats(context, &mut tunnel, &[], None);
+    if !pass_network_policies(context, &mut tunnel, pods, &via, out) {
+        return;
+    }
 
     let call = Call { from: CallSource::Pod(pod.key.clone()), ..context.call.clone() };
     let onward = CallContext { call: &call, source: Some(pod), caveats: Vec::new(), ..*context };
@@ -194,6 +197,29 @@ fn enter_waypoint<'a, T: Trace>(
         end_unsimulated(path, why, &mut outcomes);
     }
     out.extend(outcomes.into_iter().map(|outcome| join_parts(&tunnel, &via, outcome)));
+}
+
+/// Adds the outcome in which NetworkPolicies deny the tunnel to the waypoint. Returns whether the tunnel may reach one
+/// of the waypoint's `pods`.
+fn pass_network_policies<'a, T: Trace>(
+    context: &CallContext<'a>,
+    tunnel: &mut SourcePath<'a, T>,
+    pods: &[&'a Arc<Pod>],
+    via: &[Endpoint],
+    out: &mut Outcomes,
+) -> bool {
+    let mut checks: Vec<_> = pods.iter().filter_map(|pod| network_policy::check_tunnel(context, pod)).collect();
+    let is_checked = !checks.is_empty();
+    if let Some((check, side)) = checks.iter().find_map(|check| Some((check, check.possible_denial()?))) {
+        let mut denied = tunnel.clone();
+        network_policy::describe(context, &mut denied, std::slice::from_ref(check), true);
+        let hop = Hop { to: HopTarget::OneOf(via.to_vec()), via: via.to_vec(), begins: HopBytes::Hbone, cluster: None };
+        let causes = Causes::from_slice(&[side.cause()]);
+        out.push(Outcome { causes, ..uncertain_outcome(denied, Reason::NetworkPolicyDenied, hop, None) });
+    }
+    checks.retain(|check| check.denial().is_none());
+    network_policy::describe(context, tunnel, &checks, false);
+    !is_checked || !checks.is_empty()
 }
 
 /// Makes one outcome from the two parts of a call. `tunnel` is the path from the client to the waypoint, and `onward`

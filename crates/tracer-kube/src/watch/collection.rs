@@ -9,6 +9,7 @@ use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::Mutex;
+use tracer_istio::mesh::facts::Kind;
 use tracer_istio::net::Ktime;
 use tracer_objects::Istiod;
 use tracer_objects::object::{ObjectKind, ObjectRef};
@@ -16,8 +17,9 @@ use tracer_system::clock;
 use tracer_text::read_json;
 
 /// The API versions of Istio and the Gateway API, in order of preference. mesh-tracer reads only fields that are the
-/// same in all versions. The newest version comes first, because it will stay supported the longest.
-const VERSIONS: [&str; 5] = ["v1", "v1beta1", "v1alpha3", "v1alpha2", "v1alpha1"];
+/// same in all versions. The newest version comes first, because it will stay supported the longest. Only Cilium
+/// has `v2`.
+const VERSIONS: [&str; 6] = ["v1", "v1beta1", "v1alpha3", "v1alpha2", "v1alpha1", "v2"];
 
 /// The pods that are watched.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -100,7 +102,9 @@ impl ApiCollection {
     /// Returns whether a CustomResourceDefinition defines the kind. A cluster may lack such a kind.
     pub(super) fn is_custom(&self) -> bool {
         let group = self.kind.group();
-        group.ends_with(".istio.io") || group == "gateway.networking.k8s.io"
+        group.ends_with(".istio.io")
+            || group == "gateway.networking.k8s.io"
+            || Kind::PLUGIN_POLICIES.contains(&self.kind.fact_kind())
     }
 
     /// Returns whether the collection may be so large that a single response with all objects could overload an API

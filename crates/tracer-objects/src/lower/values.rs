@@ -21,7 +21,7 @@ pub(super) struct ValueParser {
 
 /// The maximum number of unreadable values that are listed for one object. A user can create an object with thousands
 /// of such values.
-const MAX_UNREAD: usize = 16;
+pub(super) const MAX_UNREAD: usize = 16;
 
 /// The fields that only the module `limits` lowers. The verdict on a call does not depend on them.
 const UNSIMULATED_FIELDS: [&str; 13] = [
@@ -84,6 +84,10 @@ impl ValueParser {
                 self.add_unread(field, "", why);
             }
         }
+    }
+
+    pub(super) fn count_unread(&self) -> usize {
+        self.unread.len()
     }
 
     pub(super) fn into_unread(self) -> Vec<UnreadValue> {

@@ -9,6 +9,7 @@ use crate::mesh::facts::{
     Delta, DestinationRule, ExportTo, Fact, Kind, ObjectKey, OnDemandChange, Pod, RouteParentKind,
 };
 use crate::net::{Ktime, Name};
+use crate::plugin_policy;
 use rustc_hash::FxHashMap as HashMap;
 use std::hash::Hash;
 use std::sync::Arc;
@@ -74,6 +75,8 @@ impl Index {
             Fact::WasmPlugin(plugin) => self.wasm_plugins.upsert(plugin).is_some(),
             Fact::TrafficExtension(plugin) => self.traffic_extensions.upsert(plugin).is_some(),
             Fact::BackendTLSPolicy(policy) => self.backend_tls_policies.upsert(policy).is_some(),
+            Fact::NetworkPolicy(policy) => self.network_policies.upsert(policy),
+            plugin_policy!(Fact(policy)) => self.network_policies.upsert_of_plugin(fact.kind(), policy),
             Fact::RevisionTag(tag) => {
                 insert_if_changed(&mut self.revisions.webhooks, &tag.webhook, tag) && self.update_revisions()
             }
@@ -121,6 +124,7 @@ impl Index {
             Kind::WasmPlugin => self.wasm_plugins.remove(key).is_some(),
             Kind::TrafficExtension => self.traffic_extensions.remove(key).is_some(),
             Kind::BackendTLSPolicy => self.backend_tls_policies.remove(key).is_some(),
+            Kind::NetworkPolicy | plugin_policy!(Kind) => self.network_policies.remove(kind, key),
             Kind::RevisionTag => self.revisions.webhooks.remove(&key.name).is_some() && self.update_revisions(),
             Kind::HTTPRoute | Kind::GRPCRoute | Kind::TCPRoute | Kind::TLSRoute => {
                 let entry_hosts = |key: &ObjectKey| self.services.entry_hosts(key);
@@ -261,6 +265,10 @@ impl Index {
             Fact::WasmPlugin(plugin) => self.wasm_plugins.contains(plugin),
             Fact::TrafficExtension(plugin) => self.traffic_extensions.contains(plugin),
             Fact::BackendTLSPolicy(policy) => self.backend_tls_policies.contains(policy),
+            Fact::NetworkPolicy(policy) => self.network_policies.get(&policy.key) == Some(policy),
+            plugin_policy!(Fact(policy)) => {
+                self.network_policies.get_of_plugin(fact.kind(), &policy.key) == Some(policy)
+            }
             Fact::RevisionTag(tag) => self.revisions.webhooks.get(&tag.webhook) == Some(tag),
             Fact::HTTPRoute(route) | Fact::GRPCRoute(route) | Fact::TCPRoute(route) | Fact::TLSRoute(route) => {
                 self.virtual_services.gateway_route(fact.kind(), &route.key).is_some_and(|known| **known == *route)
@@ -289,6 +297,8 @@ impl Index {
             Kind::WasmPlugin => self.wasm_plugins.get(key).is_some(),
             Kind::TrafficExtension => self.traffic_extensions.get(key).is_some(),
             Kind::BackendTLSPolicy => self.backend_tls_policies.get(key).is_some(),
+            Kind::NetworkPolicy => self.network_policies.get(key).is_some(),
+            plugin_policy!(Kind) => self.network_policies.get_of_plugin(kind, key).is_some(),
             Kind::RevisionTag => self.revisions.webhooks.contains_key(&key.name),
             Kind::HTTPRoute | Kind::GRPCRoute | Kind::TCPRoute | Kind::TLSRoute => {
                 self.virtual_services.gateway_route(kind, key).is_some()
@@ -319,6 +329,7 @@ impl Index {
             Kind::WasmPlugin => self.wasm_plugins.keys().cloned().collect(),
             Kind::TrafficExtension => self.traffic_extensions.keys().cloned().collect(),
             Kind::BackendTLSPolicy => self.backend_tls_policies.keys().cloned().collect(),
+            Kind::NetworkPolicy | plugin_policy!(Kind) => self.network_policies.keys(kind),
             Kind::RevisionTag => self.revisions.webhooks.keys().map(cluster_scoped).collect(),
             Kind::HTTPRoute | Kind::GRPCRoute | Kind::TCPRoute | Kind::TLSRoute => {
                 self.virtual_services.gateway_route_keys(kind).cloned().collect()

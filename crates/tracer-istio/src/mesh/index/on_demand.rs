@@ -353,13 +353,16 @@ impl Index {
         }
     }
 
-    /// Removes the EndpointSlices of a namespace, and its pods on other nodes. These pods leave no tombstones, because
+    /// Removes the EndpointSlices and network policies of a namespace, and its pods on other nodes. These pods leave no tombstones, because
     /// they may still exist.
     fn forget_namespace(&mut self, namespace: &Name, own_node: &Name) {
         let slices: Vec<_> = self.slices.keys().filter(|key| key.namespace == *namespace).cloned().collect();
         for key in &slices {
             self.slices.remove(key);
             self.unread.clear(Kind::EndpointSlice, || key.clone());
+        }
+        for (kind, key) in self.network_policies.forget_namespace(namespace) {
+            self.unread.clear(kind, || key);
         }
         let pods = self.pods.get(namespace).into_iter().flat_map(ObjectMap::iter);
         let foreign: Vec<_> = pods.filter(|pod| pod.node != *own_node).cloned().collect();

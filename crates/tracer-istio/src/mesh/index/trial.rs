@@ -172,6 +172,7 @@ impl Index {
             Kind::BackendTLSPolicy => {
                 self.backend_tls_policies.get(key).map(|policy| Fact::BackendTLSPolicy(clone_object(policy)))
             }
+            Kind::NetworkPolicy | crate::plugin_policy!(Kind) => self.network_policies.to_fact(kind, key),
             Kind::RevisionTag => self.revisions.webhooks.get(&key.name).cloned().map(Fact::RevisionTag),
             Kind::HTTPRoute => self.gateway_route(kind, key).map(Fact::HTTPRoute),
             Kind::GRPCRoute => self.gateway_route(kind, key).map(Fact::GRPCRoute),
@@ -272,6 +273,8 @@ fn is_configuration(kind: Kind) -> bool {
         | Kind::WasmPlugin
         | Kind::TrafficExtension
         | Kind::BackendTLSPolicy
+        | Kind::NetworkPolicy
+        | crate::plugin_policy!(Kind)
         | Kind::RevisionTag => false,
     }
 }

@@ -1,0 +1,129 @@
+//! Step N of `docs/classification.md`: the NetworkPolicies on each connection between two pods.
+
+use super::context::{CallContext, PolicyUse, SourcePath, Trace};
+use super::hop::{HopEndpoint, VisibleTarget};
+use super::outcome::{CallSource, Caveat, Component};
+use crate::mesh::facts::Pod;
+use crate::mesh::index::AddressOwner;
+use crate::mesh::network_policy::{SideDecision, WireCheck, WireConnection, WireEnd, find_cut_lifelines};
+use crate::mesh::registry::ServiceRegistry;
+use crate::mesh::xds::client_tls::HopEncryption;
+use crate::net::HBONE_PORT;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+/// The number of connections of one outcome whose doubts become caveats. A Service can have thousands of endpoints.
+const MAX_DESCRIBED: usize = 3;
+
+/// Checks the connection from the source to an endpoint. Returns `None` if the simulation ignores policies.
+pub(super) fn check_hop<'a, T>(
+    context: &CallContext<'a>,
+    path: &SourcePath<'a, T>,
+    target: VisibleTarget,
+    endpoint: &HopEndpoint<'a>,
+) -> Option<WireCheck<'a>> {
+    if endpoint.unreachable.is_some() {
+        return None;
+    }
+    check(context, || {
+        let (address, cluster) = (endpoint.address, path.decisions.cluster.as_ref());
+        let is_entry = cluster.is_some_and(|cluster| cluster.service.registry == ServiceRegistry::ServiceEntry);
+        let to = match (target, endpoint.pod) {
+            (VisibleTarget::Unknown, _) if is_entry || context.destination == AddressOwner::External => {
+                WireEnd::Unresolved
+            }
+            (VisibleTarget::Unknown, _) => {
+                WireEnd::Unknown { ip: None, namespace: cluster.map(|cluster| cluster.service.key.namespace.clone()) }
+            }
+            (_, Some(pod)) => WireEnd::Pod(Arc::clone(pod), Some(address.ip)),
+            (_, None) => WireEnd::of_address(address.ip, context.owner_of(address.ip)),
+        };
+        let port = if endpoint.encryption == HopEncryption::Hbone { HBONE_PORT } else { address.port };
+        let by_node_port = matches!(target, VisibleTarget::OriginalDst(called)
+            if called != address && matches!(context.owner_of(called.ip), AddressOwner::Node(_)));
+        WireConnection { by_node_port, ..WireConnection::tcp(source_end(context, address.ip), to, port) }
+    })
+}
+
+/// Checks the tunnel from the source to a pod of a waypoint.
+pub(super) fn check_tunnel<'a>(context: &CallContext<'a>, waypoint: &Arc<Pod>) -> Option<WireCheck<'a>> {
+    let to = || WireEnd::of_pod(waypoint, Some(context.to.ip));
+    check(context, || WireConnection::tcp(source_end(context, context.to.ip), to(), HBONE_PORT))
+}
+
+fn check<'a>(context: &CallContext<'a>, connection: impl FnOnce() -> WireConnection) -> Option<WireCheck<'a>> {
+    match context.policies {
+        PolicyUse::Enforce => context.index.may_have_network_policies().then(|| connection().check(context.index)),
+        PolicyUse::Ignore => None,
+        PolicyUse::Collect(found) => {
+            found.borrow_mut().push(connection());
+            None
+        }
+    }
+}
+
+fn source_end(context: &CallContext<'_>, to: IpAddr) -> WireEnd {
+    match (context.source, &context.call.from) {
+        (Some(pod), _) => WireEnd::of_pod(pod, Some(to)),
+        (None, CallSource::Pod(key)) => WireEnd::Unknown { ip: None, namespace: Some(key.namespace.clone()) },
+        (None, CallSource::Ip(ip)) => WireEnd::of_address(ip.to_canonical(), context.owner_of(ip.to_canonical())),
+    }
+}
+
+/// Adds the steps and caveats of an outcome. `checks` has the connections that lead to it, and `is_denied` is set if
+/// the outcome is their denial.
+pub(super) fn describe<T: Trace>(
+    context: &CallContext<'_>,
+    path: &mut SourcePath<'_, T>,
+    checks: &[WireCheck<'_>],
+    is_denied: bool,
+) {
+    if !matches!(context.policies, PolicyUse::Enforce) {
+        return;
+    }
+    let index = context.index;
+    let mut caveats: Vec<_> = index
+        .withheld_network_policies()
+        .map(|kind| {
+            Caveat::NetworkPolicy(format!(
+                "objects of the kind {} may deny this call, but may not be read; grant the permissions of `mesh-tracer rbac`",
+                kind.name()
+            ))
+        })
+        .collect();
+    if let Some(check) = checks.first() {
+        add_steps(context, &mut path.trace, check, is_denied);
+        let doubts = checks.iter().map(WireCheck::describe_doubts).filter(|doubts| !doubts.is_empty());
+        caveats.extend(doubts.take(MAX_DESCRIBED).flatten().map(Caveat::NetworkPolicy));
+        let cuts = check.sides.iter().flat_map(|side| {
+            let is_client = check.connection.from.pod().is_some_and(|pod| pod.key == side.pod.key);
+            // A server answers without DNS.
+            find_cut_lifelines(index, &side.pod).into_iter().filter(move |cut| is_client || cut.is_of_istiod())
+        });
+        caveats.extend(cuts.map(Caveat::CutLifeline));
+    }
+    for caveat in caveats {
+        if !path.caveats.contains(&caveat) {
+            path.caveats.push(caveat);
+        }
+    }
+}
+
+fn add_steps(context: &CallContext<'_>, trace: &mut impl Trace, check: &WireCheck<'_>, is_denied: bool) {
+    for side in &check.sides {
+        let mut add = |result: &str, because: &dyn Fn() -> String| {
+            trace.add_step(Component::Network, || format!("{}: {result}", check.describe_side(side)), because);
+        };
+        let denial = || check.describe_denial(context.index, side);
+        match &side.decision {
+            SideDecision::NotIsolated => {}
+            SideDecision::Admitted(policy, position) => {
+                add("allowed", &|| format!("{}[{position}] of NetworkPolicy {}", side.direction.field(), policy.key));
+            }
+            SideDecision::FromOwnNode => add("allowed", &|| "no NetworkPolicy denies the pod's own node".to_owned()),
+            SideDecision::Doubtful(doubt) if !is_denied => add("may be allowed", &|| doubt.to_string()),
+            SideDecision::Doubtful(_) => add("may be denied", &denial),
+            SideDecision::Denied => add("denied", &denial),
+        }
+    }
+}
