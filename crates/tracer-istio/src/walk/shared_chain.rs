@@ -57,7 +57,7 @@ pub(super) fn build_listener<'a>(
 
 /// Returns the configuration of the sidecar that captures the call (S1).
 fn find_sidecar<'a>(index: &'a Index, call: &'a Call, as_of: Ktime) -> Option<ProxyScope<'a>> {
-    let CallContext { source, to, .. } = CallContext::new(index, call, as_of);
+    let CallContext { source, to, .. } = CallContext::new(index, call, as_of, super::context::PolicyUse::Ignore);
     let pod = source.filter(|pod| !pod.host_network && !capture::is_own_address(pod, to.ip))?;
     let Enrolment::Sidecar(proxy) = &*pod.enrolment else { return None };
     capture::check_outbound(pod, &proxy.capture, call.uid, to).ok()?;
