@@ -24,6 +24,7 @@ use tracer_istio::net::Name;
 use tracer_istio::verdict::{self, Verdict, VerdictText};
 use tracer_istio::walk::outcome::ClientBytes;
 use tracer_system::clock::Epoch;
+use tracer_text::shell_word;
 
 /// The identity of the daemon that writes a record.
 #[derive(Clone, Debug)]
@@ -155,6 +156,7 @@ impl From<&engine::Failure> for Failure {
             details: _,
             server_pod,
             fix,
+            push_again,
         } = failure;
         Self {
             status: *status,
@@ -166,9 +168,22 @@ impl From<&engine::Failure> for Failure {
                 pod: pod.name.clone(),
                 workload: workload.name.clone(),
             }),
-            fix: fix.as_ref().map(|fix| crate::Fix::for_changes(&fix.changes)),
+            fix: fix.as_ref().map(encode_fix).or_else(|| push_again.as_ref().map(relabel_service)),
         }
     }
+}
+
+fn encode_fix(fix: &tracer_istio::fix::Fix) -> crate::Fix {
+    let restarts: Vec<_> = fix.repairs.iter().flatten().filter_map(|repair| repair.restart.clone()).collect();
+    crate::Fix::with_restarts(&fix.changes, &restarts)
+}
+
+/// Returns the command that makes istiod push a Service again. Only a new value of the label has this effect.
+fn relabel_service(ObjectKey { namespace, name }: &ObjectKey) -> crate::Fix {
+    let (name, namespace) = (shell_word(name), shell_word(namespace));
+    let command =
+        format!("kubectl label service {name} --namespace {namespace} --overwrite mesh-tracer/pushed=\"$(date +%s)\"");
+    crate::Fix { commands: vec![command], ..crate::Fix::default() }
 }
 
 impl From<&engine::Party> for Client {

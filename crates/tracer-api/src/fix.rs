@@ -417,6 +417,7 @@ impl FailedCall {
         let [Call { from, to, sends, uid, request: _, circumstances }] = &flow.simulation.calls[..] else {
             return None;
         };
+        let failed = flow.reason_to_repair()?;
         Some(Self {
             from: match from {
                 CallSource::Pod(ObjectKey { namespace, name }) => {
@@ -428,8 +429,8 @@ impl FailedCall {
             uid: *uid,
             sends: sends.into(),
             forwarded_by_node: circumstances.forwarded_by_node,
-            reason: flow.verdict.reason?.code().into(),
-            cause: flow.verdict.cause().map(|cause| cause.code().into()),
+            reason: failed.reason.code().into(),
+            cause: failed.cause.map(|cause| cause.code().into()),
             stays_open: None,
         })
     }

@@ -9,13 +9,16 @@ mod late_facts;
 mod predictor;
 mod report;
 mod rule_out;
+mod silence;
 mod translation;
 mod tunnelled;
+mod unpushed_mtls;
 
 pub(crate) use calls::client_bytes;
 pub use predictor::FactsPredictor;
 pub use report::Classification;
 pub(crate) use report::{connect_outcome, find_assumption, traffic_between, unmatched_syn_record};
+pub(crate) use unpushed_mtls::{describe_unpushed, find_headless_mtls};
 
 use crate::evidence::{CollectContext, Evidence, EvidenceList, awaits_http_answer, collect};
 use crate::flow::{
@@ -80,6 +83,9 @@ pub enum Decision {
 /// ten seconds for which a proxy tries to connect.
 const MAX_UPSTREAM_WAIT: Duration = Duration::from_secs(12);
 
+/// How long the kubelet usually takes to report that a pod's init containers have ended.
+const INIT_STATUS_DELAY: Duration = Duration::from_secs(3);
+
 impl Classifier {
     pub fn new(config: ClassifierConfig) -> Self {
         Self { config, cache: OutcomeCache::default(), translations: Translations::default() }
@@ -128,6 +134,11 @@ impl Classifier {
         let is_final =
             |reason: Reason| reason.class() == Class::Rejected || now >= deadline || !awaits_http_answer(flow);
         let is_settled = analysis.is_decided() && common_reason(&remaining).is_some_and(is_final);
+        // The kubelet reports the end of an init container late. Until then, the application would be taken for it.
+        let reported_at = flow.root.started_at() + INIT_STATUS_DELAY;
+        if now < reported_at && analysis.hints.is_refused_in_init_container() {
+            return Decision::Wait(Some(reported_at));
+        }
         if has_ended || is_settled || analysis.evidence.contains(&Evidence::Silent) {
             return Decision::Report(Box::new(analysis.classification(&remaining)));
         }
@@ -239,6 +250,13 @@ impl Classifier {
         }
         let destination = flow.root.client.as_ref().map(|client| client.socket.remote.ip);
         let mut hints = DeviationHints::new(index, &evidence, destination, as_of);
+        if let Some(client) = flow.root.client.as_ref().filter(|client| client.failure.is_some())
+            && let AddressOwner::Pod(pod) = index.socket_owner(client.socket.origin(), as_of)
+        {
+            // The address keeps the version of the pod that it had at `as_of`, but the latest status counts here.
+            let latest = index.known_pod(&pod.key).filter(|latest| latest.uid == pod.uid).unwrap_or(pod);
+            hints.in_init_container = latest.running_early_init_container().is_some();
+        }
         if flow.legs().any(|leg| leg.may_be_refused) {
             hints.add_possible_refusal();
         }
@@ -336,6 +354,10 @@ impl FlowAnalysis<'_, '_> {
                 self.outcomes.iter().flat_map(|outcomes| outcomes.iter()).flat_map(|outcome| &outcome.caveats);
             let unsimulated = caveats.find(|caveat| matches!(caveat, Caveat::Unsimulated(_)));
             classification.evidence.extend(unsimulated.map(|caveat| report::assumed_line(caveat.to_string())));
+            if let ([outcomes], true) = (&self.outcomes[..], unpushed_mtls::is_plaintext_reset(&self.evidence)) {
+                let as_of = late_facts::lookup_time(self.index, self.flow);
+                classification.unpushed_mtls = find_headless_mtls(self.index, outcomes, as_of);
+            }
         }
         let mut calls = self.calls.clone();
         // The destination's node cannot see the port of a call that ztunnel denied, so it has simulated calls to

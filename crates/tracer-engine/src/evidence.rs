@@ -3,7 +3,9 @@
 
 mod collect;
 
-pub use collect::{CollectContext, arrival_port, awaits_http_answer, collect, has_non_http_answer, nearest_proxy};
+pub use collect::{
+    CollectContext, arrival_port, awaits_http_answer, collect, has_non_http_answer, nearest_proxy, was_closed_by_client,
+};
 
 use crate::flow::{ProxyLookalike, TunnelledEnd};
 use crate::record::{EvidenceKind, EvidenceLine, LegKind};

@@ -14,8 +14,10 @@ mod first_request;
 mod groups;
 mod judge;
 mod lifecycle;
+mod old_route;
 mod report;
 mod sign;
+mod unseen_hop;
 
 pub(crate) use first_request::Refinement;
 

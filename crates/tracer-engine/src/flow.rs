@@ -90,7 +90,7 @@ pub struct FlowTable {
     drops: DropTable,
     /// Legs whose SYN was sent again or whose connect failed, by the client's initial sequence number.
     connecting: FxHashMap<u32, LegKey>,
-    /// The last serial number that was assigned. Each leg gets one, and so does each result of `pop_unmatched_syn`.
+    /// The last serial number that was assigned. Each leg gets one, and so does each flow without a leg.
     last_serial: u64,
     /// The number of kernel events that were lost so far.
     events_lost: u64,
@@ -226,10 +226,15 @@ impl FlowTable {
             if self.connecting.contains_key(&client_isn) {
                 continue;
             }
-            self.last_serial += 1;
-            return Some((at, self.last_serial, drops));
+            return Some((at, self.take_serial(), drops));
         }
         None
+    }
+
+    /// Returns a new serial number, for a flow without a leg.
+    pub fn take_serial(&mut self) -> u64 {
+        self.last_serial += 1;
+        self.last_serial
     }
 
     /// Counts lost kernel events. Each flow that is open now may have lost one of them, so for these flows, the absence

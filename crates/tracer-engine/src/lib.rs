@@ -19,6 +19,7 @@ mod failure;
 pub mod explain;
 pub mod record;
 mod missing_facts;
+mod sidecar_address;
 
 use classify::{Classifier, ClassifierConfig, Decision};
 use failure::{FailureTracker, Refinement};
@@ -28,11 +29,13 @@ use record::{
     Attribution, DropsRecord, EvidenceKind, EvidenceLine, FactsRecord, FlowEnd, FlowId, FlowOutcome, FlowRecord,
     LegKind, Record,
 };
+use sidecar_address::{NetnsAddresses, is_call_to_sidecar_address};
 use socket::{CgroupOwner, ConntrackFull, DropCount, DroppedSegment, KernelEvent, Socket, SocketChange, SocketEvent};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 use tracer_istio::fix::{Fix, RejectedCall};
+use tracer_istio::former_endpoints::FormerEndpoints;
 use tracer_istio::mesh::facts::{Delta, Kind};
 use tracer_istio::mesh::index::{ConfigHistory, FactRequest, Index};
 use tracer_istio::net::{Ktime, Name};
@@ -43,6 +46,8 @@ use tracer_istio::verdict::Class;
 pub struct Engine {
     index: Index,
     config_history: ConfigHistory,
+    former_endpoints: FormerEndpoints,
+    netns_addresses: NetnsAddresses,
     flows: FlowTable,
     classifier: Classifier,
     failures: FailureTracker,
@@ -170,6 +175,8 @@ impl Engine {
         Self {
             index: Index::new(),
             config_history: ConfigHistory::default(),
+            former_endpoints: FormerEndpoints::default(),
+            netns_addresses: NetnsAddresses::default(),
             flows: FlowTable::new(FlowLimits { settle, verdict_deadline, max_open, max_undecided, proxies_known_from }),
             classifier: Classifier::new(ClassifierConfig {
                 verdict_deadline,
@@ -269,11 +276,18 @@ impl Engine {
     }
 
     fn apply_socket_event(&mut self, event: &SocketEvent, emit: &mut impl FnMut(Record)) {
+        if is_call_to_sidecar_address(event) {
+            if let Some(record) = self.netns_addresses.call_record(&self.index, &mut self.flows, event) {
+                emit_with_end(record, emit);
+            }
+            return;
+        }
+        self.netns_addresses.note_socket(event);
         // The verdict on a connection is usually due seconds after it opens. Request any missing facts as soon as the
         // connection opens, so that they can arrive before the verdict is due.
         let Socket { local, remote, .. } = &event.socket;
         let is_missing = match event.change {
-            _ if remote.ip.is_loopback() => false,
+            _ if remote.ip.is_loopback() || flow::is_inbound_passthrough(remote.ip) => false,
             SocketChange::Connected { .. } | SocketChange::ConnectFailed { .. } => {
                 self.index.need_destination(remote.ip, event.at)
             }
@@ -307,6 +321,7 @@ impl Engine {
     fn apply_facts(&mut self, at: Ktime, delta: &Delta, emit: &mut impl FnMut(Record)) {
         let missing_revisions = self.index.count_missing_revisions();
         self.config_history.record(&self.index, at, delta);
+        self.former_endpoints.record(&self.index, at, delta);
         self.failures.note_facts(&self.index, at, delta);
         self.index.apply(at, delta);
         if let Delta::OnDemand(change) = delta {
@@ -362,9 +377,7 @@ impl Engine {
         while let Some((at, serial, drops)) = self.flows.pop_unmatched_syn(self.now) {
             let Some(mut record) = classify::unmatched_syn_record(&self.index, serial, &drops, at) else { continue };
             self.failures.explain_drop(&mut record);
-            let end = FlowEnd::immediate(&record);
-            emit(Record::Flow(Box::new(record)));
-            emit(Record::End(end));
+            emit_with_end(record, emit);
         }
     }
 
@@ -374,6 +387,18 @@ impl Engine {
         let is_unused_tunnel = flow.is_unused_tunnel;
         let misses = self.index.count_misses();
         let mut decision = self.classifier.classify(&self.index, &flow, now);
+        // The pod that the proxy chose may have left its Service since then.
+        if let Decision::Report(classification) = &mut decision
+            && classification.fits_no_outcome()
+            && let Some(endpoint) = flow.endpoint_address()
+            && let Some(Decision::Report(with_endpoint)) =
+                self.former_endpoints.with_endpoint(&mut self.index, endpoint, flow.root.started_at(), |index| {
+                    self.classifier.with_empty_cache().classify(index, &flow, now)
+                })
+            && !with_endpoint.fits_no_outcome()
+        {
+            *classification = with_endpoint;
+        }
         // A changed configuration may not have reached the proxy yet. If the evidence contradicts the current
         // configuration but fits the previous one, assume that the proxy still used the previous configuration.
         if let Decision::Report(classification) = &mut decision
@@ -383,6 +408,9 @@ impl Engine {
             && !by_previous.is_contradiction()
         {
             *classification = by_previous.with_configuration_too_new();
+        }
+        if let Decision::Report(classification) = &mut decision {
+            classification.explain_by_unpushed_mtls(flow.root.started_at());
         }
         if self.index.count_misses() != misses {
             let pod = flow.primary_socket().map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |socket| socket.socket.local.ip);
@@ -405,10 +433,7 @@ impl Engine {
             // although the tunnel stays open for other calls. So emit the end record now, and do not wait for the
             // tunnel's socket to close.
             (Decision::Report(classification), _) if is_unused_tunnel => {
-                let record = classification.into_record(&self.index, &flow, now, None);
-                let end = FlowEnd::immediate(&record);
-                emit(Record::Flow(Box::new(record)));
-                emit(Record::End(end));
+                emit_with_end(classification.into_record(&self.index, &flow, now, None), emit);
                 drop(flow);
                 return self.flows.discard(key);
             }
@@ -483,6 +508,13 @@ impl Engine {
             emit(Record::Connecting(Box::new(classification.into_record(&self.index, &flow, at, None))));
         }
     }
+}
+
+/// Emits the records of a flow that ends as soon as it is reported.
+fn emit_with_end(record: FlowRecord, emit: &mut impl FnMut(Record)) {
+    let end = FlowEnd::immediate(&record);
+    emit(Record::Flow(Box::new(record)));
+    emit(Record::End(end));
 }
 
 fn flow_end(ended: EndedFlow) -> FlowEnd {

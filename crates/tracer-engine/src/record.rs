@@ -9,10 +9,10 @@ use std::borrow::Cow;
 use std::net::IpAddr;
 use std::time::Duration;
 use tracer_istio::fix::Fix;
-use tracer_istio::mesh::facts::{Kind, UnreadObject};
+use tracer_istio::mesh::facts::{Kind, ObjectKey, UnreadObject};
 use tracer_istio::mesh::index::FactRequest;
 use tracer_istio::net::{Endpoint, Ktime, Name};
-use tracer_istio::verdict::{CandidateReason, Class, Reason, Symptom, Verdict};
+use tracer_istio::verdict::{CandidateReason, Class, FixGoal, Reason, Symptom, Verdict, reason_text};
 use tracer_istio::walk::outcome::{Call, Component};
 
 /// Any record that the engine emits.
@@ -99,14 +99,34 @@ pub struct Failure {
     pub details: String,
     /// The pod behind the called Service, if the evidence shows which one failed.
     pub server_pod: Option<PodIdentity>,
-    /// The change of objects that prevents the failure. Its `repairs` are empty, because the route already works.
+    /// The change of objects that prevents the failure. Its `repairs` have only restarts, because the route of
+    /// a new connection already works.
     pub fix: Option<Fix>,
+    /// The Service that istiod must push to the proxies again.
+    pub push_again: Option<ObjectKey>,
+}
+
+impl FlowRecord {
+    /// Returns the reason and cause for which to look for a fix. Without a reason, that is the only candidate that a
+    /// change of objects can repair. An undetermined flow has one only if no candidate is a route that works.
+    pub fn reason_to_repair(&self) -> Option<CandidateReason> {
+        let Verdict { reason, candidates, .. } = &self.verdict;
+        if let Some(reason) = *reason {
+            return Some(CandidateReason { reason, cause: self.verdict.cause() });
+        }
+        let may_work = |one: &CandidateReason| !matches!(one.reason.class(), Class::Rejected | Class::Undetermined);
+        let is_repairable = |one: &&CandidateReason| reason_text(one.reason, one.cause).fix_goal != FixGoal::Nothing;
+        let mut repairable = candidates.iter().filter(is_repairable);
+        let first = repairable.next()?;
+        let is_single = repairable.all(|other| other.reason == first.reason);
+        (is_single && !candidates.iter().any(may_work)).then(|| first.clone())
+    }
 }
 
 impl Failure {
     /// Returns one failure at this time, of which nothing else is known.
     pub(crate) fn without_answer(since: Ktime) -> Self {
-        let (status, grpc_status, written_by, response_flag, server_pod, fix) = Default::default();
+        let (status, grpc_status, written_by, response_flag, server_pod, fix, push_again) = Default::default();
         Self {
             count: 1,
             since,
@@ -117,6 +137,7 @@ impl Failure {
             details: String::new(),
             server_pod,
             fix,
+            push_again,
         }
     }
 }
@@ -150,7 +171,8 @@ pub struct FlowEnd {
 
 impl FlowEnd {
     /// Returns the end record for a flow that ends as soon as it is reported. The duration and the byte counts are 0.
-    /// Such a flow is either an unused tunnel, or a connection attempt from another node whose SYN this node dropped.
+    /// Such a flow is an unused tunnel, a call to a sidecar's address, or a connection attempt from another node whose
+    /// SYN this node dropped.
     pub(crate) fn immediate(record: &FlowRecord) -> Self {
         Self {
             at: record.at,

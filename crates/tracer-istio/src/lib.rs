@@ -17,6 +17,7 @@ pub mod open_connection;
 pub mod proxy_headers;
 pub mod limits;
 pub mod timeline;
+pub mod former_endpoints;
 pub mod explain;
 pub mod fix;
 pub mod impact;

@@ -128,6 +128,8 @@ codes! {
     Cause {
         /// The connection is older than a change that repaired new connections, and keeps its old route.
         ConnectionTooOld = "connection-too-old",
+        /// istiod has not pushed the mutual TLS of a headless Service whose endpoints appeared after it.
+        MtlsNotPushed = "mtls-not-pushed",
         ProxyUid = "proxy-uid",
         SourcePortExcluded = "source-port-excluded",
         SourceRangeExcluded = "source-range-excluded",

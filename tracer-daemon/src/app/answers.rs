@@ -5,10 +5,10 @@ use tracer_engine::Engine;
 use tracer_engine::explain::explain_flow;
 use tracer_engine::record::FlowRecord;
 use tracer_istio::explain::{add_new, find_caveats, find_fact_caveats};
-use tracer_istio::fix::RejectedCall;
+use tracer_istio::fix::{CallEvidence, RejectedCall};
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::Ktime;
-use tracer_istio::verdict::{Cause, Reason, Symptom};
+use tracer_istio::verdict::{CandidateReason, Cause, Reason, Symptom};
 use tracer_istio::walk;
 use tracer_istio::walk::outcome::{Call, Caveat};
 
@@ -29,7 +29,13 @@ pub(super) fn explain(engine: &mut Engine, flow: &FlowRecord, origin: &Origin) -
         return answer;
     }
     let rejected = match &flow.simulation.calls[..] {
-        [call] => RejectedCall::new(call, &flow.verdict, flow.simulation.as_of),
+        [call] => flow.reason_to_repair().map(|CandidateReason { reason, cause }| RejectedCall {
+            call,
+            reason,
+            cause,
+            as_of: flow.simulation.as_of,
+            evidence: CallEvidence::default(),
+        }),
         _ => None,
     };
     answer.with_fix(&engine.fix(rejected.as_slice()))
@@ -96,7 +102,11 @@ fn is_predictable(reason: Reason, cause: Option<Cause>) -> bool {
             | R::FactsContradictEvidence
             | R::FactsMissing
     );
-    !needs_evidence && !matches!(cause, Some(Cause::OutliersEjected | Cause::HostUnknown))
+    !needs_evidence
+        && !matches!(
+            cause,
+            Some(Cause::OutliersEjected | Cause::HostUnknown | Cause::ConnectionTooOld | Cause::MtlsNotPushed)
+        )
 }
 
 #[cfg(test)]

@@ -93,6 +93,8 @@ pub(super) struct DeviationHints {
     /// Whether a RST answered the application's own SYN. If the pod's connections are redirected to its sidecar, such a
     /// RST means that the sidecar was not listening.
     app_refused: bool,
+    /// Whether the client's pod runs an init container, and has not started its sidecar.
+    pub(super) in_init_container: bool,
     no_ready_endpoint: bool,
     /// Whether the source's proxy answered with its message `DNS resolution failure`.
     dns_failed: bool,
@@ -223,6 +225,10 @@ impl DeviationHints {
         self.not_listening = true;
     }
 
+    pub(super) fn is_refused_in_init_container(&self) -> bool {
+        self.app_refused && self.in_init_container
+    }
+
     fn add_possible_connect_failures(&mut self, is_stale: bool) {
         if is_stale {
             self.connect_failures.push(Reason::StalePodIp);
@@ -346,7 +352,11 @@ impl DeviationHints {
                 candidate.outcome.causes.clone()
             }
             Deviation::ConnectFailed(Reason::Refused) if self.app_refused && candidate.outcome.path.captured => {
-                Causes::from_slice(&[Cause::SidecarNotReady])
+                Causes::from_slice(&[if self.in_init_container {
+                    Cause::InitContainer
+                } else {
+                    Cause::SidecarNotReady
+                }])
             }
             Deviation::ConnectFailed(Reason::Refused) if self.no_ready_endpoint => {
                 Causes::from_slice(&[Cause::NoReadyEndpoint])

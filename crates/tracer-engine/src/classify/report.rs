@@ -59,6 +59,8 @@ pub struct Classification {
     /// The port of a call that the destination's ztunnel denied. It is set only if all remaining candidates are denials
     /// on the same port.
     pub(super) denied_port: Option<u16>,
+    /// For a contradiction, the headless Service whose mutual TLS the client's sidecar seems to lack.
+    pub(super) unpushed_mtls: Option<ObjectKey>,
 }
 
 impl Classification {
@@ -83,12 +85,19 @@ impl Classification {
             calls: Calls::new(),
             remaining: simulated_reasons(remaining),
             denied_port: tunnelled::find_denied_port(remaining),
+            unpushed_mtls: None,
         }
     }
 
     /// Returns whether the evidence rules out every simulated outcome.
     pub fn is_contradiction(&self) -> bool {
         self.verdict.reason == Some(Reason::FactsContradictEvidence)
+    }
+
+    /// Returns whether no simulated outcome is left. At the destination, that is no contradiction, because the
+    /// simulated calls are guesses.
+    pub fn fits_no_outcome(&self) -> bool {
+        self.remaining.is_empty()
     }
 
     /// Adds the cause `configuration-too-new`: a proxy still used the configuration from before the last change.
@@ -122,16 +131,6 @@ impl Classification {
     /// proxy waits for the client's first bytes. Such a verdict is revised if data follows later.
     pub fn is_stall(&self) -> bool {
         self.verdict.reason == Some(Reason::ServerFirstStall)
-    }
-
-    /// Changes the verdict of a silent connection to `no-payload`, because its client has nothing to send yet.
-    pub fn mark_unused(&mut self) {
-        let (class, reason) = (Class::Undetermined, Some(Reason::NoPayload));
-        self.verdict =
-            Verdict { class, reason, causes: Causes::new(), security: Security::Unknown, ..self.verdict.clone() };
-        self.ended_at = None;
-        let text = "the client speaks first on its other connections to this address".into();
-        self.evidence.push(EvidenceLine { kind: EvidenceKind::Silent, leg: LegKind::App, text });
     }
 
     pub fn reported_verdict(&self) -> ReportedVerdict {

@@ -348,7 +348,7 @@ fn add_silence<'a>(flow: &FlowView<'a>, context: CollectContext, evidence: &mut 
 }
 
 /// Returns whether the client closed the connection, by a FIN or a reset.
-fn was_closed_by_client(leg: &Leg, socket: &LegSocket) -> bool {
+pub fn was_closed_by_client(leg: &Leg, socket: &LegSocket) -> bool {
     let close = socket.closed.map(|closed| closed.close);
     let (client, client_reset) = match leg.client {
         Some(_) => (FinSender::This, Reset::Sent),

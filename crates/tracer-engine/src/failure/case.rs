@@ -1,6 +1,7 @@
 //! One failure with its surroundings: the simulated call, the pods that may have served it, and the clues of that time.
 
 use super::clues::{Clue, ClueKind, ClueTable};
+use super::old_route;
 use super::sign::{Sighting, Sign, Vantage};
 use crate::classify::client_bytes;
 use crate::flow::SocketRole;
@@ -14,6 +15,7 @@ use tracer_istio::mesh::facts::{Enrolment, Pod};
 use tracer_istio::mesh::index::{AddressOwner, Index};
 use tracer_istio::net::{Endpoint, HBONE_PORT, Ktime};
 use tracer_istio::timeline::Timeline;
+use tracer_istio::verdict::Verdict;
 use tracer_istio::walk::outcome::{Call, CallSource, Circumstances, ClientBytes, HopTarget, MaybeKnown, Outcome};
 use tracer_istio::walk::walk_mesh;
 
@@ -41,6 +43,8 @@ pub(super) struct Case<'a> {
     /// The call, if an application's own socket shows it. Other sockets do not show the address that was called.
     pub call: Option<Call>,
     pub outcomes: Vec<Outcome>,
+    /// The verdict on a new connection, if `call` and `outcomes` describe an older one that takes another route.
+    pub new_route: Option<Verdict>,
     pub limits: CallLimits,
     /// The clues about this call's servers, from the start of the request until its failure, oldest first.
     pub clues: Vec<Related<'a>>,
@@ -76,11 +80,13 @@ impl<'a> Knowledge<'a> {
         let asked = seen.at.before(seen.waited.unwrap_or_default());
         let limits = limits.unwrap_or_default();
         let called_pod = self.pod_with(seen.server.ip, seen.at).filter(|_| !is_balanced(&outcomes, seen.server.ip));
+        let (new_route, clues) = (None, Vec::new());
         let mut case =
-            Case { known: self, seen, asked, until, client, called_pod, call, outcomes, limits, clues: Vec::new() };
+            Case { known: self, seen, asked, until, client, called_pod, call, outcomes, new_route, limits, clues };
         let nearby = self.clues.between(asked.before(SLACK), until + SLACK);
         case.clues = nearby.filter_map(|(pod, clue)| case.relate(pod, clue)).collect();
         case.clues.sort_by_key(|related| related.clue.last);
+        old_route::follow_old_route(&mut case);
         case
     }
 

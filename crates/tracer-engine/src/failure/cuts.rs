@@ -3,6 +3,7 @@
 use super::case::{Case, Related, SLACK, has_sidecar};
 use super::clues::ClueKind;
 use super::finding::{Finding, Time};
+use super::old_route::{PUSH_LATER, by_unpushed_mtls};
 use super::sign::{Doubt, Ending, Sign, Vantage};
 use super::{connects, judge, lifecycle};
 use crate::flow::{Side, SocketRole};
@@ -13,15 +14,14 @@ use std::time::Duration;
 use tracer_istio::fix::shorten_idle_timeout;
 use tracer_istio::limits::{self, Setting};
 use tracer_istio::mesh::facts::Pod;
-use tracer_istio::net::Endpoint;
+use tracer_istio::net::{Endpoint, Ktime};
 use tracer_istio::timeline::ListenerSide;
 use tracer_istio::verdict::{Class, Reason};
 use tracer_istio::walk::outcome::Component;
 
 /// Envoy closes a connection after this idle time, unless another one is set.
 const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_hours(1);
-/// How much later than this daemon a proxy can get a change of the configuration, and how much earlier.
-const PUSH_LATER: Duration = Duration::from_secs(10);
+/// How much earlier than this daemon a proxy can get a change of the configuration.
 const PUSH_EARLIER: Duration = Duration::from_secs(2);
 /// If a client has waited longer than this on an opaque connection, it probably expected no answer.
 const MAX_OPAQUE_WAIT: Duration = Duration::from_secs(30);
@@ -67,7 +67,11 @@ pub(super) fn explain_unanswered(case: &Case<'_>, writer: Option<Component>) -> 
     let is_relayed = writer == Some(Component::DestinationProxy);
     let on_the_way = || {
         let handshake = || connects::by_handshake(case);
-        by_configuration(case).or_else(handshake).or_else(|| judge::by_network(case)).filter(|_| !is_relayed)
+        by_configuration(case)
+            .or_else(|| by_unpushed_mtls(case))
+            .or_else(handshake)
+            .or_else(|| judge::by_network(case))
+            .filter(|_| !is_relayed)
     };
     on_the_way()
         .or_else(|| lifecycle::explain(case, writer))
@@ -109,10 +113,15 @@ fn drained(case: &Case<'_>) -> Option<Finding> {
     if closed_by_app(case).is_some() || case.seen.vantage == Vantage::Local {
         return None;
     }
-    let find = |pod: &Arc<Pod>, side: ListenerSide<'_>, ended_at: Component| {
+    let opened = |ending: Option<Ending>| ending?.opened;
+    // A change drains only the connections that were open when the proxy got it.
+    let find = |pod: &Arc<Pod>, side: ListenerSide<'_>, ended_at: Component, opened: Option<Ktime>| {
         let drain = limits::drain_duration(case.known.index, pod);
         let began = case.seen.at.before(drain);
         let (since, until) = (began.before(PUSH_LATER), began + PUSH_EARLIER);
+        if opened.is_some_and(|opened| opened > until) {
+            return None;
+        }
         let changes = case.known.timeline.listener_changes(case.known.index, pod, side, since, until);
         let change = changes.iter().min_by_key(|change| change.at.0.abs_diff(began.0)).filter(|_| has_sidecar(pod))?;
         let (object, before) = (format!("{} {}", change.kind.name(), change.key), Time(case.seen.at.since(change.at)));
@@ -129,16 +138,19 @@ fn drained(case: &Case<'_>) -> Option<Finding> {
         case.closes(LegKind::Upstream)
             .filter(move |related| matches!(related.clue.kind, ClueKind::Ended { by: side, .. } if side == by))
     };
-    let at_server =
-        |pod: Option<&Arc<Pod>>| Some(find(pod?, ListenerSide::Inbound, Component::DestinationProxy)?.at_pod(pod));
+    let at_server = |pod: Option<&Arc<Pod>>, opened| {
+        Some(find(pod?, ListenerSide::Inbound, Component::DestinationProxy, opened)?.at_pod(pod))
+    };
+    // Without a close of the client's own, the proxy's connection shows the age of the one that ended.
+    let ending = case.seen.ending.or_else(|| upstream(Side::Server).next()?.clue.ending);
     let outbound = ListenerSide::Outbound { services: &case.limits.services };
     upstream(Side::Server)
         .chain(case.closes(LegKind::Local))
-        .find_map(|related| Some(at_server(related.server)?.shown_by(Some(related))))
-        .or_else(|| at_server(case.called_pod))
+        .find_map(|related| Some(at_server(related.server, opened(related.clue.ending))?.shown_by(Some(related))))
+        .or_else(|| at_server(case.called_pod, opened(ending)))
         .or_else(|| {
             let own = upstream(Side::Client).next()?;
-            Some(find(case.client?, outbound, Component::SourceProxy)?.shown_by(Some(own)))
+            Some(find(case.client?, outbound, Component::SourceProxy, opened(case.seen.ending))?.shown_by(Some(own)))
         })
 }
 

@@ -9,7 +9,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 use tracer_istio::fix::Fix;
-use tracer_istio::mesh::facts::Pod;
+use tracer_istio::mesh::facts::{ObjectKey, Pod};
 use tracer_istio::net::Name;
 use tracer_istio::verdict::{CandidateReason, Cause, Reason};
 use tracer_istio::walk::outcome::Component;
@@ -37,6 +37,7 @@ pub(super) struct Finding {
     pub evidence: Vec<EvidenceLine>,
     pub server: Option<Arc<Pod>>,
     pub fix: Option<Fix>,
+    pub push_again: Option<ObjectKey>,
 }
 
 impl Finding {

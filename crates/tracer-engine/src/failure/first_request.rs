@@ -9,10 +9,10 @@ use super::clues::ClueKind;
 use super::finding::Finding;
 use super::groups::GroupKey;
 use super::sign::{Sighting, Sign};
-use super::{FailureTracker, PATIENCE, connects, judge, lifecycle, report};
+use super::{FailureTracker, PATIENCE, connects, judge, lifecycle, report, unseen_hop};
 use crate::classify::Classification;
 use crate::flow::{FlowView, SocketRole, SocketView};
-use crate::record::{EvidenceKind, FlowId, LegKind};
+use crate::record::{EvidenceKind, Failure, FlowId, LegKind};
 use crate::socket::{ConnectError, Payload, SocketChange, SocketEvent};
 use rustc_hash::FxHashMap;
 use std::collections::HashMap;
@@ -20,7 +20,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::{Endpoint, Ktime};
-use tracer_istio::verdict::{Cause, Class, Reason, Verdict};
+use tracer_istio::verdict::{CandidateReason, Cause, Class, Reason, Verdict};
 use tracer_istio::walk::outcome::Component;
 
 #[derive(Debug, Default)]
@@ -104,7 +104,7 @@ impl FirstRequests {
 }
 
 impl FailureTracker {
-    /// Corrects the classification of a flow by what is known of its first request's failure.
+    /// Corrects the classification of a flow by what is known of its first request, and of the sockets around it.
     pub(crate) fn refine(
         &mut self,
         index: &Index,
@@ -113,7 +113,25 @@ impl FailureTracker {
         now: Ktime,
         may_wait: bool,
     ) -> Refinement {
-        self.check_stall(flow, result, now);
+        let speaks_first = self.note_first_speaker(flow, result, now);
+        if result.is_stall()
+            && let Some(at) = result.judge_silence(index, flow, speaks_first, now, may_wait)
+        {
+            return Refinement::Wait(at);
+        }
+        let refinement = self.refine_by_failure(index, flow, result, now, may_wait);
+        unseen_hop::rule_out_failed_connects(&self.clues, flow, result, now);
+        refinement
+    }
+
+    fn refine_by_failure(
+        &mut self,
+        index: &Index,
+        flow: &FlowView<'_>,
+        result: &mut Classification,
+        now: Ktime,
+        may_wait: bool,
+    ) -> Refinement {
         let id = FlowId(flow.root.key().serial());
         let known = Knowledge { index, timeline: &self.timeline, clues: &self.clues };
         let held = if self.first_requests.held.is_empty() { None } else { self.first_requests.held.remove(&id) };
@@ -147,10 +165,6 @@ impl FailureTracker {
                 adopt(result, seen, judgement);
                 return Refinement::Report;
             }
-            // The flow's candidates already list what can have ended it. A second list would contradict them.
-            Some(finding) if !is_answer && finding.reason.is_none() && may_be_rejected(&result.verdict) => {
-                return Refinement::Report;
-            }
             Some(_) => {}
         }
         if result.verdict.class == Class::Rejected {
@@ -159,11 +173,19 @@ impl FailureTracker {
                 let is_same = finding.reason.is_some() && finding.reason == result.verdict.reason;
                 let details = if is_same { finding.details.clone() } else { Vec::new() };
                 let finding = Finding { reason: Some(Reason::Refused), details, fix: None, ..finding };
-                result.failure = Some(Box::new(report::describe(seen, &finding)));
+                let mut failure = Failure { push_again: None, ..report::describe(seen, &finding) };
+                if let Some(own) = result.failure.take() {
+                    (failure.details, failure.push_again) = (own.details, own.push_again);
+                }
+                result.failure = Some(Box::new(failure));
             }
         } else if result.symptom.is_none() && !seen.is_doubtful() && seen.sign != Sign::HandshakeFailed {
             let (mut seen, payload) = *held;
             (seen.noticed, seen.verdict) = (now, Some(result.reported_verdict()));
+            if !is_answer {
+                let is_rejection = |candidate: &&CandidateReason| candidate.reason.class() == Class::Rejected;
+                seen.rejections = result.verdict.candidates.iter().filter(is_rejection).cloned().collect();
+            }
             self.groups.add(seen, || payload);
         }
         Refinement::Report
@@ -176,17 +198,16 @@ impl FailureTracker {
         }
     }
 
-    /// Takes back the verdict `server-first-stall` if the same client speaks first on its other connections to that
-    /// address. The silent connection then waits in a pool.
-    fn check_stall(&mut self, flow: &FlowView<'_>, result: &mut Classification, now: Ktime) {
-        let Some(client) = &flow.root.client else { return };
+    /// Notes whether the client spoke first and got an answer. For a stalled flow, returns whether the same client did so
+    /// on another connection to that address.
+    fn note_first_speaker(&mut self, flow: &FlowView<'_>, result: &Classification, now: Ktime) -> bool {
+        let Some(client) = &flow.root.client else { return false };
         let key = (client.socket.local.ip, client.socket.remote);
         let known = &mut self.first_requests.client_first;
         if result.is_stall() {
-            if known.contains_key(&key) {
-                result.mark_unused();
-            }
-        } else if let (Some(request), Some(answer)) = (flow.root.first_from_client(), flow.root.first_from_server())
+            return known.contains_key(&key);
+        }
+        if let (Some(request), Some(answer)) = (flow.root.first_from_client(), flow.root.first_from_server())
             && flow.is_captured()
             && request.at < answer.at
             && result.verdict.class != Class::Rejected
@@ -196,6 +217,7 @@ impl FailureTracker {
         {
             known.insert(key, now);
         }
+        false
     }
 }
 
@@ -215,10 +237,6 @@ fn is_open(result: &Classification, finding: Option<&Finding>) -> bool {
         }
         Some(_) => false,
     }
-}
-
-fn may_be_rejected(verdict: &Verdict) -> bool {
-    verdict.candidates.iter().any(|candidate| candidate.reason.class() == Class::Rejected)
 }
 
 /// Returns whether the verdict rests on a phrase that the application itself was seen to write.

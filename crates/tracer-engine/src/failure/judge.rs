@@ -4,7 +4,7 @@ use super::case::{Case, Related, has_sidecar};
 use super::clues::ClueKind;
 use super::finding::{Finding, Time};
 use super::sign::{Sign, Vantage};
-use super::{answers, connects, cuts, lifecycle};
+use super::{answers, connects, cuts, lifecycle, old_route};
 use crate::flow::Side;
 use crate::record::LegKind;
 use crate::socket::AnswerError;
@@ -23,6 +23,11 @@ pub(super) fn judge(case: &Case<'_>) -> Option<Finding> {
         Sign::HandshakeFailed => connects::handshake_failed(case, Side::Client, case.called_pod),
         Sign::ConnectFailed(_) => connects::refused_by_app(case, None),
     };
+    let mut finding = old_route::blame_old_route(case, finding);
+    if finding.reason.is_none() && !case.seen.rejections.is_empty() {
+        // The flow's candidates already list what can have ended it. A second list would contradict them.
+        finding.candidates.clone_from(&case.seen.rejections);
+    }
     // The clients on this node report their failures first. What remains on a local leg belongs to other clients.
     Some(if case.seen.vantage == Vantage::Local { finding.tentative() } else { finding })
 }

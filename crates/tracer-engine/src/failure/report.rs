@@ -165,6 +165,7 @@ pub(super) fn describe(seen: &Sighting, finding: &Finding) -> Failure {
         details: details.join(" "),
         server_pod: finding.server.as_ref().map(|pod| PodIdentity::of(pod)),
         fix: finding.fix.clone(),
+        push_again: finding.push_again.clone(),
     }
 }
 

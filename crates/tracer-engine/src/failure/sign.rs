@@ -9,7 +9,7 @@ use crate::socket::{
 use std::net::Ipv4Addr;
 use std::time::Duration;
 use tracer_istio::net::{Endpoint, Ktime, ZTUNNEL_MARK};
-use tracer_istio::verdict::Class;
+use tracer_istio::verdict::{CandidateReason, Class};
 
 /// The way in which a request failed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -68,6 +68,8 @@ pub(super) struct Sighting {
     pub server: Endpoint,
     pub flow: u64,
     pub verdict: Option<ReportedVerdict>,
+    /// For a first request, the rejections among the candidates of its flow.
+    pub rejections: Vec<CandidateReason>,
     pub is_adopted: bool,
     /// Whether the connection's first request failed.
     pub is_first: bool,
@@ -83,6 +85,8 @@ pub(super) struct Sighting {
 pub(super) struct Ending {
     /// The time of the first FIN, or of the reset.
     pub at: Ktime,
+    /// When the connection was established, if that was seen.
+    pub opened: Option<Ktime>,
     pub by: Side,
     pub reset: bool,
     /// Whether the client waited for an answer, as far as the protocol shows.
@@ -130,6 +134,7 @@ impl Ending {
         let is_late = dialogue.crossing == Some(Crossing::AfterFin);
         Some(Self {
             at: event_at.before(dialogue.since_end.into()),
+            opened: close.opened,
             by,
             reset: close.reset.is_some(),
             is_open,
@@ -235,6 +240,7 @@ impl Sighting {
             server,
             flow: view.flow,
             verdict: view.verdict,
+            rejections: Vec::new(),
             is_adopted: view.is_adopted,
             is_first: false,
             count: 1,

@@ -7,6 +7,7 @@ use super::role::{self, ProxyLookalike, SocketRole};
 use super::tunnels::TunnelTable;
 use crate::socket::{Close, ConnectError, Handshake, Payload, Reset, Socket};
 use smallvec::SmallVec;
+use std::net::IpAddr;
 use tracer_istio::net::Ktime;
 
 /// The key of a leg in the `FlowTable`. `serial` is never reused, so the key of a removed leg finds nothing.
@@ -342,6 +343,13 @@ impl<'a> FlowView<'a> {
     /// Returns the leg that leaves the source's pod. For a captured flow, this is the last upstream leg.
     pub fn hop(&self) -> Option<&'a Leg> {
         if self.is_captured() { self.upstream.last().copied() } else { Some(self.root) }
+    }
+
+    /// Returns the address that the hop led to, as far as this node sees it.
+    pub fn endpoint_address(&self) -> Option<IpAddr> {
+        let hop = self.hop()?;
+        let accepted = hop.server.as_ref().map(|server| server.socket.local.ip);
+        accepted.or_else(|| hop.client.as_ref().map(|client| client.socket.remote.ip))
     }
 
     /// Returns whether the source's proxy accepted the application's leg.

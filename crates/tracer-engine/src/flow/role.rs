@@ -10,6 +10,7 @@ use smallvec::SmallVec;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use tracer_istio::net::ZTUNNEL_MARK;
 use tracer_istio::net::{CgroupId, HBONE_PORT, INBOUND_PORT, OUTBOUND_PORT};
+use tracer_istio::verdict::sidecar_address::SIDECAR_ADDRESSES;
 
 /// The purpose of a socket, judged by owner, ports and addresses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -63,9 +64,6 @@ const NODES_OWN_CLIENTS: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::new(169, 254, 7, 127)),
     IpAddr::V6(Ipv6Addr::new(0xfd16, 0x9254, 0x7127, 0x1337, 0xffff, 0xffff, 0xffff, 0xffff)),
 ];
-/// The addresses from which Envoy connects to the application: Istio's `InboundPassthroughBindIpv4` and `...Ipv6`.
-const INBOUND_PASSTHROUGH: [IpAddr; 2] =
-    [IpAddr::V4(Ipv4Addr::new(127, 0, 0, 6)), IpAddr::V6(Ipv6Addr::new(0, 0, 0, 0, 0, 0, 0, 6))];
 /// The first port of the kernel's default ephemeral range. If a connection was open before the tracer started, the side
 /// with an ephemeral port is usually the client.
 const FIRST_EPHEMERAL: u16 = 32_768;
@@ -213,7 +211,7 @@ pub(super) fn side_of_adopted(socket: &Socket, change: &SocketChange, proxy: Opt
 
 /// Returns whether this is an address from which a proxy connects to the application beside it.
 pub fn is_inbound_passthrough(ip: IpAddr) -> bool {
-    INBOUND_PASSTHROUGH.contains(&ip)
+    SIDECAR_ADDRESSES.contains(&ip)
 }
 
 /// Returns whether this is the client address that an ambient pod sees when the pod's own node connects to the pod.

@@ -29,7 +29,7 @@ fn mesh() -> Lab {
             .headless(
                 "search/es",
                 &[("es-0", "10.244.1.20"), ("es-1", "10.244.1.21")],
-                &[("any", 9300, 9300), ("tcp-x", 9400, 9400), ("http-api", 9200, 9200)],
+                &[("any", 9300, 9300), ("greeting", 2525, 2525), ("tcp-x", 9400, 9400), ("http-api", 9200, 9200)],
             )
             .mtls(MtlsMode::Strict),
     )
@@ -87,11 +87,11 @@ fn reports_an_open_flow_at_the_deadline_and_its_end_later() {
 /// and the upstream connection. Both connections are still open.
 fn exchange_after_a_stall() -> (Lab, Connection, Connection) {
     let mut lab = mesh();
-    let mut app = lab.connect_captured(FROM, "10.244.1.21:9300");
+    let mut app = lab.connect_captured(FROM, "10.244.1.21:2525");
     lab.wire.advance(Duration::from_secs(8));
     lab.wire.send(&mut app, Sender::Client, &payloads::OTHER);
-    let mut up = lab.connect_upstream(FROM, "10.244.1.21:9300", AT);
-    lab.wire.send(&mut up, Sender::Client, &payloads::mesh_tls("es.search.svc.cluster.local", 9300));
+    let mut up = lab.connect_upstream(FROM, "10.244.1.21:2525", AT);
+    lab.wire.send(&mut up, Sender::Client, &payloads::mesh_tls("es.search.svc.cluster.local", 2525));
     lab.wire.send(&mut app, Sender::Server, &payloads::OTHER);
     (lab, app, up)
 }
@@ -124,7 +124,7 @@ fn revises_a_stall_when_a_short_exchange_follows() {
 #[test]
 fn reports_a_stall_after_a_slow_connect() {
     let mut lab = mesh();
-    let mut app = lab.connect(FROM, "10.244.1.21:9300");
+    let mut app = lab.connect(FROM, "10.244.1.21:2525");
     lab.wire.retransmit(&app, 1);
     lab.wire.advance(Duration::from_secs(4));
     let proxy = lab.proxy_process(FROM, 0);
@@ -137,7 +137,7 @@ fn reports_a_stall_after_a_slow_connect() {
 #[test]
 fn keeps_a_stall_that_the_client_closes() {
     let mut lab = mesh();
-    let app = lab.connect_captured(FROM, "10.244.1.21:9300");
+    let app = lab.connect_captured(FROM, "10.244.1.21:2525");
     lab.wire.advance(Duration::from_secs(30));
     lab.wire.close(&app, Sender::Client);
     let records = lab.records_of(&[FROM]);
@@ -153,10 +153,10 @@ fn keeps_a_stall_that_the_client_closes() {
 fn ends_a_stall_that_later_looks_like_a_proxys_connection() {
     let mut lab = mesh();
     let process = crate::wire::Process { uid: 1337, ..lab.app_process(FROM) };
-    let mut app = lab.wire.connect(process, endpoint("10.244.1.21:9300"));
+    let mut app = lab.wire.connect(process, endpoint("10.244.1.21:2525"));
     lab.accept_at(&mut app, AT);
     lab.wire.advance(Duration::from_secs(30));
-    lab.connect_captured(FROM, "10.244.1.21:9300");
+    lab.connect_captured(FROM, "10.244.1.21:2525");
     lab.wire.advance(Duration::from_secs(30));
     lab.wire.close(&app, Sender::Client);
     let records = run(&lab.cluster, lab.wire.events.clone());
@@ -187,7 +187,7 @@ fn trap_20_ends_a_flow_with_a_missed_close() {
 #[test]
 fn trap_20_ends_a_stall_with_a_missed_close() {
     let mut lab = mesh();
-    let app = lab.connect_captured(FROM, "10.244.1.21:9300");
+    let app = lab.connect_captured(FROM, "10.244.1.21:2525");
     lab.wire.advance(Duration::from_mins(2));
     lab.wire.vanish(&app);
     let records = lab.records_of(&[FROM]);

@@ -18,6 +18,7 @@ mod meshes;
 mod new_pods;
 mod properties;
 mod requests;
+mod silence;
 mod translation;
 mod waypoint;
 mod wire;

@@ -1,7 +1,11 @@
 //! Requests that fail after their connection has started. The tapes in `tracer-recording` have the cases that were
 //! recorded on a real Istio. These tests have the other views: one node alone, pods without a sidecar, and imitations.
 
-use crate::lab::{Cluster, Lab, endpoint, flows, ip, key, run};
+mod changes;
+mod first;
+mod traps;
+
+use crate::lab::{Cluster, Lab, endpoint, flows, ip, key};
 use crate::wire::{Connection, Sender, payloads};
 use std::sync::Arc;
 use std::time::Duration;
@@ -457,20 +461,6 @@ fn a_stall_has_one_record_whose_cause_depends_on_the_peer() {
         }
         let verdict = scene.only_failure(&[PLAIN]).verdict;
         assert_eq!((verdict.reason, verdict.cause()), (Some(Reason::PacketsLost), cause));
-    }
-}
-
-#[test]
-fn a_silent_connection_stalls_unless_its_client_speaks_first_on_another_one() {
-    for (has_sibling, reason) in [(false, Reason::ServerFirstStall), (true, Reason::NoPayload)] {
-        let mut scene = Scene::new();
-        let silent = scene.lab.connect_captured(CLIENT, VIP);
-        if has_sibling {
-            scene.kept_alive_call();
-        }
-        let records = run(&scene.lab.cluster, scene.lab.wire.events.clone());
-        let flow = flows(&records).into_iter().find(|flow| flow.client.port == silent.client.local.port);
-        assert_eq!(flow.and_then(|flow| flow.verdict.reason), Some(reason));
     }
 }
 

@@ -124,8 +124,11 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
         "The pod became ready after the client's proxy got its last configuration, so the proxy had no route yet and sent plaintext."
         "Retry; if it continues, check istiod's push times and the proxy's sync state (`istioctl proxy-status`).",
     PlaintextToStrict / ConnectionTooOld:
-        "New connections get through, but the client still uses a connection from before the change, and its proxy keeps that connection on the old route in plaintext."
+        "The configuration now lets new connections through, but the client still uses a connection from before the change, and its proxy keeps that connection on the old route in plaintext."
         "Restart the client, or make it open new connections.",
+    PlaintextToStrict / MtlsNotPushed:
+        "A headless Service calls for mutual TLS, but the client's proxy sent plaintext, as it does if istiod pushed the Service before it had endpoints."
+        "Change a label of the Service, so that istiod pushes it again, or restart the client; if it continues, check the proxy's sync state (`istioctl proxy-status`).",
     TlsWithoutMeshCertificate:
         "The destination's proxy requires a mesh certificate, and the client's TLS had none."
         "Let the client send plaintext to its own sidecar, or set `portLevelMtls` to PERMISSIVE for this port of the destination.",
@@ -187,7 +190,7 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
         "The pod became ready after the client's proxy got its last configuration, so the proxy has no route yet and answers 502 under REGISTRY_ONLY."
         "Retry; if it continues, check istiod's push times and the proxy's sync state (`istioctl proxy-status`).",
     NoVirtualHost / ConnectionTooOld:
-        "New connections get through, but the client still uses a connection from before the change, and its proxy keeps that connection on the old route and answers 502."
+        "The configuration now lets new connections through, but the client still uses a connection from before the change, and its proxy keeps that connection on the old route and answers 502."
         "Restart the client, or make it open new connections.",
     NoRoute:
         "A VirtualService, HTTPRoute or GRPCRoute matches this Host, but none of its routes matches the request, so the client's proxy or a waypoint answered 404."

@@ -17,7 +17,7 @@ use tracer_istio::walk::walk;
 /// The reasons and causes that the engine's tests and the recorded failures cover. They have no row in the table `ROWS`
 /// below. The simulation never returns these reasons, except `Refused` in a few cases, such as a Service without a
 /// ready endpoint.
-const TESTED_WITH_EVENTS: [(Reason, Option<Cause>); 37] = [
+const TESTED_WITH_EVENTS: [(Reason, Option<Cause>); 38] = [
     (Reason::FactsMissing, None),
     (Reason::NoPayload, None),
     (Reason::AppNotListening, None),
@@ -38,6 +38,7 @@ const TESTED_WITH_EVENTS: [(Reason, Option<Cause>); 37] = [
     (Reason::SidecarAddressDialled, Some(Cause::HdfsPort)),
     (Reason::PlaintextToStrict, Some(Cause::ConnectionTooOld)),
     (Reason::NoVirtualHost, Some(Cause::ConnectionTooOld)),
+    (Reason::PlaintextToStrict, Some(Cause::MtlsNotPushed)),
     (Reason::Refused, Some(Cause::NoReadyEndpoint)),
     (Reason::Refused, Some(Cause::IcmpPortUnreachable)),
     (Reason::KeepAliveRace, None),

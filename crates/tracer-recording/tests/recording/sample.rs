@@ -109,6 +109,7 @@ pub(crate) fn failure(count: u64) -> FlowRecord {
         response_flag: Some("UC"),
         details: "It was idle for 50 ms.".to_owned(),
         server_pod: None,
+        push_again: None,
         fix: None,
     };
     FlowRecord { scope: VerdictScope::Failure, failure: Some(Box::new(failure)), ..record }

@@ -1,0 +1,114 @@
+//! Reports the connections of applications to 127.0.0.6 and `::6` (`sidecar-address-dialled`).
+//!
+//! Such a connection stays on the pod's loopback interface, so it has no legs to correlate and no route to simulate. Its
+//! connect alone is the verdict. The sidecar's own connections come *from* these addresses, and belong to flows.
+
+use crate::classify::connect_outcome;
+use crate::flow::FlowTable;
+use crate::record::{
+    EvidenceKind, EvidenceLine, FlowId, FlowOutcome, FlowRecord, LegKind, LegRecord, Reporter, SeenFrom, Simulation,
+    Traffic, VerdictScope,
+};
+use crate::socket::{Socket, SocketChange, SocketEvent, Transparency};
+use rustc_hash::FxHashMap;
+use smallvec::SmallVec;
+use std::net::IpAddr;
+use tracer_istio::mesh::facts::Enrolment;
+use tracer_istio::mesh::index::{AddressOwner, Index};
+use tracer_istio::net::{Endpoint, NetNs, SocketOrigin, ZTUNNEL_MARK};
+use tracer_istio::party::party;
+use tracer_istio::verdict::sidecar_address::{cause_by_port, is_sidecar_address};
+use tracer_istio::verdict::{Basis, Causes, Class, Reason, Security, Verdict};
+use tracer_istio::walk::outcome::{Call, CallSource, Circumstances, ClientBytes, Component};
+
+/// The kernel reuses the numbers of network namespaces, so a node stays far below this limit.
+const MAX_NAMESPACES: usize = 16_384;
+
+/// An address of each network namespace. A socket on the loopback interface does not show the address of its pod.
+#[derive(Debug, Default)]
+pub(crate) struct NetnsAddresses(FxHashMap<NetNs, IpAddr>);
+
+/// Returns whether this event ends a connect to a sidecar's address. An application's socket that a sidecar connected
+/// to has the same remote address, but was accepted.
+pub(crate) fn is_call_to_sidecar_address(event: &SocketEvent) -> bool {
+    is_sidecar_address(event.socket.remote.ip)
+        && matches!(event.change, SocketChange::Connected { .. } | SocketChange::ConnectFailed { .. })
+}
+
+impl NetnsAddresses {
+    pub(crate) fn note_socket(&mut self, SocketEvent { socket, change, .. }: &SocketEvent) {
+        let Socket { local, owner, .. } = socket;
+        let is_opening =
+            matches!(change, SocketChange::Connected { .. } | SocketChange::Accepted { .. } | SocketChange::Found);
+        // ztunnel and a sidecar in the mode TPROXY use the addresses of other pods.
+        let is_own = owner.mark != ZTUNNEL_MARK && owner.transparency == Transparency::Off;
+        if is_opening && is_own && !local.ip.is_loopback() && !is_sidecar_address(local.ip) {
+            if self.0.len() >= MAX_NAMESPACES {
+                self.0.clear();
+            }
+            self.0.insert(owner.netns, local.ip);
+        }
+    }
+
+    /// Returns the record of a [call to a sidecar's address](is_call_to_sidecar_address), if a pod made it.
+    ///
+    /// A pod without a sidecar may use the address for a server of its own, so only its failed connects count.
+    pub(crate) fn call_record(&self, index: &Index, flows: &mut FlowTable, event: &SocketEvent) -> Option<FlowRecord> {
+        let SocketEvent { at, socket, change } = event;
+        let ip = *self.0.get(&socket.owner.netns)?;
+        let owner = index.socket_owner(SocketOrigin { ip, ..socket.origin() }, *at);
+        let (from, has_sidecar) = match owner {
+            AddressOwner::Pod(pod) => {
+                (CallSource::Pod(pod.key.clone()), matches!(*pod.enrolment, Enrolment::Sidecar(_)))
+            }
+            AddressOwner::Unknown(_) if flows.has_proxy_for(ip) => (CallSource::Ip(ip), true),
+            _ => return None,
+        };
+        let (outcome, kind, text) = match change {
+            SocketChange::ConnectFailed { error, .. } => {
+                (connect_outcome(*error, false), EvidenceKind::Refused, "nothing in the client's own pod accepted it")
+            }
+            _ if has_sidecar => (FlowOutcome::Established, EvidenceKind::LocalLeg, "accepted in the client's own pod"),
+            _ => return None,
+        };
+        let to = socket.remote;
+        let (sends, circumstances) = (ClientBytes::Unknown, Circumstances::default());
+        let call = Call { from, to, sends, uid: None, request: None, circumstances };
+        Some(FlowRecord {
+            at: *at,
+            id: FlowId(flows.take_serial()),
+            reporter: Reporter::Source,
+            client: party(Endpoint::new(ip, socket.local.port), owner, None),
+            client_unconfirmed: false,
+            server: party(to, AddressOwner::External, None),
+            verdict: Verdict {
+                class: Class::Rejected,
+                reason: Some(Reason::SidecarAddressDialled),
+                causes: Causes::from_iter(cause_by_port(to.port)),
+                kernel: None,
+                security: Security::Unknown,
+                basis: Basis::Observed,
+                candidates: Vec::new(),
+            },
+            ended_at: Some(Component::Source),
+            symptom: None,
+            handshake: None,
+            seen_from: SeenFrom::Start,
+            traffic: Traffic::App,
+            legs_ambiguous: false,
+            scope: VerdictScope::Connection,
+            revises: None,
+            outcome,
+            connect: None,
+            bytes_sent: 0,
+            bytes_received: 0,
+            syn_retransmits: 0,
+            legs: vec![LegRecord { kind: LegKind::App, client: socket.local, server: to, outcome, reset_by: None }],
+            evidence: vec![EvidenceLine { kind, leg: LegKind::App, text: text.into() }],
+            drops: Vec::new(),
+            events_lost: 0,
+            simulation: Simulation { as_of: *at, calls: SmallVec::from_buf([call]), remaining: SmallVec::new() },
+            failure: None,
+        })
+    }
+}
