@@ -8,6 +8,7 @@ use aya::maps::lpm_trie::Key;
 use aya::maps::{HashMap, LpmTrie, MapData, MapError};
 use ipnet::IpNet;
 use tracer_common::cgroup_scope;
+use tracer_istio::verdict::sidecar_address::SIDECAR_ADDRESSES;
 
 use super::{NodeCgroups, ProbeConfig};
 
@@ -54,7 +55,8 @@ impl TraceScope {
     }
 
     pub fn remove(&mut self, range: IpNet) -> Result<(), MapError> {
-        let is_in_trie = self.ranges.remove(&range) && !is_everything(range);
+        let is_kept = !self.cgroups.is_empty() && SIDECAR_ADDRESSES.map(IpNet::from).contains(&range);
+        let is_in_trie = self.ranges.remove(&range) && !is_everything(range) && !is_kept;
         self.update_everything()?;
         if is_in_trie { self.trie.remove(&trie_key(range)) } else { Ok(()) }
     }
@@ -71,6 +73,15 @@ impl TraceScope {
         let before = std::mem::replace(&mut self.cgroups, entries.iter().map(|(id, _)| *id).collect());
         for id in before.iter().rev().filter(|id| !self.cgroups.contains(id)) {
             map.remove(id)?;
+        }
+        // An application's call to a sidecar's address has two loopback addresses, so only this entry traces it. Without
+        // cgroups, the entry would also trace the sidecars of other nodes on the same kernel.
+        for range in SIDECAR_ADDRESSES.map(IpNet::from).into_iter().filter(|range| !self.ranges.contains(range)) {
+            match (before.is_empty(), self.cgroups.is_empty()) {
+                (_, false) => self.trie.insert(&trie_key(range), 1, 0)?,
+                (false, true) => self.trie.remove(&trie_key(range))?,
+                (true, true) => {}
+            }
         }
         self.update_everything()
     }
