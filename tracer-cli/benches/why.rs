@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio::runtime::Builder;
 use tracer_cli::command::AnswerFormat;
-use tracer_cli::command::why::{WhyOptions, why};
+use tracer_cli::command::why::{Detail, WhyOptions, why};
 use tracer_cli::records::RecordSource;
 
 const FLOWS: u64 = 1_000_000;
@@ -52,6 +52,7 @@ fn run_why(path: &Path, since: Duration) -> Duration {
         until: at(DAY),
         all: false,
         format: AnswerFormat::Text,
+        detail: Detail::First,
         columns: 120,
         fail_on: Vec::new(),
     };

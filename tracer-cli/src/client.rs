@@ -406,7 +406,7 @@ fn report_fix(fixes: &Fixes, calls: &[usize]) -> FixReport {
             "the patch does not repair {left} of the {all} listed calls; run `mesh-tracer explain` for them"
         ));
     }
-    FixReport { fix: fixes.for_calls(calls), caveats, unknown: None }
+    FixReport { fix: fixes.for_calls(calls), advice: fixes.advice_for_calls(calls), caveats, unknown: None }
 }
 
 fn owned_strings(ids: &[&str]) -> Vec<String> {

@@ -111,6 +111,8 @@ pub enum CallLookup {
 pub struct FixReport {
     #[serde(flatten)]
     pub fix: Fix,
+    #[serde(flatten)]
+    pub advice: Advice,
     pub caveats: Vec<String>,
     /// Set if mesh-tracer could not find out whether a fix exists. The text says why.
     pub unknown: Option<String>,

@@ -34,7 +34,7 @@ pub use socket::{
     Backlog, DaemonVersion, EventCount, ExportStatus, FactsStatus, Hook, IstioVersion, KubernetesEventCounts,
     MemoryUsage, ObserveRequest, RecordCounts, Refusal, Request, SearchTexts, Status, Versions,
 };
-pub use why::{Example, Limitation, Problem, WhyAnswer};
+pub use why::{Example, Limitation, Problem, ProblemState, WhyAnswer};
 
 use std::borrow::Cow;
 

@@ -34,9 +34,16 @@ pub struct WhyAnswer {
     pub hidden: u64,
     /// The number of failed requests that are left out for the same reason.
     pub hidden_requests: u64,
-    /// The problems, sorted: rejected flows before others, then application traffic before other traffic, then by
-    /// descending `count`.
+    /// The number of left-out problems that are still failing.
+    pub hidden_failing: u64,
+    /// The problems, sorted: those that still fail first, and among them those that commands can repair. Then rejected
+    /// flows come before others, application traffic before other traffic, and a higher `count` before a lower one.
     pub troubles: Vec<Problem>,
+    /// The problems from shortly before `since` that may remain, although they have no failure in the time range. They
+    /// are searched only if all `troubles` are over.
+    pub earlier: Vec<Problem>,
+    /// Names like that of the subject, if the subject has no records.
+    pub similar_names: Vec<String>,
     /// Reasons why `troubles` may be incomplete.
     pub unknown: Vec<Limitation>,
     /// The kinds of failures that no daemon can see.
@@ -46,6 +53,13 @@ pub struct WhyAnswer {
 /// Flows or failed requests to one destination that have the same reason and cause.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct Problem {
+    pub state: ProblemState,
+    /// The time from which all calls of the problem were seen to work again. Null if there is no such evidence.
+    pub works_since: Option<Timestamp>,
+    /// Whether the problem is `failing` only by a daemon's simulation: no call has failed lately, but the next one will.
+    pub idle: bool,
+    /// Whether new connections work, while requests on older connections still fail.
+    pub only_open_connections: bool,
     pub class: Code,
     pub reason: Option<Code>,
     pub cause: Option<Code>,
@@ -72,6 +86,8 @@ pub struct Problem {
     pub responses: Vec<String>,
     /// The kind of traffic: `app`, `probe`, `scrape` or `control-plane`.
     pub traffic: Code,
+    /// The first few clients in alphabetical order: workloads as `namespace/name`, or addresses.
+    pub from: Vec<String>,
     /// The destination, such as `shop/web:80`, `svc/shop/web:80` or `10.1.2.3:80`.
     pub to: String,
     pub count: u64,
@@ -93,6 +109,19 @@ pub struct Problem {
     pub patch_unknown: Option<String>,
     /// Reasons why the patch may be wrong.
     pub caveats: Vec<String>,
+}
+
+/// The state of a problem at the end of the time that the records cover.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ProblemState {
+    Failing,
+    /// Undetermined flows keep coming. They may fail or work.
+    Ongoing,
+    /// The failures have ceased. Unless `works_since` is set, the client may just have ceased to try.
+    Stopped,
+    /// The configuration caused the failures, and the same calls have worked afterwards.
+    Fixed,
 }
 
 /// The flows or requests of one problem between one client and one server.
@@ -120,12 +149,22 @@ pub struct Limitation {
 }
 
 impl Problem {
+    /// Returns whether the calls were seen to work again.
+    pub fn is_over(&self) -> bool {
+        self.works_since.is_some()
+    }
+
     pub fn counts_requests(&self) -> bool {
         self.scope == "failure"
     }
 }
 
 impl WhyAnswer {
+    /// Returns `earlier` and `troubles`, in the order in which the text numbers them.
+    pub fn problems(&self) -> impl Iterator<Item = &Problem> {
+        self.earlier.iter().chain(&self.troubles)
+    }
+
     pub fn to_line(&self) -> JsonLine {
         json_line(self)
     }

@@ -213,6 +213,7 @@ const LONGEST: u64 = 64 << 20;
 pub struct TapeReader<R: BufRead> {
     from: Decompressor<R>,
     header: TapeHeader,
+    has_later_requests: bool,
     lines: u64,
     inputs: u64,
     buffer: Vec<u8>,
@@ -259,11 +260,18 @@ impl<R: BufRead> TapeReader<R> {
             Err(error) => return Err(error),
         }
         let header = TapeHeader::from_line(&buffer)?;
-        Ok(Self { from, header, lines: 1, inputs: 0, buffer, state: ReadState::Reading })
+        let has_later_requests =
+            read_json(&buffer).is_ok_and(|HeaderVersion { mesh_tracer_tape }| mesh_tracer_tape >= 4);
+        Ok(Self { from, header, has_later_requests, lines: 1, inputs: 0, buffer, state: ReadState::Reading })
     }
 
     pub fn header(&self) -> &TapeHeader {
         &self.header
+    }
+
+    /// Returns whether the recording daemon watched more than the first request of a connection.
+    pub fn has_later_requests(&self) -> bool {
+        self.has_later_requests
     }
 
     /// Returns the place where the tape is cut, or `None` if it is complete. The result is valid once the iterator has

@@ -76,7 +76,14 @@ impl<'a> Trial<'a> {
         let ask = |side: &str| {
             let why = |format: &str| {
                 let mut why = self.cluster.mesh_tracer();
-                why.args(["why", "--all-nodes", &format!("{}/{side}", self.namespace), "--output", format]);
+                why.args([
+                    "why",
+                    "--all-nodes",
+                    &format!("{}/{side}", self.namespace),
+                    "--details",
+                    "--output",
+                    format,
+                ]);
                 shell::read_output(why.args(["--since", &self.since.to_string()]))
             };
             self.write(&format!("why-{side}.txt"), &why("text")?)?;

@@ -88,7 +88,18 @@ pub(super) fn join_endpoints(client: &str, server: &str, width: usize) -> String
     let width = width.saturating_sub(ARROW.len());
     let (left, right) = (client.chars().count(), server.chars().count());
     let left = if left + right <= width { left } else { left.min((width / 2).max(width.saturating_sub(right))) };
-    format!("{}{ARROW}{}", elide_middle(client, left), elide_middle(server, width - left))
+    format!("{}{ARROW}{}", elide_middle(client, left), elide_endpoint(server, width - left))
+}
+
+/// Shortens a name like `elide_middle`, but keeps its port whole.
+pub(super) fn elide_endpoint(name: &str, width: usize) -> String {
+    let port = name.rfind(':').map_or("", |colon| &name[colon..]);
+    let is_port = port.len() > 1 && port.bytes().skip(1).all(|byte| byte.is_ascii_digit());
+    if is_port && port.len() < width {
+        elide_middle(&name[..name.len() - port.len()], width - port.len()) + port
+    } else {
+        elide_middle(name, width)
+    }
 }
 
 /// Shortens a name by cutting out its middle. Both ends matter: the beginning has the namespace, and the end
@@ -131,6 +142,11 @@ pub(super) fn write_fix(
     }
     writeln!(out)?;
     commands.iter().try_for_each(|command| writeln!(out, "{command}"))
+}
+
+/// Writes what the user must know before running the commands of a fix.
+pub(super) fn write_warnings(warnings: &[String], columns: usize, out: &mut String) -> fmt::Result {
+    warnings.iter().try_for_each(|warning| write_wrapped(&format!("Warning: {warning}"), "", columns, None, out))
 }
 
 /// Returns an age such as `42s`, `5m07s` or `3h20m`.

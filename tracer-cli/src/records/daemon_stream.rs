@@ -59,6 +59,8 @@ pub(crate) struct AllNodesStream {
     missing: Vec<String>,
     statuses: Vec<Option<Box<Status>>>,
     progress: ProgressFilter,
+    /// The number of progress messages that are still left out unless they name a rejected flow.
+    quiet_rounds: u8,
     round: Interval,
     follow: bool,
     is_backlog_returned: bool,
@@ -167,6 +169,7 @@ impl AllNodesStream {
             missing: Vec::new(),
             statuses: Vec::new(),
             progress: ProgressFilter(None),
+            quiet_rounds: 6,
             round: new_interval(if has_backlog { PROGRESS_INTERVAL } else { ROUND }),
             follow,
             is_backlog_returned: false,
@@ -212,7 +215,10 @@ impl AllNodesStream {
                         let answered = self.nodes - self.pending_backlogs.len();
                         let rejected = self.progress.0.as_ref().map(|wanted| self.merger.describe_rejected(wanted));
                         let rejected = rejected.unwrap_or_default();
-                        info!("{answered} of {} nodes have answered{rejected}", self.nodes);
+                        self.quiet_rounds = self.quiet_rounds.saturating_sub(1);
+                        if self.quiet_rounds == 0 || !rejected.is_empty() {
+                            info!("{answered} of {} nodes have answered{rejected}", self.nodes);
+                        }
                     }
                 }
             }

@@ -286,6 +286,7 @@ async fn records_cannot_control_the_terminal() {
                 until: "2026-11-23T11:00:00Z".parse().unwrap(),
                 all: true,
                 format: AnswerFormat::Text,
+                detail: why::Detail::All,
                 columns: 100,
                 fail_on: Vec::new(),
             };

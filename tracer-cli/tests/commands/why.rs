@@ -2,6 +2,8 @@
 
 mod failures;
 mod flow_records;
+mod states;
+mod subjects;
 
 use flow_records::*;
 use serde_json::{Value, json};
@@ -53,8 +55,9 @@ fn groups_failed_flows_by_cause_and_counts_all() {
         problems(&answer),
         [
             "rejected plaintext-to-strict shop/web:8080 3",
+            "undetermined - data/db:8080 1",
+            // This call has worked since.
             "rejected stale-pod-ip shop/web:8080 1",
-            "undetermined - data/db:8080 1"
         ]
     );
     assert_eq!(answer["flows"], 6, "without the flows of other workloads");
@@ -75,7 +78,7 @@ fn names_the_component_where_the_flows_end() {
     let answer = answer(&why(file.path(), &["shop/web", "-o", "json"]));
     let ended: Vec<_> = answer["troubles"].as_array().unwrap().iter().map(|problem| &problem["ended_at"]).collect();
     assert_eq!(ended, [&Value::Null, &json!("source-proxy"), &json!("destination-proxy")]);
-    let text = stdout(&why(file.path(), &["shop/web"]));
+    let text = stdout(&why(file.path(), &["shop/web", "--details"]));
     assert!(text.contains("1 flow to shop/web:8080, ends at the destination's proxy, 10:00:01"), "{text}");
     assert!(text.contains("1 flow to shop/web:8080, ends at the source's proxy, 10:00:02"), "{text}");
     assert!(text.contains("1 flow to shop/web:8080, 10:00:03"), "{text}");
@@ -254,7 +257,10 @@ fn reads_the_predecessor_of_a_journal_and_skips_an_unfinished_line() {
     let second = record(&Flow { second: 5, id: 2, ..REJECTED });
     fs::write(&path, format!("{second}\n{half}")).unwrap();
     let unfinished = answer(&why(&path, &["shop/web-0", "-o", "json"]));
-    assert_eq!((&unfinished["flows"], limitation_codes(&unfinished)), (&json!(2), vec!["window", "status"]));
+    assert_eq!(
+        (&unfinished["flows"], limitation_codes(&unfinished)),
+        (&json!(2), vec!["window", "status", "later-requests"])
+    );
     fs::write(&path, format!("{second}\n{newest}")).unwrap();
     assert_eq!(answer(&why(&path, &["shop/web-0", "-o", "json"]))["flows"], 3);
 }
@@ -305,7 +311,10 @@ fn finds_every_rejected_flow_of_the_demo() {
         let server = &record["server"];
         let subject = format!("{}/{}", text(&server["namespace"]), text(&server["pod"]));
         let shown = stdout(
-            &command(&[&subject, "--since", "2020-01-01T00:00:00Z", "--journal"]).arg(&journal).output().unwrap(),
+            &command(&[&subject, "--details", "--since", "2020-01-01T00:00:00Z", "--journal"])
+                .arg(&journal)
+                .output()
+                .unwrap(),
         );
         let cause = record["cause"].as_str().map(|cause| format!(" ({cause})")).unwrap_or_default();
         let reason = format!("{}{cause}", text(&record["reason"]));
@@ -341,10 +350,13 @@ fn wraps_text_to_the_width_of_a_terminal() {
     let text = stdout(&why(file.path(), &["shop/web-0"]));
     assert!(text.lines().all(|line| line.chars().count() <= 120), "{text}");
     assert_eq!(
-        text.lines().take(6).collect::<Vec<_>>(),
+        text.lines().take(9).collect::<Vec<_>>(),
         [
             "shop/web-0: 2 of 2 flows rejected",
-            "2026-11-23 09:00:00 to 10:15:00 UTC, reported by n1",
+            "2026-11-23 10:00:01 to 10:00:02 UTC, reported by n1",
+            "",
+            "#  STATE    LAST      COUNT  FROM       TO             REASON",
+            "1  failing  10:00:02      2  shop/cart  shop/web:8080  plaintext-to-strict (host-is-pod-ip)",
             "",
             "1. REJECTED  plaintext-to-strict (host-is-pod-ip)",
             "   2 flows to shop/web:8080, ends at the destination's proxy, 10:00:01 to 10:00:02",
@@ -404,7 +416,7 @@ fn requests_the_records_then_the_calls_then_all_fixes() {
     ];
     let object = |name: &str, lowers: &[&str]| json!({"patch": format!("kind: {name}\n"), "commands": [format!("kubectl patch {name}")], "lowers_protection": lowers});
     let patched = json!({"class": "headless-fallback", "reason": "any-host", "security": "mutual-tls"});
-    let repair = |by: &[usize]| json!({"patched": patched, "by": by, "caveats": ["the facts have changed since"]});
+    let repair = |by: &[usize]| json!({"patched": patched, "by": by, "caveats": ["a filter is not simulated"]});
     let fixes = json!({
         "objects": [object("one", &["port 80 will accept plaintext."]), object("two", &[])],
         "repairs": [repair(&[0]), repair(&[0]), repair(&[0, 1])],
@@ -416,7 +428,7 @@ fn requests_the_records_then_the_calls_then_all_fixes() {
         format!("{fixes}\n"),
     ];
     let server = serve(&path, answers);
-    let args = ["shop/web-0", "--since", "2026-11-23T10:00:00Z", "--socket", path.to_str().unwrap()];
+    let args = ["shop/web-0", "--details", "--since", "2026-11-23T10:00:00Z", "--socket", path.to_str().unwrap()];
     let text = stdout(&command(&args).output().unwrap());
     let requests = server.join().unwrap();
     assert_eq!(
@@ -432,16 +444,12 @@ fn requests_the_records_then_the_calls_then_all_fixes() {
     let (second, third) = rest.split_once("\n3. REJECTED").unwrap();
     let fix = "Lowers protection: port 80 will accept plaintext.\nAfter this patch: headless-fallback any-host, security mutual-tls\n\nkubectl patch one";
     assert!(first.contains(fix), "{text}");
-    assert!(second.contains("The commands of cause 1 also repair this."), "{text}");
-    assert!(third.contains("This also needs the commands of cause 1."), "{text}");
-    for command in ["kubectl patch one\n", "kubectl patch two\n"] {
+    assert!(second.contains("The commands of problem 1 also repair this."), "{text}");
+    assert!(third.contains("The commands of problem 1 also repair this."), "{text}");
+    for command in ["kubectl patch one\n", "kubectl patch two\n", "a filter is not simulated"] {
         assert_eq!(text.matches(command).count(), 1, "{text}");
     }
-    assert!(
-        text.ends_with("This answer may be incomplete:\n  - no patch for cause 3: the daemon refused the request: flow n1-1-2 is not remembered\n")
-            || text.ends_with("This answer may be incomplete:\n  - no patch for cause 3: flow n1-1-2 is not remembered\n"),
-        "{text}"
-    );
+    assert!(text.ends_with("No patch: flow n1-1-2 is not remembered\n"), "{text}");
 }
 
 /// An older daemon ignores two fields of the request: `texts`, which filters the records, and `status`. So it sends all

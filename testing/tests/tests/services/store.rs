@@ -201,7 +201,8 @@ async fn a_real_store_returns_what_was_exported() {
     let journal = tape_folder("basic").join("expected.jsonl");
     let why = |source: &[&str]| {
         let output = run(&[&["why", "data/db"], source, &RANGE[..]].concat(), "");
-        stdout(&output).split("\nThis answer may be incomplete").next().unwrap().to_owned()
+        // The covered time differs, and with it the states. So compare the details of the first problem.
+        stdout(&output).split("\n\n").find(|part| part.starts_with("1. ")).unwrap().lines().take(3).collect::<String>()
     };
     let from_store = why(&["--store", &url]);
     assert!(from_store.contains("REJECTED"), "{from_store}");

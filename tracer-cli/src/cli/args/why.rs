@@ -4,14 +4,18 @@ use super::{AllNodesArgs, SourceArgs, TimeArg};
 use crate::command::AnswerFormat;
 use crate::command::why::Subject;
 use clap::Args;
+use std::num::NonZeroUsize;
 use tracer_istio::verdict::Class;
 
 #[derive(Debug, Args)]
 pub struct WhyArgs {
-    /// Explain only flows of this pod, workload or Service: namespace/name, or only the name if it is unique [default:
-    /// all pods]
+    /// Explain only flows of this pod, workload or Service, such as shop/web, deploy/web or web-0.shop, or of this DNS
+    /// name, URL or IP address [default: all pods]
     #[arg(value_name = "POD|WORKLOAD|SERVICE")]
     pub subject: Option<Subject>,
+    /// Look for the name in this namespace. Without a name, explain all flows from and to the namespace
+    #[arg(short, long, value_name = "NAMESPACE")]
+    pub namespace: Option<String>,
     /// Include flows after this time, such as 5m for five minutes ago, or 2026-11-23T10:00:00Z [default: 15 minutes
     /// before --until]
     #[arg(long, value_name = "TIME")]
@@ -22,6 +26,12 @@ pub struct WhyArgs {
     /// Include the kubelet's probes, metric scrapes and control plane traffic
     #[arg(long)]
     pub all: bool,
+    /// Show the details and commands of the problem with this number in the table [default: 1]
+    #[arg(long, value_name = "NUMBER")]
+    pub problem: Option<NonZeroUsize>,
+    /// Show the details and commands of all problems, and all caveats
+    #[arg(long, conflicts_with = "problem")]
+    pub details: bool,
     /// Print text, or JSON in one line
     #[arg(short, long, value_name = "FORMAT", default_value = "text")]
     pub output: AnswerFormat,

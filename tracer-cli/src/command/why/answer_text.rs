@@ -1,248 +1,336 @@
-//! Answers of `why` as text for a terminal.
+//! Answers of `why` as text for a terminal. By default, an answer fits one screen: a table of the problems, and the
+//! details and commands of the first one.
 
+use super::headline::summarize;
+use super::limitations::{Bearing, Doubt};
+use super::repair::{JointRepair, needs_commands};
+use super::state::is_about_changed_facts;
+use super::subject::ALL_PODS;
+use super::table::{describe_verdict, is_merely_silent, write_table};
 use crate::command::text::{
-    BOLD, DIM, class_style, count, describe_end, describe_reason, join_endpoints, paint, write_fix, write_wrapped,
+    BOLD, DIM, class_style, count, describe_end, elide_endpoint, join_endpoints, paint, write_fix, write_warnings,
+    write_wrapped,
 };
 use jiff::Timestamp;
 use std::collections::{BTreeSet, HashMap};
 use std::fmt::{self, Write};
-use tracer_api::{Example, Fix, Limitation, Problem, WhyAnswer};
+use std::num::NonZeroUsize;
+use tracer_api::{Example, Fix, Problem, ProblemState, WhyAnswer};
+use tracer_istio::verdict::Cause;
 
 /// The largest width of text, even in a wider terminal. Longer lines are hard to read.
 const MAX_WIDTH: usize = 120;
 /// The smallest width of text. In a narrower terminal, the lines overflow and the terminal wraps them.
 const MIN_WIDTH: usize = 40;
-/// The number of examples that are shown for each problem.
-const MAX_EXAMPLES: usize = 4;
+/// The number of lines of one screen. The table gets the lines that the other parts leave.
+const SCREEN_LINES: usize = 40;
+/// The number of rows that the table has even if the screen is full.
+const MIN_ROWS: usize = 4;
+/// The number of examples, of caveats of a problem and of limitations that are shown without `--details`.
+const MAX_ITEMS: usize = 3;
 /// The number of different responses that are shown for each problem.
 const MAX_RESPONSES: usize = 4;
-/// The number of problems that are shown. The output of `-o json` has all problems.
-const MAX_PROBLEMS: usize = 20;
+/// The number of nodes that are named.
+const MAX_NODES: usize = 4;
 
-/// Maps each shell command that was already printed to the number of the problem under which it was printed.
-type PrintedCommands<'w> = HashMap<&'w str, usize>;
+/// The problems whose details and commands the text has.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Detail {
+    #[default]
+    First,
+    /// The problem with this number in the table.
+    Problem(NonZeroUsize),
+    /// All problems, with all their examples and caveats.
+    All,
+}
 
-pub(super) fn full_text(answer: &WhyAnswer, columns: usize) -> String {
+/// The state of an answer while it is written.
+struct AnswerWriter<'w> {
+    answer: &'w WhyAnswer,
+    /// The problems in the order of their numbers.
+    problems: Vec<&'w Problem>,
+    detail: Detail,
+    columns: usize,
+    /// The caveats and limitations that are already written.
+    written: BTreeSet<&'w str>,
+    /// Maps the index of a problem to the index of the problem whose commands have repaired it.
+    repaired_by: HashMap<usize, usize>,
+}
+
+pub(super) fn full_text(answer: &WhyAnswer, doubts: &[Doubt], detail: Detail, columns: usize) -> String {
+    let writer = AnswerWriter {
+        answer,
+        problems: answer.problems().collect(),
+        detail,
+        columns: columns.clamp(MIN_WIDTH, MAX_WIDTH),
+        written: BTreeSet::new(),
+        repaired_by: HashMap::new(),
+    };
     let mut out = String::new();
     // Writing into a String cannot fail.
-    let _ = write_answer(answer, columns.clamp(MIN_WIDTH, MAX_WIDTH), &mut out);
+    let _ = writer.write_answer(doubts, &mut out);
     out
 }
 
-fn write_answer(answer: &WhyAnswer, columns: usize, out: &mut String) -> fmt::Result {
-    let WhyAnswer { subject, since, until, nodes, hidden, hidden_requests, troubles: problems, unknown, .. } = answer;
-    let nodes: Vec<_> = nodes.iter().map(ToString::to_string).collect();
-    let seen_by = if nodes.is_empty() { String::new() } else { format!(", reported by {}", nodes.join(", ")) };
-    // If the time range spans several days, a time without its date would be ambiguous.
-    let format: fn(Timestamp) -> String =
-        if since.strftime("%F").to_string() == until.strftime("%F").to_string() { format_time } else { format_date };
-    write_wrapped(&format!("{subject}: {}", summarize(answer, format)), "", columns, Some(BOLD), out)?;
-    let describe_range = |since, until| format!("{} to {} UTC", format_date(since), format(until));
-    // The absence of problems holds only for the time that the records cover.
-    let range = match answer.covered_since.zip(answer.covered_until) {
-        _ if !problems.is_empty() => describe_range(*since, *until),
-        Some((since, until)) => describe_range(since, until),
-        None => format!("the records do not cover {}", describe_range(*since, *until)),
-    };
-    write_wrapped(&format!("{range}{seen_by}"), "", columns, Some(DIM), out)?;
-    let hidden = [
-        (*hidden > 0).then(|| format!("{} with problems", count(*hidden, "flow"))),
-        (*hidden_requests > 0).then(|| count(*hidden_requests, "failed request")),
-    ];
-    let hidden = hidden.into_iter().flatten().collect::<Vec<_>>().join(" and ");
-    if !hidden.is_empty() {
+impl<'w> AnswerWriter<'w> {
+    fn write_answer(mut self, doubts: &'w [Doubt], out: &mut String) -> fmt::Result {
+        self.write_head(doubts, out)?;
+        let shown = match self.detail {
+            Detail::First => 0..self.problems.len().min(1),
+            Detail::Problem(number) => number.get() - 1..number.get(),
+            Detail::All => 0..self.problems.len(),
+        };
+        let mut rest = String::new();
+        for index in shown.clone() {
+            writeln!(rest)?;
+            self.write_problem(index, &mut rest)?;
+            self.write_commands(index, &mut rest)?;
+        }
+        self.write_doubts(doubts, &self.problems[shown], &mut rest)?;
+        if !self.problems.is_empty() {
+            writeln!(out)?;
+            self.write_overview(out.lines().count() + rest.lines().count(), out)?;
+        }
+        out.write_str(&rest)
+    }
+
+    fn write_head(&self, doubts: &[Doubt], out: &mut String) -> fmt::Result {
+        let WhyAnswer { subject, since, until, covered_since, covered_until, nodes, .. } = self.answer;
+        let WhyAnswer { hidden, hidden_requests, unseen, similar_names, .. } = self.answer;
+        let summary = summarize(self.answer, doubts, &|time| self.format_time(time));
+        self.write_line(&format!("{subject}: {summary}"), BOLD, out)?;
+        let describe_range = |since: Timestamp, until: Timestamp| {
+            let end = until.strftime(if is_same_day(since, until) { "%T" } else { "%F %T" });
+            format!("{} to {end} UTC", since.strftime("%F %T"))
+        };
+        let range = match covered_since.zip(*covered_until) {
+            Some((since, until)) => describe_range(since, until),
+            None => format!("the records do not cover {}", describe_range(*since, *until)),
+        };
+        let nodes = match nodes.len() {
+            0 => String::new(),
+            1..=MAX_NODES => format!(", reported by {}", nodes.join(", ")),
+            many => format!(", reported by {many} nodes"),
+        };
+        self.write_line(&format!("{range}{nodes}"), DIM, out)?;
+        if !similar_names.is_empty() {
+            self.write_line(&format!("Did you mean {}?", similar_names.join(" or ")), BOLD, out)?;
+        }
+        let hidden = [
+            (*hidden > 0).then(|| format!("{} with problems", count(*hidden, "flow"))),
+            (*hidden_requests > 0).then(|| count(*hidden_requests, "failed request")),
+        ];
+        let hidden = hidden.into_iter().flatten().collect::<Vec<_>>().join(" and ");
+        if !hidden.is_empty() {
+            let text = format!(
+                "not shown: {hidden} (from health checks, scrapes and the control plane; show them with --all)"
+            );
+            self.write_line(&text, DIM, out)?;
+        }
+        if self.answer.application_flows > 0 && self.is_reassuring() {
+            let unseen: Vec<&str> = unseen.iter().map(|limitation| &*limitation.says).collect();
+            self.write_line(&format!("not visible: {}", unseen.join("; ")), DIM, out)?;
+        }
+        Ok(())
+    }
+
+    /// Writes the table, and how to see more. `other_lines` is the length of the rest of the answer.
+    fn write_overview(&self, other_lines: usize, out: &mut String) -> fmt::Result {
+        // The heading, and the two lines below the rows.
+        let room = SCREEN_LINES.saturating_sub(other_lines + 3).max(MIN_ROWS);
+        let rows = if self.detail == Detail::All { self.problems.len() } else { self.problems.len().min(room) };
+        let (shown, left) = self.problems.split_at(rows);
+        write_table(shown, &|time| self.format_time(time), self.columns, out)?;
+        if shown.iter().skip(1).any(|problem| is_merely_silent(problem)) {
+            self.write_line(
+                "stopped?: no call has worked since either. The client may have given up, or be waiting.",
+                DIM,
+                out,
+            )?;
+        }
+        if self.problems.len() == 1 || self.detail == Detail::All {
+            return Ok(());
+        }
+        let more = match (left.len(), left.iter().filter(|problem| problem.state == ProblemState::Failing).count()) {
+            (0, _) => String::new(),
+            (more, 0) => format!("And {more} more. "),
+            (more, failing) => format!("And {more} more, {failing} of them failing. "),
+        };
         let text =
-            format!("not shown: {hidden} (from health checks, scrapes and the control plane; show them with --all)");
-        write_wrapped(&text, "", columns, Some(DIM), out)?;
+            format!("{more}Add --problem NUMBER for the details and commands of another one, or --details for all.");
+        self.write_line(&text, DIM, out)
     }
-    if problems.is_empty() {
-        let unseen: Vec<&str> = answer.unseen.iter().map(|limitation| &*limitation.says).collect();
-        write_wrapped(&format!("not visible: {}", unseen.join("; ")), "", columns, Some(DIM), out)?;
+
+    fn write_problem(&mut self, index: usize, out: &mut String) -> fmt::Result {
+        let (problem, number, columns) = (self.problems[index], index + 1, self.columns);
+        let Problem { class, ended_at, traffic, to, first, last, responses, examples, .. } = problem;
+        let (heading, verdict) = (paint(&class.to_uppercase(), class_style(class)), describe_verdict(problem));
+        if format!("{number}. {class}  {verdict}").chars().count() <= columns {
+            writeln!(out, "{number}. {heading}  {verdict}")?;
+        } else {
+            writeln!(out, "{number}. {heading}")?;
+            write_wrapped(&verdict, "   ", columns, None, out)?;
+        }
+        let more = if responses.len() > MAX_RESPONSES { " and others" } else { "" };
+        let responses = responses[..responses.len().min(MAX_RESPONSES)].join(", ");
+        let responses = if responses.is_empty() { responses } else { format!(" ({responses}{more})") };
+        let amount = count(problem.count, if problem.counts_requests() { "request" } else { "flow" });
+        let traffic = if traffic == "app" { String::new() } else { format!(", {traffic} traffic") };
+        let [first, last] = [first, last].map(|time| self.format_time(*time));
+        let time = if first == last { first } else { format!("{first} to {last}") };
+        let end = describe_end(class, ended_at.as_ref());
+        // A name is one word, which may be longer than a narrow line.
+        let to = elide_endpoint(to, columns - 4);
+        write_wrapped(&format!("{amount} to {to}{responses}{traffic}{end}, {time}"), "   ", columns, None, out)?;
+        let (examples, left) = self.limit(examples);
+        for example in examples {
+            write_example(example, columns, out)?;
+        }
+        if left > 0 {
+            writeln!(out, "          {DIM}and others{DIM:#}")?;
+        }
+        write_wrapped(&problem.explanation, "   ", columns, None, out)?;
+        if let Some(text) = self.describe_state(problem) {
+            write_wrapped(&text, "   ", columns, None, out)?;
+        }
+        if problem.state == ProblemState::Fixed {
+            return Ok(());
+        }
+        write_wrapped(&format!("To do: {}", problem.remedy), "   ", columns, Some(BOLD), out)?;
+        self.write_caveats(problem, out)
     }
-    let shared_caveats = shared_caveats(problems);
-    let mut printed = PrintedCommands::new();
-    for (number, problem) in (1..).zip(problems.iter().take(MAX_PROBLEMS)) {
-        writeln!(out)?;
-        write_problem(number, problem, &shared_caveats, format, columns, out)?;
-        write_new_commands(number, &problem.fix, &mut printed, columns, out)?;
+
+    fn describe_state(&self, problem: &Problem) -> Option<String> {
+        Some(match (problem.state, problem.works_since.map(|time| self.format_time(time))) {
+            (ProblemState::Fixed, Some(time)) => format!("A change has fixed this: the same calls work since {time}."),
+            (_, Some(time)) => format!("This has stopped: the same calls work since {time}."),
+            _ if problem.only_open_connections && problem.cause.as_deref() != Some(Cause::ConnectionTooOld.code()) => {
+                "New connections work, but a change does not reach the connections \
+                                                   that were already open. Restart the client."
+                    .to_owned()
+            }
+            _ if problem.idle => "No call has failed lately, but the same call would fail again.".to_owned(),
+            (ProblemState::Failing | ProblemState::Ongoing, _) => return None,
+            _ => "No call has failed since, but none was seen to work. The client may have given up, or be waiting."
+                .to_owned(),
+        })
     }
-    if problems.len() > MAX_PROBLEMS {
-        writeln!(out, "\n{} not shown (-o json shows all)", count((problems.len() - MAX_PROBLEMS) as u64, "cause"))?;
+
+    fn write_caveats(&mut self, problem: &'w Problem, out: &mut String) -> fmt::Result {
+        // The state of such a problem already says that the facts have changed.
+        let is_stated =
+            |caveat: &str| is_about_changed_facts(caveat) && (problem.is_over() || problem.only_open_connections);
+        let caveats = problem.caveats.iter().map(String::as_str).filter(|caveat| !is_stated(caveat));
+        let caveats: Vec<&str> =
+            caveats.filter(|caveat| is_about_changed_facts(caveat) || !self.written.contains(caveat)).collect();
+        let (caveats, left) = self.limit(&caveats);
+        for caveat in caveats {
+            self.written.insert(caveat);
+            write_wrapped(&format!("Note: {caveat}"), "   ", self.columns, None, out)?;
+        }
+        if left > 0 {
+            writeln!(out, "   {DIM}and {} with --details{DIM:#}", count(left as u64, "more note"))?;
+        }
+        Ok(())
     }
-    for caveat in &shared_caveats {
-        write_wrapped(&format!("Note for several causes: {caveat}"), "", columns, None, out)?;
+
+    fn write_commands(&mut self, index: usize, out: &mut String) -> fmt::Result {
+        if let Some(other) = self.repaired_by.get(&index) {
+            let text = format!("The commands of problem {} also repair this.", other + 1);
+            return write_wrapped(&text, "   ", self.columns, None, out);
+        }
+        let problem = self.problems[index];
+        if !needs_commands(problem) {
+            // A fix without commands leaves a restart to the user.
+            return write_warnings(if problem.is_over() { &[] } else { &problem.fix.warnings }, self.columns, out);
+        }
+        let repair = match self.detail {
+            Detail::All => JointRepair::complete(&self.problems, index),
+            _ => JointRepair::new(&self.problems, index, self.answer.subject != ALL_PODS),
+        };
+        self.repaired_by.extend(repair.others.iter().map(|other| (*other, index)));
+        let numbers: Vec<String> = repair.others.iter().map(|other| (other + 1).to_string()).collect();
+        if !numbers.is_empty() {
+            let noun = if numbers.len() == 1 { "problem" } else { "problems" };
+            let text = format!("The commands also repair {noun} {}.", numbers.join(", "));
+            write_wrapped(&text, "   ", self.columns, None, out)?;
+        }
+        let Fix { patched, lowers_protection, commands, warnings, .. } = &repair.fix;
+        write_warnings(warnings, self.columns, out)?;
+        write_fix(patched.as_ref(), lowers_protection, &commands.iter().collect::<Vec<_>>(), out)
     }
-    let unknown = unknown
-        .iter()
-        .map(|Limitation { code: _, says }| says.clone())
-        .chain(missing_patches(&problems[..problems.len().min(MAX_PROBLEMS)]));
-    for (index, text) in unknown.enumerate() {
-        if index == 0 {
+
+    /// Writes the limitations that can change this answer. `shown` are the problems whose details are written.
+    fn write_doubts(&self, doubts: &[Doubt], shown: &[&Problem], out: &mut String) -> fmt::Result {
+        let is_relevant = |doubt: &&Doubt| match doubt.bearing {
+            Bearing::Nothing => false,
+            Bearing::Verdicts => shown.iter().any(|problem| !problem.is_over()),
+            Bearing::OtherTimes | Bearing::Absence | Bearing::LaterRequests => self.is_reassuring(),
+            Bearing::Everything => true,
+        };
+        let doubts = doubts.iter().filter(|doubt| self.detail == Detail::All || is_relevant(doubt));
+        let mut texts: Vec<String> = Vec::new();
+        for says in doubts.map(|doubt| &doubt.limitation.says) {
+            // A daemon's status and its records can have the same text, with or without the name of the node.
+            let mut known = self.written.iter().copied().chain(texts.iter().map(String::as_str));
+            if !known.any(|known| known.contains(&**says) || says.ends_with(known)) {
+                texts.push(says.clone());
+            }
+        }
+        let unpatched = shown.iter().filter(|problem| !problem.is_over());
+        let reasons: BTreeSet<&String> = unpatched.filter_map(|problem| problem.patch_unknown.as_ref()).collect();
+        for why in reasons {
+            writeln!(out)?;
+            write_wrapped(&format!("No patch: {why}"), "", self.columns, None, out)?;
+        }
+        if !texts.is_empty() {
             writeln!(out, "\n{BOLD}This answer may be incomplete:{BOLD:#}")?;
         }
-        write_wrapped(&text, "  - ", columns, None, out)?;
-    }
-    Ok(())
-}
-
-/// Returns the first line of the answer, such as `62 requests failed, and 2 of 9 flows rejected`.
-fn summarize(answer: &WhyAnswer, format: fn(Timestamp) -> String) -> String {
-    let WhyAnswer { flows, application_flows, failed_requests, troubles, .. } = answer;
-    if troubles.is_empty() {
-        return summarize_absence(answer, format);
-    }
-    let has_other_traffic = troubles.iter().any(|problem| problem.traffic != "app");
-    let flows = count(if has_other_traffic { *flows } else { *application_flows }, "flow");
-    let sum = |is_counted: &dyn Fn(&str) -> bool| {
-        let problems = troubles.iter().filter(|problem| !problem.counts_requests() && is_counted(&problem.class));
-        problems.map(|problem| problem.count).fold(0, u64::saturating_add)
-    };
-    let (rejected, undetermined) = (sum(&|class| class == "rejected"), sum(&|class| class == "undetermined"));
-    let with_symptom = sum(&|class| !matches!(class, "rejected" | "undetermined"));
-    let symptoms = if with_symptom > 0 { format!(", {with_symptom} with a symptom") } else { String::new() };
-    let requests = format!("{} failed", count(*failed_requests, "request"));
-    let has_requests = *failed_requests > 0;
-    let summary = match (rejected, undetermined) {
-        (0, 0) if with_symptom == 0 => return requests,
-        (0, 0) if has_requests => format!("{with_symptom} of {flows} with a symptom"),
-        (0, 0) => format!("none of {flows} rejected{symptoms}"),
-        (_, 0) => format!("{rejected} of {flows} rejected{symptoms}"),
-        (0, _) if has_requests => format!("{undetermined} of {flows} undetermined{symptoms}"),
-        (0, _) => format!("{undetermined} of {flows} undetermined, none rejected{symptoms}"),
-        _ => format!("{rejected} of {flows} rejected, {undetermined} undetermined{symptoms}"),
-    };
-    if has_requests { format!("{requests}, and {summary}") } else { summary }
-}
-
-/// Returns the first line of an answer without problems.
-fn summarize_absence(answer: &WhyAnswer, format: fn(Timestamp) -> String) -> String {
-    match (answer.flows, answer.application_flows) {
-        (0, _) => "no flows were seen".to_owned(),
-        (_, 0) => "no application flows were seen".to_owned(),
-        (_, flows) => {
-            let begin = answer.covered_since.filter(|begin| *begin > answer.since);
-            let begin = begin.map(|begin| format!(" since {}", format(begin))).unwrap_or_default();
-            // Every recording has the limitation `status`.
-            let has_gaps = answer.unknown.iter().any(|limitation| limitation.code != "status");
-            let doubt = if has_gaps { ", but this answer may be incomplete" } else { "" };
-            format!("no problems in {}{begin}{doubt}", count(flows, "application flow"))
+        let (texts, left) = if self.is_reassuring() { (&texts[..], 0) } else { self.limit(&texts) };
+        for text in texts {
+            write_wrapped(text, "  - ", self.columns, None, out)?;
         }
-    }
-}
-
-/// Returns one line for each reason why a patch is missing, such as `no patch for cause 1, 3: ...`.
-fn missing_patches(problems: &[Problem]) -> Vec<String> {
-    let mut reasons: Vec<(&str, Vec<String>)> = Vec::new();
-    for (number, problem) in (1..).zip(problems) {
-        let Some(why) = problem.patch_unknown.as_deref() else { continue };
-        match reasons.iter_mut().find(|(reason, _)| *reason == why) {
-            Some((_, numbers)) => numbers.push(i32::to_string(&number)),
-            None => reasons.push((why, vec![i32::to_string(&number)])),
+        if left > 0 {
+            writeln!(out, "  - and {left} more with --details")?;
         }
+        Ok(())
     }
-    let list = |numbers: &[String]| {
-        let is_all = numbers.len() == problems.len();
-        if is_all { String::new() } else { format!(" for cause {}", numbers.join(", ")) }
-    };
-    reasons.into_iter().map(|(why, numbers)| format!("no patch{}: {why}", list(&numbers))).collect()
-}
 
-/// Returns the caveats that several problems share. Each such caveat is shown once, below the list of problems.
-fn shared_caveats(problems: &[Problem]) -> BTreeSet<&str> {
-    let mut seen = BTreeSet::new();
-    let caveats = problems.iter().take(MAX_PROBLEMS).flat_map(|problem| problem.caveats.iter().map(String::as_str));
-    caveats.filter(|caveat| !seen.insert(*caveat)).collect()
-}
+    /// Returns whether the reader may conclude that nothing fails now.
+    fn is_reassuring(&self) -> bool {
+        self.problems.iter().all(|problem| problem.state != ProblemState::Failing)
+    }
 
-fn write_problem(
-    number: usize,
-    problem: &Problem,
-    shared_caveats: &BTreeSet<&str>,
-    format: fn(Timestamp) -> String,
-    columns: usize,
-    out: &mut String,
-) -> fmt::Result {
-    let Problem { class, reason, cause, candidates, ended_at, symptom, connecting, .. } = problem;
-    let Problem { traffic, to, count: flows, first, last, .. } = problem;
-    let reason = if *connecting {
-        "no answer to its SYN yet".to_owned()
-    } else {
-        let candidates = candidates.iter().map(|candidate| &candidate.reason);
-        describe_reason(reason.as_ref(), cause.as_ref(), candidates, symptom.as_ref())
-    };
-    let heading = paint(&class.to_uppercase(), class_style(class));
-    let responses = problem.responses.iter().take(MAX_RESPONSES).map(String::as_str).collect::<Vec<_>>().join(", ");
-    let more = if problem.responses.len() > MAX_RESPONSES { " and others" } else { "" };
-    let responses = if responses.is_empty() { responses } else { format!(" ({responses}{more})") };
-    let amount = count(*flows, if problem.counts_requests() { "request" } else { "flow" });
-    let traffic = if traffic == "app" { String::new() } else { format!(", {traffic} traffic") };
-    let heading_width = class.chars().count() + reason.chars().count() + 6;
-    if heading_width <= columns {
-        writeln!(out, "{number}. {heading}  {reason}")?;
-    } else {
-        writeln!(out, "{number}. {heading}")?;
-        write_wrapped(&reason, "   ", columns, None, out)?;
+    /// Returns the items to show, and the number of the others.
+    fn limit<'i, T>(&self, items: &'i [T]) -> (&'i [T], usize) {
+        // One more item takes no more room than a line about it.
+        let is_whole = self.detail == Detail::All || items.len() <= MAX_ITEMS + 1;
+        if is_whole { (items, 0) } else { (&items[..MAX_ITEMS], items.len() - MAX_ITEMS) }
     }
-    let time = if first == last { format(*first) } else { format!("{} to {}", format(*first), format(*last)) };
-    let end = describe_end(class, ended_at.as_ref());
-    write_wrapped(&format!("{amount} to {to}{responses}{traffic}{end}, {time}"), "   ", columns, None, out)?;
-    for Example { from, to, pod, count, id, last: _ } in problem.examples.iter().take(MAX_EXAMPLES) {
-        let to = pod.as_ref().map_or_else(|| to.clone(), |pod| format!("{to} at {pod}"));
-        let prefix = format!("   {count:>5}  ");
-        let endpoints = join_endpoints(from, &to, columns.saturating_sub(prefix.len()));
-        let line = format!("{prefix}{endpoints}");
-        let id = if line.chars().count() + 2 + id.chars().count() <= columns {
-            format!("  {DIM}{id}{DIM:#}")
-        } else {
-            String::new()
-        };
-        writeln!(out, "{line}{id}")?;
-    }
-    if problem.examples.len() > MAX_EXAMPLES {
-        writeln!(out, "          {DIM}and others (more with -o json){DIM:#}")?;
-    }
-    write_wrapped(&problem.explanation, "   ", columns, None, out)?;
-    write_wrapped(&format!("To do: {}", problem.remedy), "   ", columns, Some(BOLD), out)?;
-    for caveat in problem.caveats.iter().filter(|caveat| !shared_caveats.contains(caveat.as_str())) {
-        write_wrapped(&format!("Note: {caveat}"), "   ", columns, None, out)?;
-    }
-    Ok(())
-}
 
-/// Writes the shell commands of a fix. If a command was already printed under an earlier problem, refers to that
-/// problem by its number instead.
-fn write_new_commands<'w>(
-    number: usize,
-    fix: &'w Fix,
-    printed: &mut PrintedCommands<'w>,
-    columns: usize,
-    out: &mut String,
-) -> fmt::Result {
-    let earlier: BTreeSet<usize> = fix.commands.iter().filter_map(|command| printed.get(&**command).copied()).collect();
-    let new: Vec<&String> = fix.commands.iter().filter(|command| !printed.contains_key(&***command)).collect();
-    printed.extend(new.iter().map(|command| (&***command, number)));
-    let earlier: Vec<String> = earlier.iter().map(ToString::to_string).collect();
-    match (&new[..], &earlier[..]) {
-        ([], []) => Ok(()),
-        ([], earlier) => {
-            let text = format!("The commands of cause {} also repair this.", earlier.join(", "));
-            write_wrapped(&text, "   ", columns, None, out)
-        }
-        (new, []) => write_fix(fix.patched.as_ref(), &fix.lowers_protection, new, out),
-        (new, earlier) => {
-            let text = format!("This also needs the commands of cause {}.", earlier.join(", "));
-            write_wrapped(&text, "   ", columns, None, out)?;
-            write_fix(fix.patched.as_ref(), &fix.lowers_protection, new, out)
-        }
+    fn write_line(&self, text: &str, style: anstyle::Style, out: &mut String) -> fmt::Result {
+        write_wrapped(text, "", self.columns, Some(style), out)
+    }
+
+    /// Returns the time of day. Adds the date unless it is that of the end of the records.
+    fn format_time(&self, time: Timestamp) -> String {
+        let end = self.answer.covered_until.unwrap_or(self.answer.until);
+        time.strftime(if is_same_day(time, end) { "%T" } else { "%F %T" }).to_string()
     }
 }
 
-fn format_time(time: Timestamp) -> String {
-    time.strftime("%H:%M:%S").to_string()
+fn write_example(example: &Example, columns: usize, out: &mut String) -> fmt::Result {
+    let Example { from, to, pod, count, id, last: _ } = example;
+    let to = pod.as_ref().map_or_else(|| to.clone(), |pod| format!("{to} at {pod}"));
+    let prefix = format!("   {count:>5}  ");
+    let line = format!("{prefix}{}", join_endpoints(from, &to, columns.saturating_sub(prefix.len())));
+    let has_room = line.chars().count() + 2 + id.chars().count() <= columns;
+    if has_room { writeln!(out, "{line}  {DIM}{id}{DIM:#}") } else { writeln!(out, "{line}") }
 }
 
-fn format_date(time: Timestamp) -> String {
-    time.strftime("%Y-%m-%d %H:%M:%S").to_string()
+fn is_same_day(one: Timestamp, other: Timestamp) -> bool {
+    const DAY: i64 = 24 * 60 * 60;
+    one.as_second().div_euclid(DAY) == other.as_second().div_euclid(DAY)
 }
 
 #[cfg(test)]
@@ -277,7 +365,7 @@ mod tests {
             responses: vec!["503 UC".to_owned()],
             id: "n1-1-1".to_owned(),
             traffic: "app".into(),
-            to: "shop/web:8080".to_owned(),
+            to: format!("{name}:16379"),
             count: 3,
             first: time,
             last: time,
@@ -287,6 +375,11 @@ mod tests {
             fix: Fix::default(),
             patch_unknown: Some("the daemon no longer has this flow in its backlog of recent records".to_owned()),
             caveats: Vec::new(),
+            from: vec![name.to_owned()],
+            state: ProblemState::Failing,
+            works_since: None,
+            idle: true,
+            only_open_connections: false,
         };
         let answer = WhyAnswer {
             version: "v1".into(),
@@ -304,12 +397,16 @@ mod tests {
             unseen: Vec::new(),
             troubles: vec![problem],
             unknown: Vec::new(),
+            hidden_failing: 0,
+            earlier: Vec::new(),
+            similar_names: Vec::new(),
         };
-        for columns in [40, 80, 120] {
-            let text = anstream::adapter::strip_str(&full_text(&answer, columns)).to_string();
+        for columns in 40..=120 {
+            let text = anstream::adapter::strip_str(&full_text(&answer, &[], Detail::First, columns)).to_string();
             for line in text.lines() {
                 assert!(line.chars().count() <= columns, "{columns}: {line}");
             }
+            assert!(text.lines().any(|line| line.starts_with("1  ") && line.contains(":16379")), "{text}");
             assert!(text.contains("workload-policy-ignored-by-client"), "{text}");
         }
     }

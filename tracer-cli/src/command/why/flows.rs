@@ -4,16 +4,18 @@
 //! Records may arrive in any order, and more than once. If a flow has several records, the newest one counts. Failures
 //! have the id of their flow, but each of them counts on its own.
 
-use super::Subject;
+use super::call::{ObservedCall, hash, shows_success};
 use super::outline::{FlowOutline, RecordNames};
 use super::problems::{FlowCount, group_problems};
 use super::reconcile::reconcile;
 use super::series::{Report, ReportKind, SeriesTable};
+use super::state::Successes;
+use super::subject::{NameMatches, Subject};
 use jiff::Timestamp;
-use std::collections::{BTreeSet, HashMap};
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use tracer_api::{InvalidLine, Line, Loss, Problem, Record, Status};
 use tracer_istio::net::Name;
+use tracer_istio::verdict::Reason;
 
 /// The time range that the user asks about.
 #[derive(Clone, Copy, Debug)]
@@ -42,6 +44,8 @@ pub(super) struct SearchResult {
     pub(super) covers_beginning: bool,
     /// The time of the oldest line in the journal's file of failures, if that file was read.
     pub(super) oldest_failure: Option<Timestamp>,
+    /// Whether the recording shows that its daemon also watched the later requests of connections.
+    pub(super) has_later_requests: bool,
     pub(super) lost: Loss,
     pub(super) invalid: u64,
     /// The number of lines in another version of the record format.
@@ -60,8 +64,10 @@ pub(super) struct SubjectFlows {
     flows: HashMap<u64, LatestReport>,
     /// The failures and the related records, by a hash of their id, their time and their series.
     failures: HashMap<u64, Report>,
+    /// The hashes of the ids of the flows that had a failed request.
+    flows_with_failures: HashSet<u64>,
     table: SeriesTable,
-    namespaces: BTreeSet<String>,
+    matches: NameMatches,
     nodes: BTreeSet<Name>,
     backing_workloads: BTreeSet<(String, String)>,
 }
@@ -72,6 +78,8 @@ struct LatestReport {
     is_application: bool,
     /// Present if the flow has a problem.
     problem: Option<Report>,
+    /// Present if the record shows that the call worked.
+    success: Option<ObservedCall>,
     /// Present if the record stands for many flows: their number, and whether the source reported them.
     repeated: Option<(u64, bool)>,
 }
@@ -101,7 +109,9 @@ impl SearchResult {
     pub(super) fn add_outline(&mut self, line: &str, subject: &Subject, range: TimeRange) -> bool {
         let Some((outline, time)) = FlowOutline::parse(line) else { return false };
         if self.add_time(time, range) && self.flows.add_names(subject, outline.names(), outline.node) {
-            let report = LatestReport { time, is_application: outline.traffic == "app", problem: None, repeated: None };
+            let is_application = outline.traffic == "app";
+            let success = shows_success(outline.basis, outline.bytes_received).then(|| (&outline).into());
+            let report = LatestReport { time, is_application, problem: None, success, repeated: None };
             let latest = self.flows.flows.entry(hash(outline.id)).or_insert(report);
             if latest.time < time {
                 *latest = report;
@@ -111,9 +121,10 @@ impl SearchResult {
     }
 
     fn add_record(&mut self, record: &Record, subject: &Subject, range: TimeRange) {
+        self.has_later_requests |= record.failure.is_some();
         if self.add_time(record.time, range) {
             self.flows.add(subject, record);
-            if subject.namespaces_in(record.into()).next().is_some() {
+            if subject.is_in(record.into()) {
                 let assumed = record.evidence.iter().filter(|line| line.kind == "assumed");
                 let room = MAX_ASSUMPTIONS.saturating_sub(self.assumptions.len());
                 self.assumptions.extend(assumed.take(room).map(|line| line.says.clone()));
@@ -140,10 +151,11 @@ impl SubjectFlows {
         if !self.add_names(subject, record.into(), &record.node) {
             return;
         }
+        let flow = hash(&*record.id);
         if record.is_failure() {
+            self.flows_with_failures.insert(flow);
             return self.add_failure(record, ReportKind::FailedRequests);
         }
-        let flow = hash(&*record.id);
         // If two records of a flow have the same time, keep the stored one, unless the new one corrects an earlier
         // verdict.
         let is_current =
@@ -151,25 +163,25 @@ impl SubjectFlows {
         if self.flows.get(&flow).is_some_and(is_current) {
             return;
         }
-        let is_problem = matches!(&*record.class, "rejected" | "undetermined") || record.symptom.is_some();
+        // A pool or a check of the port opens connections and never uses them.
+        let is_unused = record.reason.as_deref() == Some(Reason::NoPayload.code());
+        let is_problem =
+            (matches!(&*record.class, "rejected" | "undetermined") && !is_unused) || record.symptom.is_some();
         let repeated = record.repeated.as_ref().map(|repeated| (repeated.count, record.reporter == "source"));
         let kind = if repeated.is_some() { ReportKind::RepeatedFlows } else { ReportKind::Flow };
         let problem = is_problem.then(|| self.table.add(record, kind));
         let is_application = record.traffic == "app";
-        self.flows.insert(flow, LatestReport { time: record.time, is_application, problem, repeated });
+        let has_worked = !is_problem && !is_unused && shows_success(&record.basis, record.bytes_received);
+        let success = has_worked.then(|| record.into());
+        self.flows.insert(flow, LatestReport { time: record.time, is_application, problem, success, repeated });
     }
 
     /// Notes the names of a record. Returns whether the record is about the subject.
     fn add_names(&mut self, subject: &Subject, names: RecordNames<'_>, node: &str) -> bool {
-        let mut namespaces = subject.namespaces_in(names).peekable();
-        if namespaces.peek().is_none() {
+        if !subject.is_in(names) {
             return false;
         }
-        for namespace in namespaces.filter(|namespace| !namespace.is_empty()) {
-            if !self.namespaces.contains(namespace) {
-                self.namespaces.insert(namespace.to_owned());
-            }
-        }
+        self.matches.extend(subject.matches_in(names).map(|(index, namespace)| (index, namespace.to_owned())));
         self.backing_workloads.extend(subject.backing_workload(names));
         if !self.nodes.contains(node) {
             self.nodes.insert(node.into());
@@ -185,7 +197,7 @@ impl SubjectFlows {
     /// Adds a record of a server's node that may explain a failure of the subject, although it does not name the
     /// client.
     pub(super) fn add_related(&mut self, subject: &Subject, record: &Record) {
-        let is_unnamed = record.reporter == "destination" && subject.namespaces_in(record.into()).next().is_none();
+        let is_unnamed = record.reporter == "destination" && !subject.is_in(record.into());
         if is_unnamed && (record.class == "rejected" || record.symptom.is_some()) {
             self.add_failure(record, ReportKind::Related);
         }
@@ -219,7 +231,7 @@ impl SubjectFlows {
     /// reports 7 of another. The answer lists 17 flows, but a single `FlowCount` would keep only the larger number, 10.
     pub(super) fn count(&self) -> (u64, u64) {
         let mut counts: HashMap<_, FlowCount> = HashMap::new();
-        for &LatestReport { time: _, is_application, problem, repeated } in self.flows.values() {
+        for &LatestReport { time: _, is_application, problem, success: _, repeated } in self.flows.values() {
             let problem = problem.map(|report| &self.table.series[report.series].key.problem);
             let (count, by_source) = repeated.unwrap_or((1, true));
             counts.entry((is_application, problem)).or_default().add(count, repeated.is_some(), by_source);
@@ -231,8 +243,8 @@ impl SubjectFlows {
         (sum(false), sum(true))
     }
 
-    pub(super) fn namespaces(&self) -> &BTreeSet<String> {
-        &self.namespaces
+    pub(super) fn matches(&self) -> &NameMatches {
+        &self.matches
     }
 
     pub(super) fn nodes(&self) -> Vec<Name> {
@@ -246,17 +258,14 @@ impl SubjectFlows {
         self.backing_workloads.clone()
     }
 
-    /// Returns the problems, the most important first.
-    pub(super) fn problems(&self) -> Vec<Problem> {
+    /// Returns the problems, the most important first. `now` is the end of the time that the records cover.
+    pub(super) fn problems(&self, now: Timestamp) -> Vec<Problem> {
         let is_in_series = |id: &str, series| {
             self.flows.get(&hash(id)).and_then(|flow| flow.problem).is_some_and(|report| report.series == series)
         };
-        group_problems(&self.table.series, &self.reconciled_reports(), is_in_series)
+        let reports = self.reconciled_reports();
+        let healthy = self.flows.iter().filter(|(id, _)| !self.flows_with_failures.contains(id));
+        let successes = Successes::new(&reports, healthy.filter_map(|(_, flow)| Some((flow.success?, flow.time))));
+        group_problems(&self.table.series, &reports, &successes, now, is_in_series)
     }
-}
-
-fn hash(value: impl Hash) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    value.hash(&mut hasher);
-    hasher.finish()
 }

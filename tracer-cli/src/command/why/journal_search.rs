@@ -4,14 +4,15 @@
 //! the subject's name, and loss notices (lines that report lost events or records). For all other lines, only the
 //! timestamp is read. This needs no parsing, because every line has its timestamp at the same offset.
 
-use super::Subject;
 use super::flows::{SearchResult, TimeRange, parse_time};
+use super::subject::Subject;
 use anyhow::anyhow;
 use jiff::Timestamp;
 use memchr::memmem::Finder;
 use memchr::{memchr, memrchr};
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
+use std::ops::ControlFlow;
 use std::path::Path;
 use tracer_api::{InvalidLine, LOSS_TEXT, Line, SearchTexts};
 use tracer_program::exit::CommandError;
@@ -60,16 +61,18 @@ pub(super) fn search_journal(path: &Path, subject: &Subject, range: TimeRange) -
     JournalSearch::new(&subject.search_texts(), range, &mut add).search(path)
 }
 
-/// Passes the lines with these texts to `add`, possibly more than once.
+/// Passes the lines with these texts to `add`, possibly more than once, until `add` breaks or an error occurs.
 pub(super) fn search_lines(
     path: &Path,
     texts: &SearchTexts,
     range: TimeRange,
-    mut add: impl FnMut(Line),
-) -> Result<(), CommandError> {
-    let mut add =
-        |line: &str, _: bool, _: &mut SearchResult| tracer_api::read_line(line).into_iter().for_each(&mut add);
-    JournalSearch::new(texts, range, &mut add).search(path).map(drop)
+    mut add: impl FnMut(Line) -> ControlFlow<()>,
+) {
+    let mut is_done = false;
+    let mut add = |line: &str, _: bool, _: &mut SearchResult| {
+        is_done = is_done || tracer_api::read_line(line).is_ok_and(|line| add(line).is_break());
+    };
+    drop(JournalSearch::new(texts, range, &mut add).search(path));
 }
 
 impl<'s> JournalSearch<'s> {
@@ -102,6 +105,7 @@ impl<'s> JournalSearch<'s> {
         self.known_losses = oldest.map(|oldest| format!("{oldest:.9}"));
         let path = failure_journal(path);
         if path.is_file() {
+            result.has_later_requests = true;
             self.search_rotated(&path, &mut result).map_err(|error| read_error(&path, error))?;
         }
         Ok(SearchResult { oldest, covers_beginning, oldest_failure: result.oldest, ..result })

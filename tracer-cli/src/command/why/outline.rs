@@ -6,6 +6,7 @@
 use jiff::Timestamp;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
+use std::net::IpAddr;
 use tracer_api::{Record, VERSION};
 
 /// The length of the longest name in Kubernetes.
@@ -20,7 +21,12 @@ pub(super) struct FlowOutline<'l> {
     pub(super) id: &'l str,
     client: EndpointNames<'l>,
     server: EndpointNames<'l>,
+    pub(super) reporter: &'l str,
     class: &'l str,
+    pub(super) basis: &'l str,
+    pub(super) bytes_received: u64,
+    #[serde(borrow)]
+    pub(super) first_bytes: Option<PayloadNames<'l>>,
     scope: &'l str,
     pub(super) traffic: &'l str,
     symptom: Option<IgnoredAny>,
@@ -35,10 +41,14 @@ pub(super) struct RecordNames<'r> {
     pub(super) server: EndpointNames<'r>,
     /// The pod behind the called Service, at which a request failed.
     pub(super) failed_server: EndpointNames<'r>,
+    /// The Host or the server name that the client sent.
+    pub(super) host: Option<&'r str>,
 }
 
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
 pub(super) struct EndpointNames<'r> {
+    pub(super) ip: Option<IpAddr>,
+    pub(super) port: Option<u16>,
     #[serde(borrow)]
     pub(super) namespace: Option<&'r str>,
     #[serde(borrow)]
@@ -50,6 +60,16 @@ pub(super) struct EndpointNames<'r> {
     pub(super) service: Option<&'r str>,
 }
 
+/// The fields of `first_bytes` that can change the route of a call.
+#[derive(Clone, Copy, Debug, Deserialize)]
+pub(super) struct PayloadNames<'r> {
+    pub(super) send: &'r str,
+    #[serde(borrow)]
+    host: Option<&'r str>,
+    #[serde(borrow)]
+    sni: Option<&'r str>,
+}
+
 impl<'l> FlowOutline<'l> {
     /// Returns the outline and the time of a line. Returns `None` if the line must be parsed as a whole.
     pub(super) fn parse(line: &'l str) -> Option<(Self, Timestamp)> {
@@ -57,8 +77,7 @@ impl<'l> FlowOutline<'l> {
             return None;
         }
         let outline: Self = serde_json::from_str(line).ok()?;
-        let Self { version, time, node, id: _, client, server, class, scope, traffic: _, symptom, revises, repeated } =
-            &outline;
+        let Self { version, time, node, client, server, class, scope, symptom, revises, repeated, .. } = &outline;
         let is_plain = *version == VERSION
             && !matches!(*class, "rejected" | "undetermined")
             && *scope != "failure"
@@ -71,21 +90,38 @@ impl<'l> FlowOutline<'l> {
     }
 
     pub(super) fn names(&self) -> RecordNames<'l> {
-        RecordNames { client: self.client, server: self.server, failed_server: EndpointNames::default() }
+        let host = self.first_bytes.and_then(|payload| payload.host.or(payload.sni));
+        RecordNames { client: self.client, server: self.server, failed_server: EndpointNames::default(), host }
+    }
+}
+
+impl<'r> RecordNames<'r> {
+    pub(super) fn ends(self) -> [EndpointNames<'r>; 3] {
+        [self.client, self.server, self.failed_server]
+    }
+
+    /// Returns the namespace and the name of the called Service.
+    pub(super) fn service(self) -> Option<(&'r str, &'r str)> {
+        self.server.service?.split_once('/')
     }
 }
 
 impl<'r> From<&'r Record> for RecordNames<'r> {
-    fn from(Record { client, server, failure, .. }: &'r Record) -> Self {
+    fn from(Record { client, server, failure, first_bytes, .. }: &'r Record) -> Self {
         let failed_server = failure.as_ref().and_then(|failure| failure.server.as_ref());
         Self {
+            host: first_bytes.as_ref().and_then(|payload| payload.host.as_deref().or(payload.sni.as_deref())),
             client: EndpointNames {
+                ip: Some(client.ip),
+                port: Some(client.port),
                 namespace: client.namespace.as_deref(),
                 pod: client.pod.as_deref(),
                 workload: client.workload.as_deref(),
                 service: None,
             },
             server: EndpointNames {
+                ip: Some(server.ip),
+                port: Some(server.port),
                 namespace: server.namespace.as_deref(),
                 pod: server.pod.as_deref(),
                 workload: server.workload.as_deref(),
@@ -95,7 +131,7 @@ impl<'r> From<&'r Record> for RecordNames<'r> {
                 namespace: failed_server.map(|server| &*server.namespace),
                 pod: failed_server.map(|server| &*server.pod),
                 workload: failed_server.map(|server| &*server.workload),
-                service: None,
+                ..EndpointNames::default()
             },
         }
     }

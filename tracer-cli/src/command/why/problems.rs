@@ -2,10 +2,11 @@
 //! failed in the same way (`ProblemKey`).
 
 use super::series::{ProblemKey, RecordTexts, Report, ReportKind, Series, SeriesKey};
+use super::state::{Successes, judge_by_records, sort_problems};
 use jiff::Timestamp;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use tracer_api::{Candidate, Example, Problem};
+use tracer_api::{Candidate, Example, Problem, ProblemState};
 
 /// The maximum number of examples for one problem.
 const MAX_EXAMPLES: usize = 8;
@@ -36,22 +37,25 @@ impl FlowCount {
 }
 
 /// Returns the problems, the most important first. `is_in_series` returns whether the flow with an id still has the
-/// verdict of the series with an index.
+/// verdict of the series with an index. `now` is the end of the time that the records cover.
 pub(super) fn group_problems(
     series: &[Series],
     reports: &[Report],
+    successes: &Successes,
+    now: Timestamp,
     is_in_series: impl Fn(&str, usize) -> bool,
 ) -> Vec<Problem> {
     let mut groups: HashMap<&ProblemKey, Vec<&Report>> = HashMap::new();
     for report in reports {
         groups.entry(&series[report.explained_by].key.problem).or_default().push(report);
     }
-    let to_problem = |reports: Vec<&Report>| to_problem(series, &reports, &is_in_series);
+    let to_problem = |reports: Vec<&Report>| {
+        let mut problem = to_problem(series, &reports, &is_in_series)?;
+        judge_by_records(&mut problem, &reports, successes, now);
+        Some(problem)
+    };
     let mut problems: Vec<Problem> = groups.into_values().filter_map(to_problem).collect();
-    problems.sort_by(|a, b| {
-        let rank = |p: &Problem| (p.class != "rejected", p.traffic != "app", Reverse(p.count), Reverse(p.last));
-        (rank(a), &a.to, &a.id).cmp(&(rank(b), &b.to, &b.id))
-    });
+    sort_problems(&mut problems);
     problems
 }
 
@@ -68,7 +72,12 @@ fn to_problem(series: &[Series], reports: &[&Report], is_in_series: impl Fn(&str
         [report.explained_by, report.series].into_iter().find_map(|index| series[index].key.response.as_ref())
     };
     let responses: BTreeSet<&String> = reports.iter().filter_map(response).collect();
+    let clients: BTreeSet<&String> = reports.iter().map(|report| &series[report.series].client).collect();
     Some(Problem {
+        state: ProblemState::Failing,
+        works_since: None,
+        idle: false,
+        only_open_connections: false,
         class,
         reason,
         cause,
@@ -83,6 +92,7 @@ fn to_problem(series: &[Series], reports: &[&Report], is_in_series: impl Fn(&str
         written_by: failure.and_then(|failure| failure.written_by.clone()),
         responses: responses.into_iter().cloned().collect(),
         traffic,
+        from: clients.into_iter().take(MAX_EXAMPLES).cloned().collect(),
         to,
         count: count(series, reports),
         first: reports.iter().map(|report| report.since).min()?,

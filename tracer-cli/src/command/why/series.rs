@@ -3,6 +3,7 @@
 //!
 //! A series keeps the names and the texts, so each record needs only a small `Report`.
 
+use super::call::ObservedCall;
 use crate::command::text::describe_response;
 use crate::records::RecordEndpoint;
 use jiff::Timestamp;
@@ -24,6 +25,8 @@ pub(super) struct SeriesTable {
 pub(super) struct Series {
     pub(super) key: SeriesKey,
     pub(super) client_ip: IpAddr,
+    /// The client's workload as `namespace/name`, or its short name if it has none.
+    pub(super) client: String,
     /// The server's address, and its workload and Service as `namespace/name`.
     pub(super) server_names: BTreeSet<String>,
     /// The server's pod, if the record names it.
@@ -85,6 +88,7 @@ pub(super) struct Report {
     /// The index of the series whose verdict and texts apply. It differs from `series` if the other node knows more.
     pub(super) explained_by: usize,
     pub(super) kind: ReportKind,
+    pub(super) call: ObservedCall,
     pub(super) since: Timestamp,
     pub(super) time: Timestamp,
     pub(super) count: u64,
@@ -117,7 +121,8 @@ impl SeriesTable {
             examples.truncate(MAX_NEWEST);
         }
         let since = record.repeated.as_ref().map_or(record.time, |repeated| repeated.since);
-        Report { series: index, explained_by: index, kind, since, time: record.time, count: record.flow_count() }
+        let (call, count) = (record.into(), record.flow_count());
+        Report { series: index, explained_by: index, kind, call, since, time: record.time, count }
     }
 }
 
@@ -128,7 +133,9 @@ impl Series {
         let workloads =
             [namespace.as_ref().zip(workload.as_ref()), failed.map(|server| (&server.namespace, &server.workload))];
         let workloads = workloads.into_iter().flatten().map(|(namespace, name)| format!("{namespace}/{name}"));
+        let client = record.client.namespace.as_ref().zip(record.client.workload.as_ref());
         Self {
+            client: client.map_or_else(|| key.from.clone(), |(namespace, name)| format!("{namespace}/{name}")),
             key,
             client_ip: record.client.ip,
             server_names: workloads.chain(service.clone()).chain([ip.to_string()]).collect(),

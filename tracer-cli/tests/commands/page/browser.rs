@@ -5,6 +5,7 @@ use super::chromium::Tab;
 use super::fake_daemon::{FIX_COMMAND, FakeDaemon, PageProcess, STRICT, flow_lines, flow_rejected_by_proxy};
 use serde_json::{Value, json};
 use std::fs;
+use std::process::Command;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 const FLOWS: usize = 10_000;
@@ -107,6 +108,47 @@ fn shows_the_failed_requests_of_both_nodes_once() {
     tab.until("document.querySelector('#detail .failure')?.textContent === '61 requests failed, 503 UC.'");
     tab.until("document.querySelector('#detail .steps') !== null");
     assert_eq!(tab.eval("document.querySelectorAll('#detail pre').length"), 1);
+}
+
+#[test]
+#[ignore = "full: 5 s, in a real Chromium"]
+fn lists_what_still_fails_first_and_shows_whole_ports() {
+    let _lock = lock();
+    let flow = |second: u32, port: u16, works: bool| {
+        let mut record = flow_rejected_by_proxy();
+        record["id"] = json!(format!("n1-1-{second}"));
+        record["time"] = json!(format!("2026-11-24T05:00:{second:02}.000000000Z"));
+        record["server"]["port"] = json!(port);
+        record["server"]["namespace"] = json!("a-namespace-whose-name-is-longer-than-the-column-of-the-list");
+        if works {
+            (record["class"], record["reason"], record["cause"]) =
+                (json!("opaque-tcp"), json!("headless-tcp"), Value::Null);
+        }
+        format!("{record}\n")
+    };
+    let backlog = [flow(1, 6379, false), flow(2, 6379, false), flow(9, 6379, true), flow(10, 16379, false)].concat();
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, backlog).unwrap();
+    let page = PageProcess::spawn(
+        Command::new(env!("CARGO_BIN_EXE_mesh-tracer")).args(["page", "--journal"]).arg(file.path()),
+    );
+    let mut tab = open_tab(&page, "");
+    tab.until("document.querySelectorAll('.row').length === 4");
+    let is_whole = "[...document.querySelectorAll('.row .to')].every((cell) => /^:1?6379$/.test(cell.lastChild.textContent) \
+                    && cell.lastChild.getBoundingClientRect().right <= cell.getBoundingClientRect().right + 0.5 \
+                    && cell.firstChild.scrollWidth > cell.firstChild.clientWidth)";
+    assert_eq!(tab.eval(is_whole), true);
+    save_screenshot(&mut tab, "ports-light");
+    tab.press("2");
+    tab.until("document.querySelectorAll('.problems tbody tr').length === 2");
+    let states =
+        tab.eval("[...document.querySelectorAll('.problems tbody tr')].map((row) => row.cells[1].textContent)");
+    assert_eq!(states, json!(["failing", "fixed 05:00:09"]));
+    tab.until("document.querySelector('.cause').textContent.includes(':16379')");
+    save_screenshot(&mut tab, "problems-light");
+    tab.eval("document.querySelectorAll('.problems button')[1].click()");
+    tab.until("document.querySelector('.cause').textContent.includes('the same calls work since 05:00:09')");
+    assert_eq!(tab.errors(), [""; 0]);
 }
 
 #[test]

@@ -154,7 +154,7 @@ fn reassures_only_about_application_flows_and_covered_time() {
     assert_eq!(
         text.lines().take(2).collect::<Vec<_>>(),
         [
-            "shop/web: no problems in 1 application flow since 10:00:01, but this answer may be incomplete",
+            "shop/web: no problems in 1 application flow since 10:00:01",
             "2026-11-23 10:00:01 to 10:00:30 UTC, reported by n1"
         ]
     );
@@ -234,9 +234,10 @@ fn describes_the_records_that_old_and_new_daemons_lack() {
         let path = dir.path().join("flows.sock");
         let lines = join_lines(&[status.to_string(), record(&Flow { second: 95, ..ROUTED }), lost(100, 0, 0)]);
         let server = serve(&path, vec![lines; 2]);
+        // `observe` is first, because `why` may go on to ask for earlier records, which then fails.
         let args = ["--since", "2026-11-23T10:00:30Z", "--socket", path.to_str().unwrap()];
-        let answer = answer(&command(&args).args(["-o", "json"]).output().unwrap());
         let observed = Command::new(env!("CARGO_BIN_EXE_mesh-tracer")).arg("observe").args(args).output().unwrap();
+        let answer = answer(&command(&args).args(["-o", "json"]).output().unwrap());
         assert!(server.join().unwrap().iter().all(|request| request.contains(r#""since":"2026-11-23T10:00:30Z""#)));
         let covered = time(failures_since.unwrap_or(90).max(30)).replace(".000000000", "");
         assert_eq!(answer["covered_since"], covered);

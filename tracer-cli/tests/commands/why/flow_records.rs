@@ -1,8 +1,9 @@
 //! Records and journals for the tests, and functions that run `mesh-tracer why`.
 
 use serde_json::{Value, json};
+use std::fs::File;
 use std::io::Write;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
 /// The fields of a record that the tests set. All others are constant.
@@ -83,12 +84,28 @@ pub(crate) fn lost(second: u32, events: u64, records: u64) -> String {
     format!(r#"{{"version":"v1","time":"{time}","node":"n1","lost":{{"events":{events},"records":{records}}}}}"#)
 }
 
-pub(crate) fn journal(lines: &[String]) -> tempfile::NamedTempFile {
-    let mut file = tempfile::NamedTempFile::new().unwrap();
+/// A journal in a temporary folder.
+pub(crate) struct Journal {
+    path: PathBuf,
+    _folder: tempfile::TempDir,
+}
+
+impl Journal {
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+}
+
+/// Returns a journal with these lines. Like a daemon, it creates a failure journal beside it.
+pub(crate) fn journal(lines: &[String]) -> Journal {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("flows.jsonl");
+    let mut file = File::create(&path).unwrap();
     for line in lines {
         writeln!(file, "{line}").unwrap();
     }
-    file
+    File::create(folder.path().join("flows.jsonl.failures")).unwrap();
+    Journal { path, _folder: folder }
 }
 
 pub(crate) fn command(args: &[&str]) -> Command {

@@ -52,8 +52,10 @@ async function fetchExplanation(id) {
 }
 
 /** Shows the shell commands that repair a flow, and a button that copies them. */
-export function showFix({ patched, commands, lowers_protection: warnings = [] }) {
-  if (!commands?.length) return [];
+export function showFix({ patched, commands, lowers_protection: weakenings = [], warnings = [] }) {
+  const label = (name) => (sentence) => html("p", {}, html("strong", {}, `${name}: `), sentence);
+  const paragraphs = [...weakenings.map(label("Lowers protection")), ...warnings.map(label("Warning"))];
+  if (!commands?.length) return paragraphs;
   const script = `${commands.join("\n")}\n`;
   const button = html("button", {
     onclick: async () => {
@@ -62,7 +64,6 @@ export function showFix({ patched, commands, lowers_protection: warnings = [] })
     },
   }, "copy");
   const verdict = patched ? `After this patch: ${[patched.class, patched.reason].filter(Boolean).join(" ")}, security ${patched.security}` : "";
-  const paragraphs = warnings.map((sentence) => html("p", {}, html("strong", {}, "Lowers protection: "), sentence));
   return [...paragraphs, html("p", { class: "small" }, verdict), html("div", { class: "patch" }, html("pre", { tabindex: "0" }, script), button)];
 }
 

@@ -182,6 +182,9 @@ function summarize(record, line) {
   const [isFailure, failedServer] = [record.scope === "failure", record.failure?.server];
   const response = record.failure ? describeResponse(record.failure) : "";
   const [from, to] = [searchNames(client), searchNames(server) + (failedServer ? searchNames({ ip: "", ...failedServer }) : "")];
+  const destination = server.pod && server.workload ? `${server.namespace}/${server.workload}:${server.port}` : target;
+  const caller = client.namespace && client.workload ? `${client.namespace}/${client.workload}` : source;
+  const at = Date.parse(time);
   return {
     id, time, class: name, reason, cause, causes, symptom, security, traffic, reporter, source, target, why, from, to, line,
     isFailure, response,
@@ -194,10 +197,24 @@ function summarize(record, line) {
     pair: `${source} → ${target}`,
     // `destination` names the workload instead of the pod. `why.js` groups flows by this field. The pods of a workload
     // belong in one group, because one fix repairs them all.
-    destination: server.pod && server.workload ? `${server.namespace}/${server.workload}:${server.port}` : target,
+    destination,
+    // The fields by which `state.js` compares a failed call with later ones.
+    at, caller,
+    since: record.repeated ? Date.parse(record.repeated.since) : at,
+    route: `${caller} ${destination}`,
+    payload: describePayload(record.first_bytes),
+    isConnecting: record.outcome === "still-connecting",
+    hasWorked: name !== "rejected" && name !== "undetermined" && !symptom && (record.basis === "observed" || record.bytes_received > 0),
     namespaces: [namespaceOf(client), namespaceOf(server)],
     text: `${from} ${to} ${target} ${client.ip} ${server.ip}:${server.port} ${name} ${why} ${response} ${id}`.toLowerCase(),
   };
+}
+
+/** Returns the kind of the first bytes with the Host or server name, or an empty text if they were not seen. */
+function describePayload(bytes) {
+  if (!bytes || bytes.send === "none" || bytes.send === "unknown") return "";
+  // All pod IPs of a workload have the same route.
+  return `${bytes.send} ${(bytes.host ?? bytes.sni ?? "").replace(/^(\[.*|[\d.:]+)$/, "")}`;
 }
 
 function matchFields({ node, client, server, failure, candidates }) {

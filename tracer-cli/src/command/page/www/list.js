@@ -117,6 +117,8 @@ function createRow() {
   for (const name of ["time", "what", "from", "to", "why", "security"]) {
     row.appendChild(document.createElement("span")).className = name;
   }
+  // The port has an element of its own, so that a narrow column clips only the name.
+  row.querySelector(".to").append(document.createElement("span"), document.createElement("span"));
   row.querySelector(".what").append(badge("undetermined"));
   return row;
 }
@@ -136,7 +138,8 @@ function fillRow(row, flow) {
     what.firstChild.lastChild.textContent = flow.class.toUpperCase();
   }
   from.textContent = flow.source;
-  to.textContent = flow.target;
+  to.firstChild.textContent = flow.target.slice(0, -flow.port.length - 1);
+  to.lastChild.textContent = `:${flow.port}`;
   const details = flow.response === "" ? flow.why : `${flow.response} ${flow.why}`;
   why.textContent = flow.count > 1 ? `${details} x${flow.count}` : details;
   security.textContent = flow.security === "unknown" ? "" : flow.security;

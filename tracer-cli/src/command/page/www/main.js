@@ -87,9 +87,23 @@ function openFlow(flow) {
 }
 
 function drawView() {
-  if (selection.view === "why") showWhy($("view-why"), acceptedFlows, store.flows, selection.q, findLimitations(), openFlow);
+  if (selection.view === "why") showWhy($("view-why"), acceptedFlows, store.flows, selection.q, { limitations: findLimitations(), now: findNow(), hasLaterRequests: hasLaterRequests() }, openFlow);
   if (selection.view === "graph") showGraph($("view-graph"), acceptedFlows, (filter) => changeSelection({ view: "flows", q: withTrafficTerms(filter, selection.q) }));
   if (selection.view === "impact") showImpact($("view-impact"), (filter) => changeSelection({ view: "flows", q: `${filter} traffic:all` }));
+}
+
+/** Returns the end of the time that the flows cover, in milliseconds. The clock of the browser may differ from that of
+    the nodes, and says nothing about a recording. */
+function findNow() {
+  const times = store.isConnected ? statuses.filter((status) => status.time).map((status) => Date.parse(status.time)) : [];
+  return store.flows.reduce((now, flow) => Math.max(now, flow.at), Math.max(0, ...times));
+}
+
+/** Returns whether the daemons are known to watch more than the first request of a connection. */
+function hasLaterRequests() {
+  const daemons = statuses.filter((status) => status.hooks);
+  const readsAnswers = ({ hooks }) => !hooks.some((hook) => hook.disabled && hook.name.startsWith("cgroup_skb/"));
+  return daemons.length > 0 ? daemons.every((status) => status.failures_since && readsAnswers(status)) : store.flows.some((flow) => flow.match !== null);
 }
 
 store.addListener((added, hasOtherChanges) => {
@@ -108,7 +122,7 @@ store.addListener((added, hasOtherChanges) => {
 /** Draws the view again, unless the browser tab is hidden or the user is reading a cause in the view `why`. */
 function redrawView() {
   const view = $("view-why");
-  const isBeingRead = !view.hidden && (view.matches(":focus-within") || view.querySelector("[data-open]") !== null);
+  const isBeingRead = !view.hidden && view.querySelector("[data-open], :focus-visible") !== null;
   if (document.visibilityState === "visible" && !isBeingRead) drawView();
 }
 
@@ -177,6 +191,8 @@ async function pollStatus() {
     statuses = [];
   }
   showCounts();
+  // A problem also stops if no flow arrives.
+  if (selection.view === "why") redrawView();
   setTimeout(pollStatus, STATUS_INTERVAL);
 }
 

@@ -3,16 +3,21 @@
 import { badge, html } from "./classes.js";
 import { showFix } from "./detail.js";
 import { countFlows, countOf, fullRecord } from "./flows.js";
+import { hasProblem, indexSuccesses, judgeState } from "./state.js";
 
 /** The number of client-server pairs that are shown for each cause. */
 const MAX_PAIRS = 5;
 /** The number of causes that are shown. */
 const MAX_CAUSES = 25;
+const HEADINGS = ["#", "State", "Last (UTC)", "Count", "From", "To", "Reason (cause)"];
 
 /** Two nodes' reports of one request are in the same period of this many milliseconds, or in adjacent periods. */
 const PERIOD = 10000;
 /** The failures that no daemon can see. */
 const UNSEEN = "Not visible: answers inside the application's own TLS; gRPC statuses that HPACK compressed to an index.";
+
+/** The key of the problem that the user chose in the table. It outlasts a redraw. */
+let chosenKey = null;
 
 /** Returns the times of the first and the last flow, with dates if they are on different days. */
 function describeRange(first, last) {
@@ -54,22 +59,24 @@ function matchReports(allFlows) {
   };
 }
 
-/** Returns groups `{ flow, to, count, hasRequests, responses, first, last, pairs }`. The groups of rejected flows come
-    first, then all others. Within each of these two parts, the largest group comes first. */
-function groupByCause(flows, allFlows) {
+/** Returns groups `{ key, flow, to, state, count, hasRequests, responses, first, last, pairs, callers }`. The groups that
+    still fail come first. Within a state, rejected flows come first, and then the largest group. */
+function groupByCause(flows, allFlows, now) {
   const groups = new Map();
   const findVerdict = matchReports(allFlows);
-  for (const flow of flows) {
-    if (flow.class !== "rejected" && flow.class !== "undetermined" && !flow.symptom) continue;
+  const failed = flows.filter(hasProblem);
+  for (const flow of failed) {
     const verdict = findVerdict(flow);
     const key = `${verdict.class} ${verdict.why} ${verdict.destination}`;
     let group = groups.get(key);
     if (group === undefined) {
-      group = { flow: verdict, to: verdict.destination, sums: { source: 0, destination: 0, flows: 0 }, responses: new Set(), first: flow.time, last: flow.time, pairs: new Map() };
+      group = { key, failed: [], callers: new Set(), flow: verdict, to: verdict.destination, sums: { source: 0, destination: 0, flows: 0 }, responses: new Set(), first: flow.time, last: flow.time, pairs: new Map() };
       groups.set(key, group);
     }
     group.sums[flow.match === null ? "flows" : flow.reporter === "source" ? "source" : "destination"] += flow.count;
     group.count = group.sums.flows + Math.max(group.sums.source, group.sums.destination);
+    group.failed.push(flow);
+    group.callers.add(flow.caller);
     group.hasRequests ||= flow.isFailure;
     if (verdict.response !== "") group.responses.add(verdict.response);
     if (verdict.time >= group.flow.time) group.flow = verdict;
@@ -80,23 +87,31 @@ function groupByCause(flows, allFlows) {
     if (pair === undefined) group.pairs.set(flow.pair, { count: flow.count, flow });
     else Object.assign(pair, { count: pair.count + flow.count, flow });
   }
+  const successes = indexSuccesses(failed, allFlows);
+  for (const group of groups.values()) group.state = judgeState(group.flow, group.failed, successes, now);
   const rank = (group) => group.flow.class === "rejected" ? 0 : 1;
-  return [...groups.values()].sort((a, b) => rank(a) - rank(b) || b.count - a.count);
+  return [...groups.values()].sort((a, b) => a.state.rank - b.state.rank || rank(a) - rank(b) || b.count - a.count);
 }
 
-function describeTotals(groups, flows, allFlows) {
+function describeTotals(groups, flows, allFlows, { limitations, hasLaterRequests }) {
   if (flows.length === 0) return "No flow passes the filter.";
   const total = countOf(countFlows(flows), "flow");
-  if (groups.length === 0) return `No problems in ${total} since ${allFlows[0].time.slice(0, 19).replace("T", " ")} UTC.`;
+  if (groups.length === 0) {
+    const seen = `${total} since ${allFlows[0].time.slice(0, 19).replace("T", " ")} UTC`;
+    if (limitations.length > 0) return `No failures seen in ${seen}, but this answer may be incomplete.`;
+    return hasLaterRequests ? `No problems in ${seen}.` : `None of ${seen} was rejected; later requests may have failed.`;
+  }
   const sum = (ofRequests) => groups.reduce((count, group) => count + (group.hasRequests === ofRequests ? group.count : 0), 0);
-  const parts = [sum(true) > 0 && countOf(sum(true), "failed request"), sum(false) > 0 && `${sum(false)} of ${total}`, countOf(groups.length, "cause")];
+  const failing = groups.filter((group) => group.state.name === "failing").length;
+  const parts = [sum(true) > 0 && countOf(sum(true), "failed request"), sum(false) > 0 && `${sum(false)} of ${total}`, countOf(groups.length, "problem"), `${failing} still failing`];
   return parts.filter(Boolean).join(", ");
 }
 
-/** Shows the causes of `flows` in `view`. `allFlows` also has the flows that the filter hides, because they may explain
-    the others. `limitations` are the reasons why flows may be missing. */
-export function showWhy(view, flows, allFlows, filter, limitations, onOpen) {
-  const groups = groupByCause(flows, allFlows);
+/** Shows the problems of `flows` in `view`: a table, and the details of one of them. `allFlows` also has the flows that
+    the filter hides, because they may explain the others. `coverage` has `limitations` (the reasons why flows may be
+    missing), `now` (the end of the covered time) and `hasLaterRequests`. */
+export function showWhy(view, flows, allFlows, filter, coverage, onOpen) {
+  const groups = groupByCause(flows, allFlows, coverage.now);
   const shown = groups.slice(0, MAX_CAUSES);
   const ownFix = ({ flow }) => flow.match === null ? null : fullRecord(flow).failure.fix;
   // A fix repairs the route. If a flow has a symptom, its route already works, so there is nothing to fix.
@@ -107,13 +122,51 @@ export function showWhy(view, flows, allFlows, filter, limitations, onOpen) {
     request = null;
     throw error;
   });
+  const details = html("div", {});
+  const rows = shown.map((group, index) => showRow(group, index + 1, () => {
+    chosenKey = group.key;
+    choose(index);
+  }));
+  const choose = (index) => {
+    const group = shown[index];
+    rows.forEach((row, other) => row.setAttribute("aria-current", other === index));
+    details.replaceChildren(showCause(group, onOpen, async () => ownFix(group) ?? (await fixes())[fixable.indexOf(group)]));
+  };
+  if (shown.length > 0) choose(Math.max(0, shown.findIndex((group) => group.key === chosenKey)));
+  const { limitations } = coverage;
   view.replaceChildren(
     html("p", { class: "empty" }, filter === "" ? "Enter a pod, a workload or a Service above to see only its flows." : `Filter: ${filter}`),
-    html("p", { role: "status" }, html("strong", {}, describeTotals(groups, flows, allFlows))),
-    groups.length === 0 ? html("p", { class: "empty" }, UNSEEN) : "",
-    ...shown.map((group) => showCause(group, onOpen, async () => ownFix(group) ?? (await fixes())[fixable.indexOf(group)])),
-    groups.length > MAX_CAUSES ? html("p", { class: "empty" }, `${countOf(groups.length - MAX_CAUSES, "more cause")}. Use a filter to see them.`) : "",
+    html("p", { role: "status" }, html("strong", {}, describeTotals(groups, flows, allFlows, coverage))),
+    groups.length === 0 ? html("p", { class: "empty" }, UNSEEN) : html("table", { class: "problems" },
+      html("thead", {}, html("tr", {}, ...HEADINGS.map((heading) => html("th", {}, heading)))), html("tbody", {}, ...rows)),
+    groups.length > MAX_CAUSES ? html("p", { class: "empty" }, `${countOf(groups.length - MAX_CAUSES, "more problem")}. Use a filter to see them.`) : "",
+    details,
     limitations.length > 0 ? html("div", { class: "empty" }, html("strong", {}, "This answer may be incomplete"), html("ul", {}, ...limitations.map((text) => html("li", {}, text)))) : "");
+}
+
+function formatTime(milliseconds) {
+  return new Date(milliseconds).toISOString().slice(11, 19);
+}
+
+function showRow({ flow, state, last, count, callers, to }, number, onChoose) {
+  const [caller] = [...callers].sort();
+  const style = { failing: "rejected", ongoing: "undetermined" }[state.name] ?? "";
+  const colon = to.lastIndexOf(":");
+  // The button makes the row reachable by keyboard. Its click also reaches the row.
+  return html("tr", { onclick: onChoose },
+    html("td", { class: "whole" }, html("button", { "aria-label": `Show problem ${number}` }, String(number))),
+    html("td", { class: `whole ${style}` }, state.name === "fixed" ? `fixed ${formatTime(state.worksSince)}` : state.name),
+    html("td", { class: "whole" }, last.slice(11, 19)),
+    html("td", { class: "whole" }, String(count)),
+    html("td", {}, callers.size > 1 ? `${caller} and ${callers.size - 1} more` : caller),
+    html("td", {}, to.slice(0, colon), html("span", { class: "whole" }, to.slice(colon))),
+    html("td", {}, flow.class === "undetermined" ? `undetermined: ${flow.why}` : flow.why));
+}
+
+function describeState({ name, worksSince }) {
+  if (name === "stopped?") return "No call has failed since, but none was seen to work. The client may have given up, or be waiting.";
+  if (worksSince === null) return null;
+  return `${name === "fixed" ? "A change has fixed this" : "This has stopped"}: the same calls work since ${formatTime(worksSince)}.`;
 }
 
 /** Returns a `FixReport` of `tracer-api` for each group. */
@@ -130,10 +183,11 @@ function mostFrequent(pairs) {
 }
 
 /** Shows one group. `findFix()` returns its `FixReport`. */
-function showCause({ flow, to, count, hasRequests, responses, first, last, pairs }, onOpen, findFix) {
+function showCause({ flow, to, state, count, hasRequests, responses, first, last, pairs }, onOpen, findFix) {
   const { symptom, ...record } = fullRecord(flow);
   const { explanation, remedy } = flow.isFailure ? record : symptom ?? record;
   const got = responses.size > 0 ? ` (${[...responses].join(", ")})` : "";
+  const [stateText, isFixed] = [describeState(state), state.name === "fixed"];
   const fix = html("div", {});
   const button = html("button", {
     onclick: () => {
@@ -145,7 +199,10 @@ function showCause({ flow, to, count, hasRequests, responses, first, last, pairs
         (report) => {
           if (!fix.hasAttribute("data-open")) return;
           const why = report.unknown ? `no patch: ${report.unknown}` : "No patch can repair this. See the advice above.";
-          fix.replaceChildren(...(report.commands.length ? showFix(report) : [html("p", { class: "quiet" }, why)]));
+          const parts = showFix(report);
+          const notes = (report.caveats ?? []).map((caveat) => html("p", { class: "quiet small" }, `Note: ${caveat}`));
+          const advice = [report.explanation, report.remedy].filter(Boolean).map((text) => html("p", {}, text));
+          fix.replaceChildren(...advice, ...notes, ...(parts.length > 0 ? parts : [html("p", { class: "quiet" }, why)]));
         },
         (error) => { if (fix.hasAttribute("data-open")) fix.replaceChildren(html("p", { class: "quiet" }, `no patch: ${error.message}`)); });
     },
@@ -157,6 +214,7 @@ function showCause({ flow, to, count, hasRequests, responses, first, last, pairs
       html("li", {}, html("span", {}, String(count)), html("button", { onclick: () => onOpen(flow) }, pair)))),
     pairs.size > MAX_PAIRS ? html("div", { class: "quiet small" }, `and ${pairs.size - MAX_PAIRS} more`) : null,
     html("p", {}, explanation),
-    html("p", { class: "remedy" }, `To do: ${remedy}`),
-    symptom ? null : button, fix);
+    stateText === null ? null : html("p", {}, stateText),
+    isFixed ? null : html("p", { class: "remedy" }, `To do: ${remedy}`),
+    symptom || isFixed ? null : button, fix);
 }

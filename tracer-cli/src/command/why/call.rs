@@ -1,0 +1,63 @@
+//! Identifies the call behind a record, so that a failed call can be compared with later successful ones.
+
+use super::outline::{EndpointNames, FlowOutline, RecordNames};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use tracer_api::Record;
+
+/// A call, as hashes of its names. The names themselves would take more memory.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(super) struct ObservedCall {
+    /// The client's workload, and the called workload or Service with its port.
+    pub(super) route: u64,
+    /// The client's address. It changes if the pod is replaced, even by one of the same name.
+    pub(super) client: u32,
+    /// The called pod, or the called address if it belongs to no pod.
+    pub(super) server: u32,
+    /// Whether the client's node reported the call. The server's node cannot see which address the client called.
+    pub(super) by_source: bool,
+    /// The kind of the first bytes, with the Host or the server name. `None` if they were not seen.
+    pub(super) payload: Option<u32>,
+}
+
+impl ObservedCall {
+    fn new(names: RecordNames<'_>, reporter: &str, send: Option<&str>) -> Self {
+        let RecordNames { client, server, failed_server: _, host } = names;
+        let workload = |end: EndpointNames<'_>| end.pod.and(end.workload).map(|name| hash((end.namespace, name)));
+        let from = workload(client).unwrap_or_else(|| hash(client.ip));
+        let to = workload(server).or(server.service.map(hash)).unwrap_or_else(|| hash(server.ip));
+        // All pod IPs of a workload have the same route.
+        let is_address = |host: &str| host.starts_with('[') || host.bytes().all(|byte| b"0123456789.:".contains(&byte));
+        let host = host.filter(|host| !is_address(host));
+        Self {
+            route: hash((from, to, server.port)),
+            client: hash(client.ip) as u32,
+            server: server.pod.map_or_else(|| hash(server.ip), hash) as u32,
+            by_source: reporter == "source",
+            payload: send.filter(|send| !matches!(*send, "none" | "unknown")).map(|send| hash((send, host)) as u32),
+        }
+    }
+}
+
+impl From<&Record> for ObservedCall {
+    fn from(record: &Record) -> Self {
+        Self::new(record.into(), &record.reporter, record.first_bytes.as_ref().map(|payload| &*payload.send))
+    }
+}
+
+impl From<&FlowOutline<'_>> for ObservedCall {
+    fn from(outline: &FlowOutline<'_>) -> Self {
+        Self::new(outline.names(), outline.reporter, outline.first_bytes.map(|payload| payload.send))
+    }
+}
+
+/// Returns whether the record of a flow without a problem shows that its call worked. A sidecar accepts every
+/// connection of its application, so a predicted verdict shows that only together with an answer.
+pub(super) fn shows_success(basis: &str, bytes_received: u64) -> bool {
+    basis == "observed" || bytes_received > 0
+}
+
+pub(super) fn hash(value: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}

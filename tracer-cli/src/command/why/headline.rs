@@ -1,0 +1,63 @@
+//! The first line of an answer. It says `no problems` only if nothing speaks against that.
+
+use super::limitations::{Bearing, Doubt};
+use crate::command::text::count;
+use jiff::Timestamp;
+use tracer_api::{Problem, WhyAnswer};
+
+/// Returns a text such as `62 requests failed, and 2 of 9 flows rejected`.
+pub(super) fn summarize(answer: &WhyAnswer, doubts: &[Doubt], format: &dyn Fn(Timestamp) -> String) -> String {
+    let WhyAnswer { troubles, earlier, .. } = answer;
+    let summary = if troubles.is_empty() { summarize_absence(answer, doubts, format) } else { count_problems(answer) };
+    let last = troubles.iter().map(|problem| problem.last).max().filter(|_| troubles.iter().all(Problem::is_over));
+    match last {
+        _ if !earlier.is_empty() => {
+            format!("{summary}, but {} may remain", count(earlier.len() as u64, "earlier problem"))
+        }
+        Some(last) => format!("{summary}, the last at {}; these calls work again", format(last)),
+        None => summary,
+    }
+}
+
+fn count_problems(answer: &WhyAnswer) -> String {
+    let WhyAnswer { flows, application_flows, failed_requests, troubles, .. } = answer;
+    let has_other_traffic = troubles.iter().any(|problem| problem.traffic != "app");
+    let flows = count(if has_other_traffic { *flows } else { *application_flows }, "flow");
+    let sum = |is_counted: &dyn Fn(&str) -> bool| {
+        let problems = troubles.iter().filter(|problem| !problem.counts_requests() && is_counted(&problem.class));
+        problems.map(|problem| problem.count).fold(0, u64::saturating_add)
+    };
+    let (rejected, undetermined) = (sum(&|class| class == "rejected"), sum(&|class| class == "undetermined"));
+    let with_symptom = sum(&|class| !matches!(class, "rejected" | "undetermined"));
+    let symptoms = if with_symptom > 0 { format!(", {with_symptom} with a symptom") } else { String::new() };
+    let requests = format!("{} failed", count(*failed_requests, "request"));
+    let has_requests = *failed_requests > 0;
+    let summary = match (rejected, undetermined) {
+        (0, 0) if with_symptom == 0 => return requests,
+        (0, 0) if has_requests => format!("{with_symptom} of {flows} with a symptom"),
+        (0, 0) => format!("none of {flows} rejected{symptoms}"),
+        (_, 0) => format!("{rejected} of {flows} rejected{symptoms}"),
+        (0, _) if has_requests => format!("{undetermined} of {flows} undetermined{symptoms}"),
+        (0, _) => format!("{undetermined} of {flows} undetermined, none rejected{symptoms}"),
+        _ => format!("{rejected} of {flows} rejected, {undetermined} undetermined{symptoms}"),
+    };
+    if has_requests { format!("{requests}, and {summary}") } else { summary }
+}
+
+fn summarize_absence(answer: &WhyAnswer, doubts: &[Doubt], format: &dyn Fn(Timestamp) -> String) -> String {
+    let has_doubt = |bearing| doubts.iter().any(|doubt| doubt.bearing == bearing);
+    let begin = answer.covered_since.filter(|begin| *begin > answer.since);
+    let begin = begin.map(|begin| format!(" since {}", format(begin))).unwrap_or_default();
+    let flows = format!("{}{begin}", count(answer.application_flows, "application flow"));
+    match (answer.flows, answer.application_flows) {
+        (0, _) if answer.hidden_requests == 0 => "no flows were seen".to_owned(),
+        (_, 0) => "no application flows were seen".to_owned(),
+        _ if !answer.earlier.is_empty() => format!("no new failures in {flows}"),
+        _ if answer.hidden_failing > 0 => format!("no failures in {flows}, but other traffic fails"),
+        _ if has_doubt(Bearing::Everything) || has_doubt(Bearing::Absence) => {
+            format!("no failures seen in {flows}, but this answer may be incomplete")
+        }
+        _ if has_doubt(Bearing::LaterRequests) => format!("none of {flows} rejected; later requests may have failed"),
+        _ => format!("no problems in {flows}"),
+    }
+}

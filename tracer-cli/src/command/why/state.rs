@@ -1,0 +1,323 @@
+//! Decides whether a problem still fails, has stopped or is fixed, and sorts the problems by that.
+//!
+//! Silence alone proves nothing: the client may have given up, or wait before its next try. So a problem is over only
+//! if each of its calls has worked afterwards. `docs/oncall.md` has the rules, and `page/www/state.js` follows them.
+
+use super::call::ObservedCall;
+use super::reconcile::MAX_DISTANCE;
+use super::series::{Report, ReportKind};
+use jiff::{SignedDuration, Timestamp};
+use std::cmp::Reverse;
+use std::collections::{HashMap, HashSet};
+use tracer_api::{Problem, ProblemState};
+use tracer_istio::verdict::{Cause, Reason};
+
+/// The time by which the record of a failure may follow the failure itself.
+const REPORT_DELAY: SignedDuration = SignedDuration::from_secs(10);
+/// The shortest silence that ends a problem if no call has worked since, or if it has too few failures for an interval.
+/// Prometheus scrapes once a minute by default.
+const MIN_SILENCE: SignedDuration = SignedDuration::from_secs(70);
+/// The longest silence that is awaited. The kubelet restarts a failing container after at most five minutes.
+const MAX_SILENCE: SignedDuration = SignedDuration::from_mins(11);
+/// The number of failures from which they have an interval, and are no accident of load balancing.
+const MIN_SERIES: usize = 3;
+/// The beginning of a daemon's caveat if the simulation of a call no longer ends with the recorded reason.
+const FACTS_CHANGED: &str = "the facts have changed";
+
+/// The times of the successful flows, on the routes that have a problem.
+#[derive(Debug, Default)]
+pub(super) struct Successes {
+    /// The sorted times of each call. A flow is listed under its own call, and under the less exact forms of that call.
+    times: HashMap<ObservedCall, Vec<Timestamp>>,
+    /// The sorted times at which a pair of pods worked for the first time, by the keys of `without_pods`.
+    first_times: HashMap<ObservedCall, Vec<Timestamp>>,
+}
+
+/// What decides whether a call fails for a reason.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Origin {
+    /// The configuration alone. If the same call works later, the configuration has changed.
+    Configuration,
+    /// The configuration, and parts of the request that no record has, such as the path.
+    Request,
+    /// The state of a pod or of the network.
+    Runtime,
+}
+
+/// The evidence that a failed call works again.
+#[derive(Clone, Copy, Debug)]
+struct Recovery {
+    since: Timestamp,
+    /// Whether the call never worked between its failures.
+    is_clear_cut: bool,
+}
+
+/// The failures of one call, sorted by time. There is at least one.
+struct FailedCall<'r> {
+    call: ObservedCall,
+    reports: Vec<&'r Report>,
+}
+
+impl Successes {
+    pub(super) fn new(reports: &[Report], flows: impl Iterator<Item = (ObservedCall, Timestamp)>) -> Self {
+        let routes: HashSet<u64> = reports.iter().map(|report| report.call.route).collect();
+        let mut successes = Self::default();
+        for (call, time) in flows.filter(|(call, _)| routes.contains(&call.route)) {
+            let any_payload = ObservedCall { payload: None, ..call };
+            for form in [call, any_payload, ObservedCall { by_source: false, ..any_payload }] {
+                successes.times.entry(form).or_default().push(time);
+            }
+        }
+        for (call, times) in &mut successes.times {
+            times.sort_unstable();
+            times.dedup();
+            for any_server in [false, true] {
+                successes.first_times.entry(without_pods(*call, any_server)).or_default().extend(times.first());
+            }
+        }
+        successes.first_times.values_mut().for_each(|times| times.sort_unstable());
+        successes
+    }
+
+    /// Returns the first time after `time` at which the call worked.
+    fn find_after(&self, call: ObservedCall, time: Timestamp) -> Option<Timestamp> {
+        first_after(self.times.get(&call)?, time)
+    }
+
+    /// Returns the first time after `time` at which the call began to work between other pods of the same workloads.
+    fn find_successor(&self, call: ObservedCall, any_server: bool, time: Timestamp) -> Option<Timestamp> {
+        first_after(self.first_times.get(&without_pods(call, any_server))?, time)
+    }
+}
+
+fn without_pods(call: ObservedCall, any_server: bool) -> ObservedCall {
+    ObservedCall { client: 0, server: if any_server { 0 } else { call.server }, ..call }
+}
+
+fn first_after(times: &[Timestamp], time: Timestamp) -> Option<Timestamp> {
+    times.get(times.partition_point(|other| *other <= time)).copied()
+}
+
+/// Sets the state of a problem from its reports. `now` is the end of the time that the records cover.
+pub(super) fn judge_by_records(problem: &mut Problem, reports: &[&Report], successes: &Successes, now: Timestamp) {
+    let origin = Origin::of(problem);
+    // The pod's own state is the reason in most other cases, so a call to another pod proves nothing there.
+    let any_server =
+        origin != Origin::Runtime || matches!(reason_of(problem), Some(Reason::StalePodIp | Reason::ServerTerminating));
+    let (mut recoveries, mut open, mut is_failing) = (Vec::new(), Vec::<&Report>::new(), false);
+    let mut only_open_connections = origin == Origin::Configuration;
+    for failed in group_by_call(reports, origin) {
+        if let Some(recovery) = failed.find_recovery(successes, any_server, now) {
+            // A Service has several endpoints, so a single success may be luck.
+            let is_one_server = failed.call.by_source && !problem.to.starts_with("svc/");
+            let is_clear_cut = recovery.is_clear_cut && (is_one_server || count(&failed.reports) >= MIN_SERIES as u64);
+            recoveries.push(Recovery { is_clear_cut, ..recovery });
+            continue;
+        }
+        is_failing |= !is_overdue(&failed.reports, MIN_SILENCE, now);
+        only_open_connections &= failed.has_only_open_connections(successes);
+        open.extend(failed.reports);
+    }
+    if open.is_empty() {
+        let is_fixed = origin == Origin::Configuration && recoveries.iter().all(|recovery| recovery.is_clear_cut);
+        problem.state = if is_fixed { ProblemState::Fixed } else { ProblemState::Stopped };
+        problem.works_since = recoveries.iter().map(|recovery| recovery.since).max();
+        return;
+    }
+    // Each pod of a CronJob fails only once, so the interval may show only in the reports of all clients.
+    open.sort_by_key(|report| report.time);
+    is_failing |= !is_overdue(&open, MIN_SILENCE, now);
+    problem.only_open_connections = only_open_connections && is_failing;
+    problem.state = match is_failing {
+        true if problem.class == "undetermined" && !problem.connecting => ProblemState::Ongoing,
+        true => ProblemState::Failing,
+        false => ProblemState::Stopped,
+    };
+}
+
+/// Corrects the state of a problem by a daemon's simulation of its calls, which is in `fix` and `caveats`.
+pub(super) fn judge_by_simulation(problem: &mut Problem) {
+    if has_changed_facts(problem) {
+        if problem.works_since.is_some() && Origin::of(problem) != Origin::Runtime {
+            problem.state = ProblemState::Fixed;
+        }
+    } else if problem.fix.patch.is_some() {
+        problem.idle = matches!(problem.state, ProblemState::Stopped | ProblemState::Fixed);
+        (problem.state, problem.works_since, problem.only_open_connections) = (ProblemState::Failing, None, false);
+    }
+}
+
+/// Returns whether a problem from before the time range probably still exists.
+pub(super) fn may_remain(problem: &Problem) -> bool {
+    let is_configured = (Origin::of(problem) != Origin::Runtime && !has_changed_facts(problem))
+        || reason_of(problem) == Some(Reason::SidecarAddressDialled);
+    !problem.is_over() && (problem.state == ProblemState::Failing || is_configured)
+}
+
+pub(super) fn is_about_changed_facts(caveat: &str) -> bool {
+    caveat.starts_with(FACTS_CHANGED)
+}
+
+fn has_changed_facts(problem: &Problem) -> bool {
+    problem.caveats.iter().any(|caveat| is_about_changed_facts(caveat))
+}
+
+/// Sorts the problems, the one to look at first in front.
+pub(super) fn sort_problems(problems: &mut [Problem]) {
+    problems.sort_by_cached_key(|problem| {
+        let Problem { class, traffic, count, last, to, id, fix, .. } = problem;
+        // A wrong configuration often causes further problems, so it comes before them. One stray call must not make
+        // the user open a port, though.
+        let is_stray = *count == 1 && !fix.lowers_protection.is_empty();
+        let can_be_repaired = !fix.commands.is_empty() && !has_working_route(problem) && !is_stray;
+        // The user can do little about these, and most of them pass by themselves.
+        let is_passing = has_changed_facts(problem)
+            || matches!(reason_of(problem), None | Some(Reason::ListenerDrained | Reason::ServerTerminating));
+        let urgency = match problem.state {
+            ProblemState::Failing if problem.idle => 2,
+            ProblemState::Failing | ProblemState::Ongoing if can_be_repaired => 0,
+            ProblemState::Failing if !is_passing && class == "rejected" => 1,
+            ProblemState::Failing => 3,
+            ProblemState::Ongoing => 4,
+            ProblemState::Stopped if !problem.is_over() => 5,
+            ProblemState::Stopped => 6,
+            ProblemState::Fixed => 7,
+        };
+        (urgency, class != "rejected", traffic != "app", Reverse((*count, *last)), to.clone(), id.clone())
+    });
+}
+
+/// Returns whether no route of the mesh is at fault, so that a simulation cannot show the problem.
+pub(super) fn has_working_route(problem: &Problem) -> bool {
+    use Reason as R;
+    matches!(
+        reason_of(problem),
+        Some(
+            R::KeepAliveRace
+                | R::ServerTerminating
+                | R::ServerCrashed
+                | R::ListenerDrained
+                | R::CircuitBreakerOpen
+                | R::RouteTimeout
+                | R::ProxyIdleTimeout
+                | R::MeshHandshakeFailed
+                | R::ConnectionStateLost
+                | R::PacketsLost
+                | R::SidecarAddressDialled
+        )
+    ) || matches!(
+        problem.cause.as_deref().and_then(Cause::from_code),
+        Some(Cause::OutliersEjected | Cause::ProxyOutOfDate | Cause::ConntrackFull)
+    )
+}
+
+fn reason_of(problem: &Problem) -> Option<Reason> {
+    problem.reason.as_deref().and_then(Reason::from_code)
+}
+
+impl Origin {
+    fn of(problem: &Problem) -> Self {
+        use Reason as R;
+        match reason_of(problem) {
+            Some(
+                R::PlaintextToStrict
+                | R::TlsWithoutMeshCertificate
+                | R::TlsToHttpPort
+                | R::NotHttpOnHttpPort
+                | R::IdentityMismatch
+                | R::MtlsNotTerminated
+                | R::NoVirtualHost
+                | R::Blackhole
+                | R::ServerFirstStall
+                | R::AmbientPolicyDenied,
+            ) => Self::Configuration,
+            Some(R::NoRoute | R::AnsweredByRoute | R::AuthorizationDenied | R::TokenRefused) => Self::Request,
+            _ => Self::Runtime,
+        }
+    }
+}
+
+fn group_by_call<'r>(reports: &[&'r Report], origin: Origin) -> impl Iterator<Item = FailedCall<'r>> {
+    let mut calls: HashMap<ObservedCall, Vec<&Report>> = HashMap::new();
+    for report in reports {
+        let call = match origin {
+            Origin::Runtime => ObservedCall { payload: None, by_source: false, ..report.call },
+            Origin::Configuration | Origin::Request => report.call,
+        };
+        calls.entry(call).or_default().push(report);
+    }
+    calls.into_iter().map(|(call, mut reports)| {
+        reports.sort_by_key(|report| report.time);
+        FailedCall { call, reports }
+    })
+}
+
+impl FailedCall<'_> {
+    fn find_recovery(&self, successes: &Successes, any_server: bool, now: Timestamp) -> Option<Recovery> {
+        let Self { call, reports } = self;
+        let (first, last) = (reports.iter().map(|report| report.since).min()?, reports.last()?.time);
+        let has_ceased = is_overdue(reports, SignedDuration::ZERO, now);
+        let Some(first_success) = successes.find_after(*call, first) else {
+            // In a rollout, the new pod works while the old one still fails.
+            let successor = successes.find_successor(*call, any_server, first).filter(|_| has_ceased)?;
+            return Some(Recovery { since: successor.max(last), is_clear_cut: true });
+        };
+        // A change does not reach an open connection, so a new connection that works says nothing about it.
+        let was_kept_open = reports.last()?.kind == ReportKind::FailedRequests;
+        if first_success > last && !was_kept_open {
+            return Some(Recovery { since: first_success, is_clear_cut: true });
+        }
+        // The verdict on a failure can take longer than that on the next, successful try.
+        let near_end = last.checked_sub(MAX_DISTANCE).unwrap_or(last).max(first);
+        let success = successes.find_after(*call, last).or_else(|| successes.find_after(*call, near_end));
+        let since = success.filter(|_| has_ceased)?.max(last);
+        Some(Recovery { since, is_clear_cut: first_success > last || (first_success > near_end && near_end > first) })
+    }
+
+    /// Returns whether a new connection has worked, and all failures after it were on connections that stayed open.
+    fn has_only_open_connections(&self, successes: &Successes) -> bool {
+        let Some((first, last)) = self.reports.first().zip(self.reports.last()) else { return false };
+        let last_flow = self.reports.iter().rfind(|report| report.kind != ReportKind::FailedRequests);
+        let success = successes.find_after(self.call, last_flow.map_or(first.since, |report| report.time));
+        success.is_some_and(|success| success < last.time)
+    }
+}
+
+fn count(reports: &[&Report]) -> u64 {
+    reports.iter().map(|report| report.count).fold(0, u64::saturating_add)
+}
+
+/// Returns whether the next failure should have been reported by `now`. It waits for twice the longest interval between
+/// the sorted `reports`, because a client in back-off doubles its interval.
+fn is_overdue(reports: &[&Report], min_silence: SignedDuration, now: Timestamp) -> bool {
+    let Some(last) = reports.last() else { return true };
+    let gaps = reports.windows(2).map(|pair| pair[1].time.duration_since(pair[0].time));
+    let spans = reports.iter().map(|report| report.time.duration_since(report.since));
+    let interval = gaps.chain(spans).max().unwrap_or_default().min(MAX_SILENCE);
+    let min_silence = if reports.len() < MIN_SERIES { MIN_SILENCE } else { min_silence };
+    now.duration_since(last.time) > (interval * 2 + REPORT_DELAY).clamp(min_silence, MAX_SILENCE)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tracer_engine::{Engine, EngineConfig};
+    use tracer_istio::net::{Endpoint, Ktime};
+    use tracer_istio::walk::outcome::{Call, CallSource, Circumstances, ClientBytes};
+
+    #[test]
+    fn recognizes_the_caveat_about_changed_facts() {
+        let address = "10.244.0.5".parse().unwrap();
+        let call = Call {
+            from: CallSource::Ip(address),
+            to: Endpoint::new(address, 80),
+            sends: ClientBytes::Other,
+            uid: None,
+            request: None,
+            circumstances: Circumstances::default(),
+        };
+        let engine = Engine::new(EngineConfig::default());
+        let caveats = tracer_istio::explain::find_caveats(engine.index(), &call, Reason::NoVirtualHost, Ktime(0));
+        assert!(caveats.iter().any(|caveat| is_about_changed_facts(&caveat.to_string())), "{caveats:?}");
+    }
+}

@@ -1,0 +1,115 @@
+//! The table of problems at the beginning of an answer.
+
+use crate::command::text::{BOLD, DIM, class_style, describe_reason, elide_end, elide_endpoint, paint};
+use anstyle::Style;
+use jiff::Timestamp;
+use std::fmt::{self, Write};
+use tracer_api::{Problem, ProblemState};
+
+const HEADINGS: [&str; 7] = ["#", "STATE", "LAST", "COUNT", "FROM", "TO", "REASON"];
+const STATE: usize = 1;
+const LAST: usize = 2;
+const COUNT: usize = 3;
+const FROM: usize = 4;
+const TO: usize = 5;
+const REASON: usize = 6;
+const GAP: &str = "  ";
+/// The steps by which a table is made narrower until it fits: a column and its new width. 0 removes the column.
+const CUTS: [(usize, usize); 9] =
+    [(REASON, 48), (FROM, 24), (FROM, 0), (TO, 40), (REASON, 24), (LAST, 0), (COUNT, 0), (TO, 12), (REASON, 0)];
+
+/// Writes a row for each problem. The rows are numbered from 1.
+pub(super) fn write_table(
+    problems: &[&Problem],
+    format: &dyn Fn(Timestamp) -> String,
+    columns: usize,
+    out: &mut String,
+) -> fmt::Result {
+    let rows: Vec<_> = (1..).zip(problems).map(|(number, problem)| to_cells(number, problem, format)).collect();
+    let widths = fit_widths(&rows, columns);
+    writeln!(out, "{}", paint(&join_cells(&HEADINGS.map(str::to_owned), widths, Style::new()), DIM))?;
+    for (cells, problem) in rows.iter().zip(problems) {
+        let style = match problem.state {
+            ProblemState::Failing => class_style("rejected"),
+            ProblemState::Ongoing => class_style("undetermined"),
+            ProblemState::Stopped if !problem.is_over() => BOLD,
+            ProblemState::Stopped | ProblemState::Fixed => Style::new(),
+        };
+        writeln!(out, "{}", join_cells(cells, widths, style))?;
+    }
+    Ok(())
+}
+
+/// Returns the reason and the cause of a problem, or its candidates.
+pub(super) fn describe_verdict(problem: &Problem) -> String {
+    let Problem { reason, cause, candidates, symptom, connecting, .. } = problem;
+    if *connecting {
+        return "no answer to its SYN yet".to_owned();
+    }
+    if reason.is_none() && candidates.is_empty() && symptom.is_none() {
+        return "unknown reason".to_owned();
+    }
+    let candidates = candidates.iter().map(|candidate| &candidate.reason);
+    describe_reason(reason.as_ref(), cause.as_ref(), candidates, symptom.as_ref())
+}
+
+/// Returns whether the table marks the problem with `stopped?`.
+pub(super) fn is_merely_silent(problem: &Problem) -> bool {
+    problem.state == ProblemState::Stopped && !problem.is_over()
+}
+
+fn to_cells(number: usize, problem: &Problem, format: &dyn Fn(Timestamp) -> String) -> [String; 7] {
+    let state = match (problem.state, problem.works_since) {
+        (ProblemState::Failing, _) if problem.idle => "failing, idle".to_owned(),
+        (ProblemState::Failing, _) => "failing".to_owned(),
+        (ProblemState::Ongoing, _) => "ongoing".to_owned(),
+        (ProblemState::Fixed, Some(time)) => format!("fixed {}", format(time)),
+        _ if is_merely_silent(problem) => "stopped?".to_owned(),
+        _ => "stopped".to_owned(),
+    };
+    let from = match &problem.from[..] {
+        [] => String::new(),
+        [only] => only.clone(),
+        [first, ..] => format!("{first}, ..."),
+    };
+    let verdict = match &problem.symptom {
+        Some(symptom) => symptom.to_string(),
+        None if problem.class == "undetermined" => format!("undetermined: {}", describe_verdict(problem)),
+        None => describe_verdict(problem),
+    };
+    [number.to_string(), state, format(problem.last), problem.count.to_string(), from, problem.to.clone(), verdict]
+}
+
+fn fit_widths(rows: &[[String; 7]], columns: usize) -> [usize; 7] {
+    let mut widths = HEADINGS.map(str::len);
+    for (column, width) in widths.iter_mut().enumerate() {
+        *width = rows.iter().map(|cells| cells[column].chars().count()).fold(*width, usize::max);
+    }
+    let wanted = widths;
+    let total = |widths: &[usize; 7]| {
+        widths.iter().filter(|width| **width > 0).map(|width| width + GAP.len()).sum::<usize>() - GAP.len()
+    };
+    for (column, width) in CUTS {
+        if total(&widths) > columns {
+            widths[column] = widths[column].min(width);
+        }
+    }
+    // A cut may have freed more room than was needed.
+    for column in [TO, REASON, FROM] {
+        if widths[column] > 0 {
+            widths[column] = wanted[column].min(widths[column] + columns.saturating_sub(total(&widths)));
+        }
+    }
+    widths
+}
+
+fn join_cells(cells: &[String; 7], widths: [usize; 7], state_style: Style) -> String {
+    let shown = cells.iter().zip(widths).enumerate().filter(|(_, (_, width))| *width > 0);
+    let shown = shown.map(|(column, (cell, width))| match column {
+        STATE => paint(&format!("{cell:width$}"), state_style),
+        COUNT => format!("{cell:>width$}"),
+        FROM | TO => format!("{:width$}", elide_endpoint(cell, width)),
+        _ => format!("{:width$}", elide_end(cell, width)),
+    });
+    shown.collect::<Vec<_>>().join(GAP).trim_end().to_owned()
+}

@@ -1,0 +1,63 @@
+//! Tests the names and addresses that `why` takes.
+
+use super::flow_records::*;
+use serde_json::{Value, json};
+
+fn records() -> Vec<String> {
+    let change = |flow: &Flow, change: &dyn Fn(&mut Value)| {
+        let mut value: Value = serde_json::from_str(&record(flow)).unwrap();
+        change(&mut value);
+        value.to_string()
+    };
+    vec![
+        change(&Flow { service: Some("shop/front"), ..REJECTED }, &|value| value["server"]["ip"] = json!("fd00::7")),
+        record(&Flow { id: 2, client: "jobs/mail-0", server: "data/db-0", ..REJECTED }),
+        change(&Flow { id: 3, client: "data/mail-0", ..REJECTED }, &|value| {
+            value["server"] = json!({"ip": "203.0.113.9", "port": 443, "mesh": "none"});
+            value["first_bytes"] = json!({"send": "tls", "sni": "api.example.com"});
+        }),
+    ]
+}
+
+#[test]
+fn takes_names_as_kubectl_istioctl_and_curl_do() {
+    let file = journal(&records());
+    for (args, subject, flows) in [
+        ("web -n shop", "shop/web", 1),
+        ("web -n data", "data/web", 0),
+        ("shop/web -n data", "shop/web", 1),
+        ("deploy/web --namespace shop", "shop/web", 1),
+        ("sts/web", "shop/web", 1),
+        ("pod/web-0", "shop/web-0", 1),
+        ("pod/web", "pod/web", 0),
+        ("web-0.shop", "shop/web-0", 1),
+        ("svc/front", "shop/front", 1),
+        ("shop/web:8080", "shop/web", 1),
+        ("front.shop.svc.cluster.local", "shop/front", 1),
+        ("web-0.front.shop.svc", "shop/web-0", 1),
+        ("http://user@front.shop:80/cart?id=1", "shop/front", 1),
+        ("https://api.example.com/v1", "api.example.com", 1),
+        ("203.0.113.9", "203.0.113.9", 1),
+        ("203.0.113.9:443/v1", "203.0.113.9", 1),
+        ("fd00:0::7", "fd00::7", 1),
+        ("http://[fd00::7]:8080/", "fd00::7", 1),
+        ("-n data", "namespace data", 2),
+        // The namespace `jobs` takes precedence over the kind.
+        ("jobs/mail", "jobs/mail", 1),
+    ] {
+        let words: Vec<_> = args.split(' ').chain(["-o", "json"]).collect();
+        let answer = answer(&why(file.path(), &words));
+        assert_eq!((&answer["subject"], &answer["flows"]), (&json!(subject), &json!(flows)), "{args}");
+    }
+    assert_eq!(why(file.path(), &["web", "-n", "a\"b"]).status.code(), Some(2));
+}
+
+#[test]
+fn suggests_similar_names() {
+    let file = journal(&[record(&REJECTED)]);
+    for (typed, meant) in [("shop/wbe", "shop/web"), ("shpo/cart", "shop/cart"), ("deploy/carts", "shop/cart")] {
+        let text = stdout(&why(file.path(), &[typed]));
+        assert!(text.contains(&format!("Did you mean {meant}")), "{typed}: {text}");
+    }
+    assert!(!stdout(&why(file.path(), &["shop/database"])).contains("Did you mean"));
+}
