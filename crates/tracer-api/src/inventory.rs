@@ -69,6 +69,9 @@ pub struct SeenConnection {
     pub count: u64,
     pub first: Timestamp,
     pub last: Timestamp,
+    /// If the last connection had mutual TLS, the time of the last one that had none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_plaintext: Option<Timestamp>,
     /// The verdict on the last connection.
     pub class: Code,
     pub reason: Option<Code>,

@@ -73,6 +73,8 @@ pub struct ConnectionStats {
     pub count: u32,
     first: u32,
     last: u32,
+    /// The time of the last flow without mutual TLS, or 0.
+    last_plaintext: u32,
     pub verdict: LastVerdict,
 }
 
@@ -458,7 +460,9 @@ impl ConnectionStats {
             IpAddr::V4(address) => address.to_ipv6_mapped(),
             IpAddr::V6(address) => address,
         };
-        Self { address: address.octets(), count, first: seconds(first), last: seconds(last), verdict }
+        let (first, last) = (seconds(first), seconds(last));
+        let last_plaintext = if verdict.security == Security::MutualTls { 0 } else { last };
+        Self { address: address.octets(), count, first, last, last_plaintext, verdict }
     }
 
     /// Describes one flow. A revised verdict does not count as another flow.
@@ -479,9 +483,19 @@ impl ConnectionStats {
         timestamp(self.last)
     }
 
+    /// Returns the time of the last flow without mutual TLS. Its connection may still be open on its old route.
+    pub fn last_plaintext(&self) -> Option<Timestamp> {
+        (self.last_plaintext > 0).then(|| timestamp(self.last_plaintext))
+    }
+
     pub fn merge(&mut self, other: &Self) {
         let latest = if other.last >= self.last { other } else { &*self };
-        *self = Self { count: self.count.saturating_add(other.count), first: self.first.min(other.first), ..*latest };
+        *self = Self {
+            count: self.count.saturating_add(other.count),
+            first: self.first.min(other.first),
+            last_plaintext: self.last_plaintext.max(other.last_plaintext),
+            ..*latest
+        };
     }
 }
 

@@ -77,6 +77,7 @@ pub(super) fn from_source(
         forwarded_by_node: false,
         tunnel_to_gone_pod: upstream.filter(is_to_gone_pod).map(|to| to.ip),
         kept_on: None,
+        any_request: false,
     };
     let from = pod.map_or(CallSource::Ip(client.socket.local.ip), |pod| CallSource::Pod(pod.key.clone()));
     Some(Call { from, to: client.socket.remote, sends, uid, request: None, circumstances })

@@ -67,7 +67,7 @@ pub(super) fn check<'a, T: Trace>(
     let first_with_rules = || authentications().find(|policy| !policy.rules.is_empty()).map(|policy| &policy.key);
     // From here on, evaluate the policies only if the pod has a sidecar and the request is known. Otherwise, add a
     // caveat for each policy. An observed flow gets these caveats, because its HTTP request is unknown.
-    if context.call.request.is_none() || !has_sidecar {
+    if context.call.request.is_none() && !context.call.circumstances.any_request || !has_sidecar {
         let doubts = policies.iter().map(|policy| (&policy.key, AccessDoubt::NotEvaluated)).collect();
         let unknown_token = if has_sidecar && is_http { first_with_rules() } else { None };
         return AccessCheck { doubts, unknown_token, ..AccessCheck::default() };

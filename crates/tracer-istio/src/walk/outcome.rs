@@ -54,6 +54,9 @@ pub struct Circumstances {
     /// The connection is already open, and this filter chain of the client's sidecar has accepted it. It has no effect
     /// once the sidecar lacks the chain (see `crate::open_connection`).
     pub kept_on: Option<SharedChain>,
+    /// The call has no request head and no evidence, as in `impact`. AuthorizationPolicies then decide where they do
+    /// so for every request.
+    pub any_request: bool,
 }
 
 /// An HTTP filter chain of a sidecar that accepts connections to every address.

@@ -340,6 +340,12 @@ impl<'a> WaypointProxy<'_, 'a> {
                 let release = scope.proxy.release();
                 (token, Some(HttpAccess { authority: host_of(&path.sends), head: Some(head), token, release }))
             }
+            (true, None) if client.call.circumstances.any_request => {
+                let with_rules = rules.find(|rule| !rule.rules.is_empty());
+                let token = with_rules.map_or(TokenCheck::None, |rule| TokenCheck::Unknown(&rule.key));
+                let release = scope.proxy.release();
+                (token, Some(HttpAccess { authority: host_of(&path.sends), head: None, token, release }))
+            }
             // For an observed flow, only the Host of the request is known. Without the method, path and other headers,
             // the policies cannot be evaluated, so each of them becomes a caveat.
             (true, None) => {

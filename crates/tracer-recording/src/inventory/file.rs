@@ -141,6 +141,7 @@ fn to_public(key: &ConnectionKey, stats: &ConnectionStats) -> SeenConnection {
         count: stats.count.into(),
         first: stats.first(),
         last: stats.last(),
+        last_plaintext: stats.last_plaintext().filter(|_| security == Security::MutualTls),
         class: class.code().into(),
         reason: reason.map(|reason| reason.code().into()),
         cause: cause.map(|cause| cause.code().into()),
@@ -158,7 +159,8 @@ fn from_public(client: Peer, seen: SeenConnection) -> Option<(DistinctConnection
         security: Security::from_code(&seen.security)?,
     };
     let reporter = if reporter == Reporter::Source.code() { Reporter::Source } else { Reporter::Destination };
-    let stats = ConnectionStats::new(address, count.try_into().unwrap_or(u32::MAX), first, last, verdict);
+    let mut stats = ConnectionStats::new(address, count.try_into().unwrap_or(u32::MAX), first, last, verdict);
+    stats.last_plaintext = seen.last_plaintext.map_or(stats.last_plaintext, super::seconds);
     let connection = DistinctConnection { client, server: to.into(), port, sends: SentBytes::from(sent), uid };
     Some((connection, reporter, stats))
 }
