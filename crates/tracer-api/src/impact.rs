@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
-use tracer_istio::impact::{CallPrediction, Effect};
+use tracer_istio::impact::{CallChange, CallPrediction};
 use tracer_istio::net::Name;
 
 /// The impact of a change on one call in the file of `impact --calls`.
@@ -21,6 +21,12 @@ pub struct CallImpact {
     /// the protocol, such as `sni` in an HTTP call.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ignored: Vec<String>,
+    /// The new destination, if the change sends the call to another Service or out of the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub diverted_to: Option<String>,
+    /// If `effect` is `unknown`, the reason why the effect cannot be predicted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub why: Option<String>,
 }
 
 /// The verdict on a call before or after a change.
@@ -40,11 +46,17 @@ pub struct ImpactAnswer {
     /// The answer in one line, such as `3 of 72 connections would break`.
     pub summary: String,
     pub change: Vec<ObjectImpact>,
+    /// The workloads that the change cuts off from istiod or from the cluster's DNS, as sentences.
+    pub cut_off: Vec<String>,
+    /// The parts of the change that were not read or are not simulated. `unknown` has them too.
+    pub not_evaluated: Vec<String>,
     /// The kinds of objects in the change that `impact` does not evaluate, with the number of objects of each kind.
     pub ignored: BTreeMap<String, usize>,
     pub basis: ImpactBasis,
     /// The number of connections with each effect.
     pub effects: BTreeMap<Code, u64>,
+    /// The number of connections that the change sends to another Service or out of the cluster.
+    pub diverted: u64,
     /// Sorted by effect, `breaks` first, and then by the number of flows.
     pub groups: Vec<ImpactGroup>,
     /// The connections between each pair of namespaces, including connections that the change does not affect.
@@ -60,6 +72,11 @@ pub struct ImpactAnswer {
 pub struct ImpactFixes {
     /// The number of connections that still break if the change and all fixes are applied.
     pub breaks: u64,
+    /// The number of connections for which the effect of the change with all fixes is unknown.
+    pub undecided: u64,
+    /// Whether the commands can run before the change without breaking a call. Otherwise, the patch belongs into the
+    /// change.
+    pub before_change: bool,
     #[serde(flatten)]
     pub fix: Fix,
 }
@@ -117,9 +134,15 @@ pub struct ImpactGroup {
     pub connections: u64,
     pub flows: u64,
     pub last: Timestamp,
-    /// If `effect` is `unknown`, the reason why the effect cannot be predicted.
+    /// Why the effect cannot be predicted, or why it concerns only open connections.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
+    /// The new destination, if the change sends the connections to another Service or out of the cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub diverted_to: Option<String>,
+    /// Whether the effect is that on connections which are open already. `after` is then their verdict.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub open_connections: bool,
     /// What happens after the change, and what to do about it.
     pub explanation: String,
     pub remedy: String,
@@ -152,18 +175,26 @@ pub struct StrictAnswer {
 pub struct StrictScope {
     /// Null for the whole mesh.
     pub namespace: Option<Name>,
-    /// `already`, `yes`, `with-exceptions`, `no`, or `unknown` if no connection could be simulated or the mesh
-    /// configuration is unknown
+    /// `already`, `yes`, `with-changes` if all blockers can get mutual TLS, `with-exceptions`, `no`, or `unknown` if no
+    /// connection could be simulated or the mesh configuration is unknown
     pub strict: Code,
+    /// Whether the namespace has a weaker policy of its own, which overrides STRICT for the whole mesh.
+    pub own_policy: bool,
     /// The number of distinct connections that were seen.
     pub connections: u64,
     /// Connections that break if STRICT is set without exceptions, the most frequent first.
     pub blockers: Vec<ImpactGroup>,
     /// The number of distinct connections for which the effect of STRICT cannot be predicted.
     pub undecided: u64,
-    /// The policies that can be applied now, as manifests. They must be applied in the given order.
+    /// The number of distinct connections that break, whatever is applied before STRICT.
+    pub unsolved: u64,
+    /// The objects that can be applied now, as manifests. They must be applied in the given order, with the restarts of
+    /// `commands` before the last one.
     pub patch: Option<String>,
     pub commands: Vec<String>,
+    pub lowers_protection: Vec<String>,
+    /// What to know before running `commands`.
+    pub warnings: Vec<String>,
 }
 
 impl From<&CallPrediction> for ImpactVerdict {
@@ -178,9 +209,17 @@ impl From<&CallPrediction> for ImpactVerdict {
 }
 
 impl CallImpact {
-    pub fn new(id: Value, before: &CallPrediction, after: &CallPrediction, ignored: Vec<String>) -> Self {
-        let effect = Effect::between(before, after).code().into();
-        Self { id, before: before.into(), after: after.into(), effect, ignored }
+    pub fn new(id: Value, before: &CallPrediction, change: &CallChange, ignored: Vec<String>) -> Self {
+        let CallChange { effect, after, doubt, diversion, old_route: _ } = change;
+        Self {
+            id,
+            before: before.into(),
+            after: after.into(),
+            effect: effect.code().into(),
+            ignored,
+            diverted_to: diversion.as_ref().map(ToString::to_string),
+            why: doubt.as_ref().map(ToString::to_string),
+        }
     }
 
     pub fn to_line(&self) -> JsonLine {

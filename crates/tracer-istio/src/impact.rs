@@ -2,30 +2,39 @@
 //!
 //! 1. The module `change` applies the change to the facts, as `kubectl apply` and Kubernetes' controllers would.
 //! 2. [`CallPrediction`] has the verdict on a call, and [`Effect`] compares two predictions.
-//! 3. The module `connection` describes a connection by its workloads instead of its pods, so that it can still be
+//! 3. The module `tracked` adds what these two leave out: open connections, diversions (`reach`), and doubts.
+//! 4. The module `connection` describes a connection by its workloads instead of its pods, so that it can still be
 //!    evaluated after the pods are gone.
-//! 4. The module `strict` finds the policies with which a namespace can require mutual TLS.
+//! 5. The module `repair` finds the objects and restarts that keep the calls working.
+//! 6. The module `strict` finds the policies with which a namespace can require mutual TLS.
 
 mod change;
 mod connection;
+mod reach;
+mod repair;
 mod strict;
+mod tracked;
 
-pub use change::{ChangedObject, InvalidChange, ObjectAction};
+pub use change::{ChangedObject, InvalidChange, ObjectAction, is_unsimulated};
 pub use connection::{DistinctConnection, Peer, SentBytes, SentKind, UnresolvedPeer, WorkloadPods, restore_ended_pods};
-pub use strict::{PredictedCall, StrictPlan, find_strict_plan};
+pub use reach::Diversion;
+pub use repair::{CallRepair, RepairMeans, RepairPlan};
+pub use strict::{StrictPlan, find_strict_plan};
+pub use tracked::{CallChange, EffectDoubt, OldRoute, TrackedCall};
 
-use crate::fix::{Fix, RejectedCall, find_fix_in};
-use crate::mesh::facts::Delta;
+use crate::mesh::facts::{Delta, Kind, ObjectKey, Pod};
 use crate::mesh::index::{AddressOwner, Index, Trial};
 use crate::net::{Endpoint, Ktime, Name};
 use crate::predict::predict_from;
 use crate::verdict::{Basis, CandidateReason, Causes, Class, Reason, Security, Verdict};
-use crate::walk::outcome::{Call, HopTarget, Outcome};
+use crate::walk::outcome::{Call, CallSource, Caveat, HopTarget, Outcome};
 use crate::walk::walk;
-use rustc_hash::{FxHashSet as HashSet, FxHasher};
-use smallvec::SmallVec;
+use reach::Reach;
+use rustc_hash::{FxHashMap as HashMap, FxHashSet as HashSet, FxHasher};
+use std::borrow::Cow;
 use std::hash::{Hash, Hasher};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 /// The facts as they are after a change. Dropping this value undoes the change.
 #[derive(Debug)]
@@ -33,16 +42,23 @@ pub struct ChangedFacts<'i> {
     trial: Trial<'i>,
     as_of: Ktime,
     objects: Vec<ChangedObject>,
-    /// Addresses of the Services that the change replaces or deletes.
-    released: HashSet<IpAddr>,
+    /// The objects that the change creates, configures or deletes.
+    changed: HashSet<(Kind, ObjectKey)>,
+    /// The addresses of the Services that the change replaces or deletes, with their Service and its TCP ports.
+    released: HashMap<IpAddr, (ObjectKey, Vec<u16>)>,
+    /// The node ports of these Services.
+    released_node_ports: HashSet<u16>,
+    /// The pods that the change deletes.
+    deleted_pods: HashMap<ObjectKey, Arc<Pod>>,
 }
 
 /// The predicted verdict on a call, with the values that [`Effect::between`] needs to compare two predictions.
 #[derive(Clone, PartialEq, Debug)]
 pub struct CallPrediction {
     pub verdict: Verdict,
-    /// The namespaces of the pods and Services that the connection may reach.
-    pub namespaces: SmallVec<[Name; 1]>,
+    reach: Reach,
+    /// The caveats by which the call may be rejected, whatever the verdict is.
+    caveats: Vec<Caveat>,
     /// Hash of the addresses to which the connection may lead.
     destinations: u64,
     /// Hash of all outcomes.
@@ -70,9 +86,21 @@ pub enum Effect {
 impl<'i> ChangedFacts<'i> {
     /// Applies manifests and deletions, in their order. Fails for an object that the API server would reject.
     pub fn new(index: &'i mut Index, change: &[Delta], as_of: Ktime) -> Result<Self, InvalidChange> {
-        let mut changed = Self { trial: index.trial(), as_of, objects: Vec::new(), released: HashSet::default() };
+        let mut changed = Self::unchanged(index, as_of);
         changed.apply(change)?;
         Ok(changed)
+    }
+
+    fn unchanged(index: &'i mut Index, as_of: Ktime) -> Self {
+        Self {
+            trial: index.trial(),
+            as_of,
+            objects: Vec::new(),
+            changed: HashSet::default(),
+            released: HashMap::default(),
+            released_node_ports: HashSet::default(),
+            deleted_pods: HashMap::default(),
+        }
     }
 
     /// Returns what happened to each object of the change.
@@ -94,12 +122,37 @@ impl<'i> ChangedFacts<'i> {
         CallPrediction::from_outcomes(&self.trial, call, self.as_of, &outcomes)
     }
 
-    /// Finds objects that repair calls which the change breaks. These objects can be applied together with the change.
-    pub fn fix(&mut self, calls: &[RejectedCall<'_>]) -> Fix {
-        find_fix_in(self.trial.nested(), calls)
+    fn has_changed(&self, kind: Kind, key: &ObjectKey) -> bool {
+        self.changed.contains(&(kind, key.clone()))
     }
 
-    /// Returns whether the call goes to the address of a Service that the change has removed, and no proxy routes the
+    /// Returns the call as it is made after the change. If the change deletes the client, another pod of its workload
+    /// makes the call. Returns `None` if no such pod is left.
+    fn find_remaining_call<'c>(&self, call: &'c Call) -> Option<Cow<'c, Call>> {
+        let deleted = match &call.from {
+            _ if self.deleted_pods.is_empty() => None,
+            CallSource::Pod(key) => self.deleted_pods.get(key).filter(|_| self.trial.known_pod(key).is_none()),
+            CallSource::Ip(ip) => match self.trial.address_owner(*ip, self.as_of) {
+                AddressOwner::Tombstone(pod) => self.deleted_pods.get(&pod.key),
+                _ => None,
+            },
+        };
+        let Some(deleted) = deleted else { return Some(Cow::Borrowed(call)) };
+        let pods = self.trial.pods_in(&deleted.key.namespace);
+        let siblings = pods.filter(|pod| pod.workload == deleted.workload && !pod.ips.contains(&call.to.ip));
+        let sibling = siblings.map(|pod| &pod.key).min()?;
+        Some(Cow::Owned(Call { from: CallSource::Pod(sibling.clone()), ..call.clone() }))
+    }
+
+    /// Returns the host to which DNS leads the clients, if the change turns the called Service into an ExternalName.
+    fn find_new_alias(&self, call: &Call) -> Option<Diversion> {
+        let (service, _) = self.released.get(&call.to.ip)?;
+        let host = self.trial.service(service)?.alias_of.clone()?;
+        let mut services = self.trial.services_named(host.trim_end_matches('.')).iter();
+        Some(Diversion { leaves_cluster: services.all(|service| service.mesh_external), host: Some(host) })
+    }
+
+    /// Returns whether the change has removed the address or the port of the called Service, and no proxy routes the
     /// call elsewhere.
     fn leads_nowhere(&self, call: &Call, outcomes: &[Outcome]) -> bool {
         let goes_on = |outcome: &Outcome| {
@@ -109,11 +162,18 @@ impl<'i> ChangedFacts<'i> {
                 .as_ref()
                 .is_some_and(|hop| hop.to == HopTarget::OriginalDst(call.to) && hop.cluster.is_none())
         };
-        self.released.contains(&call.to.ip)
-            && !matches!(
-                self.trial.address_owner(call.to.ip, self.as_of),
-                AddressOwner::Service(_) | AddressOwner::Pod(_)
-            )
+        if self.released.is_empty() && self.released_node_ports.is_empty() {
+            return false;
+        }
+        let owner = self.trial.address_owner(call.to.ip, self.as_of);
+        let was_forwarded = match (owner, self.released.get(&call.to.ip)) {
+            (AddressOwner::Node(_), _) => self.released_node_ports.contains(&call.to.port),
+            (AddressOwner::Pod(_), _) | (_, None) => false,
+            (AddressOwner::Service(_), Some((_, ports))) => ports.contains(&call.to.port),
+            (_, Some(_)) => true,
+        };
+        was_forwarded
+            && self.trial.forwarded_port(owner, call.to.port).is_none_or(|(_, port)| port.is_datagram())
             && outcomes.iter().any(goes_on)
     }
 }
@@ -123,17 +183,29 @@ impl CallPrediction {
         Self::from_outcomes(index, call, as_of, &walk(index, call, as_of))
     }
 
+    /// Returns the namespaces of the pods and Services that the connection may reach.
+    pub fn namespaces(&self) -> &[Name] {
+        &self.reach.namespaces
+    }
+
     fn from_outcomes(index: &Index, call: &Call, as_of: Ktime, outcomes: &[Outcome]) -> Self {
+        let mut caveats = Vec::new();
+        for caveat in outcomes.iter().flat_map(|outcome| &outcome.caveats) {
+            if tracked::can_reject(caveat) && !caveats.contains(caveat) {
+                caveats.push(caveat.clone());
+            }
+        }
         Self {
             verdict: predict_from(index, call, as_of, outcomes),
-            namespaces: find_namespaces(index, outcomes, as_of),
+            reach: Reach::new(index, outcomes, as_of),
+            caveats,
             destinations: hash_destinations(outcomes),
             outcomes: hash_outcomes(outcomes),
         }
     }
 
-    /// Returns the prediction for a call to an address that no longer exists. Depending on the network, the connection
-    /// times out or the address is reported as unreachable.
+    /// Returns the prediction for a call to an address or a Service port that no longer exists. Depending on the
+    /// network, the connection times out or the address is reported as unreachable.
     fn unanswered(outcomes: &[Outcome]) -> Self {
         let candidate = |reason| CandidateReason { reason, cause: None };
         let verdict = Verdict {
@@ -147,7 +219,13 @@ impl CallPrediction {
         };
         // Although the change removes the address, the simulated outcomes may be the same as before the change.
         // `Effect::between` would then find equal hashes and report no effect. Inverting the hash (`!`) prevents this.
-        Self { verdict, namespaces: SmallVec::new(), destinations: 0, outcomes: !hash_outcomes(outcomes) }
+        Self {
+            verdict,
+            reach: Reach::default(),
+            caveats: Vec::new(),
+            destinations: 0,
+            outcomes: !hash_outcomes(outcomes),
+        }
     }
 }
 
@@ -214,39 +292,6 @@ impl Effect {
             Effect::None => "none",
         }
     }
-}
-
-/// Returns the namespaces of the pods and Services to which these outcomes lead.
-fn find_namespaces(index: &Index, outcomes: &[Outcome], as_of: Ktime) -> SmallVec<[Name; 1]> {
-    let mut namespaces = SmallVec::new();
-    let mut add = |namespace: &Name| {
-        if !namespaces.contains(namespace) {
-            namespaces.push(namespace.clone());
-        }
-    };
-    for hop in outcomes.iter().filter_map(|outcome| outcome.path.hop.as_ref()) {
-        let services = hop.cluster.iter().flat_map(|cluster| index.services_named(&cluster.host));
-        services.for_each(|service| add(&service.key.namespace));
-        let addresses = match &hop.to {
-            HopTarget::OriginalDst(address) => std::slice::from_ref(address),
-            HopTarget::OneOf(addresses) => addresses,
-            HopTarget::Unknown => &[],
-        };
-        for address in addresses {
-            match index.address_owner(address.ip, as_of) {
-                AddressOwner::Pod(pod) => add(&pod.key.namespace),
-                AddressOwner::Service(service) => add(&service.key.namespace),
-                owner @ AddressOwner::Node(_) => {
-                    index
-                        .forwarded_port(owner, address.port)
-                        .iter()
-                        .for_each(|(service, _)| add(&service.key.namespace));
-                }
-                _ => {}
-            }
-        }
-    }
-    namespaces
 }
 
 /// Hashes the addresses to which the outcomes lead. The order of the outcomes does not change the hash.

@@ -11,7 +11,7 @@ mod manifest;
 mod mistake;
 mod source_object;
 
-pub use manifest::{ManifestError, Manifests};
+pub use manifest::*;
 pub use mistake::Mistake;
 pub use source_object::{ReadOptions, SourceObject, SourceObjects};
 

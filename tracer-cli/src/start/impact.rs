@@ -5,11 +5,11 @@ use super::sources::{find_facts, open_batch, record_source};
 use crate::cli::{FactsArgs, GlobalArgs, ImpactArgs};
 use crate::command::facts::ClusterSnapshot;
 use crate::command::impact::{
-    ConnectionSource, ImpactOptions, ImpactSource, impact, impact_of_strict, impact_on_calls,
+    CallsOptions, ConnectionSource, FailOn, ImpactOptions, ImpactSource, impact, impact_of_strict, impact_on_calls,
 };
 use anyhow::anyhow;
 use std::io;
-use tracer_objects::{IstioInstallation, Manifests};
+use tracer_objects::{IstioInstallation, Manifests, ReadOptions};
 use tracer_program::exit::{CommandAnswer, CommandError};
 use tracer_program::source::{FactsSource, own_cluster};
 use tracer_system::clock;
@@ -17,8 +17,10 @@ use tracer_system::clock;
 pub(super) fn run_impact(args: ImpactArgs, global: &GlobalArgs) -> Result<CommandAnswer, CommandError> {
     let ImpactArgs {
         filename,
+        recursive,
         delete,
         strict,
+        fail_on,
         namespace,
         calls,
         inventory,
@@ -35,19 +37,22 @@ pub(super) fn run_impact(args: ImpactArgs, global: &GlobalArgs) -> Result<Comman
     let FactsArgs { facts, istio_namespace, revisions } = facts;
     let istio = IstioInstallation { namespace: istio_namespace, revisions };
     let mut manifests = Manifests::default();
-    for object in delete.chunks_exact(2) {
-        manifests.delete(&object[0], &object[1], &namespace, &istio);
-    }
-    manifests.read(&filename, &namespace, &istio).map_err(CommandError::input)?;
+    let default_namespace = namespace.clone().unwrap_or_else(|| ReadOptions::default().namespace);
+    let read_options = ReadOptions { namespace: default_namespace, recursive };
+    manifests.delete_all(&delete, &read_options.namespace, &istio).map_err(CommandError::input)?;
+    manifests.read(&filename, &read_options, &istio).map_err(CommandError::input)?;
+    let fail_on = FailOn(fail_on);
     let out = &mut stdout(global);
     if let Some(calls) = calls {
         let source = FactsSource::new(facts, nodes.kube).map_err(CommandError::input)?;
         // Reading the facts may take a long time. Open the input file first, so that a wrong path is reported at once.
         let file = if calls.as_os_str() == "-" { None } else { Some(open_batch(&calls)?) };
-        let mut facts = block_on(ClusterSnapshot::read(source, istio))?;
+        let read_options = ReadOptions { recursive: true, ..read_options };
+        let mut facts = block_on(ClusterSnapshot::read_with(source, &read_options, istio))?;
+        let options = CallsOptions { format, fail_on, namespace };
         return match file {
-            Some(file) => impact_on_calls(&mut facts, &manifests, file, format, out),
-            None => impact_on_calls(&mut facts, &manifests, io::stdin().lock(), format, out),
+            Some(file) => impact_on_calls(&mut facts, &manifests, file, &options, out),
+            None => impact_on_calls(&mut facts, &manifests, io::stdin().lock(), &options, out),
         };
     }
     let (facts, own_cluster) = (find_facts(facts, &nodes)?, own_cluster(&nodes.kube));
@@ -59,7 +64,8 @@ pub(super) fn run_impact(args: ImpactArgs, global: &GlobalArgs) -> Result<Comman
         files => ConnectionSource::Inventories(files),
     };
     let source = ImpactSource { connections, facts, own_cluster, istio };
-    let options = ImpactOptions { source, format, columns: terminal_columns() };
+    let options =
+        ImpactOptions { source, namespace: read_options.namespace, fail_on, format, columns: terminal_columns() };
     if strict {
         return block_on(impact_of_strict(&options, out));
     }

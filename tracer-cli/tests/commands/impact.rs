@@ -1,5 +1,8 @@
 //! Tests `mesh-tracer impact`, and the inventory of connections that it evaluates.
 
 mod command;
+mod guard;
 mod inventory;
+mod migration;
+mod shop;
 mod truth;

@@ -11,9 +11,9 @@ use crate::mesh::facts::{
     AmbientCapture, Delta, Enrolment, Fact, Kind, Labels, ObjectKey, Pod, Service, ServiceKind, Timestamp,
 };
 use crate::mesh::index::Index;
-use crate::net::Name;
+use crate::net::{Ktime, Name};
 use smallvec::smallvec;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -66,13 +66,21 @@ const MANAGED_LABEL_PREFIXES: [&str; 9] = [
     "statefulset.kubernetes.io/pod-name",
 ];
 
+/// The Services whose EndpointSlices must be computed again.
+#[derive(Default)]
+struct StaleServices {
+    keys: BTreeSet<ObjectKey>,
+    /// The old and new labels of the changed pods, by namespace.
+    pod_labels: BTreeMap<Name, Vec<Labels>>,
+}
+
 /// The label by which a namespace or a pod joins the mesh in ambient mode.
 const DATAPLANE_MODE: &str = "istio.io/dataplane-mode";
 
 impl ChangedFacts<'_> {
     /// Applies a change in addition to the earlier ones. Deleting a namespace deletes all objects in it.
     pub fn apply(&mut self, change: &[Delta]) -> Result<(), InvalidChange> {
-        let mut stale_services = BTreeSet::new();
+        let mut stale_services = StaleServices::default();
         for delta in change {
             let (kind, key, action) = match delta {
                 Delta::Upsert(fact) | Delta::UpsertPartly(fact, _) => {
@@ -90,32 +98,65 @@ impl ChangedFacts<'_> {
                 }
                 Delta::Synced(_) | Delta::Withheld(_) | Delta::OnDemand(_) => continue,
             };
+            if matches!(action, ObjectAction::Created | ObjectAction::Configured | ObjectAction::Deleted) {
+                self.changed.insert((kind, key.clone()));
+            }
             self.objects.push(ChangedObject { kind, key, action });
         }
-        for key in stale_services {
+        self.rewrite_slices(stale_services);
+        Ok(())
+    }
+
+    /// Adds or replaces `pods` and deletes `deleted`, as the controllers of workloads do. A replaced pod must keep its
+    /// uid and its addresses, and a new one must have addresses that no pod ever had.
+    pub fn replace_pods(&mut self, pods: Vec<Pod>, deleted: &[ObjectKey]) {
+        let mut stale_services = StaleServices::default();
+        for key in deleted {
+            self.delete(Kind::Pod, key, &mut stale_services);
+        }
+        for pod in pods {
+            let current = self.trial.known_pod(&pod.key);
+            // At time 0, a new pod is old enough for all proxies to know it.
+            let at = if current.is_some() { self.as_of } else { Ktime(0) };
+            current.into_iter().for_each(|current| stale_services.add_pod(current));
+            stale_services.add_pod(&pod);
+            self.trial.apply(at, &Fact::Pod(pod));
+        }
+        self.rewrite_slices(stale_services);
+    }
+
+    fn rewrite_slices(&mut self, StaleServices { mut keys, pod_labels }: StaleServices) {
+        if !pod_labels.is_empty() {
+            let selects_changed_pod = |key: &ObjectKey| {
+                let service = self.trial.service(key).filter(|service| !service.selector.is_empty());
+                let mut pods = pod_labels.get(&key.namespace).into_iter().flatten();
+                service.is_some_and(|service| pods.any(|labels| service.selector.selects(labels)))
+            };
+            keys.extend(self.trial.keys(Kind::Service).into_iter().filter(selects_changed_pod));
+        }
+        for key in keys {
             let service = self.trial.service(&key).and_then(|service| service.to_service());
             let slices = service.map(|service| write_slices(&self.trial, &service)).unwrap_or_default();
             for slice in slices {
                 self.trial.apply(self.as_of, &Fact::EndpointSlice(slice));
             }
         }
-        Ok(())
     }
 
-    /// Adds or replaces an object. Adds to `stale_services` each Service whose EndpointSlices must be computed again.
-    fn upsert(&mut self, fact: &Fact, stale_services: &mut BTreeSet<ObjectKey>) -> ObjectAction {
-        if self.trial.is_applied(&Delta::Upsert(Box::new(fact.clone()))) {
+    /// Adds or replaces an object.
+    fn upsert(&mut self, fact: &Fact, stale_services: &mut StaleServices) -> ObjectAction {
+        // The facts have too little of an object that is not simulated to show that it stays the same.
+        if !is_unsimulated(fact.kind()) && self.trial.is_applied(&Delta::Upsert(Box::new(fact.clone()))) {
             return ObjectAction::Unchanged;
         }
         match fact {
             Fact::Service(service) => {
                 self.release_addresses(&service.key);
-                stale_services.insert(service.key.clone());
+                stale_services.keys.insert(service.key.clone());
             }
             Fact::Pod(pod) => {
-                stale_services.extend(self.services_selecting(pod));
-                let current = self.trial.pod(&pod.key).cloned();
-                stale_services.extend(current.iter().flat_map(|current| self.services_selecting(current)));
+                stale_services.add_pod(pod);
+                self.trial.pod(&pod.key).into_iter().for_each(|current| stale_services.add_pod(current));
             }
             Fact::Namespace(namespace) => {
                 let current = namespace_labels(&self.trial, &namespace.name);
@@ -141,7 +182,7 @@ impl ChangedFacts<'_> {
 
     /// Deletes an object and its dependents, such as the EndpointSlices of a Service. Returns whether the object
     /// existed.
-    fn delete(&mut self, kind: Kind, key: &ObjectKey, stale_services: &mut BTreeSet<ObjectKey>) -> bool {
+    fn delete(&mut self, kind: Kind, key: &ObjectKey, stale_services: &mut StaleServices) -> bool {
         match kind {
             Kind::Service => {
                 self.release_addresses(key);
@@ -154,36 +195,46 @@ impl ChangedFacts<'_> {
             Kind::Namespace => {
                 for kind in Kind::ALL {
                     for object in self.trial.keys(*kind).iter().filter(|object| object.namespace == key.name) {
-                        self.delete(*kind, object, &mut BTreeSet::new());
+                        self.delete(*kind, object, &mut StaleServices::default());
                     }
                 }
             }
             Kind::Pod => {
-                let current = self.trial.pod(key).cloned();
-                stale_services.extend(current.iter().flat_map(|current| self.services_selecting(current)));
+                if let Some(current) = self.trial.known_pod(key) {
+                    stale_services.add_pod(current);
+                    self.deleted_pods.insert(key.clone(), Arc::clone(current));
+                }
             }
             _ => {}
         }
         self.trial.remove(self.as_of, kind, key)
     }
 
-    /// Remembers the addresses of a Service that is about to be replaced or deleted. With them,
-    /// `ChangedFacts::leads_nowhere` recognizes a call to an address that the change has removed.
-    fn release_addresses(&mut self, service: &ObjectKey) {
-        let addresses = self.trial.service(service).map(|service| service.addresses.clone()).unwrap_or_default();
-        self.released.extend(addresses.iter().map(|address| address.addr().to_canonical()));
+    /// Remembers the addresses and ports of a Service that is about to be replaced or deleted. With them,
+    /// `ChangedFacts::leads_nowhere` recognizes a call to an address or a port that the change has removed.
+    fn release_addresses(&mut self, key: &ObjectKey) {
+        let Some(service) = self.trial.service(key) else { return };
+        let ports = || service.ports.iter().filter(|port| !port.is_datagram());
+        for address in &service.addresses {
+            let released = || (key.clone(), ports().map(|port| port.number).collect());
+            self.released.entry(address.addr().to_canonical()).or_insert_with(released);
+        }
+        self.released_node_ports.extend(ports().filter_map(|port| port.node_port));
     }
+}
 
-    /// Returns the Services that select this pod.
-    fn services_selecting(&self, pod: &Pod) -> Vec<ObjectKey> {
-        let selects_pod = |key: &ObjectKey| {
-            let service = self.trial.service(key).filter(|service| !service.selector.is_empty());
-            key.namespace == pod.key.namespace && service.is_some_and(|service| service.selector.selects(&pod.labels))
-        };
-        let mut keys = self.trial.keys(Kind::Service);
-        keys.retain(selects_pod);
-        keys
+impl StaleServices {
+    fn add_pod(&mut self, pod: &Pod) {
+        if !pod.gone {
+            self.pod_labels.entry(pod.key.namespace.clone()).or_default().push(pod.labels.clone());
+        }
     }
+}
+
+/// Returns whether objects of this kind can affect a call in a way that the simulation leaves out.
+pub fn is_unsimulated(kind: Kind) -> bool {
+    matches!(kind, Kind::EnvoyFilter | Kind::WasmPlugin | Kind::TrafficExtension | Kind::BackendTLSPolicy)
+        || Kind::PLUGIN_POLICIES.contains(&kind)
 }
 
 /// Returns the object as the cluster will have it, or `None` for a new pod or node. Fails with the reason why the API

@@ -137,7 +137,7 @@ impl DistinctConnection {
             sends: self.sends.to_client_bytes(to.ip),
             uid: self.uid,
             request: None,
-            circumstances: Circumstances::default(),
+            circumstances: Circumstances { any_request: true, ..Circumstances::default() },
         })
     }
 
@@ -319,6 +319,13 @@ impl WorkloadPods {
             pods.sort_by(|a, b| (a.gone, !a.ready, &a.key.name).cmp(&(b.gone, !b.ready, &b.key.name)));
         }
         Self { pods }
+    }
+
+    /// Returns whether a pod of `peer` that existed at this time, in seconds since the epoch, still runs. Returns `true`
+    /// if `peer` is no workload.
+    pub fn has_pod_since(&self, peer: &Peer, time: i64) -> bool {
+        !matches!(peer, Peer::Workload { .. })
+            || self.find(peer, |pod| !pod.gone && i64::from(pod.created.0) <= time).is_some()
     }
 
     /// Returns a pod of the workload `peer` that still exists and has an address. Prefers the pod with `last_address`.

@@ -1,17 +1,15 @@
-//! Finds PeerAuthentications that make a namespace, or the whole mesh, require mutual TLS without breaking a known
-//! call.
+//! Finds the objects with which a namespace, or the whole mesh, can require mutual TLS without breaking a known call.
 
-use super::{CallPrediction, Effect};
-use crate::fix::{ObjectChange, accept_plaintext};
+use super::{CallChange, ChangedFacts, Effect, OldRoute, RepairMeans, RepairPlan, TrackedCall};
+use crate::fix::ObjectChange;
 use crate::mesh::facts::{Enrolment, Fact, Kind, Labels, MtlsMode, ObjectKey, PeerAuthentication, Pod, Timestamp};
 use crate::mesh::index::Index;
 use crate::mesh::peer_authentication::namespace_mtls_mode;
 use crate::net::{Ktime, Name};
-use crate::walk::outcome::Call;
 use std::sync::Arc;
 
-/// A call, and its prediction from the current facts.
-pub type PredictedCall<'a> = (&'a Call, &'a CallPrediction);
+/// The largest number of calls for which one plan searches a fix with mutual TLS. The others get an exception.
+const MAX_SEARCHES: usize = 512;
 
 /// The result of setting a namespace to STRICT. Each `usize` is an index into the argument `calls` of
 /// [`find_strict_plan`].
@@ -19,15 +17,11 @@ pub type PredictedCall<'a> = (&'a Call, &'a CallPrediction);
 pub struct StrictPlan {
     /// The policy of the whole namespace, or `None` if the namespace is STRICT already.
     pub policy: Option<ObjectChange>,
-    /// Policies that keep plaintext allowed on individual ports of workloads. These exceptions must be applied before
-    /// `policy`, so that no call breaks in between.
-    pub exceptions: Vec<ObjectChange>,
-    /// The calls that break without the exceptions, with the verdict that each of them would get.
-    pub blockers: Vec<(usize, CallPrediction)>,
-    /// The calls that break even with the exceptions.
-    pub unsolved: Vec<usize>,
-    /// The calls for which the facts are not enough to predict what happens.
-    pub undecided: Vec<usize>,
+    /// The objects and restarts that must come before `policy`. They give a call mutual TLS where they can. Otherwise,
+    /// they keep plaintext allowed on its port.
+    pub repairs: RepairPlan,
+    /// The calls that `policy` alone would break, or whose open connections it may break.
+    pub blockers: Vec<(usize, CallChange)>,
 }
 
 /// The creation time of a new policy. The maximum value makes the new policy younger than all existing ones.
@@ -35,43 +29,37 @@ const CREATED_NOW: Timestamp = Timestamp(u32::MAX);
 
 /// Finds the policies that make a namespace STRICT and keep `calls` working. If `namespace` is the root namespace, the
 /// whole mesh becomes STRICT. The facts stay unchanged.
-pub fn find_strict_plan(index: &mut Index, namespace: &Name, calls: &[PredictedCall<'_>], as_of: Ktime) -> StrictPlan {
+pub fn find_strict_plan(index: &mut Index, namespace: &Name, calls: &[&TrackedCall], as_of: Ktime) -> StrictPlan {
     let Some(policy) = strict_policy(index, namespace) else { return StrictPlan::default() };
-    let policy = Fact::PeerAuthentication(policy);
-    let mut trial = index.trial();
-    trial.apply(as_of, &policy);
-    let effect = |facts: &Index, (call, before): &PredictedCall<'_>| {
-        Effect::on_working_call(before, &CallPrediction::new(facts, call, as_of))
+    let after = Fact::PeerAuthentication(policy);
+    let before = index.undo_delta(after.kind(), &after.key()).fact().cloned();
+    let effects: Vec<CallChange> = {
+        let changed = with_policy(index, &after, as_of);
+        calls.iter().map(|call| call.evaluate(&changed)).collect()
     };
-    let find_calls = |effects: &[Effect], effect: Effect| {
-        effects.iter().enumerate().filter(|(_, known)| **known == effect).map(|(position, _)| position).collect()
-    };
-    let effects: Vec<Effect> = calls.iter().map(|call| effect(&trial, call)).collect();
-    let broken: Vec<usize> = find_calls(&effects, Effect::Breaks);
-    let predict = |position: usize| (position, CallPrediction::new(&trial, calls[position].0, as_of));
-    let blockers = broken.iter().copied().map(predict).collect();
-    let mut exceptions: Vec<Fact> = Vec::new();
-    for position in &broken {
-        let call = &calls[*position];
-        // An earlier exception, for another client of the same port, may already cover this call.
-        if effect(&trial, call) != Effect::Breaks {
-            continue;
+    let borrowed: Vec<&CallChange> = effects.iter().collect();
+    let mut repairs = RepairPlan::default();
+    // A fix can depend on the policy, as ISTIO_MUTUAL does for a port whose mode is DISABLE. Exceptions never do.
+    for searches in [MAX_SEARCHES, 0] {
+        repairs =
+            with_policy(index, &after, as_of).repair(calls, &borrowed, RepairMeans { searches, exceptions: true });
+        if repairs.can_precede(&[], index, calls, as_of) {
+            break;
         }
-        for exception in accept_plaintext(&mut trial, call.0, as_of) {
-            exceptions.retain(|known| known.key() != exception.key());
-            exceptions.push(exception);
-        }
+        repairs = RepairPlan { unsolved: repairs.repairs.into_keys().collect(), ..RepairPlan::default() };
     }
-    let with_exceptions: Vec<Effect> =
-        if exceptions.is_empty() { effects } else { calls.iter().map(|call| effect(&trial, call)).collect() };
-    let change = |after: Fact| ObjectChange { before: trial.original(&after), after, weakens: Vec::new() };
+    let blocks = |change: &CallChange| change.effect == Effect::Breaks || change.old_route == Some(OldRoute::Fails);
     StrictPlan {
-        exceptions: exceptions.into_iter().map(change).collect(),
-        policy: Some(change(policy)),
-        blockers,
-        unsolved: find_calls(&with_exceptions, Effect::Breaks),
-        undecided: find_calls(&with_exceptions, Effect::Unknown),
+        policy: Some(ObjectChange { before, after, weakens: Vec::new() }),
+        repairs,
+        blockers: effects.into_iter().enumerate().filter(|(_, change)| blocks(change)).collect(),
     }
+}
+
+fn with_policy<'i>(index: &'i mut Index, policy: &Fact, as_of: Ktime) -> ChangedFacts<'i> {
+    let mut changed = ChangedFacts::unchanged(index, as_of);
+    changed.trial.apply(as_of, policy);
+    changed
 }
 
 /// Returns the namespace's policy with its mode changed to STRICT, or a new policy if the namespace has none. Returns

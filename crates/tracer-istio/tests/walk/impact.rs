@@ -2,8 +2,8 @@
 
 use crate::mesh::{Mesh, TestPort, addr, app_label, call, http, key};
 use tracer_istio::impact::{
-    CallPrediction, ChangedFacts, DistinctConnection, Effect, ObjectAction, Peer, UnresolvedPeer, WorkloadPods,
-    find_strict_plan, restore_ended_pods,
+    CallPrediction, ChangedFacts, DistinctConnection, Effect, ObjectAction, Peer, StrictPlan, TrackedCall,
+    UnresolvedPeer, WorkloadPods, find_strict_plan, restore_ended_pods,
 };
 use tracer_istio::mesh::facts::*;
 use tracer_istio::mesh::index::DataplaneMode;
@@ -66,6 +66,17 @@ fn impact(mesh: &mut Mesh, change: &[Delta], call: &Call) -> (Effect, Option<Rea
     drop(changed);
     assert_eq!(CallPrediction::new(&mesh.index, call, AT), before, "the facts are restored");
     (Effect::between(&before, &after), after.verdict.reason, actions)
+}
+
+/// Returns the plan that makes the namespace `data` STRICT, and keeps these calls working.
+fn plan_strict(mesh: &mut Mesh, calls: &[Call]) -> StrictPlan {
+    let track = |call: &Call| {
+        let mut tracked = TrackedCall::new(&mesh.index, call.clone(), AT);
+        tracked.works = true;
+        tracked
+    };
+    let calls: Vec<TrackedCall> = calls.iter().map(track).collect();
+    find_strict_plan(&mut mesh.index, &"data".into(), &calls.iter().collect::<Vec<_>>(), AT)
 }
 
 #[test]
@@ -255,16 +266,14 @@ fn finds_a_strict_policy_and_exceptions_for_the_calls_that_it_would_break() {
         call("shop/web-0", "10.0.0.2:9300", http("db.data")),
         call("shop/job-0", "10.0.0.2:9400", ClientBytes::Other),
     ];
-    let before: Vec<_> = calls.iter().map(|call| CallPrediction::new(&mesh.index, call, AT)).collect();
-    let predicted: Vec<_> = calls.iter().zip(&before).collect();
-    let plan = find_strict_plan(&mut mesh.index, &"data".into(), &predicted, AT);
+    let plan = plan_strict(&mut mesh, &calls);
     let blockers: Vec<usize> = plan.blockers.iter().map(|(position, _)| *position).collect();
-    assert_eq!((blockers, plan.unsolved, plan.undecided), (vec![0, 2], vec![], vec![]));
-    let [exception] = &plan.exceptions[..] else { panic!("{:?}", plan.exceptions) };
+    assert_eq!((blockers, plan.repairs.unsolved, plan.repairs.undecided), (vec![0, 2], vec![], vec![]));
+    let [exception] = &plan.repairs.changes[..] else { panic!("{:?}", plan.repairs.changes) };
     let Fact::PeerAuthentication(exception) = &exception.after else { panic!("{exception:?}") };
     assert_eq!(exception.port_level, [(9300, MtlsMode::Permissive), (9400, MtlsMode::Permissive)]);
     // The STRICT policy and its exception together break nothing.
-    let policies = plan.policy.iter().chain(&plan.exceptions).map(|change| apply(change.after.clone()));
+    let policies = plan.policy.iter().chain(&plan.repairs.changes).map(|change| apply(change.after.clone()));
     let policies: Vec<Delta> = policies.collect();
     let changed = ChangedFacts::new(&mut mesh.index, &policies, AT).expect("valid policies");
     assert!(calls.iter().all(|call| changed.predict(call).verdict.class != Class::Rejected));
@@ -345,9 +354,12 @@ fn keeps_a_running_pod_that_has_the_name_of_an_ended_pod() {
 fn makes_an_exception_for_a_working_call_with_unknown_first_bytes() {
     let mut mesh = mesh();
     let call = call("shop/web-0", "10.0.0.2:7777", ClientBytes::Unknown);
-    let before = CallPrediction::new(&mesh.index, &call, AT);
-    let plan = find_strict_plan(&mut mesh.index, &"data".into(), &[(&call, &before)], AT);
-    assert_eq!((plan.blockers.len(), &plan.unsolved[..], plan.exceptions.len()), (1, &[][..], 1), "{before:?}");
+    let plan = plan_strict(&mut mesh, &[call]);
+    assert_eq!(
+        (plan.blockers.len(), &plan.repairs.unsolved[..], plan.repairs.changes.len()),
+        (1, &[][..], 1),
+        "{plan:?}"
+    );
 }
 
 /// A client without a sidecar calls the address of a Service whose pods belong to two workloads.
@@ -366,9 +378,9 @@ fn makes_an_exception_for_every_workload_behind_a_service() {
     });
     let call = call("shop/job-0", "10.96.0.1:80", http("web.data"));
     let before = CallPrediction::new(&mesh.index, &call, AT);
-    let plan = find_strict_plan(&mut mesh.index, &"data".into(), &[(&call, &before)], AT);
-    assert_eq!((plan.blockers.len(), &plan.unsolved, &plan.undecided), (1, &vec![], &vec![]));
-    let policies = plan.policy.iter().chain(&plan.exceptions).map(|change| apply(change.after.clone()));
+    let plan = plan_strict(&mut mesh, std::slice::from_ref(&call));
+    assert_eq!((plan.blockers.len(), &plan.repairs.unsolved, &plan.repairs.undecided), (1, &vec![], &vec![]));
+    let policies = plan.policy.iter().chain(&plan.repairs.changes).map(|change| apply(change.after.clone()));
     let policies: Vec<Delta> = policies.collect();
     let changed = ChangedFacts::new(&mut mesh.index, &policies, AT).expect("valid policies");
     assert_eq!(changed.predict(&call).verdict.reason, before.verdict.reason, "{policies:#?}");
@@ -391,8 +403,8 @@ fn a_working_call_by_a_proxy_with_unknown_settings_can_break() {
     let call = call("shop/canary-0", "10.0.0.2:9400", ClientBytes::Other);
     let before = CallPrediction::new(&mesh.index, &call, AT);
     assert_eq!(before.verdict.class, Class::Undetermined);
-    let plan = find_strict_plan(&mut mesh.index, &"data".into(), &[(&call, &before)], AT);
-    assert_eq!((plan.blockers.len(), plan.unsolved), (1, vec![]));
+    let plan = plan_strict(&mut mesh, std::slice::from_ref(&call));
+    assert_eq!((plan.blockers.len(), plan.repairs.unsolved), (1, vec![]));
 }
 
 /// Manifests usually have no `nodePort`. If such a manifest is applied to an existing Service, the API server keeps the

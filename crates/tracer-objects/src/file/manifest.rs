@@ -1,15 +1,26 @@
 //! A change that `impact` evaluates without applying it: manifests as for `kubectl apply`, and deletions as for
 //! `kubectl delete`.
 
-use super::document::{self, Document};
-use super::{FactsError, FactsLocation, FactsLocations};
+mod kinds;
+mod rollout;
+
+pub use rollout::{AppliedChange, ChangedWorkload};
+
+use super::{FactsError, FactsLocation, Mistake, ReadOptions, SourceObject, SourceObjects};
 use crate::IstioInstallation;
+use crate::derive::{InvalidWorkload, WorkloadManifest};
 use crate::lower::{LowerError, ROUTE_IGNORED, lower};
-use crate::object::{ClusterEvent, Object, ObjectKind, ObjectRef, TOO_LARGE};
+use crate::object::{ClusterEvent, ObjectKind, ObjectRef, TOO_LARGE};
+use kinds::NamedKind;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
-use tracer_istio::mesh::facts::{Delta, UnreadObject, UnreadValue};
+use tracer_istio::mesh::facts::{Delta, UnreadObject, UnreadValue, Workload};
+use tracer_istio::net::Name;
+use tracer_text::{object_name, phrase};
+
+/// The largest number of mistakes or directories that an error names.
+const MAX_NAMED: usize = 10;
 
 /// The objects of a change.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -17,10 +28,31 @@ pub struct Manifests {
     pub deltas: Vec<Delta>,
     /// The number of objects that are not evaluated, by kind.
     pub ignored: BTreeMap<String, usize>,
-    /// Objects that are evaluated only in part. If a value is too large, only its beginning is evaluated. If one rule
-    /// of a Gateway API route uses an unsupported feature, none of the route's rules is evaluated, because istiod
-    /// ignores them all.
-    pub partly_read: Vec<UnreadObject>,
+    /// The routes of the Gateway API that istiod ignores, because one of their rules uses an unsupported feature.
+    pub ignored_routes: Vec<UnreadObject>,
+    pub gaps: Vec<ChangeGap>,
+    /// The last manifest of each workload, by its namespace and the workload of its pods.
+    workloads: BTreeMap<(Name, Workload), WorkloadManifest>,
+    deleted_workloads: Vec<(Name, Workload)>,
+}
+
+/// A part of a change that can affect calls, and that the simulation leaves out.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ChangeGap {
+    pub text: String,
+    /// Whether the part was not read or not understood. Otherwise, it is only not simulated.
+    pub is_unread: bool,
+    pub scope: GapScope,
+}
+
+/// The calls whose effect a gap makes unknown.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum GapScope {
+    /// None: the simulation marks the concerned calls itself.
+    Marked,
+    /// Those from or to this namespace. The root namespace stands for all.
+    Namespace(Name),
+    Cluster,
 }
 
 /// The reason why a manifest cannot be evaluated.
@@ -42,34 +74,43 @@ pub enum ManifestError {
     InvalidValue { place: FactsLocation, object: UnreadObject },
     #[error("{place}: {error}")]
     Unnamed { place: FactsLocation, error: LowerError },
+    #[error("{place}:{line}: cannot evaluate {error}; correct the manifest")]
+    InvalidWorkload { place: FactsLocation, line: usize, error: Box<InvalidWorkload> },
+    #[error("cannot evaluate the change, because the API server would refuse or drop a part of it:\n{}", list(.0, "\n"))]
+    Mistakes(Vec<Mistake>),
+    #[error("cannot evaluate the manifest {0}: it has no object; check the command that wrote it")]
+    NoObject(FactsLocation),
+    #[error("cannot evaluate the change: subdirectories have manifests too ({}); add -R, or name the files", list(.0, ", "))]
+    Subdirectories(Vec<String>),
+    #[error("cannot evaluate the deletion of {0}: it names no object; write --delete KIND NAMESPACE/NAME or KIND/NAME")]
+    NothingToDelete(String),
 }
 
-/// The short names that kubectl accepts for kinds.
-const SHORT_NAMES: [(&str, ObjectKind); 12] = [
-    ("ap", ObjectKind::AuthorizationPolicy),
-    ("cm", ObjectKind::ConfigMap),
-    ("dr", ObjectKind::DestinationRule),
-    ("no", ObjectKind::Node),
-    ("ns", ObjectKind::Namespace),
-    ("pa", ObjectKind::PeerAuthentication),
-    ("po", ObjectKind::Pod),
-    ("ra", ObjectKind::RequestAuthentication),
-    ("se", ObjectKind::ServiceEntry),
-    ("svc", ObjectKind::Service),
-    ("vs", ObjectKind::VirtualService),
-    ("we", ObjectKind::WorkloadEntry),
-];
+impl ChangeGap {
+    pub fn unread(text: String, scope: GapScope) -> Self {
+        Self { text, is_unread: true, scope }
+    }
+
+    pub fn unsimulated(text: String, scope: GapScope) -> Self {
+        Self { text, is_unread: false, scope }
+    }
+}
+
+impl GapScope {
+    fn of(namespace: &str) -> Self {
+        if namespace.is_empty() { Self::Cluster } else { Self::Namespace(object_name(namespace)) }
+    }
+}
 
 impl Manifests {
-    /// Adds the objects of files, directories and standard input (`-`). The parameter `namespace` is the default for
-    /// objects that have no namespace.
-    pub fn read(&mut self, paths: &[PathBuf], namespace: &str, istio: &IstioInstallation) -> Result<(), ManifestError> {
-        let mut texts = Vec::new();
-        FactsLocations::new(paths)?.read(|location, text| {
-            texts.push((location.clone(), text.to_owned()));
-            Ok(())
-        })?;
-        texts.iter().try_for_each(|(location, text)| self.add_text(location, text, namespace, istio))
+    /// Adds the objects of files, directories and standard input (`-`).
+    pub fn read(
+        &mut self,
+        paths: &[PathBuf],
+        options: &ReadOptions,
+        istio: &IstioInstallation,
+    ) -> Result<(), ManifestError> {
+        if paths.is_empty() { Ok(()) } else { self.add_objects(&SourceObjects::read(paths, options)?, istio) }
     }
 
     /// Adds the objects of a YAML or JSON text. `location` is used only in error messages.
@@ -80,67 +121,154 @@ impl Manifests {
         namespace: &str,
         istio: &IstioInstallation,
     ) -> Result<(), ManifestError> {
-        for section in document::split_documents(text) {
-            let Document { objects, unknown_kinds } =
-                document::decode(&section, namespace, istio).map_err(|error| error.at(location.clone(), &section))?;
-            for kind in unknown_kinds {
-                *self.ignored.entry(kind).or_default() += 1;
+        self.add_objects(&SourceObjects::parse(location, text, namespace)?, istio)
+    }
+
+    /// Returns whether the change applies or deletes a workload.
+    pub fn has_workloads(&self) -> bool {
+        !self.workloads.is_empty() || !self.deleted_workloads.is_empty()
+    }
+
+    fn add_objects(&mut self, source: &SourceObjects, istio: &IstioInstallation) -> Result<(), ManifestError> {
+        if !source.skipped_directories.is_empty() {
+            let names = source.skipped_directories.iter().map(|path| phrase(&path.to_string_lossy()).into_owned());
+            return Err(ManifestError::Subdirectories(names.collect()));
+        }
+        if let Some(place) = source.empty.first() {
+            return Err(ManifestError::NoObject(place.clone()));
+        }
+        let mistakes: Vec<Mistake> = source.objects.iter().flat_map(SourceObject::mistakes).collect();
+        if !mistakes.is_empty() {
+            return Err(ManifestError::Mistakes(mistakes));
+        }
+        source.objects.iter().try_for_each(|object| self.add_object(object, istio))
+    }
+
+    fn add_object(&mut self, source: &SourceObject, istio: &IstioInstallation) -> Result<(), ManifestError> {
+        let place = || source.place.clone();
+        let workload = WorkloadManifest::read(&source.value).map_err(|error| ManifestError::InvalidWorkload {
+            place: place(),
+            line: source.line,
+            error: Box::new(error),
+        })?;
+        // A pod with `generateName` is always new.
+        let object = if workload.is_some() && source.name().is_empty() { None } else { source.decode(istio)? };
+        let delta = object.map(|object| lower(&ClusterEvent::Applied(Box::new(object)), istio)).transpose();
+        let delta = delta.map_err(|error| ManifestError::Unnamed { place: place(), error })?.flatten();
+        let (kind, namespace) = (phrase(source.kind()), source.namespace());
+        let name = || describe_object(&kind, namespace, source.name());
+        if let Some(unread) = delta.as_ref().and_then(Delta::unread) {
+            if unread.values.iter().any(is_invalid) {
+                return Err(ManifestError::InvalidValue { place: place(), object: unread.clone() });
+            } else if unread.values.iter().any(|value| *value.why == *TOO_LARGE) {
+                self.gaps.push(ChangeGap::unread(unread.to_string(), GapScope::of(namespace)));
+            } else {
+                self.ignored_routes.push(unread.clone());
             }
-            for object in objects {
-                self.add_object(location, object, namespace, istio)?;
+        }
+        if let Some(field) = delta.as_ref().and_then(|_| kinds::find_unsimulated_field(source)) {
+            let text = format!("{} has {field}, which is not simulated", name());
+            self.gaps.push(ChangeGap::unsimulated(text, GapScope::of(namespace)));
+        }
+        if delta.is_none() && workload.is_none() {
+            *self.ignored.entry(kind.to_string()).or_default() += 1;
+            if kinds::can_affect_calls(source) {
+                self.add_unsimulated(&name(), GapScope::of(namespace));
             }
+        }
+        self.deltas.extend(delta);
+        // The pods of a ReplicaSet or Job belong to its owner, which reverts a change.
+        if let Some(manifest) = workload.filter(|own| own.kind == "Pod" || own.workload().kind == own.kind) {
+            self.workloads.insert((manifest.key.namespace.clone(), manifest.workload()), manifest);
         }
         Ok(())
     }
 
-    fn add_object(
+    fn add_unsimulated(&mut self, object: &str, scope: GapScope) {
+        self.gaps.push(ChangeGap::unsimulated(format!("the effect of {object} is not simulated"), scope));
+    }
+
+    /// Adds the deletions in the values of `--delete`. Each is a kind and an object, or one word such as `svc/web`.
+    pub fn delete_all(
         &mut self,
-        location: &FactsLocation,
-        mut object: Object,
+        words: &[String],
         namespace: &str,
         istio: &IstioInstallation,
     ) -> Result<(), ManifestError> {
-        let kind = object.kind();
-        let metadata = object.metadata_mut();
-        if kind.is_namespaced() && metadata.namespace.is_empty() {
-            namespace.clone_into(&mut metadata.namespace);
+        let mut words = words.iter();
+        while let Some(word) = words.next() {
+            let (kind, object) =
+                word.split_once('/').unwrap_or_else(|| (word, words.next().map_or("", String::as_str)));
+            if object.split('/').any(str::is_empty) || object.matches('/').count() > 1 {
+                return Err(ManifestError::NothingToDelete(phrase(&format!("{kind} {object}")).trim().to_owned()));
+            }
+            self.delete(kind, object, namespace, istio);
         }
-        match lower(&ClusterEvent::Applied(Box::new(object)), istio) {
-            Ok(Some(Delta::UpsertPartly(_, object))) if object.values.iter().any(is_invalid) => {
-                Err(ManifestError::InvalidValue { place: location.clone(), object })
-            }
-            Ok(Some(delta)) => {
-                self.partly_read.extend(delta.unread().cloned());
-                self.deltas.push(delta);
-                Ok(())
-            }
-            Ok(None) => {
-                *self.ignored.entry(kind.name().to_owned()).or_default() += 1;
-                Ok(())
-            }
-            Err(error) => Err(ManifestError::Unnamed { place: location.clone(), error }),
-        }
+        Ok(())
     }
 
-    /// Adds a deletion. `kind` is written as for kubectl: `Service`, `services` or `svc`. `object` is written as
-    /// `shop/web` or `web`. In the second form, the parameter `namespace` supplies the namespace.
+    /// Adds a deletion. `kind` is written as for kubectl: `Service`, `services`, `svc` or `deployment.apps`. `object` is
+    /// written as `shop/web` or `web`. In the second form, the parameter `namespace` supplies the namespace.
     pub fn delete(&mut self, kind: &str, object: &str, namespace: &str, istio: &IstioInstallation) {
-        let known = find_kind(kind);
-        let Some(known) = known else {
-            *self.ignored.entry(tracer_text::phrase(kind).into_owned()).or_default() += 1;
-            return;
-        };
         let (namespace, name) = object.split_once('/').unwrap_or((namespace, object));
-        let namespace = if known.is_namespaced() { namespace.to_owned() } else { String::new() };
-        let object = ObjectRef { kind: known, namespace, name: name.to_owned() };
+        let deletion = || format!("deleting {}", describe_object(&phrase(kind), namespace, name));
+        let ignored = match kinds::parse_kind(kind) {
+            NamedKind::Workload(known) => {
+                if known == "Deployment" {
+                    self.delete_fact(ObjectKind::Deployment, namespace, name, istio);
+                } else if kinds::is_node_agent(known, name) {
+                    self.add_unsimulated(&deletion(), GapScope::Cluster);
+                }
+                let workload = Workload { kind: known.into(), name: object_name(name) };
+                return self.deleted_workloads.push((object_name(namespace), workload));
+            }
+            NamedKind::Read(known) => {
+                if kinds::is_injector(name) {
+                    self.add_unsimulated(&deletion(), GapScope::Marked);
+                }
+                if self.delete_fact(known, namespace, name, istio) {
+                    return;
+                }
+                known.name().into()
+            }
+            NamedKind::Harmless(known) => known.into(),
+            NamedKind::Unsimulated => {
+                self.add_unsimulated(&deletion(), GapScope::of(namespace));
+                phrase(kind)
+            }
+            NamedKind::Unknown => {
+                let text =
+                    format!("the effect of {} is unknown, because this version does not know the kind", deletion());
+                self.gaps.push(ChangeGap::unread(text, GapScope::of(namespace)));
+                phrase(kind)
+            }
+        };
+        *self.ignored.entry(ignored.into_owned()).or_default() += 1;
+    }
+
+    /// Returns whether the facts can have such an object.
+    fn delete_fact(&mut self, kind: ObjectKind, namespace: &str, name: &str, istio: &IstioInstallation) -> bool {
+        let namespace = if kind.is_namespaced() { namespace.to_owned() } else { String::new() };
+        let object = ObjectRef { kind, namespace, name: name.to_owned() };
         // The facts lack the ConfigMaps and Deployments of applications, so their deletion would count as not found.
         let is_foreign =
-            known.is_of_control_plane() && !name.starts_with("istio") && !istio.trusts_namespace(&object.namespace);
-        match lower(&ClusterEvent::deleted(object), istio) {
-            Ok(Some(delta)) if !is_foreign => self.deltas.push(delta),
-            _ => *self.ignored.entry(known.name().to_owned()).or_default() += 1,
-        }
+            kind.is_of_control_plane() && !name.starts_with("istio") && !istio.trusts_namespace(&object.namespace);
+        let delta = lower(&ClusterEvent::deleted(object), istio).ok().flatten().filter(|_| !is_foreign);
+        let is_fact = delta.is_some();
+        self.deltas.extend(delta);
+        is_fact
     }
+}
+
+fn describe_object(kind: &str, namespace: &str, name: &str) -> String {
+    let separator = if namespace.is_empty() { "" } else { "/" };
+    format!("{kind} {}{separator}{}", object_name(namespace), object_name(name))
+}
+
+/// Joins the first `MAX_NAMED` items, and counts the others.
+fn list(items: &[impl ToString], separator: &str) -> String {
+    let more = (items.len() > MAX_NAMED).then(|| format!("and {} more", items.len() - MAX_NAMED));
+    items.iter().take(MAX_NAMED).map(ToString::to_string).chain(more).collect::<Vec<_>>().join(separator)
 }
 
 /// Returns whether an unreadable value is a mistake in the manifest. Two cases are not mistakes, because the API server
@@ -148,12 +276,6 @@ impl Manifests {
 /// ignores, for example because the route has an `ExtensionRef` filter.
 fn is_invalid(value: &UnreadValue) -> bool {
     *value.why != *TOO_LARGE && *value.why != *ROUTE_IGNORED
-}
-
-fn find_kind(text: &str) -> Option<ObjectKind> {
-    let short = || SHORT_NAMES.iter().find(|(short, _)| short.eq_ignore_ascii_case(text)).map(|(_, kind)| *kind);
-    let is_named = |kind: &ObjectKind| [kind.name(), kind.plural()].iter().any(|name| name.eq_ignore_ascii_case(text));
-    ObjectKind::ALL.into_iter().find(is_named).or_else(short)
 }
 
 impl From<FactsError> for ManifestError {

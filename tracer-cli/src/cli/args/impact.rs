@@ -2,6 +2,7 @@
 
 use super::{AllNodesArgs, FactsArgs, SourceArgs, TimeArg};
 use crate::command::AnswerFormat;
+use crate::command::impact::FailingEffect;
 use clap::{ArgGroup, Args};
 use std::path::PathBuf;
 
@@ -12,15 +13,22 @@ pub struct ImpactArgs {
     /// Evaluate `kubectl apply` with these manifests: a file, a directory, or - for stdin; may be repeated
     #[arg(short, long, value_name = "FILE|DIR|-")]
     pub filename: Vec<PathBuf>,
-    /// Evaluate the deletion of an object, as in --delete Service shop/web; may be repeated
-    #[arg(long, num_args = 2, value_names = ["KIND", "NAMESPACE/NAME"])]
+    /// Also read the subdirectories of a directory that -f names
+    #[arg(short = 'R', long)]
+    pub recursive: bool,
+    /// Evaluate the deletion of an object, as in --delete Service shop/web or --delete deploy/web; may be repeated
+    #[arg(long, num_args = 1..=2, value_names = ["KIND", "NAMESPACE/NAME"])]
     pub delete: Vec<String>,
     /// Show for each namespace whether it can require mutual TLS today, and with which policies
     #[arg(long, conflicts_with_all = ["filename", "delete", "calls"])]
     pub strict: bool,
-    /// Set the namespace of objects without one
-    #[arg(short, long, value_name = "NAMESPACE", default_value = "default")]
-    pub namespace: String,
+    /// Exit with 1 for these effects, separated by commas. A call that breaks, or a change that was not read, always
+    /// exits with 1
+    #[arg(long, value_name = "LIST", value_delimiter = ',', default_value = "breaks,unknown")]
+    pub fail_on: Vec<FailingEffect>,
+    /// Set the namespace of objects and names without one [default: default]
+    #[arg(short, long, value_name = "NAMESPACE")]
+    pub namespace: Option<String>,
     /// Evaluate the calls in this file instead of observed connections: one per line, as for `explain --batch`
     #[arg(long, value_name = "FILE|-", help_heading = "Source")]
     pub calls: Option<PathBuf>,

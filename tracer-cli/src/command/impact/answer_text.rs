@@ -1,6 +1,5 @@
 //! Answers of `impact` as text for a terminal.
 
-use super::doubts::{MESH_CONFIG, qualify_summary};
 use super::groups::MAX_CALLERS;
 use crate::command::batch::id_prefix;
 use crate::command::text::{BOLD, DIM, class_style, count, describe_reason, paint, write_wrapped};
@@ -10,21 +9,24 @@ use std::cmp::Reverse;
 use std::fmt::{self, Write};
 use tracer_api::{
     CallImpact, ImpactAnswer, ImpactBasis, ImpactCaller, ImpactFixes, ImpactGroup, ImpactVerdict, Limitation,
-    ObjectImpact, StrictAnswer, StrictScope,
+    ObjectImpact,
 };
 
 /// The largest width of text, even in a wider terminal. Longer lines are hard to read.
-const MAX_WIDTH: usize = 120;
+pub(super) const MAX_WIDTH: usize = 120;
 /// The smallest width of text. If the terminal is narrower, it wraps the lines itself.
-const MIN_WIDTH: usize = 40;
+pub(super) const MIN_WIDTH: usize = 40;
 /// The largest number of causes that the text shows. JSON has all of them.
-const MAX_CAUSES: usize = 20;
+pub(super) const MAX_CAUSES: usize = 20;
 /// The largest number of clients that the text shows for each cause. JSON has more of them.
 const MAX_CLIENTS: usize = 6;
 
+/// The section of the connections that are diverted and do not break.
+const DIVERTS: &str = "diverts";
 /// The heading of each effect. The text lists the effects in this order.
-const HEADINGS: [(&str, &str); 6] = [
+const HEADINGS: [(&str, &str); 7] = [
     ("breaks", "would be REJECTED"),
+    (DIVERTS, "would be DIVERTED to another destination"),
     ("decrypts", "would lose mutual TLS"),
     ("unknown", "cannot be predicted"),
     ("mends", "would work again"),
@@ -39,33 +41,37 @@ pub(super) fn full_text(answer: &ImpactAnswer, columns: usize) -> String {
     out
 }
 
-pub(super) fn strict_text(answer: &StrictAnswer, columns: usize) -> String {
-    let mut out = String::new();
-    // Writing into a String cannot fail.
-    let _ = write_strict(answer, columns.clamp(MIN_WIDTH, MAX_WIDTH), &mut out);
-    out
-}
-
 /// Returns the line of one call: its id, the effect, and the verdicts before and after.
-pub(super) fn call_line(CallImpact { id, before, after, effect, ignored: _ }: &CallImpact) -> String {
+pub(super) fn call_line(CallImpact { id, before, after, effect, diverted_to, why, ignored: _ }: &CallImpact) -> String {
     let effect = paint(&format!("{effect:<8}"), effect_style(effect));
-    format!("{}{effect}  {} -> {}\n", id_prefix(id), describe_verdict(before), describe_verdict(after))
+    let mut line = format!("{}{effect}  {} -> {}", id_prefix(id), describe_verdict(before), describe_verdict(after));
+    line.extend(
+        diverted_to.iter().map(|to| format!("  {}", paint(&format!("DIVERTED to {to}"), effect_style(DIVERTS)))),
+    );
+    line.extend(why.iter().map(|why| format!(": {why}")));
+    line + "\n"
 }
 
 fn write_answer(answer: &ImpactAnswer, columns: usize, out: &mut String) -> fmt::Result {
-    let ImpactAnswer { summary, change, basis, effects, groups, fixes, unknown, .. } = answer;
+    let ImpactAnswer { summary, change, cut_off, not_evaluated, basis, groups, fixes, unknown, .. } = answer;
     for ObjectImpact { object, action } in change {
         writeln!(out, "{object} {action}")?;
     }
     write_wrapped(summary, "", columns, Some(BOLD), out)?;
     write_basis(basis, columns, out)?;
+    for (heading, effect, texts) in [("CUT OFF:", "breaks", cut_off), ("NOT EVALUATED:", "unknown", not_evaluated)] {
+        if !texts.is_empty() {
+            writeln!(out, "\n{}", paint(heading, effect_style(effect)))?;
+            texts.iter().try_for_each(|text| write_wrapped(text, "  - ", columns, None, out))?;
+        }
+    }
     let mut number = 0;
     for (effect, heading) in HEADINGS {
-        let of_effect: Vec<&ImpactGroup> = groups.iter().filter(|group| group.effect == effect).collect();
+        let of_effect: Vec<&ImpactGroup> = groups.iter().filter(|group| find_section(group) == effect).collect();
         if of_effect.is_empty() {
             continue;
         }
-        let connections = effects.get(effect).copied().unwrap_or_default();
+        let connections = of_effect.iter().map(|group| group.connections).sum();
         let heading = format!("{} {heading}", count(connections, "connection"));
         writeln!(out, "\n{}", paint(&heading, effect_style(effect)))?;
         for groups in group_by_cause(&of_effect) {
@@ -79,12 +85,16 @@ fn write_answer(answer: &ImpactAnswer, columns: usize, out: &mut String) -> fmt:
         writeln!(out, "\n{} more: -o json has them all", count((number - MAX_CAUSES) as u64, "cause"))?;
     }
     if let Some(fixes) = fixes {
-        write_fixes(fixes, out)?;
+        write_fixes(fixes, columns, out)?;
     }
-    write_limitations(unknown, columns, out)
+    write_limitations(unknown.iter().filter(|limitation| !not_evaluated.contains(&limitation.says)), columns, out)
 }
 
-fn write_basis(basis: &ImpactBasis, columns: usize, out: &mut String) -> fmt::Result {
+fn find_section(group: &ImpactGroup) -> &str {
+    if group.diverted_to.is_some() && group.effect != "breaks" { DIVERTS } else { &group.effect }
+}
+
+pub(super) fn write_basis(basis: &ImpactBasis, columns: usize, out: &mut String) -> fmt::Result {
     let ImpactBasis { nodes, since, until, connections, flows, payload_read, evicted: _ } = basis;
     let (Some(since), Some(until)) = (since, until) else { return Ok(()) };
     let nodes = match &nodes[..] {
@@ -103,11 +113,14 @@ fn write_basis(basis: &ImpactBasis, columns: usize, out: &mut String) -> fmt::Re
 }
 
 /// Combines groups with the same cause, so that their common explanation is printed only once.
-fn group_by_cause<'a>(groups: &[&'a ImpactGroup]) -> Vec<Vec<&'a ImpactGroup>> {
+pub(super) fn group_by_cause<'a>(groups: &[&'a ImpactGroup]) -> Vec<Vec<&'a ImpactGroup>> {
     let mut causes: Vec<(String, Vec<&ImpactGroup>)> = Vec::new();
     for group in groups {
         let title = describe_effect(group);
-        match causes.iter_mut().find(|(known, groups)| *known == title && groups[0].why == group.why) {
+        let is_same = |known: &ImpactGroup| {
+            (&known.why, &known.explanation, &known.remedy) == (&group.why, &group.explanation, &group.remedy)
+        };
+        match causes.iter_mut().find(|(known, groups)| *known == title && is_same(groups[0])) {
             Some((_, known)) => known.push(group),
             None => causes.push((title, vec![group])),
         }
@@ -115,23 +128,30 @@ fn group_by_cause<'a>(groups: &[&'a ImpactGroup]) -> Vec<Vec<&'a ImpactGroup>> {
     causes.into_iter().map(|(_, groups)| groups).collect()
 }
 
-fn describe_effect(ImpactGroup { effect, before, after, .. }: &ImpactGroup) -> String {
-    match (&**effect, &after.reason) {
+fn describe_effect(ImpactGroup { effect, before, after, diverted_to, .. }: &ImpactGroup) -> String {
+    let change = match (&**effect, &after.reason) {
         ("breaks", Some(_)) => describe_reason(after.reason.as_ref(), after.cause.as_ref(), [], None),
         // The connection breaks, but its verdict has no reason. This happens if the change removes the destination's
-        // address: how the connection fails then depends only on the network.
-        ("breaks", None) => "no pod or Service has this address any more".to_owned(),
+        // address or port: how the connection fails then depends only on the network.
+        ("breaks", None) if after.security == "unknown" => {
+            "no pod or Service has this address and port any more".to_owned()
+        }
         _ => format!("{} -> {}", describe_verdict(before), describe_verdict(after)),
+    };
+    match diverted_to {
+        Some(to) if effect == "decrypts" => format!("to {to}, without mutual TLS: {change}"),
+        Some(to) => format!("to {to}: {change}"),
+        None => change,
     }
 }
 
-fn write_cause(number: usize, groups: &[&ImpactGroup], columns: usize, out: &mut String) -> fmt::Result {
-    let ImpactGroup { effect, why, explanation, remedy, .. } = groups[0];
+pub(super) fn write_cause(number: usize, groups: &[&ImpactGroup], columns: usize, out: &mut String) -> fmt::Result {
+    let ImpactGroup { effect, why, explanation, remedy, after, open_connections, .. } = groups[0];
     write_wrapped(&describe_effect(groups[0]), &format!("{number}. "), columns, Some(BOLD), out)?;
     if let Some(why) = why {
         write_wrapped(why, "   ", columns, None, out)?;
     }
-    if matches!(&**effect, "breaks" | "decrypts") {
+    if *open_connections || matches!(&**effect, "breaks" | "decrypts") && after.reason.is_some() {
         write_wrapped(explanation, "   ", columns, None, out)?;
         write_wrapped(&format!("To do: {remedy}"), "   ", columns, None, out)?;
     }
@@ -161,85 +181,63 @@ fn write_clients(groups: &[&ImpactGroup], out: &mut String) -> fmt::Result {
 }
 
 /// Writes the commands that keep the connections working.
-fn write_fixes(ImpactFixes { breaks, fix }: &ImpactFixes, out: &mut String) -> fmt::Result {
-    let result = match breaks {
-        0 => "the change breaks no connection that was seen".to_owned(),
-        left => format!("the change still breaks {}", count(*left, "connection")),
+fn write_fixes(fixes: &ImpactFixes, columns: usize, out: &mut String) -> fmt::Result {
+    let ImpactFixes { breaks, undecided, before_change, fix } = fixes;
+    let result = match (breaks, undecided) {
+        (0, 0) => "the change breaks no connection that was seen".to_owned(),
+        (0, left) => format!("the effect on {} is still unknown", count(*left, "connection")),
+        (left, _) => format!("the change still breaks {}", count(*left, "connection")),
     };
-    writeln!(out, "\n{BOLD}If you also apply these objects, {result}:{BOLD:#}\n")?;
-    for sentence in &fix.lowers_protection {
-        writeln!(out, "# Lowers protection: {sentence}")?;
-    }
-    fix.commands.iter().try_for_each(|command| writeln!(out, "{command}"))
-}
-
-fn write_strict(answer: &StrictAnswer, columns: usize, out: &mut String) -> fmt::Result {
-    let StrictAnswer { version: _, basis, mesh, namespaces, unknown } = answer;
-    let has_doubts = unknown.iter().any(|limitation| limitation.code == MESH_CONFIG);
-    let summary = match &*mesh.strict {
-        "already" => "the mesh is STRICT",
-        "yes" => "the whole mesh can be STRICT today",
-        "with-exceptions" => "the whole mesh can be STRICT today, with exceptions",
-        "unknown" if has_doubts && mesh.connections > 0 => {
-            "the mesh configuration is not fully known, so nothing can be predicted"
+    let heading = match (before_change, &fix.patch) {
+        (true, _) if fix.commands.is_empty() => "Restart these clients before the change:".to_owned(),
+        (true, _) => {
+            format!("Run these commands in this order, and apply the change only after they succeed. Then {result}:")
         }
-        "unknown" if mesh.connections == 0 => "no connection was seen, so nothing can be predicted",
-        "unknown" => "no connection can be simulated, so nothing can be predicted",
-        _ => "the whole mesh cannot be STRICT today",
+        (false, Some(_)) => format!(
+            "No command is safe before the change, so add these objects and fields to its manifests. Then {result}:"
+        ),
+        (false, None) => "No command is safe before the change.".to_owned(),
     };
-    let summary = if has_doubts && mesh.strict != "unknown" { qualify_summary(summary) } else { summary.to_owned() };
-    write_wrapped(&summary, "", columns, Some(BOLD), out)?;
-    write_basis(basis, columns, out)?;
-    let name = |scope: &StrictScope| scope.namespace.as_ref().map_or("whole mesh".to_owned(), ToString::to_string);
-    let scopes = || namespaces.iter().chain([mesh]);
-    let width = scopes().map(|scope| name(scope).chars().count()).max().unwrap_or_default().max("NAMESPACE".len());
-    writeln!(out, "\n{:width$}  {:15}  {:>11}  BLOCKED BY", "NAMESPACE", "STRICT TODAY?", "CONNECTIONS")?;
-    for scope in scopes() {
-        let blockers: u64 = scope.blockers.iter().map(|blocker| blocker.connections).sum();
-        let mut blockers = if blockers == 0 { "-".to_owned() } else { count(blockers, "connection") };
-        if scope.undecided > 0 {
-            write!(blockers, "; not predictable: {}", scope.undecided)?;
-        }
-        writeln!(out, "{:width$}  {:15}  {:>11}  {blockers}", name(scope), scope.strict, scope.connections)?;
+    writeln!(out)?;
+    write_wrapped(&heading, "", columns, Some(BOLD), out)?;
+    writeln!(out)?;
+    if *before_change {
+        return write_commands(&fix.lowers_protection, &fix.warnings, &fix.commands, columns, out);
     }
-    write_blockers(&mesh.blockers, columns, out)?;
-    // Show the proposed policies for the whole mesh. If there are none, show the proposals for single namespaces.
-    let policies: Vec<&StrictScope> = if mesh.commands.is_empty() { namespaces.iter().collect() } else { vec![mesh] };
-    let commands: Vec<&String> = policies.iter().flat_map(|scope| &scope.commands).collect();
-    if !commands.is_empty() {
-        let heading = if policies.iter().any(|scope| scope.undecided > 0) {
-            "These policies may break the connections that are not predictable. Check those first, then apply in this order:"
-        } else if has_doubts {
-            "These policies break nothing that was seen, but only with the assumed mesh configuration. Check it, then apply in this order:"
-        } else {
-            "These policies break nothing that was seen. Apply them in this order:"
-        };
-        writeln!(out, "\n{BOLD}{heading}{BOLD:#}\n")?;
-        commands.iter().try_for_each(|command| writeln!(out, "{command}"))?;
-    }
-    write_limitations(unknown, columns, out)
-}
-
-/// Writes the clients that STRICT would reject, and how to repair their calls without an exception from STRICT.
-fn write_blockers(blockers: &[ImpactGroup], columns: usize, out: &mut String) -> fmt::Result {
-    if blockers.is_empty() {
+    write_commands(&fix.lowers_protection, &[], &[], columns, out)?;
+    write!(out, "{}", fix.patch.as_deref().unwrap_or_default())?;
+    if fix.restarts.is_empty() {
         return Ok(());
     }
-    writeln!(out, "\n{BOLD}Without an exception, these clients would be rejected:{BOLD:#}")?;
-    let blockers: Vec<&ImpactGroup> = blockers.iter().collect();
-    let causes = group_by_cause(&blockers);
-    for (position, groups) in causes.iter().enumerate().take(MAX_CAUSES) {
-        write_cause(position + 1, groups, columns, out)?;
-    }
-    if causes.len() > MAX_CAUSES {
-        writeln!(out, "{} more: -o json has them all", count((causes.len() - MAX_CAUSES) as u64, "cause"))?;
-    }
-    Ok(())
+    let text = format!(
+        "Open connections of {} fail until these clients restart, and they get the new route only from the change. \
+         Split the change: apply its Services and routes, restart these clients, and apply its policies last. Check \
+         each part with `impact`.",
+        fix.restarts.join(", ")
+    );
+    write_wrapped(&text, "Warning: ", columns, None, out)
 }
 
-fn write_limitations(limitations: &[Limitation], columns: usize, out: &mut String) -> fmt::Result {
+/// Writes commands, and above them what to know before running them.
+pub(super) fn write_commands(
+    lowers_protection: &[String],
+    warnings: &[String],
+    commands: &[String],
+    columns: usize,
+    out: &mut String,
+) -> fmt::Result {
+    warnings.iter().try_for_each(|warning| write_wrapped(warning, "Warning: ", columns, None, out))?;
+    lowers_protection.iter().try_for_each(|sentence| writeln!(out, "# Lowers protection: {sentence}"))?;
+    commands.iter().try_for_each(|command| writeln!(out, "{command}"))
+}
+
+pub(super) fn write_limitations<'l>(
+    mut limitations: impl Iterator<Item = &'l Limitation>,
+    columns: usize,
+    out: &mut String,
+) -> fmt::Result {
     writeln!(out, "\n{BOLD}Not known:{BOLD:#}")?;
-    limitations.iter().try_for_each(|limitation| write_wrapped(&limitation.says, "  - ", columns, None, out))
+    limitations.try_for_each(|limitation| write_wrapped(&limitation.says, "  - ", columns, None, out))
 }
 
 fn describe_verdict(ImpactVerdict { class, reason, cause, security: _ }: &ImpactVerdict) -> String {
@@ -253,6 +251,7 @@ fn describe_verdict(ImpactVerdict { class, reason, cause, security: _ }: &Impact
 fn effect_style(effect: &str) -> Style {
     match effect {
         "breaks" => AnsiColor::Red.on_default().bold(),
+        DIVERTS => AnsiColor::Yellow.on_default().bold(),
         "decrypts" | "unknown" => AnsiColor::Yellow.on_default(),
         "mends" | "encrypts" => AnsiColor::Green.on_default(),
         _ => Style::new(),

@@ -256,11 +256,16 @@ impl SeenConnections {
         }
     }
 
+    /// Returns whether the daemon of a node was asked, and did not answer.
+    pub(super) fn lacks_nodes(&self) -> bool {
+        self.limitations.iter().any(|known| known.code == "node")
+    }
+
     /// Returns the reasons why an answer may be incomplete. `left_out` has the objects that could not be read.
     pub(super) fn limitations(&self, left_out: &[String]) -> Vec<Limitation> {
         let mut limitations = self.limitations.clone();
         let mut add = |code: &'static str, text: String| limitations.push(Limitation { code: code.into(), says: text });
-        add("never-seen", "the effect on connections that were not made in this period".to_owned());
+        add("never-seen", "the effect on connections that were not opened in this period".to_owned());
         if self.evicted > 0 {
             add(
                 "evicted",
@@ -269,7 +274,7 @@ impl SeenConnections {
         }
         // Suggest the flag `-A` (read all nodes), unless it was already used. With `-A`, either `has_all_nodes` is set,
         // or `read_nodes` has added a limitation with the code `node` for each node that could not be read.
-        if !self.has_all_nodes && self.limitations.iter().all(|known| known.code != "node") {
+        if !self.has_all_nodes && !self.lacks_nodes() {
             add(
                 "node",
                 "connections between pods of other nodes may be missing; `impact -A` reads the daemons of all nodes"

@@ -1,24 +1,34 @@
 //! Evaluates connections before and after a change, and groups them by effect and destination.
 
 use super::connections::{SeenConnection, SeenConnections};
+use super::review::ReviewedCall;
 use crate::command::text::count;
 use jiff::Timestamp;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use tracer_api::{Fix, ImpactCaller, ImpactGroup, ImpactVerdict, Limitation, NamespaceImpact};
 use tracer_istio::impact::{
-    CallPrediction, ChangedFacts, DistinctConnection, Effect, Peer, UnresolvedPeer, WorkloadPods,
+    CallChange, CallPrediction, DistinctConnection, Diversion, Effect, OldRoute, Peer, TrackedCall, UnresolvedPeer,
+    WorkloadPods,
 };
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::{Ktime, Name};
-use tracer_istio::verdict::{Class, VerdictText};
-use tracer_istio::walk::outcome::Call;
-use tracer_recording::inventory::LastVerdict;
+use tracer_istio::verdict::{Class, Security, VerdictText};
+use tracer_istio::walk::outcome::CallSource;
+use tracer_recording::inventory::{ConnectionStats, LastVerdict};
 
 /// The largest number of clients that a group names.
 pub(super) const MAX_CALLERS: usize = 20;
-/// The largest number of missing destinations that a limitation names.
-const MAX_NAMED_SERVERS: usize = 5;
+/// The largest number of items that a limitation names.
+const MAX_NAMED: usize = 5;
+/// By how many seconds the clocks of a node and of the API server may differ.
+const CLOCK_SKEW: i64 = 2;
+
+/// The explanation and the remedy for connections that fail on their old route.
+const OLD_ROUTE_TEXT: (&str, &str) = (
+    "The client's sidecar keeps such a connection open, and answers each request on it with an error.",
+    "Restart the client after it has its new route, and before the old one is rejected.",
+);
 
 /// A distinct connection, with its predicted verdicts before and after the change.
 pub(super) struct EvaluatedConnection {
@@ -32,10 +42,15 @@ pub(super) struct EvaluatedConnection {
     by_source: bool,
     /// The call that the client would make with the current facts. An error if the client or the server is missing from
     /// the facts.
-    pub(super) call: Result<Call, UnresolvedPeer>,
-    pub(super) before: Option<CallPrediction>,
-    pub(super) after: Option<CallPrediction>,
+    pub(super) call: Result<TrackedCall, UnresolvedPeer>,
+    /// What the simulation finds.
+    pub(super) change: Option<CallChange>,
+    /// The effect in `change`, corrected by what the last flow showed.
     pub(super) effect: Effect,
+    /// As in [`ReviewedCall`].
+    pub(super) awaits_restart: bool,
+    /// Whether the pods of the last flow still run, so that its connection can be open.
+    can_be_open: bool,
 }
 
 /// The fields that all connections of a group have in common.
@@ -46,6 +61,8 @@ struct GroupKey {
     after: ImpactVerdict,
     to: String,
     why: Option<String>,
+    diverted_to: Option<String>,
+    open_connections: bool,
 }
 
 impl EvaluatedConnection {
@@ -54,8 +71,8 @@ impl EvaluatedConnection {
         let pods = WorkloadPods::new(index);
         let mut connections: Vec<Self> =
             seen.merge_reports().into_iter().map(|seen| Self::predict(index, &pods, seen, as_of)).collect();
-        // Put the most frequent connections first, because `find_fixes` makes a fix for the first connection of each
-        // group. The last part of the sort key breaks ties, so that every run prints the same fix.
+        // Put the most frequent connections first, because the search for fixes ends after a number of
+        // them. The last part of the sort key breaks ties, so that every run prints the same fix.
         connections.sort_by_cached_key(|known| {
             let connection = known.connection.clone();
             (Reverse(known.count), known.describe_server(), connection.client.to_string(), connection)
@@ -69,53 +86,100 @@ impl EvaluatedConnection {
         (connection, stats, by_source): SeenConnection,
         as_of: Ktime,
     ) -> Self {
-        let call = connection.to_call(index, pods, Some(stats.address()));
+        let can_be_open = |time: Timestamp| {
+            let peers = [&connection.client, &connection.server];
+            peers.iter().all(|peer| pods.has_pod_since(peer, time.as_second() + CLOCK_SKEW))
+        };
+        let track = |call| {
+            let mut call = TrackedCall::new(index, call, as_of);
+            call.works = stats.verdict.class != Class::Rejected;
+            // A single flow can be a probe of a closed port, which looks delivered from the client's node.
+            call.listens = (call.works && stats.count > 1).then_some(true);
+            let new = &call.before.verdict;
+            let is_last_other = (stats.verdict.reason, stats.verdict.security) != (new.reason, new.security);
+            let plaintext = stats.last_plaintext().filter(|_| new.security == Security::MutualTls);
+            if is_last_other || plaintext.is_some() {
+                call.add_earlier_connection(index, as_of, |earlier| {
+                    find_earlier_flow(&stats, earlier, is_last_other, plaintext, can_be_open)
+                });
+            }
+            call
+        };
         Self {
-            before: call.as_ref().ok().map(|call| CallPrediction::new(index, call, as_of)),
-            after: None,
+            call: connection.to_call(index, pods, Some(stats.address())).map(track),
+            change: None,
             effect: Effect::None,
+            awaits_restart: false,
+            can_be_open: can_be_open(stats.last()),
             server_namespace: connection.server_namespace(index).cloned(),
             count: stats.count.into(),
             last: stats.last(),
             last_verdict: stats.verdict,
             by_source,
-            call,
             connection,
         }
     }
 
-    /// Predicts the connection after the change, and stores the effect.
-    pub(super) fn compare(&mut self, changed: &ChangedFacts<'_>) {
-        self.after = self.call.as_ref().ok().map(|call| changed.predict(call));
-        self.effect = self.effect_of(self.after.as_ref());
+    /// Assumes that a connection which was opened with these facts is still open. A client that keeps none open is
+    /// indistinguishable. If the pods of the last flow are gone, their successors may have opened one unseen.
+    pub(super) fn open(&mut self, index: &Index, as_of: Ktime) {
+        if let Ok(call) = &mut self.call
+            && let CallSource::Pod(client) = &call.call.from
+            && index.pod(client).is_some_and(|pod| !pod.gone)
+        {
+            call.open_connection(index, self.can_be_open, as_of);
+        }
     }
 
-    /// Returns the effect that the facts in `changed` have on this connection, without storing the effect. `find_fixes`
-    /// uses this method to try the change together with its fixes.
-    pub(super) fn effect_with(&self, changed: &ChangedFacts<'_>) -> Effect {
-        self.effect_of(self.call.as_ref().ok().map(|call| changed.predict(call)).as_ref())
-    }
-
-    fn effect_of(&self, after: Option<&CallPrediction>) -> Effect {
-        let (Some(before), Some(after)) = (&self.before, after) else {
-            return match &self.call {
-                Err(UnresolvedPeer::Client(_) | UnresolvedPeer::Replica(_)) => Effect::Unknown,
-                _ => Effect::None,
-            };
-        };
+    /// Stores what a change does to the call. `None` if the call cannot be simulated.
+    pub(super) fn set_change(&mut self, reviewed: Option<ReviewedCall>) {
+        self.awaits_restart = reviewed.as_ref().is_some_and(|reviewed| reviewed.awaits_restart);
+        self.change = reviewed.map(|reviewed| reviewed.change);
         let was_rejected = self.has_failed();
-        let effect = if was_rejected { Effect::between } else { Effect::on_working_call };
-        match effect(before, after) {
-            Effect::None => Effect::None,
+        self.effect = match self.change.as_ref().map(|change| change.effect) {
+            None if matches!(self.call, Err(UnresolvedPeer::Client(_) | UnresolvedPeer::Replica(_))) => Effect::Unknown,
+            None | Some(Effect::None) => Effect::None,
             _ if !self.is_prediction_reliable() => Effect::Unknown,
             // The call is predicted to work before the change, but its last flow was rejected. The change cannot break
             // a call that already fails.
-            Effect::Breaks if was_rejected => Effect::None,
+            Some(Effect::Breaks) if was_rejected => Effect::None,
             // The call is predicted to fail before the change, but its last flow was not rejected. The change has
             // nothing to repair.
-            Effect::Mends if !was_rejected => Effect::None,
-            effect => effect,
-        }
+            Some(Effect::Mends) if !was_rejected => Effect::None,
+            Some(effect) => effect,
+        };
+    }
+
+    pub(super) fn before(&self) -> Option<&CallPrediction> {
+        self.call.as_ref().ok().map(|call| &call.before)
+    }
+
+    pub(super) fn after(&self) -> Option<&CallPrediction> {
+        self.change.as_ref().map(|change| &change.after)
+    }
+
+    pub(super) fn diversion(&self) -> Option<&Diversion> {
+        self.change.as_ref()?.diversion.as_ref().filter(|_| self.effect != Effect::None)
+    }
+
+    /// Returns whether the change fails only for a connection that is open already.
+    fn fails_on_old_route(&self) -> bool {
+        self.change.as_ref().is_some_and(|change| change.old_route == Some(OldRoute::Fails))
+    }
+
+    pub(super) fn needs_repair(&self) -> bool {
+        self.to_repair().is_some() && (self.effect == Effect::Breaks || self.fails_on_old_route())
+    }
+
+    /// Returns the call and its change, if the call works now and a fix must keep it working.
+    pub(super) fn to_repair(&self) -> Option<(&TrackedCall, &CallChange)> {
+        let is_relevant = self.is_prediction_reliable() || self.fails_on_old_route();
+        self.call.as_ref().ok().filter(|call| call.works && is_relevant).zip(self.change.as_ref())
+    }
+
+    /// Returns the namespaces of the client and of the server.
+    pub(super) fn namespaces(&self) -> impl Iterator<Item = Name> {
+        self.server_namespace.clone().into_iter().chain([self.connection.client.namespace()])
     }
 
     /// Returns whether the last flow of this distinct connection was rejected.
@@ -131,14 +195,20 @@ impl EvaluatedConnection {
     /// wrong. To check the simulated call, this method compares two verdicts: the predicted verdict before the change,
     /// and the verdict of the last observed flow. Both must have the same `reason`.
     fn is_prediction_reliable(&self) -> bool {
-        let reason = self.before.as_ref().and_then(|before| before.verdict.reason);
+        let reason = self.before().and_then(|before| before.verdict.reason);
         self.by_source || reason == self.last_verdict.reason
     }
 
-    /// Returns why the effect is not known.
+    /// Returns why the effect is not known, or why it does not concern all connections of the call.
     fn describe_doubt(&self) -> Option<String> {
-        if self.effect != Effect::Unknown {
-            return None;
+        match &self.change {
+            Some(change) if self.fails_on_old_route() => return Some(describe_old_route(change)),
+            _ if self.awaits_restart => {
+                return Some("until the pods have restarted with their new sidecars".to_owned());
+            }
+            _ if self.effect != Effect::Unknown => return None,
+            Some(CallChange { doubt: Some(doubt), .. }) => return Some(doubt.to_string()),
+            _ => {}
         }
         Some(match &self.call {
             Err(missing) => missing.to_string(),
@@ -161,10 +231,36 @@ impl EvaluatedConnection {
     }
 }
 
-/// Groups the connections that the change affects. Also returns one index into `connections` for each group. This index
-/// identifies the group's most frequent connection.
-pub(super) fn group_connections(connections: &[EvaluatedConnection]) -> (Vec<ImpactGroup>, Vec<usize>) {
-    let mut groups: Vec<(ImpactGroup, usize)> = Vec::new();
+/// Checks whether a flow took the route of `earlier`, and can still be open. Returns whether that was the last flow.
+fn find_earlier_flow(
+    stats: &ConnectionStats,
+    earlier: &CallPrediction,
+    is_last_other: bool,
+    plaintext: Option<Timestamp>,
+    can_be_open: impl Fn(Timestamp) -> bool,
+) -> Option<bool> {
+    let is_last = is_last_other && stats.verdict.security == earlier.verdict.security;
+    let plaintext = plaintext.filter(|_| earlier.verdict.security != Security::MutualTls);
+    let time = if is_last { Some(stats.last()) } else { plaintext };
+    time.is_some_and(can_be_open).then_some(is_last)
+}
+
+/// Describes a change that fails only for connections which are open already.
+pub(super) fn describe_old_route(change: &CallChange) -> String {
+    let mut text =
+        "new connections work, but one that the client keeps open stays on its old listener until the client \
+                    restarts"
+            .to_owned();
+    if let Some(doubt) = &change.doubt {
+        text = format!("{text}, and there {doubt}");
+    }
+    text
+}
+
+/// Groups the connections that the change affects. Also returns the indexes into `connections` of each group's members,
+/// the most frequent first.
+pub(super) fn group_connections(connections: &[EvaluatedConnection]) -> (Vec<ImpactGroup>, Vec<Vec<usize>>) {
+    let mut groups: Vec<(ImpactGroup, Vec<usize>)> = Vec::new();
     let mut positions: HashMap<GroupKey, usize> = HashMap::new();
     let mut callers: HashMap<(usize, String), usize> = HashMap::new();
     for (position, connection) in connections.iter().enumerate() {
@@ -172,9 +268,10 @@ pub(super) fn group_connections(connections: &[EvaluatedConnection]) -> (Vec<Imp
             continue;
         }
         let index = *positions.entry(GroupKey::new(connection)).or_insert_with_key(|key| {
-            groups.push((key.to_group(connection), position));
+            groups.push((key.to_group(connection), Vec::new()));
             groups.len() - 1
         });
+        groups[index].1.push(position);
         let (group, from) = (&mut groups[index].0, connection.connection.client.to_string());
         let caller = *callers.entry((index, from)).or_insert_with_key(|(_, from)| {
             group.callers.push(ImpactCaller { from: from.clone(), connections: 0, flows: 0, last: connection.last });
@@ -190,7 +287,7 @@ pub(super) fn group_connections(connections: &[EvaluatedConnection]) -> (Vec<Imp
             *last = connection.last.max(*last);
         }
     }
-    groups.sort_by_key(|(group, example)| (connections[*example].effect, Reverse(group.flows)));
+    groups.sort_by_key(|(group, members)| (connections[members[0]].effect, Reverse(group.flows)));
     for (group, _) in &mut groups {
         group.callers.sort_by(|a, b| (b.flows, &a.from).cmp(&(a.flows, &b.from)));
         group.callers.truncate(MAX_CALLERS);
@@ -201,8 +298,8 @@ pub(super) fn group_connections(connections: &[EvaluatedConnection]) -> (Vec<Imp
 /// Counts the connections between each pair of namespaces, by their effect and by their class after the change.
 pub(super) fn group_by_namespace(connections: &[EvaluatedConnection]) -> Vec<NamespaceImpact> {
     let mut edges: BTreeMap<(Effect, Name, Name, Class), (u64, u64)> = BTreeMap::new();
-    for EvaluatedConnection { connection, server_namespace, count, after, effect, last_verdict, .. } in connections {
-        let class = after.as_ref().map_or(last_verdict.class, |after| after.verdict.class);
+    for EvaluatedConnection { connection, server_namespace, count, change, effect, last_verdict, .. } in connections {
+        let class = change.as_ref().map_or(last_verdict.class, |change| change.after.verdict.class);
         let to = server_namespace.clone().unwrap_or_else(|| connection.server.namespace());
         let key = (*effect, connection.client.namespace(), to, class);
         let (connections, flows) = edges.entry(key).or_default();
@@ -230,17 +327,21 @@ pub(super) fn describe_missing_servers(connections: &[EvaluatedConnection]) -> O
 fn list_missing_servers(missing: &BTreeSet<String>) -> String {
     let destinations = count(missing.len() as u64, "destination");
     let reason = if missing.len() == 1 { "it no longer exists" } else { "they no longer exist" };
-    let names = missing.iter().take(MAX_NAMED_SERVERS).map(String::as_str).collect::<Vec<_>>().join(", ");
-    let more = match missing.len().saturating_sub(MAX_NAMED_SERVERS) {
-        0 => String::new(),
-        more => format!(" and {more} more"),
-    };
-    format!("the answer leaves out {destinations}, because {reason}: {names}{more}")
+    format!("the answer leaves out {destinations}, because {reason}: {}", name_some(missing).unwrap_or_default())
+}
+
+/// Returns a text such as `a, b and 2 more`, or `None` if there are no names.
+pub(super) fn name_some(names: &BTreeSet<String>) -> Option<String> {
+    let first = names.iter().take(MAX_NAMED).map(String::as_str).collect::<Vec<_>>().join(", ");
+    match names.len().saturating_sub(MAX_NAMED) {
+        0 => (!names.is_empty()).then_some(first),
+        more => Some(format!("{first} and {more} more")),
+    }
 }
 
 impl GroupKey {
     fn new(connection: &EvaluatedConnection) -> Self {
-        let verdict = |prediction: &Option<CallPrediction>| match prediction {
+        let verdict = |prediction: Option<&CallPrediction>| match prediction {
             Some(prediction) => prediction.into(),
             None => ImpactVerdict {
                 class: Class::Undetermined.code().into(),
@@ -251,18 +352,21 @@ impl GroupKey {
         };
         Self {
             effect: connection.effect,
-            before: verdict(&connection.before),
-            after: verdict(&connection.after),
+            before: verdict(connection.before()),
+            after: verdict(connection.after()),
             to: connection.describe_server(),
             why: connection.describe_doubt(),
+            diverted_to: connection.diversion().map(ToString::to_string),
+            open_connections: connection.fails_on_old_route(),
         }
     }
 
     /// Returns an empty group for this key. `group_connections` fills in its clients and counts.
     fn to_group(&self, example: &EvaluatedConnection) -> ImpactGroup {
         let is_outside = matches!(example.connection.server, Peer::Outside | Peer::Address(_));
-        let text = example.after.as_ref().map(|after| after.verdict.text(is_outside));
+        let text = example.after().map(|after| after.verdict.text(is_outside));
         let VerdictText { explanation, remedy, .. } = text.unwrap_or_else(tracer_istio::verdict::undetermined_text);
+        let (explanation, remedy) = if self.open_connections { OLD_ROUTE_TEXT } else { (explanation, remedy) };
         ImpactGroup {
             effect: self.effect.code().into(),
             before: self.before.clone(),
@@ -273,6 +377,8 @@ impl GroupKey {
             flows: 0,
             last: example.last,
             why: self.why.clone(),
+            diverted_to: self.diverted_to.clone(),
+            open_connections: self.open_connections,
             explanation: explanation.to_owned(),
             remedy: remedy.to_owned(),
             fix: Fix::default(),

@@ -47,7 +47,7 @@ fn strict_counts_calls_to_a_missing_replica_as_undecided() {
     let objects = cluster.split("---\n").filter(|object| !object.contains("kind: Pod\nmetadata:\n  name: web-1\n"));
     let facts = objects.collect::<Vec<_>>().join("---\n");
     let (_, text, _) = run_basic(&["--facts", "-", "--strict"], &facts);
-    assert!(text.contains("These policies may break the connections that are not predictable. Check those"), "{text}");
+    assert!(text.contains("They may break the connections that are not predictable."), "{text}");
     let (_, text, error) = run_basic(&["--facts", "-", "--strict", "-o", "json"], &facts);
     let answer: Value = serde_json::from_str(&text).expect(&error);
     let data = &answer["namespaces"][0];
@@ -76,7 +76,7 @@ fn the_readme_shows_real_answers() {
 }
 
 /// The API server accepts long values, for example the inline keys (`jwks`) of a RequestAuthentication. `impact` reads
-/// only the beginning of such a value, but it must still accept the manifest.
+/// only the beginning of such a value, so it evaluates the manifest but does not call it safe.
 #[test]
 fn accepts_a_manifest_with_a_long_value() {
     let keys = "x".repeat(10_000);
@@ -85,7 +85,7 @@ fn accepts_a_manifest_with_a_long_value() {
          spec: {{jwtRules: [{{issuer: a, jwks: {keys}}}]}}\n"
     );
     let (status, text, error) = run_basic(&["-f", "-"], &manifest);
-    assert_eq!(status, Some(0), "{text}{error}");
+    assert_eq!(status, Some(1), "{text}{error}");
     for words in ["RequestAuthentication data/jwt created", "is too large; the rest is ignored"] {
         assert!(text.contains(words), "{text}");
     }
@@ -162,14 +162,14 @@ fn repairs_a_change_with_a_fix() {
 
 #[test]
 fn ignores_unknown_kinds_and_names_them() {
-    let helm = "apiVersion: apps/v1\nkind: Deployment\nmetadata:\n  name: web\n---\n# Source: chart/templates/empty.yaml\n---\n";
+    let helm = "apiVersion: v1\nkind: Secret\nmetadata:\n  name: web\n---\n# Source: chart/templates/empty.yaml\n---\n";
     let (status, answer, _) = run_basic(&["-n", "data", "-f", "-", "-o", "json"], &format!("{helm}{STRICT}"));
     let answer: Value = serde_json::from_str(&answer).expect("an answer");
-    assert_eq!((status, &answer["ignored"]), (Some(1), &json!({"Deployment": 1})));
+    assert_eq!((status, &answer["ignored"]), (Some(1), &json!({"Secret": 1})));
     let (status, text, _) = run_basic(&["-f", "-"], helm);
     assert_eq!(status, Some(0));
     assert!(
-        text.contains("these objects are not evaluated, nor are their pods if they create any: Deployment (1)"),
+        text.contains("these objects are not evaluated, nor are their pods if they create any: Secret (1)"),
         "{text}"
     );
 }
@@ -222,18 +222,18 @@ fn evaluates_calls_without_a_daemon() {
     assert!(broken["before"]["class"] != "rejected" && broken["after"]["class"] == "rejected", "{broken}");
 }
 
-/// `impact` warns about the parts of a change that it ignores, such as a Deployment. With `--calls`, the answers have
+/// `impact` warns about the parts of a change that it ignores, such as a Secret. With `--calls`, the answers have
 /// no field for warnings, so the warnings go to the error output.
 #[test]
 fn warns_about_the_parts_of_a_change_that_calls_do_not_cover() {
     let manifests = "
-apiVersion: apps/v1
-kind: Deployment
+apiVersion: v1
+kind: Secret
 metadata: {name: web, namespace: data}
 ---
 apiVersion: v1
-kind: Pod
-metadata: {name: new, namespace: data}
+kind: Node
+metadata: {name: new}
 ---
 apiVersion: gateway.networking.k8s.io/v1
 kind: HTTPRoute
@@ -249,9 +249,9 @@ spec:
     let [answers, log] = [stdout, stderr].map(|bytes| String::from_utf8(bytes).expect("text"));
     assert_eq!((status.code(), answers.lines().count()), (Some(0), 60), "{answers}{log}");
     for warning in [
-        "WARN these objects are not evaluated, nor are their pods if they create any: Deployment (1)\n",
+        "WARN these objects are not evaluated, nor are their pods if they create any: Secret (1)\n",
         "WARN Sidecar data/none does not exist, so nothing is deleted\n",
-        "WARN Pod data/new is not evaluated, because it is new and has no address yet\n",
+        "WARN Node new is not evaluated, because it is new and has no address yet\n",
         "WARN HTTPRoute data/web: spec.rules has an unsupported filter, match or backend, so the route is ignored\n",
     ] {
         assert!(log.contains(warning), "{warning:?} is not in {log}");

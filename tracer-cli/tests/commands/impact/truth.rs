@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use tracer_api::{CallImpact, ImpactVerdict};
 use tracer_cli::command::AnswerFormat;
 use tracer_cli::command::facts::ClusterSnapshot;
-use tracer_cli::command::impact::impact_on_calls;
-use tracer_objects::{IstioInstallation, Manifests, read_facts};
+use tracer_cli::command::impact::{CallsOptions, FailOn, impact_on_calls};
+use tracer_objects::{IstioInstallation, Manifests, ReadOptions, read_facts};
 use tracer_program::exit::CommandAnswer;
 
 /// A line of `before.jsonl` or `after.jsonl`.
@@ -67,11 +67,12 @@ fn run_impact(folder: &Path) -> Vec<CallImpact> {
             manifests.delete(kind, object, "default", &istio);
         }
     } else {
-        manifests.read(&[folder.join("change.yaml")], "default", &istio).expect("the change");
+        manifests.read(&[folder.join("change.yaml")], &ReadOptions::default(), &istio).expect("the change");
     }
     let calls = File::open(folder.join("calls.jsonl")).expect("the calls");
     let mut out = Vec::new();
-    let answer = impact_on_calls(&mut facts, &manifests, calls, AnswerFormat::Json, &mut out).expect("answers");
+    let options = CallsOptions { format: AnswerFormat::Json, fail_on: FailOn::default(), namespace: None };
+    let answer = impact_on_calls(&mut facts, &manifests, calls, &options, &mut out).expect("answers");
     let impacts: Vec<CallImpact> = out
         .split(|byte| *byte == b'\n')
         .filter(|line| !line.is_empty())

@@ -1,0 +1,128 @@
+//! The Services, workloads and ports that a call may reach. Two of these show whether a change diverts the call.
+
+use crate::mesh::facts::{ObjectKey, Pod};
+use crate::mesh::index::{AddressOwner, Index};
+use crate::mesh::registry::{RegistryService, ServiceRegistry};
+use crate::net::{Endpoint, Ktime, Name};
+use crate::walk::outcome::{HopTarget, Outcome};
+use smallvec::SmallVec;
+use std::fmt;
+
+/// The destinations of all outcomes of one call.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub(super) struct Reach {
+    pub(super) namespaces: SmallVec<[Name; 1]>,
+    /// The hosts of the Services and ServiceEntries that choose the endpoint.
+    hosts: SmallVec<[Name; 1]>,
+    /// The namespace and name of each workload.
+    workloads: SmallVec<[ObjectKey; 1]>,
+    /// Whether an endpoint is neither a pod nor a node.
+    is_outside: bool,
+    /// A workload and a port that the call reaches, although no container declares that port.
+    undeclared: Option<(ObjectKey, u16)>,
+}
+
+/// The new destination of a call that a change sends to another Service or out of the cluster.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct Diversion {
+    /// The host of the Service or ServiceEntry. `None` if the call keeps its Service, or has none.
+    pub host: Option<Name>,
+    pub leaves_cluster: bool,
+}
+
+impl Reach {
+    pub(super) fn new(index: &Index, outcomes: &[Outcome], as_of: Ktime) -> Self {
+        let mut reach = Self::default();
+        for outcome in outcomes {
+            let Some(hop) = &outcome.path.hop else { continue };
+            let cluster = outcome.routing.cluster.as_ref().or(hop.cluster.as_ref());
+            if let Some(cluster) = cluster {
+                add(&mut reach.hosts, &cluster.host);
+                index.services_named(&cluster.host).iter().for_each(|service| reach.add_namespace(service));
+            }
+            let addresses = match &hop.to {
+                HopTarget::OriginalDst(address) => std::slice::from_ref(address),
+                HopTarget::OneOf(addresses) => addresses,
+                HopTarget::Unknown => {
+                    let services = cluster.into_iter().flat_map(|cluster| index.services_named(&cluster.host));
+                    let is_entry = |service: &RegistryService| service.registry == ServiceRegistry::ServiceEntry;
+                    reach.is_outside |= services.map(AsRef::as_ref).all(is_entry);
+                    &[]
+                }
+            };
+            for address in addresses {
+                reach.add_address(index, *address, as_of);
+            }
+        }
+        reach
+    }
+
+    fn add_address(&mut self, index: &Index, address: Endpoint, as_of: Ktime) {
+        let owner = index.address_owner(address.ip, as_of);
+        match owner {
+            AddressOwner::Pod(pod) => self.add_pod(pod, address.port),
+            AddressOwner::Service(service) => self.add_namespace(service),
+            AddressOwner::External | AddressOwner::Unknown(_) => self.is_outside = true,
+            AddressOwner::Node(_) | AddressOwner::Tombstone(_) => {}
+        }
+        let Some((service, port)) = index.forwarded_port(owner, address.port) else { return };
+        self.add_namespace(service);
+        add(&mut self.hosts, &service.hostname);
+        for endpoint in index.kube_proxy_endpoints(service, port, as_of).iter().filter(|endpoint| endpoint.ready) {
+            match index.address_owner(endpoint.ip, as_of) {
+                AddressOwner::Pod(pod) => self.add_pod(pod, endpoint.port),
+                AddressOwner::External | AddressOwner::Unknown(_) => self.is_outside = true,
+                _ => {}
+            }
+        }
+    }
+
+    fn add_namespace(&mut self, service: &RegistryService) {
+        add(&mut self.namespaces, &service.key.namespace);
+    }
+
+    fn add_pod(&mut self, pod: &Pod, port: u16) {
+        add(&mut self.namespaces, &pod.key.namespace);
+        let workload = ObjectKey { namespace: pod.key.namespace.clone(), name: pod.workload.name.clone() };
+        add(&mut self.workloads, &workload);
+        if pod.template.container_ports.as_ref().is_some_and(|ports| !ports.contains(&port)) {
+            self.undeclared.get_or_insert((workload, port));
+        }
+    }
+
+    /// Returns whether the call reaches a Service or a workload.
+    pub(super) fn has_owner(&self) -> bool {
+        !self.hosts.is_empty() || !self.workloads.is_empty()
+    }
+
+    /// Returns the destination that a change has added, if it is another Service or outside the cluster. A Service that
+    /// only takes over the call to the same pod is no diversion.
+    pub(super) fn find_diversion(&self, before: &Self) -> Option<Diversion> {
+        let leaves_cluster = self.is_outside && !before.is_outside;
+        let has_new_workload = self.workloads.iter().any(|workload| !before.workloads.contains(workload));
+        let is_moved = leaves_cluster || has_new_workload || !before.hosts.is_empty();
+        let host = self.hosts.iter().find(|host| is_moved && !before.hosts.contains(host)).cloned();
+        (leaves_cluster || host.is_some()).then_some(Diversion { host, leaves_cluster })
+    }
+
+    /// Returns the workload and the port if the call reached only declared ports before a change, and no longer does.
+    pub(super) fn find_lost_port(&self, before: &Self) -> Option<(ObjectKey, u16)> {
+        self.undeclared.clone().filter(|_| before.undeclared.is_none() && !before.workloads.is_empty())
+    }
+}
+
+fn add<T: PartialEq + Clone>(known: &mut SmallVec<[T; 1]>, value: &T) {
+    if !known.contains(value) {
+        known.push(value.clone());
+    }
+}
+
+impl fmt::Display for Diversion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (&self.host, self.leaves_cluster) {
+            (Some(host), true) => write!(f, "{host}, outside the cluster"),
+            (Some(host), false) => f.write_str(host),
+            (None, _) => f.write_str("an address outside the cluster"),
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! Follows one call through a change: its new connections, and a connection that is open when the change arrives.
+
+use super::{CallPrediction, ChangedFacts, Diversion, Effect};
+use crate::mesh::facts::{Kind, ObjectKey};
+use crate::mesh::index::Index;
+use crate::net::Ktime;
+use crate::open_connection::OpenConnection;
+use crate::verdict::Class;
+use crate::walk::outcome::{Call, Caveat};
+use std::fmt;
+
+/// A call, with what is known about it before a change.
+#[derive(Clone, PartialEq, Debug)]
+pub struct TrackedCall {
+    pub call: Call,
+    /// The prediction for a new connection.
+    pub before: CallPrediction,
+    /// Whether the call was seen to work. It then breaks if it is rejected after the change, even if the facts give no
+    /// verdict before the change.
+    pub works: bool,
+    /// Whether a process listens on the destination's port, if the flows show it.
+    pub listens: Option<bool>,
+    pub(super) kept: Option<Box<KeptConnection>>,
+}
+
+/// A connection that the client may keep open through the change.
+#[derive(Clone, PartialEq, Debug)]
+pub(super) struct KeptConnection {
+    pub(super) connection: OpenConnection,
+    /// The prediction for its requests, if an earlier change has left it behind already.
+    earlier: Option<CallPrediction>,
+    /// Whether the latest flow of the call was such a connection.
+    is_seen: bool,
+}
+
+/// What a change does to a call.
+#[derive(Clone, PartialEq, Debug)]
+pub struct CallChange {
+    pub effect: Effect,
+    /// The prediction after the change. With `OldRoute::Fails`, it is the prediction for the open connection.
+    pub after: CallPrediction,
+    /// Why the effect is unknown, unless the reason is that several outcomes are possible.
+    pub doubt: Option<EffectDoubt>,
+    pub diversion: Option<Diversion>,
+    /// Set if the change does not reach an open connection of the call.
+    pub old_route: Option<OldRoute>,
+}
+
+/// The fate of an open connection that keeps its old route.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum OldRoute {
+    Works,
+    /// Its requests are or may be rejected, while new connections are not. A restart of the client repairs the call.
+    Fails,
+}
+
+/// A reason why a call may break, although the simulation delivers it.
+#[derive(Clone, PartialEq, Debug)]
+pub enum EffectDoubt {
+    /// The change adds this caveat, or changes its object.
+    Caveat(Caveat),
+    /// The call reaches this port of this workload, which no container declares any more.
+    UndeclaredPort(ObjectKey, u16),
+}
+
+impl TrackedCall {
+    /// Predicts a call that was not observed.
+    pub fn new(index: &Index, call: Call, as_of: Ktime) -> Self {
+        Self { before: CallPrediction::new(index, &call, as_of), call, works: false, listens: None, kept: None }
+    }
+
+    /// Adds a connection that is opened with these facts. `is_seen` is set if the client is known to open one.
+    pub fn open_connection(&mut self, index: &Index, is_seen: bool, as_of: Ktime) {
+        if self.kept.is_none() {
+            let connection = OpenConnection::open(index, &self.call, as_of);
+            self.kept = connection.map(|connection| Box::new(KeptConnection { connection, earlier: None, is_seen }));
+        }
+    }
+
+    /// Adds a connection that an earlier change has left behind. `check` gets the prediction for its requests. It
+    /// returns `None` if no such connection can be open, and otherwise whether the latest flow was one.
+    pub fn add_earlier_connection(
+        &mut self,
+        index: &Index,
+        as_of: Ktime,
+        check: impl FnOnce(&CallPrediction) -> Option<bool>,
+    ) {
+        let Some(connection) = OpenConnection::opened_earlier(index, &self.call, as_of) else { return };
+        let earlier = CallPrediction::new(index, connection.requests(), as_of);
+        if let Some(is_seen) = check(&earlier) {
+            self.kept = Some(Box::new(KeptConnection { connection, earlier: Some(earlier), is_seen }));
+        }
+    }
+
+    /// Returns the worse effect of the two: on a new connection, and on the open one.
+    pub fn evaluate(&self, changed: &ChangedFacts<'_>) -> CallChange {
+        let new = self.evaluate_new_connection(changed);
+        let Some(kept) = self.kept.as_ref().filter(|_| new.effect != Effect::Breaks) else { return new };
+        let has_same_path = kept.earlier.is_none() && new.after.outcomes == self.before.outcomes;
+        if has_same_path || !kept.connection.is_left_behind(changed.index(), changed.as_of) {
+            return new;
+        }
+        let before = kept.earlier.as_ref().unwrap_or(&self.before);
+        let open = self.compare(changed, before, changed.predict(kept.connection.requests()));
+        let old_route = Some(OldRoute::Fails);
+        match open.effect {
+            Effect::Breaks if kept.is_seen => CallChange { old_route, ..open },
+            Effect::Breaks => CallChange { effect: Effect::Unknown, old_route, ..open },
+            Effect::Unknown if new.effect != Effect::Unknown => CallChange { old_route, ..open },
+            _ => CallChange { old_route: Some(OldRoute::Works), ..new },
+        }
+    }
+
+    pub(super) fn evaluate_new_connection(&self, changed: &ChangedFacts<'_>) -> CallChange {
+        match changed.find_remaining_call(&self.call) {
+            Some(call) => self.compare(changed, &self.before, changed.predict(&call)),
+            None => CallChange {
+                effect: Effect::None,
+                after: self.before.clone(),
+                doubt: None,
+                diversion: None,
+                old_route: None,
+            },
+        }
+    }
+
+    fn compare(&self, changed: &ChangedFacts<'_>, before: &CallPrediction, after: CallPrediction) -> CallChange {
+        let mut effect =
+            if self.works { Effect::on_working_call(before, &after) } else { Effect::between(before, &after) };
+        let is_delivered = |prediction: &CallPrediction| prediction.verdict.class != Class::Rejected;
+        let (mut doubt, mut diversion) = (None, changed.find_new_alias(&self.call));
+        if is_delivered(before) && is_delivered(&after) {
+            doubt = find_doubt(changed, before, &after);
+            diversion = after.reach.find_diversion(&before.reach);
+        }
+        if doubt.is_some() {
+            effect = Effect::Unknown;
+        } else if diversion.is_some() && effect == Effect::None {
+            effect = Effect::Reroutes;
+        }
+        CallChange { effect, after, doubt, diversion, old_route: None }
+    }
+}
+
+fn find_doubt(changed: &ChangedFacts<'_>, before: &CallPrediction, after: &CallPrediction) -> Option<EffectDoubt> {
+    let is_changed = |caveat: &&Caveat| find_object(caveat).is_some_and(|(kind, key)| changed.has_changed(kind, key));
+    let is_new = |caveat: &&Caveat| match find_object(caveat) {
+        Some(object) => before.caveats.iter().all(|known| find_object(known) != Some(object)),
+        None => !before.caveats.contains(caveat),
+    };
+    // The simulation decides what happens without a policy. It cannot decide whether a call needs an extension.
+    let is_extension = |caveat: &&Caveat| matches!(caveat, Caveat::Extension { .. } | Caveat::WaypointExtension { .. });
+    let added = after.caveats.iter().find(|caveat| is_changed(caveat) || is_new(caveat));
+    let removed = || before.caveats.iter().find(|caveat| is_changed(caveat) && is_extension(caveat));
+    // If several policies may allow the request, the one that does may be gone.
+    let narrowed = || before.caveats.iter().find(is_changed).and(after.caveats.iter().find(|own| is_policy(own)));
+    let lost_port = || after.reach.find_lost_port(&before.reach);
+    let caveat = added.or_else(removed).or_else(narrowed).cloned().map(EffectDoubt::Caveat);
+    caveat.or_else(|| lost_port().map(|(workload, port)| EffectDoubt::UndeclaredPort(workload, port)))
+}
+
+fn is_policy(caveat: &Caveat) -> bool {
+    matches!(find_object(caveat), Some((Kind::AuthorizationPolicy, _)))
+}
+
+/// Returns whether the caveat means that something may reject the call.
+pub(super) fn can_reject(caveat: &Caveat) -> bool {
+    find_object(caveat).is_some()
+        || matches!(caveat, Caveat::Unsimulated(_) | Caveat::NetworkPolicy(_) | Caveat::Missing(_))
+}
+
+/// Returns the policy or extension that a caveat is about.
+fn find_object(caveat: &Caveat) -> Option<(Kind, &ObjectKey)> {
+    match caveat {
+        Caveat::AuthorizationPolicy { policy, .. } => Some((Kind::AuthorizationPolicy, policy)),
+        Caveat::UnknownToken { policy, .. } => Some((Kind::RequestAuthentication, policy)),
+        Caveat::Extension { kind, key, .. } | Caveat::WaypointExtension { kind, key } => Some((*kind, key)),
+        Caveat::WaypointPolicy(caveat) => find_object(caveat),
+        _ => None,
+    }
+}
+
+impl fmt::Display for EffectDoubt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Caveat(caveat) => caveat.fmt(f),
+            Self::UndeclaredPort(workload, port) => write!(
+                f,
+                "the call reaches port {port} of {workload}, which no container declares after the change; it breaks \
+                 unless a process listens there"
+            ),
+        }
+    }
+}

@@ -1,0 +1,202 @@
+//! The kinds in a change: their names on the command line, and which of them can affect a call without being simulated.
+
+use crate::file::SourceObject;
+use crate::object::ObjectKind;
+use serde_json::Value;
+
+/// What a kind on the command line stands for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum NamedKind {
+    Read(ObjectKind),
+    Workload(&'static str),
+    /// Objects of this kind cannot affect a call.
+    Harmless(&'static str),
+    Unsimulated,
+    Unknown,
+}
+
+/// The short names that kubectl accepts for the kinds that are read.
+const SHORT_NAMES: [(&str, ObjectKind); 15] = [
+    ("ap", ObjectKind::AuthorizationPolicy),
+    ("ccnp", ObjectKind::CiliumClusterwideNetworkPolicy),
+    ("cm", ObjectKind::ConfigMap),
+    ("cnp", ObjectKind::CiliumNetworkPolicy),
+    ("dr", ObjectKind::DestinationRule),
+    ("netpol", ObjectKind::NetworkPolicy),
+    ("no", ObjectKind::Node),
+    ("ns", ObjectKind::Namespace),
+    ("pa", ObjectKind::PeerAuthentication),
+    ("po", ObjectKind::Pod),
+    ("ra", ObjectKind::RequestAuthentication),
+    ("se", ObjectKind::ServiceEntry),
+    ("svc", ObjectKind::Service),
+    ("vs", ObjectKind::VirtualService),
+    ("we", ObjectKind::WorkloadEntry),
+];
+
+/// Each kind of workload, with its short name and its API group.
+const WORKLOADS: [(&str, &str, &str); 8] = [
+    ("CronJob", "cj", "batch"),
+    ("DaemonSet", "ds", "apps"),
+    ("Deployment", "deploy", "apps"),
+    ("Job", "job", "batch"),
+    ("ReplicaSet", "rs", "apps"),
+    ("ReplicationController", "rc", ""),
+    ("Rollout", "ro", "argoproj.io"),
+    ("StatefulSet", "sts", "apps"),
+];
+
+/// Usual kinds that cannot affect a call, with their short names.
+const HARMLESS: [(&str, &str); 20] = [
+    ("Certificate", "cert"),
+    ("ClusterRole", ""),
+    ("ClusterRoleBinding", ""),
+    ("HorizontalPodAutoscaler", "hpa"),
+    ("Ingress", "ing"),
+    ("Lease", ""),
+    ("LimitRange", "limits"),
+    ("PersistentVolume", "pv"),
+    ("PersistentVolumeClaim", "pvc"),
+    ("PodDisruptionBudget", "pdb"),
+    ("PodMonitor", "pmon"),
+    ("PriorityClass", "pc"),
+    ("PrometheusRule", "promrule"),
+    ("ResourceQuota", "quota"),
+    ("Role", ""),
+    ("RoleBinding", ""),
+    ("Secret", ""),
+    ("ServiceAccount", "sa"),
+    ("ServiceMonitor", "smon"),
+    ("Telemetry", ""),
+];
+
+/// Kinds that can affect a call, with their short names. A manifest shows this by its API group instead.
+const UNSIMULATED: [(&str, &str); 5] =
+    [("Endpoints", "ep"), ("Gateway", "gw"), ("Gateway", "gtw"), ("ProxyConfig", ""), ("ReferenceGrant", "refgrant")];
+
+/// The API groups, with their subgroups, whose kinds configure the mesh or the network, or deploy other manifests.
+const UNSIMULATED_GROUPS: [&str; 15] = [
+    "antrea.io",
+    "cilium.io",
+    "flagger.app",
+    "gateway.networking.k8s.io",
+    "helm.toolkit.fluxcd.io",
+    "inference.networking.k8s.io",
+    "istio.io",
+    "kustomize.config.k8s.io",
+    "kustomize.toolkit.fluxcd.io",
+    "maistra.io",
+    "multicluster.x-k8s.io",
+    "networking.x-k8s.io",
+    "policy.networking.k8s.io",
+    "projectcalico.org",
+    "sailoperator.io",
+];
+
+/// Parses a kind as kubectl takes it: `Service`, `services`, `svc`, `deployment.apps` or `deployments.v1.apps`.
+pub(super) fn parse_kind(text: &str) -> NamedKind {
+    let text = text.to_ascii_lowercase();
+    let (name, group) = text.split_once('.').unwrap_or((&text, ""));
+    let is_version =
+        |part: &str| part.strip_prefix('v').is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_digit()));
+    let group = match group.split_once('.') {
+        Some((version, group)) if is_version(version) => group,
+        None if is_version(group) => "",
+        _ => group,
+    };
+    let is_named = |kind: &str, short: &str| {
+        let singulars = [Some(name), name.strip_suffix('s'), name.strip_suffix("es")];
+        !name.is_empty() && (name == short || singulars.iter().flatten().any(|own| own.eq_ignore_ascii_case(kind)))
+    };
+    if let Some((kind, ..)) = WORKLOADS.iter().find(|own| is_named(own.0, own.1) && own.2.starts_with(group)) {
+        return NamedKind::Workload(kind);
+    }
+    let is_read = |kind: &ObjectKind| {
+        let has_name = is_named(kind.name().trim_start_matches("Calico"), kind.plural());
+        (has_name || SHORT_NAMES.iter().any(|(short, own)| *short == name && own == kind))
+            && kind.group().starts_with(group)
+    };
+    if let Some(kind) = ObjectKind::ALL.into_iter().find(is_read) {
+        return NamedKind::Read(kind);
+    }
+    match HARMLESS.iter().find(|(kind, short)| is_named(kind, short)) {
+        Some((kind, _)) => NamedKind::Harmless(kind),
+        None if is_unsimulated_group(group) || UNSIMULATED.iter().any(|(kind, short)| is_named(kind, short)) => {
+            NamedKind::Unsimulated
+        }
+        None => NamedKind::Unknown,
+    }
+}
+
+fn is_unsimulated_group(group: &str) -> bool {
+    let is_within = |known: &&str| group.strip_suffix(known).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'));
+    UNSIMULATED_GROUPS.iter().any(is_within)
+}
+
+/// Returns whether an object that is neither a fact nor a known workload can affect a call.
+pub(super) fn can_affect_calls(object: &SourceObject) -> bool {
+    let Value::Object(value) = &object.value else { return false };
+    let is_istio = |class: &Value| class.as_str() == Some("istio");
+    let spec = value.get("spec").unwrap_or(&Value::Null);
+    match (object.group(), object.kind()) {
+        ("telemetry.istio.io", _) | (_, "WorkloadGroup") => false,
+        ("", "Endpoints") | ("argoproj.io", "Application" | "ApplicationSet") => true,
+        ("", "ConfigMap") | (_, "MutatingWebhookConfiguration") => is_injector(object.name()),
+        ("networking.k8s.io", "Ingress") => {
+            is_istio(&spec["ingressClassName"])
+                || is_istio(&object.value["metadata"]["annotations"]["kubernetes.io/ingress.class"])
+        }
+        (group, _) => is_unsimulated_group(group) || spec["template"]["spec"]["containers"].is_array(),
+    }
+}
+
+/// Returns whether a ConfigMap or a webhook with this name decides how sidecars are injected.
+pub(super) fn is_injector(name: &str) -> bool {
+    name.starts_with("istio-sidecar-injector")
+}
+
+/// Returns whether the DaemonSet with this name carries the traffic of other pods.
+pub(super) fn is_node_agent(kind: &str, name: &str) -> bool {
+    kind == "DaemonSet" && (name.starts_with("ztunnel") || name.starts_with("istio-cni"))
+}
+
+/// Returns a field of a fact's object that can reject calls, and that the facts leave out.
+pub(super) fn find_unsimulated_field(object: &SourceObject) -> Option<&'static str> {
+    let spec = &object.value["spec"];
+    let items = |list: &str| spec[list].as_array().into_iter().flatten();
+    let policies = || std::iter::once(spec).chain(items("subsets")).map(|owner| &owner["trafficPolicy"]);
+    match object.kind() {
+        "VirtualService" if items("http").any(|route| route["fault"]["abort"].is_object()) => Some("fault.abort"),
+        "DestinationRule" => {
+            ["proxyProtocol", "tunnel"].into_iter().find(|field| policies().any(|policy| policy[*field].is_object()))
+        }
+        "Service" if spec["internalTrafficPolicy"] == "Local" => Some("internalTrafficPolicy: Local"),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_kinds_as_kubectl_does() {
+        for (text, kind) in [
+            ("svc", NamedKind::Read(ObjectKind::Service)),
+            ("Services.v1", NamedKind::Read(ObjectKind::Service)),
+            ("peerauthentication.security.istio.io", NamedKind::Read(ObjectKind::PeerAuthentication)),
+            ("serviceentries.v1beta1.networking.istio.io", NamedKind::Read(ObjectKind::ServiceEntry)),
+            ("networkpolicy", NamedKind::Read(ObjectKind::NetworkPolicy)),
+            ("networkpolicy.crd.projectcalico.org", NamedKind::Read(ObjectKind::CalicoNetworkPolicy)),
+            ("deployments.v1.apps", NamedKind::Workload("Deployment")),
+            ("sts", NamedKind::Workload("StatefulSet")),
+            ("ingresses", NamedKind::Harmless("Ingress")),
+            ("gateway.networking.istio.io", NamedKind::Unsimulated),
+            ("service.serving.knative.dev", NamedKind::Unknown),
+            ("Servce", NamedKind::Unknown),
+            ("", NamedKind::Unknown),
+        ] {
+            assert_eq!(parse_kind(text), kind, "{text}");
+        }
+    }
+}

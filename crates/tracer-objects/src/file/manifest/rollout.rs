@@ -1,0 +1,241 @@
+//! Applies a change to the facts, with its workloads as they will be after their rollouts.
+
+use super::{ChangeGap, GapScope, Manifests};
+use crate::derive::{Injector, MAX_STATEFUL_PODS, WorkloadManifest};
+use serde_json::json;
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
+use tracer_istio::assumed::AssumedAddresses;
+use tracer_istio::impact::{ChangedFacts, InvalidChange, ObjectAction};
+use tracer_istio::mesh::facts::{Enrolment, Fact, Kind, Labels, ObjectKey, Pod, SidecarProxy, Workload};
+use tracer_istio::mesh::index::{Index, PodIdentity};
+use tracer_istio::net::{Ktime, Name};
+
+/// The labels that the injector adds to a pod.
+const INJECTED_LABELS: [&str; 3] = ["networking.istio.io/tunnel", "security.istio.io/tlsMode", "service.istio.io/"];
+
+/// The facts after a change, and what happened to its workloads.
+#[derive(Debug)]
+pub struct AppliedChange<'i> {
+    pub facts: ChangedFacts<'i>,
+    pub workloads: Vec<ChangedWorkload>,
+    /// The parts of the workloads that are not evaluated.
+    pub gaps: Vec<ChangeGap>,
+    /// Sentences about pods that join or leave the mesh.
+    pub notes: Vec<String>,
+    /// The pods whose namespace gets other labels for injection, as they will be after their next restart. `facts` has
+    /// them as they are now.
+    pub restarted: Vec<Pod>,
+}
+
+/// A workload of a change, and what happened to it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ChangedWorkload {
+    pub kind: Name,
+    pub key: ObjectKey,
+    pub action: ObjectAction,
+}
+
+/// The pods of each workload, by namespace and workload.
+type PodsByWorkload = BTreeMap<(Name, Workload), Vec<Arc<Pod>>>;
+
+/// The pods that the controllers create, replace and delete.
+struct Rollouts<'a> {
+    index: &'a Index,
+    injector: &'a Injector,
+    addresses: AssumedAddresses,
+    pods: Vec<Pod>,
+    deleted: Vec<ObjectKey>,
+    gaps: Vec<ChangeGap>,
+    notes: Vec<String>,
+}
+
+impl Manifests {
+    /// Applies the change until the result is dropped. Fails for an object that the API server would reject.
+    pub fn apply<'i>(&self, index: &'i mut Index, as_of: Ktime) -> Result<AppliedChange<'i>, InvalidChange> {
+        let old_labels = |fact: &Fact| match fact {
+            Fact::Namespace(own) => Some((own.name.clone(), index.namespace(&own.name).map(|old| old.labels.clone()))),
+            _ => None,
+        };
+        let namespaces: BTreeMap<Name, Option<Labels>> =
+            self.deltas.iter().filter_map(|delta| old_labels(delta.fact()?)).collect();
+        let concerns_pods = self.has_workloads() || !namespaces.is_empty();
+        let injector = if concerns_pods { Injector::new(index) } else { Injector::default() };
+        let mut facts = ChangedFacts::new(index, &self.deltas, as_of)?;
+        let mut pods = if concerns_pods { group_pods(facts.index()) } else { PodsByWorkload::new() };
+        let mut rollouts = Rollouts {
+            index: facts.index(),
+            injector: &injector,
+            addresses: AssumedAddresses::for_change(),
+            pods: Vec::new(),
+            deleted: Vec::new(),
+            gaps: Vec::new(),
+            notes: Vec::new(),
+        };
+        let mut workloads = Vec::new();
+        for (namespace, workload) in &self.deleted_workloads {
+            let id = (namespace.clone(), workload.clone());
+            // A workload that is deleted and applied again keeps the clients of its pods.
+            let own =
+                if self.workloads.contains_key(&id) { pods.get(&id).cloned() } else { rollouts.delete(&id, &mut pods) };
+            let action = if own.is_some() { ObjectAction::Deleted } else { ObjectAction::NotFound };
+            let key = ObjectKey { namespace: namespace.clone(), name: workload.name.clone() };
+            workloads.push(ChangedWorkload { kind: workload.kind.clone(), key, action });
+        }
+        for (id, manifest) in &self.workloads {
+            // A pod that exists keeps all but its labels, which `self.deltas` have changed.
+            if manifest.kind == "Pod" && rollouts.index.known_pod(&manifest.key).is_some() {
+                continue;
+            }
+            let action = rollouts.roll_out(manifest, &pods.remove(id).unwrap_or_default());
+            workloads.push(ChangedWorkload { kind: manifest.kind.into(), key: manifest.key.clone(), action });
+        }
+        let restarted = rollouts.find_restarted(&namespaces, &pods);
+        let Rollouts { pods, deleted, gaps, notes, .. } = rollouts;
+        facts.replace_pods(pods, &deleted);
+        Ok(AppliedChange { facts, workloads, gaps, notes, restarted })
+    }
+}
+
+fn group_pods(index: &Index) -> PodsByWorkload {
+    let mut keys = index.keys(Kind::Pod);
+    keys.sort_unstable();
+    let mut pods = PodsByWorkload::new();
+    for pod in keys.iter().filter_map(|key| index.known_pod(key)) {
+        pods.entry((pod.key.namespace.clone(), pod.workload.clone())).or_default().push(Arc::clone(pod));
+    }
+    pods
+}
+
+impl Rollouts<'_> {
+    /// Deletes the pods of a workload, and returns them.
+    fn delete(&mut self, id: &(Name, Workload), pods: &mut PodsByWorkload) -> Option<Vec<Arc<Pod>>> {
+        let own = pods.remove(id)?;
+        self.deleted.extend(own.iter().map(|pod| pod.key.clone()));
+        Some(own)
+    }
+
+    fn roll_out(&mut self, manifest: &WorkloadManifest, current: &[Arc<Pod>]) -> ObjectAction {
+        let name = format!("{} {}", manifest.kind, manifest.key);
+        let labels = self.index.namespace(&manifest.key.namespace).map(|namespace| &namespace.labels);
+        let example = self.injector.create_pod(manifest, &manifest.key.name, labels);
+        let scope = || GapScope::Namespace(manifest.key.namespace.clone());
+        if let Some(unread) = &example.unread {
+            self.gaps.push(ChangeGap::unread(format!("{name}: {unread}"), scope()));
+        }
+        let mut names: HashSet<Name> = manifest.name_pods().into_iter().collect();
+        let is_scaled_away = |pod: &Pod| match manifest.replicas {
+            Some(0) => true,
+            Some(1..=MAX_STATEFUL_PODS) if manifest.kind == "StatefulSet" => !names.contains(&pod.key.name),
+            _ => false,
+        };
+        let (deleted, kept): (Vec<_>, Vec<_>) = current.iter().partition(|pod| is_scaled_away(pod));
+        self.deleted.extend(deleted.iter().map(|pod| pod.key.clone()));
+        let own_labels = find_own_labels(current);
+        for running in &kept {
+            let mut pod = self.injector.roll_out(manifest, running, labels).pod;
+            let is_own = |(key, _): &&(Name, Name)| own_labels.contains(key) && pod.labels.get(key).is_none();
+            pod.labels = pod.labels.iter().chain(running.labels.iter().filter(is_own)).cloned().collect();
+            pod.host_network = running.host_network;
+            self.pods.push(pod);
+        }
+        if kept.iter().any(|pod| pod.host_network != example.pod.host_network) {
+            let text = format!("{name} changes hostNetwork, and the new addresses of its pods are not simulated");
+            self.gaps.push(ChangeGap::unsimulated(text, scope()));
+        }
+        if kept.iter().any(|pod| PodIdentity::of(pod).mesh != PodIdentity::of(&example.pod).mesh) {
+            self.notes.push(format!("after the rollout, {name} runs with {}", example.enrolment));
+        }
+        // One pod shows what its equals do. Only the pods of a StatefulSet have names that matter.
+        if manifest.kind != "StatefulSet" && kept.iter().any(|pod| !pod.gone) {
+            names.clear();
+        }
+        let mut names: Vec<Name> = names.into_iter().collect();
+        names.sort_unstable();
+        for name in names {
+            let mut pod = self.injector.create_pod(manifest, &name, labels).pod;
+            if self.index.known_pod(&pod.key).is_none() {
+                pod.ips = self.addresses.next_pod_ip().into_iter().collect();
+                self.pods.push(pod);
+            }
+        }
+        if current.is_empty() { ObjectAction::Created } else { ObjectAction::Configured }
+    }
+
+    /// Returns the pods that get, lose or change their sidecar when they restart. `namespaces` has the labels before the
+    /// change.
+    fn find_restarted(&mut self, namespaces: &BTreeMap<Name, Option<Labels>>, pods: &PodsByWorkload) -> Vec<Pod> {
+        let mut restarted = Vec::new();
+        let mut counts: BTreeMap<&Name, usize> = BTreeMap::new();
+        for ((namespace, _), pods) in pods {
+            let (Some(old), Some(new)) = (namespaces.get(namespace), self.index.namespace(namespace)) else { continue };
+            if old.as_ref() == Some(&new.labels) {
+                continue;
+            }
+            for pod in pods.iter().filter_map(|pod| self.inject_again(pod, old.as_ref(), &new.labels)) {
+                *counts.entry(namespace).or_default() += 1;
+                restarted.push(pod);
+            }
+        }
+        self.notes.extend(counts.into_iter().map(|(namespace, count)| {
+            format!(
+                "the labels of Namespace {namespace} change the sidecar of {count} of its pods at their next restart; \
+                 each call counts with the worse of its effects before and after these restarts"
+            )
+        }));
+        restarted
+    }
+
+    /// Returns the pod after a restart, if the new labels of its namespace make a difference to the injector.
+    fn inject_again(&self, pod: &Pod, old: Option<&Labels>, new: &Labels) -> Option<Pod> {
+        let find_sidecar = |pod: &Pod| match &*pod.enrolment {
+            Enrolment::Sidecar(proxy) => Some(proxy.clone()),
+            _ => None,
+        };
+        let running = find_sidecar(pod);
+        let is_injected = |key: &str| running.is_some() && INJECTED_LABELS.iter().any(|own| key.starts_with(own));
+        let labels = pod.labels.iter().filter(|(key, _)| !is_injected(key));
+        let labels: BTreeMap<&str, &str> = labels.map(|(key, value)| (key.as_str(), value.as_str())).collect();
+        let template = json!({
+            "apiVersion": "v1",
+            "kind": "Pod",
+            "metadata": {"name": pod.key.name.as_str(), "namespace": pod.key.namespace.as_str(), "labels": labels},
+            "spec": {"hostNetwork": pod.host_network, "containers": [{"name": "application"}]},
+        });
+        let manifest = WorkloadManifest::read(&template).ok()??;
+        let [before, after] = [old, Some(new)].map(|own| self.injector.create_pod(&manifest, &pod.key.name, own).pod);
+        let revision = |pod: &Pod| find_sidecar(pod).map(|proxy| proxy.revision);
+        // If the old labels do not explain the pod, something else decides, such as an annotation.
+        let is_explained = revision(&before).is_some() == running.is_some() && *pod.enrolment != Enrolment::Gateway;
+        if !is_explained || revision(&before) == revision(&after) {
+            return None;
+        }
+        Some(match (running, revision(&after)) {
+            (Some(proxy), Some(revision)) => {
+                Pod { enrolment: Arc::new(Enrolment::Sidecar(SidecarProxy { revision, ..proxy })), ..pod.clone() }
+            }
+            _ => Pod {
+                labels: after.labels,
+                enrolment: after.enrolment,
+                tls_mode_istio: after.tls_mode_istio,
+                ..pod.clone()
+            },
+        })
+    }
+}
+
+/// Returns the keys of the labels that differ between the live pods of a workload, such as `role`. They come from the
+/// application or its operator, which sets them on new pods too.
+fn find_own_labels(pods: &[Arc<Pod>]) -> HashSet<Name> {
+    let live = || pods.iter().filter(|pod| !pod.gone);
+    let mut counts: HashMap<&(Name, Name), usize> = HashMap::new();
+    for label in live().flat_map(|pod| pod.labels.iter()) {
+        *counts.entry(label).or_default() += 1;
+    }
+    // During a rollout, the labels of two templates differ too.
+    let revisions = ["pod-template-hash", "controller-revision-hash"];
+    let all = live().count();
+    let keys = counts.into_iter().filter(|(_, count)| *count < all).map(|((key, _), _)| key.clone());
+    let keys: HashSet<Name> = keys.filter(|key| !INJECTED_LABELS.iter().any(|own| key.starts_with(own))).collect();
+    if revisions.iter().any(|key| keys.contains(*key)) { HashSet::new() } else { keys }
+}

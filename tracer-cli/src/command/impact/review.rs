@@ -1,0 +1,209 @@
+//! Applies a change, evaluates calls with it, and lists what these calls cannot show about the change.
+
+use super::fail_on::FailOn;
+use std::collections::{BTreeSet, HashMap, HashSet};
+use tracer_api::ObjectImpact;
+use tracer_istio::impact::{
+    CallChange, ChangedFacts, ChangedObject, Effect, EffectDoubt, ObjectAction, TrackedCall, is_unsimulated,
+};
+use tracer_istio::mesh::facts::{Delta, Fact, Kind, ObjectKey, Pod};
+use tracer_istio::mesh::index::Index;
+use tracer_istio::mesh::network_policy::find_all_cut_lifelines;
+use tracer_istio::net::{Ktime, Name};
+use tracer_istio::verdict::Class;
+use tracer_istio::walk::outcome::{CallSource, Caveat};
+use tracer_objects::{AppliedChange, ChangeGap, ChangedWorkload, GapScope, Manifests};
+use tracer_program::exit::CommandError;
+
+/// The label by which a namespace joins the mesh in ambient mode.
+const DATAPLANE_MODE: &str = "istio.io/dataplane-mode";
+
+/// What a change does, apart from its effect on each call.
+#[derive(Debug)]
+pub(super) struct ChangeReview {
+    pub(super) objects: Vec<ObjectImpact>,
+    /// Remarks that leave the exit status alone.
+    pub(super) notes: Vec<String>,
+    pub(super) gaps: Vec<ChangeGap>,
+    /// The workloads that the change cuts off from istiod or DNS, as sentences.
+    pub(super) cut_off: Vec<String>,
+    /// For each namespace, the first of `gaps` that concerns its calls. `None` stands for all namespaces.
+    gap_by_namespace: HashMap<Option<Name>, usize>,
+    /// The namespaces in which an object changes. `None` stands for all namespaces.
+    namespaces: HashSet<Option<Name>>,
+    /// The pods that change with their next restart.
+    restarted: Vec<Pod>,
+}
+
+/// The effect of a change on a call.
+#[derive(Clone, Debug)]
+pub(super) struct ReviewedCall {
+    pub(super) change: CallChange,
+    /// Whether the call breaks only until the pods with a new sidecar have restarted.
+    pub(super) awaits_restart: bool,
+}
+
+impl ChangeReview {
+    /// Applies the change until the returned facts are dropped.
+    pub(super) fn new<'i>(
+        index: &'i mut Index,
+        manifests: &Manifests,
+        as_of: Ktime,
+    ) -> Result<(Self, ChangedFacts<'i>), CommandError> {
+        let root = index.mesh_config(None).root_namespace.clone();
+        let was_cut: HashSet<_> =
+            find_all_cut_lifelines(index).into_iter().map(|cut| (cut.pod, cut.lifeline)).collect();
+        let mut gaps: Vec<ChangeGap> =
+            manifests.gaps.iter().cloned().chain(find_kept_labels(index, manifests)).collect();
+        let applied = manifests.apply(index, as_of).map_err(CommandError::input)?;
+        let AppliedChange { facts, workloads, gaps: workload_gaps, mut notes, restarted } = applied;
+        gaps.extend(workload_gaps);
+        // A new pod is among the workloads. Its fact has no address.
+        let is_listed =
+            |object: &&ChangedObject| object.kind != Kind::Pod || object.action != ObjectAction::NotEvaluated;
+        let facts_objects = facts.objects().iter().filter(is_listed);
+        let all = facts_objects.clone().map(|ChangedObject { kind, key, action }| (kind.name(), key, *action));
+        let all =
+            all.chain(workloads.iter().map(|ChangedWorkload { kind, key, action }| (kind.as_str(), key, *action)));
+        let to_scope = |namespace: &Name| (*namespace != root && !namespace.is_empty()).then(|| namespace.clone());
+        let (mut objects, mut namespaces) = (Vec::new(), HashSet::new());
+        for (kind, key, action) in all {
+            let object = format!("{kind} {key}");
+            match action {
+                ObjectAction::NotFound if workloads.iter().any(|own| own.kind == kind && own.key == *key) => {
+                    notes.push(format!("{object} has no pod among the facts, so no pod is deleted"));
+                }
+                ObjectAction::NotFound => notes.push(format!("{object} does not exist, so nothing is deleted")),
+                ObjectAction::NotEvaluated => {
+                    notes.push(format!("{object} is not evaluated, because it is new and has no address yet"));
+                }
+                ObjectAction::Unchanged => {}
+                _ => drop(namespaces.insert(to_scope(if kind == "Namespace" { &key.name } else { &key.namespace }))),
+            }
+            objects.push(ObjectImpact { object, action: action.code().into() });
+        }
+        for object in facts_objects.filter(|own| is_unsimulated(own.kind) && own.action != ObjectAction::NotFound) {
+            let text = format!("the effect of {} {} is not simulated", object.kind.name(), object.key);
+            gaps.push(ChangeGap::unsimulated(text, GapScope::Marked));
+        }
+        notes.extend(describe_ignored(manifests));
+        notes.extend(manifests.ignored_routes.iter().map(ToString::to_string));
+        let mut gap_by_namespace = HashMap::new();
+        for (position, gap) in gaps.iter().enumerate() {
+            let scope = match &gap.scope {
+                GapScope::Marked => continue,
+                GapScope::Namespace(namespace) => to_scope(namespace),
+                GapScope::Cluster => None,
+            };
+            gap_by_namespace.entry(scope).or_insert(position);
+        }
+        let cuts = find_all_cut_lifelines(facts.index()).into_iter();
+        let cut_off = cuts.filter(|cut| !was_cut.contains(&(cut.pod.clone(), cut.lifeline))).map(|cut| cut.to_string());
+        let cut_off = cut_off.collect();
+        Ok((Self { objects, notes, gaps, cut_off, gap_by_namespace, namespaces, restarted }, facts))
+    }
+
+    /// Evaluates the calls. If pods change with their next restart, `facts` then has these pods, and each call gets
+    /// the worse of its effects before and after the restarts.
+    pub(super) fn evaluate(&mut self, facts: &mut ChangedFacts<'_>, calls: &[&TrackedCall]) -> Vec<ReviewedCall> {
+        let at_once = |call: &&TrackedCall| ReviewedCall { change: call.evaluate(facts), awaits_restart: false };
+        let mut reviewed: Vec<ReviewedCall> = calls.iter().map(at_once).collect();
+        if !self.restarted.is_empty() {
+            facts.replace_pods(std::mem::take(&mut self.restarted), &[]);
+            for (call, reviewed) in calls.iter().zip(&mut reviewed) {
+                let later = call.evaluate(facts);
+                if rank(&later) <= rank(&reviewed.change) {
+                    reviewed.change = later;
+                } else {
+                    reviewed.awaits_restart = reviewed.change.effect == Effect::Breaks;
+                }
+            }
+        }
+        for (call, ReviewedCall { change, .. }) in calls.iter().zip(&mut reviewed) {
+            let seems_safe = change.after.verdict.class != Class::Rejected
+                && !matches!(change.effect, Effect::Unknown | Effect::Decrypts);
+            if let Some(gap) = self.find_gap(call, change).filter(|_| seems_safe) {
+                change.effect = Effect::Unknown;
+                change.doubt = Some(EffectDoubt::Caveat(Caveat::Unsimulated(gap.text.clone())));
+            }
+        }
+        reviewed
+    }
+
+    fn find_gap(&self, call: &TrackedCall, change: &CallChange) -> Option<&ChangeGap> {
+        if self.gap_by_namespace.is_empty() {
+            return None;
+        }
+        let client = match &call.call.from {
+            CallSource::Pod(key) => Some(&key.namespace),
+            CallSource::Ip(_) => None,
+        };
+        let namespaces = call.before.namespaces().iter().chain(change.after.namespaces()).chain(client);
+        let mut scopes = namespaces.cloned().map(Some).chain([None]);
+        scopes.find_map(|scope| self.gap_by_namespace.get(&scope)).map(|position| &self.gaps[*position])
+    }
+
+    /// Returns whether the change has an object in this namespace, or one for the whole mesh.
+    pub(super) fn concerns(&self, namespace: &Name) -> bool {
+        self.namespaces.contains(&None) || self.namespaces.contains(&Some(namespace.clone()))
+    }
+
+    /// Returns whether the change fails the guard, whatever it does to the evaluated calls.
+    pub(super) fn fails(&self, fail_on: &FailOn) -> bool {
+        !self.cut_off.is_empty() || self.gaps.iter().any(|gap| gap.is_unread || fail_on.includes_unknown())
+    }
+}
+
+/// Returns a lower value for a worse effect.
+pub(super) fn rank(change: &CallChange) -> (bool, bool, bool, Effect) {
+    let effect = change.effect;
+    (effect != Effect::Breaks, effect != Effect::Unknown, change.diversion.is_none(), effect)
+}
+
+/// Returns whether a manifest or a deletion can change the listeners of a sidecar. Policies cannot.
+pub(super) fn can_change_listeners(manifests: &Manifests) -> bool {
+    let is_policy = |delta: &Delta| {
+        matches!(delta.fact().map(Fact::kind), Some(Kind::PeerAuthentication | Kind::AuthorizationPolicy))
+    };
+    manifests.has_workloads() || !manifests.deltas.iter().all(is_policy)
+}
+
+/// Returns a gap for each namespace in ambient mode whose manifest lacks the label for it.
+fn find_kept_labels(index: &Index, manifests: &Manifests) -> Vec<ChangeGap> {
+    let find = |delta: &Delta| {
+        let Fact::Namespace(namespace) = delta.fact()? else { return None };
+        let is_ambient = index.namespace(&namespace.name)?.labels.get(DATAPLANE_MODE)? == "ambient";
+        let text = format!(
+            "the manifest of Namespace {} lacks {DATAPLANE_MODE}; the answer assumes that the label stays, but \
+             `kubectl apply` removes it if an earlier manifest has set it",
+            namespace.name
+        );
+        let is_missing = is_ambient && namespace.labels.get(DATAPLANE_MODE).is_none();
+        is_missing.then(|| ChangeGap::unsimulated(text, GapScope::Namespace(namespace.name.clone())))
+    };
+    manifests.deltas.iter().filter_map(find).collect()
+}
+
+fn describe_ignored(manifests: &Manifests) -> Option<String> {
+    let kinds: Vec<_> = manifests.ignored.iter().map(|(kind, count)| format!("{kind} ({count})")).collect();
+    (!kinds.is_empty()).then(|| {
+        format!("these objects are not evaluated, nor are their pods if they create any: {}", kinds.join(", "))
+    })
+}
+
+/// Describes possible effects of the change that the evaluated connections cannot show.
+pub(super) fn describe_blind_spots(objects: &[ChangedObject], manifests: &Manifests) -> Vec<String> {
+    let mut texts = vec!["a route may depend on the path or the headers of a request, which are not kept".to_owned()];
+    if objects.iter().any(|object| matches!(object.action, ObjectAction::Created | ObjectAction::Configured)) {
+        texts.push("a webhook of the API server may change the objects before it stores them".to_owned());
+    }
+    if manifests.has_workloads() {
+        texts.push("workloads are evaluated after their rollouts, not while old and new pods run together".to_owned());
+    }
+    let is_deleted = |object: &&ChangedObject| object.kind == Kind::Service && object.action == ObjectAction::Deleted;
+    let deleted: BTreeSet<&ObjectKey> = objects.iter().filter(is_deleted).map(|object| &object.key).collect();
+    texts.extend(deleted.into_iter().map(|ObjectKey { namespace, name }| {
+        format!("clients that find their destination by the DNS name {name}.{namespace} no longer find it")
+    }));
+    texts
+}

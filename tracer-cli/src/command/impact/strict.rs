@@ -1,0 +1,200 @@
+//! `impact --strict`: whether each namespace, and the whole mesh, can require mutual TLS today.
+
+use super::ImpactInput;
+use super::doubts::MeshDoubts;
+use super::fail_on::FailOn;
+use super::fixes::{add_repairs, is_applicable};
+use super::groups::{EvaluatedConnection, group_connections, name_some};
+use super::review::ReviewedCall;
+use std::collections::BTreeSet;
+use tracer_api::{Fix, Limitation, StrictAnswer, StrictScope, VERSION};
+use tracer_istio::fix::ObjectChange;
+use tracer_istio::impact::{Effect, RepairPlan, StrictPlan, TrackedCall, UnresolvedPeer, find_strict_plan};
+use tracer_istio::mesh::facts::{Enrolment, Fact, Kind, MtlsMode, PeerAuthentication};
+use tracer_istio::mesh::index::Index;
+use tracer_istio::mesh::peer_authentication::{MtlsModeSource, namespace_mtls_mode};
+use tracer_istio::net::{Ktime, Name};
+use tracer_objects::derive::Assumptions;
+use tracer_program::exit::CommandAnswer;
+
+/// Waits for istiod's push, which istiod delays by at most 10 s.
+const WAIT_FOR_PUSH: &str = "sleep 10";
+
+/// The inputs that the answers for all namespaces share.
+struct StrictSearch {
+    index: Index,
+    as_of: Ktime,
+    assumed: Assumptions,
+    connections: Vec<EvaluatedConnection>,
+    /// Whether no policy can be proposed: without the mesh configuration, even the root namespace is unknown, and
+    /// without any connection, so are the clients.
+    is_blind: bool,
+}
+
+/// Returns the answer, and `No` unless STRICT can be set everywhere without any preparation.
+pub(super) fn find_strict_answer(input: ImpactInput, fail_on: &FailOn) -> (StrictAnswer, CommandAnswer) {
+    let (mut unknown, is_partial) = (input.limitations(), input.is_partial());
+    let ImpactInput { index, as_of, assumed, seen, .. } = input;
+    let mut connections = EvaluatedConnection::predict_all(&index, &seen, as_of);
+    connections.iter_mut().for_each(|connection| connection.open(&index, as_of));
+    let root = index.mesh_config(None).root_namespace.clone();
+    let names = find_mesh_namespaces(&index);
+    unknown.extend(find_other_roots(&index, &root));
+    unknown.extend(find_own_policies(&index, &root));
+    let is_blind = MeshDoubts::new(&index).hides_effects() || connections.iter().all(|own| own.call.is_err());
+    let mut search = StrictSearch { index, as_of, assumed, connections, is_blind };
+    let names = names.iter().filter(|namespace| **namespace != root);
+    let namespaces: Vec<StrictScope> = names.map(|namespace| search.find_scope(Some(namespace), namespace)).collect();
+    let mesh = search.find_scope(None, &root);
+    let is_blocked =
+        |scope: &StrictScope| !scope.blockers.is_empty() || scope.undecided > 0 && fail_on.includes_unknown();
+    let fails = is_blind
+        || is_partial && fail_on.includes_unknown()
+        || namespaces.iter().filter(|scope| scope.own_policy).chain([&mesh]).any(is_blocked);
+    let answer =
+        StrictAnswer { version: VERSION.into(), basis: seen.basis(&search.connections), namespaces, mesh, unknown };
+    (answer, if fails { CommandAnswer::No } else { CommandAnswer::Yes })
+}
+
+impl StrictSearch {
+    /// Finds out whether the namespace `name` can be STRICT. If `name` is `None`, checks the whole mesh. The proposed
+    /// STRICT PeerAuthentication is placed in `policy_namespace`.
+    fn find_scope(&mut self, name: Option<&Name>, policy_namespace: &Name) -> StrictScope {
+        let Self { index, as_of, assumed, connections, is_blind } = self;
+        let concerned = connections.iter().enumerate().filter_map(|(position, connection)| {
+            let call = connection.call.as_ref().ok().filter(|call| call.works)?;
+            name.is_none_or(|name| call.before.namespaces().contains(name)).then_some((position, call))
+        });
+        let (positions, calls): (Vec<usize>, Vec<&TrackedCall>) = concerned.unzip();
+        let StrictPlan { policy, mut repairs, blockers } = find_strict_plan(index, policy_namespace, &calls, *as_of);
+        let mut fix = Fix::with_restarts(&repairs.changes, &repairs.restarts());
+        if !is_applicable(&repairs, &fix, assumed) {
+            repairs = RepairPlan { unsolved: repairs.repairs.into_keys().collect(), ..RepairPlan::default() };
+        }
+        let strict = match &policy {
+            _ if MeshDoubts::new(index).hides_effects() && repairs.unsolved.is_empty() => "unknown",
+            None => "already",
+            Some(_) if calls.is_empty() => "unknown",
+            Some(_) if !repairs.unsolved.is_empty() => "no",
+            Some(_) if repairs.changes.iter().any(|change| !change.weakens.is_empty()) => "with-exceptions",
+            Some(_) if !blockers.is_empty() => "with-changes",
+            Some(_) => "yes",
+        };
+        match policy.filter(|_| repairs.unsolved.is_empty() && !*is_blind) {
+            Some(policy) => append_policy(&mut fix, &repairs, policy),
+            None => fix = Fix::default(),
+        }
+        // A connection cannot be simulated if one of its pods is missing from the facts: the client, or the second of
+        // two replicas. The policies may then lack an exception for it.
+        let is_unresolved = |connection: &&EvaluatedConnection| {
+            matches!(connection.call, Err(UnresolvedPeer::Client(_) | UnresolvedPeer::Replica(_)))
+                && !connection.has_failed()
+                && name.is_none_or(|name| connection.server_namespace.as_ref() == Some(name))
+        };
+        let unresolved = connections.iter().filter(is_unresolved).count();
+        let count = (calls.len() + unresolved) as u64;
+        let undecided = if strict == "already" { 0 } else { repairs.undecided.len() + unresolved };
+        for connection in &mut *connections {
+            connection.effect = Effect::None;
+        }
+        for (blocker, change) in blockers {
+            let (connection, effect) = (&mut connections[positions[blocker]], change.effect);
+            connection.set_change(Some(ReviewedCall { change, awaits_restart: false }));
+            connection.effect = effect;
+        }
+        let (mut blockers, members) = group_connections(connections);
+        add_repairs(&mut blockers, &members, &positions, &repairs);
+        let unsolved: BTreeSet<usize> = repairs.unsolved.iter().map(|call| positions[*call]).collect();
+        for (group, members) in blockers.iter_mut().zip(&members) {
+            if members.iter().any(|member| unsolved.contains(member)) {
+                let text = "No safe patch keeps this call working, so it blocks STRICT.";
+                group.why = Some(group.why.as_ref().map_or(text.to_owned(), |why| format!("{why}. {text}")));
+            }
+        }
+        let Fix { patch, commands, lowers_protection, warnings, .. } = fix;
+        StrictScope {
+            namespace: name.cloned(),
+            strict: strict.into(),
+            own_policy: name.is_some_and(|name| has_weaker_policy(index, name)),
+            connections: count,
+            blockers,
+            undecided: undecided as u64,
+            unsolved: unsolved.len() as u64,
+            patch: patch.filter(|patch| !patch.is_empty()),
+            commands,
+            lowers_protection,
+            warnings,
+        }
+    }
+}
+
+/// Appends the STRICT policy to the objects and restarts that prepare it.
+fn append_policy(fix: &mut Fix, repairs: &RepairPlan, policy: ObjectChange) {
+    let mut last = Fix::for_changes(&[policy]);
+    // A shell goes on after a rollout that has failed, and the policy would then reject the old pods.
+    let rollouts = fix.commands.iter().filter(|command| command.starts_with("kubectl rollout status "));
+    let conditions: Vec<&str> = rollouts.map(String::as_str).collect();
+    if !conditions.is_empty() {
+        let conditions = conditions.join(" && ");
+        last.commands.iter_mut().for_each(|command| *command = format!("{conditions} && {command}"));
+    } else if repairs.changes.iter().any(|change| !matches!(change.after, Fact::PeerAuthentication(_))) {
+        fix.commands.push(WAIT_FOR_PUSH.to_owned());
+    }
+    let documents: Vec<String> = fix.patch.take().into_iter().chain(last.patch).collect();
+    fix.patch = Some(documents.join("---\n"));
+    fix.commands.extend(last.commands);
+    fix.warnings.extend(last.warnings);
+}
+
+/// Returns a limitation for each revision that ignores the mesh-wide policy in `root`.
+fn find_other_roots<'a>(index: &'a Index, root: &'a Name) -> impl Iterator<Item = Limitation> + 'a {
+    index.revisions().iter().filter(move |revision| revision.mesh.root_namespace != *root).map(move |revision| {
+        Limitation {
+            code: "policies".into(),
+            says: format!(
+                "revision {} has the root namespace {}, so a mesh-wide policy in {root} does not apply to its pods",
+                revision.istiod.revision, revision.mesh.root_namespace
+            ),
+        }
+    })
+}
+
+/// Returns whether the namespace has a policy that overrides STRICT for the whole mesh.
+fn has_weaker_policy(index: &Index, namespace: &Name) -> bool {
+    let mode = namespace_mtls_mode(index, index.mesh_config(None), namespace);
+    matches!(mode.source, MtlsModeSource::Namespace(_)) && mode.mode != MtlsMode::Strict
+}
+
+/// Returns limitations that list the policies of namespaces and of workloads which are weaker than STRICT. Making the
+/// whole mesh STRICT does not change their pods.
+fn find_own_policies(index: &Index, root: &Name) -> impl Iterator<Item = Limitation> + use<> {
+    let policies = index.keys(Kind::PeerAuthentication);
+    let namespaces: BTreeSet<&Name> = policies.iter().map(|key| &key.namespace).filter(|own| *own != root).collect();
+    let weaker: Vec<&str> =
+        namespaces.iter().filter(|namespace| has_weaker_policy(index, namespace)).map(|own| own.as_str()).collect();
+    let weaker = (!weaker.is_empty()).then(|| {
+        let names = weaker.join(", ");
+        format!(
+            "these namespaces have a weaker policy of their own, which overrides STRICT for the whole mesh: {names}"
+        )
+    });
+    let accepts_plaintext = |policy: &PeerAuthentication| {
+        let mut modes = policy.port_level.iter().map(|(_, mode)| *mode).chain([policy.mode]);
+        policy.selector.as_ref().is_some_and(|selector| !selector.is_empty())
+            && modes.any(|mode| matches!(mode, MtlsMode::Permissive | MtlsMode::Disable))
+    };
+    let policies = namespaces.iter().flat_map(|namespace| index.peer_authentications(namespace));
+    let exceptions = policies.filter(|policy| accepts_plaintext(policy)).map(|policy| policy.key.to_string()).collect();
+    let exceptions = name_some(&exceptions)
+        .map(|names| format!("these PeerAuthentications of workloads go on accepting plaintext: {names}"));
+    weaker.into_iter().chain(exceptions).map(|says| Limitation { code: "policies".into(), says })
+}
+
+/// Returns the namespaces that have a pod with a sidecar or in ambient mode.
+fn find_mesh_namespaces(index: &Index) -> BTreeSet<Name> {
+    let pods = index.keys(Kind::Pod);
+    let in_mesh = pods.iter().filter_map(|key| index.pod(key)).filter(|pod| {
+        !pod.gone && !pod.host_network && matches!(*pod.enrolment, Enrolment::Sidecar(_) | Enrolment::Ambient(_))
+    });
+    in_mesh.map(|pod| pod.key.namespace.clone()).collect()
+}
