@@ -266,6 +266,12 @@ pub(crate) fn is_refused_in_tunnel(record: &Record) -> bool {
     record.evidence.iter().any(|seen| seen.says == "the application refused the destination's ztunnel")
 }
 
+/// Returns whether the record counts a request that ended without a status, and has only the candidates of its flow.
+pub(crate) fn is_cut_request(record: &Record) -> bool {
+    let has_status = record.failure.as_ref().is_some_and(|failure| failure.status.is_some());
+    record.scope == "failure" && record.reason.is_none() && !has_status
+}
+
 fn refuse_open_sockets() -> BpfRefusal {
     BpfRefusal { command: BpfCommand::LoadProgram("open_sockets"), errno: libc::EPERM }
 }
@@ -430,6 +436,8 @@ fn replay_filtered(tape: &Path, edit: impl Fn(&mut TapeHeader), keep: impl Fn(&T
     let mut records = replay_inputs(&header, inputs);
     // The last record of a flow has the final verdict. Reverse the records, so that the tests find this record first.
     records.reverse();
+    // A request that was cut off has no verdict on its route.
+    records.sort_by_key(is_cut_request);
     records
 }
 

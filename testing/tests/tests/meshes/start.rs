@@ -104,7 +104,8 @@ fn check_records(calls: &[TestedCall], records: &[Record], score: &mut Score) ->
         // A daemon that has missed the start of a call can still see its failure, on the connections of the proxies.
         let has_failed = |tested: &TestedCall| {
             tested.call.request.to == (record.server.ip, record.server.port).into()
-                && record.reason.as_deref() == Some(&tested.call.truth.reason)
+                && (record.reason.as_deref() == Some(&tested.call.truth.reason)
+                    || record.candidates.iter().any(|open| open.reason == tested.call.truth.reason))
         };
         if record.scope == "failure" && calls.iter().any(has_failed) {
             continue;

@@ -3,7 +3,7 @@
 //! the pods ran on the daemon's node.
 
 use crate::assert_none_wrong;
-use crate::mesh_run::{MeshRun, PodNetns, replay_node};
+use crate::mesh_run::{MeshRun, PodNetns, is_cut_request, replay_node};
 use crate::score::Score;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -103,7 +103,9 @@ fn score(run: &MeshRun, perspective: &str, records: &[Record], hidden: &[&str]) 
     let mut score = Score::new("waypoint", perspective);
     for tested in &run.calls {
         let own = records.iter().filter(|record| tested.has_record(record));
-        let (failures, own): (Vec<_>, Vec<_>) = own.partition(|record| record.scope == "failure");
+        let (cut, own): (Vec<_>, Vec<_>) = own.partition(|record| is_cut_request(record));
+        assert!(cut.is_empty() || tested.result.status.is_none(), "{perspective}: {}: {cut:#?}", tested.call.id);
+        let (failures, own): (Vec<_>, Vec<_>) = own.into_iter().partition(|record| record.scope == "failure");
         assert!(own.len() <= 1, "{perspective}: {} has several records: {own:#?}", tested.call.id);
         // An error status that the flow's verdict does not stand for has a record of its own.
         let is_counted = own.iter().any(|flow| flow.class == "rejected" || flow.symptom.is_some());
