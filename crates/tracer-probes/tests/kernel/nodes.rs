@@ -62,6 +62,24 @@ async fn trap_25_the_cgroup_decides_which_node_traces_a_socket() {
 }
 
 #[tokio::test]
+async fn traces_a_pods_call_to_the_sidecars_address_and_no_other_loopback() {
+    let (node, other_node) = (TestCgroup::new("sidecar-node"), TestCgroup::new("other-sidecar-node"));
+    let kubepods = node.create_child("kubepods");
+    let pod = kubepods.create_child(&format!("pod{UID}"));
+    let container = pod.create_child("5f1c");
+    let node_cgroups = NodeCgroups::find(Some(&node.0), |uid| uid == UID);
+    let scope = vec!["10.9.1.0/24".parse().expect("a range")];
+    let namespace = Namespace::new();
+    let mut trace = Trace::with(&namespace, &ProbeConfig { node_cgroups, scope, ..ProbeConfig::default() });
+    connect_from(&namespace, &container, "127.0.0.1", 1);
+    connect_from(&namespace, &other_node, "127.0.0.6", 2);
+    connect_from(&namespace, &container, "127.0.0.6", 3);
+    trace.wait_for("the last connect", |events| remote_ports(events).contains(&3)).await;
+    trace.detach();
+    assert_eq!(remote_ports(&trace.events), [3]);
+}
+
+#[tokio::test]
 async fn trap_26_reports_transparent_sockets_and_the_proxys_group() {
     let namespace = Namespace::new();
     let mut trace = Trace::of(&namespace);
