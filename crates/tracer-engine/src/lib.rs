@@ -409,9 +409,6 @@ impl Engine {
         {
             *classification = by_previous.with_configuration_too_new();
         }
-        if let Decision::Report(classification) = &mut decision {
-            classification.explain_by_unpushed_mtls(flow.root.started_at());
-        }
         if self.index.count_misses() != misses {
             let pod = flow.primary_socket().map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |socket| socket.socket.local.ip);
             drop(flow);

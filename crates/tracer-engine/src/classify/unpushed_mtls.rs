@@ -6,14 +6,20 @@
 
 use super::Classification;
 use crate::evidence::{Evidence, EvidenceList, HopSecurity};
+use crate::flow::FlowView;
 use crate::record::Failure;
+use std::time::Duration;
 use tracer_istio::explain::destination_mtls_mode;
-use tracer_istio::mesh::facts::{MtlsMode, ObjectKey};
+use tracer_istio::mesh::facts::{MtlsMode, ObjectKey, Pod};
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::Ktime;
 use tracer_istio::party::chosen_service;
+use tracer_istio::timeline::{ListenerSide, Timeline};
 use tracer_istio::verdict::{Basis, Cause, Causes, Class, Reason, Security, Verdict};
 use tracer_istio::walk::outcome::{Component, Hop, HopBytes, HopTarget, Outcome};
+
+/// How much later than this daemon a proxy can get a change of the configuration.
+pub(crate) const PUSH_LATER: Duration = Duration::from_secs(10);
 
 /// Returns the headless Service by which all outcomes use mutual TLS, if their destination rejects plaintext.
 pub(crate) fn find_headless_mtls(index: &Index, outcomes: &[Outcome], as_of: Ktime) -> Option<ObjectKey> {
@@ -34,26 +40,45 @@ pub(super) fn is_plaintext_reset(evidence: &EvidenceList<'_>) -> bool {
     shown.iter().all(|piece| evidence.contains(piece))
 }
 
+/// Returns the cause of plaintext that `client` sent at `at` despite this Service. Shortly after a change of the
+/// client's listeners, the push may still be on its way.
+pub(crate) fn find_plaintext_cause(
+    index: &Index,
+    timeline: &Timeline,
+    client: &Pod,
+    service: &ObjectKey,
+    at: Ktime,
+) -> Cause {
+    let side = ListenerSide::Outbound { services: std::slice::from_ref(service) };
+    let changes = timeline.listener_changes(index, client, side, at.before(PUSH_LATER), Ktime(u64::MAX));
+    if changes.is_empty() { Cause::MtlsNotPushed } else { Cause::ConfigurationTooNew }
+}
+
 pub(crate) fn describe_unpushed(service: &ObjectKey) -> String {
     format!("The headless Service is {service}.")
 }
 
 impl Classification {
-    /// Replaces a contradiction by `mtls-not-pushed`, if that explains the evidence of the flow that began at `since`.
-    pub fn explain_by_unpushed_mtls(&mut self, since: Ktime) {
-        let Some(service) = self.unpushed_mtls.take() else { return };
+    /// Replaces a contradiction by `plaintext-to-strict`, if the client's sidecar lacks a headless Service's mutual TLS.
+    pub(crate) fn explain_by_unpushed_mtls(&mut self, index: &Index, timeline: &Timeline, flow: &FlowView<'_>) {
+        let Some(service) = self.unpushed_mtls.take().filter(|_| self.is_contradiction()) else { return };
+        let since = flow.root.started_at();
+        let client = flow.root.client.as_ref().and_then(|client| index.pod_at(client.socket.local.ip, since));
+        let Some(cause) = client.map(|pod| find_plaintext_cause(index, timeline, pod, &service, since)) else { return };
         self.verdict = Verdict {
             class: Class::Rejected,
             reason: Some(Reason::PlaintextToStrict),
-            causes: Causes::from_slice(&[Cause::MtlsNotPushed]),
+            causes: Causes::from_slice(&[cause]),
             kernel: None,
             security: Security::None,
             basis: Basis::Observed,
             candidates: Vec::new(),
         };
         self.ended_at = Some(Component::DestinationProxy);
-        let (details, push_again) = (describe_unpushed(&service), Some(service.clone()));
-        self.failure = Some(Box::new(Failure { details, push_again, ..Failure::without_answer(since) }));
+        if cause == Cause::MtlsNotPushed {
+            let (details, push_again) = (describe_unpushed(&service), Some(service.clone()));
+            self.failure = Some(Box::new(Failure { details, push_again, ..Failure::without_answer(since) }));
+        }
         self.service = Some(service);
     }
 }

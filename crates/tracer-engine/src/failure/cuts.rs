@@ -3,9 +3,10 @@
 use super::case::{Case, Related, SLACK, has_sidecar};
 use super::clues::ClueKind;
 use super::finding::{Finding, Time};
-use super::old_route::{PUSH_LATER, by_unpushed_mtls};
+use super::old_route::by_unpushed_mtls;
 use super::sign::{Doubt, Ending, Sign, Vantage};
 use super::{connects, judge, lifecycle};
+use crate::classify::PUSH_LATER;
 use crate::flow::{Side, SocketRole};
 use crate::record::LegKind;
 use crate::socket::Protocol;

@@ -113,6 +113,7 @@ impl FailureTracker {
         now: Ktime,
         may_wait: bool,
     ) -> Refinement {
+        result.explain_by_unpushed_mtls(index, &self.timeline, flow);
         let speaks_first = self.note_first_speaker(flow, result, now);
         if result.is_stall()
             && let Some(at) = result.judge_silence(index, flow, speaks_first, now, may_wait)

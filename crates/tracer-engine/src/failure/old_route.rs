@@ -5,21 +5,16 @@
 use super::case::Case;
 use super::finding::Finding;
 use super::sign::Sign;
-use crate::classify::{describe_unpushed, find_headless_mtls};
+use crate::classify::{describe_unpushed, find_headless_mtls, find_plaintext_cause};
 use crate::flow::Side;
 use crate::record::LegKind;
 use crate::socket::AnswerError;
-use std::time::Duration;
 use tracer_istio::fix::{Fix, Repair, Restart};
 use tracer_istio::open_connection::OpenConnection;
 use tracer_istio::predict::predict_from;
-use tracer_istio::timeline::ListenerSide;
 use tracer_istio::verdict::{Cause, Class, Reason, Verdict};
 use tracer_istio::walk::outcome::{Component, HopBytes, Outcome};
 use tracer_istio::walk::walk;
-
-/// How much later than this daemon a proxy can get a change of the configuration.
-pub(super) const PUSH_LATER: Duration = Duration::from_secs(10);
 
 /// Replaces the case's call by the requests on the old route, if the evidence shows that the connection still takes it.
 /// That is so if the flow's own verdict has that route, or if the proxy sent plain HTTP where the new route has none.
@@ -75,14 +70,10 @@ pub(super) fn blame_old_route(case: &Case<'_>, finding: Finding) -> Finding {
 pub(super) fn by_unpushed_mtls(case: &Case<'_>) -> Option<Finding> {
     let (index, at) = (case.known.index, case.seen.at);
     let service = find_headless_mtls(index, &case.outcomes, at).filter(|_| has_lost_plain_request(case))?;
-    let side = ListenerSide::Outbound { services: &case.limits.services };
-    let changes = case.known.timeline.listener_changes(index, case.client?, side, at.before(PUSH_LATER), at);
-    let finding = Finding::new(Reason::PlaintextToStrict, Component::DestinationProxy);
-    let finding = finding.shown_by(case.closes(LegKind::Upstream).next());
-    Some(if changes.is_empty() {
-        let finding = finding.cause(Cause::MtlsNotPushed).say(describe_unpushed(&service));
-        Finding { push_again: Some(service), ..finding }
-    } else {
-        finding.cause(Cause::ConfigurationTooNew)
-    })
+    let cause = find_plaintext_cause(index, case.known.timeline, case.client?, &service, at);
+    let push_again = (cause == Cause::MtlsNotPushed).then_some(service);
+    let finding = Finding::new(Reason::PlaintextToStrict, Component::DestinationProxy).cause(cause);
+    let finding =
+        finding.shown_by(case.closes(LegKind::Upstream).next()).say(push_again.as_ref().map(describe_unpushed));
+    Some(Finding { push_again, ..finding })
 }

@@ -97,3 +97,14 @@ fn the_text_of_a_line_shows_whether_its_record_is_kept_apart() {
         assert_eq!((record.is_kept_apart(), has_text), (is_kept, is_kept), "{}", record.line());
     }
 }
+
+#[test]
+fn a_service_that_istiod_must_push_again_gets_a_new_label() {
+    let mut record = failure(1);
+    record.failure.as_mut().unwrap().push_again = Some(key("shop", "db"));
+    let fix = output(record).to_public().unwrap().failure.unwrap().fix.unwrap();
+    assert_eq!(
+        fix.commands,
+        [r#"kubectl label service db --namespace shop --overwrite mesh-tracer/pushed="$(date +%s)""#]
+    );
+}

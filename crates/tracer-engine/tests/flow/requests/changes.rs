@@ -124,6 +124,18 @@ fn plaintext_despite_a_headless_service_is_too_new_at_first_and_not_pushed_later
     }
 }
 
+/// Neither the old nor the new configuration has a listener for HTTP without mutual TLS, but the proxy has half of each.
+#[test]
+fn a_request_in_plaintext_during_the_push_is_too_new() {
+    let mut scene = Scene::of(strict_pods());
+    scene.apply(Duration::ZERO, headless_service(Cluster::default(), "auto"));
+    scene.lab.wire.advance(SECOND);
+    let mut app = scene.lab.connect_captured(CLIENT, POD_PORT);
+    scene.scrape(&mut app, &payloads::source_proxy_response(503), true);
+    let records = scene.records(&[CLIENT]);
+    assert_eq!(codes(flows(&records)[0]), (Some(Reason::PlaintextToStrict), Some(Cause::ConfigurationTooNew)));
+}
+
 #[test]
 fn requests_in_plaintext_despite_a_headless_service_are_not_pushed() {
     let mut scene = Scene::of(headless_service(strict_pods(), "auto"));
