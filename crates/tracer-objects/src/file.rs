@@ -7,35 +7,37 @@
 //! none of the node's few inotify instances.
 
 mod document;
+mod encoding;
+mod location;
 mod manifest;
 mod mistake;
 mod source_object;
+mod tool_output;
 
+pub use encoding::{ByteStream, open_text, read_text_file};
 pub use manifest::*;
 pub use mistake::Mistake;
 pub use source_object::{ReadOptions, SourceObject, SourceObjects};
 
-use crate::IstioInstallation;
 use crate::lower::{LowerError, lower};
 use crate::object::{ClusterEvent, Object, ObjectKind, ObjectRef, Pod};
-use document::Document;
+use crate::yaml::AliasBudget;
+use crate::{IstioInstallation, derive};
+use document::{NOT_AN_OBJECT, RawContent, RawObject};
+use location::{FileStamp, Input, InputText};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::fmt;
-use std::fs::{self, File};
-use std::io::{self, Read};
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::PathBuf;
 use std::time::Duration;
-use std::time::SystemTime;
 use tracer_istio::mesh::facts::Delta;
-use tracer_system::file_id::FileId;
 
 /// The time between two checks for changes. A change is reported only after the files have stayed the same for one such
 /// interval.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Maximum size of one file. A limit is needed because a device file such as `/dev/zero` is endless. The dump of a
-/// whole cluster fits within this limit.
-const MAX_BYTES: u64 = 1 << 30;
+/// The largest number of mistakes that a report lists.
+const MAX_MISTAKES: usize = 20;
 
 /// The reason why the files cannot be read. After such an error, the facts that were read earlier stay in use.
 #[derive(Debug, thiserror::Error)]
@@ -46,7 +48,7 @@ pub enum FactsError {
     EmptyDirectory(PathBuf),
     #[error("cannot read facts from {place}: it has more than {limit} bytes; try fewer namespaces or kinds")]
     TooLarge { place: FactsLocation, limit: u64 },
-    #[error("cannot read facts from {place}: byte {offset} is not UTF-8; expected YAML or JSON")]
+    #[error("cannot read facts from {place}: byte {offset} is zero; expected YAML or JSON")]
     NotText { place: FactsLocation, offset: usize },
     #[error(
         "{place}: document {document}, line {line}, column {column}: {why}; correct it, or print the objects again with \
@@ -59,7 +61,7 @@ pub enum FactsError {
 
 /// The files of `--facts`, and the objects that they contained when they were last read.
 pub struct FactFiles {
-    locations: FactsLocations,
+    inputs: Vec<Input>,
     istio: IstioInstallation,
     /// The state of the files when they were last read.
     stamps: Vec<FileStamp>,
@@ -75,19 +77,15 @@ pub enum FactsLocation {
     Path(PathBuf),
 }
 
-/// The path of a file or directory, with its device, inode, size and modification time (seconds and nanoseconds). The
-/// second element is `None` if the path does not exist.
-type FileStamp = (PathBuf, Option<(FileId, u64, Option<SystemTime>)>);
-
-/// The locations that the user passed with `--facts`, or with the option `-f` of `impact`.
-struct FactsLocations {
-    inputs: Vec<FactsInput>,
-}
-
-struct FactsInput {
-    location: FactsLocation,
-    /// The text of an input that can be read only once: standard input or a pipe.
-    text: Option<String>,
+/// Collects the objects of files.
+struct FactsReader<'r> {
+    istio: &'r IstioInstallation,
+    /// Whether the objects for `derive` are kept.
+    keeps_workloads: bool,
+    objects: BTreeMap<ObjectRef, Object>,
+    workloads: Vec<SourceObject>,
+    report: FactsReport,
+    mistakes: usize,
 }
 
 /// The facts of all files, for a command that reads them once.
@@ -115,6 +113,11 @@ pub struct FactsReport {
 pub enum FactsRemark {
     /// The file contains no object.
     Empty(FactsLocation),
+    /// A file in a subdirectory or in an archive has something else than Kubernetes objects.
+    Foreign(FactsLocation),
+    /// A subdirectory with manifests was not read.
+    SkippedDirectory(PathBuf),
+    Mistake(Mistake),
     /// Two documents contain different versions of the same object.
     Conflict(ObjectRef),
     SharedIp {
@@ -136,14 +139,10 @@ pub fn read_facts_with(
     options: &ReadOptions,
     istio: &IstioInstallation,
 ) -> Result<Facts, FactsError> {
-    let mut locations = FactsLocations::new(paths)?;
-    let (objects, report) = read_objects(&mut locations, istio)?;
-    let mut facts = Facts { deltas: Vec::new(), skipped: Vec::new(), report, workloads: Vec::new() };
-    locations.read(|place, text| {
-        let all = SourceObjects::parse(place, text, &options.namespace).unwrap_or_default();
-        facts.workloads.extend(all.objects.into_iter().filter(|object| crate::derive::is_needed(&object.value)));
-        Ok(())
-    })?;
+    let mut inputs = Input::from_paths(paths, options.recursive)?;
+    let FactsReader { objects, workloads, report, .. } =
+        FactsReader::read(&mut inputs, &options.namespace, istio, true)?;
+    let mut facts = Facts { deltas: Vec::new(), skipped: Vec::new(), report, workloads };
     let objects = objects.into_values().map(|object| ClusterEvent::Applied(Box::new(object)));
     for event in objects.chain(ObjectKind::ALL.map(ClusterEvent::Synced)) {
         match lower(&event, istio) {
@@ -155,11 +154,10 @@ pub fn read_facts_with(
 }
 
 impl FactFiles {
-    /// Takes the values of `--facts`: files, directories and `-`. In a directory, only the .yaml, .yml and .json files
-    /// are read, and no subdirectories.
+    /// Takes the values of `--facts`: files, directories with their subdirectories, archives and `-`.
     pub fn open(paths: &[PathBuf], istio: IstioInstallation) -> Result<Self, FactsError> {
         Ok(Self {
-            locations: FactsLocations::new(paths)?,
+            inputs: Input::from_paths(paths, true)?,
             istio,
             stamps: Vec::new(),
             objects: BTreeMap::new(),
@@ -176,8 +174,9 @@ impl FactFiles {
     pub fn load(&mut self) -> Result<Vec<ClusterEvent>, FactsError> {
         // The stamps are taken before the files are read, so that `Self::changed` notices a file that is modified while
         // we read it.
-        self.stamps = self.locations.stamps();
-        let (objects, report) = read_objects(&mut self.locations, &self.istio)?;
+        self.stamps = self.current_stamps();
+        let namespace = ReadOptions::default().namespace;
+        let FactsReader { objects, report, .. } = FactsReader::read(&mut self.inputs, &namespace, &self.istio, false)?;
         let mut events = self.replace_objects(objects);
         if !self.synced {
             self.synced = true;
@@ -195,18 +194,22 @@ impl FactFiles {
     /// Waits until the files have changed since the last `load`, and have then stayed the same for `CHECK_INTERVAL`.
     /// Never returns if no file can change, as with standard input.
     pub async fn changed(&mut self) {
-        if !self.locations.can_change() {
+        if !self.inputs.iter().any(Input::can_change) {
             return std::future::pending().await;
         }
         let mut previous = None;
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
-            let current = self.locations.stamps();
+            let current = self.current_stamps();
             if current != self.stamps && previous.as_ref() == Some(&current) {
                 return;
             }
             previous = Some(current);
         }
+    }
+
+    fn current_stamps(&self) -> Vec<FileStamp> {
+        self.inputs.iter().flat_map(Input::stamps).collect()
     }
 
     /// Replaces all objects, and returns the differences.
@@ -223,43 +226,115 @@ impl FactFiles {
     }
 }
 
-/// Reads all objects of the files.
-fn read_objects(
-    locations: &mut FactsLocations,
-    istio: &IstioInstallation,
-) -> Result<(BTreeMap<ObjectRef, Object>, FactsReport), FactsError> {
-    let (mut objects, mut report) = (BTreeMap::new(), FactsReport::default());
-    locations.read(|location, text| {
-        let sections = document::split_documents(text);
-        if sections.is_empty() {
-            report.remarks.push(FactsRemark::Empty(location.clone()));
+impl<'r> FactsReader<'r> {
+    /// Reads all objects of the files. `namespace` is the default for objects that have none.
+    fn read(
+        inputs: &mut [Input],
+        namespace: &str,
+        istio: &'r IstioInstallation,
+        keeps_workloads: bool,
+    ) -> Result<Self, FactsError> {
+        let (objects, report) = (BTreeMap::new(), FactsReport::default());
+        let mut reader = Self { istio, keeps_workloads, objects, workloads: Vec::new(), report, mistakes: 0 };
+        let mut budget = AliasBudget::default();
+        for input in inputs {
+            let skipped = input.read(&mut |text| reader.add_text(text, namespace, &mut budget))?;
+            reader.report.remarks.extend(skipped.into_iter().map(FactsRemark::SkippedDirectory));
         }
-        for section in sections {
-            let Document { objects: decoded, unknown_kinds } =
-                document::decode(&section, "", istio).map_err(|error| error.at(location.clone(), &section))?;
-            report.objects += decoded.len();
-            for kind in unknown_kinds {
-                *report.unknown_kinds.entry(kind).or_default() += 1;
+        add_remarks(&reader.objects, &mut reader.report);
+        Ok(reader)
+    }
+
+    fn add_text(&mut self, input: &InputText, namespace: &str, budget: &mut AliasBudget) -> Result<(), FactsError> {
+        let InputText { place, text, is_nested } = input;
+        match document::split_objects(place, text, namespace, budget, &mut |raw| self.add_raw(place, raw)) {
+            Ok(0) => self.report.remarks.push(FactsRemark::Empty(place.clone())),
+            Ok(_) => {}
+            Err(FactsError::Malformed { why, .. })
+                if *is_nested && why.starts_with(NOT_AN_OBJECT) && !text.lines().any(declares_kind) =>
+            {
+                self.report.remarks.push(FactsRemark::Foreign(place.clone()));
             }
-            // A Deployment that no longer runs istiod must be reported as deleted.
-            let is_needed =
-                |object: &Object| object.kind() != ObjectKind::Deployment || istio.find_istiod(object).is_some();
-            for object in decoded.into_iter().filter(is_needed) {
-                match objects.entry(object.reference()) {
-                    Entry::Vacant(entry) => drop(entry.insert(object)),
-                    Entry::Occupied(mut entry) => {
-                        if *entry.get() != object {
-                            report.remarks.push(FactsRemark::Conflict(entry.key().clone()));
-                        }
-                        entry.insert(object);
-                    }
-                }
-            }
+            Err(error) => return Err(error),
         }
         Ok(())
-    })?;
-    add_remarks(&objects, &mut report);
-    Ok((objects, report))
+    }
+
+    fn add_raw(&mut self, place: &FactsLocation, raw: RawObject<'_>) -> Result<(), FactsError> {
+        // Most of a large dump is decoded directly from its JSON.
+        if let RawContent::Json { head, text, line: _ } = &raw.content {
+            match ObjectKind::from_api(&head.api_version, &head.kind) {
+                Some(kind) => {
+                    if let Some(object) = decode_created(kind, text) {
+                        self.add_object(object);
+                        return Ok(());
+                    }
+                }
+                None if text.contains("\"uid\"") && !derive::KINDS.contains(&&*head.kind) => {
+                    self.add_unknown(&head.kind);
+                    return Ok(());
+                }
+                None => {}
+            }
+        }
+        let source = SourceObject::new(place, raw, false)?;
+        // The API server has checked an object with a uid, and may know newer fields.
+        if source.value["metadata"]["uid"].is_null() && self.mistakes < MAX_MISTAKES {
+            for mistake in source.field_mistakes().take(MAX_MISTAKES - self.mistakes) {
+                self.mistakes += 1;
+                self.report.remarks.push(FactsRemark::Mistake(mistake));
+            }
+        }
+        let is_workload = self.keeps_workloads && derive::is_needed(&source.value);
+        match source.decode(self.istio)? {
+            Some(object) => self.add_object(object),
+            None if is_workload || source.kind() == ObjectKind::ConfigMap.name() => {}
+            None => self.add_unknown(source.kind()),
+        }
+        if is_workload {
+            self.workloads.push(source.without_tree());
+        }
+        Ok(())
+    }
+
+    fn add_unknown(&mut self, kind: &str) {
+        *self.report.unknown_kinds.entry(tracer_text::phrase(kind).into_owned()).or_default() += 1;
+    }
+
+    fn add_object(&mut self, object: Object) {
+        self.report.objects += 1;
+        // A Deployment that no longer runs istiod must be reported as deleted.
+        if object.kind() == ObjectKind::Deployment && self.istio.find_istiod(&object).is_none() {
+            return;
+        }
+        match self.objects.entry(object.reference()) {
+            Entry::Vacant(entry) => drop(entry.insert(object)),
+            Entry::Occupied(mut entry) => {
+                if *entry.get() != object {
+                    self.report.remarks.push(FactsRemark::Conflict(entry.key().clone()));
+                }
+                entry.insert(object);
+            }
+        }
+    }
+}
+
+fn declares_kind(line: &str) -> bool {
+    line.starts_with("kind:") || line.contains("\"kind\"")
+}
+
+/// Decodes an object that the cluster has created. Returns `None` if it needs the defaults and checks of a manifest.
+fn decode_created(kind: ObjectKind, json: &str) -> Option<Object> {
+    if kind.is_of_control_plane() {
+        return None;
+    }
+    let object = kind.decode(&mut serde_json::Deserializer::from_str(json)).ok()?;
+    let metadata = object.metadata();
+    let is_created = match &object {
+        Object::Pod(pod) if !pod.status.phase.is_empty() => true,
+        _ => !metadata.uid.is_empty(),
+    };
+    (is_created && kind.is_namespaced() != metadata.namespace.is_empty()).then_some(object)
 }
 
 /// Adds a remark for each object that is probably incomplete or outdated.
@@ -299,127 +374,13 @@ fn is_alive(pod: &Pod) -> bool {
     !matches!(&*pod.status.phase, "Failed" | "Succeeded")
 }
 
-impl FactsLocations {
-    fn new(paths: &[PathBuf]) -> Result<Self, FactsError> {
-        if paths.iter().filter(|path| is_stdin(path)).count() > 1 {
-            return Err(FactsError::StdinTwice);
-        }
-        let location =
-            |path: &PathBuf| if is_stdin(path) { FactsLocation::Stdin } else { FactsLocation::Path(path.clone()) };
-        Ok(Self { inputs: paths.iter().map(|path| FactsInput { location: location(path), text: None }).collect() })
-    }
-
-    fn can_change(&self) -> bool {
-        self.inputs.iter().any(|input| input.text.is_none() && input.location != FactsLocation::Stdin)
-    }
-
-    /// Returns the stamps of all files that can change.
-    fn stamps(&self) -> Vec<FileStamp> {
-        let mut stamps = Vec::new();
-        for FactsInput { location, text } in &self.inputs {
-            if let (FactsLocation::Path(path), None) = (location, text) {
-                stamps.push(file_stamp(path.clone()));
-                stamps.extend(files_in(path).unwrap_or_default().into_iter().map(file_stamp));
-            }
-        }
-        stamps
-    }
-
-    /// Calls `handle` with the text of each file or of standard input, in the order of the locations. The files of a
-    /// directory are sorted by name.
-    fn read(
-        &mut self,
-        mut handle: impl FnMut(&FactsLocation, &str) -> Result<(), FactsError>,
-    ) -> Result<(), FactsError> {
-        for FactsInput { location, text: stored } in &mut self.inputs {
-            if let Some(text) = stored {
-                handle(location, text)?;
-                continue;
-            }
-            let path = match &*location {
-                FactsLocation::Stdin => {
-                    let text = read_text(location, io::stdin().lock())?;
-                    handle(location, stored.insert(text))?;
-                    continue;
-                }
-                FactsLocation::Path(path) => path,
-            };
-            let unreadable = |error| FactsError::Unreadable { place: location.clone(), error };
-            let metadata = fs::metadata(path).map_err(unreadable)?;
-            if metadata.is_dir() {
-                let files = files_in(path).map_err(unreadable)?;
-                if files.is_empty() {
-                    return Err(FactsError::EmptyDirectory(path.clone()));
-                }
-                for file in files {
-                    let location = FactsLocation::Path(file.clone());
-                    handle(&location, &read_file(&location, &file)?)?;
-                }
-                continue;
-            }
-            let text = read_file(location, path)?;
-            handle(location, &text)?;
-            if !metadata.is_file() {
-                *stored = Some(text);
-            }
-        }
-        Ok(())
-    }
-}
-
-fn is_stdin(path: &Path) -> bool {
-    path.as_os_str() == "-"
-}
-
-/// Returns the YAML and JSON files of a directory, sorted by name.
-///
-/// Hidden files are ignored, because they may be temporary files of an editor.
-fn files_in(path: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut files = Vec::new();
-    for entry in fs::read_dir(path)? {
-        let file = entry?.path();
-        let is_hidden = file.file_name().is_none_or(|name| name.as_encoded_bytes().starts_with(b"."));
-        let has_facts =
-            file.extension().is_some_and(|extension| ["yaml", "yml", "json"].iter().any(|e| extension == *e));
-        if has_facts && !is_hidden && !file.is_dir() {
-            files.push(file);
-        }
-    }
-    files.sort();
-    Ok(files)
-}
-
-fn file_stamp(path: PathBuf) -> FileStamp {
-    let read = || io::Result::Ok((FileId::at(&path)?, fs::metadata(&path)?));
-    let stamp = read().ok().map(|(id, file)| (id, file.len(), file.modified().ok()));
-    (path, stamp)
-}
-
-fn read_file(location: &FactsLocation, path: &Path) -> Result<String, FactsError> {
-    let file = File::open(path).map_err(|error| FactsError::Unreadable { place: location.clone(), error })?;
-    read_text(location, file)
-}
-
-fn read_text(location: &FactsLocation, from: impl Read) -> Result<String, FactsError> {
-    let mut bytes = Vec::new();
-    let read = from.take(MAX_BYTES + 1).read_to_end(&mut bytes);
-    read.map_err(|error| FactsError::Unreadable { place: location.clone(), error })?;
-    if bytes.len() as u64 > MAX_BYTES {
-        return Err(FactsError::TooLarge { place: location.clone(), limit: MAX_BYTES });
-    }
-    String::from_utf8(bytes)
-        .map_err(|error| FactsError::NotText { place: location.clone(), offset: error.utf8_error().valid_up_to() })
-}
-
 impl FactsReport {
     /// Logs probable mistakes as warnings, and the other remarks at lower levels.
     pub fn log(&self) {
         for remark in &self.remarks {
             match remark {
-                FactsRemark::Empty(_) | FactsRemark::Conflict(_) | FactsRemark::SharedIp { .. } => {
-                    tracing::warn!("{remark}");
-                }
                 FactsRemark::NoPorts(_) | FactsRemark::NoIp(_) => tracing::debug!("{remark}"),
+                _ => tracing::warn!("{remark}"),
             }
         }
         if !self.unknown_kinds.is_empty() {
@@ -433,7 +394,8 @@ impl fmt::Display for FactsLocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             FactsLocation::Stdin => f.write_str("standard input"),
-            FactsLocation::Path(path) => path.display().fmt(f),
+            // The names of the files in a directory are as untrusted as their content.
+            FactsLocation::Path(path) => f.write_str(&tracer_text::message(&path.to_string_lossy())),
         }
     }
 }
@@ -442,6 +404,11 @@ impl fmt::Display for FactsRemark {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             FactsRemark::Empty(location) => write!(f, "{location} contains no objects"),
+            FactsRemark::Foreign(location) => write!(f, "{location} is skipped, because it has no Kubernetes objects"),
+            FactsRemark::SkippedDirectory(path) => {
+                write!(f, "the subdirectory {} is not read; add -R", FactsLocation::Path(path.clone()))
+            }
+            FactsRemark::Mistake(mistake) => mistake.fmt(f),
             FactsRemark::Conflict(object) => {
                 write!(f, "{object} occurs twice with different content; the last one is used")
             }
@@ -457,14 +424,4 @@ impl fmt::Display for FactsRemark {
             FactsRemark::NoIp(object) => write!(f, "{object} has no IP yet"),
         }
     }
-}
-
-/// Reads a text file, or standard input for `-`. Fails if it has more than `limit` bytes.
-pub fn read_text_file(path: &Path, limit: u64) -> io::Result<String> {
-    let from: Box<dyn Read> = if is_stdin(path) { Box::new(io::stdin()) } else { Box::new(File::open(path)?) };
-    let text = io::read_to_string(from.take(limit + 1))?;
-    if text.len() as u64 > limit {
-        return Err(io::Error::new(io::ErrorKind::FileTooLarge, format!("it has more than {limit} bytes")));
-    }
-    Ok(text)
 }

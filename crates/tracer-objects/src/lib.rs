@@ -11,6 +11,8 @@ pub mod object;
 mod file;
 mod installation;
 mod lower;
+mod schema;
+mod yaml;
 
 pub use file::*;
 pub use installation::{IstioInstallation, Istiod};

@@ -1,96 +1,104 @@
-//! Decodes the objects of a YAML document.
+//! Splits a text into objects: at the markers of YAML, between the values of a JSON stream, and within lists.
 //!
-//! Each document is read twice. The first pass reads only the kinds and names of its objects. The second pass decodes
-//! each object directly into the struct for its kind, so that every error has a line number. A single pass would have
-//! to keep each object as a generic tree of values until its kind is known, and such a tree has no line numbers.
-//!
-//! `serde-saphyr` was chosen among the YAML crates for serde. It is maintained, has no unsafe code, and limits the
-//! expansion of aliases. It reports the line of every error, including type errors. Most other crates use a translation
-//! of libyaml into unsafe Rust, and many of them are no longer maintained.
+//! The items of a list are handed on one by one, so that the dump of a cluster never becomes one large tree. JSON stays
+//! text, because its own parser is 20 times faster than that of YAML.
 
+use super::tool_output::{ObjectText, remove_messages};
 use super::{FactsError, FactsLocation};
-use crate::IstioInstallation;
-use crate::object::{ConfigMap, Object, ObjectKind, POSITION};
+use crate::yaml::{self, AliasBudget, Content, Entry, Node, SyntaxError, YamlReader, YamlText};
 use serde::Deserialize;
-use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::Value;
-use std::fmt;
+use serde_json::value::RawValue;
+use std::collections::HashSet;
 
-/// The text of one YAML document. `split_documents` creates no `Section` for an empty document.
-pub(super) struct Section<'t> {
+/// The beginning of the reason why a document is no object.
+pub(super) const NOT_AN_OBJECT: &str = "not a Kubernetes object";
+
+/// One object of a text, which is not a list.
+pub(super) struct RawObject<'t> {
+    pub(super) content: RawContent<'t>,
     /// The number of the document in its file, from 1. Empty documents are not counted.
-    pub(super) number: usize,
-    /// The line of the file at which `text` begins, from 1.
-    first_line: usize,
-    text: &'t str,
+    pub(super) document: usize,
+    /// The namespace for the object if it has none.
+    pub(super) default_namespace: &'t str,
+    /// Whether the object follows another one without a `---` between them.
+    pub(super) is_appended: bool,
+    /// The path in Helm's comment `# Source:` at the beginning of the document.
+    pub(super) template: Option<&'t str>,
 }
 
-/// The decoded objects of a document.
-pub(super) struct Document {
-    pub(super) objects: Vec<Object>,
-    /// The kind of each object that was skipped because its kind is unknown. A kind can occur several times.
-    pub(super) unknown_kinds: Vec<String>,
+pub(super) enum RawContent<'t> {
+    Tree(Node),
+    Json { head: JsonHead<'t>, text: &'t str, line: usize },
 }
 
-/// An error in a document.
-pub(super) struct DocumentError {
-    /// Line within the section, from 1. Zero means the section as a whole.
-    line: usize,
-    column: usize,
-    why: String,
-}
-
-/// The fields that identify an object. For a list, also the identifying fields of its items.
+/// The fields that identify an object in JSON.
 #[derive(Deserialize)]
-struct ObjectHead {
+pub(super) struct JsonHead<'t> {
     #[serde(default, rename = "apiVersion")]
-    api_version: String,
+    pub(super) api_version: String,
     #[serde(default)]
-    kind: String,
-    #[serde(default)]
-    metadata: Option<HeadMetadata>,
-    #[serde(default)]
-    items: Option<Vec<ObjectHead>>,
+    pub(super) kind: String,
+    #[serde(default, borrow)]
+    items: Option<Vec<&'t RawValue>>,
 }
 
-#[derive(Deserialize)]
-struct HeadMetadata {
-    #[serde(default)]
-    name: Option<String>,
-    #[serde(default)]
-    namespace: Option<String>,
+type ObjectHandler<'h> = dyn FnMut(RawObject<'_>) -> Result<(), FactsError> + 'h;
+
+struct Splitter<'s, 'h> {
+    place: &'s FactsLocation,
+    default_namespace: &'s str,
+    handle: &'s mut ObjectHandler<'h>,
+    document: usize,
+    /// The text of the current document, and the line at which it begins.
+    section: (&'s str, usize),
+    is_appended: bool,
+    template: Option<&'s str>,
 }
 
-/// The action that the second pass takes for an object or a list.
-enum DecodePlan {
-    Decode(ObjectKind),
-    /// A ConfigMap that may be an application's. It is kept only if it has the key `mesh`, and it is never an error.
-    OtherConfigMap,
-    Skip,
-    List(Vec<DecodePlan>),
+/// The line numbers of a text, for positions that only grow.
+struct LineCounter<'t> {
+    text: &'t str,
+    offset: usize,
+    line: usize,
 }
 
-/// Splits a file at the markers `---` and `...`.
-///
-/// At the start of a line, these markers always separate documents, even within a quoted text or a block scalar.
-pub(super) fn split_documents(text: &str) -> Vec<Section<'_>> {
-    let mut sections = Vec::new();
+/// Calls `handle` for each object of a text. Returns the number of documents.
+pub(super) fn split_objects(
+    place: &FactsLocation,
+    text: &str,
+    namespace: &str,
+    budget: &mut AliasBudget,
+    handle: &mut ObjectHandler<'_>,
+) -> Result<usize, FactsError> {
+    budget.add_text(text);
+    let ObjectText { text, namespace: of_release } = remove_messages(text);
+    let default_namespace = of_release.filter(|_| namespace == "default").unwrap_or(namespace);
+    let mut splitter = Splitter {
+        place,
+        default_namespace,
+        handle,
+        document: 0,
+        section: ("", 1),
+        is_appended: false,
+        template: None,
+    };
     let (mut start, mut first_line, mut at) = (0, 1, 0);
     for (line_number, line) in (1..).zip(text.split_inclusive('\n')) {
         if is_marker(line) {
-            push_section(&mut sections, first_line, &text[start..at]);
+            splitter.read_section(&text[start..at], first_line, budget)?;
             (start, first_line) = (at + "---".len(), line_number);
         }
         at += line.len();
     }
-    push_section(&mut sections, first_line, &text[start..]);
-    sections
+    splitter.read_section(&text[start..], first_line, budget)?;
+    Ok(splitter.document)
 }
 
-fn push_section<'t>(sections: &mut Vec<Section<'t>>, first_line: usize, text: &'t str) {
-    if !text.trim_start_matches('\u{feff}').lines().all(is_without_content) {
-        sections.push(Section { number: sections.len() + 1, first_line, text });
-    }
+/// Returns whether a line separates documents. It does so even within a quoted text or a block scalar.
+fn is_marker(line: &str) -> bool {
+    let rest = line.strip_prefix("---").or_else(|| line.strip_prefix("..."));
+    rest.is_some_and(|rest| rest.is_empty() || rest.starts_with([' ', '\t', '\r', '\n', '#']))
 }
 
 /// Returns whether a line is blank, a comment or a directive.
@@ -99,233 +107,244 @@ fn is_without_content(line: &str) -> bool {
     line.is_empty() || line.starts_with(['#', '%'])
 }
 
-fn is_marker(line: &str) -> bool {
-    let rest = line.strip_prefix("---").or_else(|| line.strip_prefix("..."));
-    rest.is_some_and(|rest| rest.is_empty() || rest.starts_with([' ', '\t', '\r', '\n']))
+impl<'s> Splitter<'s, '_> {
+    fn read_section(&mut self, text: &'s str, line: usize, budget: &mut AliasBudget) -> Result<(), FactsError> {
+        let mut lines = LineCounter { text, offset: 0, line };
+        let mut rest = text;
+        self.section = ("", line);
+        self.template = text.lines().take(3).find_map(|line| line.strip_prefix("# Source: "));
+        // `{a: 1}` begins like JSON, but is only valid as YAML. So the YAML parser gets all that the JSON parser leaves.
+        while rest.trim_start().starts_with('{') {
+            rest = rest.trim_start();
+            let Some((head, length)) = parse_json_head(rest) else { break };
+            self.document += 1;
+            self.is_appended = false;
+            self.read_json(head, &rest[..length], None, &mut lines)?;
+            rest = &rest[length..];
+        }
+        if rest.split(['\n', '\r']).all(is_without_content) {
+            return Ok(());
+        }
+        self.section = (rest, lines.line_of(rest));
+        self.read_yaml(budget)
+    }
+
+    /// Reads an object or a list. `head` is `None` if its fields are repeated or have unusual types.
+    fn read_json(
+        &mut self,
+        head: Option<JsonHead<'_>>,
+        text: &str,
+        list: Option<(&str, &str)>,
+        lines: &mut LineCounter<'_>,
+    ) -> Result<(), FactsError> {
+        let line = lines.line_of(text);
+        let head = head.map(|mut head| {
+            if let Some((api_version, kind)) = list.and_then(item_type).filter(|_| head.kind.is_empty()) {
+                (head.api_version, head.kind) = (api_version.to_owned(), kind.to_owned());
+            }
+            head
+        });
+        match head {
+            Some(JsonHead { api_version, kind, items: Some(items) }) if list.is_none() => {
+                items.into_iter().try_for_each(|item| {
+                    let head = serde_json::from_str(item.get()).ok().filter(|_| item.get().starts_with('{'));
+                    self.read_json(head, item.get(), Some((&api_version, &kind)), lines)
+                })
+            }
+            Some(head) if head.items.is_none() && !head.kind.is_empty() && !head.kind.ends_with("List") => {
+                self.emit(RawContent::Json { head, text, line })
+            }
+            _ => self.read_tree(parse_json(text, line).map_err(|error| self.malformed(error))?, list),
+        }
+    }
+
+    fn read_yaml(&mut self, budget: &mut AliasBudget) -> Result<(), FactsError> {
+        let (text, line) = self.section;
+        let text = YamlText::new(text);
+        let mut reader = YamlReader::new(&text, line, budget);
+        self.document += 1;
+        while let Some(root) = reader.next_node().map_err(|error| self.malformed(error))? {
+            self.is_appended = false;
+            if root.is_map() {
+                let position = reader.position(&root);
+                self.read_root_map(&mut reader, position)?;
+            } else {
+                let node = reader.read_node(root, 0).map_err(|error| self.malformed(error))?;
+                self.read_tree(node, None)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn read_root_map(&mut self, reader: &mut YamlReader<'_, '_>, start: (usize, usize)) -> Result<(), FactsError> {
+        let (mut entries, mut has_items) = (Vec::new(), false);
+        while let Some((key, value)) = reader.next_entry(1).map_err(|error| self.malformed(error))? {
+            let value = if key.text() == Some("items") && value.is_list() {
+                self.is_appended = std::mem::replace(&mut has_items, true);
+                // An item without a kind must wait for the kind of the list, which may come last.
+                let mut waiting = Vec::new();
+                while let Some(item) = reader.next_node().map_err(|error| self.malformed(error))? {
+                    let item = reader.read_node(item, 2).map_err(|error| self.malformed(error))?;
+                    if item.text_of("kind").is_empty() { waiting.push(item) } else { self.read_tree(item, None)? }
+                }
+                Node { content: Content::List(waiting.into()), ..key.clone() }
+            } else {
+                reader.read_node(value, 1).map_err(|error| self.malformed(error))?
+            };
+            yaml::add_entry(&mut entries, key, value).map_err(|error| self.malformed(error))?;
+        }
+        for (index, entries) in split_appended(&entries).into_iter().enumerate() {
+            self.is_appended = index > 0;
+            let (line, column) = if index == 0 { start } else { (entries[0].1.line, 1) };
+            let content = Content::from_entries(entries.to_vec());
+            self.read_tree(Node { line, column, block_line: None, content }, None)?;
+        }
+        Ok(())
+    }
+
+    /// Reads an object or a list. `list` is the `apiVersion` and the `kind` of the list that contains it.
+    fn read_tree(&mut self, mut node: Node, list: Option<(&str, &str)>) -> Result<(), FactsError> {
+        if node.is_null() {
+            return Ok(());
+        }
+        let is_map = matches!(node.content, Content::Map(_));
+        if let Some((api_version, kind)) =
+            list.and_then(item_type).filter(|_| is_map && node.text_of("kind").is_empty())
+        {
+            node = with_type(&node, api_version, kind);
+        }
+        let (kind, items) = (node.text_of("kind"), node.get("items"));
+        let why = match items.map(|items| &items.content) {
+            _ if !is_map => format!("{NOT_AN_OBJECT}: expected a map with apiVersion and kind"),
+            Some(Content::List(items)) => {
+                let list = Some((node.text_of("apiVersion"), kind));
+                return items.iter().try_for_each(|item| self.read_tree(item.clone(), list));
+            }
+            _ if kind.is_empty() => describe_missing_kind(&node),
+            // Some CRDs have names such as AllowList, and are no lists.
+            _ if !kind.ends_with("List") || node.get("spec").is_some() => return self.emit(RawContent::Tree(node)),
+            _ if node.entries().iter().all(|(key, value)| value.is_null() || is_list_header(key)) => return Ok(()),
+            _ => "a list must have its objects in a list named items".to_owned(),
+        };
+        Err(self.malformed(SyntaxError { line: node.line, column: node.column, why }))
+    }
+
+    fn emit(&mut self, content: RawContent<'_>) -> Result<(), FactsError> {
+        let Self { document, default_namespace, is_appended, template, .. } = *self;
+        (self.handle)(RawObject { content, document, default_namespace, is_appended, template })
+    }
+
+    fn malformed(&self, SyntaxError { line, column, why }: SyntaxError) -> FactsError {
+        let (line, why) = find_cause(self.section, line).map_or((line, why), |(line, why)| (line, why.to_owned()));
+        FactsError::Malformed { place: self.place.clone(), document: self.document, line, column, why }
+    }
 }
 
-/// Decodes the objects of a document. Objects of unknown kinds are skipped, and so are all ConfigMaps that cannot
-/// have mesh settings.
-///
-/// If an object has no namespace, the caller will put it in `default_namespace`. This function needs that namespace
-/// only to recognize Istio's ConfigMaps.
-pub(super) fn decode(
-    section: &Section<'_>,
-    default_namespace: &str,
-    istio: &IstioInstallation,
-) -> Result<Document, DocumentError> {
-    let is_mesh_config = |head: &ObjectHead| may_be_mesh_config(head, default_namespace, istio);
-    // The YAML parser can read JSON too, but the JSON parser is 20 times faster for a large cluster. If the JSON parser
-    // fails, the YAML parser tries the same text: `{a: 1}` begins like JSON, but is only valid as YAML.
-    if section.text.trim_start().starts_with('{')
-        && let Ok(head) = serde_json::from_str(section.text)
-        && let Ok(document) = decode_objects(&head, &is_mesh_config, |decoder| {
-            let mut json = serde_json::Deserializer::from_str(section.text);
-            decoder.deserialize(&mut json).map_err(|error| DocumentError {
-                line: error.line(),
-                column: error.column(),
-                why: tracer_text::describe_json_error(&error),
-            })
-        })
-    {
-        return Ok(document);
+/// Returns the head and the length of the JSON object at the beginning of a text, or `None` if there is none.
+fn parse_json_head(text: &str) -> Option<(Option<JsonHead<'_>>, usize)> {
+    let mut heads = serde_json::Deserializer::from_str(text).into_iter();
+    match heads.next()? {
+        Ok(head) => Some((Some(head), heads.byte_offset())),
+        Err(error) if error.is_data() => {
+            let raw = <&RawValue>::deserialize(&mut serde_json::Deserializer::from_str(text)).ok()?;
+            Some((None, raw.get().len()))
+        }
+        Err(_) => None,
     }
-    let document_error = |error: serde_saphyr::Error| DocumentError::new(&error);
-    let head = serde_saphyr::from_str_with_options(section.text, yaml_options()).map_err(document_error)?;
-    decode_objects(&head, &is_mesh_config, |decoder| {
-        let decode = |yaml: serde_saphyr::Deserializer<'_, '_>| decoder.deserialize(yaml);
-        serde_saphyr::with_deserializer_from_str_with_options(section.text, yaml_options(), decode)
-            .map_err(document_error)
+}
+
+/// Parses JSON into a tree in which all nodes have the same line.
+fn parse_json(text: &str, line: usize) -> Result<Node, SyntaxError> {
+    let value = serde_json::from_str::<Value>(text).map_err(|error| SyntaxError {
+        line: line + error.line().saturating_sub(1),
+        column: error.column(),
+        why: tracer_text::describe_json_error(&error),
+    })?;
+    Ok(Node::from_json(&value, line))
+}
+
+/// Returns the `apiVersion` and `kind` for the items of a list. The API server omits them in a list such as a PodList.
+fn item_type<'l>((api_version, kind): (&'l str, &'l str)) -> Option<(&'l str, &'l str)> {
+    Some((api_version, kind.strip_suffix("List").filter(|kind| !kind.is_empty())?))
+}
+
+fn is_list_header(key: &str) -> bool {
+    matches!(key, "apiVersion" | "kind" | "metadata")
+}
+
+fn with_type(node: &Node, api_version: &str, kind: &str) -> Node {
+    let field = |key: &str, text: &str| (key.into(), Node { content: Content::Text(text.into()), ..node.clone() });
+    let entries = node.entries().iter().cloned().chain([field("apiVersion", api_version), field("kind", kind)]);
+    Node { content: Content::from_entries(entries.collect()), ..node.clone() }
+}
+
+/// Splits the top-level entries of a document into objects. `kubectl get -o yaml >> FILE` writes no `---`.
+fn split_appended(entries: &[Entry]) -> Vec<&[Entry]> {
+    let (mut parts, mut start, mut keys) = (Vec::new(), 0, HashSet::new());
+    let is_whole =
+        |keys: &HashSet<&str>| keys.contains("kind") && (keys.contains("metadata") || keys.contains("items"));
+    let mut last_start = 0;
+    for (at, (key, _)) in entries.iter().enumerate() {
+        if keys.contains(&**key) && (is_list_header(key) || &**key == "items") && is_whole(&keys) {
+            parts.push(&entries[start..at]);
+            (last_start, start, keys) = (start, at, HashSet::new());
+        }
+        keys.insert(key);
+    }
+    // A repeated key alone begins no object.
+    if !is_whole(&keys) && parts.pop().is_some() {
+        start = last_start;
+    }
+    parts.push(&entries[start..]);
+    parts
+}
+
+fn describe_missing_kind(node: &Node) -> String {
+    if node.get("Error").is_some() {
+        "this is the error message of the program that was to print the objects".to_owned()
+    } else if node.get("name").is_some() && node.get("version").is_some() && node.get("apiVersion").is_some() {
+        format!("{NOT_AN_OBJECT}: this is a Helm chart; render it first with `helm template`")
+    } else if node.get("apiVersion").is_some() && node.get("metadata").is_some() {
+        "the object has no kind".to_owned()
+    } else {
+        format!("{NOT_AN_OBJECT}: it has no kind")
+    }
+}
+
+/// Returns the line and the cause of an error at `error_line`, if the document is a template or has a merge conflict.
+fn find_cause((text, first_line): (&str, usize), error_line: usize) -> Option<(usize, &'static str)> {
+    (first_line..).zip(text.lines()).find_map(|(number, line)| {
+        // Rendered objects may contain `{{` too, for example in the text of an alert.
+        let is_near = (number..=number + 1).contains(&error_line) && !is_without_content(line);
+        if line.starts_with("{{") || line.starts_with("{%") || is_near && line.contains("{{") {
+            Some((number, "this is an unrendered template; render it first, for example with `helm template`"))
+        } else {
+            line.starts_with("<<<<<<< ").then_some((number, "the file has an unresolved merge conflict"))
+        }
     })
 }
 
-/// Returns the first line and the value of a document.
-pub(super) fn parse(section: &Section<'_>) -> Result<(usize, Value), DocumentError> {
-    let value = serde_saphyr::from_str_with_options(section.text, yaml_options());
-    Ok((section.first_line, value.map_err(|error| DocumentError::new(&error))?))
-}
-
-/// Runs the second pass, which decodes the objects. The first attempt is strict: it fails if a value has the wrong
-/// type. After a failure, a second attempt skips such values.
-///
-/// If both attempts fail, returns the error of the first attempt.
-fn decode_objects(
-    head: &ObjectHead,
-    is_mesh_config: &dyn Fn(&ObjectHead) -> bool,
-    decode: impl Fn(PlannedDecoder<'_>) -> Result<(), DocumentError>,
-) -> Result<Document, DocumentError> {
-    let (mut unknown_kinds, mut objects) = (Vec::new(), Vec::new());
-    let plan = plan_decoding(head, None, is_mesh_config, &mut unknown_kinds)?;
-    if let Err(error) = decode(PlannedDecoder { plan: &plan, skip_invalid: false, objects: &mut objects }) {
-        objects.clear();
-        decode(PlannedDecoder { plan: &plan, skip_invalid: true, objects: &mut objects }).map_err(|_| error)?;
-    }
-    Ok(Document { objects, unknown_kinds })
-}
-
-/// Returns what to do with an object. If the object is an item of a list such as a PodList, `list` is that list.
-fn plan_decoding(
-    head: &ObjectHead,
-    list: Option<&ObjectHead>,
-    is_mesh_config: &dyn Fn(&ObjectHead) -> bool,
-    unknown_kinds: &mut Vec<String>,
-) -> Result<DecodePlan, DocumentError> {
-    // In a list such as a PodList, the API server omits the kind of the items. They get their kind from the list:
-    // `PodList` → `Pod`.
-    let inherited = list.and_then(|list| Some((&*list.api_version, list.kind.strip_suffix("List")?)));
-    let (api_version, kind) = match (&*head.kind, inherited) {
-        ("", Some((api_version, kind))) if !kind.is_empty() => (api_version, kind),
-        _ => (&*head.api_version, &*head.kind),
-    };
-    if kind.is_empty() {
-        let why = "not a Kubernetes object: it has no kind".to_owned();
-        return Err(DocumentError { line: 0, column: 1, why });
-    }
-    if kind.ends_with("List") {
-        let items =
-            head.items.iter().flatten().map(|item| plan_decoding(item, Some(head), is_mesh_config, unknown_kinds));
-        return Ok(DecodePlan::List(items.collect::<Result<_, _>>()?));
-    }
-    match ObjectKind::from_api(api_version, kind) {
-        Some(ObjectKind::ConfigMap) if !is_mesh_config(head) => Ok(DecodePlan::OtherConfigMap),
-        Some(kind) => Ok(DecodePlan::Decode(kind)),
-        None => {
-            unknown_kinds.push(tracer_text::phrase(kind).into_owned());
-            Ok(DecodePlan::Skip)
-        }
-    }
-}
-
-fn may_be_mesh_config(head: &ObjectHead, default_namespace: &str, istio: &IstioInstallation) -> bool {
-    let Some(HeadMetadata { name: Some(name), namespace }) = &head.metadata else { return false };
-    let namespace = namespace.as_deref().filter(|namespace| !namespace.is_empty()).unwrap_or(default_namespace);
-    istio.has_usual_name(ObjectKind::ConfigMap, namespace, name)
-}
-
-/// Decodes a ConfigMap with an unusual name or namespace. istiod's variable `SHARED_MESH_CONFIG` can name any ConfigMap.
-fn decode_other_config_map(value: Value) -> Option<Object> {
-    value.pointer("/data/mesh")?;
-    let text = |field: &str| tracer_text::object_name(value["metadata"][field].as_str().unwrap_or_default());
-    let (namespace, name) = (text("namespace"), text("name"));
-    let unreadable =
-        || Object::ConfigMap(ConfigMap::unreadable(&namespace, &name, "its key mesh is not a mesh configuration"));
-    Some(ObjectKind::ConfigMap.decode_valid_values(value).unwrap_or_else(|_| unreadable()))
-}
-
-/// Returns options without limits on the size of a document, because the dump of a cluster has millions of YAML nodes.
-/// The limits on the expansion of aliases remain.
-fn yaml_options() -> serde_saphyr::Options {
-    serde_saphyr::options! {
-        with_snippet: false,
-        budget: serde_saphyr::budget! {
-            max_depth: 256,
-            max_events: usize::MAX,
-            max_nodes: usize::MAX,
-            max_total_scalar_bytes: usize::MAX,
-        },
-    }
-}
-
-/// A decoder for one object or list, which does what its `DecodePlan` specifies.
-struct PlannedDecoder<'p> {
-    plan: &'p DecodePlan,
-    /// Whether a value of the wrong type is skipped instead of causing an error.
-    skip_invalid: bool,
-    objects: &'p mut Vec<Object>,
-}
-
-/// A decoder for the items of a list. Each item has its own plan.
-struct ListDecoder<'p> {
-    plans: &'p [DecodePlan],
-    skip_invalid: bool,
-    objects: &'p mut Vec<Object>,
-}
-
-impl<'de> DeserializeSeed<'de> for PlannedDecoder<'_> {
-    type Value = ();
-
-    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<(), D::Error> {
-        let Self { plan, skip_invalid, objects } = self;
-        let kind = match plan {
-            DecodePlan::Skip => return IgnoredAny::deserialize(from).map(drop),
-            DecodePlan::List(plans) => return from.deserialize_map(ListDecoder { plans, skip_invalid, objects }),
-            DecodePlan::OtherConfigMap => {
-                objects.extend(decode_other_config_map(Value::deserialize(from)?));
-                return Ok(());
-            }
-            DecodePlan::Decode(kind) => kind,
-        };
-        objects.push(if skip_invalid {
-            kind.decode_valid_values(Value::deserialize(from)?).map_err(D::Error::custom)?
-        } else {
-            kind.decode(from)?
-        });
-        Ok(())
-    }
-}
-
-impl<'de> Visitor<'de> for ListDecoder<'_> {
-    type Value = ();
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a list of objects")
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut list: A) -> Result<(), A::Error> {
-        let ListDecoder { plans, skip_invalid, objects } = self;
-        while let Some(key) = list.next_key::<String>()? {
-            if key == "items" && !plans.is_empty() {
-                list.next_value_seed(ListDecoder { plans, skip_invalid, objects: &mut *objects })?;
-            } else {
-                list.next_value::<IgnoredAny>()?;
+impl RawContent<'_> {
+    /// Returns the object as a tree. Without `with_lines`, all fields of a JSON object get its first line.
+    pub(super) fn into_tree(self, with_lines: bool) -> Result<Node, SyntaxError> {
+        match self {
+            Self::Tree(node) => Ok(node),
+            Self::Json { head, text, line } => {
+                // The YAML parser knows the lines, but refuses some JSON, such as very long keys.
+                let with_lines = with_lines.then(|| yaml::parse(text, line, &mut AliasBudget::default()).ok());
+                let node = with_lines.flatten().map_or_else(|| parse_json(text, line), Ok)?;
+                Ok(if node.text_of("kind").is_empty() { with_type(&node, &head.api_version, &head.kind) } else { node })
             }
         }
-        Ok(())
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<(), A::Error> {
-        let ListDecoder { plans, skip_invalid, objects } = self;
-        for plan in plans {
-            items.next_element_seed(PlannedDecoder { plan, skip_invalid, objects: &mut *objects })?;
-        }
-        Ok(())
     }
 }
 
-impl<'de> DeserializeSeed<'de> for ListDecoder<'_> {
-    type Value = ();
-
-    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<(), D::Error> {
-        from.deserialize_seq(self)
-    }
-}
-
-impl DocumentError {
-    fn new(error: &serde_saphyr::Error) -> Self {
-        let position = |at: serde_saphyr::Location| Some((at.line().try_into().ok()?, at.column().try_into().ok()?));
-        let (line, column) = error.location().and_then(position).unwrap_or((0, 1));
-        let why = tracer_text::describe_yaml_error(error);
-        // The text of the error may end with the position of the invalid value. We prefer this position, because
-        // `error.location()` may only point to the object that contains the value.
-        let of_value = why.rsplit_once(POSITION).and_then(|(text, position)| {
-            let (line, column) = position.split_once(", column ")?;
-            Some(Self { line: line.parse().ok()?, column: column.parse().ok()?, why: text.to_owned() })
-        });
-        of_value.unwrap_or(Self { line, column, why })
-    }
-
-    /// Converts the line within the section to a line within the file. An error about the whole section points to the
-    /// section's first line with content.
-    pub(super) fn at(self, location: FactsLocation, section: &Section<'_>) -> FactsError {
-        let Self { line, column, why } = self;
-        let first = || section.text.lines().position(|line| !is_without_content(line)).map_or(1, |at| at + 1);
-        let line = if line == 0 { first() } else { line };
-        FactsError::Malformed {
-            place: location,
-            document: section.number,
-            line: section.first_line + line - 1,
-            column,
-            why,
-        }
+impl LineCounter<'_> {
+    /// Returns the line at which a slice of the text begins.
+    fn line_of(&mut self, part: &str) -> usize {
+        let offset = part.as_ptr().addr() - self.text.as_ptr().addr();
+        self.line += memchr::memchr_iter(b'\n', &self.text.as_bytes()[self.offset..offset]).count();
+        self.offset = offset;
+        self.line
     }
 }

@@ -1,9 +1,28 @@
 //! Objects of any kind as JSON, with their place in the files.
 
+use super::document::{RawObject, split_objects};
+use super::location::{Input, InputText};
 use super::mistake::Mistake;
-use super::{FactsError, FactsLocation, FactsLocations, document};
+use super::{FactsError, FactsLocation};
+use crate::IstioInstallation;
+use crate::object::{ConfigMap, Object, ObjectKind};
+use crate::schema::{self, Finding};
+use crate::yaml::{AliasBudget, Content, Node, SyntaxError};
 use serde_json::Value;
+use serde_path_to_error::Track;
 use std::path::PathBuf;
+
+/// Common kinds without a namespace that become no facts.
+const CLUSTER_SCOPED: [&str; 8] = [
+    "APIService",
+    "CustomResourceDefinition",
+    "GatewayClass",
+    "IngressClass",
+    "PersistentVolume",
+    "PriorityClass",
+    "StorageClass",
+    "ValidatingWebhookConfiguration",
+];
 
 /// The choices of kubectl's flags `-n` and `-R`.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -23,13 +42,18 @@ pub struct SourceObject {
     /// The object. It always has a `kind`, and a `metadata.namespace` unless its kind is known to be cluster-scoped.
     /// Its strings are neither cleaned nor limited: pass them through `tracer_text` before you store or print them.
     pub value: Value,
+    /// The object as it is written.
+    tree: Node,
+    document: usize,
+    is_appended: bool,
+    template: Option<String>,
 }
 
 /// The objects of files, in the order of the files.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct SourceObjects {
     pub objects: Vec<SourceObject>,
-    /// The paths of the command line in which no object was found. A directory counts as a whole.
+    /// The paths of the command line in which no object was found, and the blank files of directories.
     pub empty: Vec<FactsLocation>,
     /// Subdirectories with manifests that were not read, because `ReadOptions::recursive` is off.
     pub skipped_directories: Vec<PathBuf>,
@@ -42,50 +66,84 @@ impl Default for ReadOptions {
 }
 
 impl SourceObjects {
-    /// Reads files, directories and standard input (`-`).
+    /// Reads files, directories, archives and standard input (`-`).
     pub fn read(paths: &[PathBuf], options: &ReadOptions) -> Result<Self, FactsError> {
-        let mut all = Self::default();
-        FactsLocations::new(paths)?.read(|place, text| {
-            let Self { objects, empty, .. } = Self::parse(place, text, &options.namespace)?;
-            all.objects.extend(objects);
-            all.empty.extend(empty);
-            Ok(())
-        })?;
+        let (mut all, mut budget) = (Self::default(), AliasBudget::default());
+        for mut input in Input::from_paths(paths, options.recursive)? {
+            let before = (all.objects.len(), all.empty.len());
+            let skipped = input.read(&mut |InputText { place, text, is_nested: _ }| {
+                // A command that fails leaves an empty file. Comments alone are normal for some files of a directory.
+                if text.trim().is_empty() {
+                    all.empty.push(place.clone());
+                }
+                all.add_text(place, text, &options.namespace, &mut budget)
+            })?;
+            if (all.objects.len(), all.empty.len()) == before && skipped.is_empty() {
+                all.empty.push(input.location);
+            }
+            all.skipped_directories.extend(skipped);
+        }
         Ok(all)
     }
 
     /// Parses a YAML or JSON text. `namespace` is the default for objects that have none.
     pub fn parse(place: &FactsLocation, text: &str, namespace: &str) -> Result<Self, FactsError> {
         let mut all = Self::default();
-        for section in document::split_documents(text) {
-            let (line, mut value) = document::parse(&section).map_err(|error| error.at(place.clone(), &section))?;
-            let values = match value.get_mut("items").map(Value::take) {
-                Some(Value::Array(items)) => items,
-                _ => vec![value],
-            };
-            for mut value in values {
-                let is_namespaced = value["kind"] != "Namespace" && value["kind"] != "Node";
-                if is_namespaced && let Some(Value::Object(metadata)) = value.get_mut("metadata") {
-                    metadata.entry("namespace").or_insert_with(|| namespace.into());
-                }
-                all.objects.push(SourceObject { place: place.clone(), line, value });
-            }
-        }
+        all.add_text(place, text.trim_start_matches('\u{feff}'), namespace, &mut AliasBudget::default())?;
         if all.objects.is_empty() {
             all.empty.push(place.clone());
         }
         Ok(all)
     }
+
+    fn add_text(
+        &mut self,
+        place: &FactsLocation,
+        text: &str,
+        namespace: &str,
+        budget: &mut AliasBudget,
+    ) -> Result<(), FactsError> {
+        let mut add = |raw: RawObject<'_>| SourceObject::new(place, raw, true).map(|object| self.objects.push(object));
+        split_objects(place, text, namespace, budget, &mut add).map(drop)
+    }
 }
 
 impl SourceObject {
+    pub(super) fn new(place: &FactsLocation, raw: RawObject<'_>, with_lines: bool) -> Result<Self, FactsError> {
+        let RawObject { content, document, default_namespace, is_appended, template } = raw;
+        let template = template.map(|path| tracer_text::object_name(path.trim()).to_string());
+        let tree = content.into_tree(with_lines).map_err(|SyntaxError { line, column, why }| {
+            FactsError::Malformed { place: place.clone(), document, line, column, why }
+        })?;
+        let value = schema::convert_object(&tree);
+        let mut object = Self { place: place.clone(), line: tree.line, value, tree, document, is_appended, template };
+        let is_cluster_scoped = match ObjectKind::from_api(object.api_version(), object.kind()) {
+            Some(kind) => !kind.is_namespaced(),
+            None => object.kind().starts_with("Cluster") || CLUSTER_SCOPED.contains(&object.kind()),
+        };
+        if let Some(Value::Object(metadata)) = object.value.get_mut("metadata") {
+            if is_cluster_scoped {
+                metadata.remove("namespace");
+            } else if metadata.get("namespace").is_none_or(|own| own.is_null() || own == "") {
+                metadata.insert("namespace".to_owned(), default_namespace.into());
+            }
+        }
+        Ok(object)
+    }
+
+    /// Frees the memory that only `line_of` and `mistakes` need.
+    pub(super) fn without_tree(mut self) -> Self {
+        self.tree.content = Content::from_entries(Vec::new());
+        self
+    }
+
     pub fn api_version(&self) -> &str {
         self.value["apiVersion"].as_str().unwrap_or_default()
     }
 
     /// Returns the API group, which is empty for the core kinds.
     pub fn group(&self) -> &str {
-        self.api_version().rsplit_once('/').map_or("", |(group, _)| group)
+        schema::group_of(self.api_version())
     }
 
     pub fn kind(&self) -> &str {
@@ -102,23 +160,87 @@ impl SourceObject {
 
     /// Returns the line of the field at a JSON pointer, such as `/spec/ports/0/name`. For a missing field, returns the
     /// line of its nearest parent.
-    pub fn line_of(&self, _pointer: &str) -> usize {
-        self.line
+    pub fn line_of(&self, pointer: &str) -> usize {
+        self.find_nearest(pointer).line
+    }
+
+    /// Returns the line of the file for line `index`, from 0, of the string at `pointer`. Only the lines of a block
+    /// scalar (`|`) are known. For other strings, returns the line of the field.
+    pub fn line_in_text(&self, pointer: &str, index: usize) -> usize {
+        let node = self.find_nearest(pointer);
+        node.block_line.map_or(node.line, |first| first.get() + index)
+    }
+
+    /// Returns the template from which Helm rendered the object, such as `web/templates/service.yaml`. It is clean.
+    pub fn template(&self) -> Option<&str> {
+        self.template.as_deref()
+    }
+
+    fn find_nearest(&self, pointer: &str) -> &Node {
+        self.tree.find_nearest(pointer.split('/').skip(1).map(|key| key.replace("~1", "/").replace("~0", "~")))
     }
 
     /// Returns what the API server would refuse or drop, if it can affect a call.
     pub fn mistakes(&self) -> Vec<Mistake> {
-        Vec::new()
+        let appended = self.is_appended.then(|| Finding {
+            line: self.line,
+            field: String::new(),
+            why: "its document has other objects before it, which kubectl drops".to_owned(),
+            fix: "separate them with a line ---".to_owned(),
+        });
+        appended.into_iter().chain(schema::check_object(&self.tree)).map(|finding| self.to_mistake(finding)).collect()
+    }
+
+    /// Returns the mistakes within the object itself.
+    pub(super) fn field_mistakes(&self) -> impl Iterator<Item = Mistake> {
+        schema::check_object(&self.tree).into_iter().map(|finding| self.to_mistake(finding))
+    }
+
+    fn to_mistake(&self, Finding { line, field, why, fix }: Finding) -> Mistake {
+        let (kind, name) = (tracer_text::phrase(self.kind()), tracer_text::object_name(self.name()));
+        let object = match self.namespace() {
+            _ if name.is_empty() => format!("{kind} without a name"),
+            "" => format!("{kind} {name}"),
+            namespace => format!("{kind} {}/{name}", tracer_text::object_name(namespace)),
+        };
+        Mistake { place: self.place.clone(), line, object, field, why, fix }
     }
 
     /// Decodes the object for `lower`. Returns `None` if no fact can come from its kind, or from this ConfigMap.
     ///
     /// Values of the wrong type and parts past a size limit are listed in `metadata.unread`.
-    pub fn decode(&self, istio: &crate::IstioInstallation) -> Result<Option<crate::Object>, FactsError> {
-        let text = self.value.to_string();
-        let sections = document::split_documents(&text);
-        let Some(section) = sections.first() else { return Ok(None) };
-        let decoded = document::decode(section, "", istio).map_err(|error| error.at(self.place.clone(), section))?;
-        Ok(decoded.objects.into_iter().next())
+    pub fn decode(&self, istio: &IstioInstallation) -> Result<Option<Object>, FactsError> {
+        let Some(kind) = ObjectKind::from_api(self.api_version(), self.kind()) else { return Ok(None) };
+        // istiod's variable `SHARED_MESH_CONFIG` can name any ConfigMap. But it may be an application's, so its content
+        // is never an error.
+        let may_be_foreign =
+            kind == ObjectKind::ConfigMap && !istio.has_usual_name(kind, self.namespace(), self.name());
+        if may_be_foreign && self.value.pointer("/data/mesh").is_none() {
+            return Ok(None);
+        }
+        let mut track = Track::new();
+        let error = match kind.decode(serde_path_to_error::Deserializer::new(&self.value, &mut track)) {
+            Ok(object) => return Ok(Some(object)),
+            Err(error) => error,
+        };
+        match kind.decode_valid_values(self.value.clone()) {
+            Ok(object) => Ok(Some(object)),
+            Err(_) if may_be_foreign => {
+                let [namespace, name] = [self.namespace(), self.name()].map(tracer_text::object_name);
+                let why = "its key mesh is not a mesh configuration";
+                Ok(Some(Object::ConfigMap(ConfigMap::unreadable(&namespace, &name, why))))
+            }
+            Err(of_required_field) => {
+                // Both texts begin with the path of the value.
+                let why = match kind {
+                    ObjectKind::ConfigMap => format!("{} is invalid: {error}", track.path()),
+                    _ => of_required_field.to_string(),
+                };
+                let path = why.split(' ').next().unwrap_or_default().split(['.', '[', ']']);
+                let Node { line, column, .. } = *self.tree.find_nearest(path.filter(|key| !key.is_empty()));
+                let why = tracer_text::message(&why).into_owned();
+                Err(FactsError::Malformed { place: self.place.clone(), document: self.document, line, column, why })
+            }
+        }
     }
 }

@@ -4,6 +4,8 @@ use super::TOO_LARGE;
 use super::kubernetes::{LabelSelector, Metadata, SkippedValue, api_structs};
 use super::limits::{ConnectionPool, HttpRetry, ProxyConfig};
 use super::repair::decode_valid_values;
+use crate::schema::Shape;
+use crate::yaml;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 use serde_path_to_error::Deserializer as PathDeserializer;
@@ -524,22 +526,11 @@ impl<'de> Deserialize<'de> for EmbeddedMeshConfig {
             }
 
             fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<EmbeddedMeshConfig, E> {
-                let options = || serde_saphyr::options! { with_snippet: false };
-                let read = |yaml: serde_saphyr::Deserializer<'_, '_>| read_mesh_config(yaml);
-                let error = match serde_saphyr::with_deserializer_from_str_with_options(text, options(), read) {
-                    Ok(config) => return Ok(EmbeddedMeshConfig(config)),
-                    Err(error) => error,
-                };
-                // Perhaps only some values have the wrong type. Try again, and skip these values.
-                let tree = serde_saphyr::from_str_with_options::<Value>(text, options()).ok();
+                let tree = yaml::parse_embedded(text)
+                    .map_err(|error| E::custom(format_args!("in key mesh, line {}: {}", error.line, error.why)))?;
                 let read = |from: PathDeserializer<'_, '_, &Value>| read_mesh_config(from);
-                let Some((mut config, unread)) = tree.and_then(|tree| decode_valid_values(tree, read).ok()) else {
-                    let at = error.location().map_or(0, |at| at.line());
-                    return Err(E::custom(format_args!(
-                        "in key mesh, line {at}: {}",
-                        tracer_text::describe_yaml_error(&error)
-                    )));
-                };
+                let (mut config, unread) = decode_valid_values(Shape::MESH_CONFIG.convert_settings(&tree), read)
+                    .map_err(|_| E::custom("in key mesh: the settings are not a map"))?;
                 config.unread.extend(unread);
                 Ok(EmbeddedMeshConfig(config))
             }

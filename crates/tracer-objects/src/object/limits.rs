@@ -1,6 +1,8 @@
 //! Istio's settings for timeouts and limits. Several kinds of objects contain them.
 
 use super::kubernetes::api_structs;
+use crate::schema::Shape;
+use crate::yaml;
 use serde::de::{DeserializeSeed, Deserializer, Error, Visitor};
 use std::fmt;
 use std::marker::PhantomData;
@@ -50,7 +52,8 @@ api_structs! {
 impl ProxyConfig {
     pub const ANNOTATION: &str = "proxy.istio.io/config";
     /// A part of the name of each setting that is read.
-    const KEYWORDS: [&str; 4] = ["rainDuration", "IDLE_TIMEOUT", "DNS_CAPTURE", "proxyHeaders"];
+    const KEYWORDS: [&str; 6] =
+        ["rainDuration", "drain_duration", "proxy_headers", "IDLE_TIMEOUT", "DNS_CAPTURE", "proxyHeaders"];
     /// The size of the largest annotation that is parsed, in bytes.
     const MAX_ANNOTATION: usize = 16 << 10;
 
@@ -61,9 +64,8 @@ impl ProxyConfig {
             return None;
         }
         let guard = InputGuard::new(InputLimits { text: 32, field: 1 << 10 });
-        let read = |yaml: serde_saphyr::Deserializer<'_, '_>| guard.read(yaml, PhantomData::<Self>);
-        let options = serde_saphyr::options! { with_snippet: false };
-        serde_saphyr::with_deserializer_from_str_with_options(text, options, read).ok()
+        let settings = Shape::PROXY_CONFIG.convert_settings(&yaml::parse_embedded(text).ok()?);
+        guard.read(&settings, PhantomData::<Self>).ok()
     }
 }
 

@@ -65,11 +65,11 @@ fn reads_nested_lists_and_json() {
 
 #[test]
 fn counts_objects_of_unknown_kinds() {
-    let stateful_set = "{apiVersion: apps/v1, kind: StatefulSet, metadata: {name: a}, spec: [anything: goes]}";
+    let ingress = "{apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {name: a}, spec: [anything: goes]}";
     let secret = "{apiVersion: v1, kind: Secret, metadata: {name: a}, data: {password: aGk=}}";
-    let text = format!("{stateful_set}\n---\n{{kind: List, items: [{secret}, {stateful_set}, {}]}}", namespace("a"));
+    let text = format!("{ingress}\n---\n{{kind: List, items: [{secret}, {ingress}, {}]}}", namespace("a"));
     let facts = read(&text).expect("readable facts");
-    let expected = BTreeMap::from([("Secret".to_owned(), 1), ("StatefulSet".to_owned(), 2)]);
+    let expected = BTreeMap::from([("Secret".to_owned(), 1), ("Ingress".to_owned(), 2)]);
     assert_eq!(facts.report.unknown_kinds, expected);
     assert_eq!(facts.report.objects, 1);
 }
@@ -116,8 +116,8 @@ fn reports_unreadable_files() {
         format!("cannot read facts from {}: the directory has no .yaml, .yml or .json file", dir.path().display());
     assert_eq!(load_error(dir.path()), expected);
 
-    let (_dir, file) = write_temp_file(b"kind: \xff\xfe");
-    let expected = format!("cannot read facts from {}: byte 6 is not UTF-8; expected YAML or JSON", file.display());
+    let (_dir, file) = write_temp_file(b"kind: \0");
+    let expected = format!("cannot read facts from {}: byte 6 is zero; expected YAML or JSON", file.display());
     assert_eq!(load_error(&file), expected);
 
     let twice = FactFiles::open(&["-".into(), "-".into()], IstioInstallation::default());

@@ -1,10 +1,12 @@
 //! Facts from files: which objects are read, which facts they become, and how errors are reported.
 
+mod file_forms;
 mod files;
 mod invalid_input;
 mod istio_objects;
 mod kubernetes_objects;
 mod limits;
+mod mistakes;
 
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;

@@ -1,0 +1,27 @@
+//! Reads the input as the manifests of a change, and as the spec of known kinds. Messages must stay printable.
+#![no_main]
+
+use libfuzzer_sys::fuzz_target;
+use tracer_objects::{FactsLocation, IstioInstallation, SourceObjects};
+
+const HEADS: [&str; 4] = [
+    "",
+    "apiVersion: apps/v1\nkind: Deployment\nspec:\n  template:\n    spec: ",
+    "apiVersion: networking.istio.io/v1\nkind: VirtualService\nspec: ",
+    "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: istio}\ndata:\n  mesh: ",
+];
+
+fn check_message(message: impl ToString) {
+    assert!(!message.to_string().contains(char::is_control));
+}
+
+fuzz_target!(|text: &str| {
+    for head in HEADS {
+        let parsed = SourceObjects::parse(&FactsLocation::Stdin, &format!("{head}{text}"), "istio-system");
+        for object in parsed.map_err(check_message).unwrap_or_default().objects {
+            object.mistakes().iter().for_each(check_message);
+            let _ = object.decode(&IstioInstallation::default()).map_err(check_message);
+            assert!(object.line_of("/spec/template") > 0);
+        }
+    }
+});
