@@ -98,6 +98,7 @@ implement_key!(
 #[derive(Debug)]
 pub(super) struct NamespaceMap<T> {
     by_namespace: HashMap<Name, Vec<Arc<T>>>,
+    by_key: ObjectMap<T>,
 }
 
 /// An object with a creation time. If several objects of a kind apply, the oldest wins.
@@ -112,26 +113,36 @@ pub(crate) trait HasCreationTime: HasKey {
 
 impl<T> Default for NamespaceMap<T> {
     fn default() -> Self {
-        Self { by_namespace: HashMap::default() }
+        Self { by_namespace: HashMap::default(), by_key: ObjectMap::default() }
     }
 }
 
 impl<T: HasCreationTime + PartialEq + Clone> NamespaceMap<T> {
     /// Adds or replaces an object. Returns the new object and the replaced one, or `None` if nothing changed.
     pub(super) fn upsert(&mut self, object: &T) -> Option<(Arc<T>, Option<Arc<T>>)> {
-        let replaced = self.remove(object.key());
-        let changed = replaced.as_deref() != Some(object);
-        let object = replaced.clone().filter(|_| !changed).unwrap_or_else(|| Arc::new(object.clone()));
+        if self.contains(object) {
+            return None;
+        }
+        let object = Arc::new(object.clone());
+        let replaced = self.by_key.insert(Arc::clone(&object));
         let objects = self.by_namespace.entry(object.key().namespace.clone()).or_default();
-        let position = objects.partition_point(|known| known.creation_order() < object.creation_order());
-        objects.insert(position, Arc::clone(&object));
-        changed.then_some((object, replaced))
+        let position = find_position(objects, &object);
+        match replaced.as_deref() {
+            Some(old) if old.created() == object.created() => objects[position] = Arc::clone(&object),
+            old => {
+                objects.insert(position, Arc::clone(&object));
+                if let Some(old) = old {
+                    objects.remove(find_position(objects, old));
+                }
+            }
+        }
+        Some((object, replaced))
     }
 
     pub(super) fn remove(&mut self, key: &ObjectKey) -> Option<Arc<T>> {
+        let removed = self.by_key.remove(key)?;
         let objects = self.by_namespace.get_mut(&key.namespace)?;
-        let position = objects.iter().position(|known| known.key() == key)?;
-        let removed = objects.remove(position);
+        objects.remove(find_position(objects, &removed));
         if objects.is_empty() {
             self.by_namespace.remove(&key.namespace);
         }
@@ -139,7 +150,7 @@ impl<T: HasCreationTime + PartialEq + Clone> NamespaceMap<T> {
     }
 
     pub(super) fn get(&self, key: &ObjectKey) -> Option<&Arc<T>> {
-        self.in_namespace(&key.namespace).iter().find(|known| known.key() == key)
+        self.by_key.get(key)
     }
 
     /// Returns whether the map contains exactly this object.
@@ -160,8 +171,13 @@ impl<T: HasCreationTime + PartialEq + Clone> NamespaceMap<T> {
     }
 
     pub(super) fn len(&self) -> usize {
-        self.by_namespace.values().map(Vec::len).sum()
+        self.by_key.len()
     }
+}
+
+/// Returns the position that an object has, or would have, among objects that are sorted by age.
+fn find_position<T: HasCreationTime>(objects: &[Arc<T>], object: &T) -> usize {
+    objects.partition_point(|known| known.creation_order() < object.creation_order())
 }
 
 macro_rules! implement_creation_time {

@@ -2,10 +2,11 @@
 //! into the root (`model/virtualservice.go mergeVirtualServicesIfNeeded`). Routes of the Gateway API are here too, in
 //! the form of VirtualServices.
 
+use super::Index;
 use super::maps::{HasCreationTime, NamespaceMap};
 use crate::mesh::facts::{
     ExportTo, GatewayRoute, GatewayRouteRules, HttpMatch, HttpRoute, Kind, ObjectKey, RouteParentKind, StringMatch,
-    VirtualService,
+    Timestamp, VirtualService,
 };
 use crate::mesh::gateway_api::{HostRoutes, ParentKey, RouteObject, convert_routes};
 use crate::mesh::hosts::{ClusterDomain, HostMap};
@@ -22,8 +23,10 @@ pub(super) struct VirtualServiceTable {
     services: NamespaceMap<VirtualService>,
     /// The routes of each VirtualService that has a host.
     linked: HashMap<ObjectKey, Arc<HostRoutes>>,
-    /// The VirtualServices that delegate to others.
-    delegating: HashSet<ObjectKey>,
+    /// The delegates of each VirtualService that has any.
+    delegates: HashMap<ObjectKey, Vec<ObjectKey>>,
+    /// The VirtualServices that delegate to each key.
+    roots: HashMap<ObjectKey, HashSet<ObjectKey>>,
     gateway_routes: HashMap<RouteObject, Arc<GatewayRoute>>,
     parents: HashMap<ParentKey, RoutesOfParent>,
     pub(super) by_host: HostMap<HostRoutes>,
@@ -35,15 +38,47 @@ pub(super) struct VirtualServiceTable {
 /// route names in its `parentRefs`.
 #[derive(Debug, Default)]
 struct RoutesOfParent {
-    objects: BTreeMap<RouteObject, Arc<GatewayRoute>>,
+    /// The valid routes, the oldest first.
+    valid: BTreeMap<RouteOrder, Arc<GatewayRoute>>,
+    /// The routes that istiod ignores. They have no rules in the facts, and must not displace valid routes.
+    ignored: BTreeMap<RouteOrder, Arc<GatewayRoute>>,
     /// The routes that are in effect, followed by those that istiod ignores. Each of the two groups has at most
     /// `MAX_ROUTES_PER_PARENT` routes.
     listed: Vec<RouteObject>,
     linked: Vec<Arc<HostRoutes>>,
 }
 
+type RouteOrder = (Timestamp, ObjectKey, Kind);
+
 /// The largest number of routes that are used for one parent. It bounds the work after each change of a route.
 const MAX_ROUTES_PER_PARENT: usize = 256;
+
+impl Index {
+    /// Returns whether one of the parents of a Gateway API route has more routes than are simulated.
+    pub fn is_route_past_limit(&self, kind: Kind, key: &ObjectKey) -> bool {
+        let table = &self.virtual_services;
+        let is_full = |parent: &ParentKey| {
+            table.parents.get(parent).is_some_and(|routes| routes.valid.len() > MAX_ROUTES_PER_PARENT)
+        };
+        table.gateway_route(kind, key).is_some_and(|route| parents_of(route).iter().any(is_full))
+    }
+}
+
+impl RoutesOfParent {
+    /// Adds a route, or removes it. Returns whether the route is one of those that are used.
+    fn update(&mut self, kind: Kind, route: &Arc<GatewayRoute>, is_added: bool) -> bool {
+        let is_ignored = matches!(&route.rules, GatewayRouteRules::Http(rules) if rules.is_empty());
+        let routes = if is_ignored { &mut self.ignored } else { &mut self.valid };
+        let order = (route.created, route.key.clone(), kind);
+        let is_used = routes.keys().nth(MAX_ROUTES_PER_PARENT - 1).is_none_or(|last| order <= *last);
+        if is_added {
+            routes.insert(order, Arc::clone(route));
+        } else {
+            routes.remove(&order);
+        }
+        is_used
+    }
+}
 
 impl VirtualServiceTable {
     /// Adds all routes again, with their short names completed by another domain.
@@ -99,9 +134,9 @@ impl VirtualServiceTable {
         self.remove_gateway_route(kind, &route.key, &entry_hosts);
         let route = Arc::new(route.clone());
         for parent in parents_of(&route) {
-            let routes = self.parents.entry(parent.clone()).or_default();
-            routes.objects.insert(object.clone(), Arc::clone(&route));
-            self.relink_parent(&parent, &entry_hosts);
+            if self.parents.entry(parent.clone()).or_default().update(kind, &route, true) {
+                self.relink_parent(&parent, &entry_hosts);
+            }
         }
         self.gateway_routes.insert(object, route);
         true
@@ -117,10 +152,9 @@ impl VirtualServiceTable {
         let object = (kind, key.clone());
         let Some(route) = self.gateway_routes.remove(&object) else { return false };
         for parent in parents_of(&route) {
-            if let Some(routes) = self.parents.get_mut(&parent) {
-                routes.objects.remove(&object);
+            if self.parents.get_mut(&parent).is_some_and(|routes| routes.update(kind, &route, false)) {
+                self.relink_parent(&parent, &entry_hosts);
             }
-            self.relink_parent(&parent, &entry_hosts);
         }
         true
     }
@@ -137,22 +171,16 @@ impl VirtualServiceTable {
         for linked in routes.linked.drain(..) {
             self.unlink_routes(&linked);
         }
-        if routes.objects.is_empty() {
+        if routes.valid.is_empty() && routes.ignored.is_empty() {
             return;
         }
         let hosts = match parent.0 {
             RouteParentKind::Service => vec![self.domain.service_host(&parent.1)],
             RouteParentKind::ServiceEntry => entry_hosts(&parent.1),
         };
-        let all = routes.objects.iter().map(|((kind, _), route)| (*kind, Arc::clone(route)));
-        // If istiod ignores a route, the route has no rules in the facts. Separate such routes, so that they cannot
-        // displace valid routes, for example when the list is truncated below.
-        let (ignored, mut objects): (Vec<_>, Vec<_>) =
-            all.partition(|(_, route)| matches!(&route.rules, GatewayRouteRules::Http(rules) if rules.is_empty()));
-        objects.sort_by(|(_, a), (_, b)| (a.created, &a.key).cmp(&(b.created, &b.key)));
-        objects.truncate(MAX_ROUTES_PER_PARENT);
-        let listed = objects.iter().chain(ignored.iter().take(MAX_ROUTES_PER_PARENT));
-        routes.listed = listed.map(|(kind, route)| (*kind, route.key.clone())).collect();
+        let used = [&routes.valid, &routes.ignored].map(|routes| routes.iter().take(MAX_ROUTES_PER_PARENT));
+        let objects: Vec<_> = used[0].clone().map(|((.., kind), route)| (*kind, Arc::clone(route))).collect();
+        routes.listed = used.into_iter().flatten().map(|((_, key, kind), _)| (*kind, key.clone())).collect();
         if !hosts.is_empty() {
             routes.linked = convert_routes(parent, &hosts, &objects, &self.domain).into_iter().map(Arc::new).collect();
         }
@@ -189,12 +217,11 @@ impl VirtualServiceTable {
     /// Updates the VirtualServices that delegate to `delegate`. If `delegate` is `None`, updates all VirtualServices
     /// that have a delegate.
     pub(super) fn remerge(&mut self, delegate: Option<&ObjectKey>, default_export: &ExportTo) {
-        let is_affected = |service: &&Arc<VirtualService>| match delegate {
-            Some(key) => service.http.iter().any(|route| route.delegate.as_ref() == Some(key)),
-            None => true,
+        let keys: Vec<&ObjectKey> = match delegate {
+            Some(key) => self.roots.get(key).into_iter().flatten().collect(),
+            None => self.delegates.keys().collect(),
         };
-        let roots: Vec<_> =
-            self.delegating.iter().filter_map(|key| self.services.get(key)).filter(is_affected).cloned().collect();
+        let roots: Vec<_> = keys.into_iter().filter_map(|key| self.services.get(key)).cloned().collect();
         for root in roots {
             self.unlink(&root.key);
             self.link(&root, default_export);
@@ -212,7 +239,11 @@ impl VirtualServiceTable {
             let http =
                 original.http.iter().flat_map(|route| self.expand_delegate(original, route, default_export)).collect();
             service = Arc::new(VirtualService { http, ..VirtualService::clone(original) });
-            self.delegating.insert(original.key.clone());
+            let delegates: Vec<_> = original.http.iter().filter_map(|route| route.delegate.clone()).collect();
+            for delegate in &delegates {
+                self.roots.entry(delegate.clone()).or_default().insert(original.key.clone());
+            }
+            self.delegates.insert(original.key.clone(), delegates);
         }
         let routes = Arc::new(HostRoutes::of_virtual_service(service));
         self.link_routes(&routes);
@@ -220,7 +251,11 @@ impl VirtualServiceTable {
     }
 
     fn unlink(&mut self, key: &ObjectKey) {
-        self.delegating.remove(key);
+        for delegate in self.delegates.remove(key).unwrap_or_default() {
+            if self.roots.get_mut(&delegate).is_some_and(|roots| roots.remove(key) && roots.is_empty()) {
+                self.roots.remove(&delegate);
+            }
+        }
         if let Some(routes) = self.linked.remove(key) {
             self.unlink_routes(&routes);
         }
