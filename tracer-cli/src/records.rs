@@ -6,6 +6,7 @@ mod coverage;
 mod daemon_stream;
 mod file_stream;
 mod filter;
+mod journal_text;
 mod merge;
 mod older_failures;
 mod stdin_copy;
@@ -16,6 +17,7 @@ pub use stdin_copy::StdinCopy;
 pub use store::{RecordStore, StoreUrl};
 
 pub(crate) use coverage::{Coverage, describe_gap};
+pub(crate) use journal_text::{ConvertedJournal, no_record_error, remove_prefix};
 
 use crate::client::{self, AllNodesClient, DaemonClient};
 use anyhow::anyhow;

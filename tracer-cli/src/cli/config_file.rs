@@ -13,12 +13,14 @@ use clap::{Arg, ArgMatches, CommandFactory};
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::ffi::OsString;
-use std::fs;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
+
+/// The maximum size of the file.
+const MAX_BYTES: u64 = 1 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigFileError {
@@ -37,7 +39,8 @@ struct ConfigFile<'t> {
 pub(super) fn read_arguments(matches: &ArgMatches) -> Result<Option<Vec<OsString>>, ConfigFileError> {
     let Some(run) = run_matches(matches) else { return Ok(None) };
     let Some(path) = run.get_one::<PathBuf>("config") else { return Ok(None) };
-    let text = fs::read_to_string(path).map_err(|error| ConfigFileError::Unreadable { path: path.clone(), error })?;
+    let text = tracer_objects::read_text_file(path, MAX_BYTES)
+        .map_err(|error| ConfigFileError::Unreadable { path: path.clone(), error })?;
     let file = ConfigFile { path, text: &text };
     let table = DeTable::parse(&text)
         .map_err(|error| file.malformed(error.span().unwrap_or_default(), error.message().to_owned()))?;

@@ -1,5 +1,6 @@
 //! Streams of records: from a journal (which may still grow), from stdin, and from a replayed tape.
 
+use super::journal_text::{ConvertedJournal, MAX_LINE, no_record_error, remove_prefix};
 use super::older_failures::OlderFailures;
 use super::{SourceLine, StreamEnd, StreamItem};
 use anyhow::anyhow;
@@ -21,9 +22,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of lines after which a stream yields to other tasks, such as the one that waits for signals. Reading a
 /// file does not yield by itself.
 const LINES_PER_TURN: u32 = 256;
-/// The maximum length of a line, in bytes. The daemon never writes such a long line. A longer line is split, and its
-/// parts count as invalid lines.
-const MAX_LINE: usize = 16 << 20;
 /// The number of lines that the thread of `StdinStream` may read ahead.
 const CHANNEL_LINES: usize = 256;
 
@@ -45,11 +43,22 @@ pub(crate) struct JournalStream {
     /// A line whose end is not written yet.
     partial: Vec<u8>,
     line_count: u32,
+    content: JournalContent,
+}
+
+/// What the lines of a journal have been so far.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum JournalContent {
+    Empty,
+    OnlyInvalid,
+    Records,
 }
 
 #[derive(Debug)]
 struct JournalFile {
     reader: BufReader<File>,
+    /// The text of the file, if `reader` does not return it directly.
+    converted: Option<ConvertedJournal>,
     id: JournalId,
 }
 
@@ -62,6 +71,7 @@ type JournalId = (FileId, Option<SystemTime>);
 pub(crate) struct StdinStream {
     lines: Receiver<io::Result<Vec<u8>>>,
     is_backlog_returned: bool,
+    content: JournalContent,
 }
 
 /// The records from the replay of a tape.
@@ -85,9 +95,11 @@ impl JournalStream {
         // If the journal was rotated since the `open` above, `FILE.1` is the file that is already open. Comparing the
         // ids avoids reading it twice.
         let previous = JournalFile::open(&predecessor(path)).ok().filter(|previous| previous.id != file.id);
-        let oldest = previous.as_ref().unwrap_or(&file).reader.get_ref();
-        let older_failures =
-            with_failures.then(|| OlderFailures::open(path, oldest)).transpose().map_err(read_error)?;
+        let oldest = previous.as_ref().unwrap_or(&file);
+        let older_failures = (with_failures && oldest.converted.is_none())
+            .then(|| OlderFailures::open(path, oldest.reader.get_ref()))
+            .transpose()
+            .map_err(read_error)?;
         Ok(Self {
             path: path.to_owned(),
             older_failures: Box::new(older_failures.unwrap_or_default()),
@@ -98,6 +110,7 @@ impl JournalStream {
             is_backlog_read: false,
             partial: Vec::new(),
             line_count: 0,
+            content: JournalContent::Empty,
         })
     }
 
@@ -114,7 +127,11 @@ impl JournalStream {
             }
             let file = self.previous.as_mut().unwrap_or(&mut self.file);
             let limit = (MAX_LINE - self.partial.len()) as u64;
-            let read = (&mut file.reader).take(limit).read_until(b'\n', &mut self.partial);
+            let reader: &mut (dyn BufRead + Send) = match &mut file.converted {
+                Some(ConvertedJournal(text)) => text,
+                None => &mut file.reader,
+            };
+            let read = reader.take(limit).read_until(b'\n', &mut self.partial);
             let count = read.map_err(|error| self.read_error(&error))?;
             if self.partial.ends_with(b"\n") && self.older_failures.has_returned(&self.partial) {
                 self.partial.clear();
@@ -136,6 +153,9 @@ impl JournalStream {
             if has_next_file {
                 continue;
             }
+            if !self.follow && self.content == JournalContent::OnlyInvalid {
+                return Err(no_record_error(self.path.display()));
+            }
             if !self.is_backlog_read {
                 self.is_backlog_read = true;
                 return Ok(StreamItem::BacklogEnd);
@@ -148,9 +168,9 @@ impl JournalStream {
     }
 
     fn take_line(&mut self) -> StreamItem {
-        let line = String::from_utf8_lossy(&self.partial).trim_end().to_owned();
+        let line = self.content.parse_line(&self.partial);
         self.partial.clear();
-        StreamItem::Line(SourceLine::new(line))
+        line
     }
 
     /// Opens the new file if the journal was rotated or truncated. Returns whether a file was opened. The old file
@@ -179,7 +199,20 @@ impl JournalStream {
     }
 
     fn read_error(&self, error: &io::Error) -> CommandError {
-        CommandError::unavailable(anyhow!("cannot read the journal {}: {error}", self.path.display()))
+        let why = anyhow!("cannot read the journal {}: {error}", self.path.display());
+        if self.file.converted.is_some() { CommandError::input(why) } else { CommandError::unavailable(why) }
+    }
+}
+
+impl JournalContent {
+    fn parse_line(&mut self, line: &[u8]) -> StreamItem {
+        let line = SourceLine::new(String::from_utf8_lossy(remove_prefix(line)).trim_end().to_owned());
+        if line.parsed.is_ok() {
+            *self = Self::Records;
+        } else if *self == Self::Empty && !line.text.is_empty() {
+            *self = Self::OnlyInvalid;
+        }
+        StreamItem::Line(line)
     }
 }
 
@@ -189,7 +222,11 @@ impl StdinStream {
     pub(super) fn open() -> Result<Self, CommandError> {
         let (sender, lines) = channel(CHANNEL_LINES);
         let read = move || {
-            let mut stdin = io::stdin().lock();
+            // A pipe from `kubectl logs -f` has no end, so its size has no limit.
+            let mut stdin = match tracer_objects::open_text(io::stdin(), u64::MAX) {
+                Ok(stdin) => stdin,
+                Err(error) => return drop(sender.blocking_send(Err(error))),
+            };
             loop {
                 let mut line = Vec::new();
                 let read = (&mut stdin).take(MAX_LINE as u64).read_until(b'\n', &mut line);
@@ -201,16 +238,17 @@ impl StdinStream {
             }
         };
         thread::Builder::new().name("stdin".to_owned()).spawn(read).map_err(CommandError::unavailable)?;
-        Ok(Self { lines, is_backlog_returned: false })
+        Ok(Self { lines, is_backlog_returned: false, content: JournalContent::Empty })
     }
 
     /// Returns the next item. This is cancel safe.
     pub(super) async fn next(&mut self) -> Result<StreamItem, CommandError> {
         Ok(match self.lines.recv().await {
-            Some(Ok(line)) => StreamItem::Line(SourceLine::new(String::from_utf8_lossy(&line).trim_end().to_owned())),
+            Some(Ok(line)) => self.content.parse_line(&line),
             Some(Err(error)) => {
                 return Err(CommandError::unavailable(anyhow!("cannot read the records from stdin: {error}")));
             }
+            None if self.content == JournalContent::OnlyInvalid => return Err(no_record_error("on stdin")),
             None if self.is_backlog_returned => StreamItem::End(StreamEnd::Complete),
             None => {
                 self.is_backlog_returned = true;
@@ -229,7 +267,7 @@ impl JournalFile {
     fn open(path: &Path) -> io::Result<Self> {
         let file = File::open(path)?;
         let (id, created) = (FileId::of(&file)?, file.metadata()?.created().ok());
-        Ok(Self { reader: BufReader::new(file), id: (id, created) })
+        Ok(Self { converted: ConvertedJournal::open(&file)?, reader: BufReader::new(file), id: (id, created) })
     }
 }
 

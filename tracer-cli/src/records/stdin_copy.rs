@@ -1,7 +1,9 @@
-//! A copy of stdin, for commands that search backwards or read their source several times.
+//! A copy of stdin or of another pipe, for commands that search backwards or read their source several times.
 
-use std::io;
-use std::path::PathBuf;
+use super::journal_text::MAX_BYTES;
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
 
 /// A copy of stdin in a temporary file that only this user can read. Dropping the value deletes the file.
 #[derive(Debug)]
@@ -10,16 +12,35 @@ pub struct StdinCopy {
 }
 
 impl StdinCopy {
-    /// Copies stdin. Returns the `StdinCopy` and the path of its file.
-    pub fn create() -> io::Result<(Self, PathBuf)> {
+    /// Returns whether a path is `-` or a pipe, such as the shell's `<(zcat FILE)`.
+    pub fn is_needed(source: &Path) -> bool {
+        source.as_os_str() == "-" || fs::metadata(source).is_ok_and(|file| !file.is_file() && !file.is_dir())
+    }
+
+    /// Copies a pipe, or stdin for `-`. Returns the `StdinCopy` and the path of its file.
+    pub fn create(source: &Path) -> io::Result<(Self, PathBuf)> {
+        let from: Box<dyn Read> =
+            if source.as_os_str() == "-" { Box::new(io::stdin()) } else { Box::new(open_pipe(source)?) };
         let (mut file, path) = create_file()?;
-        io::copy(&mut io::stdin().lock(), &mut file)?;
+        if io::copy(&mut from.take(MAX_BYTES + 1), &mut file)? > MAX_BYTES {
+            return Err(io::Error::other(format!("it has more than {MAX_BYTES} bytes")));
+        }
         Ok((Self { _file: file }, path))
     }
 }
 
+fn open_pipe(path: &Path) -> io::Result<impl Read + use<>> {
+    let file = File::open(path)?;
+    // A device such as /dev/zero is endless. /dev/null is empty.
+    #[cfg(unix)]
+    if std::os::unix::fs::FileTypeExt::is_char_device(&file.metadata()?.file_type()) {
+        return Ok(file.take(1 << 20));
+    }
+    Ok(file.take(u64::MAX))
+}
+
 #[cfg(target_os = "linux")]
-type TemporaryFile = std::fs::File;
+type TemporaryFile = File;
 
 /// Creates a file without a name, which disappears even if the process is killed.
 #[cfg(target_os = "linux")]
@@ -27,7 +48,7 @@ fn create_file() -> io::Result<(TemporaryFile, PathBuf)> {
     use std::os::fd::AsRawFd;
     use std::os::unix::fs::PermissionsExt;
     let file = tempfile::tempfile()?;
-    file.set_permissions(std::fs::Permissions::from_mode(tracer_system::private_file::MODE))?;
+    file.set_permissions(fs::Permissions::from_mode(tracer_system::private_file::MODE))?;
     let path = format!("/proc/self/fd/{}", file.as_raw_fd()).into();
     Ok((file, path))
 }

@@ -39,8 +39,9 @@ pub(super) fn record_source(
 /// Replaces stdin with a copy in a temporary file, for commands that read their source more than once.
 pub(super) fn copy_stdin(source: RecordSource) -> Result<(RecordSource, Option<StdinCopy>), CommandError> {
     match source {
-        RecordSource::Journal(path) if path.as_os_str() == "-" => {
-            let copy = StdinCopy::create().context("cannot copy stdin to a temporary file; try --journal FILE");
+        RecordSource::Journal(path) if StdinCopy::is_needed(&path) => {
+            let copy =
+                StdinCopy::create(&path).context("cannot copy the journal to a temporary file; try --journal FILE");
             let (copy, path) = copy.map_err(CommandError::unavailable)?;
             Ok((RecordSource::Journal(path), Some(copy)))
         }

@@ -6,6 +6,7 @@ mod cli;
 mod explain;
 mod hostile;
 mod impact;
+mod input_files;
 mod observe;
 mod page;
 mod replay;

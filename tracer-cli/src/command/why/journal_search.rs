@@ -6,6 +6,7 @@
 
 use super::flows::{SearchResult, TimeRange, parse_time};
 use super::subject::Subject;
+use crate::records::{ConvertedJournal, no_record_error, remove_prefix};
 use anyhow::anyhow;
 use jiff::Timestamp;
 use memchr::memmem::Finder;
@@ -100,6 +101,9 @@ impl<'s> JournalSearch<'s> {
         };
         let mut result = SearchResult::default();
         self.search_rotated(path, &mut result).map_err(|error| read_error(path, error))?;
+        if result.oldest.is_none() && result.invalid + result.other_version > 0 {
+            return Err(no_record_error(path.display()));
+        }
         // The times of the failure journal do not show how far back the other records reach.
         let (oldest, covers_beginning) = (result.oldest.take(), result.covers_beginning);
         self.known_losses = oldest.map(|oldest| format!("{oldest:.9}"));
@@ -131,6 +135,12 @@ impl<'s> JournalSearch<'s> {
     ///
     /// `is_growing` means that a daemon may still be writing the last line.
     fn search_file(&mut self, mut file: &File, is_growing: bool, result: &mut SearchResult) -> io::Result<bool> {
+        if let Some(mut converted) = ConvertedJournal::open(file)? {
+            while let Some(block) = converted.next_block()? {
+                self.search_block(&block, false, result);
+            }
+            return Ok(false);
+        }
         let mut position = file.metadata()?.len();
         // A block usually starts in the middle of a line. `tail` keeps this partial line until the preceding block is
         // read.
@@ -171,7 +181,7 @@ impl<'s> JournalSearch<'s> {
         block = block.strip_suffix(b"\n").unwrap_or(block);
         while !block.is_empty() {
             let start = memrchr(b'\n', block).map_or(0, |end| end + 1);
-            let line = block[start..].trim_ascii_end();
+            let line = remove_prefix(block[start..].trim_ascii_end());
             if !line.is_empty() {
                 let time = self.search_line(line, std::mem::take(&mut is_unfinished), result);
                 times = time
