@@ -113,9 +113,22 @@ pub struct ExplainAnswer {
     /// The clients whose open connections the patch does not reach, such as `Deployment monitoring/prometheus`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub restarts: Vec<String>,
+    /// The likely one of the candidates, if the question does not name the client's first bytes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub likely: Option<Box<LikelyCase>>,
     /// Fields of the question that were not used.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ignored: Vec<String>,
+}
+
+/// The answer for the first bytes that the called port suggests.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct LikelyCase {
+    /// The assumed first bytes, as the value of `--send`.
+    pub send: Code,
+    /// The assumption and its reason.
+    pub when: String,
+    pub answer: ExplainAnswer,
 }
 
 /// The client of an explained call.
@@ -346,6 +359,7 @@ impl ExplainAnswer {
             lowers_protection: Vec::new(),
             warnings: Vec::new(),
             restarts: Vec::new(),
+            likely: None,
             ignored: Vec::new(),
         }
     }
@@ -353,9 +367,18 @@ impl ExplainAnswer {
     /// Adds the patch that repairs the call, its commands, and the texts for this case.
     #[must_use]
     pub fn with_fix(self, fix: &tracer_istio::fix::Fix) -> Self {
-        let Advice { explanation, remedy } = fix.advice.first().map(Advice::from).unwrap_or_default();
-        let (explanation, remedy) = (explanation.unwrap_or(self.explanation), remedy.unwrap_or(self.remedy));
-        Self { explanation, remedy, ..self }.with_commands(Fix::new(fix))
+        let mut answer = self.with_commands(Fix::new(fix));
+        if let Some(advice) = fix.advice.first().map(Advice::from) {
+            let ExplainAnswer { reason, cause, explanation, remedy, .. } = &mut answer;
+            advice.rewrite(reason.as_deref(), cause.as_deref(), explanation, remedy);
+        }
+        answer
+    }
+
+    /// Adds the answer for the likely first bytes.
+    #[must_use]
+    pub fn with_likely(self, likely: explain::LikelyBytes, answer: Self) -> Self {
+        Self { likely: Some(Box::new(LikelyCase { send: likely.send.into(), when: likely.when, answer })), ..self }
     }
 
     fn with_commands(self, Fix { patch, patched, commands, lowers_protection, warnings, restarts }: Fix) -> Self {
@@ -420,6 +443,7 @@ impl ExplainAnswer {
             lowers_protection: Vec::new(),
             warnings: Vec::new(),
             restarts: Vec::new(),
+            likely: None,
             ignored: Vec::new(),
         };
         match record.failure {

@@ -16,11 +16,11 @@ use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::net::{IpAddr, SocketAddr};
-use tracer_engine::record::FlowRecord;
+use tracer_engine::record::{FlowOutcome, FlowRecord, VerdictScope};
 use tracer_istio::fix::{CallEvidence, ObjectChange, Repair, Restart};
 use tracer_istio::mesh::facts::{Fact, Kind, Manager, ObjectKey};
 use tracer_istio::net::{Endpoint, Name};
-use tracer_istio::verdict::{Cause, Reason, Verdict};
+use tracer_istio::verdict::{Cause, Class, Reason, Verdict, reason_text};
 use tracer_istio::walk::outcome::{Call, CallSource, Circumstances, ClientBytes, MaybeKnown};
 use tracer_text::{commands, lines, read_json, shell_word};
 
@@ -134,6 +134,11 @@ pub struct FailedCall {
     /// Whether the client kept its connection open after the failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     stays_open: Option<bool>,
+    /// Whether a process listens on the destination's port.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    listens: Option<bool>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    client_ip: Option<IpAddr>,
 }
 
 /// The client of a failed call.
@@ -219,6 +224,21 @@ impl Fix {
             fix.warnings.push(warning);
         }
         fix
+    }
+}
+
+impl Advice {
+    /// Replaces the general texts of this reason and cause. Keeps the sentences that a record adds to them.
+    pub fn rewrite(&self, reason: Option<&str>, cause: Option<&str>, explanation: &mut String, remedy: &mut String) {
+        let general =
+            reason.and_then(Reason::from_code).map(|reason| reason_text(reason, cause.and_then(Cause::from_code)));
+        let replace = |text: &mut String, general: Option<&str>, own: &Option<String>| {
+            if let Some(own) = own {
+                *text = format!("{own}{}", general.and_then(|general| text.strip_prefix(general)).unwrap_or_default());
+            }
+        };
+        replace(explanation, general.map(|text| text.explanation), &self.explanation);
+        replace(remedy, general.map(|text| text.remedy), &self.remedy);
     }
 }
 
@@ -420,6 +440,7 @@ impl FailedCall {
             return None;
         };
         let failed = flow.reason_to_repair()?;
+        let CallEvidence { listens, stays_open, client_ip } = Self::find_evidence(flow);
         Some(Self {
             from: match from {
                 CallSource::Pod(ObjectKey { namespace, name }) => {
@@ -433,13 +454,32 @@ impl FailedCall {
             forwarded_by_node: circumstances.forwarded_by_node,
             reason: failed.reason.code().into(),
             cause: failed.cause.map(|cause| cause.code().into()),
-            stays_open: None,
+            stays_open,
+            listens,
+            client_ip,
         })
+    }
+
+    /// Returns what the kernel showed of the flow's server and client.
+    pub fn find_evidence(flow: &FlowRecord) -> CallEvidence {
+        // The outcome of a failure may be that of the proxy's own connection.
+        let is_closed =
+            flow.scope != VerdictScope::Failure && matches!(flow.outcome, FlowOutcome::Closed | FlowOutcome::Reset);
+        let is_answered = flow.verdict.class != Class::Rejected && flow.bytes_received > 0;
+        CallEvidence {
+            listens: if flow.verdict.reason == Some(Reason::AppNotListening) {
+                Some(false)
+            } else {
+                is_answered.then_some(true)
+            },
+            stays_open: is_closed.then_some(false),
+            client_ip: Some(flow.client.ip),
+        }
     }
 
     /// Returns the call with its reason, cause and evidence, or `None` if this version does not know the reason.
     pub fn into_call(self) -> Option<(Call, Reason, Option<Cause>, CallEvidence)> {
-        let Self { from, to, uid, sends, forwarded_by_node, reason, cause, stays_open } = self;
+        let Self { from, to, uid, sends, forwarded_by_node, reason, cause, stays_open, listens, client_ip } = self;
         let from = match from {
             ClientRef::Pod { namespace, name } => CallSource::Pod(ObjectKey { namespace, name }),
             ClientRef::Ip(ip) => CallSource::Ip(ip),
@@ -451,7 +491,7 @@ impl FailedCall {
             call,
             Reason::from_code(&reason)?,
             cause.and_then(|cause| Cause::from_code(&cause)),
-            CallEvidence { listens: None, stays_open },
+            CallEvidence { listens, stays_open, client_ip },
         ))
     }
 }

@@ -17,7 +17,7 @@ mod why;
 pub use encode::{Origin, PublicCode};
 pub use explain::{
     BatchError, BatchQuestion, CallDestination, CallSource, CandidatePath, ExplainAnswer, Hop, HopAddress,
-    InvalidQuestion, Step,
+    InvalidQuestion, LikelyCase, Step,
 };
 pub use fix::{Advice, CallFix, CallLookup, Calls, FailedCall, Fix, FixReport, Fixes, PatchedVerdict};
 pub use impact::{

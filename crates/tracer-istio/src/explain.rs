@@ -1,6 +1,11 @@
 //! The answer of `explain`: the verdict on a call with the steps that lead to it, every outcome that is still possible,
 //! and the caveats. Plain data, which `tracer-api` encodes.
 
+mod likely;
+pub(crate) mod traps;
+
+pub use likely::{LikelyBytes, find_likely_bytes};
+
 use crate::mesh::facts::{MtlsMode, ObjectKey, Pod};
 use crate::mesh::index::{AddressOwner, Index};
 use crate::mesh::index::{Attribution, PodIdentity, UnknownReason};
@@ -9,6 +14,7 @@ use crate::net::{Endpoint, Ktime, Name};
 use crate::party::Party;
 use crate::party::{called_party, chosen_service};
 use crate::predict::{predict_from, predicted_end};
+use crate::verdict::naming::{PossibleEnd, name_verdict};
 use crate::verdict::{Basis, CandidateReason, Causes, Class, Reason, Security, Verdict};
 use crate::walk;
 use crate::walk::outcome::{
@@ -80,9 +86,17 @@ const MAX_CONDITIONS: usize = 8;
 /// Explains what Istio would do with this call, from the facts alone.
 pub fn explain(index: &Index, call: &Call, as_of: Ktime) -> Result<Explanation, ExplainError> {
     let from = find_caller(index, &call.from, as_of)?;
-    let outcomes = walk::explain(index, call, as_of);
+    if let Some(end) = traps::find_local_end(index, call, as_of) {
+        return Ok(explain_local_end(index, from, call, end, as_of));
+    }
+    let outcomes = traps::simulate(index, call, as_of);
     let verdict = doubt_rejection(index, predict_from(index, call, as_of, &outcomes), &outcomes);
     let mut caveats = find_fact_caveats(index, call, as_of);
+    caveats.extend(traps::find_server_first_stall(index, call, as_of).map(|protocol| {
+        Caveat::Missing(format!(
+            "this port usually carries {protocol}, whose server sends first; such a call stalls here (server-first-stall)"
+        ))
+    }));
     let (steps, possible_outcomes) = merge_outcomes(index, &verdict, &[(call, &outcomes)], as_of, &mut caveats);
     Ok(Explanation {
         from,
@@ -99,6 +113,21 @@ pub fn explain(index: &Index, call: &Call, as_of: Ktime) -> Result<Explanation, 
         outcomes: possible_outcomes,
         caveats,
     })
+}
+
+fn explain_local_end(index: &Index, from: Caller, call: &Call, end: traps::LocalEnd, as_of: Ktime) -> Explanation {
+    let traps::LocalEnd { reason, cause, step } = end;
+    let end = PossibleEnd { reason, causes: cause.into_iter().collect(), security: Security::Unknown };
+    Explanation {
+        from,
+        to: called_party(index, call.to, index.address_owner(call.to.ip, as_of), None),
+        mtls: destination_mtls_mode(index, call.to, as_of),
+        verdict: name_verdict([end].into_iter(), Basis::Predicted),
+        ended_at: Some(Component::Source),
+        steps: vec![step],
+        outcomes: Vec::new(),
+        caveats: Vec::new(),
+    }
 }
 
 /// Makes a predicted rejection one possibility, if something that is not simulated can prevent it.

@@ -9,6 +9,7 @@
 //! | `hosts` | host names with wildcards |
 //! | `capture` | S1 and D1: iptables rules that redirect connections to a sidecar |
 //! | `protocol` | the protocol of a port, from `appProtocol` or its name |
+//! | `port_hints` | what the number and the names of a port suggest about its application |
 //! | `registry` | Services and ServiceEntries as one kind of service |
 //! | `proxy_scope` | what one proxy can see: `exportTo`, `Sidecar`, discovery selectors |
 //! | `gateway_api` | routes of the Gateway API for Services |
@@ -39,6 +40,7 @@ pub mod hosts;
 pub mod index;
 pub mod network_policy;
 pub mod peer_authentication;
+pub(crate) mod port_hints;
 pub mod protocol;
 pub mod proxy_scope;
 pub mod registry;

@@ -38,6 +38,7 @@ pub(super) fn explain(engine: &mut Engine, flow: &FlowRecord, origin: &Origin) -
         }),
         _ => None,
     };
+    let rejected = rejected.map(|rejected| RejectedCall { evidence: FailedCall::find_evidence(&flow), ..rejected });
     answer.with_fix(&engine.fix(rejected.as_slice()))
 }
 

@@ -351,8 +351,8 @@ async fn returns_calls_that_a_fix_can_be_requested_for() {
     };
     assert!(why.contains("is no longer in the daemon's memory"), "{why}");
     assert_eq!(
-        failed_call.clone().into_call(),
-        Some((call, reason, cause, tracer_istio::fix::CallEvidence::default()))
+        failed_call.clone().into_call().map(|(call, reason, cause, _)| (call, reason, cause)),
+        Some((call, reason, cause))
     );
     assert_eq!(ask(Request::Fix(vec![failed_call.clone(); 128])).await, r#"{"to fix":128}"#);
 }

@@ -243,13 +243,16 @@ fn new_service(service: &Service) -> Value {
         selector,
         export_to,
         waypoint: _,
-        publish_not_ready: _,
+        publish_not_ready,
         prefers_near_endpoints: _,
         manager: _,
     } = service;
     let mut body = json!({"spec": {"selector": labels_to_json(selector), "ports": ports.iter().map(service_port).collect::<Value>()}});
     if *kind == ServiceKind::Headless {
         body["spec"]["clusterIP"] = "None".into();
+    }
+    if *publish_not_ready {
+        body["spec"]["publishNotReadyAddresses"] = true.into();
     }
     if let Some(to) = export_to {
         body["metadata"] = export_annotation(to);

@@ -2,7 +2,9 @@
 //! destination's PeerAuthentication, or the pod label `security.istio.io/tlsMode`. Clients use this label to decide
 //! whether to use mutual TLS.
 
-use super::proposals::{FixContext, PROPOSAL_TIME, find_workload_selectors, selects_other_workloads};
+use super::obstacles::find_plaintext_obstacle;
+use super::proposals::{FixContext, PROPOSAL_TIME};
+use super::selectors::{WorkloadLabels, selects_other_workloads};
 use super::{Proposal, ProposedObject, Weakening};
 use crate::mesh::capture;
 use crate::mesh::destination_rule::MergedDestinationRule;
@@ -197,8 +199,12 @@ pub(super) fn set_port_mtls_mode(context: &FixContext<'_>, mode: MtlsMode) -> Ve
         return Vec::new();
     }
     let enforced = port_mtls_mode(context.index, mesh, namespace, &pod.labels, port).mode;
+    if is_weaker(enforced, mode) && find_plaintext_obstacle(context).is_some() {
+        return Vec::new();
+    }
     let object = |policy: PeerAuthentication| {
-        let others = policy.selector.as_ref().is_some_and(|selector| selects_other_workloads(context, pod, selector));
+        let others =
+            policy.selector.as_ref().is_some_and(|selector| selects_other_workloads(context.index, pod, selector));
         let workload = ObjectKey { namespace: namespace.clone(), name: pod.workload.name.clone() };
         let weakens = is_weaker(enforced, mode).then_some(Weakening::AcceptsPlaintext { port, workload, others, mode });
         ProposedObject { weakens, ..ProposedObject::from(Fact::PeerAuthentication(policy)) }
@@ -223,7 +229,7 @@ pub(super) fn set_port_mtls_mode(context: &FixContext<'_>, mode: MtlsMode) -> Ve
         mode: MtlsMode::Unset,
         port_level: vec![(port, mode)],
     };
-    let selectors = find_workload_selectors(context, pod);
+    let selectors = WorkloadLabels::new(context.index, pod).narrow_selectors();
     selectors.into_iter().map(|selector| vec![object(new_policy(selector))]).collect()
 }
 

@@ -1,24 +1,27 @@
 //! Proposes changes that may repair a call, depending on the reason and cause of its verdict. To support another reason
 //! or cause, add an arm to `propose_for_reason`.
 
-use super::Proposal;
+use super::headless::declare_in_headless_service;
 use super::mutual_tls::{add_tls_mode_label, disable_tls_mode_label, set_client_tls_mode, set_port_mtls_mode};
-use super::routes::{
-    PortProtocol, change_called_port, change_inbound_port, declare_in_headless_service, declare_in_service_entry,
-    make_service_visible, open_headless_http_port,
-};
-use crate::mesh::facts::{ClientTlsMode, Enrolment, Kind, Labels, MtlsMode, ObjectKey, Pod, Timestamp};
+use super::routes::{change_called_port, change_inbound_port, declare_in_service_entry, make_service_visible};
+use super::{CallEvidence, Proposal, ProposedObject};
+use crate::mesh::facts::{ClientTlsMode, Enrolment, Fact, Kind, Manager, MtlsMode, ObjectKey, Pod, Timestamp};
 use crate::mesh::index::Index;
+use crate::mesh::port_hints::PodPort;
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::net::{Endpoint, Ktime, Name};
-use crate::verdict::{Cause, Reason};
+use crate::verdict::{Cause, Reason, Security};
 use crate::walk::outcome::{Call, CallSource, ClientBytes, HopTarget, Outcome};
 use std::sync::Arc;
 
-/// Returns the proposals for a call, the best first. Those that weaken security come last.
+/// Returns the proposals for a call, the best first. Those that weaken security come last, and before them those that
+/// change a Service which an operator would change back at once.
 pub(super) fn propose(context: &FixContext<'_>, cause: Option<Cause>) -> Vec<Proposal> {
     let mut proposals = propose_for_reason(context, cause);
-    proposals.sort_by_key(|proposal| proposal.iter().any(|object| object.weakens.is_some()));
+    let is_reverted = |object: &ProposedObject| matches!(&object.fact, Fact::Service(service) if matches!(service.manager, Some(Manager::Owner(_))));
+    proposals.sort_by_key(|proposal| {
+        (proposal.iter().any(|object| object.weakens.is_some()), proposal.iter().any(is_reverted))
+    });
     proposals
 }
 
@@ -38,6 +41,7 @@ fn propose_for_reason(context: &FixContext<'_>, cause: Option<Cause>) -> Vec<Pro
         }
         (R::TlsWithoutMeshCertificate, Some(C::AppTls)) => declare_in_headless_service(context)
             .into_iter()
+            .chain(change_called_port(context))
             .chain(set_port_mtls_mode(context, MtlsMode::Permissive))
             .collect(),
         (R::AmbientPolicyDenied, _)
@@ -49,10 +53,19 @@ fn propose_for_reason(context: &FixContext<'_>, cause: Option<Cause>) -> Vec<Pro
                 C::ProxyUid | C::SourcePortExcluded | C::SourceRangeExcluded | C::SourceNotInMesh | C::AmbientToSidecar,
             ),
         ) => set_port_mtls_mode(context, MtlsMode::Permissive),
-        (R::PlaintextToStrict | R::Passthrough | R::Blackhole | R::NoVirtualHost, _) => declare_address(context),
-        (R::TlsToHttpPort, _) => change_inbound_port(context, PortProtocol::Tls),
-        (R::NotHttpOnHttpPort, None) | (R::ServerFirstStall, Some(C::HttpCodec)) => {
-            change_inbound_port(context, PortProtocol::Tcp)
+        (R::PlaintextToStrict | R::Passthrough | R::Blackhole | R::NoVirtualHost, _) => {
+            declare_in_headless_service(context)
+                .into_iter()
+                .chain(change_called_port(context))
+                .chain(declare_in_service_entry(context))
+                .collect()
+        }
+        // Mutual TLS gives the client the identity that the policy may ask for.
+        (R::AuthorizationDenied, _) if context.outcome.security != Security::MutualTls => {
+            declare_in_headless_service(context)
+        }
+        (R::TlsToHttpPort, _) | (R::NotHttpOnHttpPort, None) | (R::ServerFirstStall, Some(C::HttpCodec)) => {
+            change_inbound_port(context)
         }
         (R::ServerFirstStall, Some(C::SourceSniffs)) => {
             change_called_port(context).into_iter().chain(declare_in_headless_service(context)).collect()
@@ -65,28 +78,25 @@ fn propose_for_reason(context: &FixContext<'_>, cause: Option<Cause>) -> Vec<Pro
     }
 }
 
-/// Proposes configuration that gives the called address a route. The proposal that changes an existing Service port
-/// comes last, because it may rename the port. A new name would break a Prometheus ServiceMonitor that selects the port
-/// by name.
-fn declare_address(context: &FixContext<'_>) -> Vec<Proposal> {
-    declare_in_headless_service(context)
-        .into_iter()
-        .chain(declare_in_service_entry(context))
-        .chain(open_headless_http_port(context))
-        .collect()
-}
-
 /// The call to repair and the pods that it concerns.
 pub(super) struct FixContext<'a> {
     pub(super) index: &'a Index,
     pub(super) call: &'a Call,
     pub(super) outcome: &'a Outcome,
     pub(super) as_of: Ktime,
+    pub(super) evidence: CallEvidence,
     pub(super) source: Option<&'a Arc<Pod>>,
     /// The live pod with the called address.
     pub(super) called_pod: Option<&'a Arc<Pod>>,
     /// The pod and port that receive the connection.
     pub(super) destination: Option<(&'a Arc<Pod>, u16)>,
+}
+
+pub(super) fn find_source<'a>(index: &'a Index, call: &Call, as_of: Ktime) -> Option<&'a Arc<Pod>> {
+    match &call.from {
+        CallSource::Pod(key) => index.pod(key),
+        CallSource::Ip(ip) => index.pod_at(ip.to_canonical(), as_of),
+    }
 }
 
 /// Returns where a connection to the address `to` arrives. If `to` is the cluster IP or a node port of a Service, the
@@ -108,10 +118,6 @@ const MAX_NAME_LENGTH: usize = 63;
 
 impl<'a> FixContext<'a> {
     pub(super) fn new(index: &'a Index, call: &'a Call, outcome: &'a Outcome, as_of: Ktime) -> Self {
-        let source = match &call.from {
-            CallSource::Pod(key) => index.pod(key),
-            CallSource::Ip(ip) => index.pod_at(ip.to_canonical(), as_of),
-        };
         let destination = outcome.path.hop.as_ref().and_then(|hop| match &hop.to {
             HopTarget::OriginalDst(address) => first_endpoint(index, *address, as_of),
             HopTarget::OneOf(addresses) => addresses.first().copied(),
@@ -122,7 +128,8 @@ impl<'a> FixContext<'a> {
             call,
             outcome,
             as_of,
-            source,
+            evidence: CallEvidence::default(),
+            source: find_source(index, call, as_of),
             called_pod: index.pod_at(call.to.ip, as_of),
             destination: destination.and_then(|address| Some((index.pod_at(address.ip, as_of)?, address.port))),
         }
@@ -135,6 +142,23 @@ impl<'a> FixContext<'a> {
 
     pub(super) fn sends_http(&self) -> bool {
         matches!(self.call.sends, ClientBytes::Http { .. })
+    }
+
+    /// Returns the port that receives the connection, or would receive it if the client's proxy forwarded it.
+    pub(super) fn server_port(&self) -> Option<PodPort<'a>> {
+        let (pod, number) = self.destination.or_else(|| {
+            let to = first_endpoint(self.index, self.call.to, self.as_of)?;
+            Some((self.index.pod_at(to.ip, self.as_of)?, to.port))
+        })?;
+        Some(PodPort::new(self.index, pod, number))
+    }
+
+    /// Returns whether the client calls another pod of its own workload by IP.
+    pub(super) fn calls_peer(&self) -> bool {
+        let pods = self.source.zip(self.called_pod);
+        pods.is_some_and(|(client, server)| {
+            client.key.namespace == server.key.namespace && client.workload == server.workload
+        })
     }
 
     /// Returns whether a Service port with this number and target port can affect the call.
@@ -175,62 +199,4 @@ fn object_key(namespace: &Name, stem: &str, suffix: &str) -> ObjectKey {
     let stem = if stem.starts_with(|c: char| c.is_ascii_lowercase()) { stem } else { format!("s-{stem}") };
     let stem: String = stem.chars().take(MAX_NAME_LENGTH - suffix.len() - 1).collect();
     ObjectKey { namespace: namespace.clone(), name: format!("{}-{suffix}", stem.trim_end_matches('-')).into() }
-}
-
-/// Labels that differ between rollouts, upgrades or pods, and labels that Istio sets. `stable_labels` omits them.
-const UNSTABLE_LABELS: [&str; 11] = [
-    "pod-template-hash",
-    "rollouts-pod-template-hash",
-    "controller-revision-hash",
-    "controller-uid",
-    "job-name",
-    "helm.sh/chart",
-    "app.kubernetes.io/version",
-    POD_NAME,
-    "service.istio.io/canonical-name",
-    "service.istio.io/canonical-revision",
-    "sidecar.istio.io/inject",
-];
-const UNSTABLE_LABEL_PREFIXES: [&str; 4] =
-    ["apps.kubernetes.io/", "batch.kubernetes.io/", "security.istio.io/", "istio.io/"];
-/// The label with the pod's own name, which the StatefulSet controller sets.
-const POD_NAME: &str = "statefulset.kubernetes.io/pod-name";
-
-/// Returns selectors for the pod, the best first. The selectors of the pod's Services come first, then a selector with
-/// all its stable labels, and last the label `POD_NAME` alone.
-pub(super) fn find_selectors(context: &FixContext<'_>, pod: &Pod) -> Vec<Labels> {
-    let mut found: Vec<Labels> = Vec::new();
-    let mut add = |labels: Labels| {
-        if !labels.is_empty() && !found.contains(&labels) {
-            found.push(labels);
-        }
-    };
-    for ip in &pod.ips {
-        for (service, _, _) in context.index.services_with_endpoint(ip.to_canonical()) {
-            let selects = service.key.namespace == pod.key.namespace && service.selector.selects(&pod.labels);
-            add(if selects { service.selector.clone() } else { Labels::default() });
-        }
-    }
-    add(stable_labels(&pod.labels));
-    add(pod.labels.iter().filter(|(key, _)| &**key == POD_NAME).cloned().collect());
-    found
-}
-
-/// Returns the selectors of `find_selectors`. Those that select only the workload of `pod` come first.
-pub(super) fn find_workload_selectors(context: &FixContext<'_>, pod: &Pod) -> Vec<Labels> {
-    let mut found = find_selectors(context, pod);
-    found.sort_by_cached_key(|selector| selects_other_workloads(context, pod, selector));
-    found
-}
-
-pub(super) fn selects_other_workloads(context: &FixContext<'_>, pod: &Pod, selector: &Labels) -> bool {
-    let mut pods = context.index.pods_in(&pod.key.namespace);
-    pods.any(|other| other.workload != pod.workload && selector.selects(&other.labels))
-}
-
-fn stable_labels(labels: &Labels) -> Labels {
-    let is_unstable = |key: &str| {
-        UNSTABLE_LABELS.contains(&key) || UNSTABLE_LABEL_PREFIXES.iter().any(|prefix| key.starts_with(prefix))
-    };
-    labels.iter().filter(|(key, _)| !is_unstable(key)).cloned().collect()
 }

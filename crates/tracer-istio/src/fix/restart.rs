@@ -1,7 +1,14 @@
 //! The restart of a client whose open connections a fix does not reach.
 
+use super::RejectedCall;
+use super::proposals::find_source;
+use crate::mesh::capture::is_own_address;
 use crate::mesh::facts::{ObjectKey, Pod, Workload};
+use crate::mesh::index::Index;
 use crate::net::Name;
+use crate::open_connection::OpenConnection;
+use crate::predict::predict;
+use crate::verdict::{Cause, FixGoal};
 
 /// A client that must open its connections again after a change, because they keep their old route.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -41,5 +48,44 @@ impl Restart {
             _ => RestartMethod::DeletePod(name),
         };
         Self { namespace, workload: client.workload.clone(), method }
+    }
+}
+
+/// The connection of a rejected call, which the client may keep after the fix.
+#[derive(Debug)]
+pub(super) struct KeptConnection {
+    connection: OpenConnection,
+    /// Whether an earlier change has left the connection behind.
+    pub(super) is_outdated: bool,
+}
+
+impl KeptConnection {
+    /// Finds the connection with the facts before the fix. Returns `None` if every change reaches it.
+    pub(super) fn find(index: &Index, rejected: &RejectedCall<'_>) -> Option<Self> {
+        let RejectedCall { call, cause, as_of, evidence, .. } = *rejected;
+        let is_too_old = cause == Some(Cause::ConnectionTooOld);
+        if evidence.stays_open == Some(false) || rejected.goal() == FixGoal::Nothing {
+            return None;
+        }
+        let connection = if is_too_old && call.circumstances.kept_on.is_none() {
+            OpenConnection::opened_earlier(index, call, as_of)
+        } else {
+            OpenConnection::open(index, call, as_of)
+        };
+        Some(Self { connection: connection?, is_outdated: is_too_old || call.circumstances.kept_on.is_some() })
+    }
+
+    /// Returns the restart that the client needs. `index` has the facts after the fix.
+    pub(super) fn find_restart(&self, index: &Index, rejected: &RejectedCall<'_>) -> Option<Restart> {
+        let RejectedCall { call, as_of, evidence, .. } = *rejected;
+        let client = find_source(index, call, as_of).filter(|pod| !pod.gone && !pod.is_terminating())?;
+        let is_replaced = evidence.client_ip.is_some_and(|ip| !is_own_address(client, ip.to_canonical()));
+        if is_replaced
+            || !self.connection.is_left_behind(index, as_of)
+            || rejected.goal().is_met_by(&predict(index, self.connection.requests(), as_of))
+        {
+            return None;
+        }
+        Some(Restart::new(client, index.pod_at(call.to.ip, as_of).map(AsRef::as_ref)))
     }
 }

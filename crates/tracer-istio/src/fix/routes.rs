@@ -1,194 +1,156 @@
-//! Proposes fixes that add a route for a call, or change the protocol of a port. Each `Proposal` creates or changes a
-//! Service, a ServiceEntry or a `Sidecar`.
+//! Proposes fixes that change the protocol of a port, or make a destination visible. Each `Proposal` creates or changes
+//! Services, a ServiceEntry or a `Sidecar`.
 
-use super::proposals::{FixContext, PROPOSAL_TIME, find_selectors};
+use super::proposals::{FixContext, PROPOSAL_TIME};
 use super::{Proposal, ProposedObject, Weakening};
 use crate::mesh::facts::{
-    ExportTo, Fact, IstioPort, Kind, ObjectKey, Pod, Service, ServiceEntry, ServiceEntryLocation,
-    ServiceEntryResolution, ServiceKind, ServicePort, Sidecar, TargetPort, Transport,
+    ExportTo, Fact, IstioPort, Kind, Service, ServiceEntry, ServiceEntryLocation, ServiceEntryResolution, ServicePort,
+    Sidecar, Transport,
 };
-use crate::mesh::index::AddressOwner;
+use crate::mesh::index::{AddressOwner, Index};
+use crate::mesh::port_hints::PodPort;
+use crate::mesh::protocol::Protocol;
 use crate::mesh::proxy_scope::ProxyScope;
-use crate::mesh::registry::{RegistryService, ServiceRegistry};
-use crate::mesh::xds::inbound::{DeclaringObject, find_inbound_port};
-use crate::net::Name;
+use crate::mesh::registry::{RegistryPort, RegistryService};
+use crate::walk::outcome::ClientBytes;
 use ipnet::IpNet;
-use rustc_hash::FxHashSet as HashSet;
 use std::sync::Arc;
-
-/// Declares the called port in a headless Service of the pod, so that the pod's address gets a route. The proposals
-/// that extend an existing Service come before those that create a new Service.
-pub(super) fn declare_in_headless_service(context: &FixContext<'_>) -> Vec<Proposal> {
-    let Some(pod) = context.called_pod.filter(|pod| !pod.host_network) else { return Vec::new() };
-    let mut proposals: Vec<Proposal> =
-        extensible_services(context, pod).map(|service| add_port(context, &service)).collect();
-    let Some(key) = context.unused_key(Kind::Service, &pod.key.namespace, &pod.workload.name, "headless") else {
-        return proposals;
-    };
-    for selector in find_selectors(context, pod) {
-        let service = Service {
-            key: key.clone(),
-            created: PROPOSAL_TIME,
-            kind: ServiceKind::Headless,
-            ports: vec![new_port(context)],
-            selector,
-            export_to: export_if_hidden(context, pod),
-            waypoint: None,
-            publish_not_ready: false,
-            prefers_near_endpoints: false,
-            manager: None,
-        };
-        proposals.push(vec![Fact::Service(service).into()]);
-    }
-    proposals
-}
-
-/// Returns a Service port for the called port number. Istio derives the protocol from the port's name.
-///
-/// If the client sends HTTP, the name declares no protocol (`port-8080`), so that the route accepts any `Host`. A port
-/// named `http` would have routes only for the Service's host names. For all other clients, the name declares TCP
-/// (`tcp-9300`), so that no proxy waits for the first bytes.
-fn new_port(context: &FixContext<'_>) -> ServicePort {
-    let number = context.call.to.port;
-    let prefix = if context.sends_http() { "port" } else { "tcp" };
-    ServicePort {
-        name: format!("{prefix}-{number}").into(),
-        port: number,
-        target: TargetPort::Number(number),
-        node_port: None,
-        transport: Transport::Tcp,
-        app_protocol: None,
-    }
-}
-
-/// Returns the pod's headless Services to which the called port can be added. Such a Service has a selector and does
-/// not declare this port yet. All its ports must have names, as Kubernetes requires of a Service with several ports.
-fn extensible_services<'a>(context: &FixContext<'a>, pod: &'a Pod) -> impl Iterator<Item = Service> {
-    let number = context.call.to.port;
-    let index = context.index;
-    let mut keys: Vec<_> = index
-        .services_with_endpoint(context.call.to.ip)
-        .filter(|(service, ..)| service.is_headless() && service.key.namespace == pod.key.namespace)
-        .map(|(service, ..)| &service.key)
-        .collect();
-    keys.sort();
-    keys.dedup();
-    let can_add_port = move |service: &Service| {
-        let selects = !service.selector.is_empty() && service.selector.selects(&pod.labels);
-        selects && service.ports.iter().all(|port| !port.name.is_empty() && port.port != number)
-    };
-    keys.into_iter().filter_map(move |key| index.service(key)?.to_service()).filter(can_add_port)
-}
-
-fn add_port(context: &FixContext<'_>, old: &Service) -> Proposal {
-    let mut new = old.clone();
-    let mut port = new_port(context);
-    if new.ports.iter().any(|known| known.name == port.name) {
-        port.name = format!("{}-ip", port.name).into();
-    }
-    new.ports.push(port);
-    vec![Fact::Service(new).into()]
-}
-
-/// Returns an `exportTo` with the client's namespace, if the mesh's default `exportTo` may hide the Service.
-fn export_if_hidden(context: &FixContext<'_>, pod: &Pod) -> Option<ExportTo> {
-    let scope = context.client_scope()?;
-    let client: &Name = &scope.proxy.key.namespace;
-    let is_hidden = scope.mesh.default_service_export_to != ExportTo::All && *client != pod.key.namespace;
-    is_hidden.then(|| ExportTo::Namespaces(vec![pod.key.namespace.clone(), client.clone()]))
-}
 
 /// The protocol that a Service port should declare.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum PortProtocol {
     Tcp,
     Tls,
-    /// No protocol, so that proxies detect it.
-    Undeclared,
+    /// No protocol, so that proxies detect it. The route of such a port accepts any `Host`.
+    Detected,
 }
 
-/// Changes the protocol of the called port if the pod's headless Service declares it as HTTP. An HTTP port has routes
-/// only for the Service's host names, and none for the pod's address.
-pub(super) fn open_headless_http_port(context: &FixContext<'_>) -> Option<Proposal> {
-    let scope = context.client_scope()?;
-    let number = context.call.to.port;
-    let services = context.index.services_with_endpoint(context.call.to.ip);
-    let (service, ..) = services
-        .filter(|(_, port, _)| port.number == number && port.protocol.is_http())
-        .find(|(service, ..)| service.is_headless() && scope.can_see(service))?;
-    let protocol = if context.sends_http() { PortProtocol::Undeclared } else { PortProtocol::Tcp };
-    change_protocol(context, &service.key, number, protocol)
-}
-
-/// Declares the called Service port as TCP, so that the client's proxy does not wait for bytes to detect the protocol.
-pub(super) fn change_called_port(context: &FixContext<'_>) -> Option<Proposal> {
-    let number = context.call.to.port;
-    let scope = context.client_scope()?;
-    let headless = context
-        .index
-        .services_with_endpoint(context.call.to.ip)
-        .filter(|(service, port, _)| port.number == number && service.is_headless() && scope.can_see(service));
-    let service = service_at_called_address(context)
-        .or_else(|| headless.map(|(service, ..)| service).min_by_key(|service| service.creation_order()))?;
-    change_protocol(context, &service.key, number, PortProtocol::Tcp)
-}
-
-/// Changes the protocol that a Service declares for the destination port.
-pub(super) fn change_inbound_port(context: &FixContext<'_>, protocol: PortProtocol) -> Vec<Proposal> {
-    let Some((pod, number)) = context.destination else { return Vec::new() };
-    let scope = ProxyScope::new(context.index, pod, context.as_of);
-    let Some(DeclaringObject::Service(service)) = find_inbound_port(&scope, number).map(|port| port.declared_by) else {
-        return Vec::new();
-    };
-    if service.registry != ServiceRegistry::Kubernetes {
-        return Vec::new();
-    }
-    let services = context.index.services_with_endpoint(pod.ips.first().copied().unwrap_or(context.call.to.ip));
-    let own_ports = services.filter(|(own, _, target)| own.key == service.key && *target == number);
-    let ports: Vec<u16> = own_ports.map(|(_, port, _)| port.number).collect();
-    ports.into_iter().filter_map(|port| change_protocol(context, &service.key, port, protocol)).collect()
-}
-
-/// Sets the protocol of a Service port in `appProtocol`. The port keeps its name, because Ingresses and ServiceMonitors
-/// may refer to it. The exception is `Undeclared`: the port is then renamed, because an old name such as `http` would
-/// still declare a protocol.
-///
-/// Returns `None` for a Service without a selector. The EndpointSlices of such a Service are written by hand, so they
-/// would keep the old name and protocol of the port.
-fn change_protocol(context: &FixContext<'_>, key: &ObjectKey, number: u16, protocol: PortProtocol) -> Option<Proposal> {
-    let old = context.index.service(key)?.to_service()?;
-    if old.selector.is_empty() || matches!(old.kind, ServiceKind::ExternalName(_)) {
-        return None;
-    }
-    let mut new = old.clone();
-    let port = new.ports.iter_mut().find(|port| port.port == number && port.transport == Transport::Tcp)?;
-    match protocol {
-        PortProtocol::Tcp => port.app_protocol = Some("tcp".into()),
-        PortProtocol::Tls => port.app_protocol = Some("tls".into()),
-        PortProtocol::Undeclared => {
-            port.app_protocol = None;
-            port.name = format!("port-{number}").into();
+impl PortProtocol {
+    pub(super) fn of_call(context: &FixContext<'_>) -> Self {
+        match context.call.sends {
+            ClientBytes::Http { .. } => Self::Detected,
+            ClientBytes::Tls { .. } => Self::Tls,
+            ClientBytes::Unknown | ClientBytes::Nothing | ClientBytes::Other => Self::Tcp,
         }
     }
-    let names: HashSet<&Name> = new.ports.iter().map(|port| &port.name).collect();
-    if names.len() < new.ports.len() {
-        return None;
+
+    /// Sets `appProtocol`, which takes precedence over the port's name. The name stays, because Ingresses,
+    /// ServiceMonitors and SRV records refer to it. For Istio, an unknown value such as `auto` declares no protocol.
+    pub(super) fn declare(self, port: &mut ServicePort) {
+        let name = match self {
+            Self::Tcp => "tcp",
+            Self::Tls => "tls",
+            Self::Detected => "auto",
+        };
+        port.app_protocol = Some(name.into());
     }
-    Some(vec![Fact::Service(new).into()])
+}
+
+/// The new versions of the Services of one proposal.
+#[derive(Clone, Default)]
+pub(super) struct ChangedServices(Vec<Service>);
+
+impl ChangedServices {
+    /// Returns the new version of a Service. The first call for each Service begins with a copy of `service`.
+    pub(super) fn get_or_insert(&mut self, service: &Service) -> &mut Service {
+        let position = self.0.iter().position(|known| known.key == service.key).unwrap_or_else(|| {
+            self.0.push(service.clone());
+            self.0.len() - 1
+        });
+        &mut self.0[position]
+    }
+
+    /// Sets the protocol of a port. Returns `false` for a ServiceEntry and for a Service without a selector, whose
+    /// EndpointSlices another program writes.
+    pub(super) fn set_protocol(&mut self, service: &RegistryService, number: u16, protocol: PortProtocol) -> bool {
+        let Some(old) = service.to_service().filter(|old| !old.selector.is_empty() && service.alias_of.is_none())
+        else {
+            return false;
+        };
+        let mut ports = self.get_or_insert(&old).ports.iter_mut();
+        ports
+            .find(|port| port.port == number && port.transport == Transport::Tcp)
+            .map(|port| protocol.declare(port))
+            .is_some()
+    }
+
+    /// Returns the Services that differ from their current versions, ordered by name.
+    pub(super) fn into_proposal(mut self, index: &Index) -> Proposal {
+        self.0.retain(|new| index.service(&new.key).and_then(|old| old.to_service()).as_ref() != Some(new));
+        self.0.sort_by(|a, b| a.key.cmp(&b.key));
+        self.0.into_iter().map(|service| Fact::Service(service).into()).collect()
+    }
+}
+
+/// Returns whether a port with this protocol cannot carry the client's bytes.
+pub(super) fn is_wrong_protocol(context: &FixContext<'_>, protocol: Protocol) -> bool {
+    match context.call.sends {
+        ClientBytes::Nothing => protocol.is_http_or_sniffed(),
+        ClientBytes::Tls { .. } | ClientBytes::Other => protocol.is_http(),
+        ClientBytes::Unknown | ClientBytes::Http { .. } => false,
+    }
+}
+
+/// Returns whether the port can do without its protocol. A gateway detects none, and would call an HTTP/2 port with
+/// HTTP/1.1.
+pub(super) fn can_detect_protocol(index: &Index, service: &RegistryService, port: &RegistryPort) -> bool {
+    port.protocol != Protocol::Http2 || index.virtual_services_routing_to(&service.hostname).is_empty()
+}
+
+/// Corrects every Service that leads to this port with a protocol that cannot carry the client's bytes.
+pub(super) fn correct_protocols(context: &FixContext<'_>, port: &PodPort<'_>) -> ChangedServices {
+    let mut changed = ChangedServices::default();
+    for (service, port) in port.services.iter().filter(|(_, port)| is_wrong_protocol(context, port.protocol)) {
+        changed.set_protocol(service, port.number, PortProtocol::of_call(context));
+    }
+    changed
+}
+
+/// Corrects the protocol of the called Service port: with the destination's other Services, or else alone.
+pub(super) fn change_called_port(context: &FixContext<'_>) -> Vec<Proposal> {
+    let number = context.call.to.port;
+    let is_wrong = |service: &&Arc<RegistryService>| {
+        service.port(number).is_some_and(|port| is_wrong_protocol(context, port.protocol))
+    };
+    let Some(service) = service_at_called_address(context).filter(is_wrong) else { return Vec::new() };
+    let all = context.server_port().map(|port| correct_protocols(context, &port));
+    let change = |mut changed: ChangedServices| {
+        changed
+            .set_protocol(service, number, PortProtocol::of_call(context))
+            .then(|| changed.into_proposal(context.index))
+    };
+    all.into_iter().chain([ChangedServices::default()]).filter_map(change).collect()
+}
+
+/// Corrects the protocol that Services declare for the destination port: in all of them, or else in the oldest one,
+/// which the destination's proxy follows.
+pub(super) fn change_inbound_port(context: &FixContext<'_>) -> Vec<Proposal> {
+    let Some(mut port) = context.server_port() else { return Vec::new() };
+    let all = correct_protocols(context, &port);
+    port.services.truncate(1);
+    let proposals = [all, correct_protocols(context, &port)].map(|changed| changed.into_proposal(context.index));
+    proposals.into_iter().filter(|proposal| !proposal.is_empty()).collect()
+}
+
+/// Returns the Services that declare the called address and port, but that the client cannot see.
+pub(super) fn find_hidden_services<'a>(
+    context: &FixContext<'a>,
+    scope: &ProxyScope<'_>,
+) -> Vec<&'a Arc<RegistryService>> {
+    let services = context.index.services_with_endpoint(context.call.to.ip);
+    services
+        .filter(|(service, port, _)| service.is_headless() && port.number == context.call.to.port)
+        .map(|(service, ..)| service)
+        .chain(service_at_called_address(context))
+        .filter(|service| !scope.can_see(service))
+        .collect()
 }
 
 /// Makes the Services that declare the called port visible to the client.
 pub(super) fn make_service_visible(context: &FixContext<'_>) -> Vec<Proposal> {
     let Some(scope) = context.client_scope() else { return Vec::new() };
-    let number = context.call.to.port;
-    let services = context.index.services_with_endpoint(context.call.to.ip);
-    let hidden = services
-        .filter(|(service, port, _)| service.is_headless() && port.number == number)
-        .map(|(service, ..)| service)
-        .chain(service_at_called_address(context))
-        .filter(|service| !scope.can_see(service));
     let mut proposals: Vec<Proposal> = Vec::new();
-    for service in hidden {
+    for service in find_hidden_services(context, &scope) {
         proposals.extend(if scope.export_rank(service).is_none() {
             export_to_client(&scope, service)
         } else {
@@ -198,7 +160,7 @@ pub(super) fn make_service_visible(context: &FixContext<'_>) -> Vec<Proposal> {
     proposals
 }
 
-fn service_at_called_address<'a>(context: &FixContext<'a>) -> Option<&'a Arc<RegistryService>> {
+pub(super) fn service_at_called_address<'a>(context: &FixContext<'a>) -> Option<&'a Arc<RegistryService>> {
     match context.index.address_owner(context.call.to.ip, context.as_of) {
         AddressOwner::Service(service) => Some(service),
         _ => None,

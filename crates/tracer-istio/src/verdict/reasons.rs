@@ -72,6 +72,9 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
     PlaintextToStrict / SourceRangeExcluded:
         "The client's pod does not capture connections to this IP range, so the connection left in plaintext, but the destination requires mutual TLS."
         "Remove the range from the client's `excludeOutboundIPRanges` (or add it to `includeOutboundIPRanges`), or set `portLevelMtls` to PERMISSIVE for this port of the destination." Delivered,
+    PlaintextToStrict / InitContainer:
+        "An init container made the call before the pod's sidecar had started, so the connection left in plaintext, but the destination requires mutual TLS."
+        "Use a native sidecar, which starts before the init containers (annotation `sidecar.istio.io/nativeSidecar: \"true\"` in the pod template), or move the call into the application's container.",
     PlaintextToStrict / SourceNotInMesh:
         "The client has no sidecar and sent plaintext, but the destination requires mutual TLS."
         "Inject a sidecar into the client, or set `portLevelMtls` to PERMISSIVE for this port of the destination." Delivered,
@@ -245,7 +248,7 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
         "Name the Service port `tcp-...` or after its protocol (`mysql`, `mongo`), or declare it so in a headless Service that selects the pod; under ALLOW_ANY_DYNAMIC_DNS, also set ALLOW_ANY in the client's `Sidecar`." Delivered,
     ServerFirstStall / DestinationSniffs:
         "The server sends first, but the connection arrived in plaintext, so the destination's proxy waits for the client's first bytes."
-        "Declare the port as `tcp-...` and set its `portLevelMtls` to DISABLE, or use mutual TLS: inject a sidecar into the client, and declare the port as `tcp-...` in a headless Service." Delivered,
+        "Declare the port as `tcp-...` and set its `portLevelMtls` to DISABLE, or use mutual TLS, which needs a client in the mesh and, for a call by pod IP, a `tcp-...` port in a headless Service." Delivered,
     ServerFirstStall / WaypointSniffs:
         "The server sends first, but the waypoint waits for the client's first bytes to detect the protocol."
         "Give each port with this number a name like `tcp-...` in all Services that use the waypoint, and use a waypoint that serves only Services; calls to pod IPs then bypass the waypoint's policies.",
@@ -266,7 +269,7 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
         "Retry; if it continues, check what the client's ztunnel knows of the pod (`istioctl ztunnel-config workloads`).",
     AuthorizationDenied:
         "An AuthorizationPolicy at the destination or its waypoint denied the client."
-        "Allow the client's principal, namespace and port in that AuthorizationPolicy, or correct the client's service account.",
+        "Allow the call in that AuthorizationPolicy; a rule for a principal or a namespace matches only calls with mutual TLS, because plaintext has no identity." MutualTls,
     TokenRefused:
         "A RequestAuthentication of the destination does not accept the token of the request, or requires a token that is missing, so the destination's proxy answered 401."
         "Send a valid token with the right audience, from an issuer that the RequestAuthentication names; a request without a token passes unless a rule has `presence: REQUIRED`.",
@@ -432,6 +435,9 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
     SourceUncaptured / SourceRangeExcluded:
         "The client's pod does not capture connections to this IP range."
         "If the call should use the mesh, remove the range from the client's `excludeOutboundIPRanges` (or add it to `includeOutboundIPRanges`).",
+    SourceUncaptured / InitContainer:
+        "An init container made the call before the pod's sidecar had started, so the connection left in plaintext."
+        "Before you set the destination to STRICT, use a native sidecar, which starts before the init containers (annotation `sidecar.istio.io/nativeSidecar: \"true\"` in the pod template).",
     SourceUncaptured / SourceNotInMesh:
         "The client has no sidecar, and the destination accepts plaintext."
         "Inject a sidecar into the client before you set the destination to STRICT.",

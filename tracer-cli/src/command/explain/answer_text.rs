@@ -5,7 +5,7 @@ use crate::command::text::{BOLD, DIM, class_style, describe_end, describe_failur
 use crate::records::UNKNOWN_CLIENT;
 use std::fmt::{self, Write};
 use std::net::SocketAddr;
-use tracer_api::{CallDestination, CallSource, CandidatePath, ExplainAnswer, Hop, HopAddress, Step};
+use tracer_api::{CallDestination, CallSource, CandidatePath, ExplainAnswer, Hop, HopAddress, LikelyCase, Step};
 
 /// The largest number of pods that an answer names, if the proxy can choose among several.
 const MAX_NAMED_PODS: usize = 3;
@@ -14,8 +14,25 @@ const MAX_NAMED_PODS: usize = 3;
 pub(super) fn full_text(answer: &ExplainAnswer) -> String {
     let mut out = String::new();
     // Writing into a String cannot fail.
-    let _ = write_answer(answer, &mut out);
+    let _ = match &answer.likely {
+        Some(likely) => write_likely_case(answer, likely, &mut out),
+        None => write_answer(answer, &[], &mut out),
+    };
     out
+}
+
+/// Writes the whole answer for the likely first bytes, and only the verdicts and conditions of the other candidates.
+fn write_likely_case(answer: &ExplainAnswer, likely: &LikelyCase, out: &mut String) -> fmt::Result {
+    writeln!(out, "{BOLD}Likely case{BOLD:#} (--send {}): {}.", likely.send, likely.when)?;
+    let is_other = |path: &&CandidatePath| {
+        (Some(&path.reason), &path.cause) != (likely.answer.reason.as_ref(), &likely.answer.cause)
+    };
+    let is_listed = |path: &&CandidatePath| {
+        likely.answer.candidates.iter().any(|known| (&known.reason, &known.cause) == (&path.reason, &path.cause))
+    };
+    let others: Vec<&CandidatePath> =
+        answer.candidates.iter().filter(|path| is_other(path) && !is_listed(path)).collect();
+    write_answer(&likely.answer, &others, out)
 }
 
 /// Returns the line for one answer of a batch.
@@ -24,7 +41,7 @@ pub(super) fn batch_line(answer: &ExplainAnswer) -> String {
     format!("{}{class} {} {}  {}\n", id_prefix(&answer.id), reason(answer), answer.security, picture(answer))
 }
 
-fn write_answer(answer: &ExplainAnswer, out: &mut String) -> fmt::Result {
+fn write_answer(answer: &ExplainAnswer, other_cases: &[&CandidatePath], out: &mut String) -> fmt::Result {
     let class = paint(&answer.class.to_uppercase(), class_style(&answer.class));
     let ExplainAnswer { basis, security, .. } = answer;
     let end = describe_end(&answer.class, answer.ended_at.as_ref());
@@ -46,15 +63,13 @@ fn write_answer(answer: &ExplainAnswer, out: &mut String) -> fmt::Result {
     writeln!(out)?;
     write_steps(1, "", &answer.steps, out)?;
     for (letter, path) in ('a'..='z').chain('A'..='Z').zip(&answer.candidates) {
-        let CandidatePath { class, reason, cause, security, when, hop: _, steps } = path;
-        let cause = cause.as_ref().map(|cause| format!(" ({cause})")).unwrap_or_default();
-        let style = class_style(class);
-        writeln!(out, "  {letter}. {}  {reason}{cause}  {DIM}security {security}{DIM:#}", paint(class, style))?;
-        for condition in when {
-            writeln!(out, "     if {condition}")?;
-        }
-        write_steps(answer.steps.len() + 1, "   ", steps, out)?;
+        write_candidate(&format!("{letter}."), path, out)?;
+        write_steps(answer.steps.len() + 1, "   ", &path.steps, out)?;
     }
+    if !other_cases.is_empty() {
+        writeln!(out, "\nOther cases, which --send explains:")?;
+    }
+    other_cases.iter().try_for_each(|path| write_candidate(" -", path, out))?;
     for evidence in &answer.evidence {
         writeln!(out, "  seen  {} on the {} leg: {}", evidence.kind, evidence.leg, evidence.says)?;
     }
@@ -74,8 +89,18 @@ fn write_answer(answer: &ExplainAnswer, out: &mut String) -> fmt::Result {
         }
         None => writeln!(out, "\n{BOLD}To do:{BOLD:#} {}", answer.remedy)?,
     }
-    let ExplainAnswer { patched, lowers_protection, commands, .. } = answer;
+    let ExplainAnswer { patched, lowers_protection, commands, warnings, .. } = answer;
+    for warning in warnings {
+        writeln!(out, "{BOLD}Warning:{BOLD:#} {warning}")?;
+    }
     write_fix(patched.as_ref(), lowers_protection, &commands.iter().collect::<Vec<_>>(), out)
+}
+
+fn write_candidate(label: &str, path: &CandidatePath, out: &mut String) -> fmt::Result {
+    let CandidatePath { class, reason, cause, security, when, hop: _, steps: _ } = path;
+    let cause = cause.as_ref().map(|cause| format!(" ({cause})")).unwrap_or_default();
+    writeln!(out, "  {label} {}  {reason}{cause}  {DIM}security {security}{DIM:#}", paint(class, class_style(class)))?;
+    when.iter().try_for_each(|condition| writeln!(out, "     if {condition}"))
 }
 
 fn write_steps(first_number: usize, indent: &str, steps: &[Step], out: &mut String) -> fmt::Result {

@@ -1,0 +1,190 @@
+//! The texts for one case. Unlike the general texts of a verdict, they name the object at fault, and only the causes
+//! and remedies that the facts allow. The remedy for a repaired call describes its patch.
+
+mod changes;
+mod plaintext;
+mod policies;
+mod routes;
+
+use super::proposals::{FixContext, find_source};
+use super::{Advice, ObjectChange, RejectedCall, Repair};
+use crate::explain::traps::find_server_first_stall;
+use crate::mesh::facts::{Enrolment, InterceptionMode, Pod};
+use crate::mesh::index::Index;
+use crate::mesh::port_hints::{PodPort, find_own_services};
+use crate::verdict::{Cause, Class, Reason, reason_text};
+use crate::walk::outcome::Outcome;
+
+/// The texts that follow from the facts before the fix. `None` keeps the general text.
+#[derive(Default)]
+pub(super) struct CaseTexts {
+    explanation: Option<String>,
+    /// The remedy if no patch repairs the call.
+    remedy: Option<String>,
+    /// The remedy that is safer than a patch which lowers the protection, as whole sentences.
+    safer: Option<String>,
+    /// The goal of any other patch, without a full stop.
+    goal: Option<&'static str>,
+    /// What the application needs in addition, as whole sentences.
+    setting: Option<String>,
+}
+
+/// Describes a case. `outcomes` is `None` if the simulation does not reproduce the verdict.
+pub(super) fn describe_case(index: &Index, rejected: &RejectedCall<'_>, outcomes: Option<&[Outcome]>) -> CaseTexts {
+    use Cause as C;
+    use Reason as R;
+    let RejectedCall { call, reason, cause, as_of, evidence } = *rejected;
+    if cause == Some(C::InitContainer) {
+        return find_source(index, call, as_of)
+            .and_then(|pod| describe_init_container(pod, reason))
+            .unwrap_or_default();
+    }
+    let Some(outcome) = outcomes.and_then(<[Outcome]>::first) else {
+        let stall = find_server_first_stall(index, call, as_of).filter(|_| reason.class() != Class::Rejected);
+        let remedy = stall.map(|name| {
+            format!("If this is {name}, repeat the question with `--send none`, which shows the stall and its fix.")
+        });
+        return CaseTexts { remedy, ..CaseTexts::default() };
+    };
+    let context = FixContext { evidence, ..FixContext::new(index, call, outcome, as_of) };
+    let texts = match (reason, cause) {
+        (
+            _,
+            Some(
+                C::EndpointTooNew
+                | C::ConfigurationTooNew
+                | C::ConnectionTooOld
+                | C::NodePortDialled
+                | C::InvalidRequest,
+            ),
+        ) => None,
+        _ if context.has_gateway() => None,
+        (_, Some(C::ServiceNotVisible)) => routes::describe_hidden_service(&context),
+        (_, Some(C::DestinationRuleDisable | C::DestinationRule)) => policies::describe_destination_rule(&context),
+        (_, Some(C::MixedHeadlessEndpoints | C::EndpointWithoutLabel)) => policies::describe_unlabelled_pods(&context),
+        (R::AuthorizationDenied, _) => policies::describe_denial(&context),
+        (R::ServerFirstStall, Some(C::SourceSniffs)) => routes::describe_source_stall(&context),
+        (R::TlsToHttpPort | R::NotHttpOnHttpPort, _) | (_, Some(C::HttpCodec)) => routes::describe_http_port(&context),
+        (R::SourceUncaptured, _) => plaintext::describe_uncaptured(&context),
+        (
+            _,
+            Some(
+                C::ProxyUid
+                | C::SourcePortExcluded
+                | C::SourceRangeExcluded
+                | C::SourceNotInMesh
+                | C::AmbientToSidecar
+                | C::AppTls
+                | C::DestinationSniffs,
+            ),
+        ) if reason.class() == Class::Rejected => plaintext::describe_rejection(&context),
+        (R::Blackhole, None) => Some(routes::describe_blackhole(&context)),
+        (
+            _,
+            Some(
+                cause @ (C::PortUndeclared
+                | C::TargetPortDialled
+                | C::HostIsPodIp
+                | C::HostUnknown
+                | C::HttpNamedHeadlessPort
+                | C::NonHttpOnHttpNamedPort),
+            ),
+        ) => routes::describe_missing_route(&context, cause),
+        _ => None,
+    };
+    let mut texts = texts.unwrap_or_default();
+    texts.setting = context
+        .server_port()
+        .filter(|_| context.called_pod.is_some())
+        .and_then(|port| find_announce_setting(index, &port));
+    if texts.setting.is_some() {
+        texts.remedy.get_or_insert_with(|| reason_text(reason, cause).remedy.to_owned());
+    }
+    texts
+}
+
+impl CaseTexts {
+    pub(super) fn into_advice(self, changes: &[ObjectChange], repair: Option<&Repair>) -> Advice {
+        let Self { explanation, remedy, safer, goal, setting } = self;
+        let changes: Vec<&ObjectChange> =
+            repair.iter().flat_map(|repair| &repair.by).map(|change| &changes[*change]).collect();
+        let weakens = changes.iter().any(|change| !change.weakens.is_empty());
+        let remedy = match (changes::describe(&changes), safer, goal) {
+            (None, ..) => remedy,
+            (Some(patch), Some(safer), _) if weakens => {
+                Some(format!("{safer} Otherwise, apply the patch: it {patch}."))
+            }
+            (Some(patch), _, Some(goal)) if !weakens => Some(format!("{goal}: the patch {patch}.")),
+            (Some(patch), ..) => Some(format!("Apply the patch: it {patch}.")),
+        };
+        let remedy = remedy.map(|remedy| [remedy].into_iter().chain(setting).collect::<Vec<_>>().join(" "));
+        Advice { explanation, remedy }
+    }
+}
+
+fn describe_init_container(pod: &Pod, reason: Reason) -> Option<CaseTexts> {
+    let name = &pod.running_early_init_container()?.name;
+    let general = reason_text(reason, Some(Cause::InitContainer)).explanation;
+    let explanation = general.strip_prefix("An init container").map(|rest| format!("The init container {name}{rest}"));
+    Some(CaseTexts { explanation, ..CaseTexts::default() })
+}
+
+/// Returns the setting that a clustered system needs once its route works, because it takes the address of a peer from
+/// the connection. The facts do not show whether the application has this setting.
+fn find_announce_setting(index: &Index, port: &PodPort<'_>) -> Option<String> {
+    let PodPort { pod, number, .. } = port;
+    let hides_clients =
+        matches!(&*pod.enrolment, Enrolment::Sidecar(proxy) if proxy.capture.mode == InterceptionMode::Redirect);
+    if !hides_clients {
+        return None;
+    }
+    let services = find_own_services(index, pod);
+    let declares = |number: u16| {
+        pod.template.container_ports.iter().flatten().any(|own| *own == number)
+            || pod.template.named_ports.iter().any(|own| own.number == number)
+            || services.iter().any(|(.., target)| *target == number)
+    };
+    let is_named = |system: &str| pod.workload.name.contains(system);
+    let is_redis = is_named("redis") || is_named("valkey");
+    let has_bus = number.checked_add(10000).is_some_and(declares);
+    let (system, cause) = match number {
+        26379 => ("Redis Sentinel", Cause::SentinelPort),
+        6379 if declares(26379) => ("Redis Sentinel", Cause::SentinelPort),
+        16379 => ("Redis Cluster", Cause::RedisPort),
+        6379 if has_bus || is_named("cluster") => ("Redis Cluster", Cause::RedisPort),
+        _ if is_redis && has_bus => ("Redis Cluster", Cause::RedisPort),
+        6222 => ("NATS", Cause::NatsPort),
+        8020 | 9000 | 9820 if is_named("namenode") => ("HDFS", Cause::HdfsPort),
+        _ => return None,
+    };
+    let setting = reason_text(Reason::SidecarAddressDialled, Some(cause)).remedy;
+    Some(format!(
+        "{system} also needs a setting of its own, because behind a sidecar it sees its peers as 127.0.0.6. {setting}"
+    ))
+}
+
+/// Returns a name such as `Deployment shop/web`.
+fn describe_workload(pod: &Pod) -> String {
+    match &*pod.workload.kind {
+        "Pod" => format!("pod {}", pod.key),
+        kind => format!("{kind} {}/{}", pod.key.namespace, pod.workload.name),
+    }
+}
+
+/// Joins items as in `a, b and c`.
+fn join_with_and(items: &[String]) -> String {
+    match items {
+        [first @ .., last] if !first.is_empty() => format!("{} and {last}", first.join(", ")),
+        _ => items.concat(),
+    }
+}
+
+/// Returns the end of an explanation: what the client's proxy does without a route.
+fn describe_consequence(reason: Reason) -> &'static str {
+    match reason {
+        Reason::Blackhole => "so under REGISTRY_ONLY the client's proxy closes the connection",
+        Reason::NoVirtualHost => "so under REGISTRY_ONLY the client's proxy answers 502",
+        Reason::Passthrough => "so the proxy forwarded the bytes without mutual TLS",
+        _ => "so the proxy sent plaintext to a destination that requires mutual TLS",
+    }
+}

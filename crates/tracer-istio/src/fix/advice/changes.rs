@@ -1,0 +1,64 @@
+//! Describes what a patch does.
+
+use super::join_with_and;
+use crate::fix::ObjectChange;
+use crate::mesh::facts::{Fact, PeerAuthentication, Service};
+use crate::mesh::peer_authentication::mode_name;
+
+/// Returns the predicate of a sentence about the patch, such as `adds port 9300 to Service search/es`.
+pub(super) fn describe(changes: &[&ObjectChange]) -> Option<String> {
+    let parts: Vec<String> = changes.iter().flat_map(|change| describe_change(change)).collect();
+    (!parts.is_empty()).then(|| join_with_and(&parts))
+}
+
+fn describe_change(ObjectChange { before, after, .. }: &ObjectChange) -> Vec<String> {
+    let object = format!("{} {}", after.kind().name(), after.key());
+    vec![match (before, after) {
+        (Some(Fact::Service(old)), Fact::Service(new)) => return describe_service(old, new, &object),
+        (_, Fact::Service(new)) => {
+            format!("creates the headless {object} with {}", describe_ports(new.ports.iter().map(|port| port.port)))
+        }
+        (Some(Fact::PeerAuthentication(old)), Fact::PeerAuthentication(new)) => {
+            format!("{} in {object}", describe_modes(Some(old), new))
+        }
+        (_, Fact::PeerAuthentication(new)) => format!("{} in the new {object}", describe_modes(None, new)),
+        (Some(_), Fact::DestinationRule(_)) => format!("corrects the TLS mode in {object}"),
+        (None, Fact::DestinationRule(_)) => format!("sets the port's TLS mode in the new {object}"),
+        (_, Fact::Sidecar(_)) => format!("adds the Service's host to `egress` of {object}"),
+        (_, Fact::Pod(_)) => format!("sets the label `security.istio.io/tlsMode` of {object}"),
+        (None, _) => format!("creates {object}"),
+        (Some(_), _) => format!("changes {object}"),
+    }]
+}
+
+fn describe_service(old: &Service, new: &Service, object: &str) -> Vec<String> {
+    let mut parts = Vec::new();
+    for protocol in ["tcp", "tls", "auto"] {
+        let pairs = old.ports.iter().zip(&new.ports);
+        let changed = pairs
+            .filter(|(old, new)| old.app_protocol != new.app_protocol && new.app_protocol.as_deref() == Some(protocol));
+        let numbers: Vec<u16> = changed.map(|(_, new)| new.port).collect();
+        if !numbers.is_empty() {
+            parts.push(format!("sets `appProtocol: {protocol}` for {} of {object}", describe_ports(numbers)));
+        }
+    }
+    if let Some(added) = new.ports.get(old.ports.len()..).filter(|added| !added.is_empty()) {
+        parts.push(format!("adds {} to {object}", describe_ports(added.iter().map(|port| port.port))));
+    }
+    if old.export_to != new.export_to {
+        parts.push(format!("adds the client's namespace to `exportTo` of {object}"));
+    }
+    parts
+}
+
+fn describe_modes(old: Option<&PeerAuthentication>, new: &PeerAuthentication) -> String {
+    let changed = new.port_level.iter().filter(|entry| old.is_none_or(|old| !old.port_level.contains(entry)));
+    let modes: Vec<String> = changed.map(|(port, mode)| format!("{} for port {port}", mode_name(*mode))).collect();
+    format!("sets `portLevelMtls` to {}", join_with_and(&modes))
+}
+
+/// Returns `port 80`, or `ports 80 and 443`.
+pub(super) fn describe_ports(numbers: impl IntoIterator<Item = u16>) -> String {
+    let numbers: Vec<String> = numbers.into_iter().map(|number| number.to_string()).collect();
+    format!("port{} {}", if numbers.len() == 1 { "" } else { "s" }, join_with_and(&numbers))
+}

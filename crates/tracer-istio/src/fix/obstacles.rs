@@ -1,0 +1,94 @@
+//! The reasons why a fix must not declare or open the port of a call.
+
+use super::proposals::FixContext;
+use crate::mesh::facts::{Enrolment, Pod, Transport};
+use crate::mesh::index::Index;
+use crate::mesh::port_hints::{PodPort, is_cluster_port, is_ephemeral};
+use crate::mesh::proxy_scope::ProxyScope;
+use crate::mesh::xds::inbound::find_inbound_port;
+use crate::net::{Endpoint, Ktime};
+use crate::walk::outcome::ClientBytes;
+
+/// The port on which a sidecar serves the merged metrics, without mutual TLS.
+pub(super) const MERGED_METRICS_PORT: u16 = 15020;
+
+/// Parts of the names of workloads that scrape metrics.
+const SCRAPERS: [&str; 8] =
+    ["prometheus", "scrape", "vmagent", "grafana-agent", "alloy", "otel", "opentelemetry", "telegraf"];
+
+/// A reason against a patch for a port.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Obstacle {
+    /// The kernel showed that no process listens on the port.
+    NotListening,
+    /// The port is undeclared, and will probably have another number after the next start.
+    Ephemeral,
+    /// Neither the pod nor a Service declares the port.
+    Undeclared,
+    /// The call is a scrape of a port that serves more than metrics, and the sidecar has a port for merged metrics.
+    MergedMetrics,
+}
+
+/// Returns the reason against a route with mutual TLS to the called port.
+///
+/// Many pods declare no ports at all, and many omit the ports between their members. So an undeclared port counts only
+/// if the pod declares others, and nothing else suggests that the port is in use.
+pub(super) fn find_route_obstacle(context: &FixContext<'_>) -> Option<Obstacle> {
+    let port = context.server_port()?;
+    find_common_obstacle(context, &port).or_else(|| {
+        let declares_others = port.pod.template.container_ports.as_ref().is_some_and(|ports| !ports.is_empty());
+        let is_in_use = context.evidence.listens == Some(true) || is_cluster_port(port.number);
+        (declares_others && !is_in_use && !is_declared(context.index, &port, context.as_of))
+            .then_some(Obstacle::Undeclared)
+    })
+}
+
+/// Returns the reason against accepting plaintext on the called port.
+pub(super) fn find_plaintext_obstacle(context: &FixContext<'_>) -> Option<Obstacle> {
+    let port = context.server_port()?;
+    find_common_obstacle(context, &port).or_else(|| {
+        if has_merged_metrics(port.pod) && is_scrape(context, &port) && !port.is_for_metrics() {
+            return Some(Obstacle::MergedMetrics);
+        }
+        let is_recorded = port.pod.template.container_ports.is_some();
+        (is_recorded && !is_declared(context.index, &port, context.as_of)).then_some(Obstacle::Undeclared)
+    })
+}
+
+fn find_common_obstacle(context: &FixContext<'_>, port: &PodPort<'_>) -> Option<Obstacle> {
+    if context.evidence.listens == Some(false) {
+        return Some(Obstacle::NotListening);
+    }
+    (is_ephemeral(port.number) && !is_declared(context.index, port, context.as_of)).then_some(Obstacle::Ephemeral)
+}
+
+/// Returns whether the address belongs to a pod that declares the port, or to something other than a pod.
+pub(super) fn is_declared_at(index: &Index, to: Endpoint, as_of: Ktime) -> bool {
+    index.pod_at(to.ip, as_of).is_none_or(|pod| is_declared(index, &PodPort::new(index, pod, to.port), as_of))
+}
+
+fn is_declared(index: &Index, port: &PodPort<'_>, as_of: Ktime) -> bool {
+    let PodPort { pod, number, services } = port;
+    let template = &pod.template;
+    !services.is_empty()
+        || template.container_ports.as_ref().is_some_and(|ports| ports.contains(number))
+        || template.named_ports.iter().any(|named| named.number == *number && named.transport == Transport::Tcp)
+        || template.scrape_port == Some(*number)
+        || find_inbound_port(&ProxyScope::new(index, pod, as_of), *number).is_some()
+}
+
+pub(super) fn has_merged_metrics(pod: &Pod) -> bool {
+    pod.template.scrape_port == Some(MERGED_METRICS_PORT) && matches!(*pod.enrolment, Enrolment::Sidecar(_))
+}
+
+/// Returns whether the call seems to fetch metrics. The path decides if it is known.
+pub(super) fn is_scrape(context: &FixContext<'_>, port: &PodPort<'_>) -> bool {
+    if !matches!(context.call.sends, ClientBytes::Http { .. } | ClientBytes::Unknown) {
+        return false;
+    }
+    if let Some(request) = context.call.request.as_ref().filter(|request| !matches!(&*request.path, "" | "/")) {
+        return request.path.contains("metrics") || request.path.contains("prometheus");
+    }
+    let is_scraper = context.source.is_some_and(|pod| SCRAPERS.iter().any(|name| pod.workload.name.contains(name)));
+    port.is_for_metrics() || is_scraper && context.called_pod.is_some()
+}
