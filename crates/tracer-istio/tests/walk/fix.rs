@@ -5,11 +5,11 @@
 
 use crate::mesh::{Mesh, addr, app_label, call, client_hello, http, key, tls};
 use smallvec::smallvec;
-use tracer_istio::fix::{Fix, ObjectChange, RejectedCall, find_fix};
+use tracer_istio::fix::{CallEvidence, Fix, ObjectChange, RejectedCall, find_fix};
 use tracer_istio::mesh::facts::*;
 use tracer_istio::net::Ktime;
 use tracer_istio::predict::predict;
-use tracer_istio::verdict::{Class, Reason, Security, Verdict};
+use tracer_istio::verdict::{Cause, Class, Reason, Security, Verdict};
 use tracer_istio::walk::explain;
 use tracer_istio::walk::outcome::{Call, ClientBytes};
 
@@ -432,4 +432,46 @@ fn checks_a_plaintext_client_even_if_other_pods_without_a_sidecar_come_first() {
         mesh.plain_pod("app/plain", "10.0.0.9");
         assert_eq!(fix(&mut mesh), None, "{other:?}");
     }
+}
+
+/// Returns the fix for a call from `app/client` to `app/db-0`, which was observed with this reason and evidence.
+fn fix_observed(mesh: &mut Mesh, call: &Call, cause: Cause, evidence: CallEvidence) -> Fix {
+    let rejected =
+        RejectedCall { call, reason: Reason::PlaintextToStrict, cause: Some(cause), as_of: Ktime(2), evidence };
+    find_fix(&mut mesh.index, &[rejected])
+}
+
+#[test]
+fn follows_the_evidence_on_whether_a_process_listens() {
+    let mut mesh = Mesh::strict();
+    mesh.pod_with("app/db-0", "10.0.0.2", |pod| {
+        pod.template = PodTemplate { container_ports: Some([80].into()), ..PodTemplate::default() }.into();
+    });
+    for (port, listens, has_patch) in
+        [(80, None, true), (80, Some(false), false), (9999, None, false), (9999, Some(true), true)]
+    {
+        let call = call("app/client", &format!("10.0.0.2:{port}"), ClientBytes::Other);
+        let fix =
+            fix_observed(&mut mesh, &call, Cause::PortUndeclared, CallEvidence { listens, ..CallEvidence::default() });
+        assert_eq!(!fix.changes.is_empty(), has_patch, "port {port}, {listens:?}");
+    }
+}
+
+#[test]
+fn restarts_only_a_client_that_still_has_its_connection() {
+    let mut mesh = Mesh::strict();
+    mesh.cluster_ip("app/web", "10.96.0.1", &[("http", 80)], &["app/db-0"]);
+    let call = call("app/client", "10.0.0.2:80", http("10.0.0.2"));
+    let open = CallEvidence { client_ip: Some(addr("10.0.0.1")), ..CallEvidence::default() };
+    let closed = CallEvidence { stays_open: Some(false), ..open };
+    let replaced = CallEvidence { client_ip: Some(addr("10.0.0.77")), ..open };
+    let restarts = |fix: &Fix| fix.repairs.iter().flatten().any(|repair| repair.restart.is_some());
+    for (evidence, expected) in [(open, true), (closed, false), (replaced, false)] {
+        let fix = fix_observed(&mut mesh, &call, Cause::HostIsPodIp, evidence);
+        assert_eq!((fix.changes.len(), restarts(&fix)), (1, expected), "{evidence:?}");
+    }
+    mesh.headless("app/db", &[("any", 80)], &["app/db-0"]);
+    let fix = fix_observed(&mut mesh, &call, Cause::ConnectionTooOld, open);
+    assert!(fix.changes.is_empty() && restarts(&fix), "only the restart is missing: {fix:?}");
+    assert_eq!(fix_observed(&mut mesh, &call, Cause::ConnectionTooOld, replaced).repairs, [None]);
 }

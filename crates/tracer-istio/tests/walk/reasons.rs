@@ -17,7 +17,7 @@ use tracer_istio::walk::walk;
 /// The reasons and causes that the engine's tests and the recorded failures cover. They have no row in the table `ROWS`
 /// below. The simulation never returns these reasons, except `Refused` in a few cases, such as a Service without a
 /// ready endpoint.
-const TESTED_WITH_EVENTS: [(Reason, Option<Cause>); 38] = [
+const TESTED_WITH_EVENTS: [(Reason, Option<Cause>); 40] = [
     (Reason::FactsMissing, None),
     (Reason::NoPayload, None),
     (Reason::AppNotListening, None),
@@ -31,6 +31,9 @@ const TESTED_WITH_EVENTS: [(Reason, Option<Cause>); 38] = [
     (Reason::Refused, None),
     (Reason::Refused, Some(Cause::SidecarNotReady)),
     (Reason::Refused, Some(Cause::InitContainer)),
+    // Only `explain` has these two, and the tests of that command cover them.
+    (Reason::PlaintextToStrict, Some(Cause::InitContainer)),
+    (Reason::SourceUncaptured, Some(Cause::InitContainer)),
     (Reason::SidecarAddressDialled, None),
     (Reason::SidecarAddressDialled, Some(Cause::RedisPort)),
     (Reason::SidecarAddressDialled, Some(Cause::SentinelPort)),

@@ -2,7 +2,7 @@
 
 use crate::{fact_as, facts, unread};
 use tracer_istio::mesh::facts::{
-    CaptureRules, EndpointSlice, Enrolment, ExportTo, InterceptionMode, Pod, Selection, Service, ServiceKind,
+    CaptureRules, EndpointSlice, Enrolment, ExportTo, InterceptionMode, Manager, Pod, Selection, Service, ServiceKind,
     ServicePort, SidecarProxy, SliceEndpoint, SlicePort, TargetPort, Transport,
 };
 
@@ -467,5 +467,42 @@ fn names_the_unreadable_values_of_a_pod() {
         "capture container: argument -m \"SOCKS\" is not one of REDIRECT, TPROXY, NONE",
     ] {
         assert!(error.contains(expected), "{expected:?} is not in {error:?}");
+    }
+}
+
+#[test]
+fn distinguishes_no_container_ports_from_unrecorded_ones() {
+    let ports = |containers: &str| {
+        let text = format!(
+            "{{apiVersion: v1, kind: Pod, metadata: {{name: a, namespace: b}}, spec: {{containers: [{containers}]}}}}"
+        );
+        fact_as!(Pod, &text).template.container_ports.as_deref().map(<[u16]>::to_vec)
+    };
+    let own =
+        "{name: app, ports: [{containerPort: 81}, {name: web, containerPort: 80}, {containerPort: 53, protocol: UDP}]}";
+    assert_eq!(ports(&format!("{own}, {{name: istio-proxy, ports: [{{containerPort: 15090}}]}}")), Some(vec![80, 81]));
+    assert_eq!(ports("{name: app}"), Some(Vec::new()));
+    assert_eq!(ports("{ports: [{name: web, containerPort: 80}]}"), None, "the form of older tapes");
+}
+
+#[test]
+fn finds_the_manager_that_reverts_a_change_first() {
+    let helm = "app.kubernetes.io/managed-by: Helm";
+    for (metadata, manager) in [
+        (String::new(), None),
+        (", ownerReferences: [{kind: Pod, name: driver, controller: true}]".to_owned(), None),
+        (
+            format!(", labels: {{{helm}}}, annotations: {{meta.helm.sh/release-name: a}}"),
+            Some(Manager::Helm(Some("a".into()))),
+        ),
+        (format!(", labels: {{{helm}}}, annotations: {{argocd.argoproj.io/tracking-id: a}}"), Some(Manager::ArgoCd)),
+        (format!(", labels: {{{helm}, helm.toolkit.fluxcd.io/name: a}}"), Some(Manager::Flux)),
+        (
+            format!(", labels: {{{helm}}}, ownerReferences: [{{kind: Kafka, name: a}}]"),
+            Some(Manager::Owner("Kafka a".into())),
+        ),
+        (", labels: {app.kubernetes.io/managed-by: pulumi}".to_owned(), Some(Manager::Other("pulumi".into()))),
+    ] {
+        assert_eq!(service(&metadata, "").manager, manager, "{metadata}");
     }
 }

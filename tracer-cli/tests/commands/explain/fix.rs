@@ -1,5 +1,9 @@
 //! Tries every fix: applies its commands to the objects of the cluster, and explains the repaired call again.
 
+mod advice;
+mod cluster;
+mod workloads;
+
 use super::kubectl_simulator::ClusterObjects;
 use super::{answer_batch, crate_path, create_explainer, read};
 use serde_json::Value;

@@ -19,6 +19,14 @@ impl ClusterObjects {
         Self(objects)
     }
 
+    /// Returns these objects with the EndpointSlices of their Services.
+    pub(crate) fn with_endpoints(objects: Vec<Value>) -> Self {
+        let services: Vec<Value> = objects.iter().filter(|object| object["kind"] == "Service").cloned().collect();
+        let mut all = Self(objects);
+        services.iter().for_each(|service| all.update_endpoints(service));
+        all
+    }
+
     pub(crate) fn to_json(&self) -> String {
         json!({"apiVersion": "v1", "kind": "List", "items": self.0}).to_string()
     }
@@ -39,7 +47,9 @@ impl ClusterObjects {
     /// Returns the objects that exist after these shell commands.
     pub(crate) fn run(&self, commands: &[&str]) -> Self {
         let mut after = self.clone();
-        for command in commands {
+        // The wait and the restart of a client change no object.
+        let is_restart = |command: &str| command.starts_with("sleep ") || command.starts_with("kubectl rollout ");
+        for command in commands.iter().filter(|command| !is_restart(command)) {
             let object = match command.strip_prefix("kubectl create -f - <<'EOF'\n") {
                 Some(manifest) => after.create(manifest.strip_suffix("EOF").expect("the end of the here-document")),
                 None => after.patch(&split_words(command)),

@@ -1,0 +1,152 @@
+//! The texts of `explain` name the object at fault, and only what is possible in the case.
+
+use super::cluster::{TestCluster, assert_texts, istio_object, mesh_config, plain_pod, pod, service, with};
+use serde_json::{Value, json};
+
+#[test]
+fn names_the_setting_that_hides_a_service() {
+    let ask = |annotations: Value, more: Value| {
+        let hidden = with(service("data/db", "None", "db", &[("tcp", 9000)]), &[("metadata annotations", annotations)]);
+        TestCluster::strict([pod("data/db-0", 10, &[]), pod("web-0", 20, &[]), hidden, more]).ask(
+            "web-0",
+            "10.1.0.10:9000",
+            "tcp",
+        )
+    };
+    let discovery =
+        mesh_config("{outboundTrafficPolicy: {mode: REGISTRY_ONLY}, discoverySelectors: [{matchLabels: {mesh: in}}]}");
+    let sidecar = istio_object("Sidecar", "narrow", &json!({"egress": [{"hosts": ["./*"]}]}));
+    let settings = ["discoverySelectors", "exportTo", "Sidecar app/narrow"];
+    let answers = [
+        ask(json!({}), discovery),
+        ask(json!({"networking.istio.io/exportTo": "."}), mesh_config("{}")),
+        ask(json!({}), sidecar),
+    ];
+    for (setting, answer) in settings.into_iter().zip(answers) {
+        let others: Vec<&str> = settings.into_iter().filter(|other| *other != setting).collect();
+        assert_texts(&answer, "explanation", &["Service data/db", setting], &others);
+        assert_texts(&answer, "remedy", &[setting], &others);
+    }
+}
+
+#[test]
+fn names_the_service_that_makes_a_proxy_wait() {
+    let objects = [
+        plain_pod("sql-0", 10, &[]),
+        pod("web-0", 20, &[]),
+        service("sql", "10.96.0.1", "sql", &[("mysql", 3306), ("db", 3307)]),
+        service("other/panel", "10.96.0.2", "panel", &[("http", 3306)]),
+    ];
+    let cluster = TestCluster::new(objects);
+    assert_texts(
+        &cluster.ask("web-0", "10.1.0.10:3306", "none"),
+        "explanation",
+        &["Service other/panel"],
+        &["no protocol", "DYNAMIC_DNS"],
+    );
+    assert_texts(
+        &cluster.ask("web-0", "10.96.0.1:3307", "none"),
+        "explanation",
+        &["Service app/sql names no protocol"],
+        &["DYNAMIC_DNS"],
+    );
+    for address in ["10.1.0.10:3306", "10.96.0.1:3307"] {
+        let answer = cluster.ask("web-0", address, "tcp");
+        assert_texts(&answer, "caveats", &["MySQL", "server-first-stall"], &[]);
+        assert_texts(&answer, "remedy", &["--send none"], &["Nothing"]);
+    }
+    assert_texts(&cluster.ask("web-0", "10.96.0.1:3306", "tcp"), "caveats", &[], &["stall"]);
+}
+
+#[test]
+fn proposes_only_what_the_client_can_do() {
+    let on_node = with(plain_pod("agent-0", 22, &[]), &[("spec hostNetwork", json!(true))]);
+    let excluding = with(
+        pod("job-0", 23, &[]),
+        &[("metadata annotations traffic.sidecar.istio.io/excludeOutboundPorts", json!("9443"))],
+    );
+    let objects = [pod("db-0", 10, &[3306, 9443]), pod("web-0", 20, &[]), on_node, excluding];
+    let strict = TestCluster::strict(objects.clone());
+    assert_texts(
+        &strict.ask("agent-0", "10.1.0.10:9443", "tls"),
+        "remedy",
+        &["PERMISSIVE for port 9443"],
+        &["headless", "sidecar"],
+    );
+    assert_texts(
+        &strict.ask("job-0", "10.1.0.10:9443", "tls"),
+        "remedy",
+        &["excludeOutboundPorts"],
+        &["headless", "Inject"],
+    );
+    assert_texts(&strict.ask("web-0", "10.1.0.10:9443", "tls"), "remedy", &["headless"], &["PERMISSIVE", "Inject"]);
+    assert_texts(
+        &TestCluster::new(objects).ask("web-0", "10.1.0.10:3306", "none"),
+        "remedy",
+        &["headless"],
+        &["DISABLE", "nject"],
+    );
+}
+
+#[test]
+fn names_the_setting_of_a_system_that_gossips_addresses() {
+    let ask = |ports: &[u16], to: &str| {
+        TestCluster::strict([pod("kv-0", 10, ports), pod("kv-1", 11, ports)]).ask("kv-1", to, "tcp")
+    };
+    assert_texts(
+        &ask(&[6379, 16379], "10.1.0.10:6379"),
+        "remedy",
+        &["ports 6379 and 16379", "cluster-announce-ip"],
+        &[],
+    );
+    assert_texts(&ask(&[6379], "10.1.0.10:6379"), "remedy", &[], &["announce"]);
+    for to in ["127.0.0.6:6379", "[::6]:7000"] {
+        let answer = ask(&[], to);
+        assert_eq!((&answer["reason"], &answer["ended_at"]), (&json!("sidecar-address-dialled"), &json!("source")));
+        assert_texts(&answer, "remedy", &["announce"], &["excludeOutboundIPRanges"]);
+    }
+    assert_texts(&ask(&[], "127.0.0.1:6379"), "remedy", &[], &["excludeOutboundIPRanges"]);
+}
+
+#[test]
+fn notices_an_init_container_that_runs_before_the_proxy() {
+    let ask = |containers: Value, phase: &str| {
+        let client =
+            with(pod("api-0", 20, &[]), &[("spec initContainers", containers), ("status phase", json!(phase))]);
+        let objects = [pod("db-0", 10, &[]), client, service("db", "None", "db", &[("tcp", 5432)])];
+        TestCluster::strict(objects).ask("api-0", "10.1.0.10:5432", "tcp")
+    };
+    let (migrate, init, cni) =
+        (json!({"name": "migrate"}), json!({"name": "istio-init"}), json!({"name": "istio-validation"}));
+    let as_proxy = json!({"name": "migrate", "securityContext": {"runAsUser": 1337}});
+    for (containers, reason) in [
+        (json!([cni, migrate]), "refused"),
+        (json!([init, migrate]), "refused"),
+        (json!([migrate, init]), "plaintext-to-strict"),
+        (json!([cni, as_proxy]), "plaintext-to-strict"),
+    ] {
+        let answer = ask(containers.clone(), "Pending");
+        assert_eq!((&answer["reason"], &answer["cause"]), (&json!(reason), &json!("init-container")), "{containers}");
+        assert_texts(&answer, "explanation", &["The init container migrate"], &[]);
+        assert_texts(&answer, "remedy", &["native sidecar"], &[]);
+        assert_eq!(ask(containers, "Running")["reason"], "headless-tcp");
+    }
+    let native = json!({"name": "istio-proxy", "restartPolicy": "Always"});
+    assert_eq!(ask(json!([cni, native, migrate]), "Pending")["reason"], "headless-tcp");
+}
+
+#[test]
+fn names_the_rule_or_pod_that_prevents_mutual_tls() {
+    let ask = |more: Value| {
+        let objects =
+            [pod("db-0", 10, &[]), pod("web-0", 20, &[]), service("db", "None", "db", &[("tcp", 9000)]), more];
+        TestCluster::strict(objects).ask("web-0", "10.1.0.10:9000", "tcp")
+    };
+    let rule = istio_object(
+        "DestinationRule",
+        "all",
+        &json!({"host": "*.local", "trafficPolicy": {"tls": {"mode": "DISABLE"}}}),
+    );
+    assert_texts(&ask(rule), "explanation", &["DestinationRule app/all disables TLS"], &[]);
+    assert_texts(&ask(plain_pod("db-1", 11, &[])), "remedy", &["Inject a sidecar into pod app/db-1"], &["label"]);
+}
