@@ -173,7 +173,7 @@ impl ChangedFacts<'_> {
         let to_rejected = |Example { kind, position, .. }: &Example| {
             let TrackedCall { call, listens, .. } = calls[*position];
             // The plan finds the restarts itself, for all clients.
-            let evidence = CallEvidence { listens: *listens, stays_open: Some(false) };
+            let evidence = CallEvidence { listens: *listens, stays_open: Some(false), client_ip: None };
             RejectedCall { call, reason: kind.reason, cause: kind.cause, as_of, evidence }
         };
         let fix = find_fix_in(self.trial.nested(), &batch.iter().map(to_rejected).collect::<Vec<_>>());
