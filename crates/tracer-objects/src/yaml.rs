@@ -89,6 +89,22 @@ pub(crate) fn parse(text: &str, line: usize, budget: &mut AliasBudget) -> Result
     }
 }
 
+/// Inserts the space that YAML 1.2 needs in `"a"# comment` and in `*alias: value`, if the parser has failed there.
+/// `line` counts from 0 and `column` from 1.
+pub(crate) fn insert_space(text: &str, line: usize, column: usize) -> Option<String> {
+    let start: usize = text.split_inclusive('\n').take(line).map(str::len).sum();
+    let (at, found) = text[start..].char_indices().nth(column.checked_sub(1)?)?;
+    let (before, rest) = text.split_at(start + at);
+    let is_glued = |before: &str| !before.ends_with(char::is_whitespace);
+    let word = rest.split(char::is_whitespace).next()?;
+    let at = match found {
+        '#' if is_glued(before) => before.len(),
+        '*' => before.len() + word.strip_suffix(':')?.len(),
+        _ => return None,
+    };
+    Some(format!("{} {}", &text[..at], &text[at..]))
+}
+
 impl Default for AliasBudget {
     fn default() -> Self {
         Self(64 << 20)

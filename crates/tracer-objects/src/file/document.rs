@@ -9,10 +9,13 @@ use crate::yaml::{self, AliasBudget, Content, Entry, Node, SyntaxError, YamlRead
 use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
+use std::borrow::Cow;
 use std::collections::HashSet;
 
 /// The beginning of the reason why a document is no object.
 pub(super) const NOT_AN_OBJECT: &str = "not a Kubernetes object";
+/// The largest number of spaces that are inserted into one document. Each costs a pass over the document.
+const MAX_REPAIRS: usize = 32;
 
 /// One object of a text, which is not a list.
 pub(super) struct RawObject<'t> {
@@ -54,6 +57,9 @@ struct Splitter<'s, 'h> {
     section: (&'s str, usize),
     is_appended: bool,
     template: Option<&'s str>,
+    /// The number of objects in this attempt to read the document, and of those that any attempt has handed on.
+    found: usize,
+    handled: usize,
 }
 
 /// The line numbers of a text, for positions that only grow.
@@ -82,6 +88,8 @@ pub(super) fn split_objects(
         section: ("", 1),
         is_appended: false,
         template: None,
+        found: 0,
+        handled: 0,
     };
     let (mut start, mut first_line, mut at) = (0, 1, 0);
     for (line_number, line) in (1..).zip(text.split_inclusive('\n')) {
@@ -158,11 +166,25 @@ impl<'s> Splitter<'s, '_> {
         }
     }
 
+    /// Reads the current section. Starts again after an error at a place where go-yaml needs no space.
     fn read_yaml(&mut self, budget: &mut AliasBudget) -> Result<(), FactsError> {
-        let (text, line) = self.section;
+        let (mut text, first_line) = (Cow::Borrowed(self.section.0), self.section.1);
+        self.document += 1;
+        (self.found, self.handled) = (0, 0);
+        for _ in 0..MAX_REPAIRS {
+            let result = self.read_documents(&text, first_line, budget);
+            let Err(FactsError::Malformed { line, column, .. }) = &result else { return result };
+            let repaired = line.checked_sub(first_line).and_then(|index| yaml::insert_space(&text, index, *column));
+            // An error of the handler must not be skipped together with its object.
+            let Some(repaired) = repaired.filter(|_| self.found == self.handled) else { return result };
+            (text, self.found) = (Cow::Owned(repaired), 0);
+        }
+        self.read_documents(&text, first_line, budget)
+    }
+
+    fn read_documents(&mut self, text: &str, line: usize, budget: &mut AliasBudget) -> Result<(), FactsError> {
         let text = YamlText::new(text);
         let mut reader = YamlReader::new(&text, line, budget);
-        self.document += 1;
         while let Some(root) = reader.next_node().map_err(|error| self.malformed(error))? {
             self.is_appended = false;
             if root.is_map() {
@@ -216,6 +238,12 @@ impl<'s> Splitter<'s, '_> {
         let (kind, items) = (node.text_of("kind"), node.get("items"));
         let why = match items.map(|items| &items.content) {
             _ if !is_map => format!("{NOT_AN_OBJECT}: expected a map with apiVersion and kind"),
+            _ if node.entries().iter().any(|(key, _)| key.starts_with("Error") || &**key == "error") => {
+                "the document has an error message of the program that printed it".to_owned()
+            }
+            Some(Content::List(_)) if node.get("spec").or(node.get("data")).is_some() => {
+                "a list has the spec or data of an item; indent it".to_owned()
+            }
             Some(Content::List(items)) => {
                 let list = Some((node.text_of("apiVersion"), kind));
                 return items.iter().try_for_each(|item| self.read_tree(item.clone(), list));
@@ -231,7 +259,12 @@ impl<'s> Splitter<'s, '_> {
 
     fn emit(&mut self, content: RawContent<'_>) -> Result<(), FactsError> {
         let Self { document, default_namespace, is_appended, template, .. } = *self;
-        (self.handle)(RawObject { content, document, default_namespace, is_appended, template })
+        self.found += 1;
+        if self.found > self.handled {
+            (self.handle)(RawObject { content, document, default_namespace, is_appended, template })?;
+            self.handled = self.found;
+        }
+        Ok(())
     }
 
     fn malformed(&self, SyntaxError { line, column, why }: SyntaxError) -> FactsError {
@@ -300,9 +333,7 @@ fn split_appended(entries: &[Entry]) -> Vec<&[Entry]> {
 }
 
 fn describe_missing_kind(node: &Node) -> String {
-    if node.get("Error").is_some() {
-        "this is the error message of the program that was to print the objects".to_owned()
-    } else if node.get("name").is_some() && node.get("version").is_some() && node.get("apiVersion").is_some() {
+    if node.get("name").is_some() && node.get("version").is_some() && node.get("apiVersion").is_some() {
         format!("{NOT_AN_OBJECT}: this is a Helm chart; render it first with `helm template`")
     } else if node.get("apiVersion").is_some() && node.get("metadata").is_some() {
         "the object has no kind".to_owned()

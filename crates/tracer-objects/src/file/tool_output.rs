@@ -59,6 +59,8 @@ pub(super) fn remove_messages(text: &str) -> ObjectText<'_> {
             _ if line.starts_with("==== START logs for container ") => Part::Logs,
             _ if line.starts_with("NAME: ") && is_release_header(&text[at..]) => Part::ReleaseHeader,
             Part::ReleaseHeader if matches!(line, "HOOKS:" | "MANIFEST:" | "---") => Part::Objects,
+            // A line `---` in the notes may also begin the next file of a `cat`.
+            Part::ReleaseNotes if line == "---" => Part::Objects,
             Part::Objects if is_release && line == "NOTES:" => Part::ReleaseNotes,
             same => same,
         };

@@ -91,8 +91,10 @@ fn finds_the_objects_in_the_output_of_tools() {
         format!("WARNING: a: b: c\nwalk.go:74: found a link: x\n---\n{a}---\n{b}No resources found in x namespace.\n"),
         format!(
             "Release \"r\" has been upgraded.\nNAME: r\nNAMESPACE: shop\nSTATUS: pending\nREVISION: 2\nCOMPUTED VALUES:\n\
-             kind: Deployment\nHOOKS:\n---\n{a}MANIFEST:\n---\n{b}\nNOTES:\nRun this: [\n---\nkind: Pod\n"
+             kind: Deployment\nHOOKS:\n---\n{a}MANIFEST:\n---\n{b}\nNOTES:\nRun this: [\n-----\nkind: Pod\n"
         ),
+        format!("NAME: r\nSTATUS: x\nREVISION: 1\nMANIFEST:\n---\n{a}NOTES:\ntext\n---\n{b}"),
+        format!("kind: List\nitems:\n- {json_a}# one\n- {json_b}# two\n"),
     ] {
         assert_eq!(names(&text), ["a", "b"], "{text}");
     }
@@ -104,6 +106,7 @@ fn reads_yaml_as_kubectl_does() {
         ("{a: 1, a: 2}", r#"{"a":2}"#),
         ("[fd00::, fd00::/8, 'a:]', fd00::]", r#"["fd00::","fd00::/8","a:]","fd00::"]"#),
         ("{ip: fd00::}", r#"{"ip":"fd00::"}"#),
+        ("\n  a: &k 'b'# c\n  *k: |# d\n    e", r#"{"a":"b","b":"e\n"}"#),
         ("[sh, -]", r#"["sh","-"]"#),
         (
             "[yes, Off, 'no', !!str on, ~, 010, 0x10, 1_0, 80.0, 1:20]",
@@ -191,6 +194,8 @@ fn names_the_cause_of_text_that_is_no_manifest() {
         ("apiVersion: v2\nname: web\nversion: 1.0.0\n", 1, "Helm chart"),
         ("Error: chart not found\n", 1, "error message"),
         ("kind: Pod\n<<<<<<< HEAD\na: 1\n=======\n", 2, "merge conflict"),
+        ("kind: List\nitems: []\nError from server (Forbidden): no\n", 1, "error message"),
+        ("kind: List\nitems:\n- kind: Other\nspec: {}\n", 1, "indent it"),
         ("kind: List\nitem:\n- kind: Pod\n", 1, "named items"),
     ] {
         let error = read(text).expect_err(text).to_string();
