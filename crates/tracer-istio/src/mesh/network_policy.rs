@@ -214,6 +214,9 @@ impl WireConnection {
 fn match_block(cidr: IpNet, except: &[IpNet], end: &WireEnd) -> RuleMatch {
     let contains = |ip: &IpAddr| cidr.contains(ip) && !except.iter().any(|range| range.contains(ip));
     match end {
+        WireEnd::Node(_, ip) | WireEnd::Pod(_, Some(ip)) if crate::assumed::is_assumed(*ip) => {
+            RuleMatch::Maybe(PolicyDoubt::UnknownPeer)
+        }
         WireEnd::Outside(ip) | WireEnd::Node(_, ip) => contains(ip).into(),
         WireEnd::Pod(_, Some(ip)) | WireEnd::Unknown { ip: Some(ip), .. } if !contains(ip) => RuleMatch::No,
         WireEnd::Pod(..) => RuleMatch::Maybe(PolicyDoubt::BlockCoversPod(cidr)),

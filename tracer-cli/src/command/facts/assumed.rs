@@ -24,11 +24,11 @@ pub(in crate::command) fn add_assumptions(assumed: &Assumptions, answer: &mut Ex
     }
 }
 
-/// Returns the fix, or an empty one if it changes a pod that exists only as an assumption.
+/// Returns the fix, or only its advice if it changes a pod that exists only as an assumption.
 pub(in crate::command) fn drop_assumed_changes(assumed: &Assumptions, fix: Fix) -> Fix {
     let is_assumed = |fact: &Fact| matches!(fact, Fact::Pod(pod) if assumed.is_derived(&pod.key));
     if fix.changes.iter().any(|change| is_assumed(&change.after)) {
-        return Fix { repairs: vec![None; fix.repairs.len()], ..Fix::default() };
+        return Fix { changes: Vec::new(), repairs: vec![None; fix.repairs.len()], ..fix };
     }
     fix
 }
