@@ -82,6 +82,9 @@ pub enum Command {
     /// Show which connections a change would break, before you apply it
     #[command(before_help = "  mesh-tracer impact -A -f change.yaml")]
     Impact(Box<ImpactArgs>),
+    /// Check whether the calls that manifests imply will work in the mesh, before you deploy them
+    #[command(before_help = "  helm template web ./chart | mesh-tracer analyze -f -")]
+    Analyze(Box<AnalyzeArgs>),
     /// Replay a recorded tape, and print the same records as the daemon
     #[command(before_help = "  mesh-tracer replay incident.tape > flows.jsonl")]
     Replay(ReplayArgs),

@@ -3,6 +3,7 @@
 //! Each command gets its options in parsed form, writes its output to a writer, and returns a result that becomes the
 //! exit status (see [`tracer_program::exit`]).
 
+pub mod analyze;
 pub mod check;
 pub mod explain;
 pub mod facts;

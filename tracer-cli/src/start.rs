@@ -1,5 +1,6 @@
 //! Turns the arguments of each command into its options, and runs it on the standard streams of the process.
 
+mod analyze;
 mod explain;
 mod impact;
 mod install;
@@ -25,6 +26,7 @@ pub fn run_command(command: Command, global: &GlobalArgs) -> Result<CommandAnswe
         Command::Why(args) => why::run_why(*args, global),
         Command::Explain(args) => explain::run_explain(*args, global),
         Command::Impact(args) => impact::run_impact(*args, global),
+        Command::Analyze(args) => analyze::run_analyze(*args, global),
         Command::Replay(args) => replay::run_replay(&args, global),
         Command::Install(args) => install::run_install(*args),
         Command::Check(args) => node::run_check(*args, global),

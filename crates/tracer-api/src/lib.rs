@@ -13,7 +13,9 @@ mod fix;
 mod impact;
 mod inventory;
 mod why;
+mod analyze;
 
+pub use analyze::{AnalyzeAnswer, Finding, FindingCall, ManifestChange, ManifestPlace, Severity};
 pub use encode::{Origin, PublicCode};
 pub use explain::{
     BatchError, BatchQuestion, CallDestination, CallSource, CandidatePath, ExplainAnswer, Hop, HopAddress,

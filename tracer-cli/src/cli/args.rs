@@ -1,5 +1,6 @@
 //! The arguments of each command. Their doc comments are the text of `--help`.
 
+mod analyze;
 mod explain;
 mod facts;
 mod impact;
@@ -12,6 +13,7 @@ mod status;
 mod time;
 mod why;
 
+pub use analyze::AnalyzeArgs;
 pub use explain::{ClientProtocol, ExplainArgs};
 pub use facts::FactsArgs;
 pub use impact::ImpactArgs;

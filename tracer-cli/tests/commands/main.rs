@@ -2,7 +2,9 @@
 
 #![expect(clippy::unwrap_used, reason = "in a test an unwrap is an assertion with a line number")]
 
+mod analyze;
 mod cli;
+mod derived;
 mod explain;
 mod hostile;
 mod impact;

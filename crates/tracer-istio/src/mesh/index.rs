@@ -432,7 +432,7 @@ impl Index {
         self.virtual_services.by_target.exact(host)
     }
 
-    pub(crate) fn authorization_policies(&self, namespace: &str) -> &[Arc<AuthorizationPolicy>] {
+    pub fn authorization_policies(&self, namespace: &str) -> &[Arc<AuthorizationPolicy>] {
         self.authorization_policies.in_namespace(namespace)
     }
 

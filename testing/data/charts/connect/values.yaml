@@ -1,0 +1,2 @@
+replicas: 2
+image: example.com/kafka-connect:4

@@ -1,0 +1,44 @@
+//! Analyzes a workload whose script, environment and ConfigMap are the fuzzer's input. The answer must not contain
+//! control characters, apart from line breaks and ANSI colour sequences.
+#![no_main]
+
+use libfuzzer_sys::fuzz_target;
+use tracer_cli::command::AnswerFormat;
+use tracer_cli::command::analyze::{analyze, write_answer};
+use tracer_fuzz::assert_controls_no_terminal;
+use tracer_objects::{FactsLocation, IstioInstallation, SourceObjects};
+
+const MANIFESTS: &str = "
+{apiVersion: v1, kind: ConfigMap, metadata: {name: db}, data: {config: ''}}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: db}
+spec:
+  replicas: 2
+  serviceName: db
+  template:
+    metadata: {labels: {app: db}}
+    spec:
+      volumes: [{name: config, configMap: {name: db}}]
+      containers:
+      - name: db
+        args: ['']
+        env: [{name: IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}, {name: HOST, value: ''}]
+        ports: [{name: http, containerPort: 80}]
+        volumeMounts: [{name: config, mountPath: /config}]
+---
+{apiVersion: v1, kind: Service, metadata: {name: db}, spec: {clusterIP: None, selector: {app: db}, ports: [{name: http, port: 80}]}}
+";
+
+fuzz_target!(|text: &str| {
+    let mut manifests = SourceObjects::parse(&FactsLocation::Stdin, MANIFESTS, "data").expect("valid manifests");
+    manifests.objects[0].value["data"]["config"] = text.into();
+    let container = &mut manifests.objects[1].value["spec"]["template"]["spec"]["containers"][0];
+    container["args"][0] = text.into();
+    container["env"][1]["value"] = text.into();
+    let answer = analyze(&manifests, None, &IstioInstallation::default()).expect("an answer to any configuration");
+    let mut out = Vec::new();
+    write_answer(&answer, AnswerFormat::Text, 120, &mut out).expect("a vector takes text");
+    assert_controls_no_terminal(&String::from_utf8(out).expect("text"));
+});

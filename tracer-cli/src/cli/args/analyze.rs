@@ -1,0 +1,34 @@
+//! The arguments of `analyze`.
+
+use crate::command::AnswerFormat;
+use clap::Args;
+use std::path::PathBuf;
+use tracer_program::source::KubeArgs;
+
+/// Manifests, and the mesh in which they will run.
+#[derive(Debug, Args)]
+pub struct AnalyzeArgs {
+    /// Analyze these manifests: a file, a directory, or - for stdin; may be repeated
+    #[arg(short, long, value_name = "FILE|DIR|-", required = true, num_args = 1..)]
+    pub filename: Vec<PathBuf>,
+    /// Also read the subdirectories of a directory
+    #[arg(short = 'R', long)]
+    pub recursive: bool,
+    /// Set the namespace of objects without one [default: that of the kubeconfig context with --kube, or else default]
+    #[arg(short, long, value_name = "NAMESPACE")]
+    pub namespace: Option<String>,
+    /// Read the mesh from these files [default: a mesh with sidecar injection and STRICT is assumed]
+    #[arg(long, value_name = "FILE|DIR|-", num_args = 1.., help_heading = "Facts")]
+    pub facts: Vec<PathBuf>,
+    /// Use only the istiod in this namespace. With the default, istiod is found in any namespace
+    #[arg(long, value_name = "NAMESPACE", default_value = "istio-system", help_heading = "Facts")]
+    pub istio_namespace: String,
+    /// Read the mesh configuration of only these Istio revisions, separated by commas [default: all revisions]
+    #[arg(long, value_name = "LIST", value_delimiter = ',', help_heading = "Facts")]
+    pub revisions: Vec<String>,
+    #[command(flatten, next_help_heading = "Facts")]
+    pub kube: KubeArgs,
+    /// Print text or JSON
+    #[arg(short, long, value_name = "FORMAT", default_value = "text", help_heading = None)]
+    pub output: AnswerFormat,
+}

@@ -1,0 +1,254 @@
+//! Applies the manifests to the user's mesh or to an assumed one, and returns the facts after the rollout.
+
+use super::chart::{describe_object, locate};
+use super::report::{Report, list_names, new_finding};
+use crate::command::facts::{ClusterSnapshot, NOW};
+use serde_json::{Value, json};
+use std::collections::{BTreeSet, HashMap, HashSet};
+use tracer_api::{ManifestPlace, Severity};
+use tracer_istio::assumed::API_SERVER_ADDRESS;
+use tracer_istio::mesh::facts::{
+    ControlPlane, Delta, Fact, Kind, Labels, MeshConfig, MeshConfigMap, Namespace, Node, ObjectKey, ServiceKind,
+    Workload,
+};
+use tracer_istio::mesh::index::Index;
+use tracer_istio::net::Name;
+use tracer_objects::derive::{self, WorkloadManifest, has_mesh_label};
+use tracer_objects::{ClusterEvent, IstioInstallation, ObjectKind, SourceObject, lower};
+use tracer_program::exit::CommandError;
+
+/// The namespace of two pods that stand for clients which the manifests do not contain.
+const CLIENT_NAMESPACE: &str = "assumed-clients";
+pub(super) const PLAIN_CLIENT: &str = "plain";
+pub(super) const MESHED_CLIENT: &str = "meshed";
+
+/// The creation time of new objects. In a conflict, Istio prefers the older objects of the mesh.
+const CREATED: &str = "2100-01-01T00:00:00Z";
+
+/// The API groups whose objects make no pods. Objects of any other unread group may belong to an operator.
+const PASSIVE_GROUPS: [&str; 7] = ["", "apps", "autoscaling", "batch", "cert-manager.io", "policy", "extensions"];
+
+pub(super) fn assumed_client(name: &str) -> ObjectKey {
+    ObjectKey { namespace: CLIENT_NAMESPACE.into(), name: name.into() }
+}
+
+pub(super) fn deploy(
+    objects: &[SourceObject],
+    mesh: Option<super::MeshFacts>,
+    istio: &IstioInstallation,
+    report: &mut Report,
+) -> Result<ClusterSnapshot, CommandError> {
+    let has_mesh = mesh.is_some();
+    let synced = || Kind::ALL.iter().map(|kind| Delta::Synced(*kind));
+    let (mut facts, known_workloads) =
+        mesh.unwrap_or_else(|| (ClusterSnapshot::new(synced(), Vec::new(), ""), Vec::new()));
+    for object in &facts.left_out {
+        report.add_gap("not considered in the mesh", object);
+    }
+    let mut deltas = Vec::new();
+    let mut workloads: Vec<Value> = Vec::new();
+    let mut replaced: HashSet<(Name, Workload)> = HashSet::new();
+    for object in objects {
+        report_mistakes(object, report);
+        let is_derived = derive::is_needed(&object.value);
+        match WorkloadManifest::read(&object.value) {
+            Ok(Some(manifest)) if is_derived => {
+                replaced.insert((manifest.key.namespace.clone(), manifest.workload()));
+                workloads.push(prepare_workload(object, &manifest, has_mesh));
+            }
+            Err(invalid) => report.add_unread(object, &invalid.to_string()),
+            Ok(_) if is_derived => workloads.push(object.value.clone()),
+            Ok(_) => {}
+        }
+        // Only the Deployment of istiod is a fact of its own.
+        if !is_derived || object.kind() == "Deployment" {
+            deltas.extend(lower_object(object, istio, report)?);
+        }
+    }
+    let index = &mut facts.index;
+    remove_replaced(index, &replaced, &deltas);
+    for delta in deltas {
+        let delta = merge_with_mesh(index, delta);
+        index.apply(NOW, &delta);
+    }
+    if !has_mesh {
+        assume_mesh(index, replaced.iter().map(|(namespace, _)| namespace).collect(), istio, report);
+    }
+    workloads.extend(add_outside_clients(index));
+    facts.complete(known_workloads.iter().map(|object| &object.value).chain(&workloads));
+    for invalid in &facts.assumed.invalid {
+        report.add_gap("not considered", &invalid.to_string());
+    }
+    report_unread_pods(objects, &facts.index, report);
+    Ok(facts)
+}
+
+fn report_mistakes(object: &SourceObject, report: &mut Report) {
+    for mistake in object.mistakes() {
+        let place = ManifestPlace { line: mistake.line, ..locate(object, "", None) };
+        let (message, remedy) = (format!("{}: {}.", mistake.object, mistake.why), format!("{}.", mistake.fix));
+        report.add(new_finding(Severity::Error, "input", (place, describe_object(object)), message, &remedy));
+    }
+}
+
+/// Reports the values of pod templates that cannot be read.
+fn report_unread_pods(objects: &[SourceObject], index: &Index, report: &mut Report) {
+    let unread: HashMap<&str, _> = index.unread_objects(Kind::Pod).map(|pod| (&*pod.object, &pod.values)).collect();
+    if unread.is_empty() {
+        return;
+    }
+    for object in objects.iter().filter(|object| derive::is_needed(&object.value)) {
+        let Ok(Some(manifest)) = WorkloadManifest::read(&object.value) else { continue };
+        let pod = manifest.name_pods().first().map(|name| format!("Pod {}/{name}", manifest.key.namespace));
+        for value in pod.and_then(|pod| unread.get(&*pod).copied()).into_iter().flatten() {
+            report.add_unread(object, &format!("the pod template of {}: {value}", describe_object(object)));
+        }
+    }
+}
+
+/// Returns the workload with at least two pods, so that the calls between them can be simulated.
+fn prepare_workload(object: &SourceObject, manifest: &WorkloadManifest, has_mesh: bool) -> Value {
+    let mut value = object.value.clone();
+    if matches!(manifest.kind, "Deployment" | "StatefulSet" | "Rollout") && manifest.replicas.is_none_or(|own| own == 1)
+    {
+        value["spec"]["replicas"] = 2.into();
+    }
+    if has_mesh {
+        (value["status"], value["metadata"]["uid"]) = (Value::Null, Value::Null);
+    }
+    value
+}
+
+fn lower_object(
+    object: &SourceObject,
+    istio: &IstioInstallation,
+    report: &mut Report,
+) -> Result<Option<Delta>, CommandError> {
+    let is_read = ObjectKind::ALL.iter().any(|kind| kind.name() == object.kind() && kind.group() == object.group());
+    if !is_read {
+        let group = object.group();
+        let is_passive = PASSIVE_GROUPS.contains(&group) || group.ends_with(".k8s.io") || group.ends_with(".istio.io");
+        if !is_passive && !super::scrapes::is_monitor(object) && object.kind() != "PrometheusRule" {
+            report.add_gap("not analyzed, like the pods that an operator makes of them, are the kinds", object.kind());
+        }
+        return Ok(None);
+    }
+    let mut dated = None;
+    if object.value["metadata"].is_object()
+        && object.value["metadata"]["creationTimestamp"].is_null()
+        && !matches!(object.kind(), "ConfigMap" | "Deployment")
+    {
+        dated.insert(object.clone()).value["metadata"]["creationTimestamp"] = CREATED.into();
+    }
+    let Some(decoded) = dated.as_ref().unwrap_or(object).decode(istio).map_err(CommandError::input)? else {
+        return Ok(None);
+    };
+    let delta = lower(&ClusterEvent::Applied(Box::new(decoded)), istio).unwrap_or_else(|error| {
+        report.add_unread(object, &error.to_string());
+        None
+    });
+    if let Some(unread) = delta.as_ref().and_then(Delta::unread) {
+        report.add_unread(object, &unread.to_string());
+    }
+    Ok(delta)
+}
+
+/// Removes the running pods that the rollout replaces, and the EndpointSlices that Kubernetes then writes again.
+fn remove_replaced(index: &mut Index, workloads: &HashSet<(Name, Workload)>, deltas: &[Delta]) {
+    let services = deltas.iter().filter_map(|delta| match delta.fact()? {
+        Fact::Service(service) => Some(&service.key.namespace),
+        _ => None,
+    });
+    let namespaces: HashSet<&Name> = workloads.iter().map(|(namespace, _)| namespace).chain(services).collect();
+    for key in index.keys(Kind::Pod) {
+        if index.known_pod(&key).is_some_and(|pod| workloads.contains(&(key.namespace.clone(), pod.workload.clone()))) {
+            index.apply(NOW, &Delta::Remove(Kind::Pod, key));
+        }
+    }
+    for key in index.keys(Kind::Service) {
+        if namespaces.contains(&key.namespace) && index.service(&key).is_some_and(|own| !own.selector.is_empty()) {
+            for slice in index.endpoint_slice_keys(&key) {
+                index.apply(NOW, &Delta::Remove(Kind::EndpointSlice, slice));
+            }
+        }
+    }
+}
+
+/// Keeps what `kubectl apply` keeps of an existing object: the labels of a namespace, and a Service's age and address.
+fn merge_with_mesh(index: &Index, mut delta: Delta) -> Delta {
+    let (Delta::Upsert(fact) | Delta::UpsertPartly(fact, _)) = &mut delta else { return delta };
+    match &mut **fact {
+        Fact::Namespace(namespace) => {
+            let known = index.namespace(&namespace.name).into_iter().flat_map(|known| known.labels.iter());
+            let kept = known.filter(|(key, _)| namespace.labels.get(key).is_none());
+            namespace.labels = namespace.labels.iter().chain(kept).cloned().collect();
+        }
+        Fact::Service(service) => {
+            if let Some(known) = index.service(&service.key).and_then(|known| known.to_service()) {
+                service.created = known.created;
+                if matches!(&service.kind, ServiceKind::ClusterIp(ips) if ips.is_empty())
+                    && !matches!(known.kind, ServiceKind::ExternalName(_))
+                {
+                    service.kind = known.kind;
+                }
+            }
+        }
+        _ => {}
+    }
+    delta
+}
+
+/// Adds Istio's default configuration, STRICT and injection, unless the manifests decide them.
+fn assume_mesh(index: &mut Index, namespaces: BTreeSet<&Name>, istio: &IstioInstallation, report: &mut Report) {
+    let upsert = |index: &mut Index, fact| index.apply(NOW, &Delta::Upsert(Box::new(fact)));
+    let mut assumed = Vec::new();
+    if !index.has_control_plane() {
+        upsert(index, Fact::MeshConfig(MeshConfigMap::of_revision("default", MeshConfig::default())));
+        upsert(index, Fact::ControlPlane(ControlPlane::with_defaults("default".into())));
+        assumed.push("Istio's default settings".to_owned());
+    }
+    let root = index.mesh_config(None).root_namespace.clone();
+    if index.peer_authentications(&root).iter().all(|policy| policy.selector.is_some()) {
+        let metadata = json!({"name": "assumed-strict", "namespace": root.as_str()});
+        let policy =
+            ObjectKind::PeerAuthentication.decode(json!({"metadata": metadata, "spec": {"mtls": {"mode": "STRICT"}}}));
+        let delta = policy.ok().and_then(|policy| lower(&ClusterEvent::Applied(Box::new(policy)), istio).ok()?);
+        delta.iter().for_each(|delta| index.apply(NOW, delta));
+        assumed.push("STRICT mutual TLS".to_owned());
+    }
+    // Manifests that label one namespace for the mesh leave the others out on purpose.
+    let labels = |index: &Index, name: &str| index.namespace(name).map(|namespace| namespace.labels.clone());
+    let has_choice =
+        index.keys(Kind::Namespace).iter().filter_map(|key| labels(index, &key.name)).any(|own| has_mesh_label(&own));
+    let mut injected = Vec::new();
+    for name in namespaces {
+        let own = labels(index, name);
+        if own.is_none() || !has_choice {
+            let label = ("istio-injection".into(), "enabled".into());
+            let labels = own.unwrap_or_default().iter().cloned().chain([label]).collect();
+            upsert(index, Fact::Namespace(Namespace { name: name.clone(), labels }));
+            injected.push(name.to_string());
+        }
+    }
+    if !injected.is_empty() {
+        assumed.push(format!("sidecar injection in namespace {}", list_names(injected.iter())));
+    }
+    if !assumed.is_empty() {
+        report.assume(&format!("a mesh with {}; --kube or --facts use your own", assumed.join(", ")));
+    }
+}
+
+/// Adds the node of the API server. Returns the manifests of the assumed clients.
+fn add_outside_clients(index: &mut Index) -> [Value; 2] {
+    let (addresses, pod_cidrs) = ([API_SERVER_ADDRESS].into_iter().collect(), [].into_iter().collect());
+    let node = Fact::Node(Node { name: "assumed-control-plane".into(), addresses, pod_cidrs });
+    let namespace = Fact::Namespace(Namespace { name: CLIENT_NAMESPACE.into(), labels: Labels::default() });
+    for fact in [node, namespace] {
+        index.apply(NOW, &Delta::Upsert(Box::new(fact)));
+    }
+    [(PLAIN_CLIENT, "false"), (MESHED_CLIENT, "true")].map(|(name, inject)| {
+        let metadata =
+            json!({"name": name, "namespace": CLIENT_NAMESPACE, "labels": {"sidecar.istio.io/inject": inject}});
+        json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": {"containers": [{"name": "client"}]}})
+    })
+}

@@ -1,0 +1,53 @@
+//! What policies mean for a workload beyond a single call.
+
+use super::chart::Chart;
+use super::report::{Report, new_finding};
+use tracer_api::{Finding, Severity};
+use tracer_istio::mesh::facts::Attribute;
+use tracer_istio::mesh::index::Index;
+use tracer_istio::mesh::network_policy::find_cut_lifelines;
+use tracer_istio::verdict::Reason;
+
+/// Adds a finding for each workload that NetworkPolicies cut off from istiod or from DNS.
+pub(super) fn report_cut_lifelines(chart: &Chart<'_>, index: &Index, report: &mut Report) {
+    for workload in &chart.workloads {
+        for cut in find_cut_lifelines(index, &workload.pods[0]) {
+            // A pod that calls nothing works without DNS.
+            let (severity, remedy) = if cut.is_of_istiod() {
+                (Severity::Error, "Admit connections from these pods to TCP port 15012 of istiod in a NetworkPolicy.")
+            } else {
+                (
+                    Severity::Hint,
+                    "Admit connections from these pods to port 53 of the cluster's DNS in a NetworkPolicy.",
+                )
+            };
+            let message = format!("{cut}.").replace(&cut.pod.to_string(), &workload.name);
+            report.add(Finding {
+                reason: Some(Reason::NetworkPolicyDenied.code().into()),
+                ..new_finding(severity, "network-policy", chart.describe(&workload.place("")), message, remedy)
+            });
+        }
+    }
+}
+
+/// Returns whether an AuthorizationPolicy for this namespace looks at an address, or at the details of a request.
+pub(super) fn has_open_rules(index: &Index, namespace: &str) -> bool {
+    let policies = [namespace, &index.mesh_config(None).root_namespace].map(|own| index.authorization_policies(own));
+    let rules = policies.into_iter().flatten().flat_map(|policy| &policy.rules);
+    let mut conditions = rules.flat_map(|rule| rule.from.iter().chain(&rule.to).flatten().chain(&rule.when));
+    conditions.any(|condition| {
+        matches!(
+            condition.attribute,
+            Attribute::SourceIp
+                | Attribute::RemoteIp
+                | Attribute::DestinationIp
+                | Attribute::Path
+                | Attribute::Method
+                | Attribute::RequestHeader(_)
+                | Attribute::RequestPrincipal
+                | Attribute::RequestAudiences
+                | Attribute::RequestPresenter
+                | Attribute::RequestClaim(_)
+        )
+    })
+}

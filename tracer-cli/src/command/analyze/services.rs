@@ -1,0 +1,44 @@
+//! Finds the calls that every Service invites: from a client in the mesh, by the Service's name.
+
+use super::call::{Client, Dialled, ImpliedCall, describe_workload, guess_wires, is_metrics_port};
+use super::chart::{Chart, Place, describe_object};
+use super::report::Report;
+use crate::command::facts::NOW;
+use tracer_istio::mesh::facts::{Enrolment, ObjectKey, Transport};
+use tracer_istio::mesh::index::Index;
+use tracer_istio::net::Endpoint;
+
+pub(super) fn find_calls(chart: &Chart<'_>, index: &Index, report: &mut Report) -> Vec<ImpliedCall> {
+    let mut calls = Vec::new();
+    for (at, object) in chart.objects.iter().enumerate().filter(|(_, object)| object.kind() == "Service") {
+        let key = ObjectKey { namespace: object.namespace().into(), name: object.name().into() };
+        let Some(service) = index.service(&key).filter(|service| !service.selector.is_empty()) else { continue };
+        for port in service.ports.iter().filter(|port| port.transport == Transport::Tcp) {
+            let endpoints = index.endpoints(service, port, NOW);
+            let Some((server, target)) = endpoints.iter().find_map(|own| Some((own.pod?, own.port))) else {
+                let sentence = "no pod of the manifests or facts serves these ports of Services";
+                report.add_gap(sentence, &format!("{key}:{}", port.number));
+                continue;
+            };
+            // Another pod of the server stands for a client in its namespace.
+            let client = chart.find_workload(server).and_then(|at| chart.workloads[at].pods.last());
+            let is_meshed = matches!(*server.enrolment, Enrolment::Sidecar(_) | Enrolment::Ambient(_));
+            let (Some(client), Some(address)) = (client, service.addresses.first()) else { continue };
+            if !is_meshed || is_metrics_port(&port.name) {
+                continue;
+            }
+            let client = Client { name: "a client in the mesh".to_owned(), is_assumed: true, ..Client::of_pod(client) };
+            let dialled =
+                Dialled { host: Some(service.hostname.to_string()), to: Endpoint::new(address.addr(), port.number) };
+            calls.push(ImpliedCall {
+                check: "service",
+                is_certain: false,
+                place: Place::new(at, "/spec/ports"),
+                message: format!("Clients will call {}.", describe_object(object)),
+                server: describe_workload(server),
+                ways: client.dial(&dialled, &guess_wires(chart, index, server, target), ""),
+            });
+        }
+    }
+    calls
+}
