@@ -34,7 +34,7 @@ pub struct WhyAnswer {
     pub hidden: u64,
     /// The number of failed requests that are left out for the same reason.
     pub hidden_requests: u64,
-    /// The number of left-out problems that are still failing.
+    /// The number of left-out problems that are still failing, without probes that have failed only briefly.
     pub hidden_failing: u64,
     /// The problems, sorted: those that still fail first, and among them those that commands can repair. Then rejected
     /// flows come before others, application traffic before other traffic, and a higher `count` before a lower one.

@@ -32,7 +32,7 @@ use jiff::{SignedDuration, Timestamp};
 use limitations::Doubt;
 use std::cmp::Reverse;
 use std::io::Write;
-use tracer_api::{FixReport, Problem, ProblemState, VERSION, WhyAnswer};
+use tracer_api::{FixReport, Problem, VERSION, WhyAnswer};
 use tracer_program::exit::{CommandAnswer, CommandError};
 
 /// How far before the time range `why` searches for problems that may remain.
@@ -85,7 +85,11 @@ async fn find_answer(options: &WhyOptions) -> Result<(WhyAnswer, Vec<Doubt>), Co
     let result = search::read_subject(source, &mut subject, range).await?;
     let name = subject.full_name(result.flows.matches())?;
     let covered = limitations::covered_range(&result, source, range);
-    let now = covered.map_or(*until, |covered| covered.until);
+    let mut now = covered.map_or(*until, |covered| covered.until);
+    if result.early_end.is_some() {
+        // The silence after the last record may be that of the source.
+        now = now.min(result.newest.unwrap_or(now));
+    }
     let is_shown = |problem: &Problem| *all || problem.traffic == "app";
     let (troubles, hidden): (Vec<_>, Vec<_>) = result.flows.problems(now).into_iter().partition(is_shown);
     let (flows, application_flows) = result.flows.count();
@@ -102,7 +106,7 @@ async fn find_answer(options: &WhyOptions) -> Result<(WhyAnswer, Vec<Doubt>), Co
         failed_requests: sum_counts(&troubles, true),
         hidden: sum_counts(&hidden, false),
         hidden_requests: sum_counts(&hidden, true),
-        hidden_failing: hidden.iter().filter(|problem| problem.state == ProblemState::Failing).count() as u64,
+        hidden_failing: hidden.iter().filter(|problem| state::is_lasting_failure(problem)).count() as u64,
         troubles,
         earlier: Vec::new(),
         similar_names: Vec::new(),

@@ -28,8 +28,10 @@ const ROUND: Duration = Duration::from_millis(1500);
 /// The number of records to remember for each node, in order to skip duplicates after a reconnect. This is twice the
 /// size of a daemon's backlog.
 const MAX_SENT: usize = 4096;
-/// The interval between progress messages while some nodes have not answered.
+/// The length of a round while some nodes have not answered.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+/// The number of those rounds between two progress messages.
+const QUIET_ROUNDS: u8 = 10;
 
 /// The lines of one daemon.
 #[derive(Debug)]
@@ -59,8 +61,9 @@ pub(crate) struct AllNodesStream {
     missing: Vec<String>,
     statuses: Vec<Option<Box<Status>>>,
     progress: ProgressFilter,
-    /// The number of progress messages that are still left out unless they name a rejected flow.
+    /// The number of rounds until the next progress message. The first rejected flow does not wait for it.
     quiet_rounds: u8,
+    has_logged_rejection: bool,
     round: Interval,
     follow: bool,
     is_backlog_returned: bool,
@@ -169,7 +172,8 @@ impl AllNodesStream {
             missing: Vec::new(),
             statuses: Vec::new(),
             progress: ProgressFilter(None),
-            quiet_rounds: 6,
+            quiet_rounds: QUIET_ROUNDS,
+            has_logged_rejection: false,
             round: new_interval(if has_backlog { PROGRESS_INTERVAL } else { ROUND }),
             follow,
             is_backlog_returned: false,
@@ -216,7 +220,8 @@ impl AllNodesStream {
                         let rejected = self.progress.0.as_ref().map(|wanted| self.merger.describe_rejected(wanted));
                         let rejected = rejected.unwrap_or_default();
                         self.quiet_rounds = self.quiet_rounds.saturating_sub(1);
-                        if self.quiet_rounds == 0 || !rejected.is_empty() {
+                        if self.quiet_rounds == 0 || !(rejected.is_empty() || self.has_logged_rejection) {
+                            (self.quiet_rounds, self.has_logged_rejection) = (QUIET_ROUNDS, !rejected.is_empty());
                             info!("{answered} of {} nodes have answered{rejected}", self.nodes);
                         }
                     }

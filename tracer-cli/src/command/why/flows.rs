@@ -172,7 +172,9 @@ impl SubjectFlows {
         let problem = is_problem.then(|| self.table.add(record, kind));
         let is_application = record.traffic == "app";
         let has_worked = !is_problem && !is_unused && shows_success(&record.basis, record.bytes_received);
-        let success = has_worked.then(|| record.into());
+        // If the flows of a record differ, its time may be that of another call than the one it describes.
+        let is_one_call = record.repeated.as_ref().is_none_or(|repeated| repeated.various.is_empty());
+        let success = (has_worked && is_one_call).then(|| record.into());
         self.flows.insert(flow, LatestReport { time: record.time, is_application, problem, success, repeated });
     }
 

@@ -147,6 +147,12 @@ pub(super) fn judge_by_simulation(problem: &mut Problem) {
     }
 }
 
+/// Returns whether a problem still fails, and is more than the probes that fail while any pod starts or ends.
+pub(super) fn is_lasting_failure(problem: &Problem) -> bool {
+    let is_brief_probe = problem.traffic == "probe" && problem.last.duration_since(problem.first) < MIN_SILENCE;
+    problem.state == ProblemState::Failing && !is_brief_probe
+}
+
 /// Returns whether a problem from before the time range probably still exists.
 pub(super) fn may_remain(problem: &Problem) -> bool {
     let is_configured = (Origin::of(problem) != Origin::Runtime && !has_changed_facts(problem))
@@ -183,7 +189,7 @@ pub(super) fn sort_problems(problems: &mut [Problem]) {
             ProblemState::Stopped => 6,
             ProblemState::Fixed => 7,
         };
-        (urgency, class != "rejected", traffic != "app", Reverse((*count, *last)), to.clone(), id.clone())
+        (urgency, class != "rejected", traffic != "app", is_passing, Reverse((*count, *last)), to.clone(), id.clone())
     });
 }
 

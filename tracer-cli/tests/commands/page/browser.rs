@@ -349,6 +349,8 @@ fn marks_the_component_where_a_flow_ended() {
     assert!(text.contains("answer-not-http") && text.contains("It was not HTTP. Check the port."), "{text}");
     tab.press("Escape");
     tab.press("2");
+    tab.until("document.querySelectorAll('.problems button').length === 2");
+    tab.eval("document.querySelectorAll('.problems button')[1].click()");
     tab.until("document.querySelector('#view-why')?.innerText.includes('It was not HTTP.')");
 }
 

@@ -128,6 +128,14 @@ fn puts_what_still_fails_before_a_finished_start() {
 }
 
 #[test]
+fn does_not_reassure_while_scrapes_fail() {
+    let ask =
+        |traffic| ask(&[flows(&ROUTED, &[1]), flows(&Flow { traffic, server: "shop/db-0", ..REJECTED }, &[5])], &[]);
+    assert!(ask("scrape").contains("but other traffic fails"));
+    assert!(ask("probe").contains("no problems"), "probes fail whenever a pod starts");
+}
+
+#[test]
 fn an_unused_connection_is_no_problem() {
     let unused = Flow { class: "undetermined", reason: Some("no-payload"), cause: None, ..REJECTED };
     assert_eq!(states(&ask(&[flows(&unused, &[1])], &[])), [""; 0]);

@@ -204,7 +204,8 @@ function summarize(record, line) {
     route: `${caller} ${destination}`,
     payload: describePayload(record.first_bytes),
     isConnecting: record.outcome === "still-connecting",
-    hasWorked: name !== "rejected" && name !== "undetermined" && !symptom && (record.basis === "observed" || record.bytes_received > 0),
+    hasWorked: name !== "rejected" && name !== "undetermined" && !symptom && !record.repeated?.various.length
+      && (record.basis === "observed" || record.bytes_received > 0),
     namespaces: [namespaceOf(client), namespaceOf(server)],
     text: `${from} ${to} ${target} ${client.ip} ${server.ip}:${server.port} ${name} ${why} ${response} ${id}`.toLowerCase(),
   };

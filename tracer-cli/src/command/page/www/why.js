@@ -103,7 +103,7 @@ function describeTotals(groups, flows, allFlows, { limitations, hasLaterRequests
   }
   const sum = (ofRequests) => groups.reduce((count, group) => count + (group.hasRequests === ofRequests ? group.count : 0), 0);
   const failing = groups.filter((group) => group.state.name === "failing").length;
-  const parts = [sum(true) > 0 && countOf(sum(true), "failed request"), sum(false) > 0 && `${sum(false)} of ${total}`, countOf(groups.length, "problem"), `${failing} still failing`];
+  const parts = [sum(true) > 0 && countOf(sum(true), "failed request"), sum(false) > 0 && `${sum(false)} of ${total}`, countOf(groups.length, "problem"), failing > 0 && `${failing} still failing`];
   return parts.filter(Boolean).join(", ");
 }
 
