@@ -61,35 +61,44 @@ async function fetchImpact(manifests, namespace) {
   throw new Error(text.startsWith("{") ? JSON.parse(text).error : text);
 }
 
-function showAnswer({ summary, change, basis, namespaces, groups, fixes, unknown }, onFilter) {
+function showAnswer({ summary, change, cut_off: cutOff, not_evaluated: notEvaluated, basis, namespaces, groups, fixes, unknown }, onFilter) {
   const graph = html("div", {});
   if (namespaces.length > 0) {
     showGraph(graph, namespaces.map(({ effect, from, to, class: name, flows }) =>
       ({ namespaces: [from, to], class: name, count: flows, effect })), onFilter);
   }
+  const others = unknown.filter(({ says }) => !notEvaluated.includes(says));
   const period = basis.since ? `${countOf(basis.connections, "distinct connection")}, seen from ${minutes(basis.since)} to ${minutes(basis.until)} UTC by ${basis.nodes.join(", ")}` : "";
   return [
     html("p", { role: "status" }, html("strong", {}, summary)),
     html("p", { class: "quiet small" }, [...change.map(({ object, action }) => `${object} ${action}`), period].filter(Boolean).join("; ")),
+    ...cutOff.map((text) => html("p", { class: "rejected" }, text)),
+    ...notEvaluated.map((text) => html("p", {}, html("strong", {}, "Not evaluated: "), text)),
     graph,
     ...groups.slice(0, MAX_GROUPS).map(showGroup),
     groups.length > MAX_GROUPS ? html("p", { class: "empty" }, `${countOf(groups.length - MAX_GROUPS, "more group")}: mesh-tracer impact -o json has all groups.`) : "",
-    ...(fixes ? [html("h2", {}, `If you also apply these objects, ${describeRest(fixes.breaks)}`), ...showFix(fixes)] : []),
-    unknown.length > 0 ? html("div", { class: "empty" }, html("strong", {}, "Not known"), html("ul", {}, ...unknown.map(({ says }) => html("li", {}, says)))) : "",
+    ...(fixes ? showFixes(fixes) : []),
+    others.length > 0 ? html("div", { class: "empty" }, html("strong", {}, "Not known"), html("ul", {}, ...others.map(({ says }) => html("li", {}, says)))) : "",
   ];
 }
 
-/** Describes what a change still breaks if its fixes are applied too. */
-function describeRest(connections) {
-  if (connections === 0) return "the change breaks no connection that was seen";
-  return `the change still breaks ${countOf(connections, "connection")}`;
+function showFixes(fixes) {
+  if (fixes.before_change) return [html("h2", {}, `Run these commands before the change. Then ${describeRest(fixes)}`), ...showFix(fixes)];
+  // The commands would break calls if they ran before the change.
+  return [html("h2", {}, `Add this to the change's manifests. Then ${describeRest(fixes)}`), ...showFix({ ...fixes, commands: [] }), html("pre", { tabindex: "0" }, fixes.patch)];
 }
 
-function showGroup({ effect, before, after, to, callers, connections, why, explanation, remedy }) {
-  const isWorse = effect === "breaks" || effect === "decrypts";
+/** Describes what a change still breaks if its fixes are applied too. */
+function describeRest({ breaks, undecided }) {
+  const parts = [breaks > 0 && `still breaks ${countOf(breaks, "connection")}`, undecided > 0 && `has an unknown effect on ${countOf(undecided, "connection")}`];
+  return `the change ${parts.filter(Boolean).join(" and ") || "breaks no connection that was seen"}`;
+}
+
+function showGroup({ effect, before, after, to, callers, connections, why, explanation, remedy, diverted_to: divertedTo, open_connections: isOpen }) {
+  const isWorse = effect === "breaks" || effect === "decrypts" || isOpen;
   const reason = ({ reason, cause }) => [reason ?? "", cause ? `(${cause})` : ""].join(" ");
   return html("article", { class: "cause" },
-    html("h2", {}, badge(after.class), html("span", {}, `${to} ${EFFECTS[effect]}`)),
+    html("h2", {}, badge(after.class), html("span", {}, divertedTo ? `${to} would be diverted to ${divertedTo}` : `${to} ${EFFECTS[effect]}`)),
     html("div", { class: "quiet" }, `${countOf(connections, "distinct connection")}: ${before.class} ${reason(before)} → ${after.class} ${reason(after)}`),
     html("ul", {}, ...callers.slice(0, MAX_CALLERS).map(({ from, flows, last }) =>
       html("li", {}, html("span", {}, String(flows)), `from ${from}, last ${minutes(last)} UTC`))),
