@@ -273,7 +273,9 @@ impl<'w> AnswerWriter<'w> {
         for says in doubts.map(|doubt| &doubt.limitation.says) {
             // A daemon's status and its records can have the same text, with or without the name of the node.
             let mut known = self.written.iter().copied().chain(texts.iter().map(String::as_str));
-            if !known.any(|known| known.contains(&**says) || says.ends_with(known)) {
+            let parts = || says.split(": ").skip_while(|part| part.starts_with("node ") || part.starts_with("nodes "));
+            let is_said = |known: &str| parts().next().is_some() && parts().all(|part| known.contains(part));
+            if !known.any(|known| is_said(known) || says.ends_with(known)) {
                 texts.push(says.clone());
             }
         }

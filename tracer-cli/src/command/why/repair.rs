@@ -38,7 +38,7 @@ impl JointRepair {
             let is_harmless = problem.fix.lowers_protection.iter().all(|text| fix.lowers_protection.contains(text));
             // The first fix may have a reason to leave a restart to the user.
             let overrules = problem.fix.restarts.iter().any(|workload| fix.restarts.contains(workload))
-                && new().any(|command| command.starts_with("kubectl rollout"));
+                && new().any(|command| is_restart(command));
             problem.state == ProblemState::Failing && is_harmless && !overrules && lines <= max_lines
         })
     }
@@ -73,6 +73,11 @@ impl JointRepair {
     }
 }
 
+/// Returns whether a command restarts a workload, or waits before or after that.
+fn is_restart(command: &str) -> bool {
+    command.starts_with("sleep ") || command.contains(" rollout restart ") || command.contains(" rollout status ")
+}
+
 /// Returns whether the problem has a command of `fix`. A mere `sleep` does not count.
 fn shares_command(fix: &Fix, problem: &Problem) -> bool {
     problem.fix.commands.iter().any(|command| command.starts_with("kubectl ") && fix.commands.contains(command))
@@ -92,14 +97,18 @@ fn add_new(known: &mut Vec<String>, texts: &[String]) {
     }
 }
 
-/// Returns each command once, and keeps the order of each list. So a restart follows all patches that need it.
+/// Returns each command once, and keeps the order of each list. A restart comes as late as possible.
 fn merge_in_order(lists: Vec<&[String]>) -> Vec<String> {
     let mut lists: Vec<Vec<&String>> = lists.into_iter().map(|list| list.iter().collect()).collect();
     let mut merged = Vec::new();
     loop {
         let mut heads = lists.iter().filter_map(|list| list.first().copied());
         let must_wait = |command: &String| lists.iter().any(|list| list.iter().skip(1).any(|later| *later == command));
-        let Some(next) = heads.clone().find(|head| !must_wait(head)).or_else(|| heads.next()) else { return merged };
+        let Some(next) =
+            heads.clone().filter(|head| !must_wait(head)).min_by_key(|head| is_restart(head)).or_else(|| heads.next())
+        else {
+            return merged;
+        };
         merged.push(next.clone());
         for list in &mut lists {
             list.retain(|command| *command != next);
@@ -119,6 +128,8 @@ mod tests {
         };
         assert_eq!(merge(&["aR", "bR"]), "abR");
         assert_eq!(merge(&["aR", "ab", "bR"]), "abR");
+        let [restart, patch] = ["kubectl rollout restart a", "kubectl patch b"].map(|command| [command.to_owned()]);
+        assert_eq!(merge_in_order(vec![&restart[..], &patch[..]]), [patch, restart].concat());
         assert_eq!(merge(&["ab", "ba"]), "ab", "contradictory orders lose no command");
     }
 }
