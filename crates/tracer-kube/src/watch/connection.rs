@@ -1,5 +1,9 @@
 //! The connection to the API server, which all watches share: its address, credentials, HTTP client and errors.
 
+mod kubeconfig;
+mod oidc;
+mod proxy;
+
 use super::WatchActivity;
 use super::timing::{ApiTiming, add_jitter};
 use http_body_util::BodyExt;
@@ -10,10 +14,12 @@ use hyper_rustls::{FixedServerNameResolver, HttpsConnectorBuilder};
 use hyper_util::client::legacy;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
-use kube::client::{Body, ConfigExt};
-use kube::config::{InClusterError, KubeConfigOptions, Kubeconfig, KubeconfigError};
+use kube::client::middleware::AuthLayer;
+use kube::client::{Body, ClientBuilder, ConfigExt};
+use kube::config::InClusterError;
 use kube::core::Status;
 use kube::{Client, Config};
+use kubeconfig::Kubeconfigs;
 use std::fmt::Display;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -22,7 +28,7 @@ use std::time::Duration;
 use tower::{BoxError, ServiceBuilder, ServiceExt};
 use tracer_istio::net::Ktime;
 use tracer_system::clock;
-use tracer_text::{describe_yaml_error, message};
+use tracer_text::message;
 use tracing::{info, warn};
 
 /// The upper limit for the delay in a `Retry-After` header. Without it, a faulty proxy in front of the API server could
@@ -46,7 +52,7 @@ pub enum ApiTarget {
 
 #[derive(Debug, thiserror::Error)]
 pub enum ApiTargetError {
-    #[error("cannot read kubeconfig {}: {error}; set KUBECONFIG, or use --facts FILE", .path.display())]
+    #[error("cannot read kubeconfig {}: {error}; name another with --kubeconfig or KUBECONFIG, or use --facts FILE", .path.display())]
     Unreadable { path: PathBuf, error: std::io::Error },
     #[error("cannot parse kubeconfig {place}: {why}")]
     Malformed { place: String, why: String },
@@ -54,8 +60,8 @@ pub enum ApiTargetError {
     NoContext { place: String, wanted: String, known: String },
     #[error("kubeconfig {place} has no current context; choose one with --kube=CONTEXT (available: {known})")]
     NoCurrentContext { place: String, known: String },
-    #[error("cannot use kubeconfig {place}: {error}")]
-    Incomplete { place: String, error: KubeconfigError },
+    #[error("cannot use kubeconfig {place}: {why}")]
+    Incomplete { place: String, why: String },
     #[error("cannot find a cluster: this is not a pod ({0}); choose a context with --kube=CONTEXT")]
     NoPod(InClusterError),
 }
@@ -67,6 +73,8 @@ pub enum ConnectError {
     Target(#[from] ApiTargetError),
     #[error("cannot use the credentials: {0}; correct the kubeconfig")]
     Credentials(String),
+    #[error("cannot renew the expired OIDC token: {0}; log in again")]
+    Oidc(String),
     #[error("cannot run the credential plugin {plugin}: {why}; install it in the PATH, or correct the kubeconfig")]
     Plugin { plugin: String, why: String },
     #[error(
@@ -154,11 +162,33 @@ impl RetryLater {
 }
 
 impl ApiTarget {
+    /// Returns whether `~/.kube/config` exists.
+    pub fn has_default_kubeconfig() -> bool {
+        kubeconfig::default_path().is_some_and(|path| path.exists())
+    }
+
+    /// Returns the namespace that the context sets. An unusable kubeconfig gives `None`: connecting reports its error.
+    pub fn context_namespace(&self) -> Option<String> {
+        let Self::Kubeconfig { file, context } = self else { return None };
+        let files = Kubeconfigs::read(file.as_deref()).ok()?;
+        files.find_context(context.as_deref()).ok()?.namespace.clone().filter(|namespace| !namespace.is_empty())
+    }
+
     /// Reads the configuration. Each call may return new credentials.
-    async fn read_config(&self) -> Result<Config, ApiTargetError> {
+    async fn read_config(&self) -> Result<Config, ConnectError> {
         let mut config = match self {
             ApiTarget::InCluster => Config::incluster().map_err(ApiTargetError::NoPod)?,
-            ApiTarget::Kubeconfig { file, context } => read_kubeconfig(file.as_ref(), context.as_ref()).await?,
+            ApiTarget::Kubeconfig { file, context } => {
+                // A refresh token may be valid only once, so no other task may read it before it is replaced.
+                static REFRESH: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+                let _lock = REFRESH.lock().await;
+                let files = Kubeconfigs::read(file.as_deref())?;
+                let (mut config, user_file) = files.to_config(context.as_deref())?;
+                if let Some((provider, file)) = config.auth_info.auth_provider.as_mut().zip(user_file) {
+                    oidc::refresh_if_expired(provider, file).await.map_err(ConnectError::Oidc)?;
+                }
+                config
+            }
         };
         // The client itself must not retry: each watch has its own backoff and reports each failure.
         config.default_retry = false;
@@ -166,44 +196,10 @@ impl ApiTarget {
     }
 }
 
-async fn read_kubeconfig(file: Option<&PathBuf>, context: Option<&String>) -> Result<Config, ApiTargetError> {
-    let kubeconfig = match file {
-        Some(file) => Kubeconfig::read_from(file),
-        None => Kubeconfig::read(),
-    };
-    let place = file.map_or_else(|| "(KUBECONFIG or ~/.kube/config)".to_owned(), |file| file.display().to_string());
-    let kubeconfig = kubeconfig.map_err(|error| kubeconfig_error(error, &place))?;
-    let known = || {
-        let names: Vec<_> = kubeconfig.contexts.iter().map(|context| context.name.as_str()).collect();
-        if names.is_empty() { "none".to_owned() } else { names.join(", ") }
-    };
-    match context {
-        Some(wanted) if !kubeconfig.contexts.iter().any(|known| known.name == *wanted) => {
-            return Err(ApiTargetError::NoContext { place, wanted: wanted.clone(), known: known() });
-        }
-        None if kubeconfig.current_context.as_ref().is_none_or(String::is_empty) => {
-            return Err(ApiTargetError::NoCurrentContext { place, known: known() });
-        }
-        _ => {}
-    }
-    let options = KubeConfigOptions { context: context.cloned(), ..KubeConfigOptions::default() };
-    let config = Config::from_custom_kubeconfig(kubeconfig, &options).await;
-    config.map_err(|error| ApiTargetError::Incomplete { place, error })
-}
-
-fn kubeconfig_error(error: KubeconfigError, place: &str) -> ApiTargetError {
-    let malformed = |why| ApiTargetError::Malformed { place: place.to_owned(), why };
-    match error {
-        KubeconfigError::ReadConfig(error, path) => ApiTargetError::Unreadable { path, error },
-        KubeconfigError::Parse(error) => malformed(describe_yaml_error(&error)),
-        other => malformed(other.to_string()),
-    }
-}
-
 /// Returns a client with the credentials of the target. If the kubeconfig names a credential plugin, this function runs
 /// the plugin, which can be slow.
 pub(crate) async fn create_client(target: &ApiTarget) -> Result<Client, ConnectError> {
-    create_client_with(target, Client::try_from).await
+    create_client_with(target, build_http1_client).await
 }
 
 async fn create_client_with(
@@ -223,15 +219,47 @@ async fn create_client_with(
     })
 }
 
+/// Returns the layer that adds a token or a password to each request.
+///
+/// kube runs a credential plugin again whenever it looks for a client certificate. So a plugin that has returned a
+/// token is removed from `config`. The layer keeps its own copy, and runs it again when the token expires.
+fn take_auth_layer(config: &mut Config) -> kube::Result<Option<AuthLayer>> {
+    let layer = config.auth_layer()?;
+    if layer.is_some() {
+        let info = &mut config.auth_info;
+        (info.exec, info.auth_provider, info.token, info.token_file, info.password) = (None, None, None, None, None);
+    }
+    Ok(layer)
+}
+
+/// Returns kube's own client, which supports proxies and the WebSocket of an exec.
+fn build_http1_client(mut config: Config) -> kube::Result<Client> {
+    let auth = take_auth_layer(&mut config)?;
+    let client = ClientBuilder::try_from(config)?.build();
+    let namespace = client.default_namespace().to_owned();
+    let service = ServiceBuilder::new().option_layer(auth).service_fn(move |request: Request<Body>| {
+        let client = client.clone();
+        async move {
+            // `Client` wraps the errors of its service again, so take them out of their wrapper.
+            client.send(request).await.map_err(|error| match error {
+                kube::Error::Service(error) => error,
+                other => BoxError::from(other),
+            })
+        }
+    });
+    Ok(Client::new(service, namespace))
+}
+
 /// Returns a client with the credentials of `config`. Unless `config` names a proxy, the client uses HTTP/2 if the
 /// server supports it.
 ///
 /// With HTTP/2, many watches share a connection. With HTTP/1, each watch needs a connection of its own, which costs the
 /// API server memory and a TLS handshake.
-fn build_client(config: Config) -> kube::Result<Client> {
+fn build_client(mut config: Config) -> kube::Result<Client> {
     if config.proxy_url.is_some() {
-        return Client::try_from(config);
+        return build_http1_client(config);
     }
+    let auth = take_auth_layer(&mut config)?;
     let mut connector = HttpConnector::new();
     connector.enforce_http(false);
     connector.set_connect_timeout(config.connect_timeout);
@@ -253,7 +281,7 @@ fn build_client(config: Config) -> kube::Result<Client> {
     let request_count = Arc::new(AtomicUsize::new(0));
     let service = ServiceBuilder::new()
         .layer(config.base_uri_layer())
-        .option_layer(config.auth_layer()?)
+        .option_layer(auth)
         .layer(config.extra_headers_layer()?)
         .map_err(BoxError::from)
         .service_fn(move |request: Request<Body>| {
