@@ -72,9 +72,7 @@ pub enum Command {
     #[command(before_help = "  mesh-tracer observe --follow --rejected")]
     Observe(Box<ObserveArgs>),
     /// Show the route of a possible call or an observed flow, step by step, and how to fix it
-    #[command(
-        before_help = "  mesh-tracer explain --facts cluster.yaml --from shop/web-0 --to 10.244.1.7:9300 --send http --host 10.244.1.7"
-    )]
+    #[command(before_help = "  mesh-tracer explain --facts cluster.yaml --from shop/cart --to http://web.shop/health")]
     Explain(Box<ExplainArgs>),
     /// Explain recent failed connections of a pod, workload or Service, and suggest fixes
     #[command(before_help = "  mesh-tracer why shop/web-0")]
@@ -145,6 +143,13 @@ impl Cli {
         cli.global.as_plugin = args.first().is_some_and(is_plugin);
         if let (Command::Observe(observe), Some(("observe", matches))) = (&mut cli.command, matches.subcommand()) {
             observe.filters = filter_args::read_filters(matches)?;
+        }
+        if let (Command::Check(check), Some((_, matches))) = (&cli.command, matches.subcommand())
+            && matches.contains_id("InstallFlags")
+            && !check.kube.selects_cluster()
+        {
+            let message = "the flags of `install` apply only to the check of a cluster; add --kube";
+            return Err(usage_error(clap::error::ErrorKind::MissingRequiredArgument, message).into());
         }
         if let Command::Run(run) = &mut cli.command {
             run.otlp.variables = OtelVariables::from_env();

@@ -1,10 +1,20 @@
 //! Names as kubectl, istioctl and curl take them.
 //!
 //! Parsing needs no facts, and yields every way to read a name. The facts or the records then decide which reading
-//! applies.
+//! applies. No name is ever looked up in a real DNS.
 
+mod cluster_flags;
+mod destination;
+mod dns;
 mod object_name;
+mod scope;
 mod suggest;
+mod targets;
 
+pub use cluster_flags::ClusterFlags;
+pub use destination::{Destination, DestinationHost, DestinationPort};
+pub(crate) use dns::OUTSIDE_ADDRESS;
 pub use object_name::{NameKind, NameReading, ObjectName};
+pub use scope::{NameScope, PodDirectory};
 pub use suggest::{did_you_mean, list_choices, near_matches};
+pub(crate) use targets::{Target, Targets, find_targets};

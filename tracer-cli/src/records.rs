@@ -12,7 +12,7 @@ mod older_failures;
 mod stdin_copy;
 mod store;
 
-pub use filter::{Filter, FilterCondition, Filters, PodName, WorkloadName};
+pub use filter::{Filter, FilterCondition, Filters, PodName};
 pub use stdin_copy::StdinCopy;
 pub use store::{RecordStore, StoreUrl};
 

@@ -21,7 +21,8 @@ use tracer_text::{commands, lines, read_json, read_question};
 /// One question of a batch, which is the input of `explain --batch`. Each question is a line such as
 /// `{"id":1,"from":"shop/web-0","to":"10.244.1.7:9300","send":"http","host":"10.244.1.7"}`.
 ///
-/// A field that is null or an empty string counts as missing.
+/// A field that is null or an empty string counts as missing. Only an empty `host` or `sni` has a meaning: the client
+/// sends none. The name of a field may be in any case.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct BatchQuestion {
     pub id: Value,
@@ -215,6 +216,13 @@ impl BatchQuestion {
                 tracer_text::describe_json_error(&error)
             ),
         })?;
+        for name in ["id", "from", "to", "send", "host", "sni", "alpn", "path", "method", "headers", "uid"] {
+            let other =
+                fields.keys().find(|other| other.eq_ignore_ascii_case(name) && !fields.contains_key(name)).cloned();
+            if let Some(value) = other.and_then(|other| fields.remove(&other)) {
+                fields.insert(name.to_owned(), value);
+            }
+        }
         let id = fields.remove("id").unwrap_or_default();
         Self::from_fields(fields)
             .map(|question| Self { id: id.clone(), ..question })
@@ -223,9 +231,11 @@ impl BatchQuestion {
 
     /// Reads all fields except the id.
     fn from_fields(mut fields: Map<String, Value>) -> Result<Self, String> {
+        let [no_host, no_sni] = ["host", "sni"].map(|name| (fields.get(name) == Some(&"".into())).then(String::new));
         let mut take = |name: &str| optional_text(name, fields.remove(name));
         let (from, to, send) = (take("from")?, take("to")?, take("send")?);
-        let (host, sni, path, method) = (take("host")?, take("sni")?, take("path")?, take("method")?);
+        let (host, sni, path, method) =
+            (take("host")?.or(no_host), take("sni")?.or(no_sni), take("path")?, take("method")?);
         let required = |name: &str, value: Option<String>| {
             value.ok_or_else(|| format!("{name} is missing; expected a line such as {EXAMPLE}"))
         };

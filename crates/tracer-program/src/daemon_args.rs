@@ -16,7 +16,7 @@ use std::time::Duration;
 pub struct RunArgs {
     /// Read the cluster's objects from YAML or JSON, as `kubectl get -o yaml` prints it: a file, a directory, or - for
     /// stdin. May be repeated
-    #[arg(long, value_name = "FILE|DIR|-")]
+    #[arg(long, value_name = "FILE|DIR|-", num_args = 1..)]
     pub facts: Vec<PathBuf>,
     #[command(flatten)]
     pub kube: KubeArgs,
@@ -100,7 +100,7 @@ pub struct CheckArgs {
     #[arg(long, value_name = "NAME", env = "NODE_NAME")]
     pub node_name: Option<String>,
     /// Check whether these facts are readable: a file, a directory, or - for stdin. May be repeated
-    #[arg(long, value_name = "FILE|DIR|-")]
+    #[arg(long, value_name = "FILE|DIR|-", num_args = 1..)]
     pub facts: Vec<PathBuf>,
 }
 

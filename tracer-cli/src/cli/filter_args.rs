@@ -1,7 +1,8 @@
 //! The filters of `observe`. `--not` negates the filter after it, so the order of the arguments matters.
 
 use super::usage_error;
-use crate::records::{Filter, FilterCondition, PodName, WorkloadName};
+use crate::names::{Destination, DestinationHost, DestinationPort, ObjectName};
+use crate::records::{Filter, FilterCondition};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::error::ErrorKind;
 use clap::{ArgAction, ArgMatches, Args};
@@ -21,15 +22,21 @@ pub(super) struct FilterArgs {
     /// Show only flows from or to this namespace
     #[arg(short, long, value_name = "NAMESPACE", action = ArgAction::Append)]
     namespace: Vec<String>,
-    /// Show only flows from or to this pod
-    #[arg(long, value_name = "NAMESPACE/POD", action = ArgAction::Append)]
-    pod: Vec<PodName>,
+    /// Show only flows from or to this pod, such as shop/web-0 or web-0.shop, or the pods of a workload
+    #[arg(long, value_name = "POD", action = ArgAction::Append)]
+    pod: Vec<ObjectName>,
     /// Show only flows from this pod
-    #[arg(long, value_name = "NAMESPACE/POD", action = ArgAction::Append)]
-    from_pod: Vec<PodName>,
+    #[arg(long, value_name = "POD", action = ArgAction::Append)]
+    from_pod: Vec<ObjectName>,
     /// Show only flows to this pod
-    #[arg(long, value_name = "NAMESPACE/POD", action = ArgAction::Append)]
-    to_pod: Vec<PodName>,
+    #[arg(long, value_name = "POD", action = ArgAction::Append)]
+    to_pod: Vec<ObjectName>,
+    /// Show only flows from this pod, workload or IP
+    #[arg(long, value_name = "POD|WORKLOAD|IP", action = ArgAction::Append, value_parser = parse_client)]
+    from: Vec<Destination>,
+    /// Show only flows to this pod, workload, Service, IP or URL. It may have a port, as in web.shop:80
+    #[arg(long, value_name = "DESTINATION", action = ArgAction::Append, value_parser = parse_server)]
+    to: Vec<Destination>,
     /// Show only flows from or to this address or range
     #[arg(long, value_name = "IP|CIDR", action = ArgAction::Append, value_parser = parse_range)]
     ip: Vec<IpNet>,
@@ -42,9 +49,9 @@ pub(super) struct FilterArgs {
     /// Show only flows to this destination port
     #[arg(long, value_name = "PORT", action = ArgAction::Append)]
     port: Vec<u16>,
-    /// Show only flows from or to this workload
-    #[arg(long, value_name = "[NAMESPACE/]NAME", action = ArgAction::Append)]
-    workload: Vec<WorkloadName>,
+    /// Show only flows from or to this workload, such as web, shop/web or deploy/web
+    #[arg(long, value_name = "WORKLOAD", action = ArgAction::Append)]
+    workload: Vec<ObjectName>,
     /// Show only flows of this class
     #[arg(long, value_name = "CLASS", action = ArgAction::Append, value_parser = code_parser(Class::ALL, Class::code))]
     class: Vec<String>,
@@ -77,6 +84,8 @@ pub(super) fn read_filters(matches: &ArgMatches) -> Result<Vec<Filter>, clap::Er
     add(conditions(matches, "pod", FilterCondition::Pod));
     add(conditions(matches, "from_pod", FilterCondition::FromPod));
     add(conditions(matches, "to_pod", FilterCondition::ToPod));
+    add(conditions(matches, "from", FilterCondition::From));
+    add(conditions(matches, "to", FilterCondition::To));
     add(conditions(matches, "ip", FilterCondition::Ip));
     add(conditions(matches, "from_ip", FilterCondition::FromIp));
     add(conditions(matches, "to_ip", FilterCondition::ToIp));
@@ -126,4 +135,21 @@ fn code_parser<T: Copy>(all: &[T], code: impl Fn(T) -> &'static str) -> impl Typ
 fn parse_range(text: &str) -> Result<IpNet, String> {
     let range = text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
     range.map_err(|_| "expected an address such as 10.244.1.7, or a range such as 10.244.0.0/16".to_owned())
+}
+
+/// Parses a destination. Records have the names of pods and Services, so a DNS name is read as the name of one.
+fn parse_server(text: &str) -> Result<Destination, String> {
+    let mut party: Destination = text.parse().map_err(|error| format!("it {error}"))?;
+    if let DestinationHost::Dns(name) = &party.host {
+        party.host = DestinationHost::Object(name.parse()?);
+    }
+    match party.port {
+        Some(DestinationPort::Name(_)) => Err("records have no names of ports; use the port's number".to_owned()),
+        _ => Ok(party),
+    }
+}
+
+fn parse_client(text: &str) -> Result<Destination, String> {
+    let party = parse_server(text).ok().filter(|party| party.port.is_none());
+    party.ok_or_else(|| "expected a pod, a workload or an IP, such as shop/web-0 or deploy/web".to_owned())
 }

@@ -3,9 +3,9 @@
 //! the records that match it.
 
 use super::RecordEndpoint;
+use crate::names::{Destination, DestinationHost, DestinationPort, NameKind, NameReading, ObjectName};
 use ipnet::IpNet;
 use std::mem::discriminant;
-use std::str::FromStr;
 use tracer_api::{Record, SearchTexts};
 
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -22,15 +22,19 @@ pub struct Filter {
 #[derive(Clone, PartialEq, Debug)]
 pub enum FilterCondition {
     Namespace(String),
-    Pod(PodName),
-    FromPod(PodName),
-    ToPod(PodName),
+    Pod(ObjectName),
+    FromPod(ObjectName),
+    ToPod(ObjectName),
+    /// The client by its name or address.
+    From(Destination),
+    /// The server by its name or address, with an optional port.
+    To(Destination),
     Ip(IpNet),
     FromIp(IpNet),
     ToIp(IpNet),
     /// The destination port.
     Port(u16),
-    Workload(WorkloadName),
+    Workload(ObjectName),
     Class(String),
     Reason(String),
     Cause(String),
@@ -43,13 +47,6 @@ pub enum FilterCondition {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PodName {
     pub namespace: String,
-    pub name: String,
-}
-
-/// `name` or `namespace/name`
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct WorkloadName {
-    pub namespace: Option<String>,
     pub name: String,
 }
 
@@ -86,7 +83,8 @@ impl Filters {
             // Add a group only if every condition of this kind has a text. For example, in
             // `--ip 10.0.0.1 --ip 10.1.0.0/16` the range has no text. A group with only `10.0.0.1` would wrongly
             // exclude the records in the range.
-            groups.extend(same_kind.map(FilterCondition::search_text).collect::<Option<Vec<_>>>());
+            let texts = same_kind.map(FilterCondition::search_texts).collect::<Option<Vec<_>>>();
+            groups.extend(texts.map(|texts| texts.concat()));
         }
         SearchTexts(groups)
     }
@@ -98,14 +96,20 @@ impl FilterCondition {
         matches!(self, Self::Class(_) | Self::Reason(_) | Self::Cause(_) | Self::Reporter(_))
     }
 
-    /// Returns a text that occurs in the JSON of every matching record. Returns `None` for a port or an address range.
-    fn search_text(&self) -> Option<String> {
+    /// Returns texts of which the JSON of every matching record has one. Returns `None` for a port or an address range.
+    fn search_texts(&self) -> Option<Vec<String>> {
+        // A name is at the end of a string, such as `"pod":"web-0"` or `"service":"shop/web"`.
+        let name_texts = |name: &ObjectName| name.readings().iter().map(|own| format!("{}\"", own.name)).collect();
         let text = match self {
-            Self::Namespace(name)
-            | Self::Pod(PodName { name, .. })
-            | Self::FromPod(PodName { name, .. })
-            | Self::ToPod(PodName { name, .. })
-            | Self::Workload(WorkloadName { name, .. }) => name.as_str(),
+            Self::Namespace(name) => name.as_str(),
+            Self::Pod(name) | Self::FromPod(name) | Self::ToPod(name) | Self::Workload(name) => {
+                return Some(name_texts(name));
+            }
+            Self::From(party) | Self::To(party) => match &party.host {
+                DestinationHost::Ip(ip) => &ip.to_string(),
+                DestinationHost::Dns(_) => return None,
+                DestinationHost::Object(name) => return Some(name_texts(name)),
+            },
             Self::Class(code) | Self::Reason(code) | Self::Cause(code) | Self::Reporter(code) => code,
             Self::Failure => "failure",
             Self::Ip(range) | Self::FromIp(range) | Self::ToIp(range)
@@ -115,7 +119,7 @@ impl FilterCondition {
             }
             Self::Ip(_) | Self::FromIp(_) | Self::ToIp(_) | Self::Port(_) => return None,
         };
-        Some(format!("\"{text}\""))
+        Some(vec![format!("\"{text}\"")])
     }
 
     fn is_met(&self, record: &Record) -> bool {
@@ -125,14 +129,21 @@ impl FilterCondition {
         let either = |test: &dyn Fn(&RecordEndpoint<'_>) -> bool| test(&client) || any_server(test);
         match self {
             Self::Namespace(name) => either(&|endpoint| endpoint.namespace == Some(name)),
-            Self::Pod(pod) => either(&|endpoint| pod.is_name_of(endpoint)),
-            Self::FromPod(pod) => pod.is_name_of(&client),
-            Self::ToPod(pod) => any_server(&|endpoint| pod.is_name_of(endpoint)),
+            Self::Pod(name) => either(&|endpoint| is_pod_of(name, endpoint, record)),
+            Self::FromPod(name) => is_pod_of(name, &client, record),
+            Self::ToPod(name) => any_server(&|endpoint| is_pod_of(name, endpoint, record)),
+            Self::From(party) => is_party(party, &client, record),
+            Self::To(party) => {
+                party.port.as_ref().is_none_or(|port| *port == DestinationPort::Number(record.server.port))
+                    && any_server(&|endpoint| is_party(party, endpoint, record))
+            }
             Self::Ip(range) => either(&|endpoint| range.contains(&endpoint.ip)),
             Self::FromIp(range) => range.contains(&client.ip),
             Self::ToIp(range) => range.contains(&server.ip),
             Self::Port(port) => record.server.port == *port,
-            Self::Workload(workload) => either(&|endpoint| workload.is_name_of(endpoint)),
+            Self::Workload(name) => either(&|endpoint| {
+                name.readings().iter().any(|own| is_workload(own, endpoint, record) || is_named_service(own, endpoint))
+            }),
             Self::Class(code) => record.class == *code,
             Self::Reason(code) => record.reason.as_deref() == Some(code),
             Self::Cause(code) => {
@@ -144,50 +155,39 @@ impl FilterCondition {
     }
 }
 
-impl PodName {
-    fn is_name_of(&self, endpoint: &RecordEndpoint<'_>) -> bool {
-        endpoint.namespace == Some(&self.namespace) && endpoint.pod == Some(&self.name)
-    }
+/// Returns whether the endpoint is the pod with this name, or a pod of the workload or Service with this name.
+fn is_pod_of(name: &ObjectName, endpoint: &RecordEndpoint<'_>, record: &Record) -> bool {
+    name.readings().iter().any(|reading| {
+        endpoint.namespace.zip(endpoint.pod).is_some_and(|(namespace, pod)| reading.is_pod(namespace, pod))
+            || is_workload(reading, endpoint, record)
+            || is_named_service(reading, endpoint)
+    })
 }
 
-impl WorkloadName {
-    fn is_name_of(&self, endpoint: &RecordEndpoint<'_>) -> bool {
-        let namespace = self.namespace.as_deref();
-        endpoint.workload == Some(&self.name) && (namespace.is_none() || endpoint.namespace == namespace)
-    }
-}
-
-impl FromStr for PodName {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        match text.split_once('/') {
-            Some((namespace, name)) if is_name(namespace) && is_name(name) => {
-                Ok(Self { namespace: namespace.to_owned(), name: name.to_owned() })
-            }
-            _ => Err("expected namespace/pod, such as shop/web-0".to_owned()),
+fn is_party(party: &Destination, endpoint: &RecordEndpoint<'_>, record: &Record) -> bool {
+    match &party.host {
+        DestinationHost::Ip(ip) => *ip == endpoint.ip,
+        DestinationHost::Dns(_) => false,
+        DestinationHost::Object(name) => {
+            is_pod_of(name, endpoint, record) || name.readings().iter().any(|reading| is_service(reading, endpoint))
         }
     }
 }
 
-impl FromStr for WorkloadName {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let (namespace, name) = match text.split_once('/') {
-            Some((namespace, name)) => (Some(namespace), name),
-            None => (None, text),
-        };
-        if namespace.is_none_or(is_name) && is_name(name) {
-            Ok(Self { namespace: namespace.map(str::to_owned), name: name.to_owned() })
-        } else {
-            Err("expected a workload, such as web or shop/web".to_owned())
-        }
-    }
+fn is_workload(reading: &NameReading, endpoint: &RecordEndpoint<'_>, record: &Record) -> bool {
+    let is_client = endpoint.port.is_none();
+    let kind = if is_client { &record.client.workload_kind } else { &record.server.workload_kind };
+    let names = endpoint.namespace.zip(endpoint.workload);
+    names.is_some_and(|(namespace, workload)| reading.is_workload(namespace, kind.as_deref(), workload))
 }
 
-fn is_name(text: &str) -> bool {
-    !text.is_empty() && !text.contains('/')
+fn is_named_service(reading: &NameReading, endpoint: &RecordEndpoint<'_>) -> bool {
+    reading.kind == Some(NameKind::Service) && is_service(reading, endpoint)
+}
+
+fn is_service(reading: &NameReading, endpoint: &RecordEndpoint<'_>) -> bool {
+    let service = endpoint.service.and_then(|service| service.split_once('/'));
+    service.is_some_and(|(namespace, name)| reading.is_service(namespace, name))
 }
 
 #[cfg(test)]
@@ -231,6 +231,22 @@ mod tests {
             ("--from-pod search/es-2", false),
             ("--to-pod search/es-2", true),
             ("--to-pod shop/web-0", false),
+            ("--pod web-0", true),
+            ("--pod web-0.shop", true),
+            ("--pod web-0.search", false),
+            ("--from-pod sts/web", true),
+            ("--from-pod deploy/web", false),
+            ("--to-pod es-2.es.search.svc.cluster.local", true),
+            ("--workload statefulset.apps/es", true),
+            ("--workload es.search", true),
+            ("--workload web-0", false),
+            ("--from shop/web", true),
+            ("--from 10.244.0.5", true),
+            ("--from search/es", false),
+            ("--to es.search:9300", true),
+            ("--to http://10.244.1.7:9300/x", true),
+            ("--to search/es:9200", false),
+            ("--to svc/es", false),
             ("--ip 10.244.1.7", true),
             ("--ip 10.244.0.0/24", true),
             ("--ip 10.245.0.0/16", false),
@@ -284,6 +300,7 @@ mod tests {
     fn search_texts_are_in_each_record_that_passes() {
         let table = [
             ("--pod shop/web-0 --rejected", 2),
+            ("--from web-0.shop --to 10.244.1.7:9300 --workload sts/es", 3),
             ("-n shop -n data --ip 10.244.1.7 --workload search/es", 3),
             ("--reason plaintext-to-strict --cause endpoint-too-new --reporter source", 3),
             ("--ip 10.244.0.0/16 --ip 10.244.1.7 --port 9300 --not -n data", 0),

@@ -1,20 +1,24 @@
 //! Starts `explain`.
 
 use super::process::{answer_stdout, block_on};
-use super::sources::open_batch;
+use super::sources::{is_remote, name_scope, open_batch};
 use crate::cli::{ClientProtocol, ExplainArgs, GlobalArgs};
 use crate::command::explain::{CallQuestion, Explainer, explain_batch, explain_call, explain_flow};
 use crate::command::facts::ClusterSnapshot;
+use crate::names::{ClusterFlags, Destination};
 use crate::records::RecordSource;
 use anyhow::anyhow;
 use std::io;
 use std::path::PathBuf;
-use tracer_objects::IstioInstallation;
+use tracer_objects::{IstioInstallation, ReadOptions};
 use tracer_program::exit::{CommandAnswer, CommandError};
-use tracer_program::socket::has_no_daemon;
 use tracer_program::source::{FactsSource, api_server};
 
-pub(super) fn run_explain(args: ExplainArgs, global: &GlobalArgs) -> Result<CommandAnswer, CommandError> {
+pub(super) fn run_explain(mut args: ExplainArgs, global: &GlobalArgs) -> Result<CommandAnswer, CommandError> {
+    require_protocol(&args)?;
+    if args.all_nodes || (global.as_plugin && args.flow.is_none() && args.facts.is_empty()) {
+        args.kube.kube.get_or_insert_default();
+    }
     let ExplainArgs {
         flow,
         from,
@@ -34,10 +38,9 @@ pub(super) fn run_explain(args: ExplainArgs, global: &GlobalArgs) -> Result<Comm
     } = args;
     let out = &mut answer_stdout(global, format);
     if let Some(id) = flow {
-        let is_remote = || global.as_plugin && has_no_daemon(&args.socket);
         let source = if let Some(path) = args.journal {
             RecordSource::Journal(path)
-        } else if args.kube.kube.is_some() || is_remote() {
+        } else if args.kube.kube.is_some() || is_remote(&args.kube, &args.socket, global) {
             RecordSource::AllNodes(api_server(args.kube), args.tracer_namespace)
         } else {
             RecordSource::Socket(args.socket)
@@ -54,7 +57,15 @@ pub(super) fn run_explain(args: ExplainArgs, global: &GlobalArgs) -> Result<Comm
     let batch = batch.map(|path| if is_stdin(&path) { Ok(None) } else { open_batch(&path).map(Some) }).transpose()?;
     let istio = IstioInstallation { namespace: args.istio_namespace, revisions: args.revisions };
     let source = FactsSource::new(args.facts, args.kube).map_err(CommandError::input)?;
-    let mut explainer = Explainer::new(block_on(ClusterSnapshot::read(source, istio))?);
+    let mut options = ReadOptions::default();
+    options.namespace = args.namespace.clone().unwrap_or(options.namespace);
+    let scope = name_scope(args.namespace, &source);
+    let cluster = match &source {
+        FactsSource::Cluster(target) => ClusterFlags::new(target),
+        FactsSource::Files(_) => ClusterFlags::default(),
+    };
+    let facts = block_on(ClusterSnapshot::read_with(source, &options, istio))?;
+    let mut explainer = Explainer::with_scope(facts, scope, cluster);
     match batch {
         Some(None) => explain_batch(&mut explainer, io::stdin().lock(), format, &fail_on, out),
         Some(Some(file)) => explain_batch(&mut explainer, file, format, &fail_on, out),
@@ -75,4 +86,18 @@ pub(super) fn run_explain(args: ExplainArgs, global: &GlobalArgs) -> Result<Comm
             explain_call(&mut explainer, &question, format, &fail_on, out)
         }
     }
+}
+
+/// Fails if a flag describes what the client sends, and neither `--send` nor a URL names the protocol.
+fn require_protocol(args: &ExplainArgs) -> Result<(), CommandError> {
+    let ExplainArgs { to, send, host, path, method, header, sni, alpn, .. } = args;
+    let has_details =
+        [host, path, method, sni].iter().any(|value| value.is_some()) || !header.is_empty() || !alpn.is_empty();
+    let has_no_scheme = to.as_ref().and_then(|to| to.parse::<Destination>().ok()).is_some_and(|to| to.send().is_none());
+    if has_details && send.is_none() && has_no_scheme {
+        return Err(CommandError::input(anyhow!(
+            "--host, --path, --method, --header, --sni and --alpn need a protocol; add --send <WHAT>, or use a URL with --to"
+        )));
+    }
+    Ok(())
 }

@@ -38,8 +38,9 @@ fn check_node(args: CheckArgs, global: &GlobalArgs) -> Result<CommandAnswer, Com
 
 pub(super) fn run_check(args: CheckCommandArgs, global: &GlobalArgs) -> Result<CommandAnswer, CommandError> {
     let CheckCommandArgs { node, kube, flags } = args;
-    match kube.kube {
-        Some(_) => block_on(check_cluster(api_server(kube), &flags, &mut stdout(global))),
-        None => check_node(node, global),
+    if kube.selects_cluster() {
+        block_on(check_cluster(api_server(kube), &flags, &mut stdout(global)))
+    } else {
+        check_node(node, global)
     }
 }

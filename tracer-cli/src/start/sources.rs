@@ -1,21 +1,22 @@
 //! Finds the records, the facts and the time range that the arguments name.
 
 use crate::cli::{AllNodesArgs, GlobalArgs, SourceArgs, TimeArg};
+use crate::names::NameScope;
 use crate::records::{RecordSource, RecordStore, StdinCopy};
 use anyhow::{Context, anyhow};
 use jiff::{SignedDuration, Timestamp};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use tracer_program::exit::CommandError;
-use tracer_program::socket::has_no_daemon;
-use tracer_program::source::{FactsSource, api_server};
+use tracer_program::socket::{DEFAULT_SOCKET, has_no_daemon};
+use tracer_program::source::{FactsSource, KubeArgs, api_server};
 use tracer_system::clock;
 
 /// The default length of the time range for `why` and `observe --store`.
 pub(super) const DEFAULT_RANGE: SignedDuration = SignedDuration::from_mins(15);
 
-/// Returns the source that the arguments name. The default is the daemon of this machine. If this machine has no daemon
-/// and the program runs as the plugin `kubectl mesh-tracer`, the default is the daemons of all nodes.
+/// Returns the source that the arguments name. The default is the daemon of this machine. See `is_remote` for when it is the daemons of
+/// all nodes.
 ///
 /// `since` and `until` are the time range to read from a store.
 pub(super) fn record_source(
@@ -29,11 +30,29 @@ pub(super) fn record_source(
     if let Some(url) = store {
         return RecordSource::Store(RecordStore { url, headers, since, until });
     }
-    let has_no_source = || global.as_plugin && journal.is_none() && tape.is_none() && has_no_daemon(&socket);
-    if all_nodes || has_no_source() {
+    if all_nodes || (journal.is_none() && tape.is_none() && is_remote(&kube, &socket, global)) {
         return RecordSource::AllNodes(api_server(kube), tracer_namespace);
     }
     journal.map(RecordSource::Journal).or(tape.map(RecordSource::Tape)).unwrap_or(RecordSource::Socket(socket))
+}
+
+/// Returns whether to ask the daemons of all nodes although the user did not pass `-A`.
+///
+/// `--context` and `--kubeconfig` name a cluster, and the daemon of this machine may belong to another one. With
+/// `--kube`, and as the plugin `kubectl mesh-tracer`, the daemon of this machine is asked if there is one.
+pub(super) fn is_remote(kube: &KubeArgs, socket: &Path, global: &GlobalArgs) -> bool {
+    let is_default = socket == Path::new(DEFAULT_SOCKET);
+    (is_default && kube.names_cluster())
+        || ((global.as_plugin || (is_default && kube.kube.is_some())) && has_no_daemon(socket))
+}
+
+/// Returns the settings for the names in questions. `namespace` is the value of `-n`.
+pub(super) fn name_scope(namespace: Option<String>, source: &FactsSource) -> NameScope {
+    let context_namespace = match source {
+        FactsSource::Cluster(target) => target.context_namespace(),
+        FactsSource::Files(_) => None,
+    };
+    NameScope { namespace, context_namespace, ..NameScope::default() }
 }
 
 /// Replaces stdin with a copy in a temporary file, for commands that read their source more than once.
@@ -51,7 +70,7 @@ pub(super) fn copy_stdin(source: RecordSource) -> Result<(RecordSource, Option<S
 
 /// Returns the source of the facts, or `None` if no argument names one.
 pub(super) fn find_facts(facts: Vec<PathBuf>, nodes: &AllNodesArgs) -> Result<Option<FactsSource>, CommandError> {
-    let has_facts = !facts.is_empty() || nodes.kube.kube.is_some();
+    let has_facts = !facts.is_empty() || nodes.kube.selects_cluster();
     let facts = has_facts.then(|| FactsSource::new(facts, nodes.kube.clone()));
     facts.transpose().map_err(CommandError::input)
 }
@@ -69,9 +88,7 @@ pub(super) fn resolve_range(
     until: Option<TimeArg>,
     default: SignedDuration,
 ) -> Result<(Timestamp, Timestamp), CommandError> {
-    let now = clock::wall();
-    let until = until.map_or(now, |until| until.resolve(now));
-    let since = since.map_or_else(|| TimeArg::Ago(default).resolve(until), |since| since.resolve(now));
+    let (since, until) = TimeArg::resolve_range(since, until, default, clock::wall());
     if since > until {
         return Err(CommandError::input(anyhow!("--since {since} is later than the end of the time range, {until}")));
     }

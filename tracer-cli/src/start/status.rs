@@ -22,7 +22,8 @@ pub(super) fn run_version(args: StatusArgs, global: &GlobalArgs) -> Result<Comma
 
 /// Returns the daemons to ask, and the format of the answer.
 fn daemon_source(args: StatusArgs, global: &GlobalArgs) -> (RecordSource, AnswerFormat) {
-    let StatusArgs { socket, nodes, output } = args;
+    let StatusArgs { socket, mut nodes, namespace, output } = args;
+    nodes.tracer_namespace = namespace.unwrap_or(nodes.tracer_namespace);
     let source = SourceArgs { socket, journal: None, tape: None, store: None, store_header: Vec::new() };
     (record_source(source, nodes, (Timestamp::MIN, Timestamp::MAX), global), output)
 }

@@ -1,5 +1,7 @@
 //! Tests the program `mesh-tracer`: its messages, its output and its exit status.
 
+mod kubeconfig;
+
 use std::fs;
 use std::io::Write;
 use std::path::Path;
@@ -374,7 +376,7 @@ fn explain_requires_one_question_and_facts() {
     let facts = write_facts(dir.path());
     for (args, words) in [
         (&["explain"][..], &["<FLOW_ID|--batch <FILE|->|--from"][..]),
-        (&["explain", "--from", "a/b", "--facts", &facts], &["--to <IP:PORT>"]),
+        (&["explain", "--from", "a/b", "--facts", &facts], &["--to <DESTINATION>"]),
         (&["explain", "--from", "a/b", "--to", "10.0.0.1:80"], &["no facts are given", "--kube", "--facts FILE"]),
         (
             &["explain", "--from", "a/b", "--to", "10.0.0.1:80", "--facts", &facts, "--kube"],

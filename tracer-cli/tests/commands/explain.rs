@@ -3,6 +3,7 @@
 mod answers;
 mod fix;
 mod kubectl_simulator;
+mod names;
 mod odd_facts;
 mod policies;
 

@@ -13,48 +13,59 @@ use tracer_program::source::KubeArgs;
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("question").args(["flow", "batch", "from"]).required(true))]
 pub struct ExplainArgs {
-    /// Explain an observed flow. Its id is in the output of `why` and `observe -o json`. With --kube, this works for
+    /// Explain an observed flow. Its id is in the output of `why` and `observe -o json`. With -A, this works for
     /// flows of all nodes
     #[arg(value_name = "FLOW_ID")]
     pub flow: Option<String>,
-    /// Set the client: namespace/pod, or an IP
-    #[arg(long, value_name = "NAMESPACE/POD|IP", requires = "to", help_heading = "Possible call")]
+    /// Set the client: a pod or a workload, such as shop/cart-0, cart-0.shop or deploy/cart, or an IP. For a workload,
+    /// all pods are simulated and the worst answer is shown
+    #[arg(long, value_name = "POD|WORKLOAD|IP", requires = "to", help_heading = "Possible call")]
     pub from: Option<String>,
-    /// Set the destination: IP:PORT, or [IPv6]:PORT
-    #[arg(long, value_name = "IP:PORT", requires = "from", help_heading = "Possible call")]
+    /// Set the destination: IP:PORT, a DNS name such as web.shop:80 or db-0.db.shop:5432, a URL, or NAMESPACE/NAME:PORT
+    /// for a pod or a workload that is called by its pod IP
+    #[arg(long, value_name = "DESTINATION", requires = "from", help_heading = "Possible call")]
     pub to: Option<String>,
-    /// Set what the client sends first [default: show the result for each possible value]
+    /// Set the namespace of names and objects without one [default: any namespace for a unique name]
+    #[arg(short, long, value_name = "NAMESPACE", help_heading = "Possible call")]
+    pub namespace: Option<String>,
+    /// Set what the client sends first [default: as the URL's scheme implies, or else show the result for each possible value]
     #[arg(long, value_name = "WHAT", requires = "from", help_heading = "Possible call")]
     pub send: Option<ClientProtocol>,
-    /// Set the Host header, or :authority with http2
-    #[arg(long, value_name = "HOST", requires = "send", help_heading = "Possible call")]
+    /// Set the Host header, or :authority with http2. With '', send none [default: the destination, as curl sends it]
+    #[arg(long, value_name = "HOST", requires = "from", help_heading = "Possible call")]
     pub host: Option<String>,
     /// Set the path of the request [default: /]
-    #[arg(long, value_name = "PATH", requires = "send", help_heading = "Possible call")]
+    #[arg(long, value_name = "PATH", requires = "from", help_heading = "Possible call")]
     pub path: Option<String>,
     /// Set the method of the HTTP request [default: GET]
-    #[arg(long, value_name = "METHOD", requires = "send", help_heading = "Possible call")]
+    #[arg(short = 'X', long, value_name = "METHOD", requires = "from", help_heading = "Possible call")]
     pub method: Option<String>,
     /// Add a header to the HTTP request; may be repeated
-    #[arg(long, value_name = "NAME: VALUE", requires = "send", value_parser = parse_header, help_heading = "Possible call")]
+    #[arg(short = 'H', long, value_name = "NAME: VALUE", requires = "from", value_parser = parse_header, help_heading = "Possible call")]
     pub header: Vec<(String, String)>,
-    /// Set the server name in the TLS ClientHello
-    #[arg(long, value_name = "NAME", requires = "send", help_heading = "Possible call")]
+    /// Set the server name in the TLS ClientHello. With '', send none [default: the destination's DNS name]
+    #[arg(long, value_name = "NAME", requires = "from", help_heading = "Possible call")]
     pub sni: Option<String>,
     /// Set the ALPN protocols in the TLS ClientHello, separated by commas
-    #[arg(long, value_name = "LIST", value_delimiter = ',', requires = "send", help_heading = "Possible call")]
+    #[arg(long, value_name = "LIST", value_delimiter = ',', requires = "from", help_heading = "Possible call")]
     pub alpn: Vec<String>,
     /// Set the client's user ID. The sidecar does not capture connections of its own user
     #[arg(long, value_name = "UID", requires = "from", help_heading = "Possible call")]
     pub uid: Option<u32>,
     /// Answer the questions in this file, one per line. A line is a JSON object such as
-    /// {"id":1,"from":"shop/web-0","to":"10.244.1.7:9300","send":"http","host":"10.244.1.7"}
+    /// {"id":1,"from":"shop/cart","to":"web.shop:80","send":"http"}
     #[arg(long, value_name = "FILE|-")]
     pub batch: Option<PathBuf>,
     /// Read the cluster's objects from YAML or JSON, as `kubectl get -o yaml` prints it: a file, a directory, or - for
     /// stdin. May be repeated
-    #[arg(long, value_name = "FILE|DIR|-", conflicts_with = "flow", help_heading = "Facts")]
+    #[arg(long, value_name = "FILE|DIR|-", num_args = 1.., conflicts_with = "flow", help_heading = "Facts")]
     pub facts: Vec<PathBuf>,
+    /// Has no effect: the directories of --facts are always read with their subdirectories
+    #[arg(short = 'R', long, help_heading = "Facts")]
+    pub recursive: bool,
+    /// Ask the daemons of all nodes about FLOW_ID, or read the facts from their cluster. The same as --kube
+    #[arg(short = 'A', long, conflicts_with_all = ["facts", "journal", "socket"], help_heading = "Facts")]
+    pub all_nodes: bool,
     #[command(flatten, next_help_heading = "Facts")]
     pub kube: KubeArgs,
     /// Use only the istiod in this namespace. With the default, istiod is found in any namespace
@@ -69,7 +80,7 @@ pub struct ExplainArgs {
     /// Read the record of FLOW_ID from this journal instead of asking the daemon. With -, read records from stdin
     #[arg(long, value_name = "FILE|-", conflicts_with_all = ["from", "batch", "socket", "kube"], help_heading = "Facts")]
     pub journal: Option<PathBuf>,
-    /// Set the namespace of mesh-tracer's DaemonSet. Used only for FLOW_ID with --kube
+    /// Set the namespace of mesh-tracer's DaemonSet. Used only for FLOW_ID with -A or --kube
     #[arg(long, value_name = "NAMESPACE", default_value = "mesh-tracer", help_heading = "Facts")]
     pub tracer_namespace: String,
     /// Print text (one line per answer with --batch), or one JSON object per line

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 pub struct FactsArgs {
     /// Read the cluster's objects from these files, to evaluate a change. `page` cannot read stdin [default: the same
     /// objects as the daemon or the tape]
-    #[arg(long, value_name = "FILE|DIR|-", help_heading = "Facts")]
+    #[arg(long, value_name = "FILE|DIR|-", num_args = 1.., help_heading = "Facts")]
     pub facts: Vec<PathBuf>,
     /// Use only the istiod in this namespace. With the default, istiod is found in any namespace
     #[arg(long, value_name = "NAMESPACE", default_value = "istio-system", help_heading = "Facts")]

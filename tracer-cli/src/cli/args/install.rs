@@ -11,20 +11,20 @@ pub struct InstallArgs {
     #[command(flatten)]
     pub kube: KubeArgs,
     /// Read no cluster, and use only the flags
-    #[arg(long, alias = "ignore-cluster", conflicts_with = "kube")]
+    #[arg(long, alias = "ignore-cluster", conflicts_with_all = ["kube", "context"])]
     pub offline: bool,
     #[command(flatten)]
     pub flags: InstallFlags,
 }
 
-// Only `--kube` selects the cluster, also in a pod: there, `check` alone examines the pod's node.
+// Only a flag selects the cluster, also in a pod: there, `check` alone examines the pod's node.
 #[derive(Debug, Args)]
 #[command(
     mut_arg("kube", |flag| flag.conflicts_with_all(["cgroup", "facts"]).help(
         "Check the cluster of this kubeconfig context instead of this node: whether the daemons can start, or, once \
          installed, whether each node is traced. Without CONTEXT, check the current context"
     )),
-    mut_group("InstallFlags", |group| group.requires("kube"))
+    mut_arg("context", |flag| flag.conflicts_with_all(["cgroup", "facts"]))
 )]
 pub struct CheckCommandArgs {
     #[command(flatten)]

@@ -14,7 +14,7 @@ pub struct ObserveArgs {
     /// Show only the last N flows that pass the filters
     #[arg(long, value_name = "N")]
     pub last: Option<usize>,
-    /// Show only flows after this time, such as 5m for five minutes ago, or 2026-11-23T10:00:00Z [default: all; with
+    /// Show only flows after this time, such as 5m or 1d ago, 2026-11-23, 20:16, or 2026-11-23T10:00:00+01:00. Without an offset, a time is UTC [default: all; with
     /// --store, 15 minutes before --until]
     #[arg(long, value_name = "TIME")]
     pub since: Option<TimeArg>,

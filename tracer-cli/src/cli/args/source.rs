@@ -28,9 +28,9 @@ pub struct SourceArgs {
 
 #[derive(Debug, Args)]
 pub struct AllNodesArgs {
-    /// Ask the daemons of all nodes, by an exec into their pods. This is the default for `kubectl mesh-tracer` if no
-    /// daemon runs on this machine
-    #[arg(short = 'A', long, help_heading = "Source")]
+    /// Ask the daemons of all nodes, by an exec into their pods. This is the default with --context or --kubeconfig,
+    /// and for `kubectl mesh-tracer` or --kube if no daemon runs on this machine
+    #[arg(short = 'A', long, alias = "all-namespaces", help_heading = "Source")]
     pub all_nodes: bool,
     /// Set the namespace of the DaemonSet, for --all-nodes
     #[arg(long, value_name = "NAMESPACE", default_value = "mesh-tracer", help_heading = "Source")]
@@ -41,7 +41,9 @@ pub struct AllNodesArgs {
 
 /// Parses a header such as `x-user: ann`.
 pub(super) fn parse_header(text: &str) -> Result<(String, String), String> {
-    match text.split_once(':') {
+    // The name of a pseudo-header, such as `:authority`, begins with a colon.
+    let colon = text.match_indices(':').map(|(position, _)| position).find(|position| *position > 0);
+    match colon.map(|colon| (&text[..colon], &text[colon + 1..])) {
         Some((name, value)) if !name.trim().is_empty() => Ok((name.trim().to_owned(), value.trim().to_owned())),
         _ => Err("a header is NAME: VALUE, such as 'x-user: ann'".to_owned()),
     }

@@ -13,6 +13,9 @@ pub struct StatusArgs {
     pub socket: PathBuf,
     #[command(flatten)]
     pub nodes: AllNodesArgs,
+    /// The same as --tracer-namespace
+    #[arg(short, long, value_name = "NAMESPACE", conflicts_with = "tracer_namespace", help_heading = "Source")]
+    pub namespace: Option<String>,
     /// Print text or JSON
     #[arg(short, long, value_name = "FORMAT", default_value = "text")]
     pub output: AnswerFormat,

@@ -315,11 +315,11 @@ fn answers_an_invalid_line_with_its_error() {
         (r#"{"id":7,"to":"10.0.0.1:80"}"#, json!(7), "from is missing"),
         (r#"{"id":7,"from":"search/es-0","to":9300}"#, json!(7), "to must be text, not a number: 9300"),
         (
-            r#"{"id":7,"from":"es-0","to":"10.0.0.1:80"}"#,
+            r#"{"id":7,"from":"es 0","to":"10.0.0.1:80"}"#,
             json!(7),
-            "from must be namespace/pod, such as shop/web-0, or an IP, not \"es-0\"",
+            "from must be a pod, a workload or an IP, such as shop/web-0 or deploy/web, not \"es 0\"",
         ),
-        (r#"{"id":7,"from":"a/b/c","to":"10.0.0.1:80"}"#, json!(7), "from must be namespace/pod"),
+        (r#"{"id":7,"from":"a/b/c","to":"10.0.0.1:80"}"#, json!(7), "from must be a pod"),
         (
             r#"{"id":7,"from":"search/no","to":"10.0.0.1:80"}"#,
             json!(7),
@@ -335,13 +335,9 @@ fn answers_an_invalid_line_with_its_error() {
         (
             r#"{"id":7,"from":"search/es-0","to":"10.0.0.1:70000"}"#,
             json!(7),
-            "to \"10.0.0.1:70000\" is not an IP address",
+            "to \"10.0.0.1:70000\" has an invalid port",
         ),
-        (
-            r#"{"id":7,"from":"search/es-0","to":"es:9300"}"#,
-            json!(7),
-            "to \"es:9300\" is not an IP address (names are not resolved)",
-        ),
+        (r#"{"id":7,"from":"search/es-0","to":"none:9300"}"#, json!(7), "cannot resolve none: "),
         (
             r#"{"id":7,"from":"search/es-0","to":"10.0.0.1:80","send":"udp"}"#,
             json!(7),

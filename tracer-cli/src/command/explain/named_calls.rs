@@ -1,0 +1,147 @@
+//! Turns a question with names into calls between pods and addresses.
+
+use super::CallQuestion;
+use crate::command::facts::NOW;
+use crate::names::{Destination, NameScope, OUTSIDE_ADDRESS, ObjectName, Target, Targets, find_targets};
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use tracer_istio::mesh::facts::Pod;
+use tracer_istio::mesh::index::Index;
+use tracer_istio::net::Endpoint;
+use tracer_istio::walk::outcome::{Call, CallSource};
+
+/// Up to this number of pairs of a client and a server, each pair becomes a call.
+const ALL_PAIRS: usize = 1024;
+/// The largest number of calls for one question.
+const MAX_CALLS: usize = 100_000;
+
+/// The calls that one question stands for.
+#[derive(Clone, PartialEq, Debug)]
+pub struct NamedCalls {
+    /// At least one call. A workload or a headless Service gives calls for all of its pods.
+    pub calls: Vec<Call>,
+    /// How the names were understood, where an answer would not show it.
+    pub notes: Vec<String>,
+}
+
+/// The client of a call, with its pod if it is one.
+type Client<'a> = (CallSource, Option<&'a Arc<Pod>>);
+
+impl CallQuestion {
+    /// Resolves the names in the question. The error describes what is wrong with the question, and what to do.
+    pub fn to_calls(&self, index: &Index, scope: &NameScope) -> Result<NamedCalls, String> {
+        let (question, to) = self.with_url()?;
+        let mut notes = Vec::new();
+        let clients = find_clients(index, scope, &question.from, &mut notes)?;
+        let namespace = clients[0].1.map(|pod| &*pod.key.namespace).or(scope.namespace.as_deref());
+        let Targets { servers, host, notes: target_notes } = find_targets(index, scope, namespace, &to, NOW)?;
+        notes.extend(target_notes);
+        let request = question.request_head(index);
+        let mut calls = Vec::new();
+        for (client, server) in choose_pairs(&clients, &servers, &mut notes)? {
+            let ((from, pod), (target, port)) = (&clients[client], &servers[server]);
+            let to = Endpoint::new(target.address_for(index, pod.map(Arc::as_ref)), *port);
+            calls.push(question.call_between(from.clone(), to, host.as_deref(), &request)?);
+        }
+        if let Some(host) = host.filter(|_| calls.iter().any(|call| call.to.ip == OUTSIDE_ADDRESS)) {
+            notes.push(format!(
+                "the facts have no address for {host}, so {OUTSIDE_ADDRESS} stands for a host outside the cluster; rules \
+                 for its real address are not considered"
+            ));
+        }
+        Ok(NamedCalls { calls, notes })
+    }
+
+    /// Parses `to`, and returns the question with the values that its URL implies. Explicit values win.
+    fn with_url(&self) -> Result<(Self, Destination), String> {
+        let to: Destination = self.to.parse().map_err(|error| {
+            // A URL can contain a password.
+            let text = self.to.rsplit('@').next().unwrap_or_default();
+            format!("to {:?} {error}", tracer_text::message(text))
+        })?;
+        let mut question = self.clone();
+        question.send = question.send.or(to.send().map(str::to_owned));
+        if matches!(question.send.as_deref(), Some("http" | "http2")) {
+            question.path = question.path.or(to.path.clone());
+        }
+        if question.alpn.is_empty() && question.send.as_deref() == Some("tls") {
+            question.alpn = to.alpn().iter().map(|name| (*name).to_owned()).collect();
+        }
+        Ok((question, to))
+    }
+}
+
+/// Returns at least one client.
+fn find_clients<'a>(
+    index: &'a Index,
+    scope: &NameScope,
+    text: &str,
+    notes: &mut Vec<String>,
+) -> Result<Vec<Client<'a>>, String> {
+    if let Ok(ip) = text.parse::<IpAddr>() {
+        return Ok(vec![(CallSource::Ip(ip), index.pod_at(ip.to_canonical(), NOW))]);
+    }
+    let name: ObjectName = text.parse().map_err(|_| {
+        let text = tracer_text::message(text);
+        format!("from must be a pod, a workload or an IP, such as shop/web-0 or deploy/web, not {text:?}")
+    })?;
+    let found = scope.find_clients(index, &name)?;
+    if found.service.is_some() {
+        notes.push(format!("the clients are the pods that {} selects", found.describe()));
+    }
+    Ok(found.pods.into_iter().map(|pod| (CallSource::Pod(pod.key.clone()), Some(pod))).collect())
+}
+
+/// Returns the positions of the clients and servers that call each other.
+///
+/// A pod's call to itself is left out if there are other calls, because it takes another path than a call to a peer.
+fn choose_pairs(
+    clients: &[Client<'_>],
+    servers: &[(Target<'_>, u16)],
+    notes: &mut Vec<String>,
+) -> Result<Vec<(usize, usize)>, String> {
+    let (client_count, server_count) = (clients.len(), servers.len());
+    let mut pairs: Vec<_> = if client_count.saturating_mul(server_count) <= ALL_PAIRS {
+        (0..client_count).flat_map(|client| (0..server_count).map(move |server| (client, server))).collect()
+    } else {
+        let some_clients = choose_samples(clients.iter().map(|(_, pod)| *pod));
+        let some_servers = choose_samples(servers.iter().map(|(target, _)| target.pod));
+        if some_clients.len() * server_count + client_count * some_servers.len() > MAX_CALLS {
+            return Err(format!("the question stands for more than {MAX_CALLS} calls; name one pod on either side"));
+        }
+        if some_clients.len() < client_count && some_servers.len() < server_count {
+            notes.push(format!(
+                "each of the {client_count} clients and {server_count} servers was simulated with each revision of the \
+                 other side, but not with each of its pods"
+            ));
+        }
+        let to_all = some_clients.iter().flat_map(|client| (0..server_count).map(move |server| (*client, server)));
+        let from_all = some_servers.iter().flat_map(|server| (0..client_count).map(move |client| (client, *server)));
+        to_all.chain(from_all).collect()
+    };
+    pairs.sort_unstable();
+    pairs.dedup();
+    let is_to_peer = |(client, server): &(usize, usize)| {
+        clients[*client].1.zip(servers[*server].0.pod).is_none_or(|(client, server)| client.key != server.key)
+    };
+    if pairs.iter().any(is_to_peer) {
+        pairs.retain(is_to_peer);
+    }
+    Ok(pairs)
+}
+
+/// Returns the positions of two pods of each revision. With two, each pod of the same workload has a peer among them.
+fn choose_samples<'a>(pods: impl Iterator<Item = Option<&'a Arc<Pod>>>) -> Vec<usize> {
+    let mut counts = HashMap::new();
+    let mut is_sample = |pod: Option<&'a Arc<Pod>>| {
+        let revision = pod.map(|pod| {
+            let hashes = ["pod-template-hash", "controller-revision-hash"].map(|label| pod.labels.get(label));
+            (&pod.workload, &pod.template, &pod.enrolment, pod.tls_mode_istio, pod.ready, hashes)
+        });
+        let count = counts.entry(revision).or_insert(0_usize);
+        *count += 1;
+        *count <= 2
+    };
+    pods.enumerate().filter_map(|(position, pod)| is_sample(pod).then_some(position)).collect()
+}
