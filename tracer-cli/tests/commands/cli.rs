@@ -142,7 +142,7 @@ fn invalid_usage_exits_with_2_and_names_valid_values() {
         (&["observe", "--reason", "nope"], &["plaintext-to-strict", "blackhole"]),
         (&["observe", "--cause", "nope"], &["port-undeclared"]),
         (&["observe", "--reporter", "both"], &["source", "destination"]),
-        (&["observe", "--pod", "web-0"], &["namespace/pod"]),
+        (&["observe", "--pod", "a/b/c"], &["shop/web-0"]),
         (&["observe", "--ip", "10.0.0.300"], &["10.244.0.0/16"]),
         (&["observe", "--since", "yesterday"], &["5m"]),
         (&["observe", "--port", "70000"], &["65535"]),
