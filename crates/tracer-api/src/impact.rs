@@ -24,7 +24,7 @@ pub struct CallImpact {
     /// The new destination, if the change sends the call to another Service or out of the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub diverted_to: Option<String>,
-    /// If `effect` is `unknown`, the reason why the effect cannot be predicted.
+    /// The reason for the effect, where the verdicts do not show it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
 }

@@ -19,6 +19,7 @@ pub use fail_on::{FailOn, FailingEffect};
 use super::AnswerFormat;
 use super::facts::{ClusterSnapshot, NOW};
 use crate::client;
+use crate::names::ClusterFlags;
 use crate::records::RecordSource;
 use anyhow::anyhow;
 use connections::SeenConnections;
@@ -42,6 +43,8 @@ pub struct ImpactOptions {
     /// The namespace of facts without one.
     pub namespace: String,
     pub fail_on: FailOn,
+    /// The flags that the printed commands need to reach the cluster.
+    pub cluster: ClusterFlags,
     pub format: AnswerFormat,
     /// The maximum width of text output.
     pub columns: usize,
@@ -85,7 +88,11 @@ pub async fn impact(
     out: &mut (impl Write + ?Sized),
 ) -> Result<CommandAnswer, CommandError> {
     let input = read_input(&options.source, &options.namespace).await?;
-    let (answer, guard) = change::evaluate_change(input, manifests, &options.fail_on)?;
+    let (mut answer, guard) = change::evaluate_change(input, manifests, &options.fail_on)?;
+    let of_groups = answer.groups.iter_mut().map(|group| &mut group.fix);
+    for fix in of_groups.chain(answer.fixes.as_mut().map(|fixes| &mut fixes.fix)) {
+        options.cluster.apply(&mut fix.commands);
+    }
     let text = match options.format {
         AnswerFormat::Json => answer.to_line().to_string(),
         AnswerFormat::Text => hide_placeholders(&answer_text::full_text(&answer, options.columns)).into_owned(),
@@ -100,7 +107,7 @@ pub async fn impact_of_strict(
     out: &mut (impl Write + ?Sized),
 ) -> Result<CommandAnswer, CommandError> {
     let input = read_input(&options.source, &options.namespace).await?;
-    let (answer, guard) = strict::find_strict_answer(input, &options.fail_on);
+    let (answer, guard) = strict::find_strict_answer(input, &options.fail_on, &options.cluster);
     let text = match options.format {
         AnswerFormat::Json => answer.to_line().to_string(),
         AnswerFormat::Text => hide_placeholders(&strict_text::strict_text(&answer, options.columns)).into_owned(),

@@ -1,17 +1,18 @@
 //! Starts `impact`.
 
 use super::process::{block_on, stdout, terminal_columns};
-use super::sources::{find_facts, open_batch, record_source};
+use super::sources::{find_facts, is_remote, name_scope, open_batch, record_source};
 use crate::cli::{FactsArgs, GlobalArgs, ImpactArgs};
 use crate::command::facts::ClusterSnapshot;
 use crate::command::impact::{
     CallsOptions, ConnectionSource, FailOn, ImpactOptions, ImpactSource, impact, impact_of_strict, impact_on_calls,
 };
+use crate::names::ClusterFlags;
 use anyhow::anyhow;
 use std::io;
 use tracer_objects::{IstioInstallation, Manifests, ReadOptions};
 use tracer_program::exit::{CommandAnswer, CommandError};
-use tracer_program::source::{FactsSource, own_cluster};
+use tracer_program::source::{FactsSource, api_server, own_cluster};
 use tracer_system::clock;
 
 pub(super) fn run_impact(args: ImpactArgs, global: &GlobalArgs) -> Result<CommandAnswer, CommandError> {
@@ -37,7 +38,18 @@ pub(super) fn run_impact(args: ImpactArgs, global: &GlobalArgs) -> Result<Comman
     let FactsArgs { facts, istio_namespace, revisions } = facts;
     let istio = IstioInstallation { namespace: istio_namespace, revisions };
     let mut manifests = Manifests::default();
-    let default_namespace = namespace.clone().unwrap_or_else(|| ReadOptions::default().namespace);
+    let namespace = namespace.0;
+    let has_daemons = calls.is_none()
+        && inventory.is_empty()
+        && source.journal.is_none()
+        && source.tape.is_none()
+        && source.store.is_none();
+    let reads_cluster = facts.is_empty() && nodes.kube.selects_cluster()
+        || has_daemons && (nodes.all_nodes || is_remote(&nodes.kube, &source.socket, global));
+    let cluster = reads_cluster.then(|| api_server(nodes.kube.clone()));
+    // kubectl applies an object without a namespace to that of its context.
+    let default_namespace = namespace.clone().or_else(|| cluster.as_ref()?.context_namespace());
+    let default_namespace = default_namespace.unwrap_or_else(|| ReadOptions::default().namespace);
     let read_options = ReadOptions { namespace: default_namespace, recursive };
     manifests.delete_all(&delete, &read_options.namespace, &istio).map_err(CommandError::input)?;
     manifests.read(&filename, &read_options, &istio).map_err(CommandError::input)?;
@@ -48,11 +60,11 @@ pub(super) fn run_impact(args: ImpactArgs, global: &GlobalArgs) -> Result<Comman
         // Reading the facts may take a long time. Open the input file first, so that a wrong path is reported at once.
         let file = if calls.as_os_str() == "-" { None } else { Some(open_batch(&calls)?) };
         let read_options = ReadOptions { recursive: true, ..read_options };
+        let options = CallsOptions { format, fail_on, scope: name_scope(namespace, &source) };
         let mut facts = block_on(ClusterSnapshot::read_with(source, &read_options, istio))?;
-        let options = CallsOptions { format, fail_on, namespace };
         return match file {
-            Some(file) => impact_on_calls(&mut facts, &manifests, file, &options, out),
-            None => impact_on_calls(&mut facts, &manifests, io::stdin().lock(), &options, out),
+            Some(file) => impact_on_calls(&mut facts, &manifests, file, options, out),
+            None => impact_on_calls(&mut facts, &manifests, io::stdin().lock(), options, out),
         };
     }
     let (facts, own_cluster) = (find_facts(facts, &nodes)?, own_cluster(&nodes.kube));
@@ -64,8 +76,15 @@ pub(super) fn run_impact(args: ImpactArgs, global: &GlobalArgs) -> Result<Comman
         files => ConnectionSource::Inventories(files),
     };
     let source = ImpactSource { connections, facts, own_cluster, istio };
-    let options =
-        ImpactOptions { source, namespace: read_options.namespace, fail_on, format, columns: terminal_columns() };
+    let cluster = cluster.as_ref().map(ClusterFlags::new).unwrap_or_default();
+    let options = ImpactOptions {
+        source,
+        namespace: read_options.namespace,
+        fail_on,
+        cluster,
+        format,
+        columns: terminal_columns(),
+    };
     if strict {
         return block_on(impact_of_strict(&options, out));
     }

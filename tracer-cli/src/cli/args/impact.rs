@@ -3,7 +3,10 @@
 use super::{AllNodesArgs, FactsArgs, SourceArgs, TimeArg};
 use crate::command::AnswerFormat;
 use crate::command::impact::FailingEffect;
-use clap::{ArgGroup, Args};
+use clap::builder::{StringValueParser, TypedValueParser};
+use clap::parser::ValueSource;
+use clap::{Arg, ArgGroup, Args, Command, Error};
+use std::ffi::OsStr;
 use std::path::PathBuf;
 
 /// A change of objects, or the question whether the mesh can be STRICT.
@@ -11,7 +14,7 @@ use std::path::PathBuf;
 #[command(group = ArgGroup::new("change").args(["filename", "delete", "strict"]).required(true).multiple(true))]
 pub struct ImpactArgs {
     /// Evaluate `kubectl apply` with these manifests: a file, a directory, or - for stdin; may be repeated
-    #[arg(short, long, value_name = "FILE|DIR|-")]
+    #[arg(short, long, value_name = "FILE|DIR|-", num_args = 1..)]
     pub filename: Vec<PathBuf>,
     /// Also read the subdirectories of a directory that -f names
     #[arg(short = 'R', long)]
@@ -26,9 +29,9 @@ pub struct ImpactArgs {
     /// exits with 1
     #[arg(long, value_name = "LIST", value_delimiter = ',', default_value = "breaks,unknown")]
     pub fail_on: Vec<FailingEffect>,
-    /// Set the namespace of objects and names without one [default: default]
-    #[arg(short, long, value_name = "NAMESPACE")]
-    pub namespace: Option<String>,
+    /// Set the namespace of objects and names without one. For a cluster, the default is that of kubectl's context
+    #[arg(short, long, value_name = "NAMESPACE", default_value = "default", value_parser = NamespaceParser)]
+    pub namespace: NamespaceArg,
     /// Evaluate the calls in this file instead of observed connections: one per line, as for `explain --batch`
     #[arg(long, value_name = "FILE|-", help_heading = "Source")]
     pub calls: Option<PathBuf>,
@@ -47,4 +50,30 @@ pub struct ImpactArgs {
     /// Print text or JSON
     #[arg(short, long, value_name = "FORMAT", default_value = "text")]
     pub output: AnswerFormat,
+}
+
+/// The value of `--namespace`. `None` if the flag is missing.
+#[derive(Clone, Debug)]
+pub struct NamespaceArg(pub Option<String>);
+
+/// A parser that distinguishes the flag's default from the same value on the command line.
+#[derive(Clone, Debug)]
+struct NamespaceParser;
+
+impl TypedValueParser for NamespaceParser {
+    type Value = NamespaceArg;
+
+    fn parse_ref(&self, command: &Command, flag: Option<&Arg>, value: &OsStr) -> Result<NamespaceArg, Error> {
+        Ok(NamespaceArg(Some(StringValueParser::new().parse_ref(command, flag, value)?)))
+    }
+
+    fn parse_ref_(
+        &self,
+        command: &Command,
+        flag: Option<&Arg>,
+        value: &OsStr,
+        source: ValueSource,
+    ) -> Result<NamespaceArg, Error> {
+        if source == ValueSource::DefaultValue { Ok(NamespaceArg(None)) } else { self.parse_ref(command, flag, value) }
+    }
 }

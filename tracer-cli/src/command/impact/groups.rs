@@ -24,6 +24,9 @@ const MAX_NAMED: usize = 5;
 /// By how many seconds the clocks of a node and of the API server may differ.
 const CLOCK_SKEW: i64 = 2;
 
+/// The note for a call that breaks only while pods lack the sidecar that their namespace now requests.
+pub(super) const UNTIL_RESTART: &str = "until the pods have restarted with their new sidecars";
+
 /// The explanation and the remedy for connections that fail on their old route.
 const OLD_ROUTE_TEXT: (&str, &str) = (
     "The client's sidecar keeps such a connection open, and answers each request on it with an error.",
@@ -204,7 +207,7 @@ impl EvaluatedConnection {
         match &self.change {
             Some(change) if self.fails_on_old_route() => return Some(describe_old_route(change)),
             _ if self.awaits_restart => {
-                return Some("until the pods have restarted with their new sidecars".to_owned());
+                return Some(UNTIL_RESTART.to_owned());
             }
             _ if self.effect != Effect::Unknown => return None,
             Some(CallChange { doubt: Some(doubt), .. }) => return Some(doubt.to_string()),

@@ -55,9 +55,15 @@ impl ChangeReview {
             find_all_cut_lifelines(index).into_iter().map(|cut| (cut.pod, cut.lifeline)).collect();
         let mut gaps: Vec<ChangeGap> =
             manifests.gaps.iter().cloned().chain(find_kept_labels(index, manifests)).collect();
+        let mut crowded = find_crowded_routes(index, manifests);
         let applied = manifests.apply(index, as_of).map_err(CommandError::input)?;
         let AppliedChange { facts, workloads, gaps: workload_gaps, mut notes, restarted } = applied;
         gaps.extend(workload_gaps);
+        crowded.extend(find_crowded_routes(facts.index(), manifests));
+        gaps.extend(crowded.into_iter().map(|(kind, key)| {
+            let text = format!("{} {key} belongs to a Service that has more routes than are simulated", kind.name());
+            ChangeGap::unread(text, GapScope::Namespace(key.namespace))
+        }));
         // A new pod is among the workloads. Its fact has no address.
         let is_listed =
             |object: &&ChangedObject| object.kind != Kind::Pod || object.action != ObjectAction::NotEvaluated;
@@ -166,6 +172,16 @@ pub(super) fn can_change_listeners(manifests: &Manifests) -> bool {
         matches!(delta.fact().map(Fact::kind), Some(Kind::PeerAuthentication | Kind::AuthorizationPolicy))
     };
     manifests.has_workloads() || !manifests.deltas.iter().all(is_policy)
+}
+
+/// Returns the routes of the change whose parent has too many routes.
+fn find_crowded_routes(index: &Index, manifests: &Manifests) -> BTreeSet<(Kind, ObjectKey)> {
+    let objects = manifests.deltas.iter().filter_map(|delta| match delta {
+        Delta::Remove(kind, key) => Some((*kind, key.clone())),
+        _ => delta.fact().map(|fact| (fact.kind(), fact.key())),
+    });
+    let is_route = |kind: Kind| matches!(kind, Kind::HTTPRoute | Kind::GRPCRoute | Kind::TCPRoute | Kind::TLSRoute);
+    objects.filter(|(kind, key)| is_route(*kind) && index.is_route_past_limit(*kind, key)).collect()
 }
 
 /// Returns a gap for each namespace in ambient mode whose manifest lacks the label for it.

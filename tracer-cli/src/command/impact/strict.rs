@@ -6,6 +6,7 @@ use super::fail_on::FailOn;
 use super::fixes::{add_repairs, is_applicable};
 use super::groups::{EvaluatedConnection, group_connections, name_some};
 use super::review::ReviewedCall;
+use crate::names::ClusterFlags;
 use std::collections::BTreeSet;
 use tracer_api::{Fix, Limitation, StrictAnswer, StrictScope, VERSION};
 use tracer_istio::fix::ObjectChange;
@@ -25,6 +26,7 @@ struct StrictSearch {
     index: Index,
     as_of: Ktime,
     assumed: Assumptions,
+    cluster: ClusterFlags,
     connections: Vec<EvaluatedConnection>,
     /// Whether no policy can be proposed: without the mesh configuration, even the root namespace is unknown, and
     /// without any connection, so are the clients.
@@ -32,7 +34,11 @@ struct StrictSearch {
 }
 
 /// Returns the answer, and `No` unless STRICT can be set everywhere without any preparation.
-pub(super) fn find_strict_answer(input: ImpactInput, fail_on: &FailOn) -> (StrictAnswer, CommandAnswer) {
+pub(super) fn find_strict_answer(
+    input: ImpactInput,
+    fail_on: &FailOn,
+    cluster: &ClusterFlags,
+) -> (StrictAnswer, CommandAnswer) {
     let (mut unknown, is_partial) = (input.limitations(), input.is_partial());
     let ImpactInput { index, as_of, assumed, seen, .. } = input;
     let mut connections = EvaluatedConnection::predict_all(&index, &seen, as_of);
@@ -42,7 +48,7 @@ pub(super) fn find_strict_answer(input: ImpactInput, fail_on: &FailOn) -> (Stric
     unknown.extend(find_other_roots(&index, &root));
     unknown.extend(find_own_policies(&index, &root));
     let is_blind = MeshDoubts::new(&index).hides_effects() || connections.iter().all(|own| own.call.is_err());
-    let mut search = StrictSearch { index, as_of, assumed, connections, is_blind };
+    let mut search = StrictSearch { index, as_of, assumed, cluster: cluster.clone(), connections, is_blind };
     let names = names.iter().filter(|namespace| **namespace != root);
     let namespaces: Vec<StrictScope> = names.map(|namespace| search.find_scope(Some(namespace), namespace)).collect();
     let mesh = search.find_scope(None, &root);
@@ -60,7 +66,7 @@ impl StrictSearch {
     /// Finds out whether the namespace `name` can be STRICT. If `name` is `None`, checks the whole mesh. The proposed
     /// STRICT PeerAuthentication is placed in `policy_namespace`.
     fn find_scope(&mut self, name: Option<&Name>, policy_namespace: &Name) -> StrictScope {
-        let Self { index, as_of, assumed, connections, is_blind } = self;
+        let Self { index, as_of, assumed, cluster, connections, is_blind } = self;
         let concerned = connections.iter().enumerate().filter_map(|(position, connection)| {
             let call = connection.call.as_ref().ok().filter(|call| call.works)?;
             name.is_none_or(|name| call.before.namespaces().contains(name)).then_some((position, call))
@@ -81,7 +87,7 @@ impl StrictSearch {
             Some(_) => "yes",
         };
         match policy.filter(|_| repairs.unsolved.is_empty() && !*is_blind) {
-            Some(policy) => append_policy(&mut fix, &repairs, policy),
+            Some(policy) => append_policy(&mut fix, &repairs, policy, cluster),
             None => fix = Fix::default(),
         }
         // A connection cannot be simulated if one of its pods is missing from the facts: the client, or the second of
@@ -106,6 +112,7 @@ impl StrictSearch {
         add_repairs(&mut blockers, &members, &positions, &repairs);
         let unsolved: BTreeSet<usize> = repairs.unsolved.iter().map(|call| positions[*call]).collect();
         for (group, members) in blockers.iter_mut().zip(&members) {
+            cluster.apply(&mut group.fix.commands);
             if members.iter().any(|member| unsolved.contains(member)) {
                 let text = "No safe patch keeps this call working, so it blocks STRICT.";
                 group.why = Some(group.why.as_ref().map_or(text.to_owned(), |why| format!("{why}. {text}")));
@@ -129,10 +136,13 @@ impl StrictSearch {
 }
 
 /// Appends the STRICT policy to the objects and restarts that prepare it.
-fn append_policy(fix: &mut Fix, repairs: &RepairPlan, policy: ObjectChange) {
+fn append_policy(fix: &mut Fix, repairs: &RepairPlan, policy: ObjectChange, cluster: &ClusterFlags) {
     let mut last = Fix::for_changes(&[policy]);
+    cluster.apply(&mut fix.commands);
+    cluster.apply(&mut last.commands);
+    let status = format!("kubectl{} rollout status ", cluster.as_str());
     // A shell goes on after a rollout that has failed, and the policy would then reject the old pods.
-    let rollouts = fix.commands.iter().filter(|command| command.starts_with("kubectl rollout status "));
+    let rollouts = fix.commands.iter().filter(|command| command.starts_with(&status));
     let conditions: Vec<&str> = rollouts.map(String::as_str).collect();
     if !conditions.is_empty() {
         let conditions = conditions.join(" && ");

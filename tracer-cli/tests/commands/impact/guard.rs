@@ -142,3 +142,20 @@ fn calls_nothing_safe_that_was_not_read() {
     let files = [("facts", strict.as_bytes()), ("calls", b"\n".as_slice())];
     run(&files, "--facts facts --calls calls -f facts").assert(2, &["has no call"]);
 }
+
+#[test]
+fn resolves_names_again_after_the_change() {
+    let headless =
+        object("v1", "Service", "db", "{clusterIP: None, selector: {app: db}, ports: [{name: tcp, port: 8080}]}");
+    let db = workload("StatefulSet", "db", "db");
+    let facts = [namespace("shop", "istio-injection: enabled"), cart(), db.clone(), headless].concat();
+    let smaller = db.replace("replicas: 2", "replicas: 1");
+    let evaluate = |to: &str, args: &str| {
+        let call = format!(r#"{{"from": "shop/cart", "to": "{to}:8080", "send": "tcp"}}"#);
+        let files = [("facts", facts.as_bytes()), ("calls", call.as_bytes()), ("change", smaller.as_bytes())];
+        run(&files, &format!("--facts facts --calls calls {args}"))
+    };
+    evaluate("db.shop", "-f change").assert(0, &["none"]);
+    evaluate("db-1.db.shop", "-f change").assert(1, &["breaks"]);
+    evaluate("db.shop", "--delete svc/db -n shop").assert(1, &["breaks", "no longer leads to a pod"]);
+}

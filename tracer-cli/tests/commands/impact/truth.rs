@@ -11,6 +11,7 @@ use tracer_api::{CallImpact, ImpactVerdict};
 use tracer_cli::command::AnswerFormat;
 use tracer_cli::command::facts::ClusterSnapshot;
 use tracer_cli::command::impact::{CallsOptions, FailOn, impact_on_calls};
+use tracer_cli::names::NameScope;
 use tracer_objects::{IstioInstallation, Manifests, ReadOptions, read_facts};
 use tracer_program::exit::CommandAnswer;
 
@@ -71,8 +72,8 @@ fn run_impact(folder: &Path) -> Vec<CallImpact> {
     }
     let calls = File::open(folder.join("calls.jsonl")).expect("the calls");
     let mut out = Vec::new();
-    let options = CallsOptions { format: AnswerFormat::Json, fail_on: FailOn::default(), namespace: None };
-    let answer = impact_on_calls(&mut facts, &manifests, calls, &options, &mut out).expect("answers");
+    let options = CallsOptions { format: AnswerFormat::Json, fail_on: FailOn::default(), scope: NameScope::default() };
+    let answer = impact_on_calls(&mut facts, &manifests, calls, options, &mut out).expect("answers");
     let impacts: Vec<CallImpact> = out
         .split(|byte| *byte == b'\n')
         .filter(|line| !line.is_empty())
