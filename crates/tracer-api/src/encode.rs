@@ -24,7 +24,6 @@ use tracer_istio::net::Name;
 use tracer_istio::verdict::{self, Verdict, VerdictText};
 use tracer_istio::walk::outcome::ClientBytes;
 use tracer_system::clock::Epoch;
-use tracer_text::shell_word;
 
 /// The identity of the daemon that writes a record.
 #[derive(Clone, Debug)]
@@ -178,11 +177,9 @@ fn encode_fix(fix: &tracer_istio::fix::Fix) -> crate::Fix {
     crate::Fix::with_restarts(&fix.changes, &restarts)
 }
 
-/// Returns the command that makes istiod push a Service again. Only a new value of the label has this effect.
+/// Returns the fix that makes istiod push a Service again.
 fn relabel_service(ObjectKey { namespace, name }: &ObjectKey) -> crate::Fix {
-    let (name, namespace) = (shell_word(name), shell_word(namespace));
-    let command =
-        format!("kubectl label service {name} --namespace {namespace} --overwrite mesh-tracer/pushed=\"$(date +%s)\"");
+    let command = crate::fix::push_again::relabel_command(namespace, name);
     crate::Fix { commands: vec![command], ..crate::Fix::default() }
 }
 

@@ -4,11 +4,13 @@
 //! change.
 
 mod patch;
+pub(crate) mod push_again;
 mod restart;
 
 use crate::line::json_line;
 use crate::{Code, JsonLine};
 use patch::ObjectPatch;
+use push_again::{ExtendedService, push_again};
 use restart::{ClientRestart, WAIT_FOR_PUSH};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -65,6 +67,8 @@ struct FixObject {
     lowers_protection: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    extended: Option<ExtendedService>,
 }
 
 /// The verdict that a call gets once its patch is applied.
@@ -201,7 +205,9 @@ impl Fix {
 
     fn join<'o>(objects: impl Iterator<Item = &'o FixObject>, restarts: impl Iterator<Item = ClientRestart>) -> Self {
         let mut fix = Self::default();
-        for FixObject { patch: document, commands, lowers_protection, warnings } in objects {
+        let mut services = Vec::new();
+        for FixObject { patch: document, commands, lowers_protection, warnings, extended } in objects {
+            services.extend(extended);
             let patch = fix.patch.get_or_insert_default();
             if !patch.is_empty() {
                 patch.push_str("---\n");
@@ -211,6 +217,7 @@ impl Fix {
             fix.lowers_protection.extend(lowers_protection.iter().cloned());
             fix.warnings.extend(warnings.iter().cloned());
         }
+        fix.commands.extend(push_again(&services));
         // A restart that is left to the user sorts first, and takes precedence over others of the same workload.
         let mut restarts: Vec<ClientRestart> = restarts.collect();
         restarts.sort();
@@ -315,7 +322,9 @@ impl Calls {
 
 impl FixObject {
     /// Returns `None` for a kind of object that fixes never create or change.
-    fn new(ObjectChange { before, after, weakens }: &ObjectChange) -> Option<Self> {
+    fn new(change: &ObjectChange) -> Option<Self> {
+        let ObjectChange { before, after, weakens } = change;
+        let extended = ExtendedService::new(change);
         let lowers_protection: Vec<String> = weakens.iter().map(|weakening| format!("{weakening}.")).collect();
         let mut document = String::new();
         for sentence in &lowers_protection {
@@ -325,7 +334,13 @@ impl FixObject {
         let Some(before) = before else {
             let yaml = to_yaml(after, patch::new_object(after)?)?;
             let commands = vec![format!("kubectl create -f - <<'EOF'\n{yaml}EOF")];
-            return Some(Self { patch: Some(document + &yaml), commands, lowers_protection, warnings: Vec::new() });
+            return Some(Self {
+                patch: Some(document + &yaml),
+                commands,
+                lowers_protection,
+                warnings: Vec::new(),
+                extended,
+            });
         };
         let ObjectPatch { fields, merge, operations } = patch::diff_objects(before, after)?;
         let merge = (!merge.is_null())
@@ -333,7 +348,7 @@ impl FixObject {
         let json = (!operations.is_empty()).then(|| kubectl_patch(after, "json", operations.into()));
         let commands = merge.into_iter().chain(json).collect();
         let warnings = describe_manager(before).into_iter().collect();
-        Some(Self { patch: Some(document + &to_yaml(after, fields)?), commands, lowers_protection, warnings })
+        Some(Self { patch: Some(document + &to_yaml(after, fields)?), commands, lowers_protection, warnings, extended })
     }
 }
 

@@ -38,7 +38,10 @@ pub(crate) fn check_fix(
         return Ok(None);
     }
     let before = read_objects(mesh)?;
-    for command in &commands {
+    // Each call opens a new connection, so the test keeps the client's pod.
+    for command in
+        commands.iter().filter(|command| !command.starts_with("sleep ") && !command.starts_with("kubectl rollout "))
+    {
         if let Err(error) = mesh.run_in_shell(command) {
             restore_objects(mesh, &before, &read_objects(mesh)?)?;
             return Ok(Some(Err(format!("the printed fix cannot be applied: {error:#}"))));

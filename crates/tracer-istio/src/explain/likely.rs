@@ -4,7 +4,7 @@ use super::traps::{find_server_first_protocol, find_server_port};
 use crate::mesh::index::Index;
 use crate::mesh::port_hints::{is_usual_http_port, is_usual_tls_port};
 use crate::mesh::protocol::Protocol;
-use crate::net::{Ktime, Name};
+use crate::net::Ktime;
 use crate::walk::outcome::{Call, ClientBytes};
 
 /// The likely first bytes of a call.
@@ -12,8 +12,6 @@ use crate::walk::outcome::{Call, ClientBytes};
 pub struct LikelyBytes {
     /// The first bytes, as the value of `--send`.
     pub send: &'static str,
-    /// For HTTP, the Host of a client that calls this address: the name of its Service, or else the address.
-    pub host: Option<Name>,
     /// The assumption and its reason, such as `the client sends HTTP, as Service shop/web declares`.
     pub when: String,
 }
@@ -50,9 +48,5 @@ pub fn find_likely_bytes(index: &Index, call: &Call, as_of: Ktime) -> Option<Lik
         }
         (None, None) => (other, "since nothing suggests a protocol".to_owned()),
     };
-    let host = send.starts_with("http").then(|| {
-        let service = called.filter(|(service, _)| service.has_vip(call.to.ip));
-        service.map_or_else(|| call.to.to_string().into(), |(service, _)| service.hostname.clone())
-    });
-    Some(LikelyBytes { send, host, when: format!("{what}, {reason}") })
+    Some(LikelyBytes { send, when: format!("{what}, {reason}") })
 }

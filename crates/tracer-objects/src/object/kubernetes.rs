@@ -115,6 +115,7 @@ api_structs! {
         node_name: String,
         host_network: bool,
         service_account_name: String,
+        #[serde(deserialize_with = "without_private_names")]
         containers: Vec<Container>,
         init_containers: Vec<Container>,
         termination_grace_period_seconds: Option<i64>,
@@ -230,8 +231,9 @@ pub enum IntOrString {
 
 /// A container without private data.
 ///
-/// The name, the ports, the user ID and the presence of a `preStop` hook are kept for every container. The image and
-/// subcommand are kept for the proxy's container. The arguments are kept for the containers in [`Container::CAPTURE`].
+/// The ports, the user ID and the presence of a `preStop` hook are kept for every container. The name is kept for init
+/// containers and Istio's own. The image and subcommand are kept for the proxy's container. The arguments are kept for
+/// the containers in [`Container::CAPTURE`].
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(from = "FullContainer")]
 pub struct Container {
@@ -312,6 +314,18 @@ impl Container {
     pub(crate) fn is_restarted(&self) -> bool {
         self.restart_policy == "Always"
     }
+}
+
+/// Decodes `spec.containers`, and names each container of the application `app`. In the tapes of older versions, these
+/// containers have no name, which shows that their ports are incomplete.
+fn without_private_names<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Vec<Container>>, D::Error> {
+    let mut containers: Option<Vec<Container>> = Deserialize::deserialize(from)?;
+    for Container { name, .. } in containers.iter_mut().flatten() {
+        if !name.is_empty() && name != Container::PROXY && !Container::CAPTURE.contains(&name.as_str()) {
+            "app".clone_into(name);
+        }
+    }
+    Ok(containers)
 }
 
 impl From<FullContainer> for Container {

@@ -253,6 +253,8 @@ impl TestCluster {
             "metadata": { "name": name, "namespace": namespace, "labels": { "app": name }, "annotations": { "note": "mine" } },
             "spec": { "nodeName": "n1", "containers": [{ "name": "app", "image": "app" }] },
         });
+        // A fix opens only ports that the pod declares.
+        pod["spec"]["containers"][0]["ports"] = json!([{ "containerPort": 7777 }, { "containerPort": 9000 }]);
         if injected {
             pod["metadata"]["annotations"]["sidecar.istio.io/status"] = json!(r#"{"revision":"default"}"#);
             pod["spec"]["initContainers"] = json!([{ "name": "istio-init", "image": "proxyv2:1.30.3" }]);
@@ -291,6 +293,9 @@ impl TestCluster {
             for managed in ["managedFields", "resourceVersion", "generation"] {
                 metadata.remove(managed);
             }
+            // This label only makes istiod push a Service again.
+            let labels = metadata.entry("labels").or_insert(json!({}));
+            labels.as_object_mut().unwrap().remove("mesh-tracer/pushed");
             if let Some(ports) = object["spec"]["ports"].as_array() {
                 // Turn the list of ports into a map. A strategic merge patch inserts a new port at the start of the
                 // list, so a comparison by index would show all other ports as changed.

@@ -47,9 +47,9 @@ impl ClusterObjects {
     /// Returns the objects that exist after these shell commands.
     pub(crate) fn run(&self, commands: &[&str]) -> Self {
         let mut after = self.clone();
-        // The wait and the restart of a client change no object.
-        let is_restart = |command: &str| command.starts_with("sleep ") || command.starts_with("kubectl rollout ");
-        for command in commands.iter().filter(|command| !is_restart(command)) {
+        // Waits, restarts and the label that repeats a push do not change the simulation.
+        let others = ["sleep ", "kubectl rollout ", "kubectl get endpointslices ", "kubectl label service "];
+        for command in commands.iter().filter(|command| !others.iter().any(|start| command.starts_with(start))) {
             let object = match command.strip_prefix("kubectl create -f - <<'EOF'\n") {
                 Some(manifest) => after.create(manifest.strip_suffix("EOF").expect("the end of the here-document")),
                 None => after.patch(&split_words(command)),

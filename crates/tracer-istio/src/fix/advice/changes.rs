@@ -7,7 +7,14 @@ use crate::mesh::peer_authentication::mode_name;
 
 /// Returns the predicate of a sentence about the patch, such as `adds port 9300 to Service search/es`.
 pub(super) fn describe(changes: &[&ObjectChange]) -> Option<String> {
-    let parts: Vec<String> = changes.iter().flat_map(|change| describe_change(change)).collect();
+    let mut parts: Vec<String> = changes.iter().flat_map(|change| describe_change(change)).collect();
+    // A run of parts that set the same value names it once.
+    for position in (1..parts.len()).rev() {
+        let Some((setting, rest)) = parts[position].split_once("` for ") else { continue };
+        if parts[position - 1].starts_with(setting) {
+            parts[position] = format!("for {rest}");
+        }
+    }
     (!parts.is_empty()).then(|| join_with_and(&parts))
 }
 

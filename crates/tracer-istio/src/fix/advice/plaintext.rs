@@ -1,6 +1,7 @@
 //! Advice for a call that cannot use mutual TLS as it is, and for a port that no patch may open.
 
 use super::changes::describe_ports;
+use super::routes::describe_http_services;
 use super::{CaseTexts, describe_workload};
 use crate::fix::obstacles::{
     MERGED_METRICS_PORT, Obstacle, find_plaintext_obstacle, find_route_obstacle, has_merged_metrics, is_scrape,
@@ -60,6 +61,11 @@ pub(super) fn describe_rejection(context: &FixContext<'_>) -> Option<CaseTexts> 
     let is_not_captured = context.outcome.causes.first() == Some(&Cause::SourceNotInMesh) && has_sidecar;
     let explanation = is_not_captured
         .then(|| "The client's sidecar captures nothing, so the connection left in plaintext, but the destination requires mutual TLS.".to_owned());
+    let explanation = explanation.or_else(|| {
+        let is_app_tls = context.outcome.path.captured && context.outcome.causes.first() == Some(&Cause::AppTls);
+        let services = describe_http_services(context, &context.client_scope().filter(|_| is_app_tls)?)?;
+        Some(format!("{services}, so the application's own TLS left without mutual TLS, and the destination's proxy requires a mesh certificate."))
+    });
     let mtls = way.map_or_else(
         || {
             let place = if context.source.is_some() { "uses the node's network" } else { "is not a pod" };

@@ -118,7 +118,7 @@ fn imports_namespace(entry: &str, owner: &str, client: &str) -> bool {
 
 /// Names the Services that make the client's proxy expect HTTP on the called port: those of the destination, or else
 /// the oldest other one.
-fn describe_http_services(context: &FixContext<'_>, scope: &ProxyScope<'_>) -> Option<String> {
+pub(super) fn describe_http_services(context: &FixContext<'_>, scope: &ProxyScope<'_>) -> Option<String> {
     let number = context.call.to.port;
     let is_http = |service: &&RegistryService| {
         service.port(number).is_some_and(|port| port.protocol.is_http()) && scope.can_see(service)

@@ -118,8 +118,9 @@ fn restarts_a_client_whose_connection_stays_on_the_shared_listener() {
         ("DaemonSet", "prom", "daemonset"),
     ] {
         let answer = ask(owner(kind, name), "http-metrics");
-        let [create, wait, restart, status] = commands(&answer)[..] else { panic!("{answer}") };
+        let [create, watch, label, wait, restart, status] = commands(&answer)[..] else { panic!("{answer}") };
         assert!(create.starts_with("kubectl create") && wait == "sleep 10", "{answer}");
+        assert!(watch.contains("=db-headless") && label.starts_with("kubectl label service db-headless "), "{answer}");
         assert_eq!(restart, format!("kubectl rollout restart {target}/prom --namespace app"));
         assert!(status.starts_with(&format!("kubectl rollout status {target}/prom --namespace app")), "{status}");
         assert_texts(&answer, "warnings", &["app/prom keep their old route"], &[]);
@@ -130,11 +131,11 @@ fn restarts_a_client_whose_connection_stays_on_the_shared_listener() {
         (owner("PodSet", "prom"), "kubectl delete pod prom-0"),
     ] {
         let answer = ask(owner, "http-metrics");
-        assert_eq!(commands(&answer).len(), 1, "{answer}");
+        assert_texts(&answer, "commands", &["kubectl create"], &["sleep", "rollout", "delete"]);
         assert_texts(&answer, "warnings", &[action], &[]);
     }
     let answer = ask(owner("StatefulSet", "prom"), "metrics");
-    assert_eq!((commands(&answer).len(), &answer["warnings"]), (1, &Value::Null), "a TCP proxy closes the connection");
+    assert_eq!((commands(&answer).len(), &answer["warnings"]), (3, &Value::Null), "a TCP proxy closes the connection");
 }
 
 #[test]
