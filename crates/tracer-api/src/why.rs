@@ -40,7 +40,7 @@ pub struct WhyAnswer {
     /// flows come before others, application traffic before other traffic, and a higher `count` before a lower one.
     pub troubles: Vec<Problem>,
     /// The problems from shortly before `since` that may remain, although they have no failure in the time range. They
-    /// are searched only if all `troubles` are over.
+    /// are searched only if none of `troubles` is failing.
     pub earlier: Vec<Problem>,
     /// Names like that of the subject, if the subject has no records.
     pub similar_names: Vec<String>,

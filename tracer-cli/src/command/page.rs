@@ -5,6 +5,7 @@
 
 use super::impact::{ImpactSource, impact_of_text};
 use crate::client::{self, DaemonClient};
+use crate::names::ClusterFlags;
 use crate::records::{RecordSource, RecordStream, StreamEnd, StreamItem};
 use anyhow::anyhow;
 use futures_util::FutureExt;
@@ -167,9 +168,19 @@ impl PageServer {
                 Err(error) => error_response(&error),
             },
             ("status", _) => self.status().await,
+            ("cluster.js", _) => full_response(StatusCode::OK, SCRIPT, self.cluster_script()),
             (_, Some(id)) if is_flow_id(id) => self.explain(id).await,
             _ => full_response(StatusCode::NOT_FOUND, PLAIN_TEXT, "not found\n"),
         }
+    }
+
+    /// Returns a module with the flags that make kubectl act on the cluster of the page.
+    fn cluster_script(&self) -> String {
+        let flags = match &self.source {
+            RecordSource::AllNodes(target, _) => ClusterFlags::new(target),
+            _ => ClusterFlags::default(),
+        };
+        format!("export const CLUSTER_FLAGS = {};\n", serde_json::Value::from(flags.as_str()))
     }
 
     /// Returns one line for each daemon: its status, or an error.

@@ -25,6 +25,7 @@ pub use subject::Subject;
 use super::AnswerFormat;
 use super::text::count;
 use crate::client::DaemonClient;
+use crate::names::ClusterFlags;
 use crate::records::RecordSource;
 use anyhow::anyhow;
 use flows::TimeRange;
@@ -32,7 +33,7 @@ use jiff::{SignedDuration, Timestamp};
 use limitations::Doubt;
 use std::cmp::Reverse;
 use std::io::Write;
-use tracer_api::{FixReport, Problem, VERSION, WhyAnswer};
+use tracer_api::{FixReport, Problem, ProblemState, VERSION, WhyAnswer};
 use tracer_program::exit::{CommandAnswer, CommandError};
 
 /// How far before the time range `why` searches for problems that may remain.
@@ -119,7 +120,7 @@ async fn find_answer(options: &WhyOptions) -> Result<(WhyAnswer, Vec<Doubt>), Co
     let before = TimeRange { since: since.checked_sub(LOOK_BACK).unwrap_or(*since), until: *since };
     let has_earlier_records = covered.is_some_and(|covered| covered.since <= *since);
     if has_earlier_records
-        && answer.troubles.iter().all(Problem::is_over)
+        && answer.troubles.iter().all(|problem| problem.state != ProblemState::Failing)
         && search::has_rejection(source, &subject, before).await
     {
         let wider = search::read_subject(source, &mut subject, TimeRange { since: before.since, ..range }).await?;
@@ -133,6 +134,12 @@ async fn find_answer(options: &WhyOptions) -> Result<(WhyAnswer, Vec<Doubt>), Co
     }
     if let Some(name) = subject.name().filter(|_| answer.nodes.is_empty() && answer.earlier.is_empty()) {
         answer.similar_names = search::find_similar_names(source, name, range).await;
+    }
+    if let RecordSource::AllNodes(target, _) = source {
+        let cluster = ClusterFlags::new(target);
+        for problem in answer.earlier.iter_mut().chain(&mut answer.troubles) {
+            cluster.apply(&mut problem.fix.commands);
+        }
     }
     let doubts = limitations::find_limitations(&result, &answer, source, range);
     answer.unknown = doubts.iter().map(|doubt| doubt.limitation.clone()).collect();

@@ -210,7 +210,7 @@ impl<'w> AnswerWriter<'w> {
                     .to_owned()
             }
             _ if problem.idle => "No call has failed lately, but the same call would fail again.".to_owned(),
-            (ProblemState::Failing | ProblemState::Ongoing, _) => return None,
+            _ if !is_merely_silent(problem) => return None,
             _ => "No call has failed since, but none was seen to work. The client may have given up, or be waiting."
                 .to_owned(),
         })

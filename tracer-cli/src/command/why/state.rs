@@ -129,7 +129,7 @@ pub(super) fn judge_by_records(problem: &mut Problem, reports: &[&Report], succe
     is_failing |= !is_overdue(&open, MIN_SILENCE, now);
     problem.only_open_connections = only_open_connections && is_failing;
     problem.state = match is_failing {
-        true if problem.class == "undetermined" && !problem.connecting => ProblemState::Ongoing,
+        true if is_uncertain(problem) => ProblemState::Ongoing,
         true => ProblemState::Failing,
         false => ProblemState::Stopped,
     };
@@ -151,6 +151,11 @@ pub(super) fn judge_by_simulation(problem: &mut Problem) {
 pub(super) fn is_lasting_failure(problem: &Problem) -> bool {
     let is_brief_probe = problem.traffic == "probe" && problem.last.duration_since(problem.first) < MIN_SILENCE;
     problem.state == ProblemState::Failing && !is_brief_probe
+}
+
+/// Returns whether the problem's flows may just as well have worked.
+pub(super) fn is_uncertain(problem: &Problem) -> bool {
+    problem.class == "undetermined" && !problem.connecting
 }
 
 /// Returns whether a problem from before the time range probably still exists.
@@ -185,6 +190,7 @@ pub(super) fn sort_problems(problems: &mut [Problem]) {
             ProblemState::Failing if !is_passing && class == "rejected" => 1,
             ProblemState::Failing => 3,
             ProblemState::Ongoing => 4,
+            ProblemState::Stopped if is_uncertain(problem) => 8,
             ProblemState::Stopped if !problem.is_over() => 5,
             ProblemState::Stopped => 6,
             ProblemState::Fixed => 7,
@@ -223,8 +229,12 @@ fn reason_of(problem: &Problem) -> Option<Reason> {
 
 impl Origin {
     fn of(problem: &Problem) -> Self {
+        Self::of_reason(reason_of(problem))
+    }
+
+    fn of_reason(reason: Option<Reason>) -> Self {
         use Reason as R;
-        match reason_of(problem) {
+        match reason {
             Some(
                 R::PlaintextToStrict
                 | R::TlsWithoutMeshCertificate
@@ -235,7 +245,8 @@ impl Origin {
                 | R::NoVirtualHost
                 | R::Blackhole
                 | R::ServerFirstStall
-                | R::AmbientPolicyDenied,
+                | R::AmbientPolicyDenied
+                | R::NetworkPolicyDenied,
             ) => Self::Configuration,
             Some(R::NoRoute | R::AnsweredByRoute | R::AuthorizationDenied | R::TokenRefused) => Self::Request,
             _ => Self::Runtime,
@@ -310,6 +321,21 @@ mod tests {
     use tracer_engine::{Engine, EngineConfig};
     use tracer_istio::net::{Endpoint, Ktime};
     use tracer_istio::walk::outcome::{Call, CallSource, Circumstances, ClientBytes};
+
+    #[test]
+    fn the_page_gives_each_reason_the_same_origin() {
+        let script = include_str!("../page/www/state.js");
+        for (name, origin) in [("CONFIGURED", Origin::Configuration), ("BY_REQUEST", Origin::Request)] {
+            let list = script.split_once(&format!("const {name} =")).unwrap().1.split_once(';').unwrap().0;
+            for reason in Reason::ALL {
+                assert_eq!(
+                    list.contains(&format!("\"{reason}\"")),
+                    Origin::of_reason(Some(*reason)) == origin,
+                    "{reason}"
+                );
+            }
+        }
+    }
 
     #[test]
     fn recognizes_the_caveat_about_changed_facts() {

@@ -1,5 +1,6 @@
 //! The table of problems at the beginning of an answer.
 
+use super::state::is_uncertain;
 use crate::command::text::{BOLD, DIM, class_style, describe_reason, elide_end, elide_endpoint, paint};
 use anstyle::Style;
 use jiff::Timestamp;
@@ -32,7 +33,7 @@ pub(super) fn write_table(
         let style = match problem.state {
             ProblemState::Failing => class_style("rejected"),
             ProblemState::Ongoing => class_style("undetermined"),
-            ProblemState::Stopped if !problem.is_over() => BOLD,
+            ProblemState::Stopped if is_merely_silent(problem) => BOLD,
             ProblemState::Stopped | ProblemState::Fixed => Style::new(),
         };
         writeln!(out, "{}", join_cells(cells, widths, style))?;
@@ -55,7 +56,7 @@ pub(super) fn describe_verdict(problem: &Problem) -> String {
 
 /// Returns whether the table marks the problem with `stopped?`.
 pub(super) fn is_merely_silent(problem: &Problem) -> bool {
-    problem.state == ProblemState::Stopped && !problem.is_over()
+    problem.state == ProblemState::Stopped && !problem.is_over() && !is_uncertain(problem)
 }
 
 fn to_cells(number: usize, problem: &Problem, format: &dyn Fn(Timestamp) -> String) -> [String; 7] {

@@ -32,7 +32,8 @@ const MAX_SILENCE = 660_000;
 const MIN_SERIES = 3;
 /** The reasons that the configuration alone decides. If the same call works later, the configuration has changed. */
 const CONFIGURED = new Set(["plaintext-to-strict", "tls-without-mesh-certificate", "tls-to-http-port", "not-http-on-http-port",
-  "identity-mismatch", "mtls-not-terminated", "no-virtual-host", "blackhole", "server-first-stall", "ambient-policy-denied"]);
+  "identity-mismatch", "mtls-not-terminated", "no-virtual-host", "blackhole", "server-first-stall", "ambient-policy-denied",
+  "network-policy-denied"]);
 /** The reasons that also depend on parts of the request, such as its path. */
 const BY_REQUEST = new Set(["no-route", "answered-by-route", "authorization-denied", "token-refused"]);
 
@@ -106,8 +107,8 @@ export function judgeState(verdict, failed, successes, now) {
   }
   if (open.size === 0) return isFixed ? { name: "fixed", rank: 4, worksSince } : { name: "stopped", rank: 3, worksSince };
   isFailing ||= !isOverdue(sorted.filter((flow) => open.has(flow)), MIN_SILENCE, now);
-  if (!isFailing) return { name: "stopped?", rank: 2, worksSince: null };
   const isUncertain = verdict.class === "undetermined" && !verdict.isConnecting;
+  if (!isFailing) return isUncertain ? { name: "stopped", rank: 5, worksSince: null } : { name: "stopped?", rank: 2, worksSince: null };
   return isUncertain ? { name: "ongoing", rank: 1, worksSince: null } : { name: "failing", rank: 0, worksSince: null };
 }
 
