@@ -14,7 +14,7 @@ use tracer_istio::explain::{self, Explanation};
 use tracer_istio::mesh::facts::ObjectKey;
 use tracer_istio::mesh::peer_authentication::mode_name;
 use tracer_istio::net::{Endpoint, Name};
-use tracer_istio::verdict::{Verdict, VerdictText};
+use tracer_istio::verdict::{Cause, Reason, Verdict, VerdictText, reason_text};
 use tracer_istio::walk::outcome;
 use tracer_text::{commands, lines, read_json, read_question};
 
@@ -114,7 +114,7 @@ pub struct ExplainAnswer {
     /// The clients whose open connections the patch does not reach, such as `Deployment monitoring/prometheus`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub restarts: Vec<String>,
-    /// The likely one of the candidates, if the question does not name the client's first bytes.
+    /// The likely case, if the answer depends on first bytes that the question does not name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub likely: Option<Box<LikelyCase>>,
     /// Fields of the question that were not used.
@@ -385,9 +385,20 @@ impl ExplainAnswer {
         answer
     }
 
-    /// Adds the answer for the likely first bytes.
+    /// Removes the patch and its commands, and the remedy that describes them.
+    pub fn remove_fix(&mut self) {
+        if let Some(reason) = self.reason.as_deref().and_then(Reason::from_code) {
+            reason_text(reason, self.cause.as_deref().and_then(Cause::from_code)).remedy.clone_into(&mut self.remedy);
+        }
+        *self = self.clone().with_commands(Fix::default());
+    }
+
+    /// Adds the answer for the likely first bytes, unless it has the same verdict and commands.
     #[must_use]
     pub fn with_likely(self, likely: explain::LikelyBytes, answer: Self) -> Self {
+        if self.candidates.is_empty() && (&self.causes, &self.commands) == (&answer.causes, &answer.commands) {
+            return self;
+        }
         Self { likely: Some(Box::new(LikelyCase { send: likely.send.into(), when: likely.when, answer })), ..self }
     }
 

@@ -24,7 +24,7 @@ use spread::VerdictSpread;
 use std::io::{self, BufWriter, Read, Write};
 use tracer_api::{Backlog, BatchError, BatchQuestion, ExplainAnswer, Line, ObserveRequest, Record};
 use tracer_istio::assumed::hide_placeholders;
-use tracer_istio::explain::explain;
+use tracer_istio::explain::{explain, find_likely_bytes};
 use tracer_istio::fix::{RejectedCall, find_fix};
 use tracer_istio::verdict::Class;
 use tracer_program::exit::{CommandAnswer, CommandError};
@@ -226,6 +226,12 @@ impl Explainer {
         answer.caveats.splice(..0, spread.iter().map(|spread| spread.describe(index)).chain(notes));
         self.cluster.apply(&mut answer.commands);
         answer.ignored = question.ignored_fields();
-        Ok(SpreadAnswer { answer, other_classes: spread.map(|spread| spread.other_classes()).unwrap_or_default() })
+        let other_classes = spread.map(|spread| spread.other_classes()).unwrap_or_default();
+        let is_open = !answer.candidates.is_empty() || answer.cause.is_some();
+        if let Some(likely) = find_likely_bytes(index, worst[0], NOW).filter(|_| is_open) {
+            let case = self.answer(&CallQuestion { send: Some(likely.send.to_owned()), ..question.clone() })?;
+            answer = answer.with_likely(likely, case);
+        }
+        Ok(SpreadAnswer { answer, other_classes })
     }
 }

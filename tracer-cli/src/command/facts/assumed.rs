@@ -19,8 +19,7 @@ pub(in crate::command) fn add_assumptions(assumed: &Assumptions, answer: &mut Ex
     let service = to.service.as_ref().and_then(|service| parse_key(service));
     answer.caveats.extend(assumed.describe_call(&pods, service.as_ref()));
     if answer.commands.iter().any(|command| matches!(hide_placeholders(command), Cow::Owned(_))) {
-        (answer.patch, answer.patched, answer.commands, answer.lowers_protection) =
-            (None, None, Vec::new(), Vec::new());
+        answer.remove_fix();
     }
 }
 

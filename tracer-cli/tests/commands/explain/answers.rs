@@ -86,8 +86,11 @@ fn each_step_names_the_object_behind_it() {
 #[test]
 fn lists_candidates_with_their_conditions() {
     let text = answer_text(&question("data/connect-0", "10.244.1.51:8083", None, None));
-    assert!(text.starts_with("UNDETERMINED  any-host | headless-tcp | server-first-stall  predicted"), "{text}");
-    for line in ["if the client sends nothing first", "if the client sends neither HTTP nor TLS", "a. "] {
+    let likely =
+        "Likely case (--send http): the client sends HTTP, as is usual on port 8083.\nHEADLESS-FALLBACK  any-host ";
+    assert!(text.starts_with(likely), "{text}");
+    for line in ["server-first-stall", "if the client sends nothing first", "if the client sends neither HTTP nor TLS"]
+    {
         assert!(text.contains(line), "{line} is not in\n{text}");
     }
     let answer = answer_json(&json!({"from": "data/connect-0", "to": "10.244.1.51:8083"}));

@@ -150,3 +150,17 @@ fn names_the_rule_or_pod_that_prevents_mutual_tls() {
     assert_texts(&ask(rule), "explanation", &["DestinationRule app/all disables TLS"], &[]);
     assert_texts(&ask(plain_pod("db-1", 11, &[])), "remedy", &["Inject a sidecar into pod app/db-1"], &["label"]);
 }
+
+#[test]
+fn guesses_the_first_bytes_from_the_port() {
+    let ports = [("http-a", 9000), ("tls-b", 9001), ("c", 9002), ("smtp", 9003), ("grpc", 9004)];
+    let cluster =
+        TestCluster::new([pod("db-0", 10, &[]), pod("web-0", 20, &[]), service("db", "10.96.0.1", "db", &ports)]);
+    for (port, send) in
+        [(9000, "http"), (9001, "tls"), (9002, "tcp"), (9003, "none"), (9004, "http2"), (3306, "none"), (8080, "http")]
+    {
+        let answer = cluster.answer(&json!({"from": "app/web-0", "to": format!("10.1.0.10:{port}")}));
+        assert_eq!((&answer["class"], &answer["likely"]["send"]), (&json!("undetermined"), &json!(send)), "{answer}");
+        assert!(answer["likely"]["answer"]["reason"].is_string(), "{answer}");
+    }
+}
