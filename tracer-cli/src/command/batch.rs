@@ -1,12 +1,9 @@
 //! Reads the questions of `explain --batch` and `impact --calls`. Each line asks about one call.
 
-mod utf8_reader;
-
 use anyhow::anyhow;
 use std::io::{self, BufRead, BufReader, Read};
 use tracer_api::{BatchError, BatchQuestion, InvalidQuestion};
 use tracer_program::exit::CommandError;
-use utf8_reader::Utf8Reader;
 
 /// The maximum length of a question in bytes.
 const MAX_QUESTION: u64 = 1 << 20;
@@ -14,7 +11,7 @@ const MAX_QUESTION: u64 = 1 << 20;
 /// An iterator over the questions of a batch. For an invalid line, it yields a `BatchError` and continues, so that the
 /// caller can print the error in place of that line's answer.
 pub(super) struct QuestionReader<R> {
-    lines: BufReader<Utf8Reader<R>>,
+    lines: BufReader<R>,
     line: Vec<u8>,
     number: u64,
     invalid: u64,
@@ -23,13 +20,7 @@ pub(super) struct QuestionReader<R> {
 
 impl<R: Read> QuestionReader<R> {
     pub(super) fn new(questions: R) -> Self {
-        Self {
-            lines: BufReader::new(Utf8Reader::new(questions)),
-            line: Vec::new(),
-            number: 0,
-            invalid: 0,
-            first_invalid: None,
-        }
+        Self { lines: BufReader::new(questions), line: Vec::new(), number: 0, invalid: 0, first_invalid: None }
     }
 
     /// Returns `true` if the read buffer holds no further question. In that case, flush the answers before reading on:

@@ -206,7 +206,11 @@ impl Explainer {
 
     fn answer_all(&mut self, question: &CallQuestion) -> Result<SpreadAnswer, String> {
         let ClusterSnapshot { index, left_out, missing_pod_hint, assumed } = &mut self.facts;
-        let NamedCalls { calls, notes } = question.to_calls(index, &self.scope)?;
+        let NamedCalls { mut calls, mut notes } = question.to_calls(index, &self.scope)?;
+        if let Some((declared, note)) = question.with_declared_protocol(index, &calls[0]) {
+            calls = declared.to_calls(index, &self.scope)?.calls;
+            notes.push(note);
+        }
         let spread = VerdictSpread::new(index, &calls);
         let worst = spread.as_ref().map_or_else(|| vec![&calls[0]], |spread| spread.worst_calls().to_vec());
         let explanation = explain(index, worst[0], NOW).map_err(|unknown| format!("{unknown}; {missing_pod_hint}"))?;

@@ -1,14 +1,13 @@
 //! Starts `explain`.
 
 use super::process::{answer_stdout, block_on};
-use super::sources::{is_remote, name_scope, open_batch};
+use super::sources::{decode_batch, is_remote, name_scope, open_batch};
 use crate::cli::{ClientProtocol, ExplainArgs, GlobalArgs};
 use crate::command::explain::{CallQuestion, Explainer, explain_batch, explain_call, explain_flow};
 use crate::command::facts::ClusterSnapshot;
 use crate::names::{ClusterFlags, Destination};
 use crate::records::RecordSource;
 use anyhow::anyhow;
-use std::io;
 use std::path::PathBuf;
 use tracer_objects::{IstioInstallation, ReadOptions};
 use tracer_program::exit::{CommandAnswer, CommandError};
@@ -54,7 +53,7 @@ pub(super) fn run_explain(mut args: ExplainArgs, global: &GlobalArgs) -> Result<
         )));
     }
     // Reading the facts may take a long time. Open the input file first, so that a wrong path is reported at once.
-    let batch = batch.map(|path| if is_stdin(&path) { Ok(None) } else { open_batch(&path).map(Some) }).transpose()?;
+    let batch = batch.map(|path| open_batch(&path)).transpose()?;
     let istio = IstioInstallation { namespace: args.istio_namespace, revisions: args.revisions };
     let source = FactsSource::new(args.facts, args.kube).map_err(CommandError::input)?;
     let mut options = ReadOptions::default();
@@ -67,8 +66,7 @@ pub(super) fn run_explain(mut args: ExplainArgs, global: &GlobalArgs) -> Result<
     let facts = block_on(ClusterSnapshot::read_with(source, &options, istio))?;
     let mut explainer = Explainer::with_scope(facts, scope, cluster);
     match batch {
-        Some(None) => explain_batch(&mut explainer, io::stdin().lock(), format, &fail_on, out),
-        Some(Some(file)) => explain_batch(&mut explainer, file, format, &fail_on, out),
+        Some(batch) => explain_batch(&mut explainer, decode_batch(batch)?, format, &fail_on, out),
         None => {
             let question = CallQuestion {
                 from: from.unwrap_or_default(),

@@ -1,7 +1,7 @@
 //! Starts `impact`.
 
 use super::process::{block_on, stdout, terminal_columns};
-use super::sources::{find_facts, is_remote, name_scope, open_batch, record_source};
+use super::sources::{decode_batch, find_facts, is_remote, name_scope, open_batch, record_source};
 use crate::cli::{FactsArgs, GlobalArgs, ImpactArgs};
 use crate::command::facts::ClusterSnapshot;
 use crate::command::impact::{
@@ -9,7 +9,6 @@ use crate::command::impact::{
 };
 use crate::names::ClusterFlags;
 use anyhow::anyhow;
-use std::io;
 use tracer_objects::{IstioInstallation, Manifests, ReadOptions};
 use tracer_program::exit::{CommandAnswer, CommandError};
 use tracer_program::source::{FactsSource, api_server, own_cluster};
@@ -58,14 +57,11 @@ pub(super) fn run_impact(args: ImpactArgs, global: &GlobalArgs) -> Result<Comman
     if let Some(calls) = calls {
         let source = FactsSource::new(facts, nodes.kube).map_err(CommandError::input)?;
         // Reading the facts may take a long time. Open the input file first, so that a wrong path is reported at once.
-        let file = if calls.as_os_str() == "-" { None } else { Some(open_batch(&calls)?) };
+        let file = open_batch(&calls)?;
         let read_options = ReadOptions { recursive: true, ..read_options };
         let options = CallsOptions { format, fail_on, scope: name_scope(namespace, &source) };
         let mut facts = block_on(ClusterSnapshot::read_with(source, &read_options, istio))?;
-        return match file {
-            Some(file) => impact_on_calls(&mut facts, &manifests, file, options, out),
-            None => impact_on_calls(&mut facts, &manifests, io::stdin().lock(), options, out),
-        };
+        return impact_on_calls(&mut facts, &manifests, decode_batch(file)?, options, out);
     }
     let (facts, own_cluster) = (find_facts(facts, &nodes)?, own_cluster(&nodes.kube));
     let connections = match inventory {

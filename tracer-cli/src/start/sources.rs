@@ -6,7 +6,9 @@ use crate::records::{RecordSource, RecordStore, StdinCopy};
 use anyhow::{Context, anyhow};
 use jiff::{SignedDuration, Timestamp};
 use std::fs::File;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+use tracer_objects::open_text;
 use tracer_program::exit::CommandError;
 use tracer_program::socket::{DEFAULT_SOCKET, has_no_daemon};
 use tracer_program::source::{FactsSource, KubeArgs, api_server};
@@ -75,11 +77,21 @@ pub(super) fn find_facts(facts: Vec<PathBuf>, nodes: &AllNodesArgs) -> Result<Op
     facts.transpose().map_err(CommandError::input)
 }
 
-pub(super) fn open_batch(path: &Path) -> Result<File, CommandError> {
-    File::open(path).map_err(|error| {
+/// Opens a file with questions, or stdin for `-`. Nothing is read yet.
+pub(super) fn open_batch(path: &Path) -> Result<Box<dyn Read + Send>, CommandError> {
+    if path.as_os_str() == "-" {
+        return Ok(Box::new(io::stdin()));
+    }
+    let file = File::open(path).map_err(|error| {
         let path = path.display();
         CommandError::input(anyhow!("cannot read the questions {path}: {error}; try a file, or - for stdin"))
-    })
+    })?;
+    Ok(Box::new(file))
+}
+
+/// Returns the questions as UTF-8, whatever their encoding or compression. Waits for their first bytes.
+pub(super) fn decode_batch(questions: Box<dyn Read + Send>) -> Result<impl Read, CommandError> {
+    open_text(questions, u64::MAX).context("cannot read the questions").map_err(CommandError::input)
 }
 
 /// Returns the time range from `since` to `until`. If `since` is `None`, the range has the length `default`.

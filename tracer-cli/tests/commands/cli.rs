@@ -144,7 +144,7 @@ fn invalid_usage_exits_with_2_and_names_valid_values() {
         (&["observe", "--reporter", "both"], &["source", "destination"]),
         (&["observe", "--pod", "a/b/c"], &["shop/web-0"]),
         (&["observe", "--ip", "10.0.0.300"], &["10.244.0.0/16"]),
-        (&["observe", "--since", "yesterday"], &["5m"]),
+        (&["observe", "--since", "soon"], &["5m"]),
         (&["observe", "--port", "70000"], &["65535"]),
         (&["observe", "--not"], &["--not needs a filter"]),
         (&["observe", "--not", "--not", "--rejected"], &["twice"]),

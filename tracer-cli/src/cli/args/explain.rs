@@ -28,7 +28,8 @@ pub struct ExplainArgs {
     /// Set the namespace of names and objects without one [default: any namespace for a unique name]
     #[arg(short, long, value_name = "NAMESPACE", help_heading = "Possible call")]
     pub namespace: Option<String>,
-    /// Set what the client sends first [default: as the URL's scheme implies, or else show the result for each possible value]
+    /// Set what the client sends first [default: the protocol of a URL; HTTP for the name of a Service with a cluster IP
+    /// and an HTTP port; otherwise, show the result for each possible value]
     #[arg(long, value_name = "WHAT", requires = "from", help_heading = "Possible call")]
     pub send: Option<ClientProtocol>,
     /// Set the Host header, or :authority with http2. With '', send none [default: the destination, as curl sends it]

@@ -2,12 +2,15 @@
 
 use super::CallQuestion;
 use crate::command::facts::NOW;
-use crate::names::{Destination, NameScope, OUTSIDE_ADDRESS, ObjectName, Target, Targets, find_targets};
+use crate::names::{
+    Destination, DestinationHost, NameScope, OUTSIDE_ADDRESS, ObjectName, Target, Targets, find_targets,
+};
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use tracer_istio::mesh::facts::Pod;
-use tracer_istio::mesh::index::Index;
+use tracer_istio::mesh::index::{AddressOwner, Index};
+use tracer_istio::mesh::protocol::Protocol;
 use tracer_istio::net::Endpoint;
 use tracer_istio::walk::outcome::{Call, CallSource};
 
@@ -51,6 +54,27 @@ impl CallQuestion {
             ));
         }
         Ok(NamedCalls { calls, notes })
+    }
+
+    /// Returns the question with the protocol that its Service declares, and a note about this assumption. Returns
+    /// `None` unless `call` dials the name of a Service with an HTTP port, and the question leaves the protocol open.
+    ///
+    /// `impact` must not assume this: a change can declare another protocol, but the client would stay the same.
+    pub(super) fn with_declared_protocol(&self, index: &Index, call: &Call) -> Option<(Self, String)> {
+        let to: Destination = self.send.is_none().then(|| self.to.parse().ok())??;
+        if self.host.is_some() || to.scheme.is_some() || matches!(to.host, DestinationHost::Ip(_)) {
+            return None;
+        }
+        let AddressOwner::Service(service) = index.address_owner(call.to.ip, NOW) else { return None };
+        let send = match service.port(call.to.port)?.protocol {
+            Protocol::Http => "http",
+            Protocol::Http2 => "http2",
+            _ => return None,
+        };
+        let (name, port) = (service.display_name(), call.to.port);
+        let note =
+            format!("the client is assumed to send {send}, as {name} declares for port {port}; --send changes this");
+        Some((Self { send: Some(send.to_owned()), ..self.clone() }, note))
     }
 
     /// Parses `to`, and returns the question with the values that its URL implies. Explicit values win.

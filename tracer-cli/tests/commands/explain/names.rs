@@ -211,6 +211,27 @@ fn sends_what_was_dialled_unless_the_question_says_otherwise() {
 }
 
 #[test]
+fn assumes_the_declared_protocol_only_for_the_name_of_a_service() {
+    let mut explainer = Explainer::new(read_snapshot(""));
+    for (to, class) in [("web:80", "mesh-routed"), ("10.96.0.7:80", "undetermined"), ("db:8008", "undetermined")] {
+        let answer = answer_batch(&mut explainer, &json!({"from": "shop/db-0", "to": to}).to_string()).0.remove(0);
+        assert_eq!(answer["class"], class, "{to}");
+        assert_eq!(answer["caveats"].to_string().contains("assumed to send http"), to == "web:80", "{to}");
+    }
+}
+
+#[test]
+fn reads_a_batch_in_utf16() {
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("facts.yaml"), format!("{OBJECTS}{}", pods())).unwrap();
+    let line = format!("\u{feff}{}\r\n", json!({"from": "db-0", "to": "http://web"}));
+    fs::write(folder.path().join("calls"), line.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>()).unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_mesh-tracer"));
+    let output = command.args(["explain", "--facts", "facts.yaml", "--batch", "calls"]).current_dir(&folder).output();
+    assert!(String::from_utf8_lossy(&output.unwrap().stdout).starts_with("MESH-ROUTED"));
+}
+
+#[test]
 fn answers_with_the_worst_pod_of_a_workload_and_names_the_others() {
     let mut explainer = Explainer::new(read_snapshot(""));
     let line = r#"{"from": "shop/cart", "to": "http://web"}"#;
