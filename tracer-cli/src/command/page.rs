@@ -81,6 +81,8 @@ pub struct PageOptions {
     pub impact: ImpactSource,
     /// Port 0 means any free port.
     pub listen: SocketAddr,
+    /// The namespace that the filter shows first.
+    pub namespace: Option<String>,
 }
 
 #[derive(Debug)]
@@ -107,7 +109,7 @@ pub async fn page(
     out: &mut (impl Write + ?Sized),
     interrupted: impl Future<Output = ()>,
 ) -> Result<CommandAnswer, CommandError> {
-    let PageOptions { source, impact, listen } = options;
+    let PageOptions { source, impact, listen, namespace } = options;
     if !listen.ip().is_loopback() {
         return Err(CommandError::input(anyhow!(
             "--listen {listen} is not a loopback address, so other users could read the flows; to open the page on another \
@@ -122,7 +124,12 @@ pub async fn page(
     let listener = HttpListener::bind(listen).await.map_err(CommandError::unavailable)?;
     let address = listener.address().map_err(CommandError::unavailable)?;
     let guard = PageGuard::new().map_err(CommandError::unavailable)?;
-    writeln!(out, "http://{address}/{}/", guard.secret()).and_then(|()| out.flush()).map_err(CommandError::output)?;
+    let encode =
+        |name: &String| percent_encoding::utf8_percent_encode(name, percent_encoding::NON_ALPHANUMERIC).to_string();
+    let filter = namespace.as_ref().map(|name| format!("#q=ns:{}", encode(name))).unwrap_or_default();
+    writeln!(out, "http://{address}/{}/{filter}", guard.secret())
+        .and_then(|()| out.flush())
+        .map_err(CommandError::output)?;
     let server = Arc::new(PageServer { source, daemons, impact: Arc::new(Mutex::new(impact)), guard });
     tokio::select! {
         () = interrupted => Ok(CommandAnswer::Yes),

@@ -15,13 +15,10 @@ pub(super) fn run_analyze(args: AnalyzeArgs, global: &GlobalArgs) -> Result<Comm
         return Err(CommandError::input(anyhow!("cannot read standard input twice; use a file for one of the inputs")));
     }
     // A pipeline may run in a pod of any cluster, so that cluster is never the default here.
-    let has_mesh = !facts.is_empty() || kube.kube.is_some();
+    let has_mesh = !facts.is_empty() || kube.selects_cluster();
     let source = has_mesh.then(|| FactsSource::new(facts, kube)).transpose().map_err(CommandError::input)?;
     let of_context = || match &source {
-        Some(FactsSource::Cluster(target)) => {
-            let _ = target;
-            None
-        }
+        Some(FactsSource::Cluster(target)) => target.context_namespace(),
         _ => None,
     };
     let namespace = namespace.or_else(of_context).unwrap_or_else(|| ReadOptions::default().namespace);

@@ -15,7 +15,8 @@ use tracer_program::source::own_cluster;
 const DEFAULT_PAGE_RANGE: SignedDuration = SignedDuration::from_hours(1);
 
 pub(super) fn run_page(args: PageArgs, global: &GlobalArgs) -> Result<CommandAnswer, CommandError> {
-    let PageArgs { listen, since, until, source, nodes, facts: FactsArgs { facts, istio_namespace, revisions } } = args;
+    let PageArgs { listen, namespace, since, until, source, nodes, facts } = args;
+    let FactsArgs { facts, istio_namespace, revisions } = facts;
     if facts.iter().any(|path| path.as_os_str() == "-") {
         return Err(CommandError::input(anyhow!(
             "cannot use --facts -, because the page reads the facts more than once; use a file"
@@ -26,6 +27,6 @@ pub(super) fn run_page(args: PageArgs, global: &GlobalArgs) -> Result<CommandAns
     let (source, _stdin) = copy_stdin(record_source(source, nodes, range, global))?;
     let istio = IstioInstallation { namespace: istio_namespace, revisions };
     let impact = ImpactSource { connections: ConnectionSource::Records(source.clone()), facts, own_cluster, istio };
-    let options = PageOptions { source, impact, listen };
+    let options = PageOptions { source, impact, listen, namespace };
     block_on(page(options, &mut stdout(global), wait_for_interrupt()))
 }

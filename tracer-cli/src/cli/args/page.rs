@@ -9,6 +9,9 @@ pub struct PageArgs {
     /// Serve the page on this loopback address. Port 0 chooses a free port
     #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:0")]
     pub listen: SocketAddr,
+    /// Open the page with a filter for this namespace
+    #[arg(short, long, value_name = "NAMESPACE")]
+    pub namespace: Option<String>,
     /// With --store, show only flows after this time [default: 1 hour before --until]
     #[arg(long, value_name = "TIME", help_heading = "Source")]
     pub since: Option<TimeArg>,
