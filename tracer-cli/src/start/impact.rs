@@ -26,7 +26,7 @@ pub(super) fn run_impact(args: ImpactArgs, global: &GlobalArgs) -> Result<Comman
         inventory,
         since,
         source,
-        nodes,
+        mut nodes,
         facts,
         output: format,
     } = args;
@@ -38,6 +38,9 @@ pub(super) fn run_impact(args: ImpactArgs, global: &GlobalArgs) -> Result<Comman
     let istio = IstioInstallation { namespace: istio_namespace, revisions };
     let mut manifests = Manifests::default();
     let namespace = namespace.0;
+    if calls.is_some() && facts.is_empty() && (nodes.all_nodes || global.as_plugin) {
+        nodes.kube.kube.get_or_insert_default();
+    }
     let has_daemons = calls.is_none()
         && inventory.is_empty()
         && source.journal.is_none()
