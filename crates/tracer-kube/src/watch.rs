@@ -20,6 +20,7 @@ mod connection;
 mod control_planes;
 mod grant;
 mod list_watch;
+mod network_policy_gate;
 mod on_demand;
 mod pod_lookup;
 mod rbac;

@@ -1,6 +1,7 @@
 //! The API collections that are watched, and the discovery of their versions.
 
 use super::connection::{ApiConnection, ApiError};
+use super::network_policy_gate::namespaced_policy_kinds;
 use super::timing::ApiTiming;
 use super::{WatchScope, WatchedCollection};
 use hyper::Request;
@@ -42,6 +43,8 @@ pub(super) struct ApiCollection {
     pub(super) namespace: Option<String>,
     /// The node whose pods are watched.
     pub(super) node: Option<String>,
+    /// The collection is always empty. Its watch only tests whether the kind can be read (`network_policy_gate`).
+    pub(super) is_gate: bool,
 }
 
 impl ApiCollection {
@@ -53,6 +56,9 @@ impl ApiCollection {
             match kind {
                 ObjectKind::EndpointSlice if matches!(pods, PodScope::OnDemand(_)) => {}
                 ObjectKind::ConfigMap | ObjectKind::Deployment => {}
+                _ if matches!(pods, PodScope::OnDemand(_)) && namespaced_policy_kinds().any(|other| other == kind) => {
+                    all.push(Self { is_gate: true, ..Self::of_all_objects(kind) });
+                }
                 ObjectKind::Pod => {
                     let node = match pods {
                         PodScope::All => None,
@@ -67,7 +73,7 @@ impl ApiCollection {
     }
 
     fn of_all_objects(kind: ObjectKind) -> Self {
-        Self { kind, single: None, namespace: None, node: None }
+        Self { kind, single: None, namespace: None, node: None, is_gate: false }
     }
 
     /// Returns the Deployments of all namespaces that have istiod's label.
@@ -93,6 +99,11 @@ impl ApiCollection {
             _ => WatchScope::All,
         };
         WatchedCollection { kind: self.kind, scope }
+    }
+
+    /// Returns whether these are the network policies of one namespace.
+    pub(super) fn is_behind_gate(&self) -> bool {
+        self.namespace.is_some() && self.kind.fact_kind().is_network_policy()
     }
 
     pub(super) fn is_of_control_plane(&self) -> bool {
@@ -129,6 +140,8 @@ impl ApiCollection {
         match self {
             Self { single: Some((_, name)), .. } => Some(format!("metadata.name={name}")),
             Self { node: Some(node), .. } => Some(format!("spec.nodeName={node}")),
+            // No object can have this name.
+            Self { is_gate: true, .. } => Some("metadata.name=-".to_owned()),
             _ => None,
         }
     }

@@ -1,20 +1,25 @@
-//! The commands that let the daemon read the objects of a control plane.
+//! The commands that let the daemon read the objects of a control plane, or network policies.
 
 use super::control_planes::is_dns_label;
 use super::{WatchScope, WatchState, WatchedCollection};
 use tracer_objects::ObjectKind;
 
 impl WatchedCollection {
-    /// Returns the `kubectl` commands that allow this forbidden watch of Deployments or ConfigMaps. Returns none if the
+    /// Returns the `kubectl` commands that allow this forbidden watch. Returns none for a required kind, or if the
     /// API server has refused a user, and not a ServiceAccount.
     ///
     /// The commands create roles of their own, so that the next `kubectl apply` or `helm upgrade` does not undo them.
     pub fn grant_commands(&self, state: &WatchState) -> Vec<String> {
         let (WatchState::Forbidden { why, .. } | WatchState::Withheld { why, .. }) = state else { return Vec::new() };
+        let policy_role = format!("mesh-tracer-{}", self.kind.name().to_ascii_lowercase());
+        let policies = format!("{}.{}", self.kind.plural(), self.kind.group());
         let (scope, role, name, resource) = match (self.kind, &self.scope) {
             (ObjectKind::Deployment, _) => (String::new(), "clusterrole", "mesh-tracer-istiod", "deployments.apps"),
             (ObjectKind::ConfigMap, WatchScope::Object { namespace, .. }) if is_dns_label(namespace) => {
                 (format!(" -n {namespace}"), "role", "mesh-tracer-mesh-config", "configmaps")
+            }
+            (kind, _) if kind.fact_kind().is_network_policy() => {
+                (String::new(), "clusterrole", &*policy_role, &*policies)
             }
             _ => return Vec::new(),
         };

@@ -1,5 +1,5 @@
-//! Reads pods and EndpointSlices on demand. The pods of this node are always watched. Other pods and the EndpointSlices
-//! are watched only in the namespaces that the node's connections need. We call such a namespace *followed*.
+//! Reads pods, EndpointSlices and network policies on demand. The pods of this node are always watched. The others are
+//! watched only in the namespaces that the node's connections need. We call such a namespace *followed*.
 //!
 //! A connection often shows only the address of a remote pod. A *look-up* finds the namespace of this pod. A look-up
 //! *by node* lists the pods of the node whose pod CIDR contains the address. Some network plugins ignore the pod CIDRs,
@@ -12,6 +12,7 @@
 use super::address_search::{AddressAnswer, AddressSearch, Search, SearchResult, Urgency};
 use super::collection::ApiCollection;
 use super::connection::{ApiError, ApiErrorKind};
+use super::network_policy_gate::namespaced_policy_kinds;
 use super::pod_lookup::{FoundPods, PodLookup};
 use super::request_limits::{FairQueue, Rate, TokenBucket};
 use super::timing::{Backoff, sleep_until};
@@ -63,8 +64,8 @@ const MAX_SEARCH_HOLD: Duration = Duration::from_secs(1);
 
 /// The rate limit of look-ups by node.
 const NODE_LOOKUPS: Rate = Rate { burst: 50, interval: Duration::from_millis(100) };
-/// The rate limit of new namespaces. Each namespace needs four requests: pods and EndpointSlices are each listed and
-/// then watched.
+/// The rate limit of new namespaces. Each namespace usually needs six requests: pods, EndpointSlices and
+/// NetworkPolicies are each listed and then watched.
 const NEW_NAMESPACES: Rate = Rate { burst: 100, interval: Duration::from_millis(250) };
 
 /// Watches the pods and EndpointSlices of the namespaces that are in use.
@@ -102,7 +103,7 @@ pub(super) struct OnDemandWatch {
 
 /// The watches of one namespace. Dropping this value ends them.
 struct FollowedNamespace {
-    tasks: [AbortHandle; 2],
+    tasks: Vec<AbortHandle>,
     synced: SyncCounter,
     usage: NamespaceUsage,
 }
@@ -253,7 +254,7 @@ impl OnDemandWatch {
         self.waiting_namespaces.has_any(|pod, _| can_load(&loading, pod)).then(|| self.new_namespaces.available_at())
     }
 
-    /// Starts to watch the pods and EndpointSlices of the next waiting namespace.
+    /// Starts to watch the objects of the next waiting namespace.
     async fn follow_next(&mut self) {
         let loading = self.loading_pods();
         let Some((pod, namespace)) = self.waiting_namespaces.pop(|pod, _| can_load(&loading, pod)) else { return };
@@ -265,13 +266,15 @@ impl OnDemandWatch {
         let now = clock::ktime();
         self.new_namespaces.take(now);
         let known = ClusterEvent::NamespaceKnown(namespace.clone());
-        let synced = SyncCounter::new(2, known, Arc::clone(&self.namespace_known));
-        let tasks = [ObjectKind::EndpointSlice, ObjectKind::Pod].map(|kind| {
+        let kinds: Vec<_> =
+            [ObjectKind::EndpointSlice, ObjectKind::Pod].into_iter().chain(namespaced_policy_kinds()).collect();
+        let synced = SyncCounter::new(kinds.len(), known, Arc::clone(&self.namespace_known));
+        let tasks = kinds.into_iter().map(|kind| {
             let collection = ApiCollection::in_namespace(kind, &namespace);
             let watcher = self.settings.create_watcher(collection, self.updates.clone(), synced.clone());
             tokio::spawn(watcher.run()).abort_handle()
         });
-        let usage = NamespaceUsage { pod, last_used: now };
+        let (tasks, usage) = (tasks.collect(), NamespaceUsage { pod, last_used: now });
         self.followed.insert(namespace, FollowedNamespace { tasks, synced, usage });
     }
 

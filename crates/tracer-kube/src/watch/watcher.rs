@@ -6,6 +6,7 @@ use super::collection::{ApiCollection, ApiDiscovery};
 use super::connection::{ApiConnection, ApiError, ApiErrorKind};
 use super::control_planes::RevisionSightings;
 use super::list_watch::{ListWatch, ListWatchEvent, ReceivedObject};
+use super::network_policy_gate::{PolicyAccess, PolicyGates};
 use super::rbac::RbacRule;
 use super::timing::{ApiTiming, Backoff, add_jitter};
 use super::{ActivityByKind, WatchScope, WatchState, WatchUpdate};
@@ -34,6 +35,7 @@ pub(super) struct WatcherSettings {
     pub(super) addresses: Option<PodSightings>,
     /// Gets the revisions of all received pods.
     pub(super) revisions: RevisionSightings,
+    pub(super) policy_gates: PolicyGates,
 }
 
 /// Watches one collection and sends its updates.
@@ -50,6 +52,8 @@ pub(super) struct CollectionWatcher {
     /// Whether `ClusterEvent::Withheld` is in effect for the kind.
     is_withheld: bool,
     state: Option<WatchState>,
+    /// The API version of the latest requests.
+    version: &'static str,
     backoff: Backoff,
 }
 
@@ -103,6 +107,7 @@ impl WatcherSettings {
             streaming,
             addresses: None,
             revisions: RevisionSightings::default(),
+            policy_gates: PolicyGates::default(),
         }
     }
 
@@ -126,6 +131,7 @@ impl WatcherSettings {
             has_sent_objects: false,
             is_withheld: false,
             state: None,
+            version: "v1",
             backoff: Backoff::new(self.timing.clone()),
         }
     }
@@ -139,7 +145,9 @@ impl CollectionWatcher {
 
     /// Finds the API version of the collection, and watches the collection as long as the server serves that version.
     async fn find_and_follow(&mut self) -> Result<(), FollowEnd> {
-        let version = if self.collection.is_custom() {
+        self.version = if self.collection.is_behind_gate() {
+            self.pass_gate().await?
+        } else if self.collection.is_custom() {
             match self.settings.discovery.find_version(self.collection.kind).await {
                 Ok(Some(version)) => version,
                 Ok(None) => {
@@ -154,11 +162,25 @@ impl CollectionWatcher {
         let list_watch = ListWatch::new(
             self.settings.client(self.collection.kind),
             &self.collection,
-            version,
+            self.version,
             self.settings.timing.clone(),
             self.settings.streaming,
         );
         self.follow(list_watch).await
+    }
+
+    /// Waits until the policies of a namespace can be read, and returns their API version. The namespace does not wait
+    /// for a kind that is forbidden or missing.
+    async fn pass_gate(&mut self) -> Result<&'static str, FollowEnd> {
+        let (gates, kind) = (self.settings.policy_gates.clone(), self.collection.kind);
+        if let Some(version) = gates.wait_for(kind, |access| *access != PolicyAccess::Unknown).await {
+            return Ok(version);
+        }
+        if std::mem::take(&mut self.has_sent_objects) {
+            self.finish_list(Some(KeySet::default())).await?;
+        }
+        self.set_synced().await?;
+        gates.wait_for(kind, |access| matches!(access, PolicyAccess::Open(_))).await.ok_or(FollowEnd::ReceiverDropped)
     }
 
     async fn follow(&mut self, mut list_watch: ListWatch) -> Result<(), FollowEnd> {
@@ -265,7 +287,7 @@ impl CollectionWatcher {
 
     /// Records that the initial list of this collection is complete.
     ///
-    /// The pods and EndpointSlices of a namespace that is watched on demand share a `SyncCounter`. The watcher that
+    /// The collections of a namespace that is watched on demand share a `SyncCounter`. The watcher that
     /// completes its list last reports the namespace as synced.
     async fn set_synced(&mut self) -> Result<(), ReceiverDropped> {
         if !std::mem::replace(&mut self.synced, true)
@@ -286,6 +308,9 @@ impl CollectionWatcher {
             let state =
                 if is_required { WatchState::Forbidden { rule, why } } else { WatchState::Withheld { rule, why } };
             self.set_state(state).await?;
+            if self.collection.is_behind_gate() {
+                self.set_synced().await?;
+            }
             add_jitter(self.settings.timing.absent_retry)
         } else {
             self.set_state(WatchState::Failing { why }).await?;
@@ -319,6 +344,9 @@ impl CollectionWatcher {
         }
         if watched.scope == WatchScope::All && !self.collection.is_of_control_plane() {
             self.report_access(&state).await?;
+        }
+        if self.collection.is_gate {
+            self.settings.policy_gates.note_state(watched.kind, &state, self.version);
         }
         self.state = Some(state.clone());
         self.send(WatchUpdate::State(watched, state)).await

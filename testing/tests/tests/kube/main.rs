@@ -12,6 +12,7 @@ mod explain;
 mod fixes;
 mod install;
 mod manifests;
+mod network_policy;
 mod objects;
 mod on_demand;
 mod outages;

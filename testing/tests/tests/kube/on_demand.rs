@@ -221,7 +221,7 @@ async fn sends_few_requests_to_a_server_that_does_not_answer() {
     }
     watcher.outwait_backoff().await;
     let lists = proxy.requests().iter().filter(|path| path.contains("/namespaces/slow-")).count();
-    assert_eq!((count_lookups(&proxy), lists), (4, 8), "four look-ups, and two lists for each of four namespaces");
+    assert_eq!((count_lookups(&proxy), lists), (4, 12), "four look-ups, and three lists for each of four namespaces");
     watcher.stop().await;
 }
 
@@ -278,10 +278,10 @@ async fn a_scan_of_65536_addresses_causes_few_requests_and_blocks_no_other_pod()
     watcher.wait_until("the pod that the other client needs", |w| w.is_known("wanted")).await;
     let lists = proxy.requests().iter().filter(|path| path.contains("/scan-") && !path.contains("watch=")).count();
     let lookups = count_lookups(&proxy);
-    // The rate limits in the assertions are from `docs/security.md`. Both are doubled, because a look-up needs up to
-    // two requests, and each namespace needs two lists (pods and EndpointSlices).
+    // The rate limits in the assertions are from `docs/security.md`. A look-up needs up to two requests, and each
+    // namespace needs three lists (pods, EndpointSlices and NetworkPolicies).
     let seconds = clock::ktime().since(start).as_secs() as usize + 1;
     assert!(lookups > 0 && lookups <= 2 * (50 + 10 * seconds), "{lookups} look-ups in {seconds} s");
-    assert!(lists <= 2 * (100 + 4 * seconds), "{lists} lists in {seconds} s");
+    assert!(lists <= 3 * (100 + 4 * seconds), "{lists} lists in {seconds} s");
     watcher.stop().await;
 }
