@@ -498,6 +498,7 @@ impl PublicCode for EvidenceKind {
             Self::Assumed => "assumed",
             Self::ServiceTranslated => "service-translated",
             Self::Masqueraded => "masqueraded",
+            Self::NetworkPolicy => "network-policy",
         }
     }
 }

@@ -180,6 +180,9 @@ pub struct FactsStatus {
     /// For the kind `MeshConfig`, a description of each revision that the daemon uses. The main revision comes first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub revisions: Vec<String>,
+    /// For network policies, the limits of what they explain: they may not be read, or seem not to be enforced.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
 }
 
 /// A revision of Istio's control plane.

@@ -61,6 +61,7 @@ fn write_reason(document: &mut String, reason: Reason) -> fmt::Result {
 fn remedy_with_fix(text: VerdictText) -> String {
     let fix = match text.fix_goal {
         FixGoal::Nothing => "",
+        FixGoal::Admitted => " *`explain` prints the YAML for this. No NetworkPolicy then denies the call.*",
         FixGoal::Delivered => " *`explain` prints the YAML for this. The call then succeeds.*",
         FixGoal::MutualTls => " *`explain` prints the YAML for this. The call then succeeds with mutual TLS.*",
     };

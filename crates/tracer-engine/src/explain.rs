@@ -1,5 +1,6 @@
 //! Explains an observed flow: repeats its simulation, and keeps the outcomes that the evidence left.
 
+use crate::network_policy::find_istiod_caveats;
 use crate::record::{FlowRecord, Simulation};
 use tracer_istio::explain::{
     Caller, Explanation, PossibleOutcome, add_new, destination_mtls_mode, find_fact_caveats, merge_outcomes,
@@ -18,7 +19,9 @@ pub fn explain_flow(index: &Index, flow: &FlowRecord) -> Explanation {
         let cause = outcome.causes.first().copied();
         remaining.iter().any(|known| known.reason == outcome.reason && known.cause == cause)
     };
-    let mut found: Vec<_> = calls.iter().map(|call| (call, walk::explain_mesh(index, call, *as_of))).collect();
+    let is_denied = verdict.reason == Some(Reason::NetworkPolicyDenied);
+    let explain = if is_denied { walk::explain } else { walk::explain_mesh };
+    let mut found: Vec<_> = calls.iter().map(|call| (call, explain(index, call, *as_of))).collect();
     let has_remaining = found.iter().any(|(_, outcomes)| outcomes.iter().any(is_remaining));
     if has_remaining {
         for (_, outcomes) in &mut found {
@@ -26,8 +29,8 @@ pub fn explain_flow(index: &Index, flow: &FlowRecord) -> Explanation {
         }
         found.retain(|(_, outcomes)| !outcomes.is_empty());
     }
-    let is_outdated = !remaining.is_empty() && !has_remaining;
-    let mut caveats = Vec::new();
+    let is_outdated = !remaining.is_empty() && !has_remaining && !calls.is_empty();
+    let mut caveats = find_istiod_caveats(index, flow);
     for (call, _) in &found {
         add_new(&mut caveats, find_fact_caveats(index, call, *as_of));
     }
@@ -103,6 +106,7 @@ fn describe_deviation(reason: Reason) -> Option<&'static str> {
         Reason::Unreachable => "the address is unreachable",
         Reason::Abandoned => "the connect is abandoned",
         Reason::Dropped => "the kernel drops packets of the connection",
+        Reason::NetworkPolicyDenied => "the network plugin enforces the NetworkPolicies that deny the call",
         Reason::StalePodIp => "the address belongs to a pod that no longer exists",
         _ => return None,
     })

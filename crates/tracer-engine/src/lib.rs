@@ -19,12 +19,16 @@ mod failure;
 pub mod explain;
 pub mod record;
 mod missing_facts;
+mod network_policy;
 mod sidecar_address;
+
+pub use network_policy::UnenforcedPolicies;
 
 use classify::{Classifier, ClassifierConfig, Decision};
 use failure::{FailureTracker, Refinement};
 use flow::{EndReason, EndedFlow, FlowChange, FlowLimits, FlowTable, LegKey, ReportedVerdict};
 use missing_facts::MissingFacts;
+use network_policy::PolicyJudge;
 use record::{
     Attribution, DropsRecord, EvidenceKind, EvidenceLine, FactsRecord, FlowEnd, FlowId, FlowOutcome, FlowRecord,
     LegKind, Record,
@@ -52,6 +56,7 @@ pub struct Engine {
     classifier: Classifier,
     failures: FailureTracker,
     missing_facts: MissingFacts,
+    policies: PolicyJudge,
     /// The value of [`EngineConfig::first_bytes`].
     reads_payload: bool,
     /// The engine's current time: the latest timestamp among its inputs. Timestamps of facts do not count, because a
@@ -187,6 +192,7 @@ impl Engine {
             }),
             failures: FailureTracker::default(),
             missing_facts: MissingFacts::default(),
+            policies: PolicyJudge::default(),
             reads_payload: first_bytes,
             now: Ktime::default(),
             expired: Ktime::default(),
@@ -215,6 +221,9 @@ impl Engine {
                 self.advance(dropped.at, emit);
                 self.flows.add_drop(&dropped);
                 self.failures.note_drop(&self.flows, &dropped);
+                if network_policy::request_for_drop(&self.index, &dropped) {
+                    self.request_facts(dropped.destination.ip, dropped.at, emit);
+                }
             }
             Input::ConntrackFull(full) => self.failures.note_conntrack(full),
             Input::DropCount(DropCount { at, reason, between, count }) => {
@@ -248,11 +257,12 @@ impl Engine {
             if let Some(mut classification) = self.classifier.classify_last(&self.index, &flow, now) {
                 self.failures.refine(&self.index, &flow, &mut classification, now, false);
                 let mut record = classification.into_record(&self.index, &flow, now, None);
+                self.policies.judge(&self.index, &mut record);
                 self.explain_unread_payload(&mut record);
                 emit(Record::Flow(Box::new(record)));
             }
         }
-        while self.failures.judge_next(&self.index, Ktime(u64::MAX), true, emit) {}
+        while self.judge_next_failure(Ktime(u64::MAX), true, emit) {}
     }
 
     /// Returns when the engine needs the next `Input::Tick`.
@@ -263,6 +273,11 @@ impl Engine {
     /// Returns the facts, for example for an answer of `explain`.
     pub fn index(&self) -> &Index {
         &self.index
+    }
+
+    /// Returns the recent connections that worked although NetworkPolicies deny them.
+    pub fn unenforced_policies(&self) -> Option<&UnenforcedPolicies> {
+        self.policies.unenforced(self.now)
     }
 
     /// Returns the facts and the engine's current time.
@@ -323,6 +338,7 @@ impl Engine {
         self.config_history.record(&self.index, at, delta);
         self.former_endpoints.record(&self.index, at, delta);
         self.failures.note_facts(&self.index, at, delta);
+        self.policies.note_facts(&self.index, at, delta);
         self.index.apply(at, delta);
         if let Delta::OnDemand(change) = delta {
             let has_pod = |ip| self.index.pod_at(ip, at).is_some();
@@ -365,7 +381,7 @@ impl Engine {
         }
         let misses = self.index.count_misses();
         for _ in 0..MAX_FLOWS_PER_CALL {
-            if !self.failures.judge_next(&self.index, self.now, false, emit) {
+            if !self.judge_next_failure(self.now, false, emit) {
                 break;
             }
         }
@@ -377,8 +393,18 @@ impl Engine {
         while let Some((at, serial, drops)) = self.flows.pop_unmatched_syn(self.now) {
             let Some(mut record) = classify::unmatched_syn_record(&self.index, serial, &drops, at) else { continue };
             self.failures.explain_drop(&mut record);
+            self.policies.judge(&self.index, &mut record);
             emit_with_end(record, emit);
         }
+    }
+
+    fn judge_next_failure(&mut self, now: Ktime, is_last: bool, emit: &mut impl FnMut(Record)) -> bool {
+        self.failures.judge_next(&self.index, now, is_last, &mut |mut record| {
+            if let Record::Failure(failure) = &mut record {
+                self.policies.judge(&self.index, failure);
+            }
+            emit(record);
+        })
     }
 
     fn classify(&mut self, key: LegKey, now: Ktime, emit: &mut impl FnMut(Record)) {
@@ -408,6 +434,9 @@ impl Engine {
             && !by_previous.is_contradiction()
         {
             *classification = by_previous.with_configuration_too_new();
+        }
+        if let Decision::Report(classification) = &decision {
+            network_policy::request_for_verdict(&self.index, &flow, &classification.verdict);
         }
         if self.index.count_misses() != misses {
             let pod = flow.primary_socket().map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |socket| socket.socket.local.ip);
@@ -440,13 +469,15 @@ impl Engine {
                     drop(flow);
                     return self.flows.schedule(key, at);
                 }
-                let verdict = classification.reported_verdict();
+                let mut verdict = classification.reported_verdict();
                 let revises = provisional
                     .filter(|previous| *previous != verdict)
                     .map(|previous| (previous.class, previous.reason));
                 if provisional.is_none() || revises.is_some() {
                     let mut record = classification.into_record(&self.index, &flow, now, revises);
                     self.failures.explain_drop(&mut record);
+                    self.policies.judge(&self.index, &mut record);
+                    (verdict.class, verdict.reason) = (record.verdict.class, record.verdict.reason);
                     self.explain_unread_payload(&mut record);
                     if let Attribution::Node(node) = &record.client.identity {
                         self.index.add_node_address(record.client.ip, node);

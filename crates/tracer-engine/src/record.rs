@@ -342,6 +342,8 @@ pub enum EvidenceKind {
     ServiceTranslated,
     /// The client's address may be that of a node or gateway which forwarded the connection.
     Masqueraded,
+    /// NetworkPolicies deny a connection of this flow.
+    NetworkPolicy,
 }
 
 /// The number of packets of a flow that the kernel dropped for one reason.

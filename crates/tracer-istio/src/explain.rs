@@ -153,7 +153,9 @@ fn doubt_rejection(index: &Index, verdict: Verdict, outcomes: &[Outcome]) -> Ver
 pub fn find_caveats(index: &Index, call: &Call, reason: Reason, as_of: Ktime) -> Vec<Caveat> {
     let outcomes = walk::walk(index, call, as_of);
     let mut caveats = find_fact_caveats(index, call, as_of);
-    if !outcomes.iter().any(|outcome| outcome.reason == reason) {
+    // The flow has passed a policy if the network plugin does not enforce it.
+    let has_reason = |outcomes: &[Outcome]| outcomes.iter().any(|outcome| outcome.reason == reason);
+    if !has_reason(&outcomes) && !has_reason(&walk::walk_mesh(index, call, as_of)) {
         caveats.insert(
             0,
             Caveat::Missing(

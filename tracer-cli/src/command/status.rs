@@ -8,6 +8,7 @@ use bytesize::ByteSize;
 use futures_util::StreamExt;
 use std::io::{self, Write};
 use tracer_api::{EventCount, ExportStatus, FactsStatus, Hook, KubernetesEventCounts, Status};
+use tracer_istio::mesh::facts::Kind;
 use tracer_program::exit::{CommandAnswer, CommandError};
 
 /// Shows the status of each daemon. Returns `CommandAnswer::No` if a daemon has a problem, or if the status of a node
@@ -143,7 +144,12 @@ fn write_text(status: &Status, out: &mut (impl Write + ?Sized)) -> io::Result<()
             unread,
             commands,
             revisions,
+            notes,
         } = facts;
+        let is_of_plugin = Kind::PLUGIN_POLICIES.iter().any(|known| known.name() == kind);
+        if is_of_plugin && *objects == 0 && state.as_deref().is_none_or(|state| state == "not-served") {
+            continue;
+        }
         let synced = if *synced { "" } else { ", not synced" };
         let ago = |what, seconds: &Option<u64>| {
             seconds.map(|s| format!(", {what} {} ago", format_age(s))).unwrap_or_default()
@@ -162,6 +168,9 @@ fn write_text(status: &Status, out: &mut (impl Write + ?Sized)) -> io::Result<()
         }
         for revision in revisions {
             writeln!(out, "istio    {revision}")?;
+        }
+        for note in notes {
+            writeln!(out, "note     {note}")?;
         }
         if !commands.is_empty() {
             writeln!(out, "fix      allow the daemon to read these objects; it needs no restart:")?;

@@ -273,6 +273,7 @@ impl EngineThread {
 
     fn flush(&mut self, now: Ktime) {
         self.sinks.remember_clients(self.engine.index());
+        self.sinks.status.set_unenforced_policies(self.engine.unenforced_policies());
         self.sinks.flush(now);
         if let Some(tape) = &mut self.tape {
             tape.flush();

@@ -1,6 +1,7 @@
 //! The state of the daemon itself, for `status`, `/livez` and its metrics. All parts of the daemon update it.
 
 mod mesh;
+mod network_policy;
 
 use crate::lifecycle::Readiness;
 use crate::sink::RecordHub;
@@ -18,6 +19,7 @@ use tracer_api::{
     EventCount, FactsStatus, Hook, IstioVersion, KubernetesEventCounts, MemoryUsage, Origin, PublicCode, RecordCounts,
     Status, VERSION,
 };
+use tracer_engine::UnenforcedPolicies;
 use tracer_engine::record::FactsRecord;
 use tracer_istio::mesh::facts::{ControlPlane, Delta, Kind};
 use tracer_istio::mesh::index::Index;
@@ -66,6 +68,7 @@ struct StatusData {
     facts: BTreeMap<Kind, KnownFacts>,
     istio: BTreeSet<IstioVersion>,
     mesh: MeshStatus,
+    unenforced: Option<UnenforcedPolicies>,
     watched: BTreeMap<WatchedCollection, WatchState>,
     kubernetes_events: Option<KubernetesEventCounts>,
     /// The number of objects that could not be read at all.
@@ -232,6 +235,10 @@ impl DaemonStatus {
         });
     }
 
+    pub(super) fn set_unenforced_policies(&self, unenforced: Option<&UnenforcedPolicies>) {
+        self.with_state(|state| state.unenforced = unenforced.cloned());
+    }
+
     /// Notes a change of the facts that the engine will get.
     pub(super) fn note_change(&self, delta: &Delta) {
         self.with_state(|state| state.mesh.note_change(delta));
@@ -364,9 +371,13 @@ impl DaemonStatus {
                     unread: known.map(|known| known.unread_first.clone()).unwrap_or_default(),
                     commands: Vec::new(),
                     revisions: Vec::new(),
+                    notes: Vec::new(),
                 };
                 if kind == Kind::MeshConfig {
                     state.mesh.describe(&mut status, &state.watched);
+                }
+                if kind.is_network_policy() {
+                    network_policy::describe(kind, &mut status, &state.watched, state.unenforced.as_ref());
                 }
                 status
             };

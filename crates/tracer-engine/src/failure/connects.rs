@@ -10,6 +10,7 @@ use crate::socket::{ConnectError, ConntrackFull};
 use std::sync::Arc;
 use std::time::Duration;
 use tracer_istio::mesh::facts::{Enrolment, Pod};
+use tracer_istio::mesh::network_policy::find_cut_lifelines;
 use tracer_istio::verdict::{Cause, Reason};
 use tracer_istio::walk::outcome::{Component, HopBytes};
 
@@ -73,7 +74,11 @@ pub(super) fn handshake_failed(case: &Case<'_>, by: Side, server: Option<&Arc<Po
 pub(super) fn lost_istiod(case: &Case<'_>, pod: Option<&Arc<Pod>>) -> Option<String> {
     let pod = pod?;
     let since = pod.ips.iter().find_map(|ip| case.known.clues.lost_istiod(*ip))?;
-    Some(format!("The proxy of {} had not reached istiod for {} or more.", pod.key, Time(case.until.since(since))))
+    let index = case.known.index;
+    let cuts = if index.may_have_network_policies() { find_cut_lifelines(index, pod) } else { Vec::new() };
+    let cut = cuts.iter().find(|cut| cut.is_of_istiod());
+    let why = cut.map(|cut| format!(" {}, and no rule admits port {}.", cut.policies, cut.port)).unwrap_or_default();
+    Some(format!("The proxy of {} had not reached istiod for {} or more.{why}", pod.key, Time(case.until.since(since))))
 }
 
 /// Explains a failure by the last connect of the client's proxy that failed during the request.

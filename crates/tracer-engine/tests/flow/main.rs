@@ -15,6 +15,7 @@ mod lab;
 mod late_facts;
 mod lifecycle;
 mod meshes;
+mod network_policy;
 mod new_pods;
 mod properties;
 mod requests;

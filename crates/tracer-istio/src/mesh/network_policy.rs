@@ -7,13 +7,14 @@ mod describe;
 mod lifelines;
 
 pub use lifelines::{CutLifeline, Lifeline, find_all_cut_lifelines, find_cut_lifelines};
+pub(crate) use lifelines::{XDS_PORT, find_lifelines};
 
 use super::facts::{
     Kind, LabelSelector, Labels, NamedPort, NetworkPeer, NetworkPolicy, NetworkPort, NetworkRule, ObjectKey, Pod,
     PolicyDirection, PortSelection, Transport,
 };
 use super::index::{AddressOwner, Index, SelectingPolicies};
-use crate::net::Name;
+use crate::net::{Endpoint, Ktime, Name};
 use crate::verdict::Cause;
 use ipnet::IpNet;
 use smallvec::SmallVec;
@@ -111,6 +112,21 @@ impl WireConnection {
         Self { from, to, port, transport: Transport::Tcp, by_node_port: false }
     }
 
+    /// Returns the connections that a connect to `to` may become: one for each endpoint that kube-proxy may choose.
+    pub fn find_direct(index: &Index, from: &WireEnd, to: Endpoint, as_of: Ktime) -> Vec<Self> {
+        let owner = index.address_owner(to.ip, as_of);
+        let Some((service, port)) = index.forwarded_port(owner, to.port) else {
+            return vec![Self::tcp(from.clone(), WireEnd::of_address(to.ip, owner), to.port)];
+        };
+        let endpoints = index.kube_proxy_endpoints(service, port, as_of);
+        let connections = endpoints.iter().filter(|endpoint| endpoint.ready).map(|endpoint| {
+            let server = endpoint.pod.map_or_else(|| index.address_owner(endpoint.ip, as_of), AddressOwner::Pod);
+            let connection = Self::tcp(from.clone(), WireEnd::of_address(endpoint.ip, server), endpoint.port);
+            Self { by_node_port: matches!(owner, AddressOwner::Node(_)), ..connection }
+        });
+        connections.collect()
+    }
+
     /// Returns the end whose policies decide in this direction, and the end that their rules must match.
     pub fn subject_and_peer(&self, direction: PolicyDirection) -> (&WireEnd, &WireEnd) {
         match direction {
@@ -121,9 +137,20 @@ impl WireConnection {
 
     /// Evaluates the policies of both ends.
     pub fn check(self, index: &Index) -> WireCheck<'_> {
+        self.check_pods(index, |_| true)
+    }
+
+    /// Evaluates the policies that have been read. Unlike [`check`](Self::check), this requests no facts.
+    pub fn check_known(self, index: &Index) -> WireCheck<'_> {
+        self.check_pods(index, |pod| index.knows_network_policies(&pod.key.namespace))
+    }
+
+    fn check_pods(self, index: &Index, is_checked: impl Fn(&Pod) -> bool) -> WireCheck<'_> {
         // A pod cannot block access to itself.
         let is_loop = self.from.pod().zip(self.to.pod()).is_some_and(|(from, to)| from.key == to.key);
-        let directions = PolicyDirection::ALL.into_iter().filter(|_| !is_loop);
+        let directions = PolicyDirection::ALL.into_iter().filter(|direction| {
+            !is_loop && self.subject_and_peer(*direction).0.pod().is_some_and(|pod| is_checked(pod))
+        });
         WireCheck {
             sides: directions.filter_map(|direction| self.check_side(index, direction)).collect(),
             connection: self,
@@ -293,6 +320,14 @@ impl WireEnd {
         }
     }
 
+    pub fn ip(&self) -> Option<IpAddr> {
+        match self {
+            Self::Pod(_, ip) | Self::Unknown { ip, .. } => *ip,
+            Self::Node(_, ip) | Self::Outside(ip) => Some(*ip),
+            Self::Unresolved => None,
+        }
+    }
+
     /// Returns the node whose network this end uses.
     pub(crate) fn node(&self) -> Option<&Name> {
         match self {
@@ -314,7 +349,7 @@ impl WireEnd {
 impl<'a> WireCheck<'a> {
     /// Returns the first side that surely denies the connection.
     pub fn denial(&self) -> Option<&SideCheck<'a>> {
-        self.sides.iter().find(|side| side.decision == SideDecision::Denied)
+        self.sides.iter().find(|side| side.is_denied())
     }
 
     /// Returns the side of [`denial`](Self::denial), or else the first side that may deny the connection.
@@ -324,6 +359,10 @@ impl<'a> WireCheck<'a> {
 }
 
 impl SideCheck<'_> {
+    pub fn is_denied(&self) -> bool {
+        self.decision == SideDecision::Denied
+    }
+
     pub fn may_deny(&self) -> bool {
         matches!(self.decision, SideDecision::Denied | SideDecision::Doubtful(_))
     }

@@ -311,13 +311,13 @@ pub(super) const REASON_TEXTS: &[(Reason, Option<Cause>, VerdictText)] = reason_
         "Raise `net.netfilter.nf_conntrack_max` on the node (kube-proxy's `conntrack.maxPerCore`), or reuse connections instead of opening one per request.",
     NetworkPolicyDenied:
         "NetworkPolicies isolate one of the pods and none of their rules admits this connection, so the network plugin drops it."
-        "If the call is intended, add a NetworkPolicy that admits it on the port that is on the wire: the target port, or 15008 in ambient mode." Delivered,
+        "If the call is intended, add a NetworkPolicy that admits it on the port that is on the wire: the target port, or 15008 in ambient mode." Admitted,
     NetworkPolicyDenied / PolicyEgress:
         "NetworkPolicies isolate the client, or a waypoint on the way, for egress and none of their rules admits this connection, so the network plugin drops it."
-        "If the call is intended, add an egress rule for the destination and the port that is on the wire: the target port, or 15008 in ambient mode." Delivered,
+        "If the call is intended, add an egress rule for the destination and the port that is on the wire: the target port, or 15008 in ambient mode." Admitted,
     NetworkPolicyDenied / PolicyIngress:
         "NetworkPolicies isolate the destination, or its waypoint, for ingress and none of their rules admits this connection, so the network plugin drops it."
-        "If the call is intended, add an ingress rule for the client and the port that is on the wire: the target port, or 15008 in ambient mode." Delivered,
+        "If the call is intended, add an ingress rule for the client and the port that is on the wire: the target port, or 15008 in ambient mode." Admitted,
     StalePodIp:
         "The destination IP belonged to a pod that no longer exists."
         "Make the client resolve the address again: refresh its cached peers or DNS entries, and connect by name instead of IP.",

@@ -22,6 +22,8 @@ pub struct VerdictText {
 pub enum FixGoal {
     /// The call needs no repair, or no change of objects can repair it.
     Nothing,
+    /// No NetworkPolicy denies the call, and nothing else surely rejects it.
+    Admitted,
     /// The call is delivered.
     Delivered,
     /// The call is delivered with mutual TLS.

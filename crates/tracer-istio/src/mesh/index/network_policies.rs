@@ -18,6 +18,8 @@ pub(super) struct NetworkPolicies {
     by_namespace: HashMap<Name, NamespacePolicies>,
     /// The policies of other kinds by namespace, which is empty for cluster-scoped kinds.
     of_plugins: HashMap<Name, BTreeMap<(Kind, Name), PluginPolicy>>,
+    /// The number of policies of each kind in `of_plugins`.
+    plugin_counts: BTreeMap<Kind, usize>,
 }
 
 #[derive(Debug, Default)]
@@ -56,7 +58,9 @@ impl NetworkPolicies {
 
     pub(super) fn upsert_of_plugin(&mut self, kind: Kind, policy: &PluginPolicy) -> bool {
         let policies = self.of_plugins.entry(policy.key.namespace.clone()).or_default();
-        policies.insert((kind, policy.key.name.clone()), policy.clone()).as_ref() != Some(policy)
+        let replaced = policies.insert((kind, policy.key.name.clone()), policy.clone());
+        *self.plugin_counts.entry(kind).or_default() += usize::from(replaced.is_none());
+        replaced.as_ref() != Some(policy)
     }
 
     /// Removes a policy of any kind. Returns whether it existed.
@@ -67,6 +71,7 @@ impl NetworkPolicies {
             if policies.is_empty() {
                 self.of_plugins.remove(&key.namespace);
             }
+            *self.plugin_counts.entry(kind).or_default() -= usize::from(existed);
             return existed;
         }
         let Some(policies) = self.by_namespace.get_mut(&key.namespace) else { return false };
@@ -82,14 +87,17 @@ impl NetworkPolicies {
     pub(super) fn forget_namespace(&mut self, namespace: &Name) -> Vec<(Kind, ObjectKey)> {
         let own = self.by_namespace.remove(namespace).into_iter().flat_map(|policies| policies.by_name.into_values());
         let of_plugins = self.of_plugins.remove(namespace).into_iter().flatten();
-        let of_plugins = of_plugins.map(|((kind, _), policy)| (kind, policy.key));
+        let of_plugins = of_plugins.map(|((kind, _), policy)| {
+            *self.plugin_counts.entry(kind).or_default() -= 1;
+            (kind, policy.key)
+        });
         own.map(|policy| (Kind::NetworkPolicy, policy.key)).chain(of_plugins).collect()
     }
 
     pub(super) fn count(&self, kind: Kind) -> usize {
         match kind {
             Kind::NetworkPolicy => self.by_namespace.values().map(|policies| policies.by_name.len()).sum(),
-            _ => self.of_plugins.values().flat_map(BTreeMap::keys).filter(|(known, _)| *known == kind).count(),
+            _ => self.plugin_counts.get(&kind).copied().unwrap_or_default(),
         }
     }
 
@@ -137,6 +145,11 @@ impl Index {
     /// Returns whether the policies of this namespace have been read. Unlike the look-ups, this requests nothing.
     pub fn knows_network_policies(&self, namespace: &Name) -> bool {
         self.is_namespace_known(namespace)
+    }
+
+    /// Requests the policies of a namespace if they are unknown.
+    pub fn need_network_policies(&self, namespace: &Name) {
+        self.need_namespace(namespace);
     }
 
     /// Returns the NetworkPolicies of a namespace, sorted by name.

@@ -10,7 +10,7 @@ use std::fmt;
 use std::sync::Arc;
 
 /// The port on which istiod serves configuration and certificates.
-const XDS_PORT: u16 = 15012;
+pub(crate) const XDS_PORT: u16 = 15012;
 
 /// The usual pods of the cluster's DNS: their namespace, a label, and their port.
 const DNS_SERVERS: [(&str, &str, &str, u16); 2] = [
@@ -42,6 +42,12 @@ impl CutLifeline {
 
 impl Lifeline {
     pub(crate) const ALL: [Lifeline; 2] = [Lifeline::Istiod, Lifeline::Dns];
+
+    /// Returns the label by which a server of this lifeline was found.
+    pub(crate) fn server_label(self, server: &Pod) -> Option<(&'static str, &'static str)> {
+        let dns = DNS_SERVERS.iter().find(|(namespace, ..)| server.key.namespace == *namespace);
+        if self == Lifeline::Istiod { Some(("app", "istiod")) } else { dns.map(|(_, key, value, _)| (*key, *value)) }
+    }
 }
 
 /// Returns the connections of a pod to each server of a lifeline. One working connection is enough.
