@@ -3,6 +3,7 @@
 //! New objects are created in full. Existing ones are patched, so that they keep all fields that the fix does not
 //! change.
 
+mod network_policy;
 mod patch;
 pub(crate) mod push_again;
 mod restart;
@@ -428,6 +429,7 @@ fn api_kind(fact: &Fact) -> Option<(&'static str, &'static str)> {
     Some(match fact.kind() {
         Kind::Service => ("v1", "Service"),
         Kind::Pod => ("v1", "Pod"),
+        Kind::NetworkPolicy => ("networking.k8s.io/v1", "NetworkPolicy"),
         Kind::PeerAuthentication => ("security.istio.io/v1", "PeerAuthentication"),
         Kind::DestinationRule => ("networking.istio.io/v1", "DestinationRule"),
         Kind::Sidecar => ("networking.istio.io/v1", "Sidecar"),

@@ -14,6 +14,7 @@ mod advice;
 mod headless;
 mod idle_timeout;
 mod mutual_tls;
+pub(crate) mod network_policy;
 mod obstacles;
 mod plan;
 mod proposals;
@@ -25,7 +26,7 @@ mod typical_calls;
 pub use idle_timeout::shorten_idle_timeout;
 pub use restart::{Restart, RestartMethod};
 
-use crate::mesh::facts::{Fact, MtlsMode, ObjectKey};
+use crate::mesh::facts::{Fact, MtlsMode, ObjectKey, PolicyDirection};
 use crate::mesh::index::{Index, Trial};
 use crate::net::{Endpoint, Ktime, Name};
 use crate::predict::predict_from;
@@ -116,6 +117,8 @@ pub enum Weakening {
     SendsPlaintext { to: String },
     /// The pods of the namespace are allowed to call an address that `REGISTRY_ONLY` blocked.
     AllowsOutbound { namespace: Name, to: Endpoint },
+    /// A new NetworkPolicy admits connections that the others deny.
+    AdmitsConnection { direction: PolicyDirection, from: String, to: String, port: u16 },
 }
 
 /// Changes that may repair a call, to be applied together.
@@ -180,7 +183,8 @@ fn reproduce(index: &Index, rejected: &RejectedCall<'_>) -> Option<Outcomes> {
         return None;
     }
     let outcomes = walk(index, rejected.call, rejected.as_of);
-    outcomes.first().is_some_and(|outcome| outcome.reason == rejected.reason).then_some(outcomes)
+    let is_reproduced = outcomes.first().is_some_and(|outcome| outcome.reason == rejected.reason);
+    (is_reproduced || network_policy::is_reproduced(index, rejected, &outcomes)).then_some(outcomes)
 }
 
 /// Adds or changes a PeerAuthentication in `trial`, so that the port which rejects this call accepts plaintext. Returns
@@ -242,6 +246,7 @@ impl FixGoal {
         let delivered = !matches!(verdict.class, Class::Rejected | Class::Undetermined);
         match self {
             FixGoal::Nothing => false,
+            FixGoal::Admitted => network_policy::is_admitted(verdict),
             FixGoal::Delivered => delivered,
             FixGoal::MutualTls => delivered && verdict.security == Security::MutualTls,
         }
@@ -266,6 +271,9 @@ impl fmt::Display for Weakening {
             Self::SendsPlaintext { to } => write!(f, "clients will send plaintext to {to}"),
             Self::AllowsOutbound { namespace, to } => {
                 write!(f, "pods of namespace {namespace} will be allowed to call {to} outside the mesh")
+            }
+            Self::AdmitsConnection { direction, from, to, port } => {
+                f.write_str(&network_policy::describe_weakening(*direction, from, to, *port))
             }
         }
     }

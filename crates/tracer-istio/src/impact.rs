@@ -10,6 +10,7 @@
 
 mod change;
 mod connection;
+mod network_policies;
 mod reach;
 mod repair;
 mod strict;
@@ -17,6 +18,7 @@ mod tracked;
 
 pub use change::{ChangedObject, InvalidChange, ObjectAction, is_unsimulated};
 pub use connection::{DistinctConnection, Peer, SentBytes, SentKind, UnresolvedPeer, WorkloadPods, restore_ended_pods};
+pub use network_policies::{PolicyPlan, find_policy_plan};
 pub use reach::Diversion;
 pub use repair::{CallRepair, RepairMeans, RepairPlan};
 pub use strict::{StrictPlan, find_strict_plan};

@@ -4,6 +4,7 @@ mod answers;
 mod fix;
 mod kubectl_simulator;
 mod names;
+mod network_policies;
 mod odd_facts;
 mod policies;
 

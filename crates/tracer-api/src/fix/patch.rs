@@ -209,6 +209,7 @@ pub(super) fn new_object(fact: &Fact) -> Option<Value> {
         Fact::PeerAuthentication(policy) => new_peer_authentication(policy),
         Fact::DestinationRule(rule) => new_destination_rule(rule),
         Fact::ServiceEntry(entry) => new_service_entry(entry),
+        Fact::NetworkPolicy(policy) => super::network_policy::new_network_policy(policy),
         Fact::Namespace(_)
         | Fact::Node(_)
         | Fact::Pod(_)
@@ -228,7 +229,6 @@ pub(super) fn new_object(fact: &Fact) -> Option<Value> {
         | Fact::WasmPlugin(_)
         | Fact::TrafficExtension(_)
         | Fact::BackendTLSPolicy(_)
-        | Fact::NetworkPolicy(_)
         | tracer_istio::plugin_policy!(Fact(_))
         | Fact::RevisionTag(_) => return None,
     })

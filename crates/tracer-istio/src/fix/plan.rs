@@ -1,5 +1,6 @@
 //! The search for changes that repair several calls together, and break no other call.
 
+use super::network_policy;
 use super::proposals::{FixContext, propose};
 use super::restart::KeptConnection;
 use super::typical_calls::{find_changed_ports, find_typical_calls};
@@ -9,7 +10,7 @@ use crate::mesh::facts::Fact;
 use crate::mesh::index::{Index, Trial};
 use crate::net::Ktime;
 use crate::predict::{predict, predict_from};
-use crate::verdict::{Class, FixGoal, Security, Verdict};
+use crate::verdict::{Class, FixGoal, Reason, Security, Verdict};
 use crate::walk::outcome::{Call, Outcome, Outcomes};
 use crate::walk::walk;
 use rustc_hash::FxHashMap as HashMap;
@@ -91,6 +92,7 @@ impl<'i> FixPlan<'i> {
             self.repaired.push(RepairedCall { position, objects: None, verdict, changes: self.trial.change_count() });
             return;
         }
+        let (outcomes, verdict) = network_policy::look_past_denials(&self.trial, rejected, outcomes, verdict);
         let Some(outcome) = outcomes.first() else { return };
         // Prefer the observed cause, which may be more specific than the predicted one. But if the accepted objects
         // have changed the call's reason, the observed cause no longer applies.
@@ -102,7 +104,11 @@ impl<'i> FixPlan<'i> {
         let is_unread =
             |object: &ProposedObject| self.trial.unread_of(object.fact.kind(), &object.fact.key()).is_some();
         proposals.retain(|proposal| !proposal.iter().any(is_unread));
-        let accepted = proposals.into_iter().find_map(|proposal| self.try_proposal(proposal, rejected, outcome));
+        let only_policies = (reason == Reason::NetworkPolicyDenied).then(Proposal::new);
+        let accepted = only_policies.into_iter().chain(proposals).find_map(|proposal| {
+            let proposal = network_policy::complete(&mut self.trial, proposal, call, as_of)?;
+            self.try_proposal(proposal, rejected, outcome)
+        });
         self.repaired.extend(accepted.map(|(objects, verdict)| {
             let changes = self.trial.change_count();
             RepairedCall { position, objects: Some(objects), verdict, changes }

@@ -121,7 +121,7 @@ pub(super) fn selects_other_workloads(index: &Index, pod: &Pod, selector: &Label
 
 /// Returns whether the workload's future pods will have this label too. A comparison of the current pods is not enough:
 /// the workload may have one pod, or all its pods may have the same role for the moment.
-fn is_kept(pod: &Pod, (key, value): &(Name, Name)) -> bool {
+pub(super) fn is_kept(pod: &Pod, (key, value): &(Name, Name)) -> bool {
     let is_last = |words: &[&str]| words.iter().any(|word| last_word(key).eq_ignore_ascii_case(word));
     let is_of_one_pod = is_last(&NUMBER_WORDS) && value.parse::<u32>().is_ok()
         || *value == pod.key.name && pod.workload.name != pod.key.name;

@@ -444,7 +444,11 @@ fn every_kind() -> Vec<Delta> {
         Fact::BackendTLSPolicy(BackendTlsPolicy { key: key("app/tls"), targets: Vec::new() }),
         Fact::RevisionTag(RevisionTag { webhook: "tag".into(), tag: "prod".into(), revision: "canary".into() }),
     ];
-    facts.into_iter().map(|fact| Delta::Upsert(Box::new(fact))).collect()
+    facts
+        .into_iter()
+        .chain(crate::network_policy::one_of_each_kind())
+        .map(|fact| Delta::Upsert(Box::new(fact)))
+        .collect()
 }
 
 /// Returns a route for the Service `app/web`.

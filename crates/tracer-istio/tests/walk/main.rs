@@ -12,6 +12,7 @@ mod limits;
 mod listeners;
 mod mesh;
 mod open_connection;
+mod network_policy;
 mod reasons;
 mod timeline;
 mod unknown;

@@ -4,6 +4,7 @@
 //! `tests/flow/failures.rs` tests the reasons that only observed connections can have.
 
 use crate::mesh::*;
+use crate::network_policy::deny;
 use crate::waypoint;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -170,6 +171,8 @@ const ROWS: &[ReasonRow] = {
     use Cause as C;
     use Reason as R;
     &[
+        (R::NetworkPolicyDenied, Some(C::PolicyEgress), || walk_changed(|m| { m.upsert(deny("app/deny", PolicyDirection::Egress)); }, POD, ClientBytes::Other)),
+        (R::NetworkPolicyDenied, Some(C::PolicyIngress), || walk_changed(|m| { m.upsert(deny("app/deny", PolicyDirection::Ingress)); }, POD, ClientBytes::Other)),
         (R::AnyHost, None, || walk_changed(headless("x"), POD, http("whatever"))),
         (R::HostMatched, None, || walk_changed(headless("http"), POD, http("db-0.db.app"))),
         (R::HostBalanced, None, || walk_changed(|m| { m.cluster_ip("app/web", "10.96.0.1", &[("http", 9000)], &["app/db-0"]); }, POD, http("web"))),

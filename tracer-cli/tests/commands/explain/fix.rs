@@ -52,6 +52,7 @@ fn is_reached(goal: FixGoal, answer: &Value) -> bool {
     let is_delivered = !["rejected", "undetermined"].contains(&to_text(&answer["class"]));
     match goal {
         FixGoal::Nothing => false,
+        FixGoal::Admitted => answer["class"] != "rejected",
         FixGoal::Delivered => is_delivered,
         FixGoal::MutualTls => is_delivered && answer["security"] == "mutual-tls",
     }

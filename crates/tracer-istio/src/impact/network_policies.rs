@@ -1,0 +1,250 @@
+//! Finds NetworkPolicies that deny by default in a namespace, and keep its known calls working.
+
+use crate::fix::ObjectChange;
+use crate::fix::network_policy::{
+    WorkloadSelector, find_intended_connections, find_policy_key, select_label, select_namespace,
+};
+use crate::mesh::facts::{
+    Enrolment, Fact, LabelSelector, NetworkPeer, NetworkPolicy, NetworkPort, NetworkRule, ObjectKey, Pod,
+    PolicyDirection, Transport, Workload,
+};
+use crate::mesh::index::Index;
+use crate::mesh::network_policy::{Lifeline, SideCheck, WireConnection, WireEnd, XDS_PORT, find_lifelines};
+use crate::net::{Ktime, Name};
+use crate::walk::outcome::Call;
+use ipnet::IpNet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
+
+/// A default deny for one namespace. Each `usize` is an index into the argument `calls` of [`find_policy_plan`].
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct PolicyPlan {
+    /// The new policies. No call breaks between two of them, if they are applied in this order.
+    pub policies: Vec<ObjectChange>,
+    /// The calls with a connection from or to the namespace.
+    pub concerned: Vec<usize>,
+    /// The calls that the policies deny.
+    pub unsolved: Vec<usize>,
+    /// The calls that the policies may deny.
+    pub undecided: Vec<usize>,
+    /// A sentence for each rule that admits more than a workload or an address.
+    pub wide_rules: Vec<String>,
+    /// The workloads of the namespace without a known call. They keep only DNS, istiod and their probes.
+    pub silent_workloads: Vec<Name>,
+}
+
+/// The addresses from which the kubelet's probes reach an ambient pod (`DefaultHostProbeSNATIP` in istio-cni).
+const AMBIENT_PROBES: [IpAddr; 2] = [
+    IpAddr::V4(Ipv4Addr::new(169, 254, 7, 127)),
+    IpAddr::V6(Ipv6Addr::new(0xfd16, 0x9254, 0x7127, 0x1337, 0xffff, 0xffff, 0xffff, 0xffff)),
+];
+/// The ranges that a rule for the internet leaves out.
+const PRIVATE_RANGES: [&str; 5] = ["10.0.0.0/8", "100.64.0.0/10", "169.254.0.0/16", "172.16.0.0/12", "192.168.0.0/16"];
+const DNS_PORT: u16 = 53;
+
+/// The ports of each peer of one workload in one direction. The peers are keyed by their description.
+type PeerPorts = BTreeMap<String, (Vec<NetworkPeer>, BTreeSet<u16>)>;
+
+struct PlanBuilder<'a> {
+    index: &'a Index,
+    namespace: &'a Name,
+    selectors: BTreeMap<(Name, Workload), Option<WorkloadSelector>>,
+    rules: BTreeMap<Workload, (Arc<Pod>, BTreeMap<PolicyDirection, PeerPorts>)>,
+    wide_rules: BTreeSet<String>,
+}
+
+/// Finds the policies for `namespace`. `calls` are the calls that work today. The facts stay unchanged.
+pub fn find_policy_plan(index: &mut Index, namespace: &Name, calls: &[&Call], as_of: Ktime) -> PolicyPlan {
+    let is_inside = |end: &WireEnd| end.pod().is_some_and(|pod| pod.key.namespace == *namespace && !pod.host_network);
+    let connections = calls.iter().enumerate().filter_map(|(position, call)| {
+        let mut connections = find_intended_connections(index, call, as_of);
+        connections.retain(|connection| is_inside(&connection.from) || is_inside(&connection.to));
+        (!connections.is_empty()).then_some((position, connections))
+    });
+    let connections: Vec<(usize, Vec<WireConnection>)> = connections.collect();
+    let (selectors, rules, wide_rules) = Default::default();
+    let mut builder = PlanBuilder { index, namespace, selectors, rules, wide_rules };
+    for connection in connections.iter().flat_map(|(_, connections)| connections) {
+        for direction in PolicyDirection::ALL {
+            builder.add(connection, direction);
+        }
+    }
+    let mut plan = PolicyPlan { silent_workloads: builder.find_silent_workloads(), ..PolicyPlan::default() };
+    let policies = builder.to_policies();
+    plan.wide_rules = builder.wide_rules.into_iter().collect();
+    let mut trial = index.trial();
+    for (stem, suffix, mut policy) in policies {
+        let Some(key) = find_policy_key(&trial, namespace, &stem, suffix) else { continue };
+        policy.key = key;
+        let after = Fact::NetworkPolicy(policy);
+        trial.apply(as_of, &after);
+        plan.policies.push(ObjectChange { before: None, after, weakens: Vec::new() });
+    }
+    for (position, connections) in connections {
+        plan.concerned.push(position);
+        let checks: Vec<_> = connections.into_iter().map(|connection| connection.check(&trial)).collect();
+        let sides = checks.iter().flat_map(|check| &check.sides);
+        let mut own = sides.filter(|side| side.pod.key.namespace == *namespace && !side.pod.host_network);
+        if own.clone().any(SideCheck::is_denied) {
+            plan.unsolved.push(position);
+        } else if own.any(SideCheck::may_deny) {
+            plan.undecided.push(position);
+        }
+    }
+    plan
+}
+
+impl PlanBuilder<'_> {
+    fn selector(&mut self, pod: &Pod) -> Option<WorkloadSelector> {
+        let key = (pod.key.namespace.clone(), pod.workload.clone());
+        self.selectors.entry(key).or_insert_with(|| WorkloadSelector::find(self.index, pod)).clone()
+    }
+
+    /// Adds the rule for one side of a connection, if that side is in the namespace.
+    fn add(&mut self, connection: &WireConnection, direction: PolicyDirection) {
+        let (own, other) = connection.subject_and_peer(direction);
+        let Some(pod) = own.pod().filter(|pod| pod.key.namespace == *self.namespace && !pod.host_network) else {
+            return;
+        };
+        let (port, is_ingress) = (connection.port, direction == PolicyDirection::Ingress);
+        let is_probe =
+            is_ingress && !connection.by_node_port && matches!(other, WireEnd::Node(node, _) if *node == pod.node);
+        if is_probe || other.pod().is_some_and(|other| other.key == pod.key) {
+            return;
+        }
+        let mut widen = |whom: &str, why: &str| {
+            let verb = if is_ingress { "accepts connections from" } else { "may connect to" };
+            self.wide_rules.insert(format!("{} {verb} {whom} on port {port}, because {why}", pod.workload.name));
+        };
+        let (name, peers) = match other {
+            _ if connection.by_node_port || other.node().is_some() => {
+                widen("every address", "no narrower rule for the traffic of nodes works with all network plugins");
+                (String::new(), Vec::new())
+            }
+            WireEnd::Pod(other, _) => {
+                let all = || NetworkPeer::Pods {
+                    namespaces: Some(select_namespace(&other.key.namespace)),
+                    pods: LabelSelector::default(),
+                };
+                let peer = self.selector(other).map(|selector| selector.to_peer(other, self.namespace));
+                if peer.is_none() {
+                    let (own, other) = (&pod.workload.name, &other.key);
+                    let text =
+                        format!("the rule of {own} for {other} admits its whole namespace, because it has no labels");
+                    self.wide_rules.insert(text);
+                }
+                (
+                    format!("{}/{}/{}", other.key.namespace, other.workload.kind, other.workload.name),
+                    vec![peer.unwrap_or_else(all)],
+                )
+            }
+            WireEnd::Outside(_) | WireEnd::Unresolved if is_ingress => {
+                widen("every address", "the addresses of clients outside the cluster are not kept");
+                (String::new(), Vec::new())
+            }
+            WireEnd::Outside(ip) if is_private(*ip) => (ip.to_string(), vec![block((*ip).into(), Vec::new())]),
+            WireEnd::Outside(IpAddr::V4(_)) => {
+                widen("every public address", "the addresses behind a name can change");
+                ("public".to_owned(), vec![block(IpNet::default(), private_ranges().collect())])
+            }
+            WireEnd::Outside(_) | WireEnd::Unresolved | WireEnd::Node(..) | WireEnd::Unknown { .. } => {
+                widen("every address", "the peer's addresses are unknown or can change");
+                (String::new(), Vec::new())
+            }
+        };
+        let (_, rules) = self.rules.entry(pod.workload.clone()).or_insert_with(|| (Arc::clone(pod), BTreeMap::new()));
+        rules.entry(direction).or_default().entry(name).or_insert((peers, BTreeSet::new())).1.insert(port);
+    }
+
+    fn live_pods(&self) -> impl Iterator<Item = &Arc<Pod>> {
+        self.index.pods_in(self.namespace).filter(|pod| !pod.gone && !pod.host_network)
+    }
+
+    fn find_silent_workloads(&self) -> Vec<Name> {
+        let silent = self.live_pods().filter(|pod| !self.rules.contains_key(&pod.workload));
+        silent.map(|pod| pod.workload.name.clone()).collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    /// Returns the policies, each with the stem and the suffix of its name.
+    ///
+    /// The policy of a workload isolates it at once, so it repeats the rules that all pods need. The policies for all
+    /// pods come last for the same reason.
+    fn to_policies(&mut self) -> Vec<(String, &'static str, NetworkPolicy)> {
+        let namespace = self.namespace.clone();
+        let policy = |pods, ingress, egress| {
+            let key = ObjectKey { namespace: namespace.clone(), name: Name::default() };
+            NetworkPolicy { key, pods, ingress, egress, is_partial: false }
+        };
+        let mut pods: Vec<_> = self.live_pods().chain(self.rules.values().map(|(pod, _)| pod)).cloned().collect();
+        pods.sort_by(|a, b| a.key.cmp(&b.key));
+        let (common_ingress, common_egress) = (probe_rules(&pods), lifeline_rules(self.index, &pods));
+        let mut policies = Vec::new();
+        for (pod, rules) in std::mem::take(&mut self.rules).into_values() {
+            let Some(own) = self.selector(&pod) else { continue };
+            let to_rules = |direction, common: &[NetworkRule]| {
+                let seen = rules.get(&direction)?.values().map(|(peers, ports)| NetworkRule {
+                    peers: peers.clone(),
+                    ports: ports.iter().map(|port| NetworkPort::single(Transport::Tcp, *port)).collect(),
+                });
+                Some(seen.chain(common.iter().cloned()).collect())
+            };
+            let ingress = to_rules(PolicyDirection::Ingress, &common_ingress);
+            let egress = to_rules(PolicyDirection::Egress, &common_egress);
+            policies.push((pod.workload.name.to_string(), "allow", policy(own.selector, ingress, egress)));
+        }
+        let ingress = Some(common_ingress).filter(|rules| !rules.is_empty());
+        policies.push(("platform".to_owned(), "allow", policy(LabelSelector::default(), ingress, Some(common_egress))));
+        policies.push((
+            "default".to_owned(),
+            "deny",
+            policy(LabelSelector::default(), Some(Vec::new()), Some(Vec::new())),
+        ));
+        policies
+    }
+}
+
+/// Returns the rule for the probes of ambient pods. All other probes come from the pod's node, which no policy denies.
+fn probe_rules(pods: &[Arc<Pod>]) -> Vec<NetworkRule> {
+    let peers = AMBIENT_PROBES.map(|ip| block(ip.into(), Vec::new())).into();
+    let has_ambient = pods.iter().any(|pod| matches!(*pod.enrolment, Enrolment::Ambient(_)));
+    has_ambient.then(|| NetworkRule { peers, ports: Vec::new() }).into_iter().collect()
+}
+
+/// Returns the egress rules for DNS and istiod. A rule admits every address if its servers are not ordinary pods.
+fn lifeline_rules(index: &Index, pods: &[Arc<Pod>]) -> Vec<NetworkRule> {
+    let find = |pod: &Arc<Pod>, lifeline| {
+        let connection = find_lifelines(index, pod, lifeline).into_iter().next()?;
+        let server = connection.to.pod().filter(|server| !server.host_network)?;
+        let (key, value) = lifeline.server_label(server)?;
+        let (namespaces, pods) = (Some(select_namespace(&server.key.namespace)), select_label(key, value));
+        Some((NetworkPeer::Pods { namespaces, pods }, connection.port))
+    };
+    // NodeLocal DNSCache answers from an address of the node, which no selector matches.
+    let is_cache = |pod: &Arc<Pod>| pod.labels.get("k8s-app").is_some_and(|app| app == "node-local-dns");
+    let has_cache = index.pods_in(&"kube-system".into()).any(is_cache);
+    let dns = pods.first().and_then(|pod| find(pod, Lifeline::Dns)).filter(|_| !has_cache);
+    let (peers, port) = dns.map_or((Vec::new(), DNS_PORT), |(peer, port)| (vec![peer], port));
+    let ports = [Transport::Udp, Transport::Tcp].map(|transport| NetworkPort::single(transport, port)).into();
+    let mut rules = vec![NetworkRule { peers, ports }];
+    for pod in pods.iter().filter(|pod| matches!(*pod.enrolment, Enrolment::Sidecar(_) | Enrolment::Gateway)) {
+        let peers = find(pod, Lifeline::Istiod).map(|(peer, _)| peer).into_iter().collect();
+        let rule = NetworkRule { peers, ports: vec![NetworkPort::single(Transport::Tcp, XDS_PORT)] };
+        if !rules.contains(&rule) {
+            rules.push(rule);
+        }
+    }
+    rules
+}
+
+fn block(cidr: IpNet, except: Vec<IpNet>) -> NetworkPeer {
+    NetworkPeer::Block { cidr, except }
+}
+
+fn private_ranges() -> impl Iterator<Item = IpNet> {
+    PRIVATE_RANGES.into_iter().filter_map(|range| range.parse().ok())
+}
+
+fn is_private(ip: IpAddr) -> bool {
+    private_ranges().any(|range| range.contains(&ip)) || matches!(ip, IpAddr::V6(ip) if ip.is_unique_local())
+}
