@@ -4,6 +4,8 @@
 //! Times are processor time, so that other processes do not affect them. The exception is the cost of a tape, which is
 //! a ratio of two connection rates.
 
+pub(crate) mod network_policy;
+
 use std::fs::{self, File};
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};

@@ -80,6 +80,8 @@ enum Benchmark {
     },
     /// Measure later packets, open flows and failing requests, beside a released version
     Failures(failures::FailureBenchArgs),
+    /// Measure the daemon and `explain` with 10,000 NetworkPolicies, beside a released version
+    NetworkPolicy(engine::network_policy::PolicyBenchArgs),
 }
 
 #[derive(clap::Args)]
@@ -105,6 +107,7 @@ fn main() -> ExitCode {
         }
         Benchmark::Cluster { pods, json } => cluster::run_cluster_bench(&workspace, pods, json.as_deref()),
         Benchmark::Failures(args) => failures::run_failure_bench(&workspace, &args),
+        Benchmark::NetworkPolicy(args) => engine::network_policy::run_policy_bench(&workspace, &args),
         Benchmark::Fleet { json } => fleet::run_fleet_bench(&workspace, json.as_deref()),
         Benchmark::Kernel { connections, figures: FigureArgs { pairs, json } } => {
             kernel::run_kernel_bench(&workspace, kernel::KernelBenchPlan { pairs, connections }, json.as_deref())
