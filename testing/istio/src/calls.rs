@@ -1,6 +1,7 @@
 //! Makes the calls of `testing/lab/istio/calls.txt`. For each call, three descriptions must agree: the client's result,
 //! mesh-tracer's record, and the access log of the client's proxy (if the client has a proxy).
 
+mod network_policy;
 mod nodes;
 mod strict;
 
@@ -15,6 +16,8 @@ use tracer_harness::tally::Tally;
 
 use crate::fixes;
 use crate::mesh::{Installation, IstioMesh};
+
+pub(crate) use network_policy::check_network_policies;
 
 /// A line of `calls.txt`. An expected value may list alternatives: `503|timeout` accepts either result.
 struct ExpectedCall {
@@ -103,6 +106,8 @@ pub(crate) fn check_calls(mesh: &IstioMesh<'_>) -> Result<Tally> {
         let working = strict::check_strict_plan(mesh, &calls, &addresses)?.map_err(anyhow::Error::msg)?;
         Ok(format!("{working} calls still work"))
     });
+    tally
+        .run_item("a drop names its NetworkPolicy, and the fix admits only that call", || check_network_policies(mesh));
     Ok(tally)
 }
 

@@ -28,6 +28,8 @@ enum IstioStep {
     },
     /// Make the calls, and check their verdicts and fixes
     Test(ClusterArgs),
+    /// Run only the part of `test` that checks NetworkPolicies
+    NetworkPolicies(ClusterArgs),
 }
 
 #[derive(Args)]
@@ -47,6 +49,7 @@ impl ClusterArgs {
 fn run_step(step: IstioStep, workspace: &Workspace) -> Result<bool> {
     match step {
         IstioStep::Install { cluster, bare } => installation::install(&cluster.open(workspace)?, bare).map(|()| true),
+        IstioStep::NetworkPolicies(cluster) => calls::check_network_policies(&cluster.open(workspace)?).map(|_| true),
         IstioStep::Test(cluster) => {
             let tally = calls::check_calls(&cluster.open(workspace)?)?;
             println!("{tally}");
