@@ -5,6 +5,7 @@
 //! Such a change breaks the build of this crate instead.
 
 mod line;
+mod network_policy;
 mod record;
 mod encode;
 mod socket;
@@ -28,6 +29,7 @@ pub use impact::{
 };
 pub use inventory::{ClientConnections, ConnectionPeer, InventoryEnd, InventoryHeader, InventoryLine, SeenConnection};
 pub use line::JsonLine;
+pub use network_policy::NetworkPolicyAnswer;
 pub use record::{
     Candidate, Client, DroppedPackets, Evidence, FailedServer, Failure, InvalidLine, LOSS_TEXT, Leg, Line, Loss,
     Record, RepeatedFlows, RevisedVerdict, SentPayload, Server, Symptom, read_line, split_time,

@@ -9,12 +9,14 @@ mod doubts;
 mod fail_on;
 mod fixes;
 mod groups;
+mod network_policies;
 mod review;
 mod strict;
 mod strict_text;
 
 pub use calls::{CallsOptions, impact_on_calls};
 pub use fail_on::{FailOn, FailingEffect};
+pub use network_policies::impact_of_default_deny;
 
 use super::AnswerFormat;
 use super::facts::{ClusterSnapshot, NOW};

@@ -5,7 +5,8 @@ use super::sources::{decode_batch, find_facts, is_remote, name_scope, open_batch
 use crate::cli::{FactsArgs, GlobalArgs, ImpactArgs};
 use crate::command::facts::ClusterSnapshot;
 use crate::command::impact::{
-    CallsOptions, ConnectionSource, FailOn, ImpactOptions, ImpactSource, impact, impact_of_strict, impact_on_calls,
+    CallsOptions, ConnectionSource, FailOn, ImpactOptions, ImpactSource, impact, impact_of_default_deny,
+    impact_of_strict, impact_on_calls,
 };
 use crate::names::ClusterFlags;
 use anyhow::anyhow;
@@ -20,6 +21,7 @@ pub(super) fn run_impact(args: ImpactArgs, global: &GlobalArgs) -> Result<Comman
         recursive,
         delete,
         strict,
+        network_policies,
         fail_on,
         namespace,
         calls,
@@ -84,6 +86,9 @@ pub(super) fn run_impact(args: ImpactArgs, global: &GlobalArgs) -> Result<Comman
         format,
         columns: terminal_columns(),
     };
+    if let Some(namespace) = network_policies {
+        return block_on(impact_of_default_deny(&namespace, &options, out));
+    }
     if strict {
         return block_on(impact_of_strict(&options, out));
     }

@@ -3,6 +3,7 @@
 mod command;
 mod guard;
 mod inventory;
+mod network_policies;
 mod migration;
 mod shop;
 mod truth;

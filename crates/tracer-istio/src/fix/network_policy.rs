@@ -65,7 +65,8 @@ pub(super) fn complete(trial: &mut Trial<'_>, mut proposal: Proposal, call: &Cal
     if trial.may_have_network_policies() {
         let mut trial = trial.nested();
         for object in &proposal {
-            let slices = if let Fact::Service(service) = &object.fact { change_slices(&trial, service) } else { Vec::new() };
+            let slices =
+                if let Fact::Service(service) = &object.fact { change_slices(&trial, service) } else { Vec::new() };
             trial.apply(as_of, &object.fact);
             for slice in slices {
                 trial.apply(as_of, &Fact::EndpointSlice(slice));

@@ -9,9 +9,9 @@ use clap::{Arg, ArgGroup, Args, Command, Error};
 use std::ffi::OsStr;
 use std::path::PathBuf;
 
-/// A change of objects, or the question whether the mesh can be STRICT.
+/// A change of objects, or a request for policies.
 #[derive(Debug, Args)]
-#[command(group = ArgGroup::new("change").args(["filename", "delete", "strict"]).required(true).multiple(true))]
+#[command(group = ArgGroup::new("change").args(["filename", "delete", "strict", "network_policies"]).required(true).multiple(true))]
 pub struct ImpactArgs {
     /// Evaluate `kubectl apply` with these manifests: a file, a directory, or - for stdin; may be repeated
     #[arg(short, long, value_name = "FILE|DIR|-", num_args = 1..)]
@@ -25,6 +25,9 @@ pub struct ImpactArgs {
     /// Show for each namespace whether it can require mutual TLS today, and with which policies
     #[arg(long, conflicts_with_all = ["filename", "delete", "calls"])]
     pub strict: bool,
+    /// Propose NetworkPolicies that deny by default in this namespace, and admit the connections that were seen
+    #[arg(long, value_name = "NAMESPACE", conflicts_with_all = ["filename", "delete", "calls", "strict"])]
+    pub network_policies: Option<String>,
     /// Exit with 1 for these effects, separated by commas. A call that breaks, or a change that was not read, always
     /// exits with 1
     #[arg(long, value_name = "LIST", value_delimiter = ',', default_value = "breaks,unknown")]

@@ -224,7 +224,7 @@ impl EvaluatedConnection {
         })
     }
 
-    fn describe_server(&self) -> String {
+    pub(super) fn describe_server(&self) -> String {
         let DistinctConnection { server, port, sends, .. } = &self.connection;
         match (server, &sends.name) {
             (Peer::Outside, Some(name)) => format!("{name}:{port}"),

@@ -1,0 +1,59 @@
+//! Runs `mesh-tracer impact` with NetworkPolicies, on the connections of the tape `basic`.
+
+use serde_json::{Value, json};
+use std::io::Write;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+const DEFAULT_DENY: &str = "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy,
+  metadata: {name: deny, namespace: data}, spec: {podSelector: {}}}";
+
+/// Returns the exit status, and the standard output or else the error output.
+fn run(args: &[&str], stdin: &str) -> (Option<i32>, String) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_mesh-tracer"));
+    command.args(["impact", "--tape", "testing/data/tapes/basic/input.jsonl"]).args(args);
+    command.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(".."));
+    let pipes = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = pipes.spawn().expect("mesh-tracer runs");
+    child.stdin.take().expect("a pipe").write_all(stdin.as_bytes()).expect("the input is read");
+    let output = child.wait_with_output().expect("an output");
+    let text = if output.stdout.is_empty() { output.stderr } else { output.stdout };
+    (output.status.code(), String::from_utf8(text).expect("text"))
+}
+
+#[test]
+fn a_bare_default_deny_breaks_calls() {
+    let (status, text) = run(&["-f", "-"], DEFAULT_DENY);
+    assert_eq!(status, Some(1), "{text}");
+    assert!(text.contains("network-policy-denied (policy-ingress)"), "{text}");
+}
+
+#[test]
+fn the_proposed_policies_break_nothing_alone_or_together() {
+    for namespace in ["data", "shop"] {
+        let (_, text) = run(&["--network-policies", namespace, "-o", "json"], "");
+        let answer: Value = serde_json::from_str(&text).expect(&text);
+        assert_eq!(answer["unsolved"], json!([]), "{text}");
+        let policies: Vec<&str> = answer["patch"].as_str().expect("policies").split("---\n").collect();
+        assert!(policies.len() > 2 && policies[policies.len() - 1].contains("name: default-deny"), "{text}");
+        for applied in 1..=policies.len() {
+            let (_, text) = run(&["-f", "-", "-o", "json"], &policies[..applied].join("---\n"));
+            assert!(text.contains("NetworkPolicy") && !text.contains("network-policy-denied"), "{applied}: {text}");
+        }
+    }
+}
+
+#[test]
+fn the_proposal_keeps_dns_and_istiod_and_states_what_was_not_seen() {
+    let (_, text) = run(&["--network-policies", "data"], "");
+    for words in ["port: 53\n", "port: 15012\n", "UDP and SCTP are not seen", "rare calls were not seen"] {
+        assert!(text.contains(words), "{words:?} is not in {text}");
+    }
+}
+
+#[test]
+fn refuses_a_namespace_without_pods() {
+    let (status, text) = run(&["--network-policies", "dtaa"], "");
+    assert_eq!(status, Some(2), "{text}");
+    assert!(text.contains("cannot find a pod in namespace \"dtaa\""), "{text}");
+}
