@@ -134,7 +134,9 @@ impl ImpactInput {
     /// Returns the reasons why any answer from this input may be incomplete.
     fn limitations(&self) -> Vec<Limitation> {
         let assumed = self.assumed.summarize().into_iter().map(|says| Limitation { code: "facts".into(), says });
-        MeshDoubts::new(&self.index).limitations().chain(self.seen.limitations(&self.left_out)).chain(assumed).collect()
+        let seen = self.seen.limitations(&self.left_out);
+        let withheld = network_policies::describe_withheld(&self.index);
+        MeshDoubts::new(&self.index).limitations().chain(seen).chain(assumed).chain(withheld).collect()
     }
 
     /// Returns whether a node or an object could not be read.

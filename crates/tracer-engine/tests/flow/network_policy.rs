@@ -4,7 +4,7 @@ use crate::lab::{Cluster, Lab, flows, key};
 use crate::wire::{Connection, Sender, payloads};
 use std::time::Duration;
 use tracer_engine::explain::explain_flow;
-use tracer_engine::record::{EvidenceKind, FlowRecord, Record};
+use tracer_engine::record::{EvidenceKind, FlowRecord, Record, Reporter};
 use tracer_engine::socket::{ConnectError, DroppedSegment, Segment};
 use tracer_engine::{Engine, EngineConfig, Input};
 use tracer_istio::mesh::facts::{Delta, Fact, Kind, LabelSelector, NetworkPolicy, PolicyDirection};
@@ -120,7 +120,10 @@ fn only_a_drop_by_a_filter_confirms_a_policy() {
         let dropped = drop_syn(&lab, &app, reason);
         time_out(&mut lab, &app);
         for pod in [OLD, DB] {
-            let (_, records) = run(&lab, pod, vec![dropped.clone()]);
+            let (_, mut records) = run(&lab, pod, vec![dropped.clone()]);
+            // On the client's node, the drop also has a record of the destination's side.
+            let reporter = if pod == OLD { Reporter::Source } else { Reporter::Destination };
+            records.retain(|record| matches!(record, Record::Flow(flow) if flow.reporter == reporter));
             if is_policy {
                 assert_denied(&records, Cause::PolicyIngress, "data/deny");
             } else {

@@ -334,6 +334,8 @@ impl CollectionWatcher {
         let watched = self.collection.watched();
         match &state {
             WatchState::Watching | WatchState::Listing | WatchState::Ended => {}
+            // Most clusters lack the kinds of the network plugins.
+            WatchState::NotServed if watched.kind.fact_kind().is_network_policy() => debug!("{watched}: {state}"),
             WatchState::Withheld { .. } if watched.kind.is_optional() => info!("{watched}: {state}"),
             WatchState::Withheld { .. } => debug!("{watched}: {state}"),
             WatchState::NotServed => info!("{watched}: {state}"),

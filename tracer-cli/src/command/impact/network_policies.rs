@@ -18,6 +18,11 @@ use tracer_program::exit::{CommandAnswer, CommandError};
 
 /// The largest number of connections that the text lists under one heading.
 const MAX_LISTED: usize = 20;
+/// The codes and texts of the limitations that every proposal has.
+const UNSEEN: [(&str, &str); 2] = [
+    ("udp", "UDP and SCTP are not seen, so the policies deny them, except for DNS"),
+    ("never-seen", "rare calls were not seen, and will be denied: monthly jobs, failover, webhooks, backups"),
+];
 
 /// Writes the policies for a namespace. Returns `No` unless they admit every connection that was seen to work.
 pub async fn impact_of_default_deny(
@@ -46,7 +51,9 @@ pub async fn impact_of_default_deny(
 }
 
 fn find_answer(input: ImpactInput, namespace: Name) -> NetworkPolicyAnswer {
-    let mut unknown = input.limitations();
+    let unseen = UNSEEN.map(|(code, says)| Limitation { code: code.into(), says: says.to_owned() });
+    let others = input.limitations().into_iter().filter(|other| other.code != "never-seen");
+    let unknown = unseen.into_iter().chain(others).collect();
     let ImpactInput { mut index, as_of, seen, .. } = input;
     let all = EvaluatedConnection::predict_all(&index, &seen, as_of);
     let is_own = |connection: &&EvaluatedConnection| connection.namespaces().any(|own| own == namespace);
@@ -63,7 +70,6 @@ fn find_answer(input: ImpactInput, namespace: Name) -> NetworkPolicyAnswer {
     let undecided = plan.undecided.iter().map(|position| simulated[*position]).chain(without_rule.iter().copied());
     let fix = if plan.concerned.is_empty() { Fix::default() } else { Fix::for_changes(&plan.policies) };
     let failed = describe_all(failed.into_iter().filter(is_own));
-    unknown.splice(0..0, find_limitations(&index));
     NetworkPolicyAnswer {
         version: VERSION.into(),
         basis: seen.basis(&all),
@@ -94,17 +100,12 @@ fn find_warnings(index: &Index, namespace: &Name, plan: &PolicyPlan, failed: &BT
     lists.chain(plan.wide_rules.iter().cloned()).collect()
 }
 
-fn find_limitations(index: &Index) -> Vec<Limitation> {
-    let unseen = [
-        ("udp", "UDP and SCTP are not seen, so the policies deny them, except for DNS"),
-        ("never-seen", "rare calls were not seen, and will be denied: monthly jobs, failover, webhooks, backups"),
-    ];
-    let unseen = unseen.map(|(code, says)| Limitation { code: code.into(), says: says.to_owned() });
-    let withheld = index.withheld_network_policies().map(|kind| Limitation {
+/// Returns a limitation for each kind of network policies that may not be read.
+pub(super) fn describe_withheld(index: &Index) -> impl Iterator<Item = Limitation> {
+    index.withheld_network_policies().map(|kind| Limitation {
         code: "policies".into(),
-        says: format!("the existing objects of the kind {} may not be read", kind.name()),
-    });
-    unseen.into_iter().chain(withheld).collect()
+        says: format!("objects of the kind {} may deny calls, but may not be read", kind.name()),
+    })
 }
 
 fn write_answer(answer: &NetworkPolicyAnswer, columns: usize, out: &mut String) -> fmt::Result {

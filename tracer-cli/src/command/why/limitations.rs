@@ -13,6 +13,7 @@ use std::fs::File;
 use std::io::BufReader;
 use std::path::Path;
 use tracer_api::{FactsStatus, Hook, Limitation, Status, WhyAnswer};
+use tracer_istio::mesh::facts::Kind;
 use tracer_istio::net::Name;
 use tracer_recording::tape::TapeReader;
 
@@ -295,7 +296,10 @@ fn check_status(status: &Status) -> Vec<Doubt> {
             let state = state.as_deref().unwrap_or("failing");
             add("facts", format!("{kind}: {state}{heard}: {why}"));
         } else if state.as_deref() == Some("withheld") {
-            add("facts", format!("{kind}: may not be read; grant the permissions of `mesh-tracer rbac`"));
+            // Network policies only explain failures, and the explanation has a caveat.
+            if !Kind::ALL.iter().any(|known| known.is_network_policy() && known.name() == kind) {
+                add("facts", format!("{kind}: may not be read; grant the permissions of `mesh-tracer rbac`"));
+            }
         } else if !synced {
             add("facts", format!("{kind}: initial sync not complete{heard}"));
         }
