@@ -61,8 +61,11 @@ fn every_command_reads_a_compressed_or_prefixed_journal() {
 #[test]
 fn a_journal_without_a_record_or_with_a_cut_is_an_error() {
     let compressed = zstd::encode_all(records().as_bytes(), 1).unwrap();
+    let quoted = records().replace("\"port\":", "\"port\":\"80\",\"was\":");
     for command in commands("input") {
-        for input in [&b"this is no journal\n"[..], b"{\"a\": 1}\n", &compressed[..compressed.len() / 20]] {
+        for input in
+            [&b"this is no journal\n"[..], b"{\"a\": 1}\n", quoted.as_bytes(), &compressed[..compressed.len() / 20]]
+        {
             let (status, answer, errors) = run(&command, input);
             assert_eq!((status, &*answer), (Some(2), ""), "{command}: {errors}");
             assert!(errors.contains("cannot read the journal input"), "{command}: {errors}");

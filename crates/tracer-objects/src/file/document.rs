@@ -342,13 +342,19 @@ fn describe_missing_kind(node: &Node) -> String {
     }
 }
 
-/// Returns the line and the cause of an error at `error_line`, if the document is a template or has a merge conflict.
+/// Returns the line and the cause of an error at `error_line`, if the document shows a common one.
 fn find_cause((text, first_line): (&str, usize), error_line: usize) -> Option<(usize, &'static str)> {
     (first_line..).zip(text.lines()).find_map(|(number, line)| {
         // Rendered objects may contain `{{` too, for example in the text of an alert.
         let is_near = (number..=number + 1).contains(&error_line) && !is_without_content(line);
         if line.starts_with("{{") || line.starts_with("{%") || is_near && line.contains("{{") {
             Some((number, "this is an unrendered template; render it first, for example with `helm template`"))
+        } else if line.starts_with("```") {
+            Some((number, "the file has the code fence of Markdown; remove it"))
+        } else if is_near && line.trim_start().starts_with("//") {
+            Some((number, "YAML and JSON have no comments with //; remove it"))
+        } else if is_near && line.contains('\u{a0}') {
+            Some((number, "the line has a no-break space (U+00A0); replace it with a space"))
         } else {
             line.starts_with("<<<<<<< ").then_some((number, "the file has an unresolved merge conflict"))
         }

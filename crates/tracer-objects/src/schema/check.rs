@@ -98,8 +98,23 @@ pub(crate) fn check_object(object: &Node) -> Vec<Finding> {
         checker.findings.push(wrong_api_version(object, known));
     }
     checker.check(object, known.shape, "", false);
+    if checker.findings.is_empty() {
+        checker.findings.extend(check_namespace(object));
+    }
     checker.findings.sort_by_key(|finding| finding.line);
     checker.findings
+}
+
+/// Returns a finding if no namespace can have the name in `metadata.namespace`. The object would then apply to nothing.
+fn check_namespace(object: &Node) -> Option<Finding> {
+    let node = object.get("metadata")?.get("namespace")?;
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    (!node.text()?.bytes().all(is_allowed)).then(|| Finding {
+        line: node.line,
+        field: "metadata.namespace".to_owned(),
+        why: "metadata.namespace is not a valid name".to_owned(),
+        fix: "use only lower-case letters, digits and hyphens".to_owned(),
+    })
 }
 
 /// Returns whether a ConfigMap is meant to have the settings of Istio.

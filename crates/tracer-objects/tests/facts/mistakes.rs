@@ -44,6 +44,12 @@ fn mistakes(text: &str) -> Vec<String> {
 fn names_the_field_its_line_and_the_correction() {
     let container = "spec.template.spec.containers[0]";
     for (object, valid, invalid, expected) in [
+        (
+            PEER,
+            "name: a",
+            "namespace: Shop",
+            "4: metadata.namespace is not a valid name; use only lower-case letters, digits and hyphens",
+        ),
         (PEER, "mtls", "mTLS", "6: unknown field spec.mTLS; write mtls"),
         (PEER, "    mode", "  mode", "7: unknown field spec.mode; indent it under mtls"),
         (PEER, "  mtls:\n  ", "mtls:\n", "6: unknown field mtls; indent it under spec"),

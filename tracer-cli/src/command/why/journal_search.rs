@@ -45,6 +45,8 @@ struct JournalSearch<'s> {
     loss_pattern: Finder<'static>,
     /// The loss notices from this time on are skipped, because another file had them.
     known_losses: Option<String>,
+    /// Whether one of the lines is readable. `None` before the first complete line.
+    has_record: Option<bool>,
 }
 
 /// Returns the flows and failures of the subject.
@@ -87,6 +89,7 @@ impl<'s> JournalSearch<'s> {
             patterns: groups.iter().map(|group| group.iter().map(finder).collect()).collect(),
             loss_pattern: Finder::new(LOSS_TEXT),
             known_losses: None,
+            has_record: None,
         }
     }
 
@@ -101,7 +104,7 @@ impl<'s> JournalSearch<'s> {
         };
         let mut result = SearchResult::default();
         self.search_rotated(path, &mut result).map_err(|error| read_error(path, error))?;
-        if result.oldest.is_none() && result.invalid + result.other_version > 0 {
+        if self.has_record == Some(false) {
             return Err(no_record_error(path.display()));
         }
         // The times of the failure journal do not show how far back the other records reach.
@@ -163,6 +166,7 @@ impl<'s> JournalSearch<'s> {
             tail = block;
             if tail.len() > MAX_LINE {
                 result.invalid += 1;
+                self.has_record.get_or_insert(false);
                 tail.clear();
             }
         }
@@ -200,6 +204,9 @@ impl<'s> JournalSearch<'s> {
     /// Parses a line if it is relevant. Returns the text of its timestamp, or `None` if the line has no timestamp at
     /// the usual offset.
     fn search_line<'l>(&mut self, line: &'l [u8], is_unfinished: bool, result: &mut SearchResult) -> Option<&'l [u8]> {
+        if self.has_record != Some(true) && !(is_unfinished && line.starts_with(b"{\"version\"")) {
+            self.has_record = Some(tracer_api::read_line(&String::from_utf8_lossy(line)).is_ok());
+        }
         let Some((time, rest)) = tracer_api::split_time(line) else {
             self.parse_line(line, is_unfinished, result);
             return None;
