@@ -12,6 +12,7 @@ use std::fmt::{self, Write};
 use std::io;
 use tracer_api::{Fix, Limitation, NetworkPolicyAnswer, VERSION};
 use tracer_istio::impact::{PolicyPlan, find_policy_plan};
+use tracer_istio::mesh::facts::Kind;
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::Name;
 use tracer_program::exit::{CommandAnswer, CommandError};
@@ -32,7 +33,7 @@ pub async fn impact_of_default_deny(
 ) -> Result<CommandAnswer, CommandError> {
     let input = read_input(&options.source, &options.namespace).await?;
     let namespace = Name::from(namespace);
-    if input.index.pods_in(&namespace).next().is_none() {
+    if input.index.keys(Kind::Pod).iter().all(|pod| pod.namespace != namespace) {
         return Err(CommandError::input(anyhow!("cannot find a pod in namespace {:?}", namespace.as_str())));
     }
     let is_partial = input.is_partial() || MeshDoubts::new(&input.index).hides_effects();
