@@ -169,8 +169,14 @@ pub fn find_caveats(index: &Index, call: &Call, reason: Reason, as_of: Ktime) ->
 
 /// Adds the caveats that are not in the list yet.
 pub fn add_new(caveats: &mut Vec<Caveat>, more: impl IntoIterator<Item = Caveat>) {
+    let mut listed: rustc_hash::FxHashSet<Caveat> = caveats.iter().cloned().collect();
     for caveat in more {
-        if !caveats.iter().any(|known| caveat.repeats(known)) {
+        // Each of thousands of EnvoyFilters can have a caveat.
+        let is_new = match caveat {
+            Caveat::Extension { .. } | Caveat::WaypointExtension { .. } => listed.insert(caveat.clone()),
+            _ => !caveats.iter().any(|known| caveat.repeats(known)),
+        };
+        if is_new {
             caveats.push(caveat);
         }
     }

@@ -8,8 +8,8 @@ use std::process::{Command, Stdio};
 const RANGE: &str = "--since 2020-01-01T00:00:00Z --until 2040-01-01T00:00:00Z";
 
 fn records() -> String {
-    fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../testing/data/tapes/basic/expected.jsonl"))
-        .unwrap()
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../testing/data/tapes/basic/expected.jsonl");
+    fs::read_to_string(path).unwrap().split_inclusive('\n').take(8).collect()
 }
 
 /// Runs the program with `input` as the file `input` and on stdin. Returns its status, stdout and stderr.
@@ -64,7 +64,7 @@ fn a_journal_without_a_record_or_with_a_cut_is_an_error() {
     let quoted = records().replace("\"port\":", "\"port\":\"80\",\"was\":");
     for command in commands("input") {
         for input in
-            [&b"this is no journal\n"[..], b"{\"a\": 1}\n", quoted.as_bytes(), &compressed[..compressed.len() / 20]]
+            [&b"this is no journal\n"[..], b"{\"a\": 1}\n", quoted.as_bytes(), &compressed[..compressed.len() / 2]]
         {
             let (status, answer, errors) = run(&command, input);
             assert_eq!((status, &*answer), (Some(2), ""), "{command}: {errors}");

@@ -50,12 +50,20 @@ impl<T> HostMap<T> {
     }
 
     pub(crate) fn remove(&mut self, host: &str, object: &Arc<T>) {
+        self.remove_sorted(host, object, |_, _| false);
+    }
+
+    /// Removes an object without a search through all objects of its host. `is_older` is the same as for `insert`.
+    pub(crate) fn remove_sorted(&mut self, host: &str, object: &Arc<T>, is_older: impl Fn(&T, &T) -> bool) {
         let (map, host, is_partial) = match host.strip_prefix('*') {
             Some(suffix) => (&mut self.suffix, suffix, is_partial_label(suffix)),
             None => (&mut self.exact, host, false),
         };
         if let Some(entries) = map.get_mut(host) {
-            entries.retain(|known| !Arc::ptr_eq(known, object));
+            let start = entries.partition_point(|known| is_older(known, object));
+            if let Some(offset) = entries[start..].iter().position(|known| Arc::ptr_eq(known, object)) {
+                entries.remove(start + offset);
+            }
             if entries.is_empty() {
                 map.remove(host);
                 self.partial_labels -= usize::from(is_partial);

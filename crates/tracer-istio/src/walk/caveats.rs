@@ -227,6 +227,8 @@ pub(super) fn find_extension_caveats<'a, T: Trace>(
             }
         }
     }
+    let mut known = rustc_hash::FxHashSet::default();
+    caveats.retain(|caveat| known.insert(caveat.clone()));
     caveats
 }
 
@@ -266,10 +268,7 @@ fn add_pod_extensions(context: &CallContext<'_>, pod: &Pod, used: &UsedConfigura
         });
         let filters = filters.map(|filter| (Kind::EnvoyFilter, &filter.key));
         for (kind, key) in filters.chain(plugins.map(|(kind, plugin)| (kind, &plugin.key))) {
-            let caveat = Caveat::Extension { kind, key: key.clone(), pod: pod.key.name.clone() };
-            if !caveats.contains(&caveat) {
-                caveats.push(caveat);
-            }
+            caveats.push(Caveat::Extension { kind, key: key.clone(), pod: pod.key.name.clone() });
         }
     }
 }

@@ -173,7 +173,8 @@ impl Index {
     fn unlink_rule(&mut self, rule: &Arc<DestinationRule>) {
         let namespace = &rule.key.namespace;
         if let Some(hosts) = self.rules_by_host.get_mut(namespace) {
-            hosts.remove(&self.domain.resolve_short_name(&rule.host, namespace), rule);
+            let host = self.domain.resolve_short_name(&rule.host, namespace);
+            hosts.remove_sorted(&host, rule, |a, b| a.creation_order() < b.creation_order());
         }
     }
 

@@ -262,7 +262,6 @@ impl VirtualServiceTable {
     }
 
     fn link_routes(&mut self, routes: &Arc<HostRoutes>) {
-        let is_older = |a: &HostRoutes, b: &HostRoutes| a.creation_order() < b.creation_order();
         for host in &routes.hosts {
             self.by_host.insert(&self.domain.resolve_short_name(host, &routes.key.namespace), routes, is_older);
         }
@@ -273,10 +272,10 @@ impl VirtualServiceTable {
 
     fn unlink_routes(&mut self, routes: &Arc<HostRoutes>) {
         for host in &routes.hosts {
-            self.by_host.remove(&self.domain.resolve_short_name(host, &routes.key.namespace), routes);
+            self.by_host.remove_sorted(&self.domain.resolve_short_name(host, &routes.key.namespace), routes, is_older);
         }
         for host in find_route_hosts(routes, &self.domain) {
-            self.by_target.remove(&host, routes);
+            self.by_target.remove_sorted(&host, routes, is_older);
         }
     }
 
@@ -304,6 +303,10 @@ impl VirtualServiceTable {
         };
         service.http.iter().filter_map(merge).collect()
     }
+}
+
+fn is_older(a: &HostRoutes, b: &HostRoutes) -> bool {
+    a.creation_order() < b.creation_order()
 }
 
 /// Returns every parent of a route once.
