@@ -58,7 +58,8 @@ pub(super) fn check_strict_plan(
         Ok(())
     })?;
     let failed = call_during(mesh, &working, addresses, || {
-        for command in &commands {
+        // Each call opens a new connection, so the test keeps the clients' pods.
+        for command in commands.iter().filter(|command| !command.starts_with("kubectl rollout restart ")) {
             mesh.run_in_shell(command).with_context(|| format!("cannot apply a proposed policy: {command}"))?;
         }
         wait_for_strict(mesh, addresses).with_context(|| format!("after these policies: {commands:?}"))?;
