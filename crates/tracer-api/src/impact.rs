@@ -195,6 +195,12 @@ pub struct StrictScope {
     pub lowers_protection: Vec<String>,
     /// What to know before running `commands`.
     pub warnings: Vec<String>,
+    /// If `strict` is `no`, its value and the objects once the `unsolved` connections are gone. The objects would break
+    /// these connections.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub strict_if_solved: Option<Code>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub patch_if_solved: Option<String>,
 }
 
 impl From<&CallPrediction> for ImpactVerdict {

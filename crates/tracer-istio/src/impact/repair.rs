@@ -6,14 +6,15 @@ use crate::fix::{
     Advice, CallEvidence, ObjectChange, RejectedCall, Restart, RestartMethod, Weakening, accept_plaintext, find_fix_in,
 };
 use crate::mesh::endpoint_controller::change_slices;
-use crate::mesh::facts::{Fact, MtlsMode, ObjectKey};
+use crate::mesh::facts::{Fact, MtlsMode, ObjectKey, Pod, Workload};
 use crate::mesh::index::Index;
-use crate::net::{Endpoint, Ktime};
+use crate::net::{Endpoint, Ktime, Name};
 use crate::verdict::{Cause, Class, Reason, Verdict};
 use crate::walk::outcome::{Call, CallSource};
 use rustc_hash::{FxHashMap as HashMap, FxHashSet as HashSet};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
 
 /// The largest number of calls in one search for a fix, whose time grows with the square of this number.
 const BATCH: usize = 64;
@@ -84,6 +85,7 @@ impl ChangedFacts<'_> {
         let broken: Vec<usize> =
             positions(|change| change.effect == Effect::Breaks && change.old_route.is_none()).collect();
         self.search_fixes(calls, broken.clone(), means.searches, &mut plan);
+        let members = self.find_members(calls);
         if means.exceptions {
             for position in broken {
                 if calls[position].evaluate_new_connection(self).effect == Effect::Breaks {
@@ -94,16 +96,17 @@ impl ChangedFacts<'_> {
             for position in plan.repairs.keys().copied().collect::<Vec<_>>() {
                 let tracked = calls[position];
                 if let Some(kept) = &tracked.kept
-                    && let Some(restart) = self.find_restart(tracked, &tracked.evaluate(self))
+                    && let Some(restart) = self.find_restart(tracked, &tracked.evaluate(self), &members)
                     && restart.method != RestartMethod::Rollout
                 {
                     self.add_exception(kept.connection.requests(), position, &mut plan);
+                    plan.repairs.entry(position).or_default().restart = Some(restart);
                 }
             }
         }
         for (position, tracked) in calls.iter().enumerate() {
             let mut change = if plan.changes.is_empty() { effects[position].clone() } else { tracked.evaluate(self) };
-            if let Some(restart) = self.find_restart(tracked, &change) {
+            if let Some(restart) = self.find_restart(tracked, &change, &members) {
                 if restart.method == RestartMethod::Rollout {
                     change = tracked.evaluate_new_connection(self);
                 }
@@ -213,14 +216,34 @@ impl ChangedFacts<'_> {
         }
     }
 
-    fn find_restart(&self, tracked: &TrackedCall, change: &CallChange) -> Option<Restart> {
-        let Call { from, to, .. } = &tracked.call;
-        let client = match from {
-            _ if change.old_route != Some(OldRoute::Fails) => None,
+    fn find_client(&self, call: &Call) -> Option<&Arc<Pod>> {
+        match &call.from {
             CallSource::Pod(key) => self.trial.pod(key),
             CallSource::Ip(ip) => self.trial.pod_at(*ip, self.as_of),
+        }
+    }
+
+    /// Returns the workloads whose pods call each other.
+    fn find_members(&self, calls: &[&TrackedCall]) -> HashSet<(Name, Workload)> {
+        let find = |tracked: &&TrackedCall| {
+            let (client, server) =
+                (self.find_client(&tracked.call)?, self.trial.pod_at(tracked.call.to.ip, self.as_of)?);
+            let is_peer = client.key.namespace == server.key.namespace && client.workload == server.workload;
+            is_peer.then(|| (client.key.namespace.clone(), client.workload.clone()))
         };
-        Some(Restart::new(client?, self.trial.pod_at(to.ip, self.as_of).map(AsRef::as_ref)))
+        calls.iter().filter_map(find).collect()
+    }
+
+    /// Returns the restart that the call needs. A restart of one of `members` is risky, whichever call needs it.
+    fn find_restart(
+        &self,
+        tracked: &TrackedCall,
+        change: &CallChange,
+        members: &HashSet<(Name, Workload)>,
+    ) -> Option<Restart> {
+        let client: &Pod = self.find_client(&tracked.call).filter(|_| change.old_route == Some(OldRoute::Fails))?;
+        let is_member = members.contains(&(client.key.namespace.clone(), client.workload.clone()));
+        Some(Restart::new(client, is_member.then_some(client)))
     }
 }
 
@@ -243,7 +266,7 @@ fn describe_exception(index: &Index, before: Option<&Fact>, after: &Fact) -> Vec
 }
 
 impl RepairPlan {
-    /// Returns the clients to restart. A client can occur more than once.
+    /// Returns the clients to restart.
     pub fn restarts(&self) -> Vec<Restart> {
         let restarts: BTreeSet<&Restart> = self.repairs.values().filter_map(|repair| repair.restart.as_ref()).collect();
         restarts.into_iter().cloned().collect()

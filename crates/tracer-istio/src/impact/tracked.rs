@@ -52,6 +52,8 @@ pub enum OldRoute {
     Works,
     /// Its requests are or may be rejected, while new connections are not. A restart of the client repairs the call.
     Fails,
+    /// Its requests are rejected before the change too.
+    FailsAlready,
 }
 
 /// A reason why a call may break, although the simulation delivers it.
@@ -107,6 +109,9 @@ impl TrackedCall {
             Effect::Breaks if kept.is_seen => CallChange { old_route, ..open },
             Effect::Breaks => CallChange { effect: Effect::Unknown, old_route, ..open },
             Effect::Unknown if new.effect != Effect::Unknown => CallChange { old_route, ..open },
+            _ if open.after.verdict.class == Class::Rejected => {
+                CallChange { old_route: Some(OldRoute::FailsAlready), ..new }
+            }
             _ => CallChange { old_route: Some(OldRoute::Works), ..new },
         }
     }

@@ -111,7 +111,7 @@ fn a_store_gives_the_same_prediction_as_a_journal() {
         row.unwrap_or_else(|| panic!("{}", stderr(&output)))
     };
     let row = find_row(&["--store", &format!("http://{address}")]);
-    assert!(row.contains("with-exceptions"), "{row}");
+    assert!(row.contains("without a patch"), "{row}");
     assert_eq!(row, find_row(&["--journal", journal.to_str().unwrap()]));
 }
 

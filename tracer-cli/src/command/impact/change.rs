@@ -9,7 +9,7 @@ use super::review::{ChangeReview, can_change_listeners, describe_blind_spots};
 use crate::command::text::count;
 use std::collections::BTreeMap;
 use tracer_api::{Code, Fix, ImpactAnswer, ImpactFixes, Limitation, VERSION};
-use tracer_istio::impact::{CallChange, Effect, OldRoute, RepairMeans, TrackedCall};
+use tracer_istio::impact::{CallChange, Effect, RepairMeans, TrackedCall};
 use tracer_objects::Manifests;
 use tracer_program::exit::{CommandAnswer, CommandError};
 
@@ -53,10 +53,11 @@ pub(super) fn evaluate_change(
         let fix = Fix::with_restarts(&plan.changes, &plan.restarts());
         if is_applicable(&plan, &fix, &assumed) {
             add_repairs(&mut groups, &members, &positions, &plan);
-            let awaiting = connections.iter().filter(|own| own.awaits_restart && own.effect == Effect::Breaks).count();
+            let is_unplanned = |own: &&EvaluatedConnection| own.awaits_restart || own.is_stray;
+            let unplanned = connections.iter().filter(is_unplanned).filter(|own| own.effect == Effect::Breaks).count();
             let unsure = connections.iter().filter(|own| own.effect == Effect::Unknown && !own.needs_repair()).count();
             fixes = (fix != Fix::default()).then(|| ImpactFixes {
-                breaks: (plan.unsolved.len() + awaiting) as u64,
+                breaks: (plan.unsolved.len() + unplanned) as u64,
                 undecided: plan.undecided.len().max(unsure) as u64,
                 before_change: plan.can_precede(&objects, &mut index, &calls, as_of),
                 fix,
@@ -70,7 +71,7 @@ pub(super) fn evaluate_change(
     let not_evaluated: Vec<String> = review.gaps.iter().map(|gap| gap.text.clone()).collect();
     let texts = not_evaluated.iter().chain(&review.notes).cloned().chain(describe_blind_spots(&objects, manifests));
     unknown.extend(groups::describe_missing_servers(&connections));
-    unknown.extend(describe_old_routes(&connections));
+    unknown.extend(groups::describe_old_routes(&connections));
     unknown.extend(texts.map(|says| Limitation { code: "change".into(), says }));
     let fails_guard = |own: &EvaluatedConnection| match &own.call {
         Ok(_) => fail_on.includes(own.effect, own.diversion().is_some()),
@@ -125,14 +126,4 @@ fn summarize(effects: &BTreeMap<Code, u64>, diverted: u64, review: &ChangeReview
         is_partial.then(|| "some nodes or objects were not read".to_owned()),
     ];
     parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
-}
-
-/// Names the clients whose open connections keep working on their old route. A later change may break them.
-fn describe_old_routes(connections: &[EvaluatedConnection]) -> Option<Limitation> {
-    let is_left =
-        |own: &&EvaluatedConnection| own.change.as_ref().is_some_and(|own| own.old_route == Some(OldRoute::Works));
-    let clients = connections.iter().filter(is_left).map(|own| own.connection.client.to_string()).collect();
-    let clients = groups::name_some(&clients)?;
-    let says = format!("open connections of these clients keep their old route until the client restarts: {clients}");
-    Some(Limitation { code: "open-connections".into(), says })
 }

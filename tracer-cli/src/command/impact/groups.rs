@@ -12,7 +12,7 @@ use tracer_istio::impact::{
     WorkloadPods,
 };
 use tracer_istio::mesh::index::Index;
-use tracer_istio::net::{Ktime, Name};
+use tracer_istio::net::{Endpoint, Ktime, Name};
 use tracer_istio::verdict::{Class, Security, VerdictText};
 use tracer_istio::walk::outcome::CallSource;
 use tracer_recording::inventory::{ConnectionStats, LastVerdict};
@@ -52,6 +52,9 @@ pub(super) struct EvaluatedConnection {
     pub(super) effect: Effect,
     /// As in [`ReviewedCall`].
     pub(super) awaits_restart: bool,
+    /// Whether the call had one flow, which got no verdict, to a port that the pod may not declare. Such a call may
+    /// never have worked, so no patch opens its port.
+    pub(super) is_stray: bool,
     /// Whether the pods of the last flow still run, so that its connection can be open.
     can_be_open: bool,
 }
@@ -108,8 +111,12 @@ impl EvaluatedConnection {
             }
             call
         };
+        let call = connection.to_call(index, pods, Some(stats.address())).map(track);
         Self {
-            call: connection.to_call(index, pods, Some(stats.address())).map(track),
+            is_stray: stats.count == 1
+                && stats.verdict.class == Class::Undetermined
+                && call.as_ref().is_ok_and(|own| has_unrecorded_port(index, own.call.to, as_of)),
+            call,
             change: None,
             effect: Effect::None,
             awaits_restart: false,
@@ -177,7 +184,7 @@ impl EvaluatedConnection {
     /// Returns the call and its change, if the call works now and a fix must keep it working.
     pub(super) fn to_repair(&self) -> Option<(&TrackedCall, &CallChange)> {
         let is_relevant = self.is_prediction_reliable() || self.fails_on_old_route();
-        self.call.as_ref().ok().filter(|call| call.works && is_relevant).zip(self.change.as_ref())
+        self.call.as_ref().ok().filter(|call| call.works && is_relevant && !self.is_stray).zip(self.change.as_ref())
     }
 
     /// Returns the namespaces of the client and of the server.
@@ -232,6 +239,30 @@ impl EvaluatedConnection {
             _ => format!("{server}:{port}"),
         }
     }
+}
+
+/// Returns whether the facts leave open that the pod at this address declares the port. The tapes of older versions
+/// lack the ports of containers.
+fn has_unrecorded_port(index: &Index, to: Endpoint, as_of: Ktime) -> bool {
+    index.pod_at(to.ip, as_of).is_some_and(|pod| {
+        pod.template.container_ports.is_none()
+            && pod.template.named_ports.iter().all(|port| port.number != to.port)
+            && index.services_with_endpoint(to.ip).all(|(_, _, target)| target != to.port)
+    })
+}
+
+/// Names the clients whose open connections are on an old route, unless the change breaks them.
+pub(super) fn describe_old_routes(connections: &[EvaluatedConnection]) -> Vec<Limitation> {
+    let describe = |(route, text): (OldRoute, &str)| {
+        let is_on_route = |own: &&EvaluatedConnection| own.change.as_ref().and_then(|own| own.old_route) == Some(route);
+        let clients = connections.iter().filter(is_on_route).map(|own| own.connection.client.to_string()).collect();
+        let says =
+            format!("open connections of these clients {text} until the client restarts: {}", name_some(&clients)?);
+        Some(Limitation { code: "open-connections".into(), says })
+    };
+    let routes =
+        [(OldRoute::FailsAlready, "are rejected on their old route"), (OldRoute::Works, "keep their old route")];
+    routes.into_iter().filter_map(describe).collect()
 }
 
 /// Checks whether a flow took the route of `earlier`, and can still be open. Returns whether that was the last flow.

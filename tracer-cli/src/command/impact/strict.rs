@@ -47,6 +47,7 @@ pub(super) fn find_strict_answer(
     let names = find_mesh_namespaces(&index);
     unknown.extend(find_other_roots(&index, &root));
     unknown.extend(find_own_policies(&index, &root));
+    unknown.extend(describe_strays(&connections));
     let is_blind = MeshDoubts::new(&index).hides_effects() || connections.iter().all(|own| own.call.is_err());
     let mut search = StrictSearch { index, as_of, assumed, cluster: cluster.clone(), connections, is_blind };
     let names = names.iter().filter(|namespace| **namespace != root);
@@ -68,7 +69,7 @@ impl StrictSearch {
     fn find_scope(&mut self, name: Option<&Name>, policy_namespace: &Name) -> StrictScope {
         let Self { index, as_of, assumed, cluster, connections, is_blind } = self;
         let concerned = connections.iter().enumerate().filter_map(|(position, connection)| {
-            let call = connection.call.as_ref().ok().filter(|call| call.works)?;
+            let call = connection.call.as_ref().ok().filter(|call| call.works && !connection.is_stray)?;
             name.is_none_or(|name| call.before.namespaces().contains(name)).then_some((position, call))
         });
         let (positions, calls): (Vec<usize>, Vec<&TrackedCall>) = concerned.unzip();
@@ -82,18 +83,21 @@ impl StrictSearch {
             None => "already",
             Some(_) if calls.is_empty() => "unknown",
             Some(_) if !repairs.unsolved.is_empty() => "no",
-            Some(_) if repairs.changes.iter().any(|change| !change.weakens.is_empty()) => "with-exceptions",
-            Some(_) if !blockers.is_empty() => "with-changes",
-            Some(_) => "yes",
+            Some(_) => name_plan(&repairs),
         };
+        let later: Option<Vec<ObjectChange>> = (policy.clone().filter(|_| strict == "no" && !*is_blind))
+            .map(|policy| repairs.changes.iter().cloned().chain([policy]).collect());
+        let strict_if_solved = later.as_ref().map(|_| name_plan(&repairs).into());
+        let patch_if_solved = later.and_then(|changes| Fix::for_changes(&changes).patch);
         match policy.filter(|_| repairs.unsolved.is_empty() && !*is_blind) {
             Some(policy) => append_policy(&mut fix, &repairs, policy, cluster),
             None => fix = Fix::default(),
         }
         // A connection cannot be simulated if one of its pods is missing from the facts: the client, or the second of
-        // two replicas. The policies may then lack an exception for it.
+        // two replicas. The policies may then lack an exception for it, as they do for a stray connection.
         let is_unresolved = |connection: &&EvaluatedConnection| {
-            matches!(connection.call, Err(UnresolvedPeer::Client(_) | UnresolvedPeer::Replica(_)))
+            (connection.is_stray
+                || matches!(connection.call, Err(UnresolvedPeer::Client(_) | UnresolvedPeer::Replica(_))))
                 && !connection.has_failed()
                 && name.is_none_or(|name| connection.server_namespace.as_ref() == Some(name))
         };
@@ -131,8 +135,28 @@ impl StrictSearch {
             commands,
             lowers_protection,
             warnings,
+            strict_if_solved,
+            patch_if_solved,
         }
     }
+}
+
+/// Returns the value of `StrictScope::strict` for a plan, apart from the calls that it leaves unsolved.
+fn name_plan(plan: &RepairPlan) -> &'static str {
+    if plan.changes.iter().any(|change| !change.weakens.is_empty()) {
+        "with-exceptions"
+    } else if plan.changes.is_empty() && plan.restarts().is_empty() {
+        "yes"
+    } else {
+        "with-changes"
+    }
+}
+
+/// Names the destinations of the stray connections, for which the plans have no exception.
+fn describe_strays(connections: &[EvaluatedConnection]) -> Option<Limitation> {
+    let servers = connections.iter().filter(|own| own.is_stray).map(EvaluatedConnection::describe_server).collect();
+    let says = format!("no port is opened for a single flow without a verdict: {}", name_some(&servers)?);
+    Some(Limitation { code: "policies".into(), says })
 }
 
 /// Appends the STRICT policy to the objects and restarts that prepare it.

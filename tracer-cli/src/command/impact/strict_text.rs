@@ -24,6 +24,7 @@ fn write_strict(answer: &StrictAnswer, columns: usize, out: &mut String) -> fmt:
     write_basis(basis, columns, out)?;
     write_table(namespaces, mesh, if own.is_empty() { "whole mesh" } else { "mesh default" }, out)?;
     write_blockers(&mesh.blockers, columns, out)?;
+    write_preview(mesh, columns, out)?;
     // If the whole mesh cannot be STRICT, single namespaces may.
     let plans = if mesh.commands.is_empty() { others } else { vec![mesh] };
     for scope in plans {
@@ -36,6 +37,7 @@ fn write_strict(answer: &StrictAnswer, columns: usize, out: &mut String) -> fmt:
         writeln!(out)?;
         write_wrapped(&heading, "", columns, Some(BOLD), out)?;
         write_blockers(&scope.blockers, columns, out)?;
+        write_preview(scope, columns, out)?;
         write_plan(scope, has_doubts, columns, out)?;
     }
     write_limitations(unknown.iter(), columns, out)
@@ -104,6 +106,19 @@ fn write_blockers(blockers: &[ImpactGroup], columns: usize, out: &mut String) ->
         writeln!(out, "{} more: -o json has them all", count((causes.len() - MAX_CAUSES) as u64, "cause"))?;
     }
     Ok(())
+}
+
+/// Writes the objects that only the calls without a patch prevent. They are no commands, because they break these calls.
+fn write_preview(scope: &StrictScope, columns: usize, out: &mut String) -> fmt::Result {
+    let (Some(strict), Some(patch)) = (&scope.strict_if_solved, &scope.patch_if_solved) else { return Ok(()) };
+    let heading = format!(
+        "Without the {} that no patch keeps working, the answer would be `{strict}`, by the objects below. Do not apply \
+         them while these calls matter.",
+        count(scope.unsolved, "connection")
+    );
+    writeln!(out)?;
+    write_wrapped(&heading, "", columns, Some(BOLD), out)?;
+    write!(out, "\n{patch}")
 }
 
 fn write_plan(scope: &StrictScope, has_doubts: bool, columns: usize, out: &mut String) -> fmt::Result {

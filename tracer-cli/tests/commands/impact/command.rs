@@ -47,12 +47,20 @@ fn strict_counts_calls_to_a_missing_replica_as_undecided() {
     let objects = cluster.split("---\n").filter(|object| !object.contains("kind: Pod\nmetadata:\n  name: web-1\n"));
     let facts = objects.collect::<Vec<_>>().join("---\n");
     let (_, text, _) = run_basic(&["--facts", "-", "--strict"], &facts);
-    assert!(text.contains("They may break the connections that are not predictable."), "{text}");
+    assert!(text.contains("; not predictable: 2\n"), "{text}");
     let (_, text, error) = run_basic(&["--facts", "-", "--strict", "-o", "json"], &facts);
     let answer: Value = serde_json::from_str(&text).expect(&error);
     let data = &answer["namespaces"][0];
     assert_eq!((&data["namespace"], &data["connections"]), (&json!("data"), &json!(58)), "{text}");
     assert_eq!((&data["undecided"], &answer["mesh"]["undecided"]), (&json!(2), &json!(2)), "{text}");
+}
+
+/// On the tape, most flows to port 9999 find no listener, and the pod does not declare the port.
+#[test]
+fn strict_opens_no_port_for_a_stray_connection() {
+    let (_, text, _) = run_basic(&["--strict"], "");
+    assert!(text.contains("\"9200\":") && !text.contains("\"9999\":"), "{text}");
+    assert!(text.contains("They may break the connections that are not predictable."), "{text}");
 }
 
 #[test]

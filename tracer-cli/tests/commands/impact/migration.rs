@@ -120,6 +120,8 @@ fn counts_a_connection_that_an_applied_fix_has_left_behind() {
     strict(1, &[old, new]).assert(1, &["cannot be predicted", RESTART]);
     strict(3, &[old, new]).assert(0, &["no change for 1 connection"]);
     strict(1, &[new]).assert(0, &["no change for 1 connection"]);
+    let broken = facts(1) + &headless() + &mtls("STRICT");
+    evaluate(&broken, &[old], &mtls("STRICT"), "-f change").assert(0, &["are rejected on their old route"]);
     evaluate(&(facts(1) + &headless()), &[old], "", "--strict").assert(1, &["with-changes", RESTART]);
 }
 
@@ -155,7 +157,10 @@ fn keeps_plaintext_for_a_client_that_no_command_restarts() {
 fn opens_no_port_that_the_pod_does_not_declare() {
     let flows = [("legacy", 8080, 2, UNCAPTURED), ("legacy", 9999, 2, UNCAPTURED)];
     let strict = evaluate(&facts(1), &flows, "", "--strict");
-    strict.assert(1, &["cannot be STRICT today", "without a patch: 1", "so it blocks STRICT"]);
+    strict.assert(
+        1,
+        &["cannot be STRICT today", "without a patch: 1", "so it blocks STRICT", "would be `with-exceptions`"],
+    );
     assert!(!strict.out.contains("\nkubectl "), "{}", strict.out);
     let change = evaluate(&facts(1), &flows, &mtls("STRICT"), "-f change -o json");
     let fixes = &serde_json::from_str::<Value>(&change.out).expect("an answer")["fixes"];
