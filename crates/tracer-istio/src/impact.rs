@@ -17,7 +17,9 @@ mod strict;
 mod tracked;
 
 pub use change::{ChangedObject, InvalidChange, ObjectAction, is_unsimulated};
-pub use connection::{DistinctConnection, Peer, SentBytes, SentKind, UnresolvedPeer, WorkloadPods, restore_ended_pods};
+pub use connection::{
+    DistinctConnection, Peer, SentBytes, SentKind, UnresolvedPeer, WorkloadPods, restore_ended_pods, restore_replicas,
+};
 pub use network_policies::{PolicyPlan, find_policy_plan};
 pub use reach::Diversion;
 pub use repair::{CallRepair, RepairMeans, RepairPlan};

@@ -30,7 +30,7 @@ use std::io::Write;
 use std::path::PathBuf;
 use tracer_api::{ImpactAnswer, Limitation};
 use tracer_istio::assumed::hide_placeholders;
-use tracer_istio::impact::restore_ended_pods;
+use tracer_istio::impact::{restore_ended_pods, restore_replicas};
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::Ktime;
 use tracer_kube::watch::ApiTarget;
@@ -164,6 +164,7 @@ async fn read_input(source: &ImpactSource, namespace: &str) -> Result<ImpactInpu
     // A client may have no pod in the facts any more, for example a CronJob between two runs. The inventory has kept a
     // copy of one of its pods, so add this copy to the facts.
     restore_ended_pods(&mut index, seen.inventory.lock().client_pods(), as_of);
+    restore_replicas(&mut index, &seen.find_self_callers(), as_of);
     Ok(ImpactInput { index, as_of, left_out, assumed, seen })
 }
 

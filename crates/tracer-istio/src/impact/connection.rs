@@ -309,6 +309,25 @@ pub fn restore_ended_pods<'p>(index: &mut Index, ended: impl IntoIterator<Item =
     }
 }
 
+/// Adds a second pod to each of these workloads that has only one, so that a call between its pods can be evaluated.
+/// The old and the new pod of a rollout make such calls. The copy is marked as gone and has no address.
+pub fn restore_replicas<'p>(index: &mut Index, workloads: impl IntoIterator<Item = &'p Peer>, as_of: Ktime) {
+    let mut workloads = workloads.into_iter().peekable();
+    if workloads.peek().is_none() {
+        return;
+    }
+    let known = WorkloadPods::new(index);
+    for peer in workloads {
+        let Peer::Workload { namespace, workload, .. } = peer else { continue };
+        let Some([pod]) = known.pods.get(&(namespace.clone(), workload.clone())).map(Vec::as_slice) else { continue };
+        // No real pod has a name with a space.
+        let key = ObjectKey { namespace: namespace.clone(), name: format!("{} (replica)", pod.key.name).into() };
+        let uid = key.to_string().as_str().into();
+        let copy = Pod { key, uid, gone: true, ready: false, ips: PodIps::default(), ..Pod::clone(pod) };
+        index.apply(as_of, &Delta::Upsert(Box::new(Fact::Pod(copy))));
+    }
+}
+
 impl WorkloadPods {
     pub fn new(index: &Index) -> Self {
         let mut pods: HashMap<(Name, Workload), Vec<Arc<Pod>>> = HashMap::default();

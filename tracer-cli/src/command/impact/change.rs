@@ -36,6 +36,10 @@ pub(super) fn evaluate_change(
     let mut reviewed = review.evaluate(&mut changed, &calls).into_iter();
     for connection in &mut connections {
         connection.set_change(if connection.call.is_ok() { reviewed.next() } else { None });
+        // A connection whose pods are missing is unknown only if the change can concern it.
+        if connection.call.is_err() && !connection.namespaces().any(|own| review.concerns(&own)) {
+            connection.effect = Effect::None;
+        }
     }
     let objects = changed.objects().to_vec();
     let (mut groups, members) = group_connections(&connections);
@@ -73,11 +77,7 @@ pub(super) fn evaluate_change(
     unknown.extend(groups::describe_missing_servers(&connections));
     unknown.extend(groups::describe_old_routes(&connections));
     unknown.extend(texts.map(|says| Limitation { code: "change".into(), says }));
-    let fails_guard = |own: &EvaluatedConnection| match &own.call {
-        Ok(_) => fail_on.includes(own.effect, own.diversion().is_some()),
-        // No change has a known effect on a connection whose pods are missing.
-        Err(_) => fail_on.includes(own.effect, false) && own.namespaces().any(|own| review.concerns(&own)),
-    };
+    let fails_guard = |own: &EvaluatedConnection| fail_on.includes(own.effect, own.diversion().is_some());
     let fails = connections.is_empty()
         || doubts.hides_effects()
         || review.fails(fail_on)

@@ -256,6 +256,13 @@ impl SeenConnections {
         }
     }
 
+    /// Returns the workloads whose pods have called each other.
+    pub(super) fn find_self_callers(&self) -> BTreeSet<Peer> {
+        let inventory = self.inventory.lock();
+        let connections = inventory.iter().map(|(connection, ..)| connection);
+        connections.filter(|own| own.client == own.server).map(|own| own.client).collect()
+    }
+
     /// Returns whether the daemon of a node was asked, and did not answer.
     pub(super) fn lacks_nodes(&self) -> bool {
         self.limitations.iter().any(|known| known.code == "node")

@@ -84,6 +84,8 @@ impl ChangeReview {
                     notes.push(format!("{object} is not evaluated, because it is new and has no address yet"));
                 }
                 ObjectAction::Unchanged => {}
+                // These can route the calls between any two namespaces.
+                _ if matches!(kind, "ServiceEntry" | "VirtualService") => drop(namespaces.insert(None)),
                 _ => drop(namespaces.insert(to_scope(if kind == "Namespace" { &key.name } else { &key.namespace }))),
             }
             objects.push(ObjectImpact { object, action: action.code().into() });

@@ -40,19 +40,19 @@ fn run_basic(args: &[&str], manifests: &str) -> (Option<i32>, String, String) {
     (status.code(), text(stdout), text(stderr))
 }
 
-/// The tape has two distinct connections from `web-0` to `web-1`. Without `web-1`, they cannot be simulated.
+/// The tape has two distinct connections from `web-0` to `web-1`. Without `web-1`, a copy of `web-0` makes them.
 #[test]
-fn strict_counts_calls_to_a_missing_replica_as_undecided() {
+fn strict_evaluates_the_calls_of_a_missing_replica() {
     let cluster = fs::read_to_string(crate_path("../testing/lab/meshes/basic/cluster.yaml")).expect("the facts");
     let objects = cluster.split("---\n").filter(|object| !object.contains("kind: Pod\nmetadata:\n  name: web-1\n"));
     let facts = objects.collect::<Vec<_>>().join("---\n");
     let (_, text, _) = run_basic(&["--facts", "-", "--strict"], &facts);
-    assert!(text.contains("; not predictable: 2\n"), "{text}");
+    assert!(text.contains("data/web  data/web:2380\n"), "{text}");
     let (_, text, error) = run_basic(&["--facts", "-", "--strict", "-o", "json"], &facts);
     let answer: Value = serde_json::from_str(&text).expect(&error);
     let data = &answer["namespaces"][0];
     assert_eq!((&data["namespace"], &data["connections"]), (&json!("data"), &json!(58)), "{text}");
-    assert_eq!((&data["undecided"], &answer["mesh"]["undecided"]), (&json!(2), &json!(2)), "{text}");
+    assert_eq!((&data["undecided"], &answer["mesh"]["undecided"]), (&json!(0), &json!(0)), "{text}");
 }
 
 /// On the tape, most flows to port 9999 find no listener, and the pod does not declare the port.

@@ -193,3 +193,11 @@ fn evaluates_authorization_policies_as_far_as_every_request_shares_them() {
     apply("{rules: [{to: [{operation: {ports: ['8080']}}]}]}").assert(0, &["no change"]);
     apply("{rules: [{to: [{operation: {paths: [/api]}}]}]}").assert(1, &["cannot be predicted", "may deny the call"]);
 }
+
+#[test]
+fn doubts_a_missing_client_only_where_the_change_applies() {
+    let flows = [("gone", 8080, 2, PLAINTEXT)];
+    evaluate(&facts(1), &flows, &mtls("STRICT"), "-f change").assert(1, &["cannot be predicted"]);
+    let elsewhere = mtls("STRICT").replace("namespace: shop", "namespace: other");
+    evaluate(&facts(1), &flows, &elsewhere, "-f change").assert(0, &["no change for 1 connection"]);
+}
