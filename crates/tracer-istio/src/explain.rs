@@ -4,6 +4,8 @@
 mod likely;
 pub(crate) mod traps;
 
+pub use traps::find_server_first_protocol;
+
 pub use likely::{LikelyBytes, find_likely_bytes};
 
 use crate::mesh::facts::{MtlsMode, ObjectKey, Pod};

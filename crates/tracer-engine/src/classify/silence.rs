@@ -10,6 +10,7 @@ use crate::flow::FlowView;
 use crate::record::{EvidenceKind, EvidenceLine, LegKind};
 use smallvec::SmallVec;
 use std::time::Duration;
+use tracer_istio::explain::find_server_first_protocol;
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::{Endpoint, Ktime};
 use tracer_istio::verdict::{Basis, CandidateReason, Causes, Class, Reason, Security, Verdict};
@@ -17,9 +18,6 @@ use tracer_istio::verdict::{Basis, CandidateReason, Causes, Class, Reason, Secur
 /// A client that closes a silent connection within this time has given up. The limit covers the common timeout of ten
 /// seconds. Pools keep their unused connections longer.
 const MAX_GREETING_WAIT: Duration = Duration::from_secs(11);
-
-/// FTP, SSH, Telnet, SMTP, POP3, IMAP, MySQL, NATS, VNC and ActiveMQ's OpenWire.
-const SERVER_FIRST_PORTS: [u16; 13] = [21, 22, 23, 25, 110, 143, 587, 2525, 3306, 4222, 5900, 6222, 61616];
 
 /// LDAP, SQL Server, MQTT, ZooKeeper, etcd, PostgreSQL, AMQP, Redis, Cassandra, Kafka, Elasticsearch, Memcached and
 /// MongoDB.
@@ -53,9 +51,11 @@ impl Classification {
         let has_only = |known: &[u16]| !ports.is_empty() && ports.iter().all(|port| known.contains(port));
         if speaks_first {
             self.mark_unused("the client speaks first on its other connections to this address");
+        } else if self.calls.iter().any(|call| find_server_first_protocol(index, call.to, now).is_some()) {
+            return None;
         } else if has_only(&CLIENT_FIRST_PORTS) {
             self.mark_unused(CLIENT_FIRST_PORT);
-        } else if has_given_up || ports.iter().any(|port| SERVER_FIRST_PORTS.contains(port)) {
+        } else if has_given_up {
             return None;
         } else if may_wait && closed_at.is_none() && now < deadline {
             return Some(deadline);
@@ -70,7 +70,7 @@ impl Classification {
     /// Returns the ports that show the protocol. For a call to a Service, these are the ports of its endpoints, unless
     /// only the Service's own port is a well-known one.
     fn server_ports(&self, index: &Index, at: Ktime) -> SmallVec<[u16; 2]> {
-        let is_known = |port: &u16| SERVER_FIRST_PORTS.contains(port) || CLIENT_FIRST_PORTS.contains(port);
+        let is_known = |port: &u16| CLIENT_FIRST_PORTS.contains(port);
         let port_of = |to: Endpoint| {
             let forwarded = index.forwarded_port(index.address_owner(to.ip, at), to.port);
             let endpoints = forwarded.map(|(service, port)| index.kube_proxy_endpoints(service, port, at));

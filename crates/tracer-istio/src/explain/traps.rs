@@ -84,7 +84,8 @@ pub(crate) fn find_server_first_stall(index: &Index, call: &Call, as_of: Ktime) 
     outcomes.iter().any(|outcome| outcome.reason == Reason::ServerFirstStall).then_some(protocol)
 }
 
-pub(super) fn find_server_first_protocol(index: &Index, to: Endpoint, as_of: Ktime) -> Option<&'static str> {
+/// Returns the protocol that the number or a name of the called port suggests, if its server sends first.
+pub fn find_server_first_protocol(index: &Index, to: Endpoint, as_of: Ktime) -> Option<&'static str> {
     server_first_by_number(to.port).or_else(|| find_server_port(index, to, as_of)?.server_first_protocol())
 }
 

@@ -1,5 +1,5 @@
-//! What the number and the names of a port suggest about its application. These hints choose advice, and never change
-//! a verdict.
+//! What the number and the names of a port suggest about its application. These hints choose advice. The only verdict
+//! that they change is that of a silent connection.
 
 use super::facts::Pod;
 use super::index::Index;
