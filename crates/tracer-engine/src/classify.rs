@@ -5,6 +5,7 @@ mod calls;
 mod candidates;
 mod end_component;
 mod hidden_headers;
+mod init_container;
 mod late_facts;
 mod predictor;
 mod report;
@@ -253,9 +254,8 @@ impl Classifier {
         if let Some(client) = flow.root.client.as_ref().filter(|client| client.failure.is_some())
             && let AddressOwner::Pod(pod) = index.socket_owner(client.socket.origin(), as_of)
         {
-            // The address keeps the version of the pod that it had at `as_of`, but the latest status counts here.
-            let latest = index.known_pod(&pod.key).filter(|latest| latest.uid == pod.uid).unwrap_or(pod);
-            hints.in_init_container = latest.running_early_init_container().is_some();
+            hints.in_init_container =
+                init_container::latest_version(index, pod).running_early_init_container().is_some();
         }
         if flow.legs().any(|leg| leg.may_be_refused) {
             hints.add_possible_refusal();

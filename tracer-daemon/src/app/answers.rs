@@ -106,7 +106,13 @@ fn is_predictable(reason: Reason, cause: Option<Cause>) -> bool {
     !needs_evidence
         && !matches!(
             cause,
-            Some(Cause::OutliersEjected | Cause::HostUnknown | Cause::ConnectionTooOld | Cause::MtlsNotPushed)
+            Some(
+                Cause::OutliersEjected
+                    | Cause::HostUnknown
+                    | Cause::ConnectionTooOld
+                    | Cause::MtlsNotPushed
+                    | Cause::InitContainer
+            )
         )
 }
 

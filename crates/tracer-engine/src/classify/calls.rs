@@ -3,7 +3,7 @@
 //! may be the pod's own address or a Service address. In that case, each address that leads to the pod gives at least
 //! one possible call.
 
-use super::late_facts;
+use super::{init_container, late_facts};
 use crate::evidence::{Evidence, EvidenceList, arrival_port};
 use crate::flow::{FirstBytes, FlowView, LegSocket, PROXY_ID, SocketRole};
 use crate::socket::{Payload, Socket};
@@ -78,6 +78,7 @@ pub(super) fn from_source(
         tunnel_to_gone_pod: upstream.filter(is_to_gone_pod).map(|to| to.ip),
         kept_on: None,
         any_request: false,
+        before_capture: pod.is_some_and(|pod| init_container::is_before_capture(index, flow, pod, uid, as_of)),
     };
     let from = pod.map_or(CallSource::Ip(client.socket.local.ip), |pod| CallSource::Pod(pod.key.clone()));
     Some(Call { from, to: client.socket.remote, sends, uid, request: None, circumstances })

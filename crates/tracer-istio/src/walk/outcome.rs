@@ -57,6 +57,8 @@ pub struct Circumstances {
     /// The call has no request head and no evidence, as in `impact`. AuthorizationPolicies then decide where they do
     /// so for every request.
     pub any_request: bool,
+    /// An init container made the call before the capture rules of its pod existed.
+    pub before_capture: bool,
 }
 
 /// An HTTP filter chain of a sidecar that accepts connections to every address.

@@ -47,6 +47,9 @@ pub(super) fn simulate<T: Trace>(context: &CallContext<'_>, mut trace: T, out: &
             Enrolment::Ambient(_) => return ambient::simulate_source(context, trace, out),
             Enrolment::Gateway => return gateway::simulate(context, &pod.key, trace, out),
             Enrolment::None => CaptureBypass::Excluded(Cause::SourceNotInMesh),
+            Enrolment::Sidecar(_) if context.call.circumstances.before_capture => {
+                CaptureBypass::Excluded(Cause::InitContainer)
+            }
             Enrolment::Sidecar(proxy) => {
                 match capture::check_outbound(pod, &proxy.capture, context.call.uid, context.to) {
                     Ok(()) => {

@@ -1,12 +1,12 @@
 //! Calls that never leave their pod: to the sidecar's own address, and from an init container.
 
-use super::{CLIENT, PLAIN, SECOND, Scene, VIP};
+use super::{CLIENT, PLAIN, SECOND, SERVER, Scene, VIP};
 use crate::lab::{endpoint, flows, ip, key};
-use crate::wire::Process;
+use crate::wire::{Process, Sender, payloads};
 use std::sync::Arc;
 use tracer_engine::record::{Attribution, FlowOutcome, FlowRecord, Record, Traffic};
 use tracer_engine::socket::ConnectError;
-use tracer_istio::mesh::facts::{Fact, InitContainer, PodLifecycle};
+use tracer_istio::mesh::facts::{Fact, InitContainer, MtlsMode, PodLifecycle};
 use tracer_istio::net::Endpoint;
 use tracer_istio::verdict::{Cause, Reason};
 
@@ -65,20 +65,26 @@ fn the_sidecars_own_connections_from_that_address_are_no_problem() {
     assert_eq!(call_in_own_pod(CLIENT, "127.0.0.6", endpoint("127.0.0.1:8080"), true), []);
 }
 
-/// Returns the cause of a refused call from a pod whose status shows an init container. The status shows the end of
-/// the container after this many seconds.
-fn refuse_while_initializing(seconds: u32) -> Option<Cause> {
-    let mut scene = Scene::new();
+/// Gives the client's pod an init container that runs before its sidecar. The pod is not ready.
+fn add_init_container(scene: &mut Scene, is_captured: bool, is_running: bool) {
     for fact in &mut scene.lab.cluster.facts {
         if let Fact::Pod(pod) = fact
             && pod.key == key(CLIENT)
         {
-            let migrate = InitContainer { name: "migrate".into(), is_captured: true, uid: None };
+            let migrate = InitContainer { name: "migrate".into(), is_captured, uid: None };
             Arc::make_mut(&mut pod.template).early_init_containers = Box::new([migrate]);
-            pod.lifecycle =
-                Some(Arc::new(PodLifecycle { initializing: Some("migrate".into()), ..PodLifecycle::default() }));
+            let initializing = is_running.then(|| "migrate".into());
+            (pod.ready, pod.lifecycle) =
+                (false, Some(Arc::new(PodLifecycle { initializing, ..PodLifecycle::default() })));
         }
     }
+}
+
+/// Returns the cause of a refused call from a pod whose status shows an init container. The status shows the end of
+/// the container after this many seconds.
+fn refuse_while_initializing(seconds: u32) -> Option<Cause> {
+    let mut scene = Scene::new();
+    add_init_container(&mut scene, true, true);
     let app = scene.lab.connect(CLIENT, VIP);
     scene.lab.wire.fail(&app, ConnectError::Refused);
     scene.change_pod(seconds * SECOND, CLIENT, PodLifecycle::default());
@@ -92,4 +98,34 @@ fn refuse_while_initializing(seconds: u32) -> Option<Cause> {
 fn an_init_container_is_told_from_an_application_that_starts_early() {
     assert_eq!(refuse_while_initializing(60), Some(Cause::InitContainer));
     assert_eq!(refuse_while_initializing(2), Some(Cause::SidecarNotReady));
+}
+
+#[test]
+fn an_init_container_before_the_capture_rules_sends_plaintext() {
+    // A short init container has ended when the pod's first status arrives.
+    for is_running in [true, false] {
+        let mut scene = Scene::new();
+        scene.lab.cluster = scene.lab.cluster.clone().mtls(MtlsMode::Strict);
+        add_init_container(&mut scene, false, is_running);
+        let mut app = scene.lab.connect(CLIENT, VIP);
+        scene.lab.accept_at(&mut app, SERVER);
+        scene.lab.wire.send(&mut app, Sender::Client, &payloads::http("web"));
+        scene.lab.wire.reset(&app, Sender::Server);
+        for pods in [&[CLIENT][..], &[CLIENT, SERVER]] {
+            let records = scene.records(pods);
+            let verdict = &flows(&records)[0].verdict;
+            assert_eq!(
+                (verdict.reason, verdict.cause()),
+                (Some(Reason::PlaintextToStrict), Some(Cause::InitContainer))
+            );
+        }
+    }
+}
+
+#[test]
+fn a_captured_call_is_not_an_init_containers_although_the_status_is_late() {
+    let mut scene = Scene::new();
+    add_init_container(&mut scene, false, true);
+    scene.kept_alive_call();
+    assert_eq!(flows(&scene.records(&[CLIENT]))[0].verdict.reason, Some(Reason::ServiceVip));
 }
