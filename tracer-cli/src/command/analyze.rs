@@ -57,7 +57,7 @@ pub fn analyze(
     let advertised = peers::find_advertised(&settings);
     calls.extend(named::find_calls(&chart, index, &settings, &advertised, &mut report));
     calls.extend(redis::find_calls(&chart, &settings, &mut report));
-    calls.extend(peers::find_calls(&chart, index, &advertised));
+    calls.extend(peers::find_calls(&chart, index, &advertised, &mut report));
     calls.extend(scrapes::find_calls(&chart, index, &settings, &mut report));
     calls.extend(outside::find_calls(&chart, index, &mut report));
     calls.extend(services::find_calls(&chart, index, &mut report));

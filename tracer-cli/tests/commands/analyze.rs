@@ -31,7 +31,8 @@ fn analyze_with(args: &[&str], manifests: &str) -> AnalyzeAnswer {
     let output = run(&[&["-f", "-", "-n", "data", "-o", "json"], args].concat(), manifests);
     let answer: AnalyzeAnswer = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
     assert_eq!(output.status.code(), Some(i32::from(answer.errors > 0)));
-    assert!(!String::from_utf8_lossy(&output.stdout).contains("0.24"), "a placeholder: {answer:#?}");
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(!text.contains("0.24") && !text.contains("assumed-clients"), "a placeholder: {answer:#?}");
     answer
 }
 
@@ -170,6 +171,41 @@ fn finds_the_same_errors_if_only_helm_was_given_the_namespace() {
             serde_json::from_slice(&run(&["-f", "-", "-o", "json"], &manifests).stdout).unwrap();
         assert_eq!(summarize(&answer, Severity::Error), summarize(&analyze(&manifests), Severity::Error));
     }
+}
+
+#[test]
+fn reads_addresses_in_their_common_forms() {
+    let with_script = |script: &str| {
+        let services = "{apiVersion: v1, kind: Service, metadata: {name: es}, spec: {selector: {app: es}, ports: [{port: 80}]}}\n---\n\
+                        {apiVersion: v1, kind: Service, metadata: {name: db}, spec: {clusterIP: None, selector: {app: db}, ports: [{name: http, port: 9000}]}}";
+        let spec = serde_json::json!({"containers": [{"name": "db", "command": ["sh", "-c", script]}]});
+        let set = serde_json::json!({
+            "apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": "db"},
+            "spec": {"replicas": 3, "serviceName": "db", "template": {"metadata": {"labels": {"app": "db"}}, "spec": spec}},
+        });
+        summarize(&analyze(&format!("{services}\n---\n{set}\n")), Severity::Error).join(", ")
+    };
+    for (script, expected) in [
+        ("db --peer http://db-{0...2}.db/data", ""),
+        ("db --peer db-{0..2}.db:7000", "peers plaintext-to-strict 7000"),
+        ("db --peer $(hostname -f):7000", "peers plaintext-to-strict 7000"),
+        ("# db --peer db-0.db:7000", ""),
+        ("db --listen $(hostname -i):7000", ""),
+        ("ip=`hostname -i`; db --advertise=${ip}:7000", "peers plaintext-to-strict 7000"),
+        ("db --advertise-host $(hostname -i)", "peers plaintext-to-strict 9000"),
+        ("curl http://es:9200/", "address -"),
+        ("docker pull es:7", ""),
+        ("echo $( $(( ${ é`$é $", ""),
+    ] {
+        assert_eq!(with_script(script), expected, "{script}");
+    }
+}
+
+#[test]
+fn an_advertised_address_without_any_port_is_a_hint() {
+    let manifests = app("kafka").replace("ports: [{name: kafka-connect, containerPort: 8083}]", "");
+    let answer = analyze(&manifests.replace("spec: {selector: {app: connect}", "spec: {selector: {app: other}"));
+    assert_eq!(summarize(&answer, Severity::Hint), ["peers plaintext-to-strict"]);
 }
 
 #[test]

@@ -233,6 +233,7 @@ fn assume_mesh(index: &mut Index, namespaces: BTreeSet<&Name>, istio: &IstioInst
     if !injected.is_empty() {
         assumed.push(format!("sidecar injection in namespace {}", list_names(injected.iter())));
     }
+    report.injected_namespaces.extend(injected);
     if !assumed.is_empty() {
         report.assume(&format!("a mesh with {}; --kube or --facts use your own", assumed.join(", ")));
     }

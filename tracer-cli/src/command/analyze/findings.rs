@@ -2,7 +2,7 @@
 
 use super::call::{CallWay, ImpliedCall};
 use super::chart::{Chart, Place, locate};
-use super::deploy::{MESHED_CLIENT, assumed_client};
+use super::deploy::{MESHED_CLIENT, PLAIN_CLIENT, assumed_client};
 use super::policies::has_open_rules;
 use super::report::{Report, new_finding};
 use crate::command::facts::NOW;
@@ -19,6 +19,9 @@ use tracer_istio::walk::outcome::{CallSource, Caveat, ClientBytes};
 
 /// The largest number of calls to one server for which a fix is planned. Planning takes quadratic time.
 const MAX_PLANNED: usize = 64;
+
+/// The largest number of servers for which the fixes of hints are planned. Planning takes most of the time.
+const MAX_HINTED_SERVERS: usize = 100;
 
 /// A way of a call that fails, or whose verdict is unknown.
 struct FailedWay<'c> {
@@ -86,12 +89,24 @@ pub(super) fn simulate(
         }
         groups[position].ways.extend(ways);
     }
-    for mut groups in by_server.into_values() {
+    let mut hinted_servers = 0;
+    for (server, mut groups) in by_server {
         groups.sort_by_key(|group| group.severity);
         // The fix of an error must not contain what only a hint needs.
         let errors = groups.partition_point(|group| group.severity == Severity::Error);
         plan_findings(chart, index, &groups[..errors], 0, report);
-        plan_findings(chart, index, &groups, errors, report);
+        hinted_servers += usize::from(errors < groups.len());
+        if hinted_servers <= MAX_HINTED_SERVERS {
+            plan_findings(chart, index, &groups, errors, report);
+            continue;
+        }
+        for group in &groups[errors..] {
+            report.add(describe_group(chart, group, &Fix::default(), &[None]));
+            report.add_gap(
+                "there are many hints, so analyze these servers alone to get the fixes of their hints",
+                server,
+            );
+        }
     }
     distinct.len()
 }
@@ -194,6 +209,10 @@ fn describe_group(chart: &Chart<'_>, group: &FailureGroup<'_>, fix: &Fix, positi
     if verdict.reason.is_some_and(|reason| reason.code().ends_with("-denied")) {
         explanation = format!("{explanation} ({decision})");
     }
+    if !verdict.candidates.is_empty() {
+        let reasons: BTreeSet<&str> = verdict.candidates.iter().map(|own| own.reason.code()).collect();
+        explanation = format!("{explanation} Candidates: {}.", Vec::from_iter(reasons).join(", "));
+    }
     let repairs: Option<Vec<_>> = positions.iter().map(|position| fix.repairs[(*position)?].as_ref()).collect();
     let needed: BTreeSet<usize> = repairs.iter().flatten().flat_map(|repair| &repair.by).copied().collect();
     let changes: Option<Vec<_>> = needed.iter().map(|change| describe_change(chart, &fix.changes[*change])).collect();
@@ -207,21 +226,26 @@ fn describe_group(chart: &Chart<'_>, group: &FailureGroup<'_>, fix: &Fix, positi
         class: verdict.class.code().into(),
     };
     let remedy = advice.remedy.unwrap_or_else(|| general.remedy.to_owned());
+    let show = |text: &str| hide_placeholders(&name_assumed_clients(text, &ways[0].way.client.name)).into_owned();
     Finding {
         calls: ways.iter().map(describe_way).collect(),
         reason: verdict.reason.map(|reason| reason.code().into()),
         cause: verdict.cause().map(|cause| cause.code().into()),
-        explanation: hide_placeholders(&explanation).into_owned(),
+        explanation: show(&explanation),
         changes,
         patched,
-        ..new_finding(
-            *severity,
-            call.check,
-            chart.describe(&call.place),
-            call.message.clone(),
-            &hide_placeholders(&remedy),
-        )
+        ..new_finding(*severity, call.check, chart.describe(&call.place), call.message.clone(), &show(&remedy))
     }
+}
+
+/// Replaces the names of the pods that stand for unknown clients.
+fn name_assumed_clients(text: &str, client: &str) -> String {
+    let role = client.split(" with").next().unwrap_or(client).split(" outside").next().unwrap_or(client);
+    let role = format!("the {}", role.split_once(' ').map_or(role, |(_, noun)| noun));
+    [PLAIN_CLIENT, MESHED_CLIENT].iter().fold(text.to_owned(), |text, pod| {
+        let pod = assumed_client(pod).to_string();
+        text.replace(&format!("pod {pod}"), &role).replace(&format!("Pod {pod}"), &role).replace(&pod, &role)
+    })
 }
 
 /// Returns the change of the manifests for the change of a fact. Returns `None` if it would contain a placeholder.
@@ -243,6 +267,8 @@ fn describe_change(chart: &Chart<'_>, change: &ObjectChange) -> Option<ManifestC
         return Some(ManifestChange { object, action: "change".into(), place: Some(place), patch, lowers_protection });
     }
     let patch = fix.patch.filter(|patch| !patch.is_empty() && matches!(hide_placeholders(patch), Cow::Borrowed(_)))?;
+    // Objects without a namespace are read into `default`, but installed in the namespace of the release.
+    let patch = patch.replacen("\n  namespace: default\n", "\n", 1);
     let object = change.before.as_ref().and_then(|_| chart.find(kind, &key.namespace, &key.name));
     let place = object.map(|at| Place::new(at, if kind == "Service" { "/spec/ports" } else { "/spec" }));
     Some(ManifestChange {

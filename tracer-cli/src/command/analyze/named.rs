@@ -78,7 +78,7 @@ pub(super) fn find_calls(
                 resolve(index, &address.host.replacen(&format!(".{named}.svc"), &format!(".{own}.svc"), 1), own)
             };
             match resolve(index, &address.host, workload.namespace()).or_else(in_release) {
-                Some(named) => search.add_calls(setting, address, &named),
+                Some(named) => search.add_calls(setting, address, &named, report),
                 None if unresolved.insert(service_labels(&address.host)) => {
                     search.report_unresolved(setting, address, report);
                 }
@@ -136,9 +136,13 @@ impl NameSearch<'_, '_> {
         }
     }
 
-    fn add_calls(&mut self, setting: &Setting, address: &Address, named: &NamedService<'_>) {
+    fn add_calls(&mut self, setting: &Setting, address: &Address, named: &NamedService<'_>, report: &mut Report) {
         let service = named.service;
         let mut ports = address.effective_ports();
+        // Servers such as MinIO add their own default port to the URL of a peer.
+        if address.ports.is_empty() && service.is_headless() {
+            ports.retain(|port| service.port(*port).is_some());
+        }
         if ports.is_empty() {
             let sibling = setting.stem().and_then(|stem| self.ports.get(stem));
             ports.extend(sibling.filter(|port| service.is_headless() || service.port(**port).is_some()));
@@ -165,7 +169,19 @@ impl NameSearch<'_, '_> {
             self.add_call(setting, address, named, &numbers.take(16).collect::<Vec<_>>(), is_shown);
         }
         for port in ports {
-            self.add_call(setting, address, named, &[port], true);
+            if service.is_headless() || service.port(port).is_some() {
+                self.add_call(setting, address, named, &[port], true);
+                continue;
+            }
+            let message = format!(
+                "{} has the address {}:{port} in its configuration, but Service {} has no such port.",
+                self.workload.name, named.host, service.key
+            );
+            let remedy = "Call a port of the Service, and not its target port, or add this port to the Service.";
+            let is_own = service.key.namespace == *self.workload.namespace()
+                && service.selector.selects(&self.workload.pods[0].labels);
+            let severity = if is_own || address.ports.is_empty() { Severity::Hint } else { Severity::Error };
+            report.add(new_finding(severity, "address", self.chart.describe(&setting.place), message, remedy));
         }
     }
 
@@ -234,7 +250,7 @@ impl NameSearch<'_, '_> {
             self.calls.push(ImpliedCall {
                 check: "address",
                 // Most systems advertise an address only to their peers.
-                is_certain: advertised.key.contains("advertised-listeners"),
+                is_certain: advertised.key.to_ascii_lowercase().contains("listeners"),
                 place: advertised.place.clone(),
                 message: format!(
                     "{server_name} advertises its pod IP ({}) on the port that {client} calls.",

@@ -2,15 +2,24 @@
 
 use super::call::{Client, Dialled, ImpliedCall, WireProtocol, guess_wires, is_metrics_port, pod_ip};
 use super::chart::{Chart, ChartWorkload, Place, text};
+use super::report::{Report, new_finding};
 use super::settings::Settings;
+use crate::command::facts::NOW;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use tracer_api::{Finding, Severity};
 use tracer_istio::mesh::facts::{ObjectKey, Transport};
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::Endpoint;
+use tracer_istio::predict::predict;
+use tracer_istio::verdict::Class;
+
+/// A port that stands for any undeclared one.
+const ANY_PORT: u16 = 61001;
 
 /// Parts of the keys with which a pod passes its address to other pods.
-const ADVERTISING_KEYS: [&str; 17] = [
+const ADVERTISING_KEYS: [&str; 18] = [
+    "node-ip",
     "advertis",
     "announce",
     "broadcast",
@@ -56,6 +65,7 @@ const PEER_PORTS: [&str; 20] = [
 
 /// The pod's IP in a setting of a workload.
 pub(super) struct Advertised {
+    /// The key as it is written.
     pub(super) key: Rc<str>,
     pub(super) place: Place,
     /// Empty if the settings name no port.
@@ -79,7 +89,7 @@ pub(super) fn find_advertised(settings: &[Settings]) -> Vec<Vec<Advertised>> {
             let is_certain = setting.has_key(&ADVERTISING_KEYS) && !is_local;
             if all.len() < 64 && !all.iter().any(|known| (&known.ports, known.is_certain) == (&own, is_certain)) {
                 let (key, place, wire) =
-                    (setting.key.clone(), setting.place.clone(), WireProtocol::of_scheme(&address.scheme));
+                    (setting.written_key.clone(), setting.place.clone(), WireProtocol::of_scheme(&address.scheme));
                 all.push(Advertised { key, place, ports: own, wire, is_certain });
             }
         }
@@ -95,16 +105,55 @@ struct PeerPort {
     peer_name: Option<String>,
 }
 
-pub(super) fn find_calls(chart: &Chart<'_>, index: &Index, advertised: &[Vec<Advertised>]) -> Vec<ImpliedCall> {
+pub(super) fn find_calls(
+    chart: &Chart<'_>,
+    index: &Index,
+    advertised: &[Vec<Advertised>],
+    report: &mut Report,
+) -> Vec<ImpliedCall> {
     let mut calls = Vec::new();
     for (workload, advertised) in chart.workloads.iter().zip(advertised) {
         if workload.pair().is_some() {
             let ports = find_ports(chart, index, workload);
+            if ports.is_empty() && advertised.iter().all(|own| own.ports.is_empty()) {
+                report_unknown_port(chart, index, workload, advertised, report);
+            }
             calls.extend(advertised.iter().flat_map(|own| follow_advertised(chart, index, workload, &ports, own)));
             calls.extend(find_possible_calls(chart, index, workload, &ports, advertised));
         }
     }
     calls
+}
+
+/// Adds a finding if the pods advertise their IP, and fail on any port because the manifests declare none.
+fn report_unknown_port(
+    chart: &Chart<'_>,
+    index: &Index,
+    workload: &ChartWorkload<'_>,
+    advertised: &[Advertised],
+    report: &mut Report,
+) {
+    let (Some(own), Some((client, server))) = (advertised.iter().find(|own| own.is_certain), workload.pair()) else {
+        return;
+    };
+    let ways = Client::of_pod(client).dial(&Dialled::pod_ip(server, ANY_PORT), &[WireProtocol::Tcp], "");
+    let verdict = predict(index, &ways[0].call, NOW);
+    if !matches!(verdict.class, Class::Rejected | Class::Undetermined) {
+        return;
+    }
+    let message = format!(
+        "{} advertises its pod IP ({}), but the manifests declare no port on which its pods call each other.",
+        workload.name, own.key
+    );
+    // This is a hint, because a policy or an annotation may make an exception for the real port.
+    let remedy =
+        "Declare that port in the container and in a headless Service that selects the pods, and analyze again.";
+    report.add(Finding {
+        reason: verdict.reason.map(|reason| reason.code().into()),
+        cause: verdict.cause().map(|cause| cause.code().into()),
+        explanation: "A call to an undeclared port of these pods fails.".to_owned(),
+        ..new_finding(Severity::Hint, "peers", chart.describe(&own.place), message, remedy)
+    });
 }
 
 /// Returns the ports of the containers and of the Services, without those for monitoring.

@@ -21,7 +21,10 @@ pub(super) fn report_cut_lifelines(chart: &Chart<'_>, index: &Index, report: &mu
                     "Admit connections from these pods to port 53 of the cluster's DNS in a NetworkPolicy.",
                 )
             };
-            let message = format!("{cut}.").replace(&cut.pod.to_string(), &workload.name);
+            let mut message = format!("{cut}.").replace(&cut.pod.to_string(), &workload.name);
+            if let Some(first) = message.get_mut(..1) {
+                first.make_ascii_uppercase();
+            }
             report.add(Finding {
                 reason: Some(Reason::NetworkPolicyDenied.code().into()),
                 ..new_finding(severity, "network-policy", chart.describe(&workload.place("")), message, remedy)

@@ -2,7 +2,7 @@
 
 use super::chart::{Chart, describe_object, locate};
 use crate::command::text::count;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use tracer_api::{AnalyzeAnswer, Finding, ManifestPlace, Severity, VERSION};
 use tracer_istio::assumed::hide_placeholders;
 use tracer_istio::mesh::facts::Enrolment;
@@ -19,6 +19,8 @@ pub(super) struct Report {
     /// For the start of each sentence, the names that complete it.
     gaps: BTreeMap<&'static str, BTreeSet<String>>,
     caveats: BTreeSet<String>,
+    /// The namespaces whose injection the sentence about the assumed mesh covers.
+    pub(super) injected_namespaces: HashSet<String>,
 }
 
 /// Returns a finding without a call or a fix.
@@ -92,13 +94,17 @@ impl Report {
         for workload in &chart.workloads {
             for sentence in assumed.describe_pod(&workload.pods[0].key) {
                 match sentence.split_once(" runs with ") {
+                    Some((_, reason))
+                        if reason.starts_with("a sidecar, because namespace")
+                            && self.injected_namespaces.contains(workload.namespace().as_str()) => {}
                     Some((_, reason)) => by_reason.entry(reason.to_owned()).or_default().push(&workload.name),
                     None => self.add_caveat(sentence),
                 }
             }
         }
         for (reason, names) in by_reason {
-            let verb = if names.len() == 1 { "runs" } else { "run" };
+            let (verb, reason) =
+                if names.len() == 1 { ("runs", reason) } else { ("run", reason.replace(" it has ", " they have ")) };
             self.assumptions.push(format!("{} {verb} with {reason}", list_names(names.into_iter())));
         }
         if !chart.workloads.is_empty() && chart.workloads.iter().all(|own| *own.pods[0].enrolment == Enrolment::None) {
@@ -107,7 +113,7 @@ impl Report {
     }
 
     pub(super) fn into_answer(self, workloads: usize, calls: usize) -> AnalyzeAnswer {
-        let Self { mut findings, assumptions, gaps, caveats: simulated } = self;
+        let Self { mut findings, assumptions, gaps, caveats: simulated, injected_namespaces: _ } = self;
         findings.sort_by(|a, b| (a.severity, &a.place).cmp(&(b.severity, &b.place)));
         let errors = findings.iter().filter(|finding| finding.severity == Severity::Error).count();
         let mut caveats: Vec<String> =

@@ -41,6 +41,8 @@ pub(super) struct Settings {
 pub(super) struct Setting {
     /// The word before the value, in lower case, with `-` for `_` and `.`, and without the dashes of a flag.
     pub(super) key: Rc<str>,
+    /// The same word as it is written, for a finding.
+    pub(super) written_key: Rc<str>,
     pub(super) word: String,
     pub(super) address: Option<Address>,
     pub(super) place: Place,
@@ -89,6 +91,7 @@ struct SettingsReader<'r, 'o> {
     /// The variables of the current script.
     locals: HashMap<String, String>,
     key: Rc<str>,
+    written_key: Rc<str>,
     is_init: bool,
     /// The number of bytes that may still be read.
     budget: usize,
@@ -103,6 +106,7 @@ pub(super) fn read_settings(chart: &Chart<'_>, workload: &ChartWorkload<'_>, rep
         environment: HashMap::new(),
         locals: HashMap::new(),
         key: "".into(),
+        written_key: "".into(),
         is_init: false,
         budget: MAX_TEXT,
     };
@@ -199,7 +203,7 @@ impl<'o> SettingsReader<'_, 'o> {
     }
 
     fn define(&mut self, name: &str, value: &str, place: &Place) {
-        self.key = normalize_key(name);
+        self.set_key(name);
         self.read_text(value, place, false);
         let value = if value.len() <= MAX_VALUE { self.expand(value) } else { UNKNOWN.to_owned() };
         self.environment.insert(name.to_owned(), value);
@@ -234,7 +238,11 @@ impl<'o> SettingsReader<'_, 'o> {
     fn find_entries(&mut self, kind: &str, name: &str, only: Option<&str>) -> Vec<DataEntry<'o>> {
         let namespace = self.workload.namespace();
         let Some(object) = self.chart.find(kind, namespace, name).filter(|_| self.budget > 0) else {
-            if kind == "ConfigMap" && !name.is_empty() && self.budget > 0 && name != "kube-root-ca.crt" {
+            if kind == "ConfigMap"
+                && !name.is_empty()
+                && self.budget > 0
+                && !matches!(name, "kube-root-ca.crt" | "istio-ca-root-cert")
+            {
                 let sentence = "addresses are not checked in ConfigMaps that are not among the manifests";
                 self.report.add_gap(sentence, &format!("{namespace}/{name}"));
             }
@@ -264,7 +272,7 @@ impl<'o> SettingsReader<'_, 'o> {
             }
             let line = line.split_once(" # ").map_or(line, |(code, _)| code);
             self.read_assignments(line);
-            let expanded = self.expand(line).replace(['[', ']'], "");
+            let expanded = take_first_of_ranges(&self.expand(line)).replace(['[', ']'], "");
             self.read_words(&expanded, &Place { text_line: has_lines.then_some(number), ..place.clone() });
         }
     }
@@ -381,6 +389,7 @@ impl<'o> SettingsReader<'_, 'o> {
             if address.is_some() || is_number && self.key.contains("port") || has_key(&REDIS_KEYS) {
                 self.settings.values.push(Setting {
                     key: Rc::clone(&self.key),
+                    written_key: Rc::clone(&self.written_key),
                     word: tracer_text::phrase(word).into_owned(),
                     address,
                     place: place.clone(),
@@ -388,15 +397,33 @@ impl<'o> SettingsReader<'_, 'o> {
                 });
             }
             if !is_unmistakable && !is_number && !is_listed {
-                self.key = normalize_key(word);
+                self.set_key(word);
             }
         }
     }
+
+    fn set_key(&mut self, word: &str) {
+        let written = tracer_text::phrase(word.trim_end_matches(':'));
+        self.key = written.trim_start_matches('-').to_ascii_lowercase().replace(['_', '.'], "-").into();
+        self.written_key = written.into();
+    }
 }
 
-fn normalize_key(word: &str) -> Rc<str> {
-    let word = tracer_text::phrase(word.trim_start_matches('-').trim_end_matches(':'));
-    word.to_ascii_lowercase().replace(['_', '.'], "-").into()
+/// Replaces each range of a shell or of MinIO, such as `{0..3}`, by its first number.
+fn take_first_of_ranges(line: &str) -> String {
+    let mut parts = line.split('{');
+    let mut result = parts.next().unwrap_or_default().to_owned();
+    let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    for part in parts {
+        let range = part.split_once('}').and_then(|(range, rest)| Some((range.split_once("..")?, rest)));
+        match range {
+            Some(((first, last), rest)) if is_number(first) && is_number(last.trim_start_matches('.')) => {
+                result.extend([first, rest]);
+            }
+            _ => result.extend(["{", part]),
+        }
+    }
+    result
 }
 
 fn is_of_variable(c: char) -> bool {
