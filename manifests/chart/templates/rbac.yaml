@@ -21,10 +21,14 @@ rules:
 - {apiGroups: [""], resources: [namespaces, nodes, services, pods], verbs: [list, watch]}
 - {apiGroups: ["admissionregistration.k8s.io"], resources: [mutatingwebhookconfigurations], verbs: [list, watch]}
 - {apiGroups: ["apps"], resources: [deployments], verbs: [list, watch]}
+- {apiGroups: ["cilium.io"], resources: [ciliumnetworkpolicies, ciliumclusterwidenetworkpolicies], verbs: [list, watch]}
+- {apiGroups: ["crd.projectcalico.org"], resources: [networkpolicies, globalnetworkpolicies], verbs: [list, watch]}
 - {apiGroups: ["discovery.k8s.io"], resources: [endpointslices], verbs: [list, watch]}
 - {apiGroups: ["extensions.istio.io"], resources: [wasmplugins, trafficextensions], verbs: [list, watch]}
 - {apiGroups: ["gateway.networking.k8s.io"], resources: [httproutes, grpcroutes, tcproutes, tlsroutes, backendtlspolicies], verbs: [list, watch]}
 - {apiGroups: ["networking.istio.io"], resources: [destinationrules, serviceentries, workloadentries, sidecars, virtualservices, envoyfilters], verbs: [list, watch]}
+- {apiGroups: ["networking.k8s.io"], resources: [networkpolicies], verbs: [list, watch]}
+- {apiGroups: ["policy.networking.k8s.io"], resources: [adminnetworkpolicies, baselineadminnetworkpolicies, clusternetworkpolicies], verbs: [list, watch]}
 - {apiGroups: ["security.istio.io"], resources: [peerauthentications, requestauthentications, authorizationpolicies], verbs: [list, watch]}
 - {apiGroups: [""], resources: [configmaps], resourceNames: [istio], verbs: [list, watch]}
 {{- if .Values.events }}
