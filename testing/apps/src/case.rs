@@ -6,13 +6,13 @@ use serde_json::json;
 use tracer_failure_tests::cluster::wait_seconds;
 use tracer_system::clock;
 
-use crate::deployment::AppDeployment;
+use crate::deployment::{AppDeployment, find_commands};
 use crate::health;
 
 /// The most rounds of pasted commands that a repair may take.
 const MAX_ROUNDS: u32 = 2;
-/// The most lines of an answer of `why`.
-const SCREEN_LINES: usize = 60;
+/// The most lines of an answer of `why`, without its commands.
+const SCREEN_LINES: usize = 40;
 /// The seconds between the last request and the question. The slowest verdict takes 12 s.
 const VERDICT_SECONDS: u32 = 13;
 /// A proxy keeps connections on a replaced listener for 45 s.
@@ -95,7 +95,8 @@ impl System {
         let answer = app.ask_why(self.workload, since)?;
         app.cut_tape(moment, self.workload, since)?;
         ensure!(!answer.contains("no problems"), "{moment}: the system is broken, but `why` finds no problems");
-        ensure!(answer.lines().count() <= SCREEN_LINES, "{moment}: `why` has {} lines", answer.lines().count());
+        let lines = answer.lines().count() - find_commands(&answer).lines().count();
+        ensure!(lines <= SCREEN_LINES, "{moment}: `why` has {lines} lines beside its commands");
         Ok(answer)
     }
 

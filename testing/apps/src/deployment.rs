@@ -8,9 +8,8 @@ use std::process::Command;
 use anyhow::{Context, Result, bail, ensure};
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use tracer_failure_tests::cluster::{TestCluster, create_empty_folder, wait_seconds};
+use tracer_failure_tests::cluster::{TestCluster, create_empty_folder};
 use tracer_failure_tests::tapes::TapePart;
-use tracer_harness::shell;
 use tracer_system::clock;
 
 /// The file beside a tape with the subject and the times of the question that was asked at the tape's end.
@@ -48,7 +47,13 @@ impl<'a> AppDeployment<'a> {
         let path = self.cluster.workspace.root().join(format!("testing/apps/manifests/{manifest}.yaml"));
         let text = fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
         self.apply(&self.write("manifests.yaml", &text.replace("@NAMESPACE@", &self.namespace))?)?;
-        wait_seconds(5);
+        self.kubectl(&[
+            "wait",
+            "deployments,statefulsets",
+            "--all",
+            "--for=jsonpath={.status.updatedReplicas}",
+            "--timeout=120s",
+        ])?;
         self.kubectl(&["wait", "pod", "--all", "--for=jsonpath={.status.phase}=Running", "--timeout=300s"]).map(drop)
     }
 
@@ -95,8 +100,7 @@ impl<'a> AppDeployment<'a> {
     }
 
     pub(crate) fn ask_json(&self, args: &[&str]) -> Result<Value> {
-        let answer = shell::read_output(self.cluster.mesh_tracer().args(args).args(["--all-nodes", "--output=json"]));
-        let answer = answer.or_else(|_| self.ask(&[args, &["--output=json"]].concat()))?;
+        let answer = self.ask(&[args, &["--output=json"]].concat())?;
         serde_json::from_str(&answer).context("the answer is not JSON")
     }
 
@@ -159,7 +163,7 @@ impl Drop for AppDeployment<'_> {
 }
 
 /// Returns the lines that begin with `kubectl`, with their here-documents.
-fn find_commands(answer: &str) -> String {
+pub(crate) fn find_commands(answer: &str) -> String {
     let mut is_in_document = false;
     let is_command = |line: &&str| {
         let is_kept = is_in_document || line.starts_with("kubectl ");
