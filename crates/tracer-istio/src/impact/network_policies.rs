@@ -13,6 +13,7 @@ use crate::mesh::network_policy::{Lifeline, SideCheck, WireConnection, WireEnd, 
 use crate::net::{Ktime, Name};
 use crate::walk::outcome::Call;
 use ipnet::IpNet;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
@@ -166,6 +167,33 @@ impl PlanBuilder<'_> {
         silent.map(|pod| pod.workload.name.clone()).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
+    /// Returns the rules of each selector, with the name of its first workload. A selector can match other workloads
+    /// too, which need their own rules first. So the narrowest selectors come first.
+    fn take_rules_by_selector(&mut self) -> Vec<(Name, LabelSelector, BTreeMap<PolicyDirection, PeerPorts>)> {
+        let mut merged: Vec<(Name, LabelSelector, BTreeMap<PolicyDirection, PeerPorts>)> = Vec::new();
+        for (pod, rules) in std::mem::take(&mut self.rules).into_values() {
+            let (own, name) = (self.selector(&pod), pod.workload.name.clone());
+            let is_shared = own.as_ref().is_none_or(|own| own.selects_others);
+            if is_shared {
+                self.wide_rules
+                    .insert(format!("the rules of {name} apply to other workloads too; give it its own label"));
+            }
+            let selector = own.map(|own| own.selector).unwrap_or_default();
+            let Some((_, _, known)) = merged.iter_mut().find(|(_, known, _)| is_shared && *known == selector) else {
+                merged.push((name, selector, rules));
+                continue;
+            };
+            for (direction, by_peer) in rules {
+                for (peer, (peers, ports)) in by_peer {
+                    let known = known.entry(direction).or_default().entry(peer);
+                    known.or_insert((peers, BTreeSet::new())).1.extend(ports);
+                }
+            }
+        }
+        merged.sort_by_key(|(_, selector, _)| Reverse(selector.match_labels.iter().count()));
+        merged
+    }
+
     /// Returns the policies, each with the stem and the suffix of its name.
     ///
     /// The policy of a workload isolates it at once, so it repeats the rules that all pods need. The policies for all
@@ -180,8 +208,7 @@ impl PlanBuilder<'_> {
         pods.sort_by(|a, b| a.key.cmp(&b.key));
         let (common_ingress, common_egress) = (probe_rules(&pods), lifeline_rules(self.index, &pods));
         let mut policies = Vec::new();
-        for (pod, rules) in std::mem::take(&mut self.rules).into_values() {
-            let Some(own) = self.selector(&pod) else { continue };
+        for (name, selector, rules) in self.take_rules_by_selector() {
             let to_rules = |direction, common: &[NetworkRule]| {
                 let seen = rules.get(&direction)?.values().map(|(peers, ports)| NetworkRule {
                     peers: peers.clone(),
@@ -191,7 +218,7 @@ impl PlanBuilder<'_> {
             };
             let ingress = to_rules(PolicyDirection::Ingress, &common_ingress);
             let egress = to_rules(PolicyDirection::Egress, &common_egress);
-            policies.push((pod.workload.name.to_string(), "allow", policy(own.selector, ingress, egress)));
+            policies.push((name.to_string(), "allow", policy(selector, ingress, egress)));
         }
         let ingress = Some(common_ingress).filter(|rules| !rules.is_empty());
         policies.push(("platform".to_owned(), "allow", policy(LabelSelector::default(), ingress, Some(common_egress))));

@@ -38,7 +38,10 @@ fn the_proposed_policies_break_nothing_alone_or_together() {
         assert!(policies.len() > 2 && policies[policies.len() - 1].contains("name: default-deny"), "{text}");
         for applied in 1..=policies.len() {
             let (_, text) = run(&["-f", "-", "-o", "json"], &policies[..applied].join("---\n"));
-            assert!(text.contains("NetworkPolicy") && !text.contains("network-policy-denied"), "{applied}: {text}");
+            let answer: Value = serde_json::from_str(&text).expect(&text);
+            let effects = &answer["effects"];
+            assert!(effects["none"].is_u64() && effects["breaks"].is_null() && effects["unknown"].is_null(), "{text}");
+            assert_eq!(answer["cut_off"], json!([]), "{text}");
         }
     }
 }
