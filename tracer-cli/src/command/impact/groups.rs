@@ -11,7 +11,7 @@ use tracer_istio::impact::{
     CallChange, CallPrediction, DistinctConnection, Diversion, Effect, OldRoute, Peer, TrackedCall, UnresolvedPeer,
     WorkloadPods,
 };
-use tracer_istio::mesh::index::Index;
+use tracer_istio::mesh::index::{DataplaneMode, Index};
 use tracer_istio::net::{Endpoint, Ktime, Name};
 use tracer_istio::verdict::{Class, Security, VerdictText};
 use tracer_istio::walk::outcome::CallSource;
@@ -53,7 +53,7 @@ pub(super) struct EvaluatedConnection {
     /// As in [`ReviewedCall`].
     pub(super) awaits_restart: bool,
     /// Whether the call had one flow, which got no verdict, to a port that the pod may not declare. Such a call may
-    /// never have worked, so no patch opens its port.
+    /// never have worked, so no patch opens its port. A client with a sidecar needs no open port, and never counts.
     pub(super) is_stray: bool,
     /// Whether the pods of the last flow still run, so that its connection can be open.
     can_be_open: bool,
@@ -115,6 +115,7 @@ impl EvaluatedConnection {
         Self {
             is_stray: stats.count == 1
                 && stats.verdict.class == Class::Undetermined
+                && !matches!(connection.client, Peer::Workload { mesh: DataplaneMode::Sidecar, .. })
                 && call.as_ref().is_ok_and(|own| has_unrecorded_port(index, own.call.to, as_of)),
             call,
             change: None,
