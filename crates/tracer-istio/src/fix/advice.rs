@@ -39,12 +39,12 @@ pub(super) fn describe_case(index: &Index, rejected: &RejectedCall<'_>, outcomes
             .and_then(|pod| describe_init_container(pod, reason))
             .unwrap_or_default();
     }
+    let stall = (reason.class() != Class::Rejected).then(|| find_server_first_stall(index, call, as_of)).flatten();
+    let stall = stall.map(|name| {
+        format!("If this is {name}, repeat the question with `--send none`, which shows the stall and its fix.")
+    });
     let Some(outcome) = outcomes.and_then(<[Outcome]>::first) else {
-        let stall = find_server_first_stall(index, call, as_of).filter(|_| reason.class() != Class::Rejected);
-        let remedy = stall.map(|name| {
-            format!("If this is {name}, repeat the question with `--send none`, which shows the stall and its fix.")
-        });
-        return CaseTexts { remedy, ..CaseTexts::default() };
+        return CaseTexts { remedy: stall, ..CaseTexts::default() };
     };
     let context = FixContext { evidence, ..FixContext::new(index, call, outcome, as_of) };
     let texts = match (reason, cause) {
@@ -93,6 +93,7 @@ pub(super) fn describe_case(index: &Index, rejected: &RejectedCall<'_>, outcomes
         _ => None,
     };
     let mut texts = texts.unwrap_or_default();
+    texts.remedy = stall.or(texts.remedy);
     texts.setting = context
         .server_port()
         .filter(|_| context.called_pod.is_some())
