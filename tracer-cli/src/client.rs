@@ -400,8 +400,11 @@ fn select_flows(groups: &[Vec<String>]) -> Vec<&str> {
 fn report_fix(fixes: &Fixes, calls: &[usize]) -> FixReport {
     let repairs = || calls.iter().filter_map(|call| fixes.repairs.get(*call));
     let mut caveats = repairs().next().map(|repair| repair.caveats.clone()).unwrap_or_default();
-    let (all, left) = (repairs().count(), repairs().filter(|repair| repair.patched.is_none()).count());
-    if left > 0 && left < all {
+    // A call that no longer fails in this way needs no repair.
+    let unrepaired = repairs().filter(|repair| repair.patched.is_none());
+    let left = unrepaired.filter(|repair| !repair.caveats.iter().any(|it| tracer_api::is_about_changed_facts(it)));
+    let (all, left) = (repairs().count(), left.count());
+    if left > 0 && repairs().any(|repair| repair.patched.is_some()) {
         caveats.push(format!(
             "the patch does not repair {left} of the {all} listed calls; run `mesh-tracer explain` for them"
         ));

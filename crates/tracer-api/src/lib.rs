@@ -38,7 +38,7 @@ pub use socket::{
     Backlog, DaemonVersion, EventCount, ExportStatus, FactsStatus, Hook, IstioVersion, KubernetesEventCounts,
     MemoryUsage, ObserveRequest, RecordCounts, Refusal, Request, SearchTexts, Status, Versions,
 };
-pub use why::{Example, Limitation, Problem, ProblemState, WhyAnswer};
+pub use why::{Example, Limitation, Problem, ProblemState, WhyAnswer, is_about_changed_facts};
 
 use std::borrow::Cow;
 

@@ -148,6 +148,12 @@ pub struct Limitation {
     pub says: String,
 }
 
+/// Returns whether a daemon's caveat says that the simulation of a call no longer ends with the recorded reason. That is
+/// also the case if the client's pod is gone.
+pub fn is_about_changed_facts(caveat: &str) -> bool {
+    caveat.starts_with("the facts have changed")
+}
+
 impl Problem {
     /// Returns whether the calls were seen to work again.
     pub fn is_over(&self) -> bool {

@@ -4,18 +4,18 @@
 use super::headline::summarize;
 use super::limitations::{Bearing, Doubt};
 use super::repair::{JointRepair, needs_commands};
-use super::state::is_about_changed_facts;
 use super::subject::ALL_PODS;
 use super::table::{describe_verdict, is_merely_silent, write_table};
 use crate::command::text::{
     BOLD, DIM, class_style, count, describe_end, elide_endpoint, join_endpoints, paint, write_fix, write_warnings,
     write_wrapped,
 };
+use crate::names::list_choices;
 use jiff::Timestamp;
 use std::collections::{BTreeSet, HashMap};
 use std::fmt::{self, Write};
 use std::num::NonZeroUsize;
-use tracer_api::{Example, Fix, Problem, ProblemState, WhyAnswer};
+use tracer_api::{Example, Fix, Problem, ProblemState, WhyAnswer, is_about_changed_facts};
 use tracer_istio::verdict::Cause;
 
 /// The largest width of text, even in a wider terminal. Longer lines are hard to read.
@@ -240,19 +240,31 @@ impl<'w> AnswerWriter<'w> {
             return write_wrapped(&text, "   ", self.columns, None, out);
         }
         let problem = self.problems[index];
+        let repairs_all = self.detail == Detail::First && self.answer.subject != ALL_PODS;
+        let is_due = |problem: &Problem| problem.state == ProblemState::Failing && needs_commands(problem);
+        let mut first = index;
         if !needs_commands(problem) {
             // A fix without commands leaves a restart to the user.
-            return write_warnings(if problem.is_over() { &[] } else { &problem.fix.warnings }, self.columns, out);
+            write_warnings(if problem.is_over() { &[] } else { &problem.fix.warnings }, self.columns, out)?;
+            let next = self.problems.iter().position(|other| is_due(other) && other.fix.lowers_protection.is_empty());
+            let Some(next) = next.filter(|_| repairs_all) else { return Ok(()) };
+            first = next;
         }
         let repair = match self.detail {
-            Detail::All => JointRepair::complete(&self.problems, index),
-            _ => JointRepair::new(&self.problems, index, self.answer.subject != ALL_PODS),
+            Detail::All => JointRepair::complete(&self.problems, first),
+            Detail::First | Detail::Problem(_) => JointRepair::new(&self.problems, first, repairs_all),
         };
-        self.repaired_by.extend(repair.others.iter().map(|other| (*other, index)));
-        let numbers: Vec<String> = repair.others.iter().map(|other| (other + 1).to_string()).collect();
-        if !numbers.is_empty() {
-            let noun = if numbers.len() == 1 { "problem" } else { "problems" };
-            let text = format!("The commands also repair {noun} {}.", numbers.join(", "));
+        let others = repair.others.iter().copied().chain([first]).filter(|other| *other != index);
+        let others: BTreeSet<usize> = others.collect();
+        self.repaired_by.extend(others.iter().map(|other| (*other, index)));
+        if !others.is_empty() {
+            let verb = if first == index { "also repair" } else { "below repair only" };
+            write_wrapped(&format!("The commands {verb} {}.", list_problems(&others)), "   ", self.columns, None, out)?;
+        }
+        let is_left = |other: &usize| *other != index && !others.contains(other) && is_due(self.problems[*other]);
+        let left: BTreeSet<usize> = (0..self.problems.len()).filter(is_left).collect();
+        if repairs_all && !left.is_empty() {
+            let text = format!("There are further commands for {}; see them with --problem.", list_problems(&left));
             write_wrapped(&text, "   ", self.columns, None, out)?;
         }
         let Fix { patched, lowers_protection, commands, warnings, .. } = &repair.fix;
@@ -319,6 +331,12 @@ impl<'w> AnswerWriter<'w> {
         let end = self.answer.covered_until.unwrap_or(self.answer.until);
         time.strftime(if is_same_day(time, end) { "%T" } else { "%F %T" }).to_string()
     }
+}
+
+/// Returns `problem 2` or `problems 2, 3` for the indexes of problems.
+fn list_problems(indexes: &BTreeSet<usize>) -> String {
+    let numbers: Vec<String> = indexes.iter().map(|index| (index + 1).to_string()).collect();
+    format!("{} {}", if numbers.len() == 1 { "problem" } else { "problems" }, list_choices(&numbers))
 }
 
 fn write_example(example: &Example, columns: usize, out: &mut String) -> fmt::Result {

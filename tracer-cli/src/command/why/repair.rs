@@ -5,8 +5,8 @@ use tracer_api::{Fix, Problem, ProblemState};
 
 /// The number of lines of commands that leave room for the rest of an answer on one screen.
 const MAX_LINES: usize = 22;
-/// The limit for problems with the same server or a common command. Repairing a system at once is worth a second screen.
-const MAX_RELATED_LINES: usize = 64;
+/// The number of problems up to which all are repaired at once. That is worth a second screen.
+const MAX_PROBLEMS: usize = 8;
 
 /// The commands for one problem, and for further problems that they can repair at the same time.
 #[derive(Debug)]
@@ -22,43 +22,39 @@ pub(super) fn needs_commands(problem: &Problem) -> bool {
 }
 
 impl JointRepair {
-    /// Returns the repair of the problem with this index, with the commands of as many other failing problems as fit.
-    /// `has_subject` is set if all problems belong to one pod, workload or namespace.
-    pub(super) fn new(problems: &[&Problem], index: usize, has_subject: bool) -> Self {
-        Self::collect(problems, index, |fix, problem| {
+    /// Returns the repair of the problem with this index, and of other failing problems. Unless `repairs_all` is set,
+    /// these are only the ones with the same server or a common command, as far as they fit one screen.
+    pub(super) fn new(problems: &[&Problem], index: usize, repairs_all: bool) -> Self {
+        Self::collect(problems, index, |Self { fix, others }, problem| {
             let is_related = shares_command(fix, problem) || server_of(problem) == server_of(problems[index]);
-            let max_lines = match (has_subject, is_related) {
-                (true, true) => MAX_RELATED_LINES,
-                (false, false) => 0,
-                _ => MAX_LINES,
-            };
             let new = || problem.fix.commands.iter().filter(|command| !fix.commands.contains(command));
             let lines = fix.commands.iter().chain(new()).flat_map(|command| command.lines()).count();
+            let has_room = if repairs_all { others.len() + 1 < MAX_PROBLEMS } else { is_related && lines <= MAX_LINES };
             // The user sees only the table's row of this problem, which is too little to decide on less protection.
             let is_harmless = problem.fix.lowers_protection.iter().all(|text| fix.lowers_protection.contains(text));
             // The first fix may have a reason to leave a restart to the user.
             let overrules = problem.fix.restarts.iter().any(|workload| fix.restarts.contains(workload))
                 && new().any(|command| is_restart(command));
-            problem.state == ProblemState::Failing && is_harmless && !overrules && lines <= max_lines
+            problem.state == ProblemState::Failing && is_harmless && !overrules && has_room
         })
     }
 
     /// Returns the repair of the problem with this index, and of all problems that are linked to it by a command.
     pub(super) fn complete(problems: &[&Problem], index: usize) -> Self {
-        Self::collect(problems, index, shares_command)
+        Self::collect(problems, index, |repair, problem| shares_command(&repair.fix, problem))
     }
 
     /// `accepts` decides on a problem that needs further commands.
-    fn collect(problems: &[&Problem], index: usize, accepts: impl Fn(&Fix, &Problem) -> bool) -> Self {
-        let can_add = |fix: &Fix, problem: &Problem| {
-            let is_covered = || problem.fix.commands.iter().all(|command| fix.commands.contains(command));
-            needs_commands(problem) && (is_covered() || accepts(fix, problem))
+    fn collect(problems: &[&Problem], index: usize, accepts: impl Fn(&Self, &Problem) -> bool) -> Self {
+        let can_add = |repair: &Self, problem: &Problem| {
+            let is_covered = || problem.fix.commands.iter().all(|command| repair.fix.commands.contains(command));
+            needs_commands(problem) && (is_covered() || accepts(repair, problem))
         };
         let own = &problems[index].fix;
         let mut repair = Self { fix: own.clone(), others: BTreeSet::new() };
         let mut lists = vec![&own.commands[..]];
         while let Some(other) = (0..problems.len())
-            .find(|other| *other != index && !repair.others.contains(other) && can_add(&repair.fix, problems[*other]))
+            .find(|other| *other != index && !repair.others.contains(other) && can_add(&repair, problems[*other]))
         {
             let fix = &problems[other].fix;
             repair.others.insert(other);

@@ -9,7 +9,7 @@ use super::series::{Report, ReportKind};
 use jiff::{SignedDuration, Timestamp};
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
-use tracer_api::{Problem, ProblemState};
+use tracer_api::{Problem, ProblemState, is_about_changed_facts};
 use tracer_istio::verdict::{Cause, Reason};
 
 /// The time by which the record of a failure may follow the failure itself.
@@ -21,8 +21,6 @@ const MIN_SILENCE: SignedDuration = SignedDuration::from_secs(70);
 const MAX_SILENCE: SignedDuration = SignedDuration::from_mins(11);
 /// The number of failures from which they have an interval, and are no accident of load balancing.
 const MIN_SERIES: usize = 3;
-/// The beginning of a daemon's caveat if the simulation of a call no longer ends with the recorded reason.
-const FACTS_CHANGED: &str = "the facts have changed";
 
 /// The times of the successful flows, on the routes that have a problem.
 #[derive(Debug, Default)]
@@ -163,10 +161,6 @@ pub(super) fn may_remain(problem: &Problem) -> bool {
     let is_configured = (Origin::of(problem) != Origin::Runtime && !has_changed_facts(problem))
         || reason_of(problem) == Some(Reason::SidecarAddressDialled);
     !problem.is_over() && (problem.state == ProblemState::Failing || is_configured)
-}
-
-pub(super) fn is_about_changed_facts(caveat: &str) -> bool {
-    caveat.starts_with(FACTS_CHANGED)
 }
 
 fn has_changed_facts(problem: &Problem) -> bool {

@@ -191,6 +191,35 @@ fn begins_with_the_problem_that_commands_repair_and_restarts_once() {
 }
 
 #[test]
+fn repairs_up_to_eight_unrelated_problems_at_once() {
+    let server = |number: u32| {
+        changed(&REJECTED, &[99 - number], move |value| value["server"]["workload"] = json!(format!("app{number}")))
+    };
+    let lines: Vec<_> = (0..10).flat_map(server).collect();
+    let objects: Vec<_> = (0..10).map(|number| object(&format!("app{number}{}", "\n#".repeat(15)))).collect();
+    let text = ask_daemon(&lines, &objects, &(0..10).map(|number| repair(number, None)).collect::<Vec<_>>());
+    assert_eq!(text.matches("\nkubectl patch app").count(), 8, "{text}");
+    assert!(text.contains("further commands for problems 9, 10;"), "{text}");
+}
+
+#[test]
+fn prints_the_commands_of_an_idle_problem_below_one_without_commands() {
+    let lines = [flows(&STARTING, &[90, 95]), flows(&REJECTED, &[1])].concat();
+    let text =
+        ask_daemon(&lines, &[object("web")], &[json!({"patched": null, "by": [], "caveats": []}), repair(0, None)]);
+    assert!(text.contains("below repair only problem 2.") && text.contains("\nkubectl patch web\n"), "{text}");
+}
+
+#[test]
+fn does_not_count_the_call_of_a_replaced_pod_as_unrepaired() {
+    let lines = [flows(&REJECTED, &[99]), flows(&Flow { client: "shop/cart-1", ..REJECTED }, &[50])].concat();
+    for (caveats, is_noted) in [(json!(["the facts have changed since this flow"]), false), (json!([]), true)] {
+        let repairs = [repair(0, None), json!({"patched": null, "by": [], "caveats": caveats})];
+        assert_eq!(ask_daemon(&lines, &[object("web")], &repairs).contains("does not repair 1 of"), is_noted);
+    }
+}
+
+#[test]
 fn a_silent_problem_whose_cause_remains_still_fails() {
     let text = ask_daemon(&flows(&REJECTED, &[1]), &[object("web")], &[repair(0, None)]);
     assert!(states(&text) == ["failing, idle"] && text.contains("\nkubectl patch web\n"), "{text}");
