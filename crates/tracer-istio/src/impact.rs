@@ -131,10 +131,11 @@ impl<'i> ChangedFacts<'i> {
     }
 
     /// Returns the call as it is made after the change. If the change deletes the client, another pod of its workload
-    /// makes the call. Returns `None` if no such pod is left.
+    /// makes the call. Returns `None` if no such pod is left, or if the call is a probe of a deleted pod.
     fn find_remaining_call<'c>(&self, call: &'c Call) -> Option<Cow<'c, Call>> {
         let deleted = match &call.from {
             _ if self.deleted_pods.is_empty() => None,
+            _ if self.find_probed_pod(call).is_some_and(|pod| self.trial.known_pod(&pod.key).is_none()) => return None,
             CallSource::Pod(key) => self.deleted_pods.get(key).filter(|_| self.trial.known_pod(key).is_none()),
             CallSource::Ip(ip) => match self.trial.address_owner(*ip, self.as_of) {
                 AddressOwner::Tombstone(pod) => self.deleted_pods.get(&pod.key),
@@ -146,6 +147,17 @@ impl<'i> ChangedFacts<'i> {
         let siblings = pods.filter(|pod| pod.workload == deleted.workload && !pod.ips.contains(&call.to.ip));
         let sibling = siblings.map(|pod| &pod.key).min()?;
         Some(Cow::Owned(Call { from: CallSource::Pod(sibling.clone()), ..call.clone() }))
+    }
+
+    /// Returns the called pod if the client is its node. The kubelet's probes follow the pod's spec, and end with it.
+    fn find_probed_pod(&self, call: &Call) -> Option<&Arc<Pod>> {
+        let CallSource::Ip(from) = call.from else { return None };
+        match [from, call.to.ip].map(|ip| self.trial.address_owner(ip, self.as_of)) {
+            [AddressOwner::Node(node), AddressOwner::Pod(pod) | AddressOwner::Tombstone(pod)] if pod.node == *node => {
+                Some(pod)
+            }
+            _ => None,
+        }
     }
 
     /// Returns the host to which DNS leads the clients, if the change turns the called Service into an ExternalName.

@@ -6,14 +6,15 @@
 //! changed Service are computed as Kubernetes would write them.
 
 use super::ChangedFacts;
-use crate::mesh::endpoint_controller::write_slices;
+use crate::mesh::endpoint_controller::write_slices_among;
 use crate::mesh::facts::{
     AmbientCapture, Delta, Enrolment, Fact, Kind, Labels, ObjectKey, Pod, Service, ServiceKind, Timestamp,
 };
 use crate::mesh::index::Index;
 use crate::net::{Ktime, Name};
+use rustc_hash::FxHashMap as HashMap;
 use smallvec::smallvec;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -70,9 +71,12 @@ const MANAGED_LABEL_PREFIXES: [&str; 9] = [
 #[derive(Default)]
 struct StaleServices {
     keys: BTreeSet<ObjectKey>,
-    /// The old and new labels of the changed pods, by namespace.
-    pod_labels: BTreeMap<Name, Vec<Labels>>,
+    /// The old and new labels of the changed pods, each with its namespace.
+    pod_labels: Vec<(Name, Labels)>,
 }
+
+/// Items by their namespace and each of their labels, so that a selector need not try all items.
+struct LabelIndex<T>(HashMap<[Name; 3], Vec<T>>);
 
 /// The label by which a namespace or a pod joins the mesh in ambient mode.
 const DATAPLANE_MODE: &str = "istio.io/dataplane-mode";
@@ -127,19 +131,30 @@ impl ChangedFacts<'_> {
 
     fn rewrite_slices(&mut self, StaleServices { mut keys, pod_labels }: StaleServices) {
         if !pod_labels.is_empty() {
+            let changed = LabelIndex::new(pod_labels.iter().map(|(namespace, labels)| (namespace, labels, labels)));
             let selects_changed_pod = |key: &ObjectKey| {
-                let service = self.trial.service(key).filter(|service| !service.selector.is_empty());
-                let mut pods = pod_labels.get(&key.namespace).into_iter().flatten();
-                service.is_some_and(|service| pods.any(|labels| service.selector.selects(labels)))
+                self.trial.service(key).is_some_and(|service| {
+                    let candidates = changed.find_candidates(&key.namespace, &service.selector);
+                    candidates.iter().any(|labels| service.selector.selects(labels))
+                })
             };
             keys.extend(self.trial.keys(Kind::Service).into_iter().filter(selects_changed_pod));
         }
-        for key in keys {
-            let service = self.trial.service(&key).and_then(|service| service.to_service());
-            let slices = service.map(|service| write_slices(&self.trial, &service)).unwrap_or_default();
-            for slice in slices {
-                self.trial.apply(self.as_of, &Fact::EndpointSlice(slice));
-            }
+        let namespaces: BTreeSet<&Name> = keys.iter().map(|key| &key.namespace).collect();
+        let pods = namespaces.into_iter().flat_map(|namespace| self.trial.pods_in(namespace));
+        let pods = LabelIndex::new(pods.map(|pod| (&pod.key.namespace, &pod.labels, pod)));
+        let services = keys.iter().filter_map(|key| self.trial.service(key)?.to_service());
+        let write = |service: Service| {
+            write_slices_among(
+                &self.trial,
+                &service,
+                pods.find_candidates(&service.key.namespace, &service.selector).to_vec(),
+            )
+        };
+        let slices: Vec<_> = services.flat_map(write).collect();
+        drop(pods);
+        for slice in slices {
+            self.trial.apply(self.as_of, &Fact::EndpointSlice(slice));
         }
     }
 
@@ -223,10 +238,29 @@ impl ChangedFacts<'_> {
     }
 }
 
+impl<T: Copy> LabelIndex<T> {
+    fn new<'l>(items: impl Iterator<Item = (&'l Name, &'l Labels, T)>) -> Self {
+        let mut index: HashMap<[Name; 3], Vec<T>> = HashMap::default();
+        for (namespace, labels, item) in items {
+            for (key, value) in labels.iter() {
+                index.entry([namespace, key, value].map(Name::clone)).or_default().push(item);
+            }
+        }
+        Self(index)
+    }
+
+    /// Returns the items that have the selector's rarest label. There are none for an empty selector.
+    fn find_candidates(&self, namespace: &Name, selector: &Labels) -> &[T] {
+        let find = |(key, value): &(Name, Name)| self.0.get(&[namespace, key, value].map(Name::clone));
+        let lists = selector.iter().map(|label| find(label).map_or(&[][..], Vec::as_slice));
+        lists.min_by_key(|list| list.len()).unwrap_or_default()
+    }
+}
+
 impl StaleServices {
     fn add_pod(&mut self, pod: &Pod) {
         if !pod.gone {
-            self.pod_labels.entry(pod.key.namespace.clone()).or_default().push(pod.labels.clone());
+            self.pod_labels.push((pod.key.namespace.clone(), pod.labels.clone()));
         }
     }
 }

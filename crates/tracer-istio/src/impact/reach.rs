@@ -20,6 +20,8 @@ pub(super) struct Reach {
     is_outside: bool,
     /// A workload and a port that the call reaches, although no container declares that port.
     undeclared: Option<(ObjectKey, u16)>,
+    /// Whether the call reaches a port that is not known to be declared. Older tapes have only the ports with a name.
+    has_other_port: bool,
 }
 
 /// The new destination of a call that a change sends to another Service or out of the cluster.
@@ -85,7 +87,10 @@ impl Reach {
         add(&mut self.namespaces, &pod.key.namespace);
         let workload = ObjectKey { namespace: pod.key.namespace.clone(), name: pod.workload.name.clone() };
         add(&mut self.workloads, &workload);
-        if pod.template.container_ports.as_ref().is_some_and(|ports| !ports.contains(&port)) {
+        let declared = pod.template.container_ports.as_ref().map(|ports| ports.contains(&port));
+        self.has_other_port |=
+            !declared.unwrap_or_else(|| pod.template.named_ports.iter().any(|own| own.number == port));
+        if declared == Some(false) {
             self.undeclared.get_or_insert((workload, port));
         }
     }
@@ -107,7 +112,7 @@ impl Reach {
 
     /// Returns the workload and the port if the call reached only declared ports before a change, and no longer does.
     pub(super) fn find_lost_port(&self, before: &Self) -> Option<(ObjectKey, u16)> {
-        self.undeclared.clone().filter(|_| before.undeclared.is_none() && !before.workloads.is_empty())
+        self.undeclared.clone().filter(|_| !before.has_other_port && !before.workloads.is_empty())
     }
 }
 

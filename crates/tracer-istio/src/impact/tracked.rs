@@ -135,7 +135,10 @@ impl TrackedCall {
         let is_delivered = |prediction: &CallPrediction| prediction.verdict.class != Class::Rejected;
         let (mut doubt, mut diversion) = (None, changed.find_new_alias(&self.call));
         if is_delivered(before) && is_delivered(&after) {
-            doubt = find_doubt(changed, before, &after);
+            let lost_port =
+                after.reach.find_lost_port(&before.reach).filter(|_| changed.find_probed_pod(&self.call).is_none());
+            doubt = (find_caveat(changed, before, &after).cloned().map(EffectDoubt::Caveat))
+                .or(lost_port.map(|(workload, port)| EffectDoubt::UndeclaredPort(workload, port)));
             diversion = after.reach.find_diversion(&before.reach);
         }
         if doubt.is_some() {
@@ -147,7 +150,12 @@ impl TrackedCall {
     }
 }
 
-fn find_doubt(changed: &ChangedFacts<'_>, before: &CallPrediction, after: &CallPrediction) -> Option<EffectDoubt> {
+/// Returns a caveat by which the change may break the call.
+fn find_caveat<'p>(
+    changed: &ChangedFacts<'_>,
+    before: &'p CallPrediction,
+    after: &'p CallPrediction,
+) -> Option<&'p Caveat> {
     let is_changed = |caveat: &&Caveat| find_object(caveat).is_some_and(|(kind, key)| changed.has_changed(kind, key));
     let is_new = |caveat: &&Caveat| match find_object(caveat) {
         Some(object) => before.caveats.iter().all(|known| find_object(known) != Some(object)),
@@ -159,9 +167,7 @@ fn find_doubt(changed: &ChangedFacts<'_>, before: &CallPrediction, after: &CallP
     let removed = || before.caveats.iter().find(|caveat| is_changed(caveat) && is_extension(caveat));
     // If several policies may allow the request, the one that does may be gone.
     let narrowed = || before.caveats.iter().find(is_changed).and(after.caveats.iter().find(|own| is_policy(own)));
-    let lost_port = || after.reach.find_lost_port(&before.reach);
-    let caveat = added.or_else(removed).or_else(narrowed).cloned().map(EffectDoubt::Caveat);
-    caveat.or_else(|| lost_port().map(|(workload, port)| EffectDoubt::UndeclaredPort(workload, port)))
+    added.or_else(removed).or_else(narrowed)
 }
 
 fn is_policy(caveat: &Caveat) -> bool {

@@ -26,10 +26,15 @@ struct SliceGroup {
 /// Returns nothing if the Service is of type ExternalName or has no selector, because the controller writes no slices
 /// for such a Service.
 pub(crate) fn write_slices(index: &Index, service: &Service) -> Vec<EndpointSlice> {
+    write_slices_among(index, service, index.pods_in(&service.key.namespace).collect())
+}
+
+/// Like [`write_slices`]. `pods` must include all pods that the Service selects.
+pub(crate) fn write_slices_among(index: &Index, service: &Service, pods: Vec<&Arc<Pod>>) -> Vec<EndpointSlice> {
     if service.selector.is_empty() || matches!(service.kind, ServiceKind::ExternalName(_)) {
         return Vec::new();
     }
-    select_endpoints(service, index.pods_in(&service.key.namespace).collect(), &index.endpoint_slices(&service.key))
+    select_endpoints(service, pods, &index.endpoint_slices(&service.key))
 }
 
 /// Returns the slices with those of `pods` that the Service selects. They take the names of the slices in `current`.

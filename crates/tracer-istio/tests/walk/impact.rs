@@ -431,3 +431,17 @@ fn keeps_the_node_port_of_a_service() {
     let (effect, _, actions) = impact(&mut mesh, &[apply(Fact::Service(manifest))], &call);
     assert_eq!((effect, actions), (Effect::None, vec![ObjectAction::Unchanged]));
 }
+
+#[test]
+fn ends_the_probes_of_a_deleted_pod_with_it() {
+    let mut mesh = mesh();
+    let node = mesh.index.pod(&key("data/db-0")).expect("the pod").node.clone();
+    let addresses = [addr("192.0.2.1")].into_iter().collect();
+    mesh.upsert(Fact::Node(Node { name: node, addresses, pod_cidrs: [].into_iter().collect() }));
+    let by_job = call("shop/job-0", "10.0.0.2:9300", ClientBytes::Other);
+    let probe = Call { from: CallSource::Ip(addr("192.0.2.1")), ..by_job.clone() };
+    let calls = [by_job, probe].map(|call| TrackedCall::new(&mesh.index, call, AT));
+    let deletion = [Delta::Remove(Kind::Pod, key("data/db-0"))];
+    let changed = ChangedFacts::new(&mut mesh.index, &deletion, AT).expect("a valid change");
+    assert_eq!(calls.map(|call| call.evaluate(&changed).effect), [Effect::Breaks, Effect::None]);
+}
