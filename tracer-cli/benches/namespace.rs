@@ -14,7 +14,19 @@ const NETWORKING: &str = "networking.istio.io/v1";
 const GATEWAY: &str = "gateway.networking.k8s.io/v1";
 
 /// A title, the `apiVersion`, the kind and the spec of the objects. `#` stands for the number of an object.
-const SERIES: [(&str, &str, &str, &str); 11] = [
+const SERIES: [(&str, &str, &str, &str); 13] = [
+    (
+        "all pods",
+        "networking.istio.io/v1alpha3",
+        "EnvoyFilter",
+        "configPatches: [{applyTo: CLUSTER, patch: {operation: MERGE}}]",
+    ),
+    (
+        "all pods",
+        "networking.k8s.io/v1",
+        "NetworkPolicy",
+        "podSelector: {}, ingress: [{from: [{podSelector: {matchLabels: {app: a#}}}]}]",
+    ),
     ("other pods", SECURITY, "PeerAuthentication", "selector: {matchLabels: {app: a#}}, mtls: {mode: STRICT}"),
     ("one pod", SECURITY, "PeerAuthentication", "selector: {matchLabels: {app: web}}, mtls: {mode: STRICT}"),
     ("other pods", SECURITY, "AuthorizationPolicy", "selector: {matchLabels: {app: a#}}, rules: [{}]"),

@@ -205,9 +205,9 @@ impl CallPrediction {
     }
 
     fn from_outcomes(index: &Index, call: &Call, as_of: Ktime, outcomes: &[Outcome]) -> Self {
-        let mut caveats = Vec::new();
+        let (mut caveats, mut listed) = (Vec::new(), HashSet::default());
         for caveat in outcomes.iter().flat_map(|outcome| &outcome.caveats) {
-            if tracked::can_reject(caveat) && !caveats.contains(caveat) {
+            if tracked::can_reject(caveat) && listed.insert(caveat) {
                 caveats.push(caveat.clone());
             }
         }

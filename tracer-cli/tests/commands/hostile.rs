@@ -222,7 +222,10 @@ fn hostile_variants(document: &str) -> impl Iterator<Item = (String, String)> {
 
 fn write_journal(folder: &Path, line: &str) -> PathBuf {
     let path = folder.join("journal");
-    std::fs::write(&path, format!("{line}\n")).unwrap();
+    // The commands refuse a journal without one readable line.
+    let notice =
+        r#"{"version":"v1","time":"2026-11-23T09:30:00.000000000Z","node":"n1","lost":{"events":0,"records":0}}"#;
+    std::fs::write(&path, format!("{notice}\n{line}\n")).unwrap();
     path
 }
 

@@ -7,6 +7,7 @@ use crate::net::Ktime;
 use crate::open_connection::OpenConnection;
 use crate::verdict::Class;
 use crate::walk::outcome::{Call, Caveat};
+use rustc_hash::FxHashSet as HashSet;
 use std::fmt;
 
 /// A call, with what is known about it before a change.
@@ -157,8 +158,9 @@ fn find_caveat<'p>(
     after: &'p CallPrediction,
 ) -> Option<&'p Caveat> {
     let is_changed = |caveat: &&Caveat| find_object(caveat).is_some_and(|(kind, key)| changed.has_changed(kind, key));
+    let known_objects: HashSet<_> = before.caveats.iter().filter_map(find_object).collect();
     let is_new = |caveat: &&Caveat| match find_object(caveat) {
-        Some(object) => before.caveats.iter().all(|known| find_object(known) != Some(object)),
+        Some(object) => !known_objects.contains(&object),
         None => !before.caveats.contains(caveat),
     };
     // The simulation decides what happens without a policy. It cannot decide whether a call needs an extension.
