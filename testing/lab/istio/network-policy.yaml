@@ -8,6 +8,15 @@ kind: PeerAuthentication
 metadata: {name: default, namespace: netpol-lab}
 spec: {mtls: {mode: PERMISSIVE}}
 ---
+# Policies apply only to new connections, so the client's proxy must keep none.
+apiVersion: networking.istio.io/v1
+kind: DestinationRule
+metadata: {name: web, namespace: netpol-lab}
+spec:
+  host: web
+  exportTo: [.]
+  trafficPolicy: {connectionPool: {http: {maxRequestsPerConnection: 1}}}
+---
 # A frequent mistake: the rule has the port of the Service, but packets carry the target port.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
