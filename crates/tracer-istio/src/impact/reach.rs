@@ -1,12 +1,15 @@
 //! The Services, workloads and ports that a call may reach. Two of these show whether a change diverts the call.
 
-use crate::mesh::facts::{ObjectKey, Pod};
+use crate::mesh::facts::{Enrolment, ObjectKey, Pod};
 use crate::mesh::index::{AddressOwner, Index};
 use crate::mesh::registry::{RegistryService, ServiceRegistry};
 use crate::net::{Endpoint, Ktime, Name};
 use crate::walk::outcome::{HopTarget, Outcome};
 use smallvec::SmallVec;
 use std::fmt;
+
+/// The ports on which the proxy of a pod serves its metrics and its health.
+const STATUS_PORTS: [u16; 3] = [15020, 15021, 15090];
 
 /// The destinations of all outcomes of one call.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
@@ -87,7 +90,12 @@ impl Reach {
         add(&mut self.namespaces, &pod.key.namespace);
         let workload = ObjectKey { namespace: pod.key.namespace.clone(), name: pod.workload.name.clone() };
         add(&mut self.workloads, &workload);
-        let declared = pod.template.container_ports.as_ref().map(|ports| ports.contains(&port));
+        let has_envoy = matches!(*pod.enrolment, Enrolment::Sidecar(_) | Enrolment::Gateway);
+        let declared = if has_envoy && STATUS_PORTS.contains(&port) {
+            Some(true)
+        } else {
+            pod.template.container_ports.as_ref().map(|ports| ports.contains(&port))
+        };
         self.has_other_port |=
             !declared.unwrap_or_else(|| pod.template.named_ports.iter().any(|own| own.number == port));
         if declared == Some(false) {

@@ -201,3 +201,11 @@ fn doubts_a_missing_client_only_where_the_change_applies() {
     let elsewhere = mtls("STRICT").replace("namespace: shop", "namespace: other");
     evaluate(&facts(1), &flows, &elsewhere, "-f change").assert(0, &["no change for 1 connection"]);
 }
+
+#[test]
+fn expects_the_metrics_of_a_sidecar_only_while_the_pod_has_one() {
+    let web = super::shop::workload("DaemonSet", "web", "web").replace("replicas: 2, ", "");
+    let apply = |web: &str| evaluate(&facts(1), &[("prometheus", 15090, 2, PLAINTEXT)], web, "-f change");
+    apply(&web).assert(0, &["no change"]);
+    apply(&web.replace("{labels: {", "{labels: {sidecar.istio.io/inject: 'false', ")).assert(1, &["port 15090"]);
+}

@@ -137,6 +137,7 @@ impl Rollouts<'_> {
             let is_own = |(key, _): &&(Name, Name)| own_labels.contains(key) && pod.labels.get(key).is_none();
             pod.labels = pod.labels.iter().chain(running.labels.iter().filter(is_own)).cloned().collect();
             pod.host_network = running.host_network;
+            keep_proxy_port(&mut pod, running);
             self.pods.push(pod);
         }
         if kept.iter().any(|pod| pod.host_network != example.pod.host_network) {
@@ -221,6 +222,18 @@ impl Rollouts<'_> {
                 ..pod.clone()
             },
         })
+    }
+}
+
+/// Gives a pod with a sidecar the port that the injector declares, if its predecessor has it. A Service can name it.
+fn keep_proxy_port(pod: &mut Pod, running: &Pod) {
+    let find = |pod: &Pod| pod.template.named_ports.iter().find(|port| port.name == "http-envoy-prom").cloned();
+    if matches!(*pod.enrolment, Enrolment::Sidecar(_))
+        && find(pod).is_none()
+        && let Some(port) = find(running)
+    {
+        let named_ports = pod.template.named_ports.iter().cloned().chain([port]).collect();
+        Arc::make_mut(&mut pod.template).named_ports = named_ports;
     }
 }
 
