@@ -9,7 +9,9 @@ const RANGE: &str = "--since 2020-01-01T00:00:00Z --until 2040-01-01T00:00:00Z";
 
 fn records() -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../testing/data/tapes/basic/expected.jsonl");
-    fs::read_to_string(path).unwrap().split_inclusive('\n').take(8).collect()
+    let all = fs::read_to_string(path).unwrap();
+    let rejected = all.split_inclusive('\n').filter(|line| line.contains(r#""class":"rejected""#));
+    all.split_inclusive('\n').take(4).chain(rejected.take(4)).collect()
 }
 
 /// Runs the program with `input` as the file `input` and on stdin. Returns its status, stdout and stderr.
