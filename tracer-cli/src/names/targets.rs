@@ -68,20 +68,20 @@ pub(crate) fn find_targets<'a>(
             };
             Ok(Targets { servers: vec![(Target::at(vec![*ip]), *port)], host: None, notes: Vec::new() })
         }
-        DestinationHost::Dns(name) => match dns.resolve(name)? {
-            Some(answer) => dial_name(name, answer, port),
-            None => {
-                // istioctl names a pod `web-0.shop`. A workload is not found this way: `web.shop` without a Service is
-                // a name that the real client cannot resolve.
-                let as_pod = name.parse::<ObjectName>().ok().filter(|_| to.scheme.is_none() && !name.contains(".svc"));
-                let found = as_pod.map(|name| scope.find(index, &name, false)).and_then(Result::ok).flatten();
-                let is_pod = |found: &FoundObject<'_>| found.is_pod() && name.matches('.').count() < 2;
-                let found = found.filter(is_pod).ok_or_else(|| dns.describe_unknown(name))?;
-                let mut targets = dial_pods(index, &found, port)?;
-                targets.notes.push(format!("{name} is no DNS name, so the call goes to the IP of pod {}", found.key));
-                Ok(targets)
+        DestinationHost::Dns(name) => {
+            if let Some(answer) = dns.resolve(name)? {
+                return dial_name(name, answer, port);
             }
-        },
+            // istioctl names a pod `web-0.shop`. A workload is not found this way: `web.shop` without a Service is
+            // a name that the real client cannot resolve.
+            let as_pod = name.parse::<ObjectName>().ok().filter(|_| to.scheme.is_none() && !name.contains(".svc"));
+            let found = as_pod.map(|name| scope.find(index, &name, false)).and_then(Result::ok).flatten();
+            let is_pod = |found: &FoundObject<'_>| found.is_pod() && name.matches('.').count() < 2;
+            let found = found.filter(is_pod).ok_or_else(|| dns.describe_unknown(name))?;
+            let mut targets = dial_pods(index, &found, port)?;
+            targets.notes.push(format!("{name} is no DNS name, so the call goes to the IP of pod {}", found.key));
+            Ok(targets)
+        }
         DestinationHost::Object(name) => match scope.find(index, name, false)? {
             Some(FoundObject { service: Some(service), .. }) => {
                 dial_name(&service.hostname, dns.resolve_service(service, 0)?, port)

@@ -65,25 +65,23 @@ pub(super) fn run_explain(mut args: ExplainArgs, global: &GlobalArgs) -> Result<
     };
     let facts = block_on(ClusterSnapshot::read_with(source, &options, istio))?;
     let mut explainer = Explainer::with_scope(facts, scope, cluster);
-    match batch {
-        Some(batch) => explain_batch(&mut explainer, decode_batch(batch)?, format, &fail_on, out),
-        None => {
-            let question = CallQuestion {
-                from: from.unwrap_or_default(),
-                to: to.unwrap_or_default(),
-                send: send.map(ClientProtocol::code).map(str::to_owned),
-                host,
-                sni,
-                alpn,
-                path,
-                method,
-                headers: header,
-                uid,
-                unknown_fields: Vec::new(),
-            };
-            explain_call(&mut explainer, &question, format, &fail_on, out)
-        }
+    if let Some(batch) = batch {
+        return explain_batch(&mut explainer, decode_batch(batch)?, format, &fail_on, out);
     }
+    let question = CallQuestion {
+        from: from.unwrap_or_default(),
+        to: to.unwrap_or_default(),
+        send: send.map(ClientProtocol::code).map(str::to_owned),
+        host,
+        sni,
+        alpn,
+        path,
+        method,
+        headers: header,
+        uid,
+        unknown_fields: Vec::new(),
+    };
+    explain_call(&mut explainer, &question, format, &fail_on, out)
 }
 
 /// Fails if a flag describes what the client sends, and neither `--send` nor a URL names the protocol.

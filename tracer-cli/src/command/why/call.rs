@@ -20,8 +20,8 @@ pub(super) struct ObservedCall {
 }
 
 impl ObservedCall {
-    fn new(names: RecordNames<'_>, reporter: &str, send: Option<&str>) -> Self {
-        let RecordNames { client, server, failed_server: _, host } = names;
+    fn new(names: &RecordNames<'_>, reporter: &str, send: Option<&str>) -> Self {
+        let RecordNames { client, server, failed_server: _, host } = *names;
         let workload = |end: EndpointNames<'_>| end.pod.and(end.workload).map(|name| hash((end.namespace, name)));
         let from = workload(client).unwrap_or_else(|| hash(client.ip));
         let to = workload(server).or(server.service.map(hash)).unwrap_or_else(|| hash(server.ip));
@@ -40,13 +40,13 @@ impl ObservedCall {
 
 impl From<&Record> for ObservedCall {
     fn from(record: &Record) -> Self {
-        Self::new(record.into(), &record.reporter, record.first_bytes.as_ref().map(|payload| &*payload.send))
+        Self::new(&record.into(), &record.reporter, record.first_bytes.as_ref().map(|payload| &*payload.send))
     }
 }
 
 impl From<&FlowOutline<'_>> for ObservedCall {
     fn from(outline: &FlowOutline<'_>) -> Self {
-        Self::new(outline.names(), outline.reporter, outline.first_bytes.map(|payload| payload.send))
+        Self::new(&outline.names(), outline.reporter, outline.first_bytes.map(|payload| payload.send))
     }
 }
 

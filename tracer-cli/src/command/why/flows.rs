@@ -108,7 +108,7 @@ impl SearchResult {
     /// Adds a line if it is the record of a flow without a problem. Returns `false` if the line needs `add_line`.
     pub(super) fn add_outline(&mut self, line: &str, subject: &Subject, range: TimeRange) -> bool {
         let Some((outline, time)) = FlowOutline::parse(line) else { return false };
-        if self.add_time(time, range) && self.flows.add_names(subject, outline.names(), outline.node) {
+        if self.add_time(time, range) && self.flows.add_names(subject, &outline.names(), outline.node) {
             let is_application = outline.traffic == "app";
             let success = shows_success(outline.basis, outline.bytes_received).then(|| (&outline).into());
             let report = LatestReport { time, is_application, problem: None, success, repeated: None };
@@ -124,7 +124,7 @@ impl SearchResult {
         self.has_later_requests |= record.failure.is_some();
         if self.add_time(record.time, range) {
             self.flows.add(subject, record);
-            if subject.is_in(record.into()) {
+            if subject.is_in(&record.into()) {
                 let assumed = record.evidence.iter().filter(|line| line.kind == "assumed");
                 let room = MAX_ASSUMPTIONS.saturating_sub(self.assumptions.len());
                 self.assumptions.extend(assumed.take(room).map(|line| line.says.clone()));
@@ -148,7 +148,7 @@ pub(super) fn parse_time(text: &[u8]) -> Option<Timestamp> {
 
 impl SubjectFlows {
     fn add(&mut self, subject: &Subject, record: &Record) {
-        if !self.add_names(subject, record.into(), &record.node) {
+        if !self.add_names(subject, &record.into(), &record.node) {
             return;
         }
         let flow = hash(&*record.id);
@@ -179,7 +179,7 @@ impl SubjectFlows {
     }
 
     /// Notes the names of a record. Returns whether the record is about the subject.
-    fn add_names(&mut self, subject: &Subject, names: RecordNames<'_>, node: &str) -> bool {
+    fn add_names(&mut self, subject: &Subject, names: &RecordNames<'_>, node: &str) -> bool {
         if !subject.is_in(names) {
             return false;
         }
@@ -199,7 +199,7 @@ impl SubjectFlows {
     /// Adds a record of a server's node that may explain a failure of the subject, although it does not name the
     /// client.
     pub(super) fn add_related(&mut self, subject: &Subject, record: &Record) {
-        let is_unnamed = record.reporter == "destination" && !subject.is_in(record.into());
+        let is_unnamed = record.reporter == "destination" && !subject.is_in(&record.into());
         if is_unnamed && (record.class == "rejected" || record.symptom.is_some()) {
             self.add_failure(record, ReportKind::Related);
         }

@@ -41,7 +41,7 @@ pub(super) async fn has_rejection(source: &RecordSource, subject: &Subject, rang
     texts.0.push(vec![r#""rejected""#.to_owned()]);
     let mut is_found = false;
     let check = |record: &Record| {
-        is_found |= record.class == "rejected" && subject.is_in(record.into());
+        is_found |= record.class == "rejected" && subject.is_in(&record.into());
         if is_found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     };
     visit_records(source, texts, range, check).await;
@@ -147,7 +147,7 @@ async fn read_records(
         record.traffic == "app"
             && record.time >= range.since
             && record.time <= range.until
-            && wanted.is_in(record.into())
+            && wanted.is_in(&record.into())
     });
     let mut result = SearchResult::default();
     loop {

@@ -66,7 +66,7 @@ impl Subject {
     }
 
     /// Returns whether the record is about the subject.
-    pub(super) fn is_in(&self, names: RecordNames<'_>) -> bool {
+    pub(super) fn is_in(&self, names: &RecordNames<'_>) -> bool {
         let ends = names.ends();
         match &self.scope {
             SubjectScope::AllPods => true,
@@ -83,7 +83,7 @@ impl Subject {
 
     /// Returns each reading that names an endpoint of this record, with the namespace of that endpoint. For example, if
     /// the subject is `web`, a call from `shop/web` to `blog/web` gives both `shop` and `blog`.
-    pub(super) fn matches_in<'r>(&self, names: RecordNames<'r>) -> impl Iterator<Item = (usize, &'r str)> {
+    pub(super) fn matches_in<'r>(&self, names: &RecordNames<'r>) -> impl Iterator<Item = (usize, &'r str)> {
         self.readings.iter().enumerate().flat_map(move |(index, reading)| {
             let pods = names.ends().into_iter().filter_map(move |end| {
                 let namespace = end.namespace?;
@@ -118,7 +118,7 @@ impl Subject {
     /// Returns the server's workload if the subject is a Service and the client called this Service. Returns `None` if
     /// the workload has the same namespace and name as the Service, because the search for the subject already finds
     /// such a workload.
-    pub(super) fn backing_workload(&self, names: RecordNames<'_>) -> Option<(String, String)> {
+    pub(super) fn backing_workload(&self, names: &RecordNames<'_>) -> Option<(String, String)> {
         let service = names.service().filter(|service| self.names_group(*service))?;
         let pod = [names.failed_server, names.server].into_iter().find(|names| names.workload.is_some())?;
         let (namespace, workload) = (pod.namespace?, pod.workload?);
