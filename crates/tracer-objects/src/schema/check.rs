@@ -196,7 +196,7 @@ impl<'n> Checker<'n> {
             (Content::Map(_), _, _, Some(fields)) => self.check_struct(node, fields, field, is_harmless),
             _ if is_harmless => {}
             (Content::Plain(text) | Content::Text(text), None, None, None) => {
-                self.check_scalar(node, text, shape, field)
+                self.check_scalar(node, text, shape, field);
             }
             (_, item, map_value, fields) => {
                 let expected = match (item, map_value.is_some() || fields.is_some()) {
