@@ -8,14 +8,18 @@ kind: PeerAuthentication
 metadata: {name: default, namespace: netpol-lab}
 spec: {mtls: {mode: PERMISSIVE}}
 ---
-# Policies apply only to new connections, so the client's proxy must keep none.
+# Policies apply only to new connections, so the client's proxy must keep none. With the short timeout, it answers
+# before the client gives up.
 apiVersion: networking.istio.io/v1
 kind: DestinationRule
 metadata: {name: web, namespace: netpol-lab}
 spec:
   host: web
   exportTo: [.]
-  trafficPolicy: {connectionPool: {http: {maxRequestsPerConnection: 1}}}
+  trafficPolicy:
+    portLevelSettings:
+    - port: {number: 80}
+      connectionPool: {http: {maxRequestsPerConnection: 1}, tcp: {connectTimeout: 2s}}
 ---
 # A frequent mistake: the rule has the port of the Service, but packets carry the target port.
 apiVersion: networking.k8s.io/v1
