@@ -140,7 +140,7 @@ pub fn find_fix(index: &mut Index, calls: &[RejectedCall<'_>]) -> Fix {
 /// temporary. It may already contain other changes.
 pub(crate) fn find_fix_in(trial: Trial<'_>, calls: &[RejectedCall<'_>]) -> Fix {
     let connections: Vec<_> = calls.iter().map(|rejected| KeptConnection::find(&trial, rejected)).collect();
-    let new_calls: Vec<Call> = calls.iter().map(RejectedCall::to_new_connection).collect();
+    let new_calls: Vec<Call> = calls.iter().map(RejectedCall::build_new_call).collect();
     let is_closed = |to| calls.iter().any(|other| other.reason == Reason::AppNotListening && other.call.to == to);
     let calls = calls.iter().zip(&new_calls).map(|(rejected, call)| {
         let mut evidence = rejected.evidence;
@@ -233,7 +233,7 @@ impl<'a> RejectedCall<'a> {
 
     /// Returns the call as a new connection. An observed denial gets a plain request, because the simulation evaluates
     /// the policies of a sidecar only for a known request.
-    fn to_new_connection(&self) -> Call {
+    fn build_new_call(&self) -> Call {
         let Call { request, circumstances, .. } = self.call;
         let request = request.clone().or_else(|| (self.reason == Reason::AuthorizationDenied).then(Arc::default));
         Call { request, circumstances: Circumstances { kept_on: None, ..*circumstances }, ..self.call.clone() }

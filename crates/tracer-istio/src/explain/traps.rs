@@ -9,7 +9,7 @@ use crate::net::{Endpoint, Ktime};
 use crate::verdict::sidecar_address::{cause_by_port, is_sidecar_address};
 use crate::verdict::{Cause, Reason};
 use crate::walk;
-use crate::walk::outcome::{Call, CallSource, ClientBytes, Component, Outcomes, Step};
+use crate::walk::outcome::{Call, CallSource, Circumstances, ClientBytes, Component, Outcomes, Step};
 
 /// The end of a call that never leaves the client's pod.
 pub(super) struct LocalEnd {
@@ -38,20 +38,15 @@ pub(super) fn find_local_end(index: &Index, call: &Call, as_of: Ktime) -> Option
 }
 
 /// Returns the outcomes of a call, with their steps. The call of an init container that [`find_local_end`] lets pass
-/// leaves the pod without a proxy, like a call with the proxy's own user ID.
+/// leaves the pod without a proxy.
 pub(super) fn simulate(index: &Index, call: &Call, as_of: Ktime) -> Outcomes {
-    let bypass = find_init_container(index, call, as_of).and_then(|(pod, container)| match &*pod.enrolment {
-        Enrolment::Sidecar(proxy) => Some((*proxy.capture.proxy_uids.first()?, describe_wait(pod, container))),
-        Enrolment::Gateway | Enrolment::Ambient(_) | Enrolment::None => None,
-    });
-    let Some((uid, because)) = bypass else { return walk::explain(index, call, as_of) };
-    let mut outcomes = walk::explain(index, &Call { uid: Some(uid), ..call.clone() }, as_of);
+    let Some((pod, container)) = find_init_container(index, call, as_of) else {
+        return walk::explain(index, call, as_of);
+    };
+    let because = describe_wait(pod, container);
+    let circumstances = Circumstances { before_capture: true, ..call.circumstances };
+    let mut outcomes = walk::explain(index, &Call { circumstances, ..call.clone() }, as_of);
     for outcome in &mut outcomes {
-        for cause in &mut outcome.causes {
-            if matches!(cause, Cause::ProxyUid | Cause::SourcePortExcluded | Cause::SourceRangeExcluded) {
-                *cause = Cause::InitContainer;
-            }
-        }
         if let Some(step) = outcome.steps.first_mut() {
             step.because.clone_from(&because);
         }
@@ -66,7 +61,8 @@ fn find_init_container<'a>(index: &'a Index, call: &Call, as_of: Ktime) -> Optio
         CallSource::Ip(ip) => index.pod_at(ip.to_canonical(), as_of),
     }?;
     let captures = matches!(&*pod.enrolment, Enrolment::Sidecar(proxy) if proxy.capture.mode != InterceptionMode::None);
-    Some((pod, pod.running_early_init_container().filter(|_| captures && !call.to.ip.is_loopback())?))
+    let assumed = || pod.template.early_init_containers.first().filter(|_| call.circumstances.before_capture);
+    Some((pod, pod.running_early_init_container().or_else(assumed).filter(|_| captures && !call.to.ip.is_loopback())?))
 }
 
 fn describe_wait(pod: &Pod, container: &InitContainer) -> String {

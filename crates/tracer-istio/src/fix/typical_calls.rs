@@ -1,6 +1,7 @@
 //! Examples of the calls that a proposal could break.
 
 use super::proposals::FixContext;
+use super::routes::is_wrong_protocol;
 use crate::mesh::facts::{Fact, Pod, Service};
 use crate::mesh::index::{ClientKind, Index};
 use crate::mesh::protocol::{ListenerProtocol, Protocol};
@@ -35,7 +36,11 @@ pub(super) fn find_typical_calls(context: &FixContext<'_>, proposal: &[&Fact], s
                 continue;
             }
             let vip = service.addresses.first().map(|address| Endpoint::new(address.addr(), port.number));
-            for to in vip.into_iter().chain([Endpoint::new(ip, target)]) {
+            // If the call shows that the port is not HTTP, no client reaches it by IP with the Service's name as Host.
+            let is_misnamed = vip.is_some()
+                && context.concerns_port(port.number, target)
+                && is_wrong_protocol(context, port.protocol);
+            for to in vip.into_iter().chain((!is_misnamed).then(|| Endpoint::new(ip, target))) {
                 requests.extend(typical_first_bytes(service, port).into_iter().map(|sends| (to, sends)));
             }
         }

@@ -49,7 +49,8 @@ pub fn check_outbound(pod: &Pod, rules: &CaptureRules, uid: Option<u32>, to: End
     if rules.exclude_outbound_ports.contains(&to.port) {
         return Err(CaptureBypass::Excluded(Cause::SourcePortExcluded));
     }
-    if uid.is_some_and(|uid| rules.proxy_uids.contains(&uid)) {
+    // `istio-iptables` exempts the group with the same ID too (`-g` defaults to `-u`).
+    if [uid.or(pod.template.user), pod.template.group].iter().flatten().any(|id| rules.proxy_uids.contains(id)) {
         return Err(CaptureBypass::Excluded(Cause::ProxyUid));
     }
     if to.ip.is_loopback() || rules.exclude_outbound_ranges.iter().any(|range| range.contains(&to.ip)) {

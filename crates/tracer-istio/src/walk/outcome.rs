@@ -20,7 +20,7 @@ pub struct Call {
     pub to: Endpoint,
     /// The first bytes that the client sends.
     pub sends: ClientBytes,
-    /// The user ID of the client's socket. `None`: any user except the proxy's.
+    /// The user ID of the client's socket. `None`: the pod's `runAsUser`, or else any user except the proxy's.
     ///
     /// For a call from a gateway, this field has a different meaning:
     /// - `Some`: `sends` has the bytes as they left the gateway, after any encryption.

@@ -1,8 +1,8 @@
-//! Lowers what a pod declares about its application: its ports, and the init containers that run before its sidecar.
-//! The simulation of a route does not use these values, so an unreadable one counts as unset.
+//! Lowers what a pod declares about its application: its ports, its user, and the init containers that run before its
+//! sidecar. A value that Kubernetes would reject counts as unset.
 
 use super::values::to_name;
-use crate::object::{self, Annotations, Container, ContainerStatus, PodSpec};
+use crate::object::{self, Annotations, Container, ContainerStatus, PodSpec, SecurityContext};
 use tracer_istio::mesh::facts::InitContainer;
 use tracer_istio::net::Name;
 
@@ -41,7 +41,7 @@ pub(super) fn lower_early_init_containers(spec: &PodSpec) -> Box<[InitContainer]
     for container in spec.init_containers.iter().take_while(|container| container.name != Container::PROXY) {
         is_captured |= container.name == init;
         if !is_istios(container) && !container.is_restarted() && !container.name.is_empty() {
-            let uid = container.security_context.run_as_user.and_then(|uid| uid.try_into().ok());
+            let uid = find_id(spec, container, |context| context.run_as_user);
             found.push(InitContainer { name: to_name(&container.name), is_captured, uid });
         }
     }
@@ -59,6 +59,19 @@ pub(super) fn find_initializing(object::Pod { spec, status, .. }: &object::Pod) 
         status.init_container_statuses.0.iter().any(|status| status.name == name && is_success(status))
     };
     lower_early_init_containers(spec).into_iter().map(|container| container.name).find(|name| !has_succeeded(name))
+}
+
+/// Returns the user or group ID that all of the application's containers have.
+pub(super) fn lower_shared_id(spec: &PodSpec, field: fn(&SecurityContext) -> Option<i64>) -> Option<u32> {
+    let own = spec.containers.iter().filter(|container| !is_istios(container));
+    let mut ids = own.map(|container| find_id(spec, container, field));
+    let first = ids.next()??;
+    ids.all(|id| id == Some(first)).then_some(first)
+}
+
+/// Returns the container's own user or group ID, or else the pod's.
+fn find_id(spec: &PodSpec, container: &Container, field: fn(&SecurityContext) -> Option<i64>) -> Option<u32> {
+    field(&container.security_context).or_else(|| field(&spec.security_context))?.try_into().ok()
 }
 
 fn is_istios(container: &Container) -> bool {

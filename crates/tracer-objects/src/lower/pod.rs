@@ -1,6 +1,6 @@
 //! Lowers pods to facts: their addresses, their workload, and how the mesh captures their connections.
 
-use super::containers::{lower_container_ports, lower_early_init_containers, lower_scrape_port};
+use super::containers::{lower_container_ports, lower_early_init_containers, lower_scrape_port, lower_shared_id};
 use super::limits::{lower_lifecycle, lower_proxy_annotation, lower_shutdown};
 use super::values::{ValueParser, to_labels, to_name, to_object_key, to_optional_name};
 use crate::object::{self, Annotations, Container, Metadata, OwnerReference, PodSpec, PodStatus, TOO_LARGE};
@@ -62,6 +62,8 @@ fn lower_template(metadata: &Metadata, spec: &PodSpec, enrolment: &Enrolment, va
         container_ports: lower_container_ports(spec),
         scrape_port: lower_scrape_port(&metadata.annotations),
         early_init_containers: lower_early_init_containers(spec),
+        user: lower_shared_id(spec, |context| context.run_as_user),
+        group: lower_shared_id(spec, |context| context.run_as_group),
         shutdown,
         proxy,
         revision,

@@ -119,6 +119,7 @@ api_structs! {
         containers: Vec<Container>,
         init_containers: Vec<Container>,
         termination_grace_period_seconds: Option<i64>,
+        security_context: SecurityContext,
     }
     PodStatus {
         phase: String,
@@ -231,7 +232,7 @@ pub enum IntOrString {
 
 /// A container without private data.
 ///
-/// The ports, the user ID and the presence of a `preStop` hook are kept for every container. The name is kept for init
+/// The ports, the user and group IDs and the presence of a `preStop` hook are kept for every container. The name is kept for init
 /// containers and Istio's own. The image and subcommand are kept for the proxy's container. The arguments are kept for
 /// the containers in [`Container::CAPTURE`].
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
@@ -253,7 +254,7 @@ pub struct Container {
     #[serde(rename = "restartPolicy", skip_serializing_if = "String::is_empty")]
     pub restart_policy: String,
     #[serde(rename = "securityContext", skip_serializing_if = "is_default")]
-    pub security_context: ContainerSecurityContext,
+    pub security_context: SecurityContext,
 }
 
 api_structs! {
@@ -267,10 +268,11 @@ api_structs! {
         ports: Vec<ContainerPort>,
         lifecycle: ContainerLifecycle,
         restart_policy: String,
-        security_context: ContainerSecurityContext,
+        security_context: SecurityContext,
     }
-    ContainerSecurityContext {
+    SecurityContext {
         run_as_user: Option<i64>,
+        run_as_group: Option<i64>,
     }
     ContainerLifecycle {
         pre_stop: Option<Present>,

@@ -79,6 +79,7 @@ const POD_SPEC: Fields = &[
     (8, "serviceAccountName", Text),
     (10, "nodeName", Text),
     (11, "hostNetwork", Bool),
+    (14, "securityContext", Message(&[(2, "runAsUser", OptionalNumber), (6, "runAsGroup", OptionalNumber)])),
     (20, "initContainers", List(&Message(CONTAINER))),
 ];
 const CONTAINER: Fields = &[
@@ -87,7 +88,7 @@ const CONTAINER: Fields = &[
     (4, "args", List(&Text)),
     (6, "ports", List(&Message(&[(1, "name", Text), (3, "containerPort", Number), (4, "protocol", Text)]))),
     (12, "lifecycle", Message(&[(2, "preStop", Message(&[]))])),
-    (15, "securityContext", Message(&[(4, "runAsUser", OptionalNumber)])),
+    (15, "securityContext", Message(&[(4, "runAsUser", OptionalNumber), (8, "runAsGroup", OptionalNumber)])),
     (24, "restartPolicy", Text),
 ];
 const POD_STATUS: Fields = &[

@@ -56,7 +56,7 @@ pub(super) fn simulate(
         // A guess about the peers adds nothing where the manifests show how they call this port.
         let is_guess = call.check == "peers" && call.ways.iter().any(|way| way.host != first.host);
         let route = first.host.split_once('.').filter(|_| call.check == "peers").map_or(&*first.host, |(_, rest)| rest);
-        if !(is_guess && evident.contains(&port)) && seen.insert((port, route, first.wire, first.call.uid)) {
+        if !(is_guess && evident.contains(&port)) && seen.insert((port, route, first.wire, first.call.circumstances)) {
             distinct.push(call);
         }
         if call.is_certain && call.ways.iter().all(|way| way.call.to == first.call.to) {

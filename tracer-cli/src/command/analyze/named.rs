@@ -219,12 +219,13 @@ impl NameSearch<'_, '_> {
             return;
         }
         let mut message = format!("{} has the host {} in its configuration.", self.workload.name, first.host);
-        if let Enrolment::Sidecar(proxy) = &*client.enrolment
+        if matches!(*client.enrolment, Enrolment::Sidecar(_))
             && setting.is_of_init_container
             && !client.template.shutdown.native_sidecar
         {
-            // Like the proxy's own calls, those of such a container do not pass the proxy.
-            ways.iter_mut().for_each(|way| way.call.uid = proxy.capture.proxy_uids.first().copied());
+            for way in &mut ways {
+                way.call.circumstances.before_capture = true;
+            }
             message.push_str(" The init container runs before the sidecar; a native sidecar would start first.");
         }
         let server =

@@ -23,7 +23,9 @@ impl ClusterObjects {
     pub(crate) fn with_endpoints(objects: Vec<Value>) -> Self {
         let services: Vec<Value> = objects.iter().filter(|object| object["kind"] == "Service").cloned().collect();
         let mut all = Self(objects);
-        services.iter().for_each(|service| all.update_endpoints(service));
+        for service in &services {
+            all.update_endpoints(service);
+        }
         all
     }
 

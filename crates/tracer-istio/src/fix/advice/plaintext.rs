@@ -29,7 +29,7 @@ pub(super) fn describe_way_to_mtls(context: &FixContext<'_>) -> Option<String> {
         Enrolment::Sidecar(proxy) => match check_outbound(pod, &proxy.capture, context.call.uid, to) {
             Err(CaptureBypass::OwnAddress) => return None,
             Err(_) if to.ip.is_loopback() => return None,
-            Err(CaptureBypass::Excluded(Cause::ProxyUid)) => format!("Run {client} with another user ID than the proxy's (`runAsUser`)"),
+            Err(CaptureBypass::Excluded(Cause::ProxyUid)) => format!("Run {client} with another user and group ID than the proxy's (`runAsUser`, `runAsGroup`)"),
             Err(CaptureBypass::Excluded(Cause::SourcePortExcluded)) => {
                 format!("Remove port {} from `traffic.sidecar.istio.io/excludeOutboundPorts` of {client}", to.port)
             }

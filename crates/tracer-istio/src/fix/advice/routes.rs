@@ -166,6 +166,9 @@ pub(super) fn describe_source_stall(context: &FixContext<'_>) -> Option<CaseText
         (format!("{name} names no protocol for port {number}"), format!("Declare port {number} of {name} as TCP."))
     } else {
         let remedy = match (context.server_port(), find_route_obstacle(context)) {
+            _ if service_at_called_address(context).is_some() => {
+                format!("Declare port {number} of the called Service as TCP.")
+            }
             (Some(port), Some(obstacle)) => describe_obstacle(&port, obstacle),
             _ if context.called_pod.is_some() => {
                 format!("Declare the port as `tcp-{number}` in a headless Service that selects the pod.")
@@ -217,4 +220,38 @@ pub(super) fn describe_blackhole(context: &FixContext<'_>) -> CaseTexts {
         )
     };
     CaseTexts { explanation: Some(explanation.to_owned()), remedy: Some(remedy.to_owned()), ..CaseTexts::default() }
+}
+
+/// Names the reason why the called Service has no ready endpoint for the port.
+pub(super) fn describe_missing_endpoints(context: &FixContext<'_>) -> Option<CaseTexts> {
+    let cluster = context.outcome.routing.cluster.as_ref().filter(|cluster| cluster.subset.is_none())?;
+    let service = service_at_called_address(context).filter(|service| service.hostname == cluster.host)?;
+    let service = Some(service).filter(|service| service.entry.is_none() && !service.selector.is_empty())?;
+    let (name, port) = (service.display_name(), service.port(cluster.port)?);
+    let mut pods: Vec<_> = context.index.pods_in(&service.key.namespace).collect();
+    pods.retain(|pod| !pod.gone && service.selector.selects(&pod.labels));
+    let lacks_port =
+        |target: &&Name| pods.iter().all(|pod| pod.template.named_ports.iter().all(|own| own.name != **target));
+    let (explanation, remedy) = if pods.is_empty() {
+        let labels: Vec<String> = service.selector.iter().map(|(key, value)| format!("{key}={value}")).collect();
+        (
+            format!(
+                "The selector of {name} ({}) matches no known pod, so the proxy has no endpoint.",
+                labels.join(",")
+            ),
+            "Correct the selector, or start the pods that it should select.".to_owned(),
+        )
+    } else if let Some(target) = port.target_name.as_ref().filter(lacks_port) {
+        (
+            format!(
+                "{name} has `targetPort: {target}`, but its pods have no port with this name, so the proxy has no endpoint."
+            ),
+            format!(
+                "Set that `targetPort` to the name or number of a container port, or name the container's port `{target}`."
+            ),
+        )
+    } else {
+        return None;
+    };
+    Some(CaseTexts { explanation: Some(explanation), remedy: Some(remedy), ..CaseTexts::default() })
 }

@@ -63,6 +63,10 @@ pub struct PodTemplate {
     pub scrape_port: Option<u16>,
     /// The application's init containers that run before the pod's sidecar has started.
     pub early_init_containers: Box<[InitContainer]>,
+    /// `runAsUser`, if it is the same for all of the application's containers.
+    pub user: Option<u32>,
+    /// `runAsGroup`, if it is the same for all of the application's containers.
+    pub group: Option<u32>,
     pub shutdown: ShutdownSettings,
     /// The annotation `proxy.istio.io/config`.
     pub proxy: ProxySettings,
@@ -105,6 +109,8 @@ impl Default for PodTemplate {
             container_ports: None,
             scrape_port: None,
             early_init_containers: Box::default(),
+            user: None,
+            group: None,
             shutdown: ShutdownSettings::default(),
             proxy: ProxySettings::default(),
             revision: None,

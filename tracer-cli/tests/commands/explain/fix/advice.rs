@@ -164,3 +164,52 @@ fn guesses_the_first_bytes_from_the_port() {
         assert!(answer["likely"]["answer"]["reason"].is_string(), "{answer}");
     }
 }
+
+#[test]
+fn takes_the_clients_user_from_its_pod() {
+    let ask = |of_pod: Value, of_container: Value| {
+        let mut client = with(pod("web-0", 20, &[]), &[("spec securityContext", of_pod)]);
+        client["spec"]["containers"][0]["securityContext"] = of_container;
+        let objects = [pod("db-0", 10, &[]), client, service("db", "None", "db", &[("tcp", 9000)])];
+        TestCluster::strict(objects).ask("web-0", "10.1.0.10:9000", "tcp")["cause"].clone()
+    };
+    for field in ["runAsUser", "runAsGroup"] {
+        assert_eq!(ask(json!({field: 1337}), json!({})), "proxy-uid", "{field}");
+        assert_eq!(ask(json!({field: 1000}), json!({field: 1337})), "proxy-uid", "{field}");
+        assert_eq!(ask(json!({field: 1337}), json!({field: 1000})), Value::Null, "{field}");
+    }
+}
+
+#[test]
+fn names_why_a_service_has_no_endpoint() {
+    let ask = |web: Value| {
+        TestCluster::strict([pod("db-0", 10, &[80]), pod("web-0", 20, &[]), web]).ask("web-0", "10.96.0.1:80", "http")
+    };
+    assert_texts(
+        &ask(service("db", "10.96.0.1", "dbb", &[("http", 80)])),
+        "explanation",
+        &["Service app/db (app=dbb)"],
+        &[],
+    );
+    let mut named = service("db", "10.96.0.1", "db", &[("http", 80)]);
+    named["spec"]["ports"][0]["targetPort"] = json!("web");
+    assert_texts(&ask(named), "explanation", &["`targetPort: web`"], &[]);
+}
+
+#[test]
+fn corrects_a_cluster_ip_service_that_declares_http_by_mistake() {
+    let cluster = TestCluster::strict([
+        pod("db-0", 10, &[]),
+        pod("web-0", 20, &[]),
+        service("db", "10.96.0.1", "db", &[("http", 3306)]),
+    ]);
+    for send in ["none", "tcp", "tls"] {
+        let answer = cluster.ask("web-0", "10.96.0.1:3306", send);
+        assert_texts(&answer, "commands", &["kubectl patch service db "], &["create"]);
+        assert_eq!(
+            cluster.paste(&answer).ask("web-0", "10.96.0.1:3306", send)["reason"],
+            "service-vip-tcp",
+            "{answer}"
+        );
+    }
+}
