@@ -219,9 +219,11 @@ pub(crate) fn accept_plaintext(trial: &mut Trial<'_>, call: &Call, as_of: Ktime)
 }
 
 impl<'a> RejectedCall<'a> {
-    /// Returns `None` if the verdict has no reason.
+    /// Returns `None` if the verdict has no reason, and no NetworkPolicy may deny the call.
     pub fn new(call: &'a Call, verdict: &Verdict, as_of: Ktime) -> Option<Self> {
-        Some(Self { call, reason: verdict.reason?, cause: verdict.cause(), as_of, evidence: CallEvidence::default() })
+        let own = verdict.reason.map(|reason| (reason, verdict.cause()));
+        let (reason, cause) = own.or_else(|| network_policy::find_candidate(verdict))?;
+        Some(Self { call, reason, cause, as_of, evidence: CallEvidence::default() })
     }
 
     fn goal(&self) -> FixGoal {

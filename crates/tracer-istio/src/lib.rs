@@ -6,6 +6,8 @@
 //! - It does not use serde, Kubernetes types or a wire format, so its types can change while the public JSON stays the
 //!   same.
 
+#![allow(clippy::unnested_or_patterns, reason = "the macro `plugin_policy!` is an or-pattern")]
+
 pub mod net;
 pub mod assumed;
 pub mod verdict;

@@ -175,7 +175,10 @@ impl Inventory {
         let reason = record.reason.as_deref().and_then(Reason::from_code);
         let is_connecting = record.outcome == FlowOutcome::StillConnecting.code();
         let is_relevant = is_decided_by_istio(reason) && record.traffic != Traffic::ControlPlane.code();
-        if !is_relevant || record.client.unconfirmed || is_connecting || record.is_failure() {
+        let is_unowned = record.client.pod.is_none() && record.client.pod_unknown.as_deref() != Some("node");
+        let is_probe =
+            is_unowned && record.reporter == Reporter::Source.code() && AGENT_PORTS.contains(&record.server.port);
+        if !is_relevant || is_probe || record.client.unconfirmed || is_connecting || record.is_failure() {
             return true;
         }
         let Some(connection) = record.to_connection() else { return false };
@@ -361,9 +364,21 @@ fn relevant_call(flow: &FlowRecord) -> Option<&Call> {
     let is_relevant = is_decided_by_istio(flow.verdict.reason)
         && !has_unknown_port
         && flow.traffic != Traffic::ControlPlane
+        && !is_unattributed_probe(flow)
         && !flow.client_unconfirmed
         && flow.outcome != FlowOutcome::StillConnecting;
     flow.simulation.calls.first().filter(|_| is_relevant && flow.scope != VerdictScope::Failure)
+}
+
+/// The ports of a sidecar's agent, which the kubelet probes.
+const AGENT_PORTS: [u16; 2] = [15020, 15021];
+
+/// Returns whether a flow is the kubelet's probe from an address that the facts do not show as the node's. Its socket
+/// is on this node, but in no pod. No policy can deny it, although it looks like a client outside the cluster.
+fn is_unattributed_probe(flow: &FlowRecord) -> bool {
+    flow.reporter == Reporter::Source
+        && AGENT_PORTS.contains(&flow.server.port)
+        && matches!(flow.client.identity, Attribution::External | Attribution::Unknown(_))
 }
 
 fn connection_of(FlowRecord { client, server, .. }: &FlowRecord, call: &Call) -> DistinctConnection {

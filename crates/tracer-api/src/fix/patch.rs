@@ -2,6 +2,8 @@
 //! is a patch with only the changed fields. Replacing the whole object would lose fields, because the facts contain
 //! only some of them.
 
+#![allow(clippy::unnested_or_patterns, reason = "the macro `plugin_policy!` is an or-pattern")]
+
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 use tracer_istio::mesh::facts::{

@@ -98,7 +98,8 @@ pub(super) fn describe_case(index: &Index, rejected: &RejectedCall<'_>, outcomes
     texts.setting = context
         .server_port()
         .filter(|_| context.called_pod.is_some())
-        .and_then(|port| find_announce_setting(index, &port));
+        .and_then(|port| find_announce_setting(index, &port))
+        .or_else(|| super::network_policy::describe_cut_lifelines(index, context.source?));
     if texts.setting.is_some() {
         texts.remedy.get_or_insert_with(|| reason_text(reason, cause).remedy.to_owned());
     }

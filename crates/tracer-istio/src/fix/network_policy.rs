@@ -12,10 +12,12 @@ use crate::mesh::facts::{
     NetworkRule, ObjectKey, Pod, PolicyDirection,
 };
 use crate::mesh::index::{Index, Trial};
-use crate::mesh::network_policy::{NAMESPACE_NAME_LABEL, SideCheck, WireConnection, WireEnd};
+use crate::mesh::network_policy::{
+    Lifeline, NAMESPACE_NAME_LABEL, SideCheck, WireConnection, WireEnd, find_cut_lifelines,
+};
 use crate::net::{HBONE_PORT, Ktime, Name};
 use crate::predict::predict_from;
-use crate::verdict::{Class, Reason, Verdict};
+use crate::verdict::{Cause, Class, Reason, Verdict};
 use crate::walk::outcome::{Call, ClientBytes, MaybeKnown, Outcome, Outcomes};
 use crate::walk::{find_wire_connections, walk_mesh};
 use std::cmp::Reverse;
@@ -34,6 +36,26 @@ fn has_denial(outcomes: &[Outcome]) -> bool {
 /// are often unknown, so its verdict can stay undetermined.
 pub(super) fn is_admitted(verdict: &Verdict) -> bool {
     verdict.class != Class::Rejected && verdict.candidates.iter().all(|one| one.reason != Reason::NetworkPolicyDenied)
+}
+
+/// Returns the denial among the candidates of a verdict without a reason. A policy can remove that candidate.
+pub(super) fn find_candidate(verdict: &Verdict) -> Option<(Reason, Option<Cause>)> {
+    let denial = verdict.candidates.iter().find(|one| one.reason == Reason::NetworkPolicyDenied)?;
+    Some((denial.reason, denial.cause))
+}
+
+/// Returns a sentence for each lifeline that the client lacks with or without a patch.
+pub(super) fn describe_cut_lifelines(index: &Index, client: &Arc<Pod>) -> Option<String> {
+    let sentences = find_cut_lifelines(index, client).into_iter().map(|cut| match cut.lifeline {
+        Lifeline::Istiod => {
+            format!("Also admit its proxy to TCP port {} of istiod, or its next pod cannot start.", cut.port)
+        }
+        Lifeline::Dns => {
+            format!("Also admit it to port {} of the cluster's DNS, or its calls by name still fail.", cut.port)
+        }
+    });
+    let sentences: Vec<String> = sentences.collect();
+    (!sentences.is_empty()).then(|| format!("That is not enough for {}. {}", client.workload.name, sentences.join(" ")))
 }
 
 /// Returns whether outcomes with a denial reproduce an observed failure. The evidence may have settled a doubt, or the

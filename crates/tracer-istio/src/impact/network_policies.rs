@@ -72,7 +72,7 @@ pub fn find_policy_plan(index: &mut Index, namespace: &Name, calls: &[&Call], as
         }
     }
     let mut plan = PolicyPlan { silent_workloads: builder.find_silent_workloads(), ..PolicyPlan::default() };
-    let policies = builder.to_policies();
+    let policies = builder.take_policies();
     plan.wide_rules = builder.wide_rules.into_iter().collect();
     let mut trial = index.trial();
     for (stem, suffix, mut policy) in policies {
@@ -198,7 +198,7 @@ impl PlanBuilder<'_> {
     ///
     /// The policy of a workload isolates it at once, so it repeats the rules that all pods need. The policies for all
     /// pods come last for the same reason.
-    fn to_policies(&mut self) -> Vec<(String, &'static str, NetworkPolicy)> {
+    fn take_policies(&mut self) -> Vec<(String, &'static str, NetworkPolicy)> {
         let namespace = self.namespace.clone();
         let policy = |pods, ingress, egress| {
             let key = ObjectKey { namespace: namespace.clone(), name: Name::default() };

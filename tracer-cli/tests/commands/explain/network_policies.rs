@@ -243,6 +243,20 @@ fn checks_both_connections_of_a_call_through_a_waypoint() {
 }
 
 #[test]
+fn a_fix_says_that_the_client_still_lacks_dns() {
+    let answer = ask(&shop(&[policy("shop/deny", "policyTypes: [Egress]")]), "shop/web", DB);
+    assert!(answer["patch"].is_string() && answer.to_string().contains("its calls by name still fail"), "{answer}");
+}
+
+#[test]
+fn a_call_that_may_be_denied_has_a_fix() {
+    let cluster = shop(&[policy("shop/db", "ingress: [{from: [{ipBlock: {cidr: 10.0.0.0/8}}]}]")]);
+    let answer = ask(&cluster, "shop/web", DB);
+    assert_eq!(answer["class"], "undetermined", "{answer}");
+    assert_eq!(ask(&apply_fix(&cluster, &answer), "shop/web", DB)["class"], "unmeshed");
+}
+
+#[test]
 fn reports_a_sidecar_without_istiod_or_dns() {
     let caveats = |egress: &str| {
         let cluster = shop(&[
@@ -259,6 +273,8 @@ fn reports_a_sidecar_without_istiod_or_dns() {
         ["cut off from istiod", "cut off from the cluster's DNS"].map(|text| caveats.contains(text))
     };
     assert_eq!(caveats(""), [true, true]);
+    assert_eq!(caveats("{to: [{podSelector: {}}]}"), [true, true]);
+    assert_eq!(caveats("{to: [{namespaceSelector: {}}]}"), [false, false]);
     assert_eq!(caveats("{ports: [{port: 15012}]}"), [false, true]);
     assert_eq!(caveats("{ports: [{port: 53, protocol: UDP}]}"), [true, false]);
 }

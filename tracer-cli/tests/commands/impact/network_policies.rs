@@ -5,13 +5,18 @@ use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+const TAPE: &str = "testing/data/tapes/basic/input.jsonl";
 const DEFAULT_DENY: &str = "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy,
   metadata: {name: deny, namespace: data}, spec: {podSelector: {}}}";
 
 /// Returns the exit status, and the standard output or else the error output.
 fn run(args: &[&str], stdin: &str) -> (Option<i32>, String) {
+    run_program(&[&["impact", "--tape", TAPE], args].concat(), stdin)
+}
+
+fn run_program(args: &[&str], stdin: &str) -> (Option<i32>, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_mesh-tracer"));
-    command.args(["impact", "--tape", "testing/data/tapes/basic/input.jsonl"]).args(args);
+    command.args(args);
     command.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(".."));
     let pipes = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = pipes.spawn().expect("mesh-tracer runs");
@@ -59,4 +64,25 @@ fn refuses_a_namespace_without_pods() {
     let (status, text) = run(&["--network-policies", "dtaa"], "");
     assert_eq!(status, Some(2), "{text}");
     assert!(text.contains("cannot find a pod in namespace \"dtaa\""), "{text}");
+}
+
+#[test]
+fn the_probes_of_a_kubelet_with_an_unknown_address_need_no_rule() {
+    let (_, journal) = run_program(&["observe", "--all", "--tape", TAPE, "-o", "json"], "");
+    let mut records = journal.lines().map(|line| serde_json::from_str::<Value>(line).expect("a record"));
+    let is_model = |record: &Value| {
+        record["reporter"] == "source"
+            && record["class"] == "unmeshed"
+            && record["server"]["workload"] == "web"
+            && record["server"]["pod"].is_string()
+    };
+    let mut record = records.find(is_model).expect("a call to a pod of web");
+    record["client"] = json!({"ip": "10.9.9.1", "port": 40000, "pod_unknown": "pod-not-seen-yet", "mesh": "unknown"});
+    for (port, connections) in [(8080, 1), (15021, 0)] {
+        record["server"]["port"] = port.into();
+        let source = ["--journal", "-", "--facts", "testing/lab/meshes/basic/cluster.yaml", "-o", "json"];
+        let args = [&["impact", "--network-policies", "data"], &source[..]].concat();
+        let (_, text) = run_program(&args, &format!("{record}\n"));
+        assert_eq!(serde_json::from_str::<Value>(&text).expect(&text)["connections"], connections, "{text}");
+    }
 }

@@ -52,7 +52,7 @@ impl Lifeline {
 
 /// Returns the connections of a pod to each server of a lifeline. One working connection is enough.
 ///
-/// If the facts lack the servers, the only connection leads to an unknown pod.
+/// If the facts lack the servers, the connections lead to unknown pods in their usual namespaces.
 pub(crate) fn find_lifelines(index: &Index, pod: &Arc<Pod>, lifeline: Lifeline) -> Vec<WireConnection> {
     let (servers, namespace, port, transport) = match lifeline {
         _ if pod.host_network => return Vec::new(),
@@ -74,7 +74,14 @@ pub(crate) fn find_lifelines(index: &Index, pod: &Arc<Pod>, lifeline: Lifeline) 
             let mut found = DNS_SERVERS
                 .iter()
                 .map(|(name, key, value, port)| (find_pods(index, &(*name).into(), key, value), *port));
-            let (servers, port) = found.find(|(servers, _)| !servers.is_empty()).unwrap_or((Vec::new(), 53));
+            let Some((servers, port)) = found.find(|(servers, _)| !servers.is_empty()) else {
+                let guesses = DNS_SERVERS.iter().map(|(namespace, _, _, port)| {
+                    let to = WireEnd::Unknown { ip: None, namespace: Some((*namespace).into()) };
+                    let connection = WireConnection::tcp(WireEnd::of_pod(pod, None), to, *port);
+                    WireConnection { transport: Transport::Udp, ..connection }
+                });
+                return guesses.collect();
+            };
             (servers, None, port, Transport::Udp)
         }
     };
