@@ -40,6 +40,9 @@ use std::hash::{Hash, Hasher};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+/// The user and group ID of a sidecar. The capture rules exempt both.
+pub const PROXY_USER: u32 = 1337;
+
 /// The facts as they are after a change. Dropping this value undoes the change.
 #[derive(Debug)]
 pub struct ChangedFacts<'i> {
@@ -54,6 +57,8 @@ pub struct ChangedFacts<'i> {
     released_node_ports: HashSet<u16>,
     /// The pods that the change deletes.
     deleted_pods: HashMap<ObjectKey, Arc<Pod>>,
+    /// The pods whose application has the proxy's user or group ID after the change.
+    proxy_users: HashSet<ObjectKey>,
 }
 
 /// The predicted verdict on a call, with the values that [`Effect::between`] needs to compare two predictions.
@@ -104,6 +109,7 @@ impl<'i> ChangedFacts<'i> {
             released: HashMap::default(),
             released_node_ports: HashSet::default(),
             deleted_pods: HashMap::default(),
+            proxy_users: HashSet::default(),
         }
     }
 
@@ -126,6 +132,11 @@ impl<'i> ChangedFacts<'i> {
         CallPrediction::from_outcomes(&self.trial, call, self.as_of, &outcomes)
     }
 
+    /// Lets the application of these pods run with the ID [`PROXY_USER`].
+    pub fn run_as_proxy(&mut self, pods: Vec<ObjectKey>) {
+        self.proxy_users.extend(pods);
+    }
+
     fn has_changed(&self, kind: Kind, key: &ObjectKey) -> bool {
         self.changed.contains(&(kind, key.clone()))
     }
@@ -133,6 +144,9 @@ impl<'i> ChangedFacts<'i> {
     /// Returns the call as it is made after the change. If the change deletes the client, another pod of its workload
     /// makes the call. Returns `None` if no such pod is left, or if the call is a probe of a deleted pod.
     fn find_remaining_call<'c>(&self, call: &'c Call) -> Option<Cow<'c, Call>> {
+        if matches!(&call.from, CallSource::Pod(key) if self.proxy_users.contains(key)) {
+            return Some(Cow::Owned(Call { uid: Some(PROXY_USER), ..call.clone() }));
+        }
         let deleted = match &call.from {
             _ if self.deleted_pods.is_empty() => None,
             _ if self.find_probed_pod(call).is_some_and(|pod| self.trial.known_pod(&pod.key).is_none()) => return None,
@@ -202,6 +216,11 @@ impl CallPrediction {
     /// Returns the namespaces of the pods and Services that the connection may reach.
     pub fn namespaces(&self) -> &[Name] {
         &self.reach.namespaces
+    }
+
+    /// Returns the hosts of the Services and ServiceEntries that choose the endpoint.
+    pub fn hosts(&self) -> &[Name] {
+        &self.reach.hosts
     }
 
     fn from_outcomes(index: &Index, call: &Call, as_of: Ktime, outcomes: &[Outcome]) -> Self {

@@ -156,6 +156,15 @@ impl Inventory {
         self.add_call(flow, connection_of(flow, call), ConnectionStats::of(flow, call, at))
     }
 
+    /// Counts further flows like one that was added.
+    pub fn add_repeats(&mut self, flow: &FlowRecord, at: Timestamp, count: u64) {
+        if let Some(call) = relevant_call(flow) {
+            let stats =
+                ConnectionStats { count: count.try_into().unwrap_or(u32::MAX), ..ConnectionStats::of(flow, call, at) };
+            self.add(connection_of(flow, call), flow.reporter, stats);
+        }
+    }
+
     fn add_call(
         &mut self,
         flow: &FlowRecord,

@@ -73,6 +73,14 @@ impl OutputRecord {
         })
     }
 
+    /// Returns the number of flows that the record stands for besides its own.
+    pub fn count_repeats(&self) -> u64 {
+        match &self.content {
+            OutputContent::Flow(_, Some(repeated)) => repeated.count.saturating_sub(1),
+            _ => 0,
+        }
+    }
+
     /// Returns the record as readers see it. Returns `None` for a notice of loss, and for a line of an earlier daemon.
     pub fn to_public(&self) -> Option<Record> {
         let OutputContent::Flow(record, repeated) = &self.content else { return None };

@@ -54,6 +54,7 @@ pub(super) fn run_impact(args: ImpactArgs, global: &GlobalArgs) -> Result<Comman
     // kubectl applies an object without a namespace to that of its context.
     let default_namespace = namespace.clone().or_else(|| cluster.as_ref()?.context_namespace());
     let default_namespace = default_namespace.unwrap_or_else(|| ReadOptions::default().namespace);
+    manifests.is_namespace_assumed = namespace.is_none() && default_namespace == "default";
     let read_options = ReadOptions { namespace: default_namespace, recursive };
     manifests.delete_all(&delete, &read_options.namespace, &istio).map_err(CommandError::input)?;
     manifests.read(&filename, &read_options, &istio).map_err(CommandError::input)?;

@@ -122,11 +122,31 @@ impl ChangedFacts<'_> {
             let current = self.trial.known_pod(&pod.key);
             // At time 0, a new pod is old enough for all proxies to know it.
             let at = if current.is_some() { self.as_of } else { Ktime(0) };
-            current.into_iter().for_each(|current| stale_services.add_pod(current));
+            if let Some(current) = current {
+                stale_services.add_pod(current);
+            }
             stale_services.add_pod(&pod);
             self.trial.apply(at, &Fact::Pod(pod));
         }
         self.rewrite_slices(stale_services);
+    }
+
+    /// Takes the node ports from an applied Service whose type has none. The facts lack the type.
+    pub fn drop_node_ports(&mut self, key: &ObjectKey) {
+        let service = self.trial.service(key).and_then(|service| service.to_service());
+        let Some(mut service) = service.filter(|own| own.ports.iter().any(|port| port.node_port.is_some())) else {
+            return;
+        };
+        self.release_addresses(key);
+        for port in &mut service.ports {
+            port.node_port = None;
+        }
+        self.trial.apply(self.as_of, &Fact::Service(service));
+        for object in self.objects.iter_mut().filter(|own| own.kind == Kind::Service && own.key == *key) {
+            if object.action == ObjectAction::Unchanged {
+                object.action = ObjectAction::Configured;
+            }
+        }
     }
 
     fn rewrite_slices(&mut self, StaleServices { mut keys, pod_labels }: StaleServices) {

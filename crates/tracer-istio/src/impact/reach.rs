@@ -16,7 +16,7 @@ const STATUS_PORTS: [u16; 3] = [15020, 15021, 15090];
 pub(super) struct Reach {
     pub(super) namespaces: SmallVec<[Name; 1]>,
     /// The hosts of the Services and ServiceEntries that choose the endpoint.
-    hosts: SmallVec<[Name; 1]>,
+    pub(super) hosts: SmallVec<[Name; 1]>,
     /// The namespace and name of each workload.
     workloads: SmallVec<[ObjectKey; 1]>,
     /// Whether an endpoint is neither a pod nor a node.

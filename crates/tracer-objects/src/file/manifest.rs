@@ -12,10 +12,10 @@ use crate::derive::{InvalidWorkload, WorkloadManifest};
 use crate::lower::{LowerError, ROUTE_IGNORED, lower};
 use crate::object::{ClusterEvent, ObjectKind, ObjectRef, TOO_LARGE};
 use kinds::NamedKind;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
-use tracer_istio::mesh::facts::{Delta, UnreadObject, UnreadValue, Workload};
+use tracer_istio::mesh::facts::{Delta, Fact, ObjectKey, UnreadObject, UnreadValue, Workload};
 use tracer_istio::net::Name;
 use tracer_text::{object_name, phrase};
 
@@ -34,6 +34,14 @@ pub struct Manifests {
     /// The last manifest of each workload, by its namespace and the workload of its pods.
     workloads: BTreeMap<(Name, Workload), WorkloadManifest>,
     deleted_workloads: Vec<(Name, Workload)>,
+    /// The workloads whose containers all have the proxy's user or group ID.
+    proxy_users: BTreeSet<(Name, Workload)>,
+    /// The Services whose type has no node ports.
+    internal_services: Vec<ObjectKey>,
+    /// The `serviceName` of each StatefulSet that has one.
+    pub service_names: BTreeMap<ObjectKey, Name>,
+    /// Whether `default` is the namespace of objects without one only because the user has chosen none.
+    pub is_namespace_assumed: bool,
 }
 
 /// A part of a change that can affect calls, and that the simulation leaves out.
@@ -52,6 +60,8 @@ pub enum GapScope {
     Marked,
     /// Those from or to this namespace. The root namespace stands for all.
     Namespace(Name),
+    /// Those that go through this Service.
+    Service(ObjectKey),
     Cluster,
 }
 
@@ -166,10 +176,15 @@ impl Manifests {
                 self.ignored_routes.push(unread.clone());
             }
         }
+        let service =
+            delta.as_ref().and_then(Delta::fact).filter(|fact| matches!(fact, Fact::Service(_))).map(Fact::key);
         if let Some(field) = delta.as_ref().and_then(|_| kinds::find_unsimulated_field(source)) {
             let text = format!("{} has {field}, which is not simulated", name());
-            self.gaps.push(ChangeGap::unsimulated(text, GapScope::of(namespace)));
+            let scope = service.clone().map_or_else(|| GapScope::of(namespace), GapScope::Service);
+            self.gaps.push(ChangeGap::unsimulated(text, scope));
         }
+        let has_node_ports = matches!(source.value["spec"]["type"].as_str(), Some("NodePort" | "LoadBalancer"));
+        self.internal_services.extend(service.filter(|_| !has_node_ports));
         if delta.is_none() && workload.is_none() {
             *self.ignored.entry(kind.to_string()).or_default() += 1;
             if kinds::can_affect_calls(source) {
@@ -179,7 +194,22 @@ impl Manifests {
         self.deltas.extend(delta);
         // The pods of a ReplicaSet or Job belong to its owner, which reverts a change.
         if let Some(manifest) = workload.filter(|own| own.kind == "Pod" || own.workload().kind == own.kind) {
-            self.workloads.insert((manifest.key.namespace.clone(), manifest.workload()), manifest);
+            let id = (manifest.key.namespace.clone(), manifest.workload());
+            match kinds::count_proxy_users(source) {
+                (0, _) => {}
+                (users, all) if users == all => drop(self.proxy_users.insert(id.clone())),
+                _ => {
+                    let text = format!(
+                        "a sidecar does not capture the calls of some containers of {}, which have its user or group ID",
+                        name()
+                    );
+                    self.gaps.push(ChangeGap::unsimulated(text, GapScope::of(namespace)));
+                }
+            }
+            if let Some(service) = source.value["spec"]["serviceName"].as_str() {
+                self.service_names.insert(manifest.key.clone(), object_name(service));
+            }
+            self.workloads.insert(id, manifest);
         }
         Ok(())
     }

@@ -17,6 +17,7 @@ use std::io::{BufWriter, Read, Write};
 use tracer_api::{BatchError, CallImpact};
 use tracer_istio::assumed::hide_placeholders;
 use tracer_istio::impact::{Effect, OldRoute, TrackedCall};
+use tracer_istio::mesh::facts::ObjectKey;
 use tracer_istio::mesh::index::{AddressOwner, Index};
 use tracer_istio::mesh::registry::ServiceRegistry;
 use tracer_istio::verdict::Class;
@@ -35,7 +36,7 @@ pub struct CallsOptions {
 /// A valid line.
 struct Question {
     id: Value,
-    question: CallQuestion,
+    asked: CallQuestion,
     /// The calls that its names stand for. There is at least one.
     calls: Vec<TrackedCall>,
     /// Whether its destination is a pod or a Service.
@@ -77,7 +78,10 @@ pub fn impact_on_calls(
     let (mut review, mut changed) = ChangeReview::new(index, manifests, NOW)?;
     if can_change_listeners(manifests) {
         let scope = NameScope { directory: PodDirectory::default(), ..scope };
-        lines.iter_mut().flatten().for_each(|question| question.resolve_again(changed.index(), &scope));
+        for question in lines.iter_mut().flatten() {
+            question.resolve_again(changed.index(), &scope);
+            question.is_name_gone |= question.has_other_subdomain(changed.index(), manifests);
+        }
     }
     let calls: Vec<&TrackedCall> = lines.iter().flatten().flat_map(|question| &question.calls).collect();
     let mut reviewed = review.evaluate(&mut changed, &calls).into_iter();
@@ -135,14 +139,20 @@ impl Question {
             tracked.open_connection(index, false, NOW);
             tracked
         };
-        Ok(Self { id, question, calls: calls.into_iter().map(track).collect(), is_in_cluster, is_name_gone: false })
+        Ok(Self {
+            id,
+            asked: question,
+            calls: calls.into_iter().map(track).collect(),
+            is_in_cluster,
+            is_name_gone: false,
+        })
     }
 
     /// Resolves the names with the facts after the change, where they can stand for other pods and addresses.
     fn resolve_again(&mut self, index: &Index, scope: &NameScope) {
         let leaves_cluster =
             |calls: &[Call]| self.is_in_cluster && calls.iter().any(|call| call.to.ip == OUTSIDE_ADDRESS);
-        let calls = self.question.to_calls(index, scope).ok().map(|named| named.calls);
+        let calls = self.asked.to_calls(index, scope).ok().map(|named| named.calls);
         let Some(calls) = calls.filter(|calls| !leaves_cluster(calls)) else {
             let has_client = |own: &TrackedCall| match &own.call.from {
                 CallSource::Pod(key) => index.pod(key).is_some(),
@@ -164,11 +174,27 @@ impl Question {
         self.calls = calls;
     }
 
+    /// Returns whether the destination is `POD.SERVICE`, and the change gives the pod's StatefulSet another Service.
+    fn has_other_subdomain(&self, index: &Index, manifests: &Manifests) -> bool {
+        let host = self.asked.to.split_once("://").map_or(self.asked.to.as_str(), |(_, rest)| rest);
+        let mut labels = host.split(['.', ':', '/']);
+        let is_dns_name = host.split([':', '/']).next().is_some_and(|name| name.contains('.'));
+        let (true, Some(name), Some(service)) = (is_dns_name, labels.next(), labels.next()) else { return false };
+        let mut pods = self.calls.iter().filter_map(|own| index.pod_at(own.call.to.ip, NOW));
+        pods.any(|pod| {
+            let workload = ObjectKey { namespace: pod.key.namespace.clone(), name: pod.workload.name.clone() };
+            // `POD.NAMESPACE` names a pod without DNS.
+            pod.key.name == name
+                && pod.key.namespace != service
+                && manifests.service_names.get(&workload).is_some_and(|own| own.as_str() != service)
+        })
+    }
+
     /// Returns the worst effect on the question's calls. `reviewed` has the effect on each of them.
     fn answer(self, reviewed: &[ReviewedCall]) -> Option<CallImpact> {
         let (tracked, ReviewedCall { change, awaits_restart }) =
             self.calls.iter().zip(reviewed).min_by_key(|(_, own)| rank(&own.change))?;
-        let mut impact = CallImpact::new(self.id, &tracked.before, change, self.question.ignored_fields());
+        let mut impact = CallImpact::new(self.id, &tracked.before, change, self.asked.ignored_fields());
         if self.is_name_gone && change.effect != Effect::Breaks && tracked.before.verdict.class != Class::Rejected {
             impact.effect = Effect::Breaks.code().into();
             impact.why = Some("the name of the destination no longer leads to a pod or Service".to_owned());

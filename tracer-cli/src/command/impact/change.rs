@@ -29,7 +29,9 @@ pub(super) fn evaluate_change(
     let doubts = MeshDoubts::new(&index);
     let mut connections = EvaluatedConnection::predict_all(&index, &seen, as_of);
     if can_change_listeners(manifests) {
-        connections.iter_mut().for_each(|connection| connection.open(&index, as_of));
+        for connection in &mut connections {
+            connection.open(&index, as_of);
+        }
     }
     let (mut review, mut changed) = ChangeReview::new(&mut index, manifests, as_of)?;
     let calls: Vec<&TrackedCall> = connections.iter().filter_map(|own| own.call.as_ref().ok()).collect();
@@ -47,7 +49,9 @@ pub(super) fn evaluate_change(
     if connections.iter().any(EvaluatedConnection::needs_repair) {
         if !can_change_listeners(manifests) {
             // A fix can change the listeners. So far, they are as before the change.
-            connections.iter_mut().for_each(|connection| connection.open(changed.index(), as_of));
+            for connection in &mut connections {
+                connection.open(changed.index(), as_of);
+            }
         }
         let repairable =
             connections.iter().enumerate().filter_map(|(position, own)| Some((position, own.to_repair()?)));

@@ -180,6 +180,9 @@ impl SeenConnections {
                     self.add_time(record.time(), record.time());
                     if let Some(flow) = record.flow().filter(|flow| flow.scope != VerdictScope::Failure) {
                         self.inventory.add_flow(flow, record.time());
+                        if record.count_repeats() > 0 {
+                            self.inventory.lock().add_repeats(flow, record.time(), record.count_repeats());
+                        }
                     }
                 }
                 Err(error) => self.add_limitation("window", format!("{}: {error}", path.display())),

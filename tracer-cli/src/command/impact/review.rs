@@ -1,6 +1,7 @@
 //! Applies a change, evaluates calls with it, and lists what these calls cannot show about the change.
 
 use super::fail_on::FailOn;
+use crate::names::{ObjectName, did_you_mean, near_matches};
 use std::collections::{BTreeSet, HashMap, HashSet};
 use tracer_api::ObjectImpact;
 use tracer_istio::impact::{
@@ -29,6 +30,8 @@ pub(super) struct ChangeReview {
     pub(super) cut_off: Vec<String>,
     /// For each namespace, the first of `gaps` that concerns its calls. `None` stands for all namespaces.
     gap_by_namespace: HashMap<Option<Name>, usize>,
+    /// For the host of a Service, the first of `gaps` that concerns only its calls.
+    gap_by_host: HashMap<Name, usize>,
     /// The namespaces in which an object changes. `None` stands for all namespaces.
     namespaces: HashSet<Option<Name>>,
     /// The pods that change with their next restart.
@@ -55,6 +58,8 @@ impl ChangeReview {
             find_all_cut_lifelines(index).into_iter().map(|cut| (cut.pod, cut.lifeline)).collect();
         let mut gaps: Vec<ChangeGap> =
             manifests.gaps.iter().cloned().chain(find_kept_labels(index, manifests)).collect();
+        let may_lack_namespace =
+            manifests.is_namespace_assumed && index.keys(Kind::Pod).iter().all(|key| key.namespace != "default");
         let mut crowded = find_crowded_routes(index, manifests);
         let applied = manifests.apply(index, as_of).map_err(CommandError::input)?;
         let AppliedChange { facts, workloads, gaps: workload_gaps, mut notes, restarted } = applied;
@@ -94,13 +99,23 @@ impl ChangeReview {
             let text = format!("the effect of {} {} is not simulated", object.kind.name(), object.key);
             gaps.push(ChangeGap::unsimulated(text, GapScope::Marked));
         }
+        gaps.extend(find_typos(&facts, &workloads));
+        if may_lack_namespace && namespaces.contains(&Some(Name::from("default"))) {
+            let text = "objects without a namespace were put into namespace default, which has no pod among the facts; \
+                        choose theirs with -n";
+            gaps.push(ChangeGap::unsimulated(text.to_owned(), GapScope::Cluster));
+        }
         notes.extend(describe_ignored(manifests));
         notes.extend(manifests.ignored_routes.iter().map(ToString::to_string));
-        let mut gap_by_namespace = HashMap::new();
+        let (mut gap_by_namespace, mut gap_by_host) = (HashMap::new(), HashMap::new());
         for (position, gap) in gaps.iter().enumerate() {
             let scope = match &gap.scope {
                 GapScope::Marked => continue,
                 GapScope::Namespace(namespace) => to_scope(namespace),
+                GapScope::Service(key) => {
+                    gap_by_host.extend(facts.index().service(key).map(|service| (service.hostname.clone(), position)));
+                    continue;
+                }
                 GapScope::Cluster => None,
             };
             gap_by_namespace.entry(scope).or_insert(position);
@@ -108,7 +123,7 @@ impl ChangeReview {
         let cuts = find_all_cut_lifelines(facts.index()).into_iter();
         let cut_off = cuts.filter(|cut| !was_cut.contains(&(cut.pod.clone(), cut.lifeline))).map(|cut| cut.to_string());
         let cut_off = cut_off.collect();
-        Ok((Self { objects, notes, gaps, cut_off, gap_by_namespace, namespaces, restarted }, facts))
+        Ok((Self { objects, notes, gaps, cut_off, gap_by_namespace, gap_by_host, namespaces, restarted }, facts))
     }
 
     /// Evaluates the calls. If pods change with their next restart, `facts` then has these pods, and each call gets
@@ -139,6 +154,9 @@ impl ChangeReview {
     }
 
     fn find_gap(&self, call: &TrackedCall, change: &CallChange) -> Option<&ChangeGap> {
+        if let Some(position) = change.after.hosts().iter().find_map(|host| self.gap_by_host.get(host)) {
+            return Some(&self.gaps[*position]);
+        }
         if self.gap_by_namespace.is_empty() {
             return None;
         }
@@ -174,6 +192,29 @@ pub(super) fn can_change_listeners(manifests: &Manifests) -> bool {
         matches!(delta.fact().map(Fact::kind), Some(Kind::PeerAuthentication | Kind::AuthorizationPolicy))
     };
     manifests.has_workloads() || !manifests.deltas.iter().all(is_policy)
+}
+
+/// Returns a gap for each deletion that finds nothing, while an object of its kind has a similar name.
+fn find_typos(facts: &ChangedFacts<'_>, workloads: &[ChangedWorkload]) -> Vec<ChangeGap> {
+    let index = facts.index();
+    let describe = |kind: &str, key: &ObjectKey, known: Vec<ObjectKey>| {
+        let wanted: ObjectName = key.to_string().parse().ok()?;
+        let matches = near_matches(&wanted, known.iter().map(|own| (own.namespace.as_str(), own.name.as_str())));
+        let text = format!("{kind} {key} is not among the facts; {}", did_you_mean(&matches)?);
+        Some(ChangeGap::unsimulated(text, GapScope::Cluster))
+    };
+    let list_workloads = |kind: &Name| -> Vec<ObjectKey> {
+        let keys = index.keys(Kind::Pod);
+        let pods = keys.iter().filter_map(|key| index.known_pod(key)).filter(|pod| pod.workload.kind == *kind);
+        pods.map(|pod| ObjectKey { namespace: pod.key.namespace.clone(), name: pod.workload.name.clone() }).collect()
+    };
+    let objects =
+        facts.objects().iter().filter(|own| own.action == ObjectAction::NotFound && own.kind != Kind::Namespace);
+    let objects = objects.filter_map(|own| describe(own.kind.name(), &own.key, index.keys(own.kind)));
+    let workloads = workloads.iter().filter(|own| own.action == ObjectAction::NotFound);
+    objects
+        .chain(workloads.filter_map(|own| describe(own.kind.as_str(), &own.key, list_workloads(&own.kind))))
+        .collect()
 }
 
 /// Returns the routes of the change whose parent has too many routes.

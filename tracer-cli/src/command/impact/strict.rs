@@ -42,7 +42,9 @@ pub(super) fn find_strict_answer(
     let (mut unknown, is_partial) = (input.limitations(), input.is_partial());
     let ImpactInput { index, as_of, assumed, seen, .. } = input;
     let mut connections = EvaluatedConnection::predict_all(&index, &seen, as_of);
-    connections.iter_mut().for_each(|connection| connection.open(&index, as_of));
+    for connection in &mut connections {
+        connection.open(&index, as_of);
+    }
     let root = index.mesh_config(None).root_namespace.clone();
     let names = find_mesh_namespaces(&index);
     unknown.extend(find_other_roots(&index, &root));

@@ -159,3 +159,62 @@ fn resolves_names_again_after_the_change() {
     evaluate("db-1.db.shop", "-f change").assert(1, &["breaks"]);
     evaluate("db.shop", "--delete svc/db -n shop").assert(1, &["breaks", "no longer leads to a pod"]);
 }
+
+#[test]
+fn breaks_the_calls_of_an_application_with_the_id_of_the_proxy() {
+    for field in ["runAsUser", "runAsGroup"] {
+        let context = format!("securityContext: {{{field}: 1337}}, ");
+        for place in ["serviceAccountName", "image"] {
+            apply(&cart().replace(place, &format!("{context}{place}"))).assert(1, &["breaks", "proxy-uid"]);
+        }
+    }
+}
+
+#[test]
+fn notices_a_wrong_name_and_a_missing_namespace() {
+    evaluate("", "", "--delete deploy/webb -n shop").assert(1, &["unknown", "did you mean"]);
+    let homeless = authorization("{}").replace(", namespace: shop", "");
+    apply(&homeless).assert(1, &["unknown", "choose theirs with -n"]);
+    evaluate("", &homeless, "-f change -n default").assert(0, &["none"]);
+}
+
+#[test]
+fn doubts_only_the_calls_of_a_service_with_local_traffic() {
+    let local = |name, ip| service(name, ip).replace("selector:", "internalTrafficPolicy: Local, selector:");
+    apply(&local("web", "10.96.0.7")).assert(1, &["unknown"]);
+    apply(&local("other", "10.96.0.9")).assert(1, &["none", "not simulated"]);
+}
+
+#[test]
+fn breaks_the_calls_to_a_node_port_that_is_gone() {
+    let node = "---\n{apiVersion: v1, kind: Node, metadata: {name: n1}, status: {addresses: [{type: InternalIP, address: 10.0.0.1}]}}\n";
+    let internal = service("web", "10.96.0.7");
+    let public = internal.replace("selector:", "type: NodePort, selector:");
+    let facts =
+        [node, &namespace("shop", ""), &cart(), &web(), &public.replace("port: 80,", "port: 80, nodePort: 30080,")]
+            .concat();
+    let call = CALL.replace("10.96.0.7:80", "10.0.0.1:30080");
+    let evaluate = |change: &str, args: &str| {
+        let files = [("facts", facts.as_bytes()), ("calls", call.as_bytes()), ("change", change.as_bytes())];
+        run(&files, &format!("--facts facts --calls calls {args}"))
+    };
+    evaluate(&public, "-f change").assert(0, &["none"]);
+    evaluate(&internal, "-f change").assert(1, &["breaks"]);
+    evaluate("", "--delete svc shop/web").assert(1, &["breaks"]);
+}
+
+#[test]
+fn breaks_the_name_of_a_pod_under_another_service_name() {
+    let headless =
+        object("v1", "Service", "db", "{clusterIP: None, selector: {app: db}, ports: [{name: tcp, port: 8080}]}");
+    let db = |service: &str| {
+        workload("StatefulSet", "db", "db").replace("replicas:", &format!("serviceName: {service}, replicas:"))
+    };
+    let facts = [cart(), db("db"), headless].concat();
+    let call = r#"{"from": "shop/cart", "to": "db-1.db.shop:8080", "send": "tcp"}"#;
+    for (service, status) in [("db", 0), ("other", 1)] {
+        let change = db(service);
+        let files = [("facts", facts.as_bytes()), ("calls", call.as_bytes()), ("change", change.as_bytes())];
+        run(&files, "--facts facts --calls calls -f change").assert(status, &[]);
+    }
+}

@@ -1,8 +1,10 @@
 //! The kinds in a change: their names on the command line, and which of them can affect a call without being simulated.
 
+use crate::derive::find_template_pointer;
 use crate::file::SourceObject;
 use crate::object::ObjectKind;
 use serde_json::Value;
+use tracer_istio::impact::PROXY_USER;
 
 /// What a kind on the command line stands for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -173,6 +175,19 @@ pub(super) fn find_unsimulated_field(object: &SourceObject) -> Option<&'static s
         "Service" if spec["internalTrafficPolicy"] == "Local" => Some("internalTrafficPolicy: Local"),
         _ => None,
     }
+}
+
+/// Returns how many containers of a workload's application have the proxy's user or group ID, and how many there are.
+pub(super) fn count_proxy_users(object: &SourceObject) -> (usize, usize) {
+    let template = find_template_pointer(&object.value).and_then(|pointer| object.value.pointer(pointer));
+    let spec = &template.unwrap_or(&Value::Null)["spec"];
+    let containers = || spec["containers"].as_array().into_iter().flatten().filter(|own| own["name"] != "istio-proxy");
+    let has_id = |container: &Value, field: &str| {
+        let id = [container, spec].into_iter().find_map(|owner| owner["securityContext"][field].as_u64());
+        id == Some(u64::from(PROXY_USER))
+    };
+    let users = containers().filter(|own| has_id(own, "runAsUser") || has_id(own, "runAsGroup"));
+    (users.count(), containers().count())
 }
 
 #[cfg(test)]

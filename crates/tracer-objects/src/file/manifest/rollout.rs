@@ -62,6 +62,9 @@ impl Manifests {
         let concerns_pods = self.has_workloads() || !namespaces.is_empty();
         let injector = if concerns_pods { Injector::new(index) } else { Injector::default() };
         let mut facts = ChangedFacts::new(index, &self.deltas, as_of)?;
+        for service in &self.internal_services {
+            facts.drop_node_ports(service);
+        }
         let mut pods = if concerns_pods { group_pods(facts.index()) } else { PodsByWorkload::new() };
         let mut rollouts = Rollouts {
             index: facts.index(),
@@ -92,6 +95,11 @@ impl Manifests {
         }
         let restarted = rollouts.find_restarted(&namespaces, &pods);
         let Rollouts { pods, deleted, gaps, notes, .. } = rollouts;
+        let is_proxy_user = |pod: &&Pod| {
+            matches!(*pod.enrolment, Enrolment::Sidecar(_))
+                && self.proxy_users.contains(&(pod.key.namespace.clone(), pod.workload.clone()))
+        };
+        facts.run_as_proxy(pods.iter().filter(is_proxy_user).map(|pod| pod.key.clone()).collect());
         facts.replace_pods(pods, &deleted);
         Ok(AppliedChange { facts, workloads, gaps, notes, restarted })
     }
