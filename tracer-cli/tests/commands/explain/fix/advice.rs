@@ -213,3 +213,39 @@ fn corrects_a_cluster_ip_service_that_declares_http_by_mistake() {
         );
     }
 }
+
+#[test]
+fn analyze_blames_an_init_container_on_its_early_start() {
+    let manifests = r#"
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: web}
+spec:
+  selector: {matchLabels: {app: web}}
+  template:
+    metadata: {labels: {app: web}}
+    spec: {containers: [{name: app, image: x, ports: [{containerPort: 80}]}]}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: web}
+spec: {selector: {app: web}, ports: [{name: http, port: 80}]}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: cart}
+spec:
+  selector: {matchLabels: {app: cart}}
+  template:
+    metadata: {labels: {app: cart}, annotations: {sidecar.istio.io/nativeSidecar: "false"}}
+    spec:
+      initContainers: [{name: migrate, image: x, env: [{name: WEB_URL, value: "http://web"}]}]
+      containers: [{name: app, image: x}]
+"#;
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(&file, manifests).expect("a file");
+    let mut analyze = std::process::Command::new(env!("CARGO_BIN_EXE_mesh-tracer"));
+    let output = analyze.args(["analyze", "-o", "json", "-f"]).arg(file.path()).output().expect("mesh-tracer runs");
+    let answer: Value = serde_json::from_slice(&output.stdout).expect("JSON");
+    assert_texts(&answer, "findings", &["init-container", "native sidecar"], &["proxy-uid", "runAsUser"]);
+}
