@@ -61,6 +61,7 @@ pub fn analyze(
     calls.extend(scrapes::find_calls(&chart, index, &settings, &mut report));
     calls.extend(outside::find_calls(&chart, index, &mut report));
     calls.extend(services::find_calls(&chart, index, &mut report));
+    call::add_user_ids(&chart, index, &mut calls);
     policies::report_cut_lifelines(&chart, index, &mut report);
     if chart.workloads.is_empty() && calls.is_empty() && !report.has_findings() {
         return Err(CommandError::input(anyhow!(

@@ -151,7 +151,12 @@ impl<'a> ClusterDns<'a, '_> {
         if pod.is_some_and(|pod| matches!(&*pod.workload.kind, "Deployment" | "ReplicaSet" | "DaemonSet")) {
             return Err(format!("cannot resolve {name}: only a pod with a fixed hostname has a DNS name{by_ip}"));
         }
-        let note = pod.map(|pod| {
+        if let Some(own) = pod.and_then(|pod| pod.template.subdomain.as_ref()).filter(|own| **own != service.key.name) {
+            return Err(format!(
+                "cannot resolve {name}: the pod's subdomain (a StatefulSet's serviceName) is {own:?}{by_ip}"
+            ));
+        }
+        let note = pod.filter(|pod| pod.template.subdomain.is_none()).map(|pod| {
             format!(
                 "resolves to pod {} if its subdomain (a StatefulSet's serviceName) is {}",
                 pod.key, service.key.name

@@ -261,3 +261,102 @@ fn names_what_it_cannot_check_and_prints_no_secret() {
     let elsewhere = String::from_utf8(run(&["-f", "-", "-n", "other"], &layout("zookeeper")).stdout).unwrap();
     assert!(elsewhere.contains("pass -n data"), "{elsewhere}");
 }
+
+/// Returns a server `web` and a client `cart` with a URL of it, after replacing parts of their text.
+fn shop(changes: &[(&str, &str)]) -> AnalyzeAnswer {
+    let manifests = "
+{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {selector: {app: web}, ports: [{name: http, port: 80, targetPort: http}]}}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: web}
+spec:
+  replicas: 2
+  template:
+    metadata: {labels: {app: web}}
+    spec: {containers: [{name: web, ports: [{name: http, containerPort: 8080}]}]}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: cart}
+spec:
+  template:
+    metadata: {labels: {app: cart}}
+    spec: {containers: [{name: cart, env: [{name: WEB_URL, value: 'http://web'}]}]}
+#more
+";
+    analyze(&changes.iter().fold(manifests.to_owned(), |text, (old, new)| text.replace(old, new)))
+}
+
+#[test]
+fn follows_users_probes_and_the_names_of_ports() {
+    let cause = |changes: &[(&str, &str)]| {
+        let answer = shop(changes);
+        assert_eq!(answer.errors, 1, "{answer:#?}");
+        answer.findings[0].cause.as_deref().unwrap_or(&answer.findings[0].message).to_owned()
+    };
+    assert_eq!(shop(&[]).findings, []);
+    assert_eq!(cause(&[("name: cart, env", "name: cart, securityContext: {runAsUser: 1337}, env")]), "proxy-uid");
+    assert_eq!(
+        cause(&[("{containers: [{name: cart", "{securityContext: {runAsGroup: 1337}, containers: [{name: cart")]),
+        "proxy-uid"
+    );
+    let classic =
+        ("{labels: {app: cart}", "{annotations: {sidecar.istio.io/nativeSidecar: 'false'}, labels: {app: cart}");
+    let init = ("{containers: [{name: cart", "{containers: [{name: app}], initContainers: [{name: cart");
+    assert_eq!(cause(&[classic, init]), "init-container");
+    assert_eq!(shop(&[init]).errors, 0);
+    let probe = ("name: web, ports", "name: web, readinessProbe: {httpGet: {port: http}}, ports");
+    let direct =
+        ("{labels: {app: web}", "{annotations: {sidecar.istio.io/rewriteAppHTTPProbers: 'false'}, labels: {app: web}");
+    assert_eq!(summarize(&shop(&[probe, direct]), Severity::Error), ["probe plaintext-to-strict 8080"]);
+    assert_eq!(shop(&[probe]).errors, 0);
+    assert!(cause(&[("name: http, containerPort", "name: ui, containerPort")]).contains("targetPort http"));
+    assert_eq!(shop(&[("targetPort: http", "targetPort: 80, protocol: UDP"), ("http://web", "web:80")]).findings, []);
+}
+
+#[test]
+fn weighs_the_use_of_a_pods_ip() {
+    let with = |argument: &str| {
+        let variable = "env: [{name: IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}]";
+        shop(&[("name: web, ports", &format!("name: web, args: ['{argument}'], {variable}, ports"))])
+    };
+    assert_eq!(with("--listen=$(IP):8080").findings, []);
+    assert_eq!(with("k8s.pod.ip=$(IP)").findings, []);
+    assert_eq!((with("--other").errors, with("--other").hints), (0, 1));
+    let erlang = with("--name=app@$(IP)");
+    assert_eq!(summarize(&erlang, Severity::Error), ["peers plaintext-to-strict 4369"]);
+    assert!(erlang.findings.iter().any(|finding| finding.remedy.contains("inet_dist_listen_min")));
+}
+
+#[test]
+fn weighs_the_denials_of_network_policies() {
+    let policy = |rule: &str| {
+        format!(
+            "---\n{{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {{name: web}}, \
+             spec: {{podSelector: {{matchLabels: {{app: web}}}}, ingress: [{rule}]}}}}\n"
+        )
+    };
+    let shared = policy("{from: [{podSelector: {matchLabels: {app: web}}}]}")
+        + "---\n{apiVersion: v1, kind: ConfigMap, metadata: {name: all}, data: {WEB_URL: 'http://web'}}\n";
+    let unused = ("'http://web'", "none");
+    let cart = ("name: cart, env", "name: cart, envFrom: [{configMapRef: {name: all}}], env");
+    let web = ("name: web, ports", "name: web, envFrom: [{configMapRef: {name: all}}], ports");
+    assert_eq!(shop(&[unused, cart, ("#more", &shared)]).errors, 1);
+    let both = shop(&[unused, cart, web, ("#more", &shared)]);
+    assert!(both.errors == 0 && both.hints > 0, "{both:#?}");
+    let ambient = policy("{ports: [{port: 8080}]}")
+        + "---\n{apiVersion: v1, kind: Namespace, metadata: {name: data, labels: {istio.io/dataplane-mode: ambient}}}\n";
+    assert_eq!(summarize(&shop(&[unused, ("#more", &ambient)]), Severity::Hint), ["service network-policy-denied 80"]);
+}
+
+#[test]
+fn checks_the_service_behind_the_name_of_a_pod() {
+    let zookeeper = layout("zookeeper");
+    let with_cluster_ip = analyze(&zookeeper.replace("  clusterIP: None\n", ""));
+    assert!(with_cluster_ip.errors > 0 && with_cluster_ip.findings[0].message.contains("is not headless"));
+    let renamed = analyze(&zookeeper.replace("serviceName: zk-headless", "serviceName: other"));
+    assert!(
+        renamed.findings.iter().any(|own| own.severity == Severity::Error && own.message.contains("does not resolve"))
+    );
+}

@@ -11,7 +11,7 @@ use tracer_istio::explain::explain;
 use tracer_istio::mesh::facts::{Enrolment, Fact, Kind, ObjectKey, Pod};
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::Ktime;
-use tracer_istio::verdict::Verdict;
+use tracer_istio::verdict::{Cause, Reason, Verdict};
 use tracer_objects::{Facts, IstioInstallation, read_facts};
 
 fn read_file(path: &Path) -> Facts {
@@ -109,8 +109,7 @@ fn the_workloads_of_the_lab_give_the_verdicts_of_the_real_istio() {
         }
         let index = if id == "r1" { &with_canary } else { &alone };
         let verdict = predict(index, &ask_as_the_lab(index, from, to, sends));
-        let codes =
-            [Some(verdict.class.code()), verdict.reason.map(|own| own.code()), verdict.cause().map(|own| own.code())];
+        let codes = [Some(verdict.class.code()), verdict.reason.map(Reason::code), verdict.cause().map(Cause::code)];
         let codes: Vec<&str> = codes.into_iter().flatten().collect();
         checked += 1;
         // Only the kernel shows that it was kube-proxy's rule that refused the call `s1`.
@@ -234,6 +233,20 @@ fn derives_the_pods_of_each_kind() {
     assert_eq!(pod_names(&facts.index).join(" "), expected);
     assert!(matches!(*find_pod(&facts.index, "shop/a").enrolment, Enrolment::Sidecar(_)), "a bare pod is injected too");
     assert_eq!(facts.left_out, ["Deployment shop/broken: spec.template.spec.containers is missing"]);
+}
+
+#[test]
+fn a_pod_has_a_name_only_under_its_own_service() {
+    for (service_name, resolves) in [("db", true), ("other", false)] {
+        let (mut set, mut headless) = (workload("StatefulSet", "db", json!({})), service("db"));
+        set["spec"]["serviceName"] = service_name.into();
+        headless["spec"]["clusterIP"] = "None".into();
+        let facts = derive_objects(&[set, headless, workload("Pod", "cart", json!({}))]);
+        let question =
+            CallQuestion { from: "shop/cart".to_owned(), to: "db-0.db:8080".to_owned(), ..CallQuestion::default() };
+        let answer = explain_call(&mut Explainer::new(facts), &question, AnswerFormat::Json, &[], &mut Vec::new());
+        assert_eq!(answer.is_ok(), resolves, "{answer:?}");
+    }
 }
 
 #[test]

@@ -125,6 +125,7 @@ impl Injector {
             let capture = merge_capture(&usual.capture, proxy.capture.clone(), &manifest.annotations);
             pod.enrolment = Arc::new(Enrolment::Sidecar(SidecarProxy { capture, ..proxy.clone() }));
         }
+        Arc::make_mut(&mut pod.template).subdomain = Some(manifest.subdomain.clone());
         (pod.ready, pod.workload) = (true, manifest.workload());
         DerivedPod { pod, unread, enrolment }
     }
@@ -133,7 +134,10 @@ impl Injector {
     /// the node and the readiness of `running`, so that calls to and from that pod can be simulated again.
     pub fn roll_out(&self, manifest: &WorkloadManifest, running: &Pod, namespace: Option<&Labels>) -> DerivedPod {
         let mut derived = self.create_pod(manifest, &running.key.name, namespace);
-        let new = derived.pod;
+        let mut new = derived.pod;
+        if running.template.subdomain.is_none() {
+            Arc::make_mut(&mut new.template).subdomain = None;
+        }
         let is_kept =
             |key: &str| CONTROLLER_LABELS.iter().any(|prefix| key.starts_with(prefix)) && new.labels.get(key).is_none();
         let kept = running.labels.iter().filter(|(key, _)| is_kept(key));

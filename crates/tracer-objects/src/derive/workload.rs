@@ -37,6 +37,8 @@ pub struct WorkloadManifest {
     /// Whether the API server has returned the object.
     pub is_from_cluster: bool,
     first_ordinal: u32,
+    /// The `serviceName` of a StatefulSet, or else the template's `subdomain`.
+    pub(super) subdomain: Name,
     pub(super) template: object::Pod,
     /// The annotations of the template that concern Istio.
     pub(super) annotations: BTreeMap<String, String>,
@@ -114,6 +116,11 @@ impl WorkloadManifest {
             owner: owner.map(|owner| Workload { kind: name_at(&owner["kind"]), name: name_at(&owner["name"]) }),
             is_from_cluster: has_server_fields(object),
             first_ordinal,
+            subdomain: name_at(if kind == "StatefulSet" {
+                &object["spec"]["serviceName"]
+            } else {
+                &source["spec"]["subdomain"]
+            }),
             annotations: read_annotations(source, &template),
             template,
             key,

@@ -57,6 +57,7 @@ fn lower_template(metadata: &Metadata, spec: &PodSpec, enrolment: &Enrolment, va
             .or_else(|| to_optional_name(annotation("istio.io/rev")?)),
     };
     PodTemplate {
+        subdomain: None,
         service_account: to_optional_name(&spec.service_account_name).unwrap_or_else(|| "default".into()),
         named_ports,
         container_ports: lower_container_ports(spec),

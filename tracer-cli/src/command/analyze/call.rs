@@ -1,6 +1,6 @@
 //! A call that the manifests imply, and the ways in which its client may make it.
 
-use super::chart::{Chart, Place, port_number, text};
+use super::chart::{Chart, Place, find_uid, port_number, running_containers, text};
 use std::net::IpAddr;
 use std::sync::Arc;
 use tracer_istio::mesh::facts::Pod;
@@ -51,7 +51,7 @@ pub(super) struct CallWay {
 pub(super) struct Client {
     pub(super) source: CallSource,
     pub(super) name: String,
-    /// Whether the client's namespace, labels and identity are unknown.
+    /// Whether the real client may have another namespace, other labels and another identity.
     pub(super) is_assumed: bool,
 }
 
@@ -160,7 +160,7 @@ pub(super) fn guess_wires(chart: &Chart<'_>, index: &Index, pod: &Pod, port: u16
     let program = declared.map_or([""; 2], |own| [text(&own.container["image"]), text(&own.container["command"][0])]);
     let is_port =
         |value: &serde_json::Value| port_number(value) == Some(port) || !name.is_empty() && text(value) == name;
-    let containers = workload.into_iter().flat_map(|workload| super::chart::running_containers(workload.template));
+    let containers = workload.into_iter().flat_map(|workload| running_containers(workload.template));
     let mut probes =
         containers.flat_map(|(_, own)| ["readinessProbe", "livenessProbe", "startupProbe"].map(|key| &own[key]));
     let probed = probes.find_map(|probe| match &probe["httpGet"] {
@@ -184,6 +184,20 @@ pub(super) fn guess_wires(chart: &Chart<'_>, index: &Index, pod: &Pod, port: u16
         None if server_first.count() > 0 => vec![WireProtocol::ServerFirst, WireProtocol::Tcp],
         None if is_metrics_port(name) => vec![WireProtocol::Http],
         None => vec![WireProtocol::Tcp, WireProtocol::Http],
+    }
+}
+
+/// Gives each call the user ID of its client, if all containers of that client have the same one.
+pub(super) fn add_user_ids(chart: &Chart<'_>, index: &Index, calls: &mut [ImpliedCall]) {
+    let calls = calls.iter_mut().filter(|call| call.check != "service");
+    for way in calls.flat_map(|call| &mut call.ways).filter(|way| way.call.uid.is_none()) {
+        let CallSource::Pod(key) = &way.call.from else { continue };
+        let Some(at) = index.known_pod(key).and_then(|pod| chart.find_workload(pod)) else { continue };
+        let template = chart.workloads[at].template;
+        let containers = running_containers(template).filter(|(_, own)| own["name"] != "istio-proxy");
+        let mut uids = containers.map(|(_, own)| find_uid(template, own));
+        let first = uids.next().flatten();
+        way.call.uid = first.filter(|_| uids.all(|uid| uid == first));
     }
 }
 

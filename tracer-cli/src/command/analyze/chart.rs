@@ -14,6 +14,9 @@ use tracer_objects::{FactsLocation, SourceObject};
 /// The largest number of ports of one workload that are called.
 const MAX_PORTS: usize = 64;
 
+/// The default user and group of the proxy.
+const PROXY_ID: u32 = 1337;
+
 /// The manifests, with the pods that follow from them.
 pub(super) struct Chart<'o> {
     pub(super) objects: &'o [SourceObject],
@@ -167,6 +170,15 @@ pub(super) fn all_containers(template: &Value) -> impl Iterator<Item = (String, 
     })
 }
 
+/// Returns the user ID of a container. The capture rules treat the proxy's group like its user.
+pub(super) fn find_uid(template: &Value, container: &Value) -> Option<u32> {
+    let field = |key: &str| {
+        let id = container["securityContext"][key].as_u64().or(template["spec"]["securityContext"][key].as_u64());
+        id.and_then(|id| u32::try_from(id).ok())
+    };
+    field("runAsGroup").filter(|group| *group == PROXY_ID).or(field("runAsUser"))
+}
+
 fn read_ports<'o>(object: usize, template: &'o Value, pointer: &str) -> Vec<ContainerPort<'o>> {
     let mut ports = Vec::new();
     for (field, container) in running_containers(template).filter(|(_, own)| own["name"] != "istio-proxy") {
@@ -184,7 +196,7 @@ fn read_ports<'o>(object: usize, template: &'o Value, pointer: &str) -> Vec<Cont
 pub(super) fn locate(object: &SourceObject, pointer: &str, text_line: Option<usize>) -> ManifestPlace {
     let file = match &object.place {
         FactsLocation::Stdin => "-".to_owned(),
-        other => tracer_text::message(&other.to_string()).into_owned(),
+        other @ FactsLocation::Path(_) => tracer_text::message(&other.to_string()).into_owned(),
     };
     let line = text_line.map_or_else(|| object.line_of(pointer), |line| object.line_in_text(pointer, line));
     ManifestPlace { file, line, template: object.template().map(|path| tracer_text::message(path).into_owned()) }

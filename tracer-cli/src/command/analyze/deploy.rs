@@ -213,7 +213,9 @@ fn assume_mesh(index: &mut Index, namespaces: BTreeSet<&Name>, istio: &IstioInst
         let policy =
             ObjectKind::PeerAuthentication.decode(json!({"metadata": metadata, "spec": {"mtls": {"mode": "STRICT"}}}));
         let delta = policy.ok().and_then(|policy| lower(&ClusterEvent::Applied(Box::new(policy)), istio).ok()?);
-        delta.iter().for_each(|delta| index.apply(NOW, delta));
+        if let Some(delta) = delta {
+            index.apply(NOW, &delta);
+        }
         assumed.push("STRICT mutual TLS".to_owned());
     }
     // Manifests that label one namespace for the mesh leave the others out on purpose.

@@ -14,6 +14,7 @@ use tracer_istio::explain::{Explanation, explain};
 use tracer_istio::fix::{Fix, ObjectChange, RejectedCall, find_fix};
 use tracer_istio::mesh::facts::Fact;
 use tracer_istio::mesh::index::{Attribution, Index};
+use tracer_istio::net::HBONE_PORT;
 use tracer_istio::verdict::{Cause, Class, Reason, Verdict};
 use tracer_istio::walk::outcome::{CallSource, Caveat, ClientBytes};
 
@@ -125,7 +126,12 @@ fn judge<'c>(index: &Index, call: &'c ImpliedCall, report: &mut Report) -> Optio
         }
         is_sure &= is_sure_failure(index, way, &explanation);
         let Explanation { verdict, steps, .. } = explanation;
-        let is_intended = is_intended(call, &verdict);
+        // In ambient mode, a policy that admits no client to the port of the tunnel keeps out the whole mesh.
+        let lacks_tunnel = verdict.reason == Some(Reason::NetworkPolicyDenied)
+            && steps.last().is_some_and(|step| {
+                step.decision.contains(&format!("port {HBONE_PORT}")) && !step.because.contains("admits this port only")
+            });
+        let is_intended = is_intended(call, &verdict) && !lacks_tunnel;
         if matches!(verdict.class, Class::Rejected | Class::Undetermined) && !is_intended {
             let decision = steps.last().map(|step| format!("{}: {} [{}]", step.at.code(), step.decision, step.because));
             failed.push(FailedWay { way, verdict, decision: decision.unwrap_or_default() });

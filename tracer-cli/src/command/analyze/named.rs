@@ -5,6 +5,7 @@ use super::call::{Client, Dialled, ImpliedCall, WireProtocol, describe_workload,
 use super::chart::{Chart, ChartWorkload};
 use super::peers::Advertised;
 use super::report::{Report, new_finding};
+use super::services::{NAME_THE_PORT, describe_missing_target};
 use super::settings::{Setting, Settings};
 use crate::command::facts::NOW;
 use std::collections::{HashMap, HashSet};
@@ -41,6 +42,16 @@ struct NamedService<'i> {
     host: String,
 }
 
+impl NamedService<'_> {
+    /// Returns whether the name resolves to a pod's IP. CoreDNS also answers for the pods of a Service with a cluster IP.
+    fn is_of_pods(&self) -> bool {
+        self.service.is_headless() || self.pod.is_some()
+    }
+}
+
+/// A pod behind a name, and the port at which a call arrives.
+type ServerPort = (Arc<Pod>, u16);
+
 /// The search for the calls of one workload.
 struct NameSearch<'s, 'o> {
     chart: &'s Chart<'o>,
@@ -48,6 +59,8 @@ struct NameSearch<'s, 'o> {
     workload: &'s ChartWorkload<'o>,
     advertised: &'s [Vec<Advertised>],
     ports: HashMap<&'s str, u16>,
+    /// The number of workloads that read each field with an address.
+    readers: &'s HashMap<(usize, &'s str), usize>,
     calls: &'s mut Vec<ImpliedCall>,
 }
 
@@ -58,15 +71,28 @@ pub(super) fn find_calls(
     advertised: &[Vec<Advertised>],
     report: &mut Report,
 ) -> Vec<ImpliedCall> {
-    let mut calls = Vec::new();
+    let (mut calls, mut readers) = (Vec::new(), HashMap::new());
+    for own in settings {
+        let fields: HashSet<(usize, &str)> =
+            own.addresses().map(|(setting, _)| (setting.place.object, &*setting.place.pointer)).collect();
+        for field in fields {
+            *readers.entry(field).or_insert(0) += 1;
+        }
+    }
     for (workload, settings) in chart.workloads.iter().zip(settings) {
         let ports = settings.ports_by_stem();
-        let mut search = NameSearch { chart, index, workload, advertised, ports, calls: &mut calls };
+        let mut search = NameSearch { chart, index, workload, advertised, ports, readers: &readers, calls: &mut calls };
         let (mut seen, mut unresolved) = (HashSet::new(), HashSet::new());
         for (setting, address) in settings.addresses() {
             let is_passive = setting.has_key(&PASSIVE_KEYS) && !setting.has_key(&["advertis"]);
             if is_passive
-                || !seen.insert((&address.scheme, &address.host, &address.ports, setting.is_of_init_container))
+                || !seen.insert((
+                    &address.scheme,
+                    &address.host,
+                    &address.ports,
+                    setting.is_of_init_container,
+                    setting.uid,
+                ))
             {
                 continue;
             }
@@ -109,10 +135,12 @@ fn resolve<'i>(index: &'i Index, host: &str, namespace: &str) -> Option<NamedSer
     };
     readings.into_iter().find_map(|(pod, name, own)| {
         let key = ObjectKey { namespace: if own == UNKNOWN { namespace } else { own }.into(), name: name.into() };
-        let service =
-            index.service(&key).filter(|own| own.alias_of.is_none() && (pod.is_none() || own.is_headless()))?;
+        let is_pod = |name: &str| index.known_pod(&ObjectKey { name: name.into(), ..key.clone() }).is_some();
+        let service = index
+            .service(&key)
+            .filter(|own| own.alias_of.is_none() && (own.is_headless() || pod.is_none_or(is_pod)))?;
         // `hostname -f` ends at `svc`, because the domain is unknown while the words are read.
-        let is_complete = !host.contains(UNKNOWN) && (end.is_none() || pod.is_none() || !host.ends_with(".svc"));
+        let is_complete = !host.contains(UNKNOWN) && (end.is_none() || pod.is_none() || all.last() != Some(&"svc"));
         let written = if pod.is_some() { host.split_once('.')?.1 } else { host };
         let host = if is_complete { written.to_owned() } else { service.hostname.to_string() };
         Some(NamedService { service, pod: pod.map(str::to_owned), host })
@@ -138,9 +166,27 @@ impl NameSearch<'_, '_> {
 
     fn add_calls(&mut self, setting: &Setting, address: &Address, named: &NamedService<'_>, report: &mut Report) {
         let service = named.service;
+        let pod = named
+            .pod
+            .as_ref()
+            .and_then(|name| self.index.known_pod(&ObjectKey { name: name.as_str().into(), ..service.key.clone() }));
+        if let Some(pod) = pod.filter(|pod| pod.template.subdomain.as_ref().is_some_and(|own| *own != service.key.name))
+        {
+            let message = format!(
+                "{} has the host {}.{} in its configuration, but the serviceName of {} is not {}, so this name does not resolve.",
+                self.workload.name,
+                pod.key.name,
+                named.host,
+                describe_workload(pod),
+                service.key.name
+            );
+            let remedy = "Use the same Service in the name and in serviceName.";
+            report.add(new_finding(Severity::Error, "address", self.chart.describe(&setting.place), message, remedy));
+            return;
+        }
         let mut ports = address.effective_ports();
         // Servers such as MinIO add their own default port to the URL of a peer.
-        if address.ports.is_empty() && service.is_headless() {
+        if address.ports.is_empty() && named.is_of_pods() {
             ports.retain(|port| service.port(*port).is_some());
         }
         if ports.is_empty() {
@@ -155,8 +201,7 @@ impl NameSearch<'_, '_> {
                 return;
             }
         }
-        let is_only_udp =
-            |port: &u16| service.port(*port).is_none() && service.ports.iter().any(|own| own.number == *port);
+        let is_only_udp = |port: &u16| service.port(*port).is_some_and(|own| own.transport != Transport::Tcp);
         if address.scheme == "udp" || !ports.is_empty() && ports.iter().all(is_only_udp) {
             return;
         }
@@ -169,7 +214,20 @@ impl NameSearch<'_, '_> {
             self.add_call(setting, address, named, &numbers.take(16).collect::<Vec<_>>(), is_shown);
         }
         for port in ports {
-            if service.is_headless() || service.port(port).is_some() {
+            let has_no_endpoint =
+                service.port(port).is_some_and(|own| self.index.endpoints(service, own, NOW).is_empty());
+            if has_no_endpoint && let Some(why) = describe_missing_target(self.chart, service, port) {
+                let message = format!("{} calls {}:{port}. {why}", self.workload.name, named.host);
+                report.add(new_finding(
+                    Severity::Error,
+                    "address",
+                    self.chart.describe(&setting.place),
+                    message,
+                    NAME_THE_PORT,
+                ));
+                continue;
+            }
+            if named.is_of_pods() || service.port(port).is_some() {
                 self.add_call(setting, address, named, &[port], true);
                 continue;
             }
@@ -199,26 +257,38 @@ impl NameSearch<'_, '_> {
         for port in ports {
             let Some((dialled, server)) = self.find_server(named, *port) else { continue };
             let is_self =
-                |pod: &&Arc<Pod>| service.is_headless() && server.as_ref().is_some_and(|own| own.0.key == pod.key);
+                |pod: &&Arc<Pod>| named.is_of_pods() && server.as_ref().is_some_and(|own| own.0.key == pod.key);
             let Some(client) = self.workload.pods.iter().find(|pod| !is_self(pod)) else { continue };
             let wires = match (WireProtocol::of_scheme(&address.scheme), &server) {
                 (Some(wire), _) => vec![wire],
                 (None, Some((pod, target))) => guess_wires(self.chart, self.index, pod, *target),
                 (None, None) => vec![WireProtocol::Tcp, WireProtocol::Http],
             };
-            ways.extend(Client::of_pod(client).dial(&dialled, &wires, &address.path));
+            // Of the workloads that share a configuration, some may never use this address.
+            let is_assumed =
+                self.readers.get(&(setting.place.object, &*setting.place.pointer)).is_some_and(|count| *count > 1);
+            ways.extend(Client { is_assumed, ..Client::of_pod(client) }.dial(&dialled, &wires, &address.path));
             servers.extend(server);
+        }
+        for way in &mut ways {
+            way.call.uid = setting.uid;
         }
         let Some(first) = ways.first() else { return };
         let client = &self.workload.pods[0];
         let is_own = servers
             .first()
             .is_some_and(|(pod, _)| pod.workload == client.workload && pod.key.namespace == client.key.namespace);
-        let is_peer = is_own && service.is_headless();
+        let is_peer = is_own && named.is_of_pods();
         if is_peer && !self.workload.is_scaled {
             return;
         }
         let mut message = format!("{} has the host {} in its configuration.", self.workload.name, first.host);
+        if named.pod.is_some() && !service.is_headless() {
+            message = format!(
+                "{message} Service {} is not headless (clusterIP: None), and only some DNS servers resolve such a name.",
+                service.key
+            );
+        }
         if matches!(*client.enrolment, Enrolment::Sidecar(_))
             && setting.is_of_init_container
             && !client.template.shutdown.native_sidecar
@@ -264,11 +334,11 @@ impl NameSearch<'_, '_> {
     }
 
     /// Returns the address that the name resolves to, and a pod behind it with its port.
-    fn find_server(&self, named: &NamedService<'_>, port: u16) -> Option<(Dialled, Option<(Arc<Pod>, u16)>)> {
+    fn find_server(&self, named: &NamedService<'_>, port: u16) -> Option<(Dialled, Option<ServerPort>)> {
         let NamedService { service, pod: label, host } = named;
         let declared = service.port(port);
         let endpoints = self.index.endpoints(service, declared.or(service.ports.first())?, NOW);
-        if let Some(address) = service.addresses.first() {
+        if let Some(address) = service.addresses.first().filter(|_| label.is_none()) {
             let server =
                 endpoints.iter().find_map(|own| Some((Arc::clone(own.pod?), own.port))).filter(|_| declared.is_some());
             return Some((Dialled { host: Some(host.clone()), to: Endpoint::new(address.addr(), port) }, server));

@@ -1,18 +1,19 @@
-//! Finds the calls of clients outside the mesh: the API server's to webhooks and aggregated APIs, and those through an
+//! Finds the calls of clients outside the mesh: the API server's to webhooks and aggregated APIs, the kubelet's, and those through an
 //! Ingress, a load balancer or a node port.
 
 use super::call::{Client, Dialled, ImpliedCall, WireProtocol, describe_workload, guess_wires};
-use super::chart::{Chart, Place, describe_object, items, port_number, text};
+use super::chart::{Chart, ChartWorkload, Place, describe_object, items, port_number, running_containers, text};
 use super::deploy::{PLAIN_CLIENT, assumed_client};
 use super::report::Report;
 use crate::command::facts::NOW;
 use serde_json::Value;
-use tracer_istio::assumed::API_SERVER_ADDRESS;
+use tracer_istio::assumed::{API_SERVER_ADDRESS, AssumedAddresses};
 use tracer_istio::mesh::facts::{Enrolment, ObjectKey, Transport};
 use tracer_istio::mesh::index::Index;
 use tracer_istio::mesh::registry::RegistryPort;
 use tracer_istio::net::Endpoint;
 use tracer_istio::walk::outcome::CallSource;
+use tracer_objects::derive::ASSUMED_NODES;
 
 pub(super) fn find_calls(chart: &Chart<'_>, index: &Index, report: &mut Report) -> Vec<ImpliedCall> {
     let mut calls = Vec::new();
@@ -46,6 +47,47 @@ pub(super) fn find_calls(chart: &Chart<'_>, index: &Index, report: &mut Report) 
         calls.extend(
             references.iter().filter_map(|pointer| call_webhook(chart, index, Place::new(at, pointer), report)),
         );
+    }
+    calls.extend(chart.workloads.iter().flat_map(find_probes));
+    calls
+}
+
+/// Returns the kubelet's probes of a pod whose sidecar does not answer them in its place.
+fn find_probes(workload: &ChartWorkload<'_>) -> Vec<ImpliedCall> {
+    const REWRITE: &str = "sidecar.istio.io/rewriteAppHTTPProbers";
+    let pod = &workload.pods[0];
+    if workload.template["metadata"]["annotations"][REWRITE] != "false"
+        || !matches!(*pod.enrolment, Enrolment::Sidecar(_))
+    {
+        return Vec::new();
+    }
+    // No NetworkPolicy applies to the pod's own node. The first pod of a workload is on the first assumed node.
+    let node = AssumedAddresses::default().next_node_address().filter(|_| pod.node == ASSUMED_NODES[0]);
+    let source = CallSource::Ip(node.unwrap_or(API_SERVER_ADDRESS));
+    let client = Client { source, name: "the kubelet".to_owned(), is_assumed: true };
+    let mut calls = Vec::new();
+    for (pointer, container) in running_containers(workload.template).filter(|(_, own)| own["name"] != "istio-proxy") {
+        for field in ["startupProbe", "readinessProbe", "livenessProbe"] {
+            let (get, grpc) = (&container[field]["httpGet"], &container[field]["grpc"]);
+            let (port, wire) = match text(&get["scheme"]) {
+                _ if get.is_null() => (&grpc["port"], WireProtocol::Http2),
+                "HTTPS" => (&get["port"], WireProtocol::Tls),
+                _ => (&get["port"], WireProtocol::Http),
+            };
+            let named = || workload.ports.iter().find(|own| Some(own.name) == port.as_str()).map(|own| own.number);
+            let Some(number) = port_number(port).or_else(named) else { continue };
+            calls.push(ImpliedCall {
+                check: "probe",
+                is_certain: true,
+                place: workload.place(&format!("{pointer}/{field}")),
+                message: format!(
+                    "{} sets {REWRITE} to false, so the kubelet calls its {field} directly. Without this annotation, the probe needs no fix.",
+                    workload.name
+                ),
+                server: workload.name.clone(),
+                ways: client.dial(&Dialled::pod_ip(pod, number), &[wire], text(&get["path"])),
+            });
+        }
     }
     calls
 }

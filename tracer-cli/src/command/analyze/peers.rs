@@ -17,6 +17,9 @@ use tracer_istio::verdict::Class;
 /// A port that stands for any undeclared one.
 const ANY_PORT: u16 = 61001;
 
+/// The port at which an Erlang node asks another pod for its distribution port.
+const EPMD_PORT: u16 = 4369;
+
 /// Parts of the keys with which a pod passes its address to other pods.
 const ADVERTISING_KEYS: [&str; 18] = [
     "node-ip",
@@ -73,6 +76,10 @@ pub(super) struct Advertised {
     pub(super) wire: Option<WireProtocol>,
     /// Whether the key shows that other pods get the address.
     pub(super) is_certain: bool,
+    /// Whether the key shows that the pod only listens on the address, or labels its telemetry with it.
+    is_local: bool,
+    /// Whether the address is in the name of an Erlang node, such as `app@10.0.0.5`.
+    is_erlang_node: bool,
 }
 
 /// Returns the settings with the pod's IP, for each workload.
@@ -81,16 +88,30 @@ pub(super) fn find_advertised(settings: &[Settings]) -> Vec<Vec<Advertised>> {
         let ports = settings.ports_by_stem();
         let mut all: Vec<Advertised> = Vec::new();
         for (setting, address) in settings.addresses().filter(|(_, address)| address.is_pod_ip()) {
-            let is_local = setting.has_key(&["listen", "bind"]) && !setting.has_key(&["advertis"]);
+            let is_local = setting.has_key(&["listen", "bind", "k8s-", "otel"]) && !setting.has_key(&["advertis"]);
             let mut own = address.effective_ports();
             if own.is_empty() {
                 own.extend(setting.stem().and_then(|stem| ports.get(stem)));
             }
-            let is_certain = setting.has_key(&ADVERTISING_KEYS) && !is_local;
-            if all.len() < 64 && !all.iter().any(|known| (&known.ports, known.is_certain) == (&own, is_certain)) {
+            let is_erlang_node = own.is_empty() && setting.word.contains('@') && address.scheme.is_empty();
+            own.extend(is_erlang_node.then_some(EPMD_PORT));
+            let is_certain = (is_erlang_node || setting.has_key(&ADVERTISING_KEYS)) && !is_local;
+            if all.len() < 64
+                && !all
+                    .iter()
+                    .any(|known| (&known.ports, known.is_certain, known.is_local) == (&own, is_certain, is_local))
+            {
                 let (key, place, wire) =
                     (setting.written_key.clone(), setting.place.clone(), WireProtocol::of_scheme(&address.scheme));
-                all.push(Advertised { key, place, ports: own, wire, is_certain });
+                all.push(Advertised {
+                    key,
+                    place,
+                    ports: own,
+                    wire: wire.or(is_erlang_node.then_some(WireProtocol::Tcp)),
+                    is_certain,
+                    is_local,
+                    is_erlang_node,
+                });
             }
         }
         all
@@ -117,6 +138,17 @@ pub(super) fn find_calls(
             let ports = find_ports(chart, index, workload);
             if ports.is_empty() && advertised.iter().all(|own| own.ports.is_empty()) {
                 report_unknown_port(chart, index, workload, advertised, report);
+            }
+            let has_distribution =
+                ports.values().filter_map(|port| port.peer_name.as_ref()).any(|name| name.contains("dist"));
+            if let Some(node) = advertised.iter().find(|own| own.is_erlang_node && own.is_certain && !has_distribution)
+            {
+                let message = format!(
+                    "{} runs Erlang nodes ({}), which call each other on a random port unless it is set.",
+                    workload.name, node.key
+                );
+                let remedy = "Set inet_dist_listen_min and inet_dist_listen_max to one port, and declare it as tcp-dist in a headless Service.";
+                report.add(new_finding(Severity::Hint, "peers", chart.describe(&node.place), message, remedy));
             }
             calls.extend(advertised.iter().flat_map(|own| follow_advertised(chart, index, workload, &ports, own)));
             calls.extend(find_possible_calls(chart, index, workload, &ports, advertised));
@@ -196,6 +228,8 @@ fn follow_advertised(
         ([], []) => vec![ports.keys().copied().collect()],
         ([], known) | (known, _) => known.iter().map(|port| vec![*port]).collect(),
     };
+    let is_guess = advertised.ports.is_empty() && of_peers.is_empty();
+    let doubt = if is_guess { " The manifests do not say on which port, so the declared ones are tried." } else { "" };
     let consequence =
         if workload.is_scaled { "so its pods call" } else { "so with several replicas its pods will call" };
     let call = |choice: Vec<u16>| {
@@ -208,7 +242,7 @@ fn follow_advertised(
             is_certain: workload.is_scaled,
             place: advertised.place.clone(),
             message: format!(
-                "{} advertises its pod IP ({}), {consequence} each other by IP.",
+                "{} advertises its pod IP ({}), {consequence} each other by IP.{doubt}",
                 workload.name, advertised.key
             ),
             server: workload.name.clone(),
@@ -229,8 +263,10 @@ fn find_possible_calls(
 ) -> Vec<ImpliedCall> {
     let Some((client, server)) = workload.pair().filter(|_| workload.is_scaled) else { return Vec::new() };
     let services = || index.services_with_endpoint(pod_ip(server));
+    let may_advertise = advertised.iter().any(|own| own.is_certain)
+        || !advertised.is_empty() && !advertised.iter().any(|own| own.is_local);
     let is_stateful = workload.kind == "StatefulSet";
-    let may_have_peers = is_stateful || !advertised.is_empty() || services().any(|(service, ..)| service.is_headless());
+    let may_have_peers = is_stateful || may_advertise || services().any(|(service, ..)| service.is_headless());
     let subdomain = tracer_text::object_name(text(&chart.objects[workload.object].value["spec"]["serviceName"]));
     let governing = ObjectKey { namespace: workload.namespace().clone(), name: subdomain };
     let governing = services().find(|(service, ..)| service.key == governing && service.is_headless());

@@ -87,7 +87,7 @@ pub(super) fn find_calls(
     if calls.len() > own {
         match &clients[..] {
             [client] => {
-                report.assume(&format!("{} does the scrapes that monitors and annotations ask for", client.name))
+                report.assume(&format!("{} does the scrapes that monitors and annotations ask for", client.name));
             }
             _ => report.assume("the scraper is unknown, so each scrape is tried without and with a sidecar"),
         }
@@ -250,7 +250,9 @@ impl ScrapeJob<'_> {
             .iter()
             .flat_map(|client| client.dial(&dialled, &[wire], &labels["__metrics_path__"]))
             .collect();
-        ways.iter_mut().for_each(|way| way.has_known_request = true);
+        for way in &mut ways {
+            way.has_known_request = true;
+        }
         let server = describe_workload(&target.pod);
         let message = format!("{} scrapes the pods of {server} by IP.", self.subject);
         Some(ImpliedCall {

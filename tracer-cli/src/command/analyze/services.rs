@@ -2,11 +2,29 @@
 
 use super::call::{Client, Dialled, ImpliedCall, describe_workload, guess_wires, is_metrics_port};
 use super::chart::{Chart, Place, describe_object};
-use super::report::Report;
+use super::report::{Report, new_finding};
 use crate::command::facts::NOW;
+use tracer_api::Severity;
 use tracer_istio::mesh::facts::{Enrolment, ObjectKey, Transport};
 use tracer_istio::mesh::index::Index;
+use tracer_istio::mesh::registry::RegistryService;
 use tracer_istio::net::Endpoint;
+
+pub(super) const NAME_THE_PORT: &str = "Give the container's port this name, or change the Service's targetPort.";
+
+/// Returns a sentence if the Service selects a workload of the manifests that lacks the named `targetPort`.
+pub(super) fn describe_missing_target(chart: &Chart<'_>, service: &RegistryService, port: u16) -> Option<String> {
+    let target = service.port(port)?.target_name.as_ref()?;
+    let workload = chart
+        .workloads
+        .iter()
+        .filter(|_| !service.selector.is_empty())
+        .find(|own| *own.namespace() == service.key.namespace && service.selector.selects(&own.pods[0].labels))?;
+    Some(format!(
+        "Port {port} of Service {} has the targetPort {target}, but {} has no port with this name.",
+        service.key, workload.name
+    ))
+}
 
 pub(super) fn find_calls(chart: &Chart<'_>, index: &Index, report: &mut Report) -> Vec<ImpliedCall> {
     let mut calls = Vec::new();
@@ -16,6 +34,16 @@ pub(super) fn find_calls(chart: &Chart<'_>, index: &Index, report: &mut Report) 
         for port in service.ports.iter().filter(|port| port.transport == Transport::Tcp) {
             let endpoints = index.endpoints(service, port, NOW);
             let Some((server, target)) = endpoints.iter().find_map(|own| Some((own.pod?, own.port))) else {
+                if let Some(why) = describe_missing_target(chart, service, port.number) {
+                    report.add(new_finding(
+                        Severity::Hint,
+                        "service",
+                        chart.describe(&Place::new(at, "/spec/ports")),
+                        why,
+                        NAME_THE_PORT,
+                    ));
+                    continue;
+                }
                 let sentence = "no pod of the manifests or facts serves these ports of Services";
                 report.add_gap(sentence, &format!("{key}:{}", port.number));
                 continue;

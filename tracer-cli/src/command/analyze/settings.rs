@@ -4,7 +4,7 @@
 //! No format is parsed. In flags, properties, YAML, JSON and scripts alike, a value follows the word that names it.
 
 use super::address::{Address, POD_IP, UNKNOWN};
-use super::chart::{Chart, ChartWorkload, Place, all_containers, escape_key, items, text};
+use super::chart::{Chart, ChartWorkload, Place, all_containers, escape_key, find_uid, items, text};
 use super::report::Report;
 use base64::Engine;
 use serde_json::Value;
@@ -48,6 +48,8 @@ pub(super) struct Setting {
     pub(super) place: Place,
     /// Whether the container ends before the application starts.
     pub(super) is_of_init_container: bool,
+    /// The user ID of the container, if the manifest sets one.
+    pub(super) uid: Option<u32>,
 }
 
 impl Settings {
@@ -93,6 +95,7 @@ struct SettingsReader<'r, 'o> {
     key: Rc<str>,
     written_key: Rc<str>,
     is_init: bool,
+    uid: Option<u32>,
     /// The number of bytes that may still be read.
     budget: usize,
 }
@@ -108,12 +111,14 @@ pub(super) fn read_settings(chart: &Chart<'_>, workload: &ChartWorkload<'_>, rep
         key: "".into(),
         written_key: "".into(),
         is_init: false,
+        uid: None,
         budget: MAX_TEXT,
     };
     let volumes: HashMap<&str, &Value> =
         items(&workload.template["spec"]["volumes"]).map(|volume| (text(&volume["name"]), volume)).collect();
     for (pointer, container) in all_containers(workload.template).filter(|(_, own)| own["name"] != "istio-proxy") {
         reader.is_init = pointer.contains("init") && container["restartPolicy"] != "Always";
+        reader.uid = find_uid(workload.template, container);
         reader.read_container(&pointer, container, &volumes);
     }
     let SettingsReader { settings, budget, .. } = reader;
@@ -394,6 +399,7 @@ impl<'o> SettingsReader<'_, 'o> {
                     address,
                     place: place.clone(),
                     is_of_init_container: self.is_init,
+                    uid: self.uid,
                 });
             }
             if !is_unmistakable && !is_number && !is_listed {

@@ -75,6 +75,8 @@ pub struct PodTemplate {
     pub revision: Option<Name>,
     /// Whether the gRPC library of the application gets its configuration from istiod, without an Envoy.
     pub is_proxyless_grpc: bool,
+    /// The Service under which the pod has a DNS name. Known only for a pod from a manifest, and empty if it has none.
+    pub subdomain: Option<Name>,
 }
 
 /// A container port with a name.
@@ -115,6 +117,7 @@ impl Default for PodTemplate {
             proxy: ProxySettings::default(),
             revision: None,
             is_proxyless_grpc: false,
+            subdomain: None,
         }
     }
 }
