@@ -347,14 +347,19 @@ fn weighs_the_denials_of_network_policies() {
     assert!(both.errors == 0 && both.hints > 0, "{both:#?}");
     let ambient = policy("{ports: [{port: 8080}]}")
         + "---\n{apiVersion: v1, kind: Namespace, metadata: {name: data, labels: {istio.io/dataplane-mode: ambient}}}\n";
-    assert_eq!(summarize(&shop(&[unused, ("#more", &ambient)]), Severity::Hint), ["service network-policy-denied 80"]);
+    assert_eq!(
+        summarize(&shop(&[unused, ("#more", &ambient)]), Severity::Hint),
+        ["service network-policy-denied 8080"]
+    );
 }
 
 #[test]
 fn checks_the_service_behind_the_name_of_a_pod() {
     let zookeeper = layout("zookeeper");
     let with_cluster_ip = analyze(&zookeeper.replace("  clusterIP: None\n", ""));
-    assert!(with_cluster_ip.errors > 0 && with_cluster_ip.findings[0].message.contains("is not headless"));
+    assert!(
+        with_cluster_ip.findings[..with_cluster_ip.errors].iter().any(|own| own.message.contains("is not headless"))
+    );
     let renamed = analyze(&zookeeper.replace("serviceName: zk-headless", "serviceName: other"));
     assert!(
         renamed.findings.iter().any(|own| own.severity == Severity::Error && own.message.contains("does not resolve"))

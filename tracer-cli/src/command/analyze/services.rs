@@ -56,8 +56,13 @@ pub(super) fn find_calls(chart: &Chart<'_>, index: &Index, report: &mut Report) 
                 continue;
             }
             let client = Client { name: "a client in the mesh".to_owned(), is_assumed: true, ..Client::of_pod(client) };
-            let dialled =
-                Dialled { host: Some(service.hostname.to_string()), to: Endpoint::new(address.addr(), port.number) };
+            // The client is an endpoint too. Its call to itself would hide a policy that closes the tunnel of ambient mode.
+            let dialled = match *server.enrolment {
+                Enrolment::Ambient(_) => Dialled::pod_ip(server, target),
+                _ => {
+                    Dialled { host: Some(service.hostname.to_string()), to: Endpoint::new(address.addr(), port.number) }
+                }
+            };
             calls.push(ImpliedCall {
                 check: "service",
                 is_certain: false,
