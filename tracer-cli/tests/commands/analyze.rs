@@ -347,10 +347,9 @@ fn weighs_the_denials_of_network_policies() {
     assert!(both.errors == 0 && both.hints > 0, "{both:#?}");
     let ambient = policy("{ports: [{port: 8080}]}")
         + "---\n{apiVersion: v1, kind: Namespace, metadata: {name: data, labels: {istio.io/dataplane-mode: ambient}}}\n";
-    assert_eq!(
-        summarize(&shop(&[unused, ("#more", &ambient)]), Severity::Hint),
-        ["service network-policy-denied 8080"]
-    );
+    let closed = shop(&[unused, ("#more", &ambient)]);
+    assert_eq!(closed.findings[0].changes, [], "the real clients are unknown");
+    assert_eq!(summarize(&closed, Severity::Hint), ["service network-policy-denied 8080"]);
 }
 
 #[test]

@@ -192,7 +192,9 @@ fn plan_findings(chart: &Chart<'_>, index: &mut Index, groups: &[FailureGroup<'_
         // Of two assumed clients, only one exists. The fix is for the more likely one.
         let client = &group.ways[0].way.client.name;
         for FailedWay { way, verdict, .. } in group.ways.iter().filter(|own| own.way.client.name == *client) {
-            let is_planned = verdict.class == Class::Rejected && rejected.len() < MAX_PLANNED;
+            // A rule that admits a stand-in would not admit the real client.
+            let admits_stand_in = way.client.is_assumed && verdict.reason == Some(Reason::NetworkPolicyDenied);
+            let is_planned = !admits_stand_in && verdict.class == Class::Rejected && rejected.len() < MAX_PLANNED;
             let call = RejectedCall::new(&way.call, verdict, NOW).filter(|_| is_planned);
             own.push(call.is_some().then_some(rejected.len()));
             rejected.extend(call);
@@ -272,7 +274,10 @@ fn describe_change(chart: &Chart<'_>, change: &ObjectChange) -> Option<ManifestC
         let patch = serde_saphyr::to_string(&body).ok()?;
         return Some(ManifestChange { object, action: "change".into(), place: Some(place), patch, lowers_protection });
     }
-    let patch = fix.patch.filter(|patch| !patch.is_empty() && matches!(hide_placeholders(patch), Cow::Borrowed(_)))?;
+    let stand_ins = assumed_client(PLAIN_CLIENT).namespace;
+    let patch = fix.patch.filter(|patch| {
+        !patch.is_empty() && !patch.contains(stand_ins.as_str()) && matches!(hide_placeholders(patch), Cow::Borrowed(_))
+    })?;
     // Objects without a namespace are read into `default`, but installed in the namespace of the release.
     let patch = patch.replacen("\n  namespace: default\n", "\n", 1);
     let object = change.before.as_ref().and_then(|_| chart.find(kind, &key.namespace, &key.name));
