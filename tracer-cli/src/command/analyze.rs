@@ -62,7 +62,7 @@ pub fn analyze(
     calls.extend(outside::find_calls(&chart, index, &mut report));
     calls.extend(services::find_calls(&chart, index, &mut report));
     call::add_user_ids(&chart, index, &mut calls);
-    policies::report_cut_lifelines(&chart, index, &mut report);
+    policies::report_cut_lifelines(&chart, index, &calls, &mut report);
     if chart.workloads.is_empty() && calls.is_empty() && !report.has_findings() {
         return Err(CommandError::input(anyhow!(
             "cannot analyze the manifests: they have no workload with pods, and imply no call; \

@@ -1,23 +1,30 @@
 //! What policies mean for a workload beyond a single call.
 
+use super::call::{CallWay, ImpliedCall};
 use super::chart::Chart;
 use super::report::{Report, new_finding};
+use std::collections::HashSet;
 use tracer_api::{Finding, Severity};
 use tracer_istio::mesh::facts::Attribute;
 use tracer_istio::mesh::index::Index;
 use tracer_istio::mesh::network_policy::find_cut_lifelines;
 use tracer_istio::verdict::Reason;
+use tracer_istio::walk::outcome::CallSource;
 
 /// Adds a finding for each workload that NetworkPolicies cut off from istiod or from DNS.
-pub(super) fn report_cut_lifelines(chart: &Chart<'_>, index: &Index, report: &mut Report) {
+pub(super) fn report_cut_lifelines(chart: &Chart<'_>, index: &Index, calls: &[ImpliedCall], report: &mut Report) {
+    let is_by_name = |way: &&CallWay| way.host.starts_with(char::is_alphabetic) && way.host != "localhost";
+    let ways = calls.iter().filter(|call| call.is_certain).flat_map(|call| &call.ways).filter(is_by_name);
+    let resolving: HashSet<&CallSource> = ways.map(|way| &way.client.source).collect();
     for workload in &chart.workloads {
         for cut in find_cut_lifelines(index, &workload.pods[0]) {
             // A pod that calls nothing works without DNS.
             let (severity, remedy) = if cut.is_of_istiod() {
                 (Severity::Error, "Admit connections from these pods to TCP port 15012 of istiod in a NetworkPolicy.")
             } else {
+                let needs_dns = workload.pods.iter().any(|pod| resolving.contains(&CallSource::Pod(pod.key.clone())));
                 (
-                    Severity::Hint,
+                    if needs_dns { Severity::Error } else { Severity::Hint },
                     "Admit connections from these pods to port 53 of the cluster's DNS in a NetworkPolicy.",
                 )
             };
