@@ -332,7 +332,7 @@ fn weighs_the_use_of_a_pods_ip() {
 #[test]
 fn a_missing_dns_rule_is_an_error_for_a_client_that_calls_by_name() {
     let policy = "---\n{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: out}, \
-                  spec: {podSelector: {}, egress: [{to: [{podSelector: {}}]}, {ports: [{port: 15012}]}]}}\n";
+                  spec: {policyTypes: [Egress], egress: [{to: [{podSelector: {}}]}, {ports: [{port: 15012}]}]}}\n";
     assert_eq!(shop(&[("#more", policy)]).errors, 1);
     assert_eq!(shop(&[("'http://web'", "none"), ("#more", policy)]).errors, 0);
 }
