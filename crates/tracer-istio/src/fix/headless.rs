@@ -34,12 +34,13 @@ pub(super) fn declare_in_headless_service(context: &FixContext<'_>) -> Vec<Propo
     let port = PodPort::new(context.index, pod, context.call.to.port);
     let candidates = find_candidates(context, pod);
     let siblings = find_siblings(context, pod);
+    let close = |changed, port: &PodPort<'_>| close_shared_listener(context, changed, port);
     let corrections =
-        if context.sends_http() { close_shared_listener(context, &port) } else { correct_protocols(context, &port) };
+        if context.sends_http() { close(ChangedServices::default(), &port) } else { correct_protocols(context, &port) };
     let mut proposals: Vec<Proposal> = Vec::new();
-    for corrected in [corrections, ChangedServices::default()] {
+    for (corrected, closes_siblings) in [(corrections, context.sends_http()), (ChangedServices::default(), false)] {
         for (candidate, siblings) in candidates.iter().flat_map(|service| [(service, &siblings[..]), (service, &[])]) {
-            let mut changed = corrected.clone();
+            let mut changed = siblings.iter().filter(|_| closes_siblings).fold(corrected.clone(), close);
             let service = changed.get_or_insert(candidate);
             if !declare_called_port(context, service, &port) {
                 continue;
@@ -203,8 +204,8 @@ fn add_port(service: &mut Service, number: u16, protocol: PortProtocol) -> bool 
 /// For HTTP between the members of a StatefulSet, takes the protocol from all Services that create the listener
 /// `0.0.0.0:port`. The proxies then remove that listener with its open connections, which spares the members a restart.
 /// Changes nothing if a Service of another workload would keep the listener.
-fn close_shared_listener(context: &FixContext<'_>, port: &PodPort<'_>) -> ChangedServices {
-    let mut changed = ChangedServices::default();
+fn close_shared_listener(context: &FixContext<'_>, before: ChangedServices, port: &PodPort<'_>) -> ChangedServices {
+    let mut changed = before.clone();
     let scope = context.client_scope().filter(|_| context.calls_peer() && port.pod.workload.kind == "StatefulSet");
     let (Some(scope), Some(on_port)) = (scope, context.index.services_on_port(port.number)) else { return changed };
     for service in on_port.by_namespace.values().flatten() {
@@ -219,7 +220,7 @@ fn close_shared_listener(context: &FixContext<'_>, port: &PodPort<'_>) -> Change
             || !can_detect_protocol(context.index, service, declared)
             || !changed.set_protocol(service, port.number, PortProtocol::Detected)
         {
-            return ChangedServices::default();
+            return before;
         }
     }
     changed

@@ -156,6 +156,8 @@ fn spares_the_members_of_a_stateful_set_a_restart() {
         &["create", "rollout", "port-2380"],
     );
     assert_eq!(answer["restarts"], Value::Null, "the proxies remove the shared listener");
+    let patches_both = |command: &&str| command.contains("2379") && command.contains("2380");
+    assert_eq!(commands(&answer).into_iter().filter(patches_both).count(), 2, "also the sibling's");
     for port in [2379, 2380] {
         assert_mutual_tls(&cluster.paste(&answer).ask("etcd-1", &to(port), "http"));
     }
