@@ -138,7 +138,7 @@ fn add_pods(
     assumptions: &mut Assumptions,
 ) {
     let (known, injector) = (KnownPods::new(index, manifests), Injector::new(index));
-    let nodes = ASSUMED_NODES.map(|name| (Name::from(name), addresses.next_node_address()));
+    let nodes = ASSUMED_NODES.map(|name| (tracer_text::object_name(name), addresses.next_node_address()));
     let mut used_nodes = HashMap::new();
     for manifest in manifests.iter().filter(|manifest| !known.covers(manifest)) {
         let namespace = index.namespace(&manifest.key.namespace).map(|namespace| namespace.labels.clone());

@@ -11,7 +11,7 @@ mod gateway_api;
 mod istio;
 mod kubernetes;
 mod limits;
-mod manager;
+mod managed_by;
 mod network_policy;
 mod pod;
 mod security;

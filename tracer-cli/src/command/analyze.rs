@@ -32,7 +32,7 @@ use super::AnswerFormat;
 use super::facts::ClusterSnapshot;
 use anyhow::anyhow;
 use chart::Chart;
-use report::Report;
+use report::AnalysisReport;
 use std::io::Write;
 use tracer_api::AnalyzeAnswer;
 use tracer_objects::{IstioInstallation, SourceObject, SourceObjects};
@@ -48,7 +48,7 @@ pub fn analyze(
     istio: &IstioInstallation,
 ) -> Result<AnalyzeAnswer, CommandError> {
     require_whole_input(manifests)?;
-    let mut report = Report::default();
+    let mut report = AnalysisReport::default();
     let mut facts = deploy::deploy(&manifests.objects, mesh, istio, &mut report)?;
     let chart = Chart::new(&manifests.objects, &facts.index);
     let (index, mut calls) = (&facts.index, Vec::new());

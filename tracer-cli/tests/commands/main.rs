@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "in a test an unwrap is an assertion with a line number")]
 
 mod analyze;
+mod apps;
 mod cli;
 mod derived;
 mod explain;

@@ -21,12 +21,12 @@ pub struct TrackedCall {
     pub works: bool,
     /// Whether a process listens on the destination's port, if the flows show it.
     pub listens: Option<bool>,
-    pub(super) kept: Option<Box<KeptConnection>>,
+    pub(super) kept: Option<Box<ConnectionHistory>>,
 }
 
 /// A connection that the client may keep open through the change.
 #[derive(Clone, PartialEq, Debug)]
-pub(super) struct KeptConnection {
+pub(super) struct ConnectionHistory {
     pub(super) connection: OpenConnection,
     /// The prediction for its requests, if an earlier change has left it behind already.
     earlier: Option<CallPrediction>,
@@ -76,7 +76,7 @@ impl TrackedCall {
     pub fn open_connection(&mut self, index: &Index, is_seen: bool, as_of: Ktime) {
         if self.kept.is_none() {
             let connection = OpenConnection::open(index, &self.call, as_of);
-            self.kept = connection.map(|connection| Box::new(KeptConnection { connection, earlier: None, is_seen }));
+            self.kept = connection.map(|connection| Box::new(ConnectionHistory { connection, earlier: None, is_seen }));
         }
     }
 
@@ -91,7 +91,7 @@ impl TrackedCall {
         let Some(connection) = OpenConnection::opened_earlier(index, &self.call, as_of) else { return };
         let earlier = CallPrediction::new(index, connection.requests(), as_of);
         if let Some(is_seen) = check(&earlier) {
-            self.kept = Some(Box::new(KeptConnection { connection, earlier: Some(earlier), is_seen }));
+            self.kept = Some(Box::new(ConnectionHistory { connection, earlier: Some(earlier), is_seen }));
         }
     }
 

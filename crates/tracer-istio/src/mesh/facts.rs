@@ -12,7 +12,7 @@ mod kubernetes;
 mod labels;
 mod lifecycle;
 mod limits;
-mod manager;
+mod managed_by;
 mod network_policy;
 mod security;
 
@@ -40,7 +40,7 @@ pub(crate) use labels::LabelPairs;
 pub use labels::{LabelExpression, LabelOperator, LabelSelector, Labels};
 pub use lifecycle::{ContainerExit, InitContainer, PodLifecycle, ShutdownSettings};
 pub use limits::{ConnectionPool, MeshLimits, ProxySettings, RouteTimeout, RouteTimeouts};
-pub use manager::Manager;
+pub use managed_by::Manager;
 pub use network_policy::{
     NetworkPeer, NetworkPolicy, NetworkPort, NetworkRule, PluginPolicy, PolicyDirection, PolicySubject, PortSelection,
 };

@@ -1,7 +1,7 @@
 //! Lowers Istio's networking kinds.
 
 use super::limits::{lower_pool, lower_route_timeout};
-use super::manager::find_manager;
+use super::managed_by::find_manager;
 use super::values::{
     ValueParser, parse_export_to, to_labels, to_name, to_names, to_object_key, to_optional_name, to_pattern,
     to_patterns,

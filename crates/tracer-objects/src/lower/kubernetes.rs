@@ -1,6 +1,6 @@
 //! Lowers Kubernetes' own objects to facts. Pods have their own module, `pod`.
 
-use super::manager::find_manager;
+use super::managed_by::find_manager;
 use super::values::{ValueParser, parse_export_to, to_labels, to_name, to_object_key, to_pattern};
 use crate::object::{self, IntOrString};
 use smallvec::SmallVec;

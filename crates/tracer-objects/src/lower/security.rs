@@ -1,6 +1,6 @@
 //! Lowers PeerAuthentications, AuthorizationPolicies and RequestAuthentications.
 
-use super::manager::find_manager;
+use super::managed_by::find_manager;
 use super::values::{ValueParser, parse_go_bool, to_labels, to_name, to_object_key, to_pattern, to_patterns};
 use crate::object::{self, LabelSelector};
 use tracer_istio::mesh::facts::{self, Attribute, AttributeMatch, AuthorizationAction, Labels, MtlsMode, PolicyTarget};

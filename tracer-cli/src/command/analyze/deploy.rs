@@ -1,7 +1,7 @@
 //! Applies the manifests to the user's mesh or to an assumed one, and returns the facts after the rollout.
 
 use super::chart::{describe_object, locate};
-use super::report::{Report, list_names, new_finding};
+use super::report::{AnalysisReport, list_names, new_finding};
 use crate::command::facts::{ClusterSnapshot, NOW};
 use serde_json::{Value, json};
 use std::collections::{BTreeSet, HashMap, HashSet};
@@ -36,7 +36,7 @@ pub(super) fn deploy(
     objects: &[SourceObject],
     mesh: Option<super::MeshFacts>,
     istio: &IstioInstallation,
-    report: &mut Report,
+    report: &mut AnalysisReport,
 ) -> Result<ClusterSnapshot, CommandError> {
     let has_mesh = mesh.is_some();
     let synced = || Kind::ALL.iter().map(|kind| Delta::Synced(*kind));
@@ -83,7 +83,7 @@ pub(super) fn deploy(
     Ok(facts)
 }
 
-fn report_mistakes(object: &SourceObject, report: &mut Report) {
+fn report_mistakes(object: &SourceObject, report: &mut AnalysisReport) {
     for mistake in object.mistakes() {
         let place = ManifestPlace { line: mistake.line, ..locate(object, "", None) };
         let (message, remedy) = (format!("{}: {}.", mistake.object, mistake.why), format!("{}.", mistake.fix));
@@ -92,7 +92,7 @@ fn report_mistakes(object: &SourceObject, report: &mut Report) {
 }
 
 /// Reports the values of pod templates that cannot be read.
-fn report_unread_pods(objects: &[SourceObject], index: &Index, report: &mut Report) {
+fn report_unread_pods(objects: &[SourceObject], index: &Index, report: &mut AnalysisReport) {
     let unread: HashMap<&str, _> = index.unread_objects(Kind::Pod).map(|pod| (&*pod.object, &pod.values)).collect();
     if unread.is_empty() {
         return;
@@ -122,7 +122,7 @@ fn prepare_workload(object: &SourceObject, manifest: &WorkloadManifest, has_mesh
 fn lower_object(
     object: &SourceObject,
     istio: &IstioInstallation,
-    report: &mut Report,
+    report: &mut AnalysisReport,
 ) -> Result<Option<Delta>, CommandError> {
     let is_read = ObjectKind::ALL.iter().any(|kind| kind.name() == object.kind() && kind.group() == object.group());
     if !is_read {
@@ -199,7 +199,7 @@ fn merge_with_mesh(index: &Index, mut delta: Delta) -> Delta {
 }
 
 /// Adds Istio's default configuration, STRICT and injection, unless the manifests decide them.
-fn assume_mesh(index: &mut Index, namespaces: BTreeSet<&Name>, istio: &IstioInstallation, report: &mut Report) {
+fn assume_mesh(index: &mut Index, namespaces: BTreeSet<&Name>, istio: &IstioInstallation, report: &mut AnalysisReport) {
     let upsert = |index: &mut Index, fact| index.apply(NOW, &Delta::Upsert(Box::new(fact)));
     let mut assumed = Vec::new();
     if !index.has_control_plane() {

@@ -4,7 +4,7 @@ use super::call::{CallWay, ImpliedCall};
 use super::chart::{Chart, Place, locate};
 use super::deploy::{MESHED_CLIENT, PLAIN_CLIENT, assumed_client};
 use super::policies::has_open_rules;
-use super::report::{Report, new_finding};
+use super::report::{AnalysisReport, new_finding};
 use crate::command::facts::NOW;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -44,7 +44,7 @@ pub(super) fn simulate(
     chart: &Chart<'_>,
     index: &mut Index,
     mut calls: Vec<ImpliedCall>,
-    report: &mut Report,
+    report: &mut AnalysisReport,
 ) -> usize {
     calls.retain(|call| !call.ways.is_empty());
     calls.sort_by_key(|call| !call.is_certain);
@@ -113,7 +113,11 @@ pub(super) fn simulate(
 }
 
 /// Simulates each way of a call. Returns `None` if all of them work.
-fn judge<'c>(index: &Index, call: &'c ImpliedCall, report: &mut Report) -> Option<(Severity, Vec<FailedWay<'c>>)> {
+fn judge<'c>(
+    index: &Index,
+    call: &'c ImpliedCall,
+    report: &mut AnalysisReport,
+) -> Option<(Severity, Vec<FailedWay<'c>>)> {
     let (mut failed, mut is_sure) = (Vec::new(), call.is_certain);
     for way in &call.ways {
         let Ok(explanation) = explain(index, &way.call, NOW) else {
@@ -181,7 +185,13 @@ fn is_sure_failure(index: &Index, way: &CallWay, Explanation { verdict, outcomes
 }
 
 /// Plans one fix for all groups, and adds the findings of those from the position `start`.
-fn plan_findings(chart: &Chart<'_>, index: &mut Index, groups: &[FailureGroup<'_>], start: usize, report: &mut Report) {
+fn plan_findings(
+    chart: &Chart<'_>,
+    index: &mut Index,
+    groups: &[FailureGroup<'_>],
+    start: usize,
+    report: &mut AnalysisReport,
+) {
     if start == groups.len() {
         return;
     }

@@ -4,7 +4,7 @@ use super::address::{Address, UNKNOWN};
 use super::call::{Client, Dialled, ImpliedCall, WireProtocol, describe_workload, guess_wires, pod_ip};
 use super::chart::{Chart, ChartWorkload};
 use super::peers::Advertised;
-use super::report::{Report, new_finding};
+use super::report::{AnalysisReport, new_finding};
 use super::services::{NAME_THE_PORT, describe_missing_target};
 use super::settings::{Setting, Settings};
 use crate::command::facts::NOW;
@@ -69,7 +69,7 @@ pub(super) fn find_calls(
     index: &Index,
     settings: &[Settings],
     advertised: &[Vec<Advertised>],
-    report: &mut Report,
+    report: &mut AnalysisReport,
 ) -> Vec<ImpliedCall> {
     let (mut calls, mut readers) = (Vec::new(), HashMap::new());
     for own in settings {
@@ -148,7 +148,7 @@ fn resolve<'i>(index: &'i Index, host: &str, namespace: &str) -> Option<NamedSer
 }
 
 impl NameSearch<'_, '_> {
-    fn report_unresolved(&self, setting: &Setting, address: &Address, report: &mut Report) {
+    fn report_unresolved(&self, setting: &Setting, address: &Address, report: &mut AnalysisReport) {
         let Some((name, namespace)) = service_labels(&address.host) else { return };
         let own = self.workload.namespace();
         if namespace != *own && self.chart.find("Service", own, name).is_some() {
@@ -164,7 +164,13 @@ impl NameSearch<'_, '_> {
         }
     }
 
-    fn add_calls(&mut self, setting: &Setting, address: &Address, named: &NamedService<'_>, report: &mut Report) {
+    fn add_calls(
+        &mut self,
+        setting: &Setting,
+        address: &Address,
+        named: &NamedService<'_>,
+        report: &mut AnalysisReport,
+    ) {
         let service = named.service;
         let pod = named
             .pod

@@ -4,7 +4,7 @@
 use super::call::{Client, Dialled, ImpliedCall, WireProtocol, describe_workload, guess_wires};
 use super::chart::{Chart, ChartWorkload, Place, describe_object, items, port_number, running_containers, text};
 use super::deploy::{PLAIN_CLIENT, assumed_client};
-use super::report::Report;
+use super::report::AnalysisReport;
 use crate::command::facts::NOW;
 use serde_json::Value;
 use tracer_istio::assumed::{API_SERVER_ADDRESS, AssumedAddresses};
@@ -15,7 +15,7 @@ use tracer_istio::net::Endpoint;
 use tracer_istio::walk::outcome::CallSource;
 use tracer_objects::derive::ASSUMED_NODES;
 
-pub(super) fn find_calls(chart: &Chart<'_>, index: &Index, report: &mut Report) -> Vec<ImpliedCall> {
+pub(super) fn find_calls(chart: &Chart<'_>, index: &Index, report: &mut AnalysisReport) -> Vec<ImpliedCall> {
     let mut calls = Vec::new();
     for (at, object) in chart.objects.iter().enumerate() {
         let value = &object.value;
@@ -92,7 +92,7 @@ fn find_probes(workload: &ChartWorkload<'_>) -> Vec<ImpliedCall> {
     calls
 }
 
-fn call_webhook(chart: &Chart<'_>, index: &Index, place: Place, report: &mut Report) -> Option<ImpliedCall> {
+fn call_webhook(chart: &Chart<'_>, index: &Index, place: Place, report: &mut AnalysisReport) -> Option<ImpliedCall> {
     let object = &chart.objects[place.object];
     let reference = object.value.pointer(&place.pointer).filter(|reference| reference.is_object())?;
     let name = |field: &str| tracer_text::object_name(text(&reference[field]));

@@ -2,7 +2,7 @@
 
 use super::call::{Client, Dialled, ImpliedCall, WireProtocol, guess_wires, is_metrics_port, pod_ip};
 use super::chart::{Chart, ChartWorkload, Place, text};
-use super::report::{Report, new_finding};
+use super::report::{AnalysisReport, new_finding};
 use super::settings::Settings;
 use crate::command::facts::NOW;
 use std::collections::BTreeMap;
@@ -130,7 +130,7 @@ pub(super) fn find_calls(
     chart: &Chart<'_>,
     index: &Index,
     advertised: &[Vec<Advertised>],
-    report: &mut Report,
+    report: &mut AnalysisReport,
 ) -> Vec<ImpliedCall> {
     let mut calls = Vec::new();
     for (workload, advertised) in chart.workloads.iter().zip(advertised) {
@@ -163,7 +163,7 @@ fn report_unknown_port(
     index: &Index,
     workload: &ChartWorkload<'_>,
     advertised: &[Advertised],
-    report: &mut Report,
+    report: &mut AnalysisReport,
 ) {
     let (Some(own), Some((client, server))) = (advertised.iter().find(|own| own.is_certain), workload.pair()) else {
         return;

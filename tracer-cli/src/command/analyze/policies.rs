@@ -2,7 +2,7 @@
 
 use super::call::{CallWay, ImpliedCall};
 use super::chart::Chart;
-use super::report::{Report, new_finding};
+use super::report::{AnalysisReport, new_finding};
 use std::collections::HashSet;
 use tracer_api::{Finding, Severity};
 use tracer_istio::mesh::facts::Attribute;
@@ -12,7 +12,12 @@ use tracer_istio::verdict::Reason;
 use tracer_istio::walk::outcome::CallSource;
 
 /// Adds a finding for each workload that NetworkPolicies cut off from istiod or from DNS.
-pub(super) fn report_cut_lifelines(chart: &Chart<'_>, index: &Index, calls: &[ImpliedCall], report: &mut Report) {
+pub(super) fn report_cut_lifelines(
+    chart: &Chart<'_>,
+    index: &Index,
+    calls: &[ImpliedCall],
+    report: &mut AnalysisReport,
+) {
     let is_by_name = |way: &&CallWay| way.host.starts_with(char::is_alphabetic) && way.host != "localhost";
     let ways = calls.iter().filter(|call| call.is_certain).flat_map(|call| &call.ways).filter(is_by_name);
     let resolving: HashSet<&CallSource> = ways.map(|way| &way.client.source).collect();

@@ -3,7 +3,7 @@
 
 use super::call::{Client, Dialled, ImpliedCall, WireProtocol};
 use super::chart::{Chart, ChartWorkload};
-use super::report::{Report, new_finding};
+use super::report::{AnalysisReport, new_finding};
 use super::settings::{Setting, Settings};
 use tracer_api::{Finding, Severity};
 use tracer_istio::mesh::capture::captures_inbound;
@@ -14,7 +14,7 @@ const DEFAULT_PORT: u16 = 6379;
 /// The distance of the cluster bus from the port for clients.
 const BUS_OFFSET: u16 = 10000;
 
-pub(super) fn find_calls(chart: &Chart<'_>, settings: &[Settings], report: &mut Report) -> Vec<ImpliedCall> {
+pub(super) fn find_calls(chart: &Chart<'_>, settings: &[Settings], report: &mut AnalysisReport) -> Vec<ImpliedCall> {
     let mut all = settings.iter().flat_map(|own| &own.values);
     let has_sentinel = all.any(|setting| setting.key.ends_with("sentinel") && setting.word == "monitor");
     let mut calls = Vec::new();
@@ -63,7 +63,7 @@ fn add_loopback_finding(
     (evidence, port): (&Setting, u16),
     cause: Cause,
     message: &str,
-    report: &mut Report,
+    report: &mut AnalysisReport,
 ) {
     let Enrolment::Sidecar(proxy) = &*workload.pods[0].enrolment else { return };
     if proxy.capture.mode != InterceptionMode::Redirect || !captures_inbound(&proxy.capture, port) {

@@ -13,7 +13,7 @@ use tracer_objects::derive::Assumptions;
 const MAX_LISTED: usize = 5;
 
 #[derive(Default)]
-pub(super) struct Report {
+pub(super) struct AnalysisReport {
     findings: Vec<Finding>,
     assumptions: Vec<String>,
     /// For the start of each sentence, the names that complete it.
@@ -47,7 +47,7 @@ pub(super) fn new_finding(
     }
 }
 
-impl Report {
+impl AnalysisReport {
     pub(super) fn add(&mut self, finding: Finding) {
         self.findings.push(finding);
     }

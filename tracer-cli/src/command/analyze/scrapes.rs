@@ -5,7 +5,7 @@ use super::call::{Client, Dialled, ImpliedCall, WireProtocol, describe_workload,
 use super::chart::{Chart, ChartWorkload, Place, describe_object, items, port_number, text};
 use super::deploy::{MESHED_CLIENT, PLAIN_CLIENT, assumed_client};
 use super::relabel::{Relabeling, TargetLabels, add_metadata};
-use super::report::Report;
+use super::report::AnalysisReport;
 use super::settings::Settings;
 use crate::command::facts::NOW;
 use serde_json::{Value, json};
@@ -58,7 +58,7 @@ pub(super) fn find_calls(
     chart: &Chart<'_>,
     index: &Index,
     settings: &[Settings],
-    report: &mut Report,
+    report: &mut AnalysisReport,
 ) -> Vec<ImpliedCall> {
     let annotation = |metadata: &Value| metadata["annotations"]["prometheus.io/scrape"] == "true";
     let has_annotations = chart.objects.iter().any(|object| annotation(&object.value["metadata"]))
@@ -267,7 +267,7 @@ impl ScrapeJob<'_> {
 }
 
 /// Returns the namespaces in which a scraper or monitor of the namespace `own` looks for targets.
-fn read_namespaces<'n>(chart: &Chart<'_>, names: &'n Value, own: &'n str, report: &mut Report) -> Vec<&'n str> {
+fn read_namespaces<'n>(chart: &Chart<'_>, names: &'n Value, own: &'n str, report: &mut AnalysisReport) -> Vec<&'n str> {
     match items(names).map(text).collect::<Vec<_>>()[..] {
         // Charts for monitoring name this namespace to reach the cluster's own components.
         [only] if only != "kube-system" && chart.is_release_namespace(only, own) => {
@@ -292,7 +292,7 @@ fn follow_config(
     workload: &ChartWorkload<'_>,
     (place, content): (&Place, &str),
     (pods, endpoints): (&ScrapeTargets, &ScrapeTargets),
-    report: &mut Report,
+    report: &mut AnalysisReport,
 ) -> Vec<ImpliedCall> {
     let Ok(document) = serde_saphyr::from_str::<Value>(content) else {
         report.add_gap("scrapes are not checked where the scrape configuration is not YAML", &workload.name);
@@ -344,7 +344,7 @@ fn follow_monitor(
     object: usize,
     targets: &ScrapeTargets,
     clients: &[Client],
-    report: &mut Report,
+    report: &mut AnalysisReport,
 ) -> Vec<ImpliedCall> {
     let monitor = &chart.objects[object];
     let (spec, name) = (&monitor.value["spec"], describe_object(monitor));

@@ -2,7 +2,7 @@
 
 use super::call::{Client, Dialled, ImpliedCall, describe_workload, guess_wires, is_metrics_port};
 use super::chart::{Chart, Place, describe_object};
-use super::report::{Report, new_finding};
+use super::report::{AnalysisReport, new_finding};
 use crate::command::facts::NOW;
 use tracer_api::Severity;
 use tracer_istio::mesh::facts::{Enrolment, ObjectKey, Transport};
@@ -26,7 +26,7 @@ pub(super) fn describe_missing_target(chart: &Chart<'_>, service: &RegistryServi
     ))
 }
 
-pub(super) fn find_calls(chart: &Chart<'_>, index: &Index, report: &mut Report) -> Vec<ImpliedCall> {
+pub(super) fn find_calls(chart: &Chart<'_>, index: &Index, report: &mut AnalysisReport) -> Vec<ImpliedCall> {
     let mut calls = Vec::new();
     for (at, object) in chart.objects.iter().enumerate().filter(|(_, object)| object.kind() == "Service") {
         let key = ObjectKey { namespace: object.namespace().into(), name: object.name().into() };

@@ -5,7 +5,7 @@
 
 use super::address::{Address, POD_IP, UNKNOWN};
 use super::chart::{Chart, ChartWorkload, Place, all_containers, escape_key, find_uid, items, text};
-use super::report::Report;
+use super::report::AnalysisReport;
 use base64::Engine;
 use serde_json::Value;
 use std::borrow::Cow;
@@ -86,7 +86,7 @@ impl Setting {
 struct SettingsReader<'r, 'o> {
     chart: &'r Chart<'o>,
     workload: &'r ChartWorkload<'o>,
-    report: &'r mut Report,
+    report: &'r mut AnalysisReport,
     settings: Settings,
     /// The environment of the current container.
     environment: HashMap<String, String>,
@@ -100,7 +100,7 @@ struct SettingsReader<'r, 'o> {
     budget: usize,
 }
 
-pub(super) fn read_settings(chart: &Chart<'_>, workload: &ChartWorkload<'_>, report: &mut Report) -> Settings {
+pub(super) fn read_settings(chart: &Chart<'_>, workload: &ChartWorkload<'_>, report: &mut AnalysisReport) -> Settings {
     let mut reader = SettingsReader {
         chart,
         workload,
