@@ -72,6 +72,8 @@ fn run(workspace: &Workspace, options: &Options) -> Result<Tally> {
         cluster.replace_daemons(false)?;
         tapes::cut_tapes(&cluster, &parts)?;
         if options.keep_tapes {
+            // The peers of a broken etcd connect so often that its tapes have several MB.
+            parts.retain(|part| !part.name.starts_with("etcd-ip/"));
             tapes::keep_tapes(&cluster, &parts, "testing/data/apps", QUESTION_FILE)?;
         }
         Ok(String::new())

@@ -488,7 +488,7 @@ mod tests {
         }
         assert_eq!(
             plain_line(&long, 40),
-            "10:00:00 REJECTED shop…7k2p -> sear…9300\n         tls-without-mesh-certificate (…"
+            "10:00:00 REJECTED shop…7k2p -> s…8e:9300\n         tls-without-mesh-certificate (…"
         );
         assert_eq!(
             plain_line(&long, 120),

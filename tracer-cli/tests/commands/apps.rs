@@ -53,7 +53,6 @@ impl Moment {
 #[test]
 fn why_begins_with_the_real_cause_and_fits_one_screen() {
     for (name, first) in [
-        ("etcd-ip/round-1", "failing plaintext-to-strict http-named-headless-port"),
         ("kafka/round-1", "failing plaintext-to-strict port-undeclared"),
         ("mariadb/round-1", "failing server-first-stall destination-sniffs"),
         ("prom-sidecar/round-1", "failing plaintext-to-strict host-is-pod-ip"),
@@ -75,7 +74,7 @@ fn names_the_setting_of_redis() {
 
 #[test]
 fn finds_nothing_in_applications_that_work() {
-    for name in ["etcd-chart", "etcd-ip", "idle-redis", "kafka", "mariadb", "prom-sidecar", "redis-tutorial"] {
+    for name in ["etcd-chart", "idle-redis", "kafka", "mariadb", "prom-sidecar", "redis-tutorial"] {
         assert_eq!(Moment::open(&format!("{name}/working")).problems(), [""; 0], "{name}");
     }
 }

@@ -526,7 +526,7 @@ mod tests {
         let label = bytes(11, [bytes(1, "app"), bytes(2, "web")].concat());
         let created = bytes(8, [vec![1 << 3], vec![0x80, 0x9c, 0xb8, 0xd8, 0x06]].concat());
         let metadata = bytes(1, [bytes(1, "web-0"), bytes(2, ""), bytes(3, "shop"), created, label].concat());
-        let unknown = [number(15, 1), vec![14 << 3 | 5, 1, 2, 3, 4], vec![13 << 3 | 1, 1, 2, 3, 4, 5, 6, 7, 8]];
+        let unknown = [number(15, 1), vec![12 << 3 | 5, 1, 2, 3, 4], vec![13 << 3 | 1, 1, 2, 3, 4, 5, 6, 7, 8]];
         let spec = bytes(2, [bytes(10, "n1"), number(11, 0), unknown.concat()].concat());
         let status = bytes(3, [bytes(12, bytes(1, "10.0.0.1")), bytes(12, bytes(1, "fd00::1"))].concat());
         [metadata, spec, status]

@@ -1,8 +1,8 @@
 //! Access to the API server: kubeconfigs, tokens that change, and the permissions of the daemon's role.
 
 use crate::{
-    TestWatcher, account, cluster_watch, connect, namespace, shared_server, start_server, timing, write_file,
-    write_kubeconfig,
+    TestWatcher, account, cluster_watch, connect, namespace, plugin_crd, plugin_kinds, shared_server, start_server,
+    timing, write_file, write_kubeconfig,
 };
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -189,6 +189,7 @@ fn the_manifest_contains_the_revisions_and_namespaces() {
 async fn the_role_has_exactly_the_permissions_that_are_used() {
     // This test has its own server, because the audit log must not contain the requests of other tests.
     let server = start_server(ApiServerOptions::default()).await;
+    server.install(plugin_kinds().map(plugin_crd).collect()).await.unwrap();
     for streaming in [true, false] {
         let connection = connect(write_kubeconfig(&server, &account(), &server.url()).await).await;
         let mut watcher = TestWatcher::start(ClusterWatch { streaming, ..cluster_watch() }, connection);

@@ -42,7 +42,7 @@ async fn answers_for_the_cluster_of_the_context_and_reports_a_missing_pod() {
     assert!(!answer.contains("not considered"), "{answer}");
     let (status, _, errors) = run_explain(&file, "explain/c", &["--kube"]).await;
     assert_eq!(status, Some(2));
-    assert!(errors.contains("pod explain/c is not among the facts; choose a pod that exists"), "{errors}");
+    assert!(errors.contains("pod explain/c is not among the facts; did you mean explain/a"), "{errors}");
     for pod in &pods {
         server.etcd().delete(pod).await.unwrap();
     }

@@ -109,6 +109,14 @@ impl TestWatcher {
         self.wait_until("everything is synced", |w| kinds.iter().all(|kind| w.index.is_synced(*kind))).await;
     }
 
+    /// Returns whether every kind is watched. Only the kinds of network plugins may be absent from the server.
+    fn is_watching(&self) -> bool {
+        let is_of_plugin = |name: &str| plugin_kinds().any(|kind| kind.name() == name);
+        self.states.iter().all(|(name, state)| {
+            *state == WatchState::Watching || (*state == WatchState::NotServed && is_of_plugin(name))
+        })
+    }
+
     /// Returns the simulated time. Each change of the index and each call of `advance` moves it forward.
     fn now(&self) -> Ktime {
         Ktime(self.now)
@@ -174,6 +182,34 @@ async fn start_server(options: ApiServerOptions) -> ApiServer {
     server.install(read_istio_crds().unwrap()).await.unwrap();
     apply_roles(&server).await;
     server
+}
+
+fn plugin_kinds() -> impl Iterator<Item = ObjectKind> {
+    ObjectKind::ALL.into_iter().filter(|kind| Kind::PLUGIN_POLICIES.contains(&kind.fact_kind()))
+}
+
+/// Returns a CRD without a schema for the policies of a network plugin.
+fn plugin_crd(kind: ObjectKind) -> Value {
+    let version = match kind.group() {
+        "cilium.io" => "v2",
+        "crd.projectcalico.org" => "v1",
+        _ => "v1alpha1",
+    };
+    json!({
+        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+        "metadata": {
+            "name": format!("{}.{}", kind.plural(), kind.group()),
+            "annotations": { "api-approved.kubernetes.io": "unapproved, only for tests" },
+        },
+        "spec": {
+            "group": kind.group(), "scope": if kind.is_namespaced() { "Namespaced" } else { "Cluster" },
+            "names": { "kind": kind.name().trim_start_matches("Calico"), "plural": kind.plural() },
+            "versions": [{
+                "name": version, "served": true, "storage": true,
+                "schema": { "openAPIV3Schema": { "type": "object", "x-kubernetes-preserve-unknown-fields": true } },
+            }],
+        },
+    })
 }
 
 /// Returns much shorter delays than in production.

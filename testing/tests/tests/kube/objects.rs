@@ -23,7 +23,7 @@ async fn reports_existing_objects_and_then_changes() {
     let mut watcher = TestWatcher::start(cluster_watch(), connection);
     watcher.wait_until_synced().await;
     assert!(watcher.pods().contains(&"changes/web-0".to_owned()), "{:?}", watcher.pods());
-    assert!(watcher.states.values().all(|state| *state == WatchState::Watching), "{:?}", watcher.states);
+    watcher.wait_until("everything is watched", TestWatcher::is_watching).await;
 
     server.etcd().put(&pod("changes", "web-1", "10.1.0.2")).await.unwrap();
     watcher.wait_until("a new pod", |w| w.pods().contains(&"changes/web-1".to_owned())).await;
@@ -338,8 +338,7 @@ async fn notices_when_the_crds_of_istio_are_installed_and_removed() {
     assert_eq!(watcher.states["Sidecar"], WatchState::NotServed);
 
     server.install(read_istio_crds().unwrap()).await.unwrap();
-    let is_watched = |w: &TestWatcher| w.states.values().all(|state| *state == WatchState::Watching);
-    watcher.wait_until("all of Istio", is_watched).await;
+    watcher.wait_until("all of Istio", TestWatcher::is_watching).await;
     assert_eq!(watcher.index.count_objects(Kind::PeerAuthentication), 1, "an upgrade loses nothing");
 
     for crd in read_istio_crds().unwrap() {

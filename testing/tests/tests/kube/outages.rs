@@ -10,10 +10,6 @@ use tracer_kube::watch::{ApiConnection, ApiTarget, ApiTiming, ClusterWatch, Watc
 use tracer_lab::kubernetes::{ApiServer, ApiServerOptions, Fault, FaultProxy};
 use tracer_objects::ObjectKind;
 
-fn is_watched(watcher: &TestWatcher) -> bool {
-    watcher.states.values().all(|state| *state == WatchState::Watching)
-}
-
 fn is_down(watcher: &TestWatcher) -> bool {
     watcher.states.values().all(|state| matches!(state, WatchState::Failing { .. }))
 }
@@ -49,7 +45,7 @@ async fn reports_only_real_changes_after_an_outage() {
     server.etcd().put(&moved).await.unwrap();
     server.etcd().compact().await.unwrap();
     server.restart().await.unwrap();
-    watcher.wait_until("the server is back", |w| is_watched(w) && w.relists > 0).await;
+    watcher.wait_until("the server is back", |w| w.is_watching() && w.relists > 0).await;
     assert_eq!(watcher.index.count_objects(Kind::Pod), 50);
     let pod_changes: Vec<_> = watcher.changes.iter().filter(|delta| format!("{delta:?}").contains("outage")).collect();
     let [Delta::Upsert(_), Delta::Upsert(_), Delta::Remove(Kind::Pod, gone)] = &*pod_changes else {
@@ -79,7 +75,7 @@ async fn continues_after_a_short_outage() {
     watcher.wait_until("the outage is noticed", is_down).await;
     server.restart().await.unwrap();
     server.etcd().put(&pod("outage", "web-2", "10.4.0.3")).await.unwrap();
-    watcher.wait_until("the watches continue", |w| w.pods().len() == 3 && is_watched(w)).await;
+    watcher.wait_until("the watches continue", |w| w.pods().len() == 3 && w.is_watching()).await;
     watcher.stop().await;
 }
 

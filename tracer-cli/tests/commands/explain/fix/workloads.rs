@@ -163,7 +163,9 @@ fn spares_the_members_of_a_stateful_set_a_restart() {
     }
     let other = service("other/web", "10.96.0.2", "web", &[("http", 2380)]);
     let answer = TestCluster::strict(etcd.into_iter().chain([other])).ask("etcd-1", &to(2380), "http");
-    assert_texts(&answer, "commands", &["patch service peers "], &["patch service etcd ", "rollout"]);
+    assert_texts(&answer, "commands", &["patch service peers "], &["rollout"]);
+    let patches_etcd = |command: &&str| command.contains("patch service etcd ") && command.contains("2380");
+    assert!(!commands(&answer).iter().any(patches_etcd), "the other Service keeps the listener of port 2380");
     assert_texts(&answer, "warnings", &["changes their IPs", "kubectl rollout restart statefulset/etcd"], &[]);
 }
 
