@@ -50,15 +50,22 @@ impl Assumptions {
     }
 
     /// Returns the sentences for the answer about one call. `pods` are its client and its possible destinations, and
-    /// `service` is the Service that it calls.
-    pub fn describe_call(&self, pods: &[ObjectKey], service: Option<&ObjectKey>) -> Vec<String> {
+    /// `service` is the Service that it calls. `is_address_assumed` says whether the called address is a placeholder.
+    pub fn describe_call(
+        &self,
+        pods: &[ObjectKey],
+        service: Option<&ObjectKey>,
+        is_address_assumed: bool,
+    ) -> Vec<String> {
         let mut sentences: Vec<String> = Vec::new();
         for sentence in pods.iter().flat_map(|pod| self.describe_pod(pod)) {
             if !sentences.contains(sentence) {
                 sentences.push(sentence.clone());
             }
         }
-        sentences.extend(self.describe_addresses());
+        if is_address_assumed || !sentences.is_empty() {
+            sentences.extend(self.describe_addresses());
+        }
         // A call to a pod's address depends on all Services of the pod.
         let namespaces: BTreeSet<_> = pods.iter().chain(service).map(|key| &key.namespace).collect();
         let mut selected: Vec<&ObjectKey> =

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 use tracer_api::ExplainAnswer;
-use tracer_istio::assumed::hide_placeholders;
+use tracer_istio::assumed::{hide_placeholders, is_assumed};
 use tracer_istio::fix::Fix;
 use tracer_istio::mesh::facts::{Fact, ObjectKey};
 use tracer_objects::derive::Assumptions;
@@ -17,7 +17,7 @@ pub(in crate::command) fn add_assumptions(assumed: &Assumptions, answer: &mut Ex
     let reached = hops.flat_map(|hop| &hop.to).filter_map(|address| parse_key(address.pod.as_ref()?));
     let pods: Vec<ObjectKey> = ends.chain(reached).collect();
     let service = to.service.as_ref().and_then(|service| parse_key(service));
-    answer.caveats.extend(assumed.describe_call(&pods, service.as_ref()));
+    answer.caveats.extend(assumed.describe_call(&pods, service.as_ref(), is_assumed(to.ip)));
     if answer.commands.iter().any(|command| matches!(hide_placeholders(command), Cow::Owned(_))) {
         answer.remove_fix();
     }
