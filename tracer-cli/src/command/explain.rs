@@ -11,6 +11,7 @@ mod spread;
 mod tokens;
 
 pub use named_calls::NamedCalls;
+pub(super) use named_calls::find_cut_dns;
 pub use question::CallQuestion;
 
 use super::AnswerFormat;
@@ -206,7 +207,7 @@ impl Explainer {
 
     fn answer_all(&mut self, question: &CallQuestion) -> Result<SpreadAnswer, String> {
         let ClusterSnapshot { index, left_out, missing_pod_hint, assumed } = &mut self.facts;
-        let NamedCalls { mut calls, mut notes } = question.to_calls(index, &self.scope)?;
+        let NamedCalls { mut calls, mut notes, dials_name } = question.to_calls(index, &self.scope)?;
         if let Some((declared, note)) = question.with_declared_protocol(index, &calls[0]) {
             calls = declared.to_calls(index, &self.scope)?.calls;
             notes.push(note);
@@ -225,6 +226,15 @@ impl Explainer {
         }
         let fix = drop_assumed_changes(assumed, find_fix(index, rejected.as_slice()));
         let mut answer = ExplainAnswer::new(&explanation).with_fix(&fix);
+        // The remedy of a rejected call mentions DNS already.
+        let is_unresolved = dials_name && explanation.verdict.class != Class::Rejected;
+        if let Some(cut) = is_unresolved.then(|| find_cut_dns(index, calls.iter())).flatten() {
+            answer.remedy = format!(
+                "This call fails before it connects, because the client cannot resolve the name. Admit {} to port {} of \
+                 the cluster's DNS: {}. For the route: {}",
+                cut.pod, cut.port, cut.policies, answer.remedy
+            );
+        }
         add_assumptions(assumed, &mut answer);
         answer.caveats.extend(left_out.iter().map(|object| format!("not considered: {object}")));
         answer.caveats.splice(..0, spread.iter().map(|spread| spread.describe(index)).chain(notes));

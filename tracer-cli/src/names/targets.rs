@@ -166,7 +166,8 @@ fn describe_missing_port(owner: &str, ports: &[(&str, u16)], name: Option<&str>)
     }
 }
 
-fn captures_dns(index: &Index, pod: &Pod) -> bool {
+/// Returns whether the pod's proxy answers its DNS queries.
+pub(crate) fn captures_dns(index: &Index, pod: &Pod) -> bool {
     match &*pod.enrolment {
         Enrolment::Ambient(capture) => capture.dns,
         Enrolment::Sidecar(_) => {

@@ -63,6 +63,7 @@ pub(super) fn describe_case(index: &Index, rejected: &RejectedCall<'_>, outcomes
         (_, Some(C::DestinationRuleDisable | C::DestinationRule)) => policies::describe_destination_rule(&context),
         (_, Some(C::MixedHeadlessEndpoints | C::EndpointWithoutLabel)) => policies::describe_unlabelled_pods(&context),
         (R::NoHealthyUpstream, None) => routes::describe_missing_endpoints(&context),
+        (R::TimedOut, None) => routes::describe_closed_port(&context),
         (R::AuthorizationDenied, _) => policies::describe_denial(&context),
         (R::ServerFirstStall, Some(C::SourceSniffs)) => routes::describe_source_stall(&context),
         (R::TlsToHttpPort | R::NotHttpOnHttpPort, _) | (_, Some(C::HttpCodec)) => routes::describe_http_port(&context),

@@ -244,7 +244,9 @@ pub(super) fn destination_endpoints<'a>(
         }
         AddressOwner::Service(_) | AddressOwner::Node(_) => {
             let Some((service, port)) = context.index.forwarded_port(owner, to.port) else {
-                return vec![endpoint(to, None)];
+                // For an observed flow, the facts may lag behind kube-proxy, and the evidence decides.
+                let is_closed = context.call.request.is_some() && owner.kubernetes_service().is_some();
+                return vec![HopEndpoint { unreachable: is_closed.then_some(Reason::TimedOut), ..endpoint(to, None) }];
             };
             let service_endpoints = context.index.kube_proxy_endpoints(service, port, context.as_of);
             let endpoints: Vec<_> = service_endpoints

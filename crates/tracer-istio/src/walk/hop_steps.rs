@@ -51,7 +51,10 @@ pub(super) fn add_arrival_step<T: Trace>(
             || match context.owner_of(endpoint.address.ip) {
                 AddressOwner::Tombstone(pod) => format!("Pod {} had this IP and no longer exists", pod.key),
                 owner => context.index.forwarded_port(owner, endpoint.address.port).map_or_else(
-                    || "no running pod has this IP".to_owned(),
+                    || match owner.kubernetes_service() {
+                        Some(service) => format!("{} has no port {}", service.display_name(), endpoint.address.port),
+                        None => "no running pod has this IP".to_owned(),
+                    },
                     |(service, _)| format!("{} has no ready endpoint", service.display_name()),
                 ),
             },

@@ -3,13 +3,14 @@
 use super::CallQuestion;
 use crate::command::facts::NOW;
 use crate::names::{
-    Destination, DestinationHost, NameScope, OUTSIDE_ADDRESS, ObjectName, Target, Targets, find_targets,
+    Destination, DestinationHost, NameScope, OUTSIDE_ADDRESS, ObjectName, Target, Targets, captures_dns, find_targets,
 };
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use tracer_istio::mesh::facts::Pod;
 use tracer_istio::mesh::index::{AddressOwner, Index};
+use tracer_istio::mesh::network_policy::{CutLifeline, find_cut_lifelines};
 use tracer_istio::mesh::protocol::Protocol;
 use tracer_istio::net::Endpoint;
 use tracer_istio::walk::outcome::{Call, CallSource};
@@ -26,6 +27,8 @@ pub struct NamedCalls {
     pub calls: Vec<Call>,
     /// How the names were understood, where an answer would not show it.
     pub notes: Vec<String>,
+    /// Whether the client dials a DNS name.
+    pub dials_name: bool,
 }
 
 /// The client of a call, with its pod if it is one.
@@ -47,13 +50,14 @@ impl CallQuestion {
             let to = Endpoint::new(target.address_for(index, pod.map(Arc::as_ref)), *port);
             calls.push(question.call_between(from.clone(), to, host.as_deref(), &request)?);
         }
+        let dials_name = host.is_some();
         if let Some(host) = host.filter(|_| calls.iter().any(|call| call.to.ip == OUTSIDE_ADDRESS)) {
             notes.push(format!(
                 "the facts have no address for {host}, so {OUTSIDE_ADDRESS} stands for a host outside the cluster; rules \
                  for its real address are not considered"
             ));
         }
-        Ok(NamedCalls { calls, notes })
+        Ok(NamedCalls { calls, notes, dials_name })
     }
 
     /// Returns the question with the protocol that its Service declares, and a note about this assumption. Returns
@@ -94,6 +98,26 @@ impl CallQuestion {
         }
         Ok((question, to))
     }
+}
+
+/// Returns a client that cannot resolve the name that it dials, because NetworkPolicies cut it off from the cluster's
+/// DNS. A proxy that captures DNS answers for the mesh's own names.
+pub(in crate::command) fn find_cut_dns<'c>(
+    index: &Index,
+    calls: impl Iterator<Item = &'c Call>,
+) -> Option<CutLifeline> {
+    if !index.has_network_policies() {
+        return None;
+    }
+    let mut seen = HashSet::new();
+    calls.filter(|call| seen.insert(&call.from)).find_map(|call| {
+        let pod = match &call.from {
+            CallSource::Pod(key) => index.pod(key),
+            CallSource::Ip(ip) => index.pod_at(ip.to_canonical(), NOW),
+        }?;
+        let needs_dns = call.to.ip == OUTSIDE_ADDRESS || !captures_dns(index, pod);
+        find_cut_lifelines(index, pod).into_iter().find(|cut| needs_dns && !cut.is_of_istiod())
+    })
 }
 
 /// Returns at least one client.

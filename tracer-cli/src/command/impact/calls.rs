@@ -7,7 +7,7 @@ use super::groups::{UNTIL_RESTART, describe_old_route};
 use super::review::{ChangeReview, ReviewedCall, can_change_listeners, rank};
 use crate::command::AnswerFormat;
 use crate::command::batch::{QuestionReader, error_line};
-use crate::command::explain::{CallQuestion, NamedCalls};
+use crate::command::explain::{CallQuestion, NamedCalls, find_cut_dns};
 use crate::command::facts::{ClusterSnapshot, NOW};
 use crate::names::{NameScope, OUTSIDE_ADDRESS, PodDirectory};
 use anyhow::anyhow;
@@ -43,6 +43,10 @@ struct Question {
     is_in_cluster: bool,
     /// Whether the change takes the destination's name out of the cluster's DNS.
     is_name_gone: bool,
+    /// Whether the client dials a name, and can reach the cluster's DNS before the change.
+    uses_dns: bool,
+    /// Whether the change cuts such a client off from the cluster's DNS.
+    is_dns_cut: bool,
 }
 
 /// Answers the lines of `questions` in their order. Returns `No` if the change fails the guard.
@@ -81,6 +85,8 @@ pub fn impact_on_calls(
         for question in lines.iter_mut().flatten() {
             question.resolve_again(changed.index(), &scope);
             question.is_name_gone |= question.has_other_subdomain(changed.index(), manifests);
+            let calls = question.calls.iter().map(|own| &own.call);
+            question.is_dns_cut = question.uses_dns && find_cut_dns(changed.index(), calls).is_some();
         }
     }
     let calls: Vec<&TrackedCall> = lines.iter().flatten().flat_map(|question| &question.calls).collect();
@@ -128,7 +134,7 @@ impl Question {
         notes: &mut BTreeSet<String>,
     ) -> Result<Self, String> {
         question.refuse_misspelt_fields()?;
-        let NamedCalls { calls, notes: own_notes } = question.to_calls(index, scope)?;
+        let NamedCalls { calls, notes: own_notes, dials_name } = question.to_calls(index, scope)?;
         notes.extend(own_notes);
         let is_in_cluster = calls.iter().any(|call| match index.address_owner(call.to.ip, NOW) {
             AddressOwner::Service(service) => service.registry == ServiceRegistry::Kubernetes,
@@ -142,6 +148,8 @@ impl Question {
         Ok(Self {
             id,
             asked: question,
+            uses_dns: dials_name && find_cut_dns(index, calls.iter()).is_none(),
+            is_dns_cut: false,
             calls: calls.into_iter().map(track).collect(),
             is_in_cluster,
             is_name_gone: false,
@@ -195,9 +203,15 @@ impl Question {
         let (tracked, ReviewedCall { change, awaits_restart }) =
             self.calls.iter().zip(reviewed).min_by_key(|(_, own)| rank(&own.change))?;
         let mut impact = CallImpact::new(self.id, &tracked.before, change, self.asked.ignored_fields());
-        if self.is_name_gone && change.effect != Effect::Breaks && tracked.before.verdict.class != Class::Rejected {
+        let seems_to_work = change.effect != Effect::Breaks && tracked.before.verdict.class != Class::Rejected;
+        if seems_to_work && (self.is_name_gone || self.is_dns_cut) {
             impact.effect = Effect::Breaks.code().into();
-            impact.why = Some("the name of the destination no longer leads to a pod or Service".to_owned());
+            let why = if self.is_name_gone {
+                "the name of the destination no longer leads to a pod or Service"
+            } else {
+                "NetworkPolicies cut the client off from the cluster's DNS, so it cannot resolve the name"
+            };
+            impact.why = Some(why.to_owned());
         } else if change.old_route == Some(OldRoute::Fails) {
             impact.why = Some(describe_old_route(change));
         } else if *awaits_restart {

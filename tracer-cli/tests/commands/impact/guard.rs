@@ -147,7 +147,7 @@ fn calls_nothing_safe_that_was_not_read() {
 fn resolves_names_again_after_the_change() {
     let headless =
         object("v1", "Service", "db", "{clusterIP: None, selector: {app: db}, ports: [{name: tcp, port: 8080}]}");
-    let db = workload("StatefulSet", "db", "db");
+    let db = workload("StatefulSet", "db", "db").replace("replicas:", "serviceName: db, replicas:");
     let facts = [namespace("shop", "istio-injection: enabled"), cart(), db.clone(), headless].concat();
     let smaller = db.replace("replicas: 2", "replicas: 1");
     let evaluate = |to: &str, args: &str| {
@@ -158,6 +158,20 @@ fn resolves_names_again_after_the_change() {
     evaluate("db.shop", "-f change").assert(0, &["none"]);
     evaluate("db-1.db.shop", "-f change").assert(1, &["breaks"]);
     evaluate("db.shop", "--delete svc/db -n shop").assert(1, &["breaks", "no longer leads to a pod"]);
+}
+
+#[test]
+fn a_policy_without_a_rule_for_dns_breaks_only_calls_by_name() {
+    let facts = [namespace("shop", "istio-injection: enabled"), cart(), web(), service("web", "10.96.0.7")].concat();
+    let spec = "{podSelector: {}, policyTypes: [Egress], egress: [{to: [{podSelector: {}}]}]}";
+    let policy = object("networking.k8s.io/v1", "NetworkPolicy", "own", spec);
+    let evaluate = |to: &str| {
+        let call = format!(r#"{{"from": "shop/cart", "to": "{to}:80", "send": "http", "host": "web"}}"#);
+        let files = [("facts", facts.as_bytes()), ("calls", call.as_bytes()), ("change", policy.as_bytes())];
+        run(&files, "--facts facts --calls calls -f change")
+    };
+    evaluate("web.shop").assert(1, &["breaks", "cannot resolve the name"]);
+    evaluate("10.96.0.7").assert(1, &["none", "cut off from the cluster's DNS"]);
 }
 
 #[test]

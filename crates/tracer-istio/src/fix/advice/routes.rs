@@ -16,6 +16,8 @@ use crate::walk::outcome::ClientBytes;
 
 /// The largest number of Services that a text names.
 const MAX_NAMED_SERVICES: usize = 3;
+/// The largest number of ports that a text names.
+const MAX_NAMED_PORTS: usize = 3;
 
 /// Names the setting that hides the destination's Service from the client.
 pub(super) fn describe_hidden_service(context: &FixContext<'_>) -> Option<CaseTexts> {
@@ -53,6 +55,28 @@ fn describe_discovery(scope: &ProxyScope<'_>, namespace: &Name) -> String {
     format!(
         "Add a selector for namespace {namespace} to `discoverySelectors` in the mesh configuration, or give the namespace the labels of an existing one{example}.{effect}"
     )
+}
+
+/// Describes a call to the address of a Service that lacks the port.
+pub(super) fn describe_closed_port(context: &FixContext<'_>) -> Option<CaseTexts> {
+    let to = context.call.to;
+    let service = context.index.address_owner(to.ip, context.as_of).kubernetes_service()?;
+    if service.port(to.port).is_some() {
+        return None;
+    }
+    let name = service.display_name();
+    let explanation = format!(
+        "{name} has no port {}, so nothing forwards the connection. It times out, or some modes of kube-proxy refuse it.",
+        to.port
+    );
+    let own = service.ports.iter().filter(|port| !port.is_datagram()).take(MAX_NAMED_PORTS);
+    let own: Vec<String> = own.map(|port| port.number.to_string()).collect();
+    let remedy = if own.is_empty() {
+        format!("Add the port to {name}.")
+    } else {
+        format!("Call a port of {name}, such as {}, or add this port to it.", own.join(" or "))
+    };
+    Some(CaseTexts { explanation: Some(explanation), remedy: Some(remedy), ..CaseTexts::default() })
 }
 
 /// Describes a call for which the client's proxy has no listener or no virtual host.

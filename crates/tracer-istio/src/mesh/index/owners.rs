@@ -6,7 +6,7 @@
 use super::MAX_PUSH_DELAY;
 use super::maps::IpMap;
 use crate::mesh::facts::{Enrolment, Node, ObjectKey, Pod, PodUid, Workload};
-use crate::mesh::registry::RegistryService;
+use crate::mesh::registry::{RegistryService, ServiceRegistry};
 use crate::net::CgroupOwner;
 use crate::net::{CgroupId, Ktime, Name};
 use ipnet::IpNet;
@@ -99,7 +99,15 @@ pub enum AddressOwner<'a> {
     Unknown(UnknownReason),
 }
 
-impl AddressOwner<'_> {
+impl<'a> AddressOwner<'a> {
+    /// Returns the owner if it is a Service, and not a ServiceEntry.
+    pub fn kubernetes_service(self) -> Option<&'a Arc<RegistryService>> {
+        match self {
+            AddressOwner::Service(service) if service.registry == ServiceRegistry::Kubernetes => Some(service),
+            _ => None,
+        }
+    }
+
     pub fn attribution(&self) -> Attribution {
         match self {
             AddressOwner::Pod(pod) => Attribution::Pod(PodIdentity::of(pod)),
