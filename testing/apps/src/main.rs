@@ -58,7 +58,7 @@ fn run(workspace: &Workspace, options: &Options) -> Result<Tally> {
     let cluster = TestCluster::prepare(workspace, kubeconfig, &out, true)?;
     cluster.replace_daemons(true)?;
     let cases = if options.cases.is_empty() { CASES.iter().collect() } else { options.cases.clone() };
-    let (mut tally, parts) = run_in_lanes(&cases, options.lanes, |case, tally, parts| {
+    let (mut tally, mut parts) = run_in_lanes(&cases, options.lanes, |case, tally, parts| {
         tally.run_item(case.name, || {
             let mut deployment = AppDeployment::new(&cluster, case.name)?;
             let result = case.run(&mut deployment);
