@@ -127,6 +127,18 @@ fn a_call_that_is_only_possible_is_a_hint() {
 }
 
 #[test]
+fn a_port_on_which_the_server_may_send_first_is_a_hint() {
+    for (port, name) in [(2525, "in"), (7000, "ssh")] {
+        let manifests = format!(
+            "{{apiVersion: v1, kind: Service, metadata: {{name: a}}, spec: {{selector: {{app: a}}, ports: [{{name: {name}, port: {port}}}]}}}}
+---
+{{apiVersion: v1, kind: Pod, metadata: {{name: a, labels: {{app: a}}}}, spec: {{containers: [{{name: a, image: a}}]}}}}"
+        );
+        assert_eq!(summarize(&analyze(&manifests), Severity::Hint), [format!("service server-first-stall {port}")]);
+    }
+}
+
+#[test]
 fn a_finding_has_the_line_of_its_evidence() {
     for (manifests, evidence) in [
         (app("kafka"), "rest.advertised.host.name"),

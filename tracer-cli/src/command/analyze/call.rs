@@ -1,8 +1,10 @@
 //! A call that the manifests imply, and the ways in which its client may make it.
 
 use super::chart::{Chart, Place, find_uid, port_number, running_containers, text};
+use crate::command::facts::NOW;
 use std::net::IpAddr;
 use std::sync::Arc;
+use tracer_istio::explain::find_server_first_protocol;
 use tracer_istio::mesh::facts::Pod;
 use tracer_istio::mesh::index::Index;
 use tracer_istio::mesh::protocol::Protocol;
@@ -14,8 +16,13 @@ use tracer_istio::walk::outcome::{Call, CallSource, Circumstances, ClientBytes, 
 pub(super) const BY_IP: &str = "<pod-ip>";
 
 /// Protocols in which the server sends first: the name that schemes, ports and images have, and the usual ports.
-const SERVER_FIRST: [(&str, &[u16]); 5] =
-    [("mysql", &[3306]), ("mariadb", &[3306]), ("nats", &[4222, 6222, 7422]), ("smtp", &[25, 587]), ("ftp", &[21])];
+const SERVER_FIRST: [(&str, &[u16]); 5] = [
+    ("mysql", &[3306, 3307]),
+    ("mariadb", &[3306, 3307]),
+    ("nats", &[4222, 6222, 7422]),
+    ("smtp", &[25, 587]),
+    ("ftp", &[21]),
+];
 
 /// Schemes of protocols that are neither HTTP nor begin with TLS.
 const TCP_SCHEMES: [&str; 9] =
@@ -178,10 +185,11 @@ pub(super) fn guess_wires(chart: &Chart<'_>, index: &Index, pod: &Pod, port: u16
             .min_by_key(|own| own.0)
     };
     let by_name = || WireProtocol::of_declaration(Protocol::parse(name.split('-').next()?));
+    let is_suspect = || find_server_first_protocol(index, Endpoint::new(pod_ip(pod), port), NOW).is_some();
     let known = probed.or(is_server_first.then_some(WireProtocol::ServerFirst));
     match known.or_else(|| by_service().map(|(_, wire)| wire)).or_else(by_name) {
         Some(wire) => vec![wire],
-        None if server_first.count() > 0 => vec![WireProtocol::ServerFirst, WireProtocol::Tcp],
+        None if server_first.count() > 0 || is_suspect() => vec![WireProtocol::ServerFirst, WireProtocol::Tcp],
         None if is_metrics_port(name) => vec![WireProtocol::Http],
         None => vec![WireProtocol::Tcp, WireProtocol::Http],
     }
