@@ -492,7 +492,7 @@ mod tests {
         );
         assert_eq!(
             plain_line(&long, 120),
-            "10:00:00.123 shop/a…8-x7k2p -> search…8e:9300  REJECTED tls-without-mesh-certificate (workload-policy-ignored-by-client)"
+            "10:00:00.123 shop/a…8-x7k2p -> sear…9w8e:9300  REJECTED tls-without-mesh-certificate (workload-policy-ignored-by-client)"
         );
         assert!(plain_line(&long, 200).contains("(workload-policy-ignored-by-client) mutual-tls"));
     }

@@ -103,7 +103,7 @@ fn reasons(outcomes: &[Outcome]) -> BTreeSet<Reason> {
 /// Checks that the parts of an outcome agree with each other.
 fn check_consistency(outcome: &Outcome) -> Result<(), TestCaseError> {
     let path = &outcome.path;
-    let is_unreachable = matches!(outcome.reason, Reason::StalePodIp | Reason::Refused);
+    let is_unreachable = matches!(outcome.reason, Reason::StalePodIp | Reason::Refused | Reason::TimedOut);
     prop_assert_eq!(path.arrival.is_none(), path.hop.is_none() || is_unreachable, "{:?}", outcome);
     let delivered = path.arrival.is_some_and(|arrival| arrival.end == ArrivalEnd::Delivered);
     prop_assert_eq!(delivered, outcome.reason.class() != Class::Rejected, "{:?}", outcome);

@@ -220,6 +220,31 @@ fn assumes_the_declared_protocol_only_for_the_name_of_a_service() {
     }
 }
 
+fn call_from_db(more: &str, to: &str) -> Value {
+    let question = json!({"from": "shop/db-0", "to": to, "send": "http", "host": "web"});
+    answer_batch(&mut Explainer::new(read_snapshot(more)), &question.to_string()).0.remove(0)
+}
+
+#[test]
+fn says_first_that_a_client_without_dns_cannot_resolve_a_name() {
+    let policy = "---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: own, namespace: shop}
+spec: {podSelector: {}, egress: [{to: [{podSelector: {}}]}]}";
+    for (to, start) in [("web:80", "This call fails before it connects"), ("10.96.0.7:80", "Nothing")] {
+        let answer = call_from_db(policy, to);
+        assert!(answer["remedy"].as_str().unwrap().starts_with(start), "{answer}");
+    }
+}
+
+#[test]
+fn a_port_that_the_service_lacks_is_not_delivered() {
+    let answer = call_from_db("", "web:81");
+    assert_eq!((&answer["class"], &answer["reason"]), (&json!("rejected"), &json!("timed-out")), "{answer}");
+    assert_eq!(answer["remedy"], "Call a port of Service shop/web, such as 80, or add this port to it.");
+}
+
 #[test]
 fn reads_a_batch_in_utf16() {
     let folder = tempfile::tempdir().unwrap();

@@ -278,39 +278,3 @@ fn reports_a_sidecar_without_istiod_or_dns() {
     assert_eq!(caveats("{ports: [{port: 15012}]}"), [false, true]);
     assert_eq!(caveats("{ports: [{port: 53, protocol: UDP}]}"), [true, false]);
 }
-
-const SHOP: &str = "
-{apiVersion: v1, kind: Namespace, metadata: {name: shop, labels: {istio-injection: enabled}}}
----
-apiVersion: apps/v1
-kind: Deployment
-metadata: {name: web, namespace: shop}
-spec: {replicas: 2, selector: {matchLabels: {app: web}}, template: {metadata: {labels: {app: web}}, spec: {containers: [{name: app}]}}}
----
-apiVersion: v1
-kind: Service
-metadata: {name: web, namespace: shop}
-spec: {clusterIP: 10.96.0.7, selector: {app: web}, ports: [{name: http, port: 80}]}
-";
-
-fn call_from_web(cluster: &str, to: &str) -> Value {
-    answer(cluster, &json!({ "from": "shop/web", "to": to, "send": "http", "host": "web" }).to_string()).remove(0)
-}
-
-#[test]
-fn says_first_that_a_client_without_dns_cannot_resolve_a_name() {
-    let policy = "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: own, namespace: shop},
-        spec: {podSelector: {}, egress: [{to: [{podSelector: {}}]}]}}";
-    let cluster = format!("{SHOP}---\n{policy}");
-    for (to, start) in [("web.shop:80", "This call fails before it connects"), ("10.96.0.7:80", "Nothing")] {
-        let answer = call_from_web(&cluster, to);
-        assert!(answer["remedy"].as_str().unwrap().starts_with(start), "{answer}");
-    }
-}
-
-#[test]
-fn a_port_that_the_service_lacks_is_not_delivered() {
-    let answer = call_from_web(SHOP, "web.shop:81");
-    assert_eq!((&answer["class"], &answer["reason"]), (&json!("rejected"), &json!("timed-out")), "{answer}");
-    assert_eq!(answer["remedy"], "Call a port of Service shop/web, such as 80, or add this port to it.");
-}
