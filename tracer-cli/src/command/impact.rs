@@ -10,6 +10,7 @@ mod fail_on;
 mod fixes;
 mod groups;
 mod network_policies;
+mod restarts;
 mod review;
 mod strict;
 mod strict_text;

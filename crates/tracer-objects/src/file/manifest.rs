@@ -15,7 +15,7 @@ use kinds::NamedKind;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
-use tracer_istio::mesh::facts::{Delta, Fact, ObjectKey, UnreadObject, UnreadValue, Workload};
+use tracer_istio::mesh::facts::{Delta, Fact, Kind, ObjectKey, UnreadObject, UnreadValue, Workload};
 use tracer_istio::net::Name;
 use tracer_text::{object_name, phrase};
 
@@ -36,6 +36,8 @@ pub struct Manifests {
     deleted_workloads: Vec<(Name, Workload)>,
     /// The workloads whose containers all have the proxy's user or group ID.
     proxy_users: BTreeSet<(Name, Workload)>,
+    /// The applied ConfigMaps without a mesh configuration. Each removes the one that it had before, if any.
+    plain_config_maps: BTreeSet<ObjectKey>,
     /// The Services whose type has no node ports.
     internal_services: Vec<ObjectKey>,
     /// The `serviceName` of each StatefulSet that has one.
@@ -185,10 +187,16 @@ impl Manifests {
         }
         let has_node_ports = matches!(source.value["spec"]["type"].as_str(), Some("NodePort" | "LoadBalancer"));
         self.internal_services.extend(service.filter(|_| !has_node_ports));
-        if delta.is_none() && workload.is_none() {
+        let plain_config_map = match &delta {
+            Some(Delta::Remove(Kind::MeshConfig, key)) => Some(key.clone()),
+            _ => None,
+        };
+        if (delta.is_none() || plain_config_map.is_some()) && workload.is_none() {
+            self.plain_config_maps.extend(plain_config_map);
             *self.ignored.entry(kind.to_string()).or_default() += 1;
             if kinds::can_affect_calls(source) {
-                self.add_unsimulated(&name(), GapScope::of(namespace));
+                let scope = if kinds::configures_mesh(source) { GapScope::Cluster } else { GapScope::of(namespace) };
+                self.add_unsimulated(&name(), scope);
             }
         }
         self.deltas.extend(delta);

@@ -24,8 +24,8 @@ const MAX_NAMED: usize = 5;
 /// By how many seconds the clocks of a node and of the API server may differ.
 const CLOCK_SKEW: i64 = 2;
 
-/// The note for a call that breaks only while pods lack the sidecar that their namespace now requests.
-pub(super) const UNTIL_RESTART: &str = "until the pods have restarted with their new sidecars";
+/// The note for a call that breaks only while some pods do not follow their namespace's new label for injection.
+pub(super) const UNTIL_RESTART: &str = "until all pods of the call have restarted with the new setting for sidecars";
 
 /// The explanation and the remedy for connections that fail on their old route.
 const OLD_ROUTE_TEXT: (&str, &str) = (

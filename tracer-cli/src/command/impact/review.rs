@@ -1,6 +1,7 @@
 //! Applies a change, evaluates calls with it, and lists what these calls cannot show about the change.
 
 use super::fail_on::FailOn;
+use super::restarts::find_partial_restarts;
 use crate::names::{ObjectName, did_you_mean, near_matches};
 use std::collections::{BTreeSet, HashMap, HashSet};
 use tracer_api::ObjectImpact;
@@ -127,11 +128,12 @@ impl ChangeReview {
     }
 
     /// Evaluates the calls. If pods change with their next restart, `facts` then has these pods, and each call gets
-    /// the worse of its effects before and after the restarts.
+    /// the worst of its effects before, between and after the restarts.
     pub(super) fn evaluate(&mut self, facts: &mut ChangedFacts<'_>, calls: &[&TrackedCall]) -> Vec<ReviewedCall> {
         let at_once = |call: &&TrackedCall| ReviewedCall { change: call.evaluate(facts), awaits_restart: false };
         let mut reviewed: Vec<ReviewedCall> = calls.iter().map(at_once).collect();
         if !self.restarted.is_empty() {
+            self.evaluate_partial_restarts(facts, calls, &mut reviewed);
             facts.replace_pods(std::mem::take(&mut self.restarted), &[]);
             for (call, reviewed) in calls.iter().zip(&mut reviewed) {
                 let later = call.evaluate(facts);
@@ -151,6 +153,34 @@ impl ChangeReview {
             }
         }
         reviewed
+    }
+
+    /// Keeps in `reviewed` the failures that a call has while only some of the pods have restarted.
+    fn evaluate_partial_restarts(
+        &self,
+        facts: &mut ChangedFacts<'_>,
+        calls: &[&TrackedCall],
+        reviewed: &mut [ReviewedCall],
+    ) {
+        let find_old = |new: &Pod| facts.index().known_pod(&new.key).map_or_else(|| new.clone(), |old| Pod::clone(old));
+        let old_pods: Vec<Pod> = self.restarted.iter().map(find_old).collect();
+        let namespaces: HashSet<&Name> = old_pods.iter().map(|pod| &pod.key.namespace).collect();
+        for subset in find_partial_restarts(&self.restarted) {
+            let pods = subset.iter().zip(self.restarted.iter().zip(&old_pods));
+            let pods = pods.map(|(has_restarted, (new, old))| if *has_restarted { new } else { old });
+            facts.replace_pods(pods.cloned().collect(), &[]);
+            for (call, reviewed) in calls.iter().zip(&mut *reviewed) {
+                let is_concerned = call.before.namespaces().iter().any(|namespace| namespaces.contains(namespace));
+                if is_concerned && reviewed.change.effect != Effect::Breaks {
+                    let between = call.evaluate(facts);
+                    if matches!(between.effect, Effect::Breaks | Effect::Unknown)
+                        && rank(&between) < rank(&reviewed.change)
+                    {
+                        reviewed.change = between;
+                    }
+                }
+            }
+        }
     }
 
     fn find_gap(&self, call: &TrackedCall, change: &CallChange) -> Option<&ChangeGap> {

@@ -81,6 +81,34 @@ fn evaluates_a_label_for_injection_before_and_after_the_restart() {
 }
 
 #[test]
+fn a_label_for_injection_breaks_strict_calls_between_the_restarts() {
+    let labels = ["istio-injection: disabled", "istio-injection: enabled"];
+    for (before, after, effect) in [(labels[0], labels[1], "encrypts"), (labels[1], labels[0], "decrypts")] {
+        let evaluate = |mode: &str| {
+            let facts = [namespace("shop", before), mtls(mode), cart(), web(), service("web", "10.96.0.7")].concat();
+            let change = namespace("shop", after);
+            let files = [("facts", facts.as_bytes()), ("calls", CALL.as_bytes()), ("change", change.as_bytes())];
+            run(&files, "--facts facts --calls calls -f change")
+        };
+        evaluate("STRICT").assert(1, &["breaks", "source-not-in-mesh", "until all pods of the call have restarted"]);
+        evaluate("PERMISSIVE").assert(0, &[effect]);
+    }
+}
+
+#[test]
+fn doubts_the_settings_of_the_injector_and_of_the_installation() {
+    let config_map = |name| {
+        format!(
+            "{{apiVersion: v1, kind: ConfigMap, metadata: {{name: {name}, namespace: istio-system}}, data: {{a: b}}}}"
+        )
+    };
+    apply(&config_map("istio-sidecar-injector")).assert(1, &["unknown", "not simulated"]);
+    apply(&config_map("istio-leader")).assert(0, &["none", "ConfigMap (1)"]);
+    let operator = "{apiVersion: install.istio.io/v1alpha1, kind: IstioOperator, metadata: {name: a}, spec: {}}";
+    apply(operator).assert(1, &["unknown", "not simulated"]);
+}
+
+#[test]
 fn breaks_the_calls_of_a_port_that_the_service_loses() {
     let web = service("web", "10.96.0.7");
     apply(&web.replace("port: 80,", "port: 81,")).assert(1, &["breaks"]);

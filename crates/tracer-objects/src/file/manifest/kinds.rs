@@ -152,6 +152,11 @@ pub(super) fn can_affect_calls(object: &SourceObject) -> bool {
     }
 }
 
+/// Returns whether an object installs or configures the mesh itself, in whichever namespace it is.
+pub(super) fn configures_mesh(object: &SourceObject) -> bool {
+    matches!(object.group(), "install.istio.io" | "maistra.io" | "sailoperator.io") || is_injector(object.name())
+}
+
 /// Returns whether a ConfigMap or a webhook with this name decides how sidecars are injected.
 pub(super) fn is_injector(name: &str) -> bool {
     name.starts_with("istio-sidecar-injector")

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use tracer_istio::assumed::AssumedAddresses;
 use tracer_istio::impact::{ChangedFacts, InvalidChange, ObjectAction};
-use tracer_istio::mesh::facts::{Enrolment, Fact, Kind, Labels, ObjectKey, Pod, SidecarProxy, Workload};
+use tracer_istio::mesh::facts::{Delta, Enrolment, Fact, Kind, Labels, ObjectKey, Pod, SidecarProxy, Workload};
 use tracer_istio::mesh::index::{Index, PodIdentity};
 use tracer_istio::net::{Ktime, Name};
 
@@ -61,7 +61,12 @@ impl Manifests {
             self.deltas.iter().filter_map(|delta| old_labels(delta.fact()?)).collect();
         let concerns_pods = self.has_workloads() || !namespaces.is_empty();
         let injector = if concerns_pods { Injector::new(index) } else { Injector::default() };
-        let mut facts = ChangedFacts::new(index, &self.deltas, as_of)?;
+        let is_harmless = |delta: &&Delta| {
+            matches!(delta, Delta::Remove(kind @ Kind::MeshConfig, key)
+                if self.plain_config_maps.contains(key) && !index.has_object(*kind, key))
+        };
+        let deltas: Vec<Delta> = self.deltas.iter().filter(|delta| !is_harmless(delta)).cloned().collect();
+        let mut facts = ChangedFacts::new(index, &deltas, as_of)?;
         for service in &self.internal_services {
             facts.drop_node_ports(service);
         }
@@ -189,7 +194,7 @@ impl Rollouts<'_> {
         self.notes.extend(counts.into_iter().map(|(namespace, count)| {
             format!(
                 "the labels of Namespace {namespace} change the sidecar of {count} of its pods at their next restart; \
-                 each call counts with the worse of its effects before and after these restarts"
+                 each call counts with the worst of its effects before, between and after these restarts"
             )
         }));
         restarted
