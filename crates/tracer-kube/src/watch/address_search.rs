@@ -276,7 +276,9 @@ impl AddressSearch {
             None => (MIN_SURVEY_PRICE, Step::Count, 1),
         };
         // A scraper can spread its calls so evenly that the queue stays short. So recent look-ups count too.
-        let waiting = self.first.needed.iter().take(price as usize).count();
+        // Many pods may wait for the same address, which needs only one look-up.
+        let mut seen = BTreeSet::new();
+        let waiting = self.first.needed.iter().filter(|ip| seen.insert(*ip)).take(price as usize).count();
         let recent = self.recent.iter().filter(|started| now.since(**started) < RECENT).count();
         if !self.second.needed.is_empty() || waiting > 0 && waiting + recent >= price as usize {
             return Some((self.surveys.available_for(tokens), step));

@@ -104,6 +104,18 @@ impl TestWatcher {
         assert!(waiting.await.is_ok(), "{what}: not within {TIMEOUT:?}; states: {:?}", self.states);
     }
 
+    /// Applies updates until a condition is true that no update announces, such as a request to a proxy.
+    async fn poll_until(&mut self, what: &str, condition: impl Fn() -> bool) {
+        let polling = tokio::time::timeout(TIMEOUT, async {
+            while !condition() {
+                if let Ok(update) = tokio::time::timeout(Duration::from_millis(20), self.updates.recv()).await {
+                    self.apply_update(update.expect("the watches go on"));
+                }
+            }
+        });
+        assert!(polling.await.is_ok(), "{what}: not within {TIMEOUT:?}; states: {:?}", self.states);
+    }
+
     async fn wait_until_synced(&mut self) {
         let kinds = ObjectKind::ALL.map(ObjectKind::fact_kind);
         self.wait_until("everything is synced", |w| kinds.iter().all(|kind| w.index.is_synced(*kind))).await;

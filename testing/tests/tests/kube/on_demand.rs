@@ -212,6 +212,7 @@ async fn sends_few_requests_to_a_server_that_does_not_answer() {
     for client in 1..=50 {
         watcher.request_address(&format!("10.3.0.{client}"), ip("10.3.5.1"), None).await;
     }
+    watcher.poll_until("the first look-up", || count_lookups(&proxy) > 0).await;
     watcher.outwait_backoff().await;
     assert_eq!(count_lookups(&proxy), 1, "all clients need the same address");
     for number in 2..=50 {
@@ -219,9 +220,10 @@ async fn sends_few_requests_to_a_server_that_does_not_answer() {
         let request = FactRequest::Namespace(format!("slow-{number}").into());
         watcher.demands.send(FactDemand::Needed { request, pod: ip(CLIENT) }).await.unwrap();
     }
+    let lists = || proxy.requests().iter().filter(|path| path.contains("/namespaces/slow-")).count();
+    watcher.poll_until("the other requests", || count_lookups(&proxy) >= 4 && lists() >= 12).await;
     watcher.outwait_backoff().await;
-    let lists = proxy.requests().iter().filter(|path| path.contains("/namespaces/slow-")).count();
-    assert_eq!((count_lookups(&proxy), lists), (4, 12), "four look-ups, and three lists for each of four namespaces");
+    assert_eq!((count_lookups(&proxy), lists()), (4, 12), "four look-ups, and three lists for each of four namespaces");
     watcher.stop().await;
 }
 

@@ -215,9 +215,10 @@ async fn requests_a_missing_kind_once_although_discovery_lists_it() {
         of_istio.map(|path| path.split('?').next().unwrap_or_default().to_owned()).collect::<Vec<_>>()
     };
     // The watcher finds Istio's kinds through API discovery, one after another. It then requests the objects of each
-    // kind, and the proxy answers with 404. Wait long enough for these requests. If the watcher retried without a
-    // delay, it would request the first kind repeatedly during this wait.
-    let _nothing = tokio::time::timeout(Duration::from_secs(8), watcher.wait_until("never", |_| false)).await;
+    // kind, and the proxy answers with 404. If the watcher retried without a delay, it would request the first kind
+    // repeatedly meanwhile.
+    watcher.poll_until("the requests for Istio's kinds", || BTreeSet::from_iter(lists()).len() > 5).await;
+    let _nothing = tokio::time::timeout(Duration::from_secs(2), watcher.wait_until("never", |_| false)).await;
     let (all, distinct) = (lists(), BTreeSet::from_iter(lists()));
     assert!(distinct.len() > 5 && all.len() == distinct.len(), "{all:?}");
     watcher.stop().await;

@@ -165,6 +165,16 @@ fn a_few_addresses_cause_no_survey() {
 }
 
 #[test]
+fn many_clients_of_one_address_cause_one_lookup() {
+    let mut cluster = Simulation::new(120);
+    for client in 0..50 {
+        cluster.search.add(outside(1), first(client), Urgency::Needed, cluster.now);
+    }
+    (0..100).for_each(|_| cluster.tick());
+    assert!(matches!(cluster.searches[..], [Search::Address { .. }]), "{:?}", cluster.searches);
+}
+
+#[test]
 fn rechecks_leave_room_for_the_addresses_that_flows_wait_for() {
     let mut cluster = Simulation::new(100_000);
     for number in 0..2000 {

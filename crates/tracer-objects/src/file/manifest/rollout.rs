@@ -61,9 +61,10 @@ impl Manifests {
             self.deltas.iter().filter_map(|delta| old_labels(delta.fact()?)).collect();
         let concerns_pods = self.has_workloads() || !namespaces.is_empty();
         let injector = if concerns_pods { Injector::new(index) } else { Injector::default() };
-        let is_harmless = |delta: &&Delta| {
-            matches!(delta, Delta::Remove(kind @ Kind::MeshConfig, key)
-                if self.plain_config_maps.contains(key) && !index.has_object(*kind, key))
+        let configured: HashSet<ObjectKey> = index.keys(Kind::MeshConfig).into_iter().collect();
+        let is_harmless = |delta: &&Delta| match delta {
+            Delta::Remove(Kind::MeshConfig, key) => self.plain_config_maps.contains(key) && !configured.contains(key),
+            _ => false,
         };
         let deltas: Vec<Delta> = self.deltas.iter().filter(|delta| !is_harmless(delta)).cloned().collect();
         let mut facts = ChangedFacts::new(index, &deltas, as_of)?;
