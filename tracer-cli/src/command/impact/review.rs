@@ -173,7 +173,10 @@ impl ChangeReview {
                 let is_concerned = call.before.namespaces().iter().any(|namespace| namespaces.contains(namespace));
                 if is_concerned && reviewed.change.effect != Effect::Breaks {
                     let between = call.evaluate(facts);
-                    if matches!(between.effect, Effect::Breaks | Effect::Unknown)
+                    // Endpoints with and without a sidecar leave the verdict undetermined, even if all of them work.
+                    let may_fail =
+                        between.after.verdict.candidates.iter().any(|own| own.reason.class() == Class::Rejected);
+                    if (between.effect == Effect::Breaks || between.effect == Effect::Unknown && may_fail)
                         && rank(&between) < rank(&reviewed.change)
                     {
                         reviewed.change = between;

@@ -231,7 +231,7 @@ fn says_first_that_a_client_without_dns_cannot_resolve_a_name() {
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata: {name: own, namespace: shop}
-spec: {podSelector: {}, egress: [{to: [{podSelector: {}}]}]}";
+spec: {podSelector: {}, policyTypes: [Egress], egress: [{to: [{podSelector: {}}]}]}";
     for (to, start) in [("web:80", "This call fails before it connects"), ("10.96.0.7:80", "Nothing")] {
         let answer = call_from_db(policy, to);
         assert!(answer["remedy"].as_str().unwrap().starts_with(start), "{answer}");
