@@ -55,6 +55,31 @@ fn strict_evaluates_the_calls_of_a_missing_replica() {
     assert_eq!((&data["undecided"], &answer["mesh"]["undecided"]), (&json!(0), &json!(0)), "{text}");
 }
 
+/// So many flows in so short a time share their records.
+#[test]
+fn counts_each_flow_of_a_shared_record() {
+    let basic = fs::read_to_string(crate_path("../testing/data/tapes/basic/input.jsonl")).expect("the tape");
+    let is_kept = |line: &&str| line.starts_with(r#"{"mesh_tracer_tape""#) || line.starts_with(r#"{"cluster""#);
+    let mut lines: Vec<String> = basic.lines().filter(is_kept).map(str::to_owned).collect();
+    lines.extend((0..3000_u64).map(|number| {
+        let (since, local) = (7_497_000_000_000 + number * 100_000, format!("10.244.1.10:{}", 30_000 + number));
+        let socket = json!({
+            "at": since + 50_000, "cookie": number + 1, "local": local, "remote": "10.244.1.20:9300", "netns": 1, "uid": 1337,
+            "tid": 1, "mark": 0, "cgroup": 1, "change": { "connected": { "since": since, "handshake": [1, 2] } },
+        });
+        json!({ "socket": socket }).to_string()
+    }));
+    lines.push(json!({ "tick": 7_520_000_000_000_u64 }).to_string());
+    lines.push(json!({ "end": { "inputs": lines.len() - 1 } }).to_string());
+    let tape = tempfile::NamedTempFile::new().expect("a file");
+    fs::write(&tape, lines.join("\n") + "\n").expect("a written tape");
+    let replay = Command::new(env!("CARGO_BIN_EXE_mesh-tracer")).arg("replay").arg(tape.path()).output();
+    assert!(String::from_utf8_lossy(&replay.expect("an output").stdout).contains(r#""repeated""#));
+    let output = run(&["--tape", &tape.path().to_string_lossy(), "--strict", "-o", "json"], "");
+    let answer: Value = serde_json::from_slice(&output.stdout).expect("an answer");
+    assert_eq!(answer["basis"]["flows"], 3000, "{answer}");
+}
+
 /// On the tape, most flows to port 9999 find no listener, and the pod does not declare the port.
 #[test]
 fn strict_opens_no_port_for_a_stray_connection() {
