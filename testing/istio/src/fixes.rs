@@ -59,7 +59,7 @@ pub(crate) fn check_fix(
     let damage = find_damage(&before, &after, &commands);
     restore_objects(mesh, &before, &after)?;
     Ok(Some(match damage {
-        _ if !succeeded => Err(format!("the call still fails after the printed fix: {}", commands[0])),
+        _ if !succeeded => Err(format!("the call still fails after the printed fix: {}", commands.join("\n"))),
         Some(damage) => Err(damage),
         None => Ok(()),
     }))
@@ -88,6 +88,7 @@ fn find_damage(before: &ObjectMap, after: &ObjectMap, commands: &[&str]) -> Opti
 /// only add to lists and set missing fields.
 fn find_lost_field(old: &Value, new: &Value, path: &str) -> Option<String> {
     match (old, new) {
+        (Value::Null, _) => None,
         (Value::Object(old), Value::Object(new)) => old.iter().find_map(|(key, old)| {
             let path = format!("{path}.{key}");
             new.get(key).map_or(Some(path.clone()), |new| find_lost_field(old, new, &path))
@@ -153,6 +154,7 @@ mod tests {
         let added =
             json!({ "spec": { "selector": { "app": "es" }, "ports": [{ "port": 2 }, { "port": 1, "name": "x" }] } });
         assert_eq!(find_lost_field(&before, &added, ""), None);
+        assert_eq!(find_lost_field(&json!({ "labels": null }), &json!({ "labels": { "a": "b" } }), ""), None);
         let without = json!({ "spec": { "ports": [{ "port": 1 }] } });
         assert_eq!(find_lost_field(&before, &without, "").as_deref(), Some(".spec.selector"));
         let replaced = json!({ "spec": { "selector": { "app": "es" }, "ports": [{ "port": 2 }] } });
