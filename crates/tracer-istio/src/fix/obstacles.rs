@@ -1,9 +1,11 @@
 //! The reasons why a fix must not declare or open the port of a call.
 
 use super::proposals::FixContext;
-use crate::mesh::facts::{Enrolment, Pod, Transport};
+use super::routes::is_wrong_protocol;
+use crate::mesh::facts::{Enrolment, HttpRoute, Pod, Transport};
 use crate::mesh::index::Index;
 use crate::mesh::port_hints::{PodPort, is_cluster_port, is_ephemeral};
+use crate::mesh::protocol::Protocol;
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::xds::inbound::find_inbound_port;
 use crate::net::{Endpoint, Ktime};
@@ -27,6 +29,8 @@ pub(super) enum Obstacle {
     Undeclared,
     /// The call is a scrape of a port that serves more than metrics, and the sidecar has a port for merged metrics.
     MergedMetrics,
+    /// The client does not send HTTP, but HTTP routes apply to the port. Another protocol would turn them off.
+    HttpRoutes,
 }
 
 /// Returns the reason against a route with mutual TLS to the called port.
@@ -35,11 +39,33 @@ pub(super) enum Obstacle {
 /// if the pod declares others, and nothing else suggests that the port is in use.
 pub(super) fn find_route_obstacle(context: &FixContext<'_>) -> Option<Obstacle> {
     let port = context.server_port()?;
+    if needs_http(context) {
+        return Some(Obstacle::HttpRoutes);
+    }
     find_common_obstacle(context, &port).or_else(|| {
         let declares_others = port.pod.template.container_ports.as_ref().is_some_and(|ports| !ports.is_empty());
         let is_in_use = context.evidence.listens == Some(true) || is_cluster_port(port.number);
         (declares_others && !is_in_use && !is_declared(context.index, &port, context.as_of))
             .then_some(Obstacle::Undeclared)
+    })
+}
+
+/// Returns whether the port must stay HTTP for its routes, although the client sends something else.
+pub(super) fn needs_http(context: &FixContext<'_>) -> bool {
+    is_wrong_protocol(context, Protocol::Http)
+        && context.server_port().is_some_and(|port| has_http_routes(context.index, &port))
+}
+
+/// Returns whether sidecars apply HTTP routes to a Service port that is declared as HTTP and leads to this port.
+fn has_http_routes(index: &Index, port: &PodPort<'_>) -> bool {
+    port.services.iter().filter(|(_, own)| own.protocol.is_http()).any(|(service, own)| {
+        let is_for_port = |route: &HttpRoute| {
+            route.matches.is_empty() || route.matches.iter().any(|one| one.port.is_none_or(|port| port == own.number))
+        };
+        index.virtual_services_by_host().exact(&service.hostname).iter().any(|routes| {
+            (routes.gateways.is_empty() || routes.gateways.iter().any(|gateway| gateway == "mesh"))
+                && routes.http.iter().any(is_for_port)
+        })
     })
 }
 

@@ -1,6 +1,7 @@
 //! Proposes fixes that change the protocol of a port, or make a destination visible. Each `Proposal` creates or changes
 //! Services, a ServiceEntry or a `Sidecar`.
 
+use super::obstacles::needs_http;
 use super::proposals::{FixContext, PROPOSAL_TIME};
 use super::{Proposal, ProposedObject, Weakening};
 use crate::mesh::facts::{
@@ -112,7 +113,9 @@ pub(super) fn change_called_port(context: &FixContext<'_>) -> Vec<Proposal> {
     let is_wrong = |service: &&Arc<RegistryService>| {
         service.port(number).is_some_and(|port| is_wrong_protocol(context, port.protocol))
     };
-    let Some(service) = service_at_called_address(context).filter(is_wrong) else { return Vec::new() };
+    let Some(service) = service_at_called_address(context).filter(is_wrong).filter(|_| !needs_http(context)) else {
+        return Vec::new();
+    };
     let all = context.server_port().map(|port| correct_protocols(context, &port));
     let change = |mut changed: ChangedServices| {
         changed
@@ -125,7 +128,7 @@ pub(super) fn change_called_port(context: &FixContext<'_>) -> Vec<Proposal> {
 /// Corrects the protocol that Services declare for the destination port: in all of them, or else in the oldest one,
 /// which the destination's proxy follows.
 pub(super) fn change_inbound_port(context: &FixContext<'_>) -> Vec<Proposal> {
-    let Some(mut port) = context.server_port() else { return Vec::new() };
+    let Some(mut port) = context.server_port().filter(|_| !needs_http(context)) else { return Vec::new() };
     let all = correct_protocols(context, &port);
     port.services.truncate(1);
     let proposals = [all, correct_protocols(context, &port)].map(|changed| changed.into_proposal(context.index));

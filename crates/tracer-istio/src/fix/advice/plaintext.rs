@@ -136,6 +136,10 @@ pub(super) fn describe_obstacle(port: &PodPort<'_>, obstacle: Obstacle) -> Strin
                 describe_merged_metrics(port)
             )
         }
+        Obstacle::HttpRoutes => format!(
+            "Correct the port or the protocol in the client. A VirtualService or HTTPRoute routes the HTTP requests for port \
+             {number} of {server}, and another protocol for that port would turn these routes off."
+        ),
         Obstacle::Ephemeral => {
             let is_spark = pod.labels.iter().any(|(key, _)| key.starts_with("spark"));
             let setting = if is_spark { " (`spark.driver.port`, `spark.blockManager.port`)" } else { "" };

@@ -67,6 +67,23 @@ fn extends_a_headless_service_whose_only_port_has_no_name() {
 }
 
 #[test]
+fn keeps_the_protocol_of_a_port_with_http_routes() {
+    let routes = json!({
+        "apiVersion": "networking.istio.io/v1", "kind": "VirtualService", "metadata": {"name": "web", "namespace": "app"},
+        "spec": {"hosts": ["web"], "http": [{"route": [{"destination": {"host": "web"}}], "timeout": "5s"}]},
+    });
+    let web = service("web", "10.96.0.1", "web", &[("http", 8200)]);
+    let cluster = TestCluster::strict([routes, web, pod("web-0", 10, &[]), pod("web-1", 11, &[])]);
+    for send in ["tls", "tcp"] {
+        for address in [&*to(8200), "10.96.0.1:8200"] {
+            let answer = cluster.ask("web-1", address, send);
+            assert_eq!(answer["patch"], Value::Null, "{answer}");
+            assert_texts(&answer, "remedy", &["would turn these routes off"], &[]);
+        }
+    }
+}
+
+#[test]
 fn corrects_every_service_with_the_wrong_protocol() {
     let helm = [
         ("metadata labels", json!({"app.kubernetes.io/managed-by": "Helm"})),
