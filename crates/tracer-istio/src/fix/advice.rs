@@ -6,6 +6,7 @@ mod plaintext;
 mod policies;
 mod routes;
 
+use super::obstacles::{Obstacle, needs_http};
 use super::proposals::{FixContext, find_source};
 use super::{Advice, ObjectChange, RejectedCall, Repair};
 use crate::explain::traps::find_server_first_stall;
@@ -95,6 +96,11 @@ pub(super) fn describe_case(index: &Index, rejected: &RejectedCall<'_>, outcomes
         _ => None,
     };
     let mut texts = texts.unwrap_or_default();
+    let is_about_protocol = matches!(reason, R::TlsToHttpPort | R::NotHttpOnHttpPort)
+        || matches!(cause, Some(C::NonHttpOnHttpNamedPort | C::SourceSniffs | C::HttpCodec));
+    if let Some(port) = context.server_port().filter(|_| is_about_protocol && needs_http(&context)) {
+        texts.remedy = Some(plaintext::describe_obstacle(&port, Obstacle::HttpRoutes));
+    }
     texts.remedy = stall.or(texts.remedy);
     texts.setting = context
         .server_port()

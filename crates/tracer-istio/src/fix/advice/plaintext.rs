@@ -138,7 +138,8 @@ pub(super) fn describe_obstacle(port: &PodPort<'_>, obstacle: Obstacle) -> Strin
         }
         Obstacle::HttpRoutes => format!(
             "Correct the port or the protocol in the client. A VirtualService or HTTPRoute routes the HTTP requests for port \
-             {number} of {server}, and another protocol for that port would turn these routes off."
+             {number} of {server}, and another protocol for that port would turn these routes off. If the server \
+             does not speak HTTP there, remove the routes and ask again."
         ),
         Obstacle::Ephemeral => {
             let is_spark = pod.labels.iter().any(|(key, _)| key.starts_with("spark"));

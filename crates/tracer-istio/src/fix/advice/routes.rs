@@ -2,7 +2,7 @@
 
 use super::plaintext::describe_obstacle;
 use super::{CaseTexts, describe_consequence, describe_workload, join_with_and};
-use crate::fix::obstacles::{Obstacle, find_route_obstacle, needs_http};
+use crate::fix::obstacles::find_route_obstacle;
 use crate::fix::proposals::FixContext;
 use crate::fix::routes::{find_hidden_services, service_at_called_address};
 use crate::mesh::facts::Enrolment;
@@ -225,10 +225,7 @@ pub(super) fn describe_http_port(context: &FixContext<'_>) -> Option<CaseTexts> 
     };
     Some(CaseTexts {
         explanation: Some(format!("{name} declares port {number} of the pod as HTTP, but {problem}.")),
-        remedy: Some(match context.server_port().filter(|_| needs_http(context)) {
-            Some(port) => describe_obstacle(&port, Obstacle::HttpRoutes),
-            None => format!("Declare the port as {protocol} in {name}, and in every other object that declares it."),
-        }),
+        remedy: Some(format!("Declare the port as {protocol} in {name}, and in every other object that declares it.")),
         goal: Some("Declare the port's real protocol"),
         ..CaseTexts::default()
     })
