@@ -246,7 +246,7 @@ pub enum Traffic {
     ControlPlane,
 }
 
-/// The part of the connection that the verdict covers (`docs/limits.md#unseen`).
+/// The part of the connection that the verdict covers (`docs/classification.md#corner-cases`).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum VerdictScope {
     Connection,

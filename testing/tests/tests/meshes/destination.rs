@@ -29,8 +29,8 @@ fn names_the_route_if_an_application_without_a_proxy_resets() {
 
 /// The application's accept queue is full, so the kernel drops the SYNs that the destination's proxy sends to the
 /// application. Each call ends after ten seconds, when a proxy stops trying to connect. A daemon that sees only the
-/// source's pod cannot see the dropped SYNs (`docs/limits.md#unseen`). So this test, unlike `check_calls`, does
-/// not check the verdicts of such a daemon.
+/// source's pod cannot see the dropped SYNs (`docs/classification.md#one-side`). So this test, unlike `check_calls`,
+/// does not check the verdicts of such a daemon.
 ///
 /// The daemon must keep running until the destinations' proxies have given up on all calls. But the test stops the
 /// daemon as soon as the last call ends. If that call's client had a sidecar, the sidecar could give up before the

@@ -59,7 +59,7 @@ impl Score {
     }
 
     /// Checks a record of the destination's node like `check_not_wrong`. If the record has the expected reason, its
-    /// cause and security must be as expected too. There are two exceptions (`docs/limits.md#unseen`):
+    /// cause and security must be as expected too. There are two exceptions (`docs/classification.md#one-side`):
     /// - If the client has a sidecar, the cause may be missing, because the sidecar's decisions are not visible.
     /// - If no first bytes arrived before the connection closed, the security may be unknown.
     pub(crate) fn check_at_destination(&mut self, tested: &TestedCall, record: &Record) {

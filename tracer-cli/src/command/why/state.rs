@@ -1,7 +1,7 @@
 //! Decides whether a problem still fails, has stopped or is fixed, and sorts the problems by that.
 //!
 //! Silence alone proves nothing: the client may have given up, or wait before its next try. So a problem is over only
-//! if each of its calls has worked afterwards. `docs/oncall.md` has the rules, and `page/www/state.js` follows them.
+//! if each of its calls has worked afterwards. `docs/failures.md` has the rules, and `page/www/state.js` follows them.
 
 use super::call::ObservedCall;
 use super::reconcile::MAX_DISTANCE;
