@@ -5,6 +5,13 @@
 //! leave the queue as soon as a watch reports their pod. A *survey* lists all pods, and answers all waiting addresses
 //! at once. It is used if it costs less than the look-ups that it replaces. It is also the only way to find a dual-stack
 //! pod by its second address.
+//!
+//! This is the usual case on EKS, on OpenShift and with Calico. An address without a pod, such as that of a database,
+//! is rechecked in the background while connections use it: after 12 seconds, after a minute, and then every five
+//! minutes.
+//!
+//! The tests of this module count the requests of a metrics scraper in clusters of 120 to 100,000 pods, in simulated
+//! time. `cargo test -p tracer-tests --test kube scraper -- --nocapture` does so with a real API server.
 
 use super::pod_lookup::{FoundPods, pod_addresses};
 use super::request_limits::{FairQueue, Rate, TokenBucket};
@@ -157,8 +164,8 @@ fn network_of(ip: IpAddr) -> IpAddr {
     }
 }
 
-/// Returns how many look-ups cost the API server as much processor time as one survey. The times are those of
-/// `docs/performance.md`, in microseconds: 2,500 for a request, 2 to examine a pod, and 78 to send it.
+/// Returns how many look-ups cost the API server as much processor time as one survey. The times are from
+/// `cargo xtask bench fleet`, in microseconds: 2,500 for a request, 2 to examine a pod, and 78 to send it.
 fn survey_price(pods: usize) -> Option<u32> {
     let price = (pods <= MAX_SURVEYED_PODS).then(|| (2500 + 78 * pods).div_ceil(2500 + 2 * pods))?;
     Some(u32::try_from(price).ok()?.max(MIN_SURVEY_PRICE))

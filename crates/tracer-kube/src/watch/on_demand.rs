@@ -5,6 +5,18 @@
 //! *by node* lists the pods of the node whose pod CIDR contains the address. Some network plugins ignore the pod CIDRs,
 //! so the node can be unknown. In that case, `address_search` plans a search of the whole cluster.
 //!
+//! `cargo xtask bench fleet` compares the requests that can lead to a pod. A list by node and address is the cheapest,
+//! and a list of all pods of the node finds several addresses at once. We do not use the other requests:
+//!
+//! - A request by the pod's name needs an EndpointSlice, because only that gives the name for an address.
+//! - A watch of all EndpointSlices would report every change of every pod.
+//! - A list by the labels of a Service needs a Service, and a call to a pod's address names none.
+//!
+//! We then list and watch the pod's whole namespace, because a verdict can depend on its other pods. For example, it
+//! can matter whether all endpoints of a headless Service have a sidecar. The lists are compressed protobuf, which is
+//! the smallest form and costs the API server less than JSON. Services, Nodes and Istio's objects are watched in the
+//! whole cluster, because any of them can matter, and they rarely change.
+//!
 //! Any pod on this node can cause many requests to the API server, for example with a port scan. To limit the load,
 //! look-ups wait in one queue, and new namespaces in another. Each queue has a rate limit. Within a queue, the
 //! requesting pods take turns, so that one pod cannot delay the others. Both queues pause after a look-up fails.

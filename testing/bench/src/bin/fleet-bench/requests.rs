@@ -1,6 +1,6 @@
 //! Compares the requests that a daemon could send to read a pod of another node. For each request, it measures the
-//! processor time of the API server and etcd, and the size of the response. `docs/performance.md` explains which
-//! requests the daemon uses.
+//! processor time of the API server and etcd, and the size of the response. The module `watch::on_demand` of
+//! `tracer-kube` explains which requests the daemon uses.
 
 use crate::{BenchError, server_seconds, wait_until_idle};
 use http_body_util::BodyExt;
