@@ -88,9 +88,9 @@ fn examples_in_help_are_valid() {
 #[test]
 fn commands_in_the_documentation_are_valid() {
     let mut count = 0;
-    for page in ["README.md", "docs/impact.md", "docs/install.md", "docs/oncall.md"] {
+    for page in ["README.md", "docs/analyze.md", "docs/impact.md", "docs/install.md", "docs/oncall.md"] {
         let text = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(page)).unwrap();
-        for block in text.split("```\n").skip(1).step_by(2) {
+        for block in text.split("```").skip(1).step_by(2) {
             for line in block.lines() {
                 let line = line.trim_start_matches("$ ").trim_start_matches("kubectl ");
                 let Some(line) = line.strip_prefix("mesh-tracer ") else { continue };

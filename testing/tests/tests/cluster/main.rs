@@ -388,16 +388,15 @@ wait_for() {
 }
 "#;
 
-/// Runs the commands of `README.md` and `docs/oncall.md`, with the names of real pods and flows.
+/// Runs the commands of `docs/install.md` and `docs/oncall.md`, with the names of real pods and flows.
 fn documented_commands_work(kubectl: &Kubectl<'_>, first: &Pod, second: &Pod) {
     let pods = ReplacementPods { first, second };
     let commands = |page, heading| {
         let lines = documented_commands(page, heading).into_iter();
         lines.map(|line| line.split(" #").next().unwrap_or_default().trim().to_owned())
     };
-    let mut usage: Vec<String> = commands("README.md", "Usage").collect();
-    assert_eq!(usage.remove(0), "cargo xtask build");
-    let (daemons, clients): (Vec<_>, Vec<_>) = usage.into_iter().partition(|line| line.contains("mesh-tracer run "));
+    let on_a_node = commands("docs/install.md", "Without a DaemonSet");
+    let (daemons, clients): (Vec<_>, Vec<_>) = on_a_node.partition(|line| line.contains("mesh-tracer run "));
     let on_call = ["Start here", "More detail"].into_iter().flat_map(|heading| commands("docs/oncall.md", heading));
     let mut script = PRELUDE.to_owned();
     for daemon in &daemons {
