@@ -19,7 +19,7 @@ pub(crate) use calls::client_bytes;
 pub use predictor::FactsPredictor;
 pub use report::Classification;
 pub(crate) use report::{connect_outcome, find_assumption, traffic_between, unmatched_syn_record};
-pub(crate) use unpushed_mtls::{PUSH_LATER, describe_unpushed, find_headless_mtls, find_plaintext_cause};
+pub(crate) use unpushed_mtls::{describe_unpushed, find_headless_mtls, find_plaintext_cause};
 
 use crate::evidence::{CollectContext, Evidence, EvidenceList, awaits_http_answer, collect};
 use crate::flow::{

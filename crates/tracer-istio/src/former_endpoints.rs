@@ -5,13 +5,12 @@
 
 use crate::mesh::facts::{Delta, EndpointSlice, Fact, Kind};
 use crate::mesh::index::Index;
+use crate::mesh::push::MAX_PUSH_DELAY;
 use crate::net::Ktime;
 use std::collections::{BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// How long a proxy may use an endpoint after its removal. Beyond this time, the proxy is out of date.
-const MAX_PUSH_DELAY: Duration = Duration::from_secs(10);
 /// The push delay, and the longest wait for a verdict.
 const LIFETIME: Duration = Duration::from_secs(30);
 const MAX_REMOVALS: usize = 256;

@@ -13,6 +13,7 @@
 //! | `registry` | Services and ServiceEntries as one kind of service |
 //! | `proxy_scope` | what one proxy can see: `exportTo`, `Sidecar`, discovery selectors |
 //! | `gateway_api` | routes of the Gateway API for Services |
+//! | `push` | how long a change takes to reach the proxies |
 //! | `release` | rules that differ between releases of Istio |
 //! | `request` | the head of a request, and how routes and policies match it |
 //! | `peer_authentication` | which mTLS mode a workload enforces |
@@ -43,6 +44,7 @@ pub mod peer_authentication;
 pub(crate) mod port_hints;
 pub mod protocol;
 pub mod proxy_scope;
+pub mod push;
 pub mod registry;
 pub(crate) mod release;
 pub mod request;

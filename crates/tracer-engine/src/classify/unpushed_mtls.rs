@@ -8,18 +8,15 @@ use super::Classification;
 use crate::evidence::{Evidence, EvidenceList, HopSecurity};
 use crate::flow::FlowView;
 use crate::record::Failure;
-use std::time::Duration;
 use tracer_istio::explain::destination_mtls_mode;
 use tracer_istio::mesh::facts::{MtlsMode, ObjectKey, Pod};
 use tracer_istio::mesh::index::Index;
+use tracer_istio::mesh::push::MAX_PUSH_DELAY;
 use tracer_istio::net::Ktime;
 use tracer_istio::party::chosen_service;
 use tracer_istio::timeline::{ListenerSide, Timeline};
 use tracer_istio::verdict::{Basis, Cause, Causes, Class, Reason, Security, Verdict};
 use tracer_istio::walk::outcome::{Component, Hop, HopBytes, HopTarget, Outcome};
-
-/// How much later than this daemon a proxy can get a change of the configuration.
-pub(crate) const PUSH_LATER: Duration = Duration::from_secs(10);
 
 /// Returns the headless Service by which all outcomes use mutual TLS, if their destination rejects plaintext.
 pub(crate) fn find_headless_mtls(index: &Index, outcomes: &[Outcome], as_of: Ktime) -> Option<ObjectKey> {
@@ -50,7 +47,7 @@ pub(crate) fn find_plaintext_cause(
     at: Ktime,
 ) -> Cause {
     let side = ListenerSide::Outbound { services: std::slice::from_ref(service) };
-    let changes = timeline.listener_changes(index, client, side, at.before(PUSH_LATER), Ktime(u64::MAX));
+    let changes = timeline.listener_changes(index, client, side, at.before(MAX_PUSH_DELAY), Ktime(u64::MAX));
     if changes.is_empty() { Cause::MtlsNotPushed } else { Cause::ConfigurationTooNew }
 }
 

@@ -6,7 +6,6 @@ use super::finding::{Finding, Time};
 use super::old_route::by_unpushed_mtls;
 use super::sign::{Doubt, Ending, Sign, Vantage};
 use super::{connects, judge, lifecycle};
-use crate::classify::PUSH_LATER;
 use crate::flow::{Side, SocketRole};
 use crate::record::LegKind;
 use crate::socket::Protocol;
@@ -15,6 +14,7 @@ use std::time::Duration;
 use tracer_istio::fix::shorten_idle_timeout;
 use tracer_istio::limits::{self, Setting};
 use tracer_istio::mesh::facts::Pod;
+use tracer_istio::mesh::push::MAX_PUSH_DELAY;
 use tracer_istio::net::{Endpoint, Ktime};
 use tracer_istio::timeline::ListenerSide;
 use tracer_istio::verdict::{Class, Reason};
@@ -119,7 +119,7 @@ fn drained(case: &Case<'_>) -> Option<Finding> {
     let find = |pod: &Arc<Pod>, side: ListenerSide<'_>, ended_at: Component, opened: Option<Ktime>| {
         let drain = limits::drain_duration(case.known.index, pod);
         let began = case.seen.at.before(drain);
-        let (since, until) = (began.before(PUSH_LATER), began + PUSH_EARLIER);
+        let (since, until) = (began.before(MAX_PUSH_DELAY), began + PUSH_EARLIER);
         if opened.is_some_and(|opened| opened > until) {
             return None;
         }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tracer_istio::limits::{self, Shutdown};
 use tracer_istio::mesh::facts::Pod;
+use tracer_istio::mesh::push::MAX_REMOVAL_DELAY;
 use tracer_istio::net::Ktime;
 use tracer_istio::timeline::{PodEvent, PodEventKind};
 use tracer_istio::verdict::{Cause, Reason};
@@ -19,8 +20,6 @@ use tracer_istio::walk::outcome::Component;
 
 /// How much later than the kubelet this daemon can learn that a pod is being deleted.
 const WATCH_DELAY: Duration = Duration::from_secs(3);
-/// How long a healthy proxy can keep a pod among its endpoints after the pod's deletion began.
-const PUSH_DELAY: Duration = Duration::from_secs(15);
 /// How long a restarted application is given to listen again.
 const RESTART_TIME: Duration = Duration::from_secs(30);
 
@@ -63,14 +62,14 @@ fn clue_of<'a>(case: &Case<'a>, pod: &Pod) -> Option<Related<'a>> {
 fn terminating_behind(case: &Case<'_>, writer: Option<Component>) -> Option<Finding> {
     let is_gone_before = |pod: &Pod| {
         let mut earlier =
-            case.known.timeline.pod_events(Ktime(0)).take_while(|event| event.at + PUSH_DELAY < case.asked);
+            case.known.timeline.pod_events(Ktime(0)).take_while(|event| event.at + MAX_REMOVAL_DELAY < case.asked);
         earlier.any(|event| event.kind == PodEventKind::Gone && event.pod.uid == pod.uid)
     };
     let is_ending = |event: &&PodEvent| event.kind == PodEventKind::Terminating && event.at <= case.until + WATCH_DELAY;
     let event = events(case, Ktime(0)).rev().filter(is_ending).find(|event| !is_gone_before(&event.pod))?;
     let (pod, clue) = (&event.pod, clue_of(case, &event.pod));
     let is_chosen = case.is_by_sidecar() && case.called_pod.is_none();
-    let is_late = case.asked.since(event.at) > PUSH_DELAY && case.seen.ending.is_none() && clue.is_some();
+    let is_late = case.asked.since(event.at) > MAX_REMOVAL_DELAY && case.seen.ending.is_none() && clue.is_some();
     if is_chosen
         && case.asked > event.at + WATCH_DELAY / 3
         && (is_late || connects::lost_istiod(case, case.client).is_some())

@@ -50,13 +50,9 @@ use rustc_hash::FxHashMap as HashMap;
 use services::{PortServices, ServiceTable};
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 use typical_clients::TypicalClients;
 use unread::{MissingRevisions, UnreadObjects};
 use virtual_services::VirtualServiceTable;
-
-/// The longest time that istiod waits before it pushes a change to the proxies (`PILOT_DEBOUNCE_MAX`).
-const MAX_PUSH_DELAY: Duration = Duration::from_secs(10);
 
 /// All facts, and the recent owners of each address.
 #[derive(Debug, Default)]

@@ -3,9 +3,9 @@
 //! Addresses are reused. A connection belongs to the pod that had the address when the connection was opened. That pod
 //! may be deleted before the connection is classified, so a deleted pod stays as a tombstone for a while.
 
-use super::MAX_PUSH_DELAY;
 use super::maps::IpMap;
 use crate::mesh::facts::{Enrolment, Node, ObjectKey, Pod, PodUid, Workload};
+use crate::mesh::push::MAX_PUSH_DELAY;
 use crate::mesh::registry::{RegistryService, ServiceRegistry};
 use crate::net::CgroupOwner;
 use crate::net::{CgroupId, Ktime, Name};

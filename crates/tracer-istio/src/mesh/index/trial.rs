@@ -1,8 +1,9 @@
 //! Temporary changes of the index (see [`Trial`]), and the recent changes that a trial can take back.
 
-use super::{Index, MAX_PUSH_DELAY};
+use super::Index;
 use crate::mesh::facts::{Delta, Fact, GatewayRoute, Kind, ObjectKey, UnreadObject};
 use crate::mesh::hosts::SharedObjects;
+use crate::mesh::push::MAX_PUSH_DELAY;
 use crate::mesh::registry::RegistryService;
 use crate::net::Ktime;
 use std::collections::VecDeque;
