@@ -1,173 +1,134 @@
 //! The alerts on flows and on mesh-tracer itself, and their Prometheus rules.
 
 use std::fmt::{self, Write as _};
+use tracer_istio::verdict::{Alert, Class, Reason};
 
-/// Returns the reasons that `Alert::Failed` reports even if they arrive as rejected flows, as a regular expression.
-macro_rules! request_reasons {
-    () => {
-        "keep-alive-race|server-terminating|server-crashed|listener-drained|circuit-breaker-open|route-timeout|\
-         proxy-idle-timeout|mesh-handshake-failed|connection-state-lost|packets-lost"
-    };
+/// An alert of Prometheus.
+pub(crate) struct AlertRule {
+    /// The name must not change, because manifests and runbooks refer to it.
+    pub(crate) name: &'static str,
+    pub(crate) meaning: &'static str,
+    pub(crate) expression: String,
+    /// How long the expression must hold before the alert fires.
+    duration: &'static str,
+    /// `warning` if connections fail, or if flows or facts are missing.
+    severity: &'static str,
+    /// A template that names what is affected, such as two workloads or a node.
+    summary: String,
+    /// The section of `docs/reasons.md` that is the alert's runbook.
+    anchor: &'static str,
 }
 
-/// An alert. Its name must not change, because manifests and runbooks refer to it.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Alert {
-    Rejected,
-    Unanswered,
-    Failed,
-    Dropped,
-    Plaintext,
-    Contradictions,
-    Lost,
-    Unsynced,
-    Detached,
-}
+const BY_PAIR: &str =
+    "source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason";
+const PAIR_SUMMARY: &str = "{{ $labels.source_workload_namespace }}/{{ $labels.source_workload }} -> \
+    {{ $labels.destination_workload_namespace }}/{{ $labels.destination_workload }}: {{ $labels.reason }}";
+const REASON_LABEL: &str = "{{ $labels.reason }}";
 
-impl Alert {
-    pub(crate) const ALL: [Alert; 9] = [
-        Alert::Rejected,
-        Alert::Unanswered,
-        Alert::Failed,
-        Alert::Dropped,
-        Alert::Plaintext,
-        Alert::Contradictions,
-        Alert::Lost,
-        Alert::Unsynced,
-        Alert::Detached,
+/// Returns the alerts on flows, and then those on mesh-tracer itself.
+pub(crate) fn alert_rules() -> impl Iterator<Item = AlertRule> {
+    let on_daemon = [
+        AlertRule {
+            name: "MeshTracerEventsLost",
+            meaning: "a node loses kernel events, so some flows are missing or `undetermined`",
+            expression: "sum by (instance, kind) (rate(meshtracer_events_total{stage=\"lost\"}[5m])) > 0".into(),
+            duration: "5m",
+            severity: "warning",
+            summary: "{{ $labels.instance }}: {{ $labels.kind }}".into(),
+            anchor: "alerts",
+        },
+        AlertRule {
+            name: "MeshTracerFactsMissing",
+            meaning: "objects of one kind are missing: the API server does not answer, or does not allow the request (see `mesh-tracer status`)",
+            expression: "min by (instance, kind) (meshtracer_facts_synced) == 0".into(),
+            duration: "15m",
+            severity: "warning",
+            summary: "{{ $labels.instance }}: {{ $labels.kind }}".into(),
+            anchor: "alerts",
+        },
+        AlertRule {
+            name: "MeshTracerProbeDetached",
+            meaning: "a probe of a node is off (`mesh-tracer check` prints the reason and the fix)",
+            expression: "min by (instance, probe) (meshtracer_probe_attached) == 0".into(),
+            duration: "15m",
+            severity: "info",
+            summary: "{{ $labels.instance }}: {{ $labels.probe }}".into(),
+            anchor: "alerts",
+        },
     ];
+    Alert::ALL.iter().map(|alert| flow_rule(*alert)).chain(on_daemon)
+}
 
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Alert::Rejected => "MeshTracerFlowsRejected",
-            Alert::Unanswered => "MeshTracerFlowsUnanswered",
-            Alert::Failed => "MeshTracerRequestsFailed",
-            Alert::Dropped => "MeshTracerPacketsDropped",
-            Alert::Plaintext => "MeshTracerPlaintextInMesh",
-            Alert::Contradictions => "MeshTracerFactsContradictEvidence",
-            Alert::Lost => "MeshTracerEventsLost",
-            Alert::Unsynced => "MeshTracerFactsMissing",
-            Alert::Detached => "MeshTracerProbeDetached",
-        }
-    }
+/// Returns a regular expression for the codes of some reasons.
+fn reason_pattern(is_member: impl Fn(Reason) -> bool) -> String {
+    Reason::ALL.iter().filter(|reason| is_member(**reason)).map(|reason| reason.code()).collect::<Vec<_>>().join("|")
+}
 
-    pub(crate) fn meaning(self) -> &'static str {
-        match self {
-            Alert::Rejected => "the mesh rejects or stalls connections between two workloads",
-            Alert::Unanswered => "connections between two workloads are refused or not answered",
-            Alert::Failed => {
-                "requests between two workloads fail, and not because the application answers with an error"
-            }
-            Alert::Dropped => "the kernel drops packets of connections between pods",
-            Alert::Plaintext => {
-                "connections to pods of the mesh use plaintext, and will fail once the destination is STRICT"
-            }
-            Alert::Contradictions => {
-                "the evidence from the kernel fits no route of the configuration: the facts are stale, or mesh-tracer has a bug"
-            }
-            Alert::Lost => "a node loses kernel events, so some flows are missing or `undetermined`",
-            Alert::Unsynced => {
-                "objects of one kind are missing: the API server does not answer, or does not allow the request (see `mesh-tracer status`)"
-            }
-            Alert::Detached => "a probe of a node is off (`mesh-tracer check` prints the reason and the fix)",
-        }
-    }
-
-    pub(crate) fn expression(self) -> &'static str {
-        match self {
-            Alert::Rejected => concat!(
-                "sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason, cause) \
-                 (rate(meshtracer_flow_rejections_total{reason!~\"app-not-listening|refused|timed-out|unreachable|abandoned|dropped|stale-pod-ip|",
-                request_reasons!(),
-                "\"}[5m])) > 0"
+fn flow_rule(alert: Alert) -> AlertRule {
+    let own = reason_pattern(|reason| reason.alerts().contains(&alert));
+    let warning = |meaning, expression| AlertRule {
+        name: alert.code(),
+        meaning,
+        expression,
+        duration: "5m",
+        severity: "warning",
+        summary: PAIR_SUMMARY.into(),
+        anchor: REASON_LABEL,
+    };
+    let with_cause = |rule| AlertRule { summary: [PAIR_SUMMARY, " ({{ $labels.cause }})"].concat(), ..rule };
+    match alert {
+        // The expression lists the reasons of the other alerts, so that it also fires for an unknown reason.
+        Alert::Rejected => with_cause(warning(
+            "the mesh rejects or stalls connections between two workloads",
+            format!(
+                "sum by ({BY_PAIR}, cause) (rate(meshtracer_flow_rejections_total{{reason!~\"{}\"}}[5m])) > 0",
+                reason_pattern(|reason| reason.class() == Class::Rejected && !reason.alerts().contains(&alert))
             ),
-            // A starting pod refuses the kubelet's probes, and the kubelet reports a probe that keeps failing.
-            Alert::Unanswered => {
-                "sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason) \
-                 (rate(meshtracer_flow_rejections_total{reason=~\"app-not-listening|refused|timed-out|unreachable|abandoned|stale-pod-ip\",traffic!=\"probe\"}[5m])) > 0"
-            }
-            // `unless` leaves out the failures for which an alert on rejected flows already fires.
-            Alert::Failed => concat!(
-                "sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason, cause) \
-                 (rate(meshtracer_failures_total{reason!=\"application-error\",traffic!=\"probe\"}[5m])) > 0 \
-                 unless on (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason) \
-                 rate(meshtracer_flow_rejections_total{reason!~\"",
-                request_reasons!(),
-                "\",traffic!=\"probe\"}[5m]) > 0 \
-                 or sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason, cause) \
-                 (rate(meshtracer_flow_rejections_total{reason=~\"",
-                request_reasons!(),
-                "\",traffic!=\"probe\"}[5m])) > 0"
+        )),
+        // A starting pod refuses the kubelet's probes, and the kubelet reports a probe that keeps failing.
+        Alert::Unanswered => warning(
+            "connections between two workloads are refused or not answered",
+            format!(
+                "sum by ({BY_PAIR}) (rate(meshtracer_flow_rejections_total{{reason=~\"{own}\",traffic!=\"probe\"}}[5m])) > 0"
             ),
-            Alert::Dropped => {
-                "sum by (reason, destination_workload, destination_workload_namespace) (rate(meshtracer_drops_total{reason!=\"NO_SOCKET\"}[5m])) > 0"
-            }
-            Alert::Plaintext => {
-                "sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason) \
-                 (rate(meshtracer_flows_total{reason=~\"passthrough|source-uncaptured\",traffic=\"app\",destination_workload!=\"unknown\"}[5m]) \
-                 or rate(meshtracer_flows_total{reason=~\"passthrough|source-uncaptured\",traffic=\"app\",destination_service_name!=\"unknown\"}[5m])) > 0"
-            }
-            Alert::Contradictions => "sum by (reason) (rate(meshtracer_contradictions_total[10m])) > 0",
-            Alert::Lost => "sum by (instance, kind) (rate(meshtracer_events_total{stage=\"lost\"}[5m])) > 0",
-            Alert::Unsynced => "min by (instance, kind) (meshtracer_facts_synced) == 0",
-            Alert::Detached => "min by (instance, probe) (meshtracer_probe_attached) == 0",
-        }
-    }
-
-    /// Returns how long the expression must hold before the alert fires.
-    fn duration(self) -> &'static str {
-        match self {
-            Alert::Rejected
-            | Alert::Unanswered
-            | Alert::Failed
-            | Alert::Dropped
-            | Alert::Contradictions
-            | Alert::Lost => "5m",
-            Alert::Plaintext | Alert::Unsynced | Alert::Detached => "15m",
-        }
-    }
-
-    /// Returns the severity: `warning` if connections fail, or if flows or facts are missing.
-    fn severity(self) -> &'static str {
-        match self {
-            Alert::Rejected | Alert::Unanswered | Alert::Failed | Alert::Dropped | Alert::Lost | Alert::Unsynced => {
-                "warning"
-            }
-            Alert::Plaintext | Alert::Contradictions | Alert::Detached => "info",
-        }
-    }
-
-    /// Returns a template that names what is affected, such as two workloads or a node.
-    fn summary(self) -> &'static str {
-        match self {
-            Alert::Rejected | Alert::Failed => {
-                "{{ $labels.source_workload_namespace }}/{{ $labels.source_workload }} -> \
-                 {{ $labels.destination_workload_namespace }}/{{ $labels.destination_workload }}: \
-                 {{ $labels.reason }} ({{ $labels.cause }})"
-            }
-            Alert::Unanswered | Alert::Plaintext => {
-                "{{ $labels.source_workload_namespace }}/{{ $labels.source_workload }} -> \
-                 {{ $labels.destination_workload_namespace }}/{{ $labels.destination_workload }}: {{ $labels.reason }}"
-            }
-            Alert::Dropped => {
-                "to {{ $labels.destination_workload_namespace }}/{{ $labels.destination_workload }}: {{ $labels.reason }}"
-            }
-            Alert::Contradictions => "{{ $labels.reason }}",
-            Alert::Lost | Alert::Unsynced => "{{ $labels.instance }}: {{ $labels.kind }}",
-            Alert::Detached => "{{ $labels.instance }}: {{ $labels.probe }}",
-        }
-    }
-
-    /// Returns the path of the alert's documentation in this repository.
-    fn runbook(self) -> &'static str {
-        match self {
-            Alert::Rejected | Alert::Unanswered | Alert::Failed | Alert::Plaintext => {
-                "docs/reasons.md#{{ $labels.reason }}"
-            }
-            Alert::Dropped => "docs/reasons.md#dropped",
-            Alert::Contradictions => "docs/reasons.md#facts-contradict-evidence",
-            Alert::Lost | Alert::Unsynced | Alert::Detached => "docs/reasons.md#alerts",
-        }
+        ),
+        // `unless` leaves out the failures for which an alert on rejected flows already fires.
+        Alert::Failed => with_cause(warning(
+            "requests between two workloads fail, and not because the application answers with an error",
+            format!(
+                "sum by ({BY_PAIR}, cause) (rate(meshtracer_failures_total{{reason!=\"application-error\",traffic!=\"probe\"}}[5m])) > 0 \
+                 unless on ({BY_PAIR}) rate(meshtracer_flow_rejections_total{{reason!~\"{own}\",traffic!=\"probe\"}}[5m]) > 0 \
+                 or sum by ({BY_PAIR}, cause) (rate(meshtracer_flow_rejections_total{{reason=~\"{own}\",traffic!=\"probe\"}}[5m])) > 0"
+            ),
+        )),
+        Alert::Dropped => AlertRule {
+            summary: "to {{ $labels.destination_workload_namespace }}/{{ $labels.destination_workload }}: {{ $labels.reason }}".into(),
+            anchor: Reason::Dropped.code(),
+            ..warning(
+                "the kernel drops packets of connections between pods",
+                "sum by (reason, destination_workload, destination_workload_namespace) (rate(meshtracer_drops_total{reason!=\"NO_SOCKET\"}[5m])) > 0".into(),
+            )
+        },
+        Alert::Plaintext => AlertRule {
+            duration: "15m",
+            severity: "info",
+            ..warning(
+                "connections to pods of the mesh use plaintext, and will fail once the destination is STRICT",
+                format!(
+                    "sum by ({BY_PAIR}) (rate(meshtracer_flows_total{{reason=~\"{own}\",traffic=\"app\",destination_workload!=\"unknown\"}}[5m]) \
+                     or rate(meshtracer_flows_total{{reason=~\"{own}\",traffic=\"app\",destination_service_name!=\"unknown\"}}[5m])) > 0"
+                ),
+            )
+        },
+        Alert::Contradictions => AlertRule {
+            severity: "info",
+            summary: REASON_LABEL.into(),
+            anchor: Reason::FactsContradictEvidence.code(),
+            ..warning(
+                "the evidence from the kernel fits no route of the configuration: the facts are stale, or mesh-tracer has a bug",
+                "sum by (reason) (rate(meshtracer_contradictions_total[10m])) > 0".into(),
+            )
+        },
     }
 }
 
@@ -178,7 +139,7 @@ pub(crate) fn prometheus_rules() -> String {
     let recorded = RECORDING_RULES.iter().try_for_each(|(name, expression)| {
         writeln!(yaml, "    - record: {name}\n      expr: >-\n        {expression}")
     });
-    let written = recorded.and_then(|()| Alert::ALL.iter().try_for_each(|alert| write_alert(&mut yaml, *alert)));
+    let written = recorded.and_then(|()| alert_rules().try_for_each(|rule| write_alert(&mut yaml, rule)));
     written.expect("writing to a String cannot fail");
     yaml
 }
@@ -206,14 +167,13 @@ const RECORDING_RULES: [(&str, &str); 2] = [
     ),
 ];
 
-fn write_alert(yaml: &mut String, alert: Alert) -> fmt::Result {
-    writeln!(yaml, "    - alert: {}", alert.name())?;
-    writeln!(yaml, "      expr: >-\n        {}", alert.expression())?;
-    writeln!(yaml, "      for: {}", alert.duration())?;
-    writeln!(yaml, "      labels:\n        severity: {}", alert.severity())?;
-    writeln!(yaml, "      annotations:\n        summary: >-\n          {}", alert.summary())?;
-    writeln!(yaml, "        description: >-\n          {}", to_sentence(alert.meaning()))?;
-    writeln!(yaml, "        runbook: >-\n          {}", alert.runbook())
+fn write_alert(yaml: &mut String, rule: AlertRule) -> fmt::Result {
+    let AlertRule { name, meaning, expression, duration, severity, summary, anchor } = rule;
+    writeln!(yaml, "    - alert: {name}\n      expr: >-\n        {expression}\n      for: {duration}")?;
+    writeln!(yaml, "      labels:\n        severity: {severity}")?;
+    writeln!(yaml, "      annotations:\n        summary: >-\n          {summary}")?;
+    writeln!(yaml, "        description: >-\n          {}", to_sentence(meaning))?;
+    writeln!(yaml, "        runbook: >-\n          docs/reasons.md#{anchor}")
 }
 
 fn to_sentence(text: &str) -> String {
@@ -234,3 +194,17 @@ spec:
   - name: mesh-tracer
     rules:
 ";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_alert_reports_every_rejection() {
+        for reason in Reason::ALL.iter().filter(|reason| reason.class() == Class::Rejected) {
+            // `Alert::Dropped` counts the kernel's drops, so it covers only the reason that always has one.
+            let has_alert = reason.alerts().iter().any(|alert| *alert != Alert::Dropped || *reason == Reason::Dropped);
+            assert!(has_alert, "{reason}");
+        }
+    }
+}

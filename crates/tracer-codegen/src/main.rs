@@ -47,6 +47,7 @@ fn main() -> ExitCode {
 fn generate_files(checkout: &Path) -> Result<Vec<GeneratedFile>> {
     let files = [
         ("docs/reasons.md", reasons::reasons_document()),
+        ("tracer-cli/src/command/page/www/reasons.js", reasons::reasons_script()),
         ("docs/flags.md", flags::flags_document(tracer_cli::cli::Cli::command())),
         ("manifests/components/prometheus-operator/rules.yaml", alerts::prometheus_rules()),
         (dashboard::PATH, dashboard::dashboard_json()),

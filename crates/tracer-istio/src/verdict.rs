@@ -1,20 +1,24 @@
 //! The verdict on a flow: class, reason, causes and security.
 //!
 //! Each of these values has a code, such as `plaintext-to-strict`. The codes appear in records, metrics and `explain`,
-//! so they are a public contract. Codes can be added, but not renamed or removed. A new reason
-//! needs:
-//! - a variant of [`Reason`] and its class, below
-//! - a text in `verdict/reasons.rs`
-//! - a description in `tracer-codegen`, which generates `docs/reasons.md`
-//! - a test case that ends with this reason, in `tests/walk/reasons.rs` or the `tests/flow` of `tracer-engine`
+//! so they are a public contract. Codes can be added, but not renamed or removed.
+//!
+//! A new reason needs:
+//! - a row in `verdict/reasons.rs`. `cargo xtask generate` derives `docs/reasons.md`, the alerts and the page's lists.
+//! - a test case that ends with this reason, in `tests/walk/reasons.rs` if the facts alone lead to it, and otherwise in
+//!   the `tests/flow` of `tracer-engine`
+//!
+//! A new cause needs a variant of [`Cause`], a row in `verdict/causes.rs` for each of its reasons, and such a test case.
 
+mod causes;
 pub mod naming;
 mod reasons;
 pub mod sidecar_address;
 mod texts;
 
+pub use reasons::{Diagnosis, Origin, Reason, ReasonTrait};
 pub use texts::{
-    FixGoal, VerdictText, causes_of, drop_reason_text, drop_reasons, reason_rows, reason_text, reason_text_outside,
+    FixGoal, VerdictText, cause_rows, drop_reason_text, drop_reasons, reason_rows, reason_text, reason_text_outside,
     rejected_text, still_connecting_text, undetermined_text,
 };
 
@@ -48,6 +52,7 @@ macro_rules! codes {
         }
     };
 }
+use codes;
 
 codes! {
     /// How a connection was routed and whether it got through (`docs/classification.md#classes`).
@@ -62,63 +67,14 @@ codes! {
 }
 
 codes! {
-    /// The route that a call took, or the error that ended it. Each reason belongs to one class.
-    Reason {
-        AnyHost = "any-host",
-        HostMatched = "host-matched",
-        HostBalanced = "host-balanced",
-        ServiceVip = "service-vip",
-        ServiceEntryTakeover = "service-entry-takeover",
-        ToGateway = "to-gateway",
-        FromGateway = "from-gateway",
-        HeadlessTcp = "headless-tcp",
-        HeadlessTcpBalanced = "headless-tcp-balanced",
-        ServiceVipTcp = "service-vip-tcp",
-        VirtualServiceTcp = "virtual-service-tcp",
-        AmbientHbone = "ambient-hbone",
-        DnsProxy = "dns-proxy",
-        PlaintextToStrict = "plaintext-to-strict",
-        TlsWithoutMeshCertificate = "tls-without-mesh-certificate",
-        TlsToHttpPort = "tls-to-http-port",
-        NotHttpOnHttpPort = "not-http-on-http-port",
-        IdentityMismatch = "identity-mismatch",
-        MtlsNotTerminated = "mtls-not-terminated",
-        NoVirtualHost = "no-virtual-host",
-        NoRoute = "no-route",
-        AnsweredByRoute = "answered-by-route",
-        NoHealthyUpstream = "no-healthy-upstream",
-        Blackhole = "blackhole",
-        NoPayload = "no-payload",
-        ServerFirstStall = "server-first-stall",
-        AmbientPolicyDenied = "ambient-policy-denied",
-        AuthorizationDenied = "authorization-denied",
-        TokenRefused = "token-refused",
-        AppNotListening = "app-not-listening",
-        Refused = "refused",
-        TimedOut = "timed-out",
-        Unreachable = "unreachable",
-        Abandoned = "abandoned",
-        Dropped = "dropped",
-        NetworkPolicyDenied = "network-policy-denied",
-        StalePodIp = "stale-pod-ip",
-        SidecarAddressDialled = "sidecar-address-dialled",
-        KeepAliveRace = "keep-alive-race",
-        ServerTerminating = "server-terminating",
-        ServerCrashed = "server-crashed",
-        ListenerDrained = "listener-drained",
-        CircuitBreakerOpen = "circuit-breaker-open",
-        RouteTimeout = "route-timeout",
-        ProxyIdleTimeout = "proxy-idle-timeout",
-        MeshHandshakeFailed = "mesh-handshake-failed",
-        ConnectionStateLost = "connection-state-lost",
-        PacketsLost = "packets-lost",
-        Passthrough = "passthrough",
-        SourceUncaptured = "source-uncaptured",
-        AppMtls = "app-mtls",
-        SelfCall = "self",
-        NotInMesh = "not-in-mesh",
-        FactsContradictEvidence = "facts-contradict-evidence",
-        FactsMissing = "facts-missing",
+    /// An alert that reports flows by their reason. Its code is its name in Prometheus.
+    Alert {
+        Rejected = "MeshTracerFlowsRejected",
+        Unanswered = "MeshTracerFlowsUnanswered",
+        Failed = "MeshTracerRequestsFailed",
+        Dropped = "MeshTracerPacketsDropped",
+        Plaintext = "MeshTracerPlaintextInMesh",
+        Contradictions = "MeshTracerFactsContradictEvidence",
     }
 }
 
@@ -248,61 +204,6 @@ pub struct Verdict {
 pub struct CandidateReason {
     pub reason: Reason,
     pub cause: Option<Cause>,
-}
-
-impl Reason {
-    pub const fn class(self) -> Class {
-        use Reason as R;
-        match self {
-            R::HostMatched
-            | R::HostBalanced
-            | R::ServiceVip
-            | R::ServiceEntryTakeover
-            | R::ToGateway
-            | R::FromGateway
-            | R::DnsProxy => Class::MeshRouted,
-            R::AnyHost => Class::HeadlessFallback,
-            R::HeadlessTcp | R::HeadlessTcpBalanced | R::ServiceVipTcp | R::VirtualServiceTcp | R::AmbientHbone => {
-                Class::OpaqueTcp
-            }
-            R::PlaintextToStrict
-            | R::TlsWithoutMeshCertificate
-            | R::TlsToHttpPort
-            | R::NotHttpOnHttpPort
-            | R::IdentityMismatch
-            | R::MtlsNotTerminated
-            | R::NoVirtualHost
-            | R::NoRoute
-            | R::AnsweredByRoute
-            | R::NoHealthyUpstream
-            | R::Blackhole
-            | R::ServerFirstStall
-            | R::AmbientPolicyDenied
-            | R::AuthorizationDenied
-            | R::TokenRefused
-            | R::AppNotListening
-            | R::Refused
-            | R::TimedOut
-            | R::Unreachable
-            | R::Abandoned
-            | R::Dropped
-            | R::NetworkPolicyDenied
-            | R::StalePodIp
-            | R::SidecarAddressDialled
-            | R::KeepAliveRace
-            | R::ServerTerminating
-            | R::ServerCrashed
-            | R::ListenerDrained
-            | R::CircuitBreakerOpen
-            | R::RouteTimeout
-            | R::ProxyIdleTimeout
-            | R::MeshHandshakeFailed
-            | R::ConnectionStateLost
-            | R::PacketsLost => Class::Rejected,
-            R::Passthrough | R::SourceUncaptured | R::AppMtls | R::SelfCall | R::NotInMesh => Class::Unmeshed,
-            R::NoPayload | R::FactsContradictEvidence | R::FactsMissing => Class::Undetermined,
-        }
-    }
 }
 
 impl Verdict {

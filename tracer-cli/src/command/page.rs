@@ -33,7 +33,7 @@ use tracer_program::http_listener::{ConnectionSlot, HttpListener, limited_http1}
 use tracing::debug;
 
 /// The files of the page, each with its path, media type and content. The browser loads them without a build step.
-const ASSETS: [(&str, &str, &str); 13] = [
+const ASSETS: [(&str, &str, &str); 14] = [
     ("", "text/html; charset=utf-8", include_str!("page/www/index.html")),
     ("page.css", "text/css; charset=utf-8", include_str!("page/www/page.css")),
     ("icon.svg", "image/svg+xml", include_str!("page/www/icon.svg")),
@@ -45,6 +45,7 @@ const ASSETS: [(&str, &str, &str); 13] = [
     ("graph.js", SCRIPT, include_str!("page/www/graph.js")),
     ("impact.js", SCRIPT, include_str!("page/www/impact.js")),
     ("list.js", SCRIPT, include_str!("page/www/list.js")),
+    ("reasons.js", SCRIPT, include_str!("page/www/reasons.js")),
     ("state.js", SCRIPT, include_str!("page/www/state.js")),
     ("why.js", SCRIPT, include_str!("page/www/why.js")),
 ];

@@ -78,42 +78,7 @@ fn find_route_caveats(index: &Index, call: &Call, as_of: Ktime) -> Vec<Caveat> {
 
 /// Returns whether the facts alone lead to this reason. The other reasons need evidence from the kernel.
 fn is_predictable(reason: Reason, cause: Option<Cause>) -> bool {
-    use Reason as R;
-    let needs_evidence = matches!(
-        reason,
-        R::AppNotListening
-            | R::Refused
-            | R::TimedOut
-            | R::Unreachable
-            | R::Abandoned
-            | R::Dropped
-            | R::StalePodIp
-            | R::KeepAliveRace
-            | R::ServerTerminating
-            | R::ServerCrashed
-            | R::ListenerDrained
-            | R::CircuitBreakerOpen
-            | R::RouteTimeout
-            | R::ProxyIdleTimeout
-            | R::MeshHandshakeFailed
-            | R::ConnectionStateLost
-            | R::PacketsLost
-            | R::AppMtls
-            | R::NoPayload
-            | R::FactsContradictEvidence
-            | R::FactsMissing
-    );
-    !needs_evidence
-        && !matches!(
-            cause,
-            Some(
-                Cause::OutliersEjected
-                    | Cause::HostUnknown
-                    | Cause::ConnectionTooOld
-                    | Cause::MtlsNotPushed
-                    | Cause::InitContainer
-            )
-        )
+    reason.is_predictable() && cause.is_none_or(Cause::is_predictable)
 }
 
 #[cfg(test)]

@@ -1,9 +1,9 @@
 //! The texts for users: what a verdict means and what to do about it.
 //!
-//! The sentences for each reason and cause are in [`super::reasons`]. This file has the lookups, and the texts for
-//! addresses outside the cluster and for the kernel's drop reasons.
+//! The sentences for each reason and cause are in [`super::reasons`] and [`super::causes`]. This file has the lookups,
+//! and the texts for addresses outside the cluster and for the kernel's drop reasons.
 
-use super::reasons::REASON_TEXTS;
+use super::causes::CAUSE_TEXTS;
 use super::{Cause, Reason, Symptom};
 
 /// The explanation of a verdict.
@@ -30,10 +30,20 @@ pub enum FixGoal {
     MutualTls,
 }
 
+/// Builds a [`VerdictText`] from the columns of a table. The goal is optional.
+macro_rules! verdict_text {
+    ($explanation:literal $remedy:literal) => {
+        verdict_text!($explanation $remedy Nothing)
+    };
+    ($explanation:literal $remedy:literal $goal:ident) => {
+        VerdictText { explanation: $explanation, remedy: $remedy, fix_goal: super::FixGoal::$goal }
+    };
+}
+pub(super) use verdict_text;
+
 /// Returns the text of a reason and cause. A cause without a text of its own gets the general text of the reason.
 pub fn reason_text(reason: Reason, cause: Option<Cause>) -> VerdictText {
-    let find_row = |cause: Option<Cause>| reason_rows().find(|(r, c, _)| *r == reason && *c == cause);
-    find_row(cause).or_else(|| find_row(None)).map_or(UNDETERMINED, |(_, _, text)| text)
+    cause_rows(reason).find(|(own, _)| Some(*own) == cause).map_or(reason.general_text(), |(_, text)| text)
 }
 
 /// Returns the text of a reason and cause for calls to an address that no pod, node or Service has. Such a call has no
@@ -108,38 +118,16 @@ pub fn drop_reasons() -> impl Iterator<Item = (&'static str, VerdictText)> {
 
 /// Returns all texts, each with its reason and cause.
 pub fn reason_rows() -> impl Iterator<Item = (Reason, Option<Cause>, VerdictText)> {
-    let too_new =
-        CONFIGURATION_REASONS.iter().map(|reason| (*reason, Some(Cause::ConfigurationTooNew), CONFIGURATION_TOO_NEW));
-    REASON_TEXTS.iter().copied().chain(too_new)
+    Reason::ALL.iter().flat_map(|&reason| {
+        let by_cause = cause_rows(reason).map(move |(cause, text)| (reason, Some(cause), text));
+        std::iter::once((reason, None, reason.general_text())).chain(by_cause)
+    })
 }
 
-/// Returns the causes that this reason can have.
-pub fn causes_of(reason: Reason) -> impl Iterator<Item = Cause> {
-    reason_rows().filter(move |(r, ..)| *r == reason).filter_map(|(_, cause, _)| cause)
+/// Returns the causes that this reason can have, each with its text.
+pub fn cause_rows(reason: Reason) -> impl Iterator<Item = (Cause, VerdictText)> {
+    CAUSE_TEXTS.iter().filter(move |(reasons, ..)| reasons.contains(&reason)).map(|(_, cause, text)| (*cause, *text))
 }
-
-/// The reasons that have a special text for the cause `ConfigurationTooNew`. This cause means that a proxy still used
-/// the previous configuration. The special text is `CONFIGURATION_TOO_NEW`. All other reasons keep their usual text,
-/// because it is true for the previous configuration too.
-const CONFIGURATION_REASONS: [Reason; 11] = [
-    Reason::PlaintextToStrict,
-    Reason::TlsWithoutMeshCertificate,
-    Reason::MtlsNotTerminated,
-    Reason::NoVirtualHost,
-    Reason::NoRoute,
-    Reason::AnsweredByRoute,
-    Reason::NoHealthyUpstream,
-    Reason::Blackhole,
-    Reason::AmbientPolicyDenied,
-    Reason::AuthorizationDenied,
-    Reason::TokenRefused,
-];
-
-const CONFIGURATION_TOO_NEW: VerdictText = VerdictText {
-    explanation: "The configuration changed shortly before, and a proxy still used the previous one.",
-    remedy: "Retry; if it continues, check istiod's push times and the proxy's sync state (`istioctl proxy-status`).",
-    fix_goal: FixGoal::Nothing,
-};
 
 /// The text for a failed request without a reason and without candidates.
 pub(super) const UNEXPLAINED: VerdictText = text(
@@ -277,13 +265,10 @@ mod tests {
     }
 
     #[test]
-    fn has_one_text_per_reason_and_no_duplicates() {
-        for reason in Reason::ALL {
-            let rows = REASON_TEXTS.iter().filter(|(r, cause, _)| r == reason && cause.is_none()).count();
-            assert_eq!(rows, 1, "{reason}");
-        }
-        for (index, (reason, cause, _)) in REASON_TEXTS.iter().enumerate() {
-            assert!(!REASON_TEXTS[..index].iter().any(|(r, c, _)| r == reason && c == cause), "{reason} {cause:?}");
+    fn has_one_text_for_each_reason_and_cause() {
+        let mut seen = std::collections::BTreeSet::new();
+        for (reason, cause, _) in reason_rows() {
+            assert!(seen.insert((reason, cause)), "{reason} {cause:?}");
         }
     }
 
@@ -297,9 +282,7 @@ mod tests {
     #[test]
     fn each_text_is_a_single_sentence() {
         let symptoms = Symptom::ALL.iter().map(|symptom| symptom.text());
-        for VerdictText { explanation, remedy, fix_goal: _ } in
-            REASON_TEXTS.iter().map(|(_, _, text)| *text).chain(symptoms)
-        {
+        for VerdictText { explanation, remedy, fix_goal: _ } in reason_rows().map(|(_, _, text)| text).chain(symptoms) {
             for sentence in [explanation, remedy] {
                 assert!(sentence.ends_with('.') && !sentence.contains(". "), "{sentence}");
             }

@@ -10,7 +10,7 @@ use jiff::{SignedDuration, Timestamp};
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
 use tracer_api::{Problem, ProblemState, is_about_changed_facts};
-use tracer_istio::verdict::{Cause, Reason};
+use tracer_istio::verdict::{Cause, Origin, Reason, ReasonTrait};
 
 /// The time by which the record of a failure may follow the failure itself.
 const REPORT_DELAY: SignedDuration = SignedDuration::from_secs(10);
@@ -29,17 +29,6 @@ pub(super) struct Successes {
     times: HashMap<ObservedCall, Vec<Timestamp>>,
     /// The sorted times at which a pair of pods worked for the first time, by the keys of `without_pods`.
     first_times: HashMap<ObservedCall, Vec<Timestamp>>,
-}
-
-/// What decides whether a call fails for a reason.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Origin {
-    /// The configuration alone. If the same call works later, the configuration has changed.
-    Configuration,
-    /// The configuration, and parts of the request that no record has, such as the path.
-    Request,
-    /// The state of a pod or of the network.
-    Runtime,
 }
 
 /// The evidence that a failed call works again.
@@ -98,10 +87,9 @@ fn first_after(times: &[Timestamp], time: Timestamp) -> Option<Timestamp> {
 
 /// Sets the state of a problem from its reports. `now` is the end of the time that the records cover.
 pub(super) fn judge_by_records(problem: &mut Problem, reports: &[&Report], successes: &Successes, now: Timestamp) {
-    let origin = Origin::of(problem);
+    let origin = origin_of(problem);
     // The pod's own state is the reason in most other cases, so a call to another pod proves nothing there.
-    let any_server =
-        origin != Origin::Runtime || matches!(reason_of(problem), Some(Reason::StalePodIp | Reason::ServerTerminating));
+    let any_server = origin != Origin::Runtime || has_trait(problem, ReasonTrait::DepartedPod);
     let (mut recoveries, mut open, mut is_failing) = (Vec::new(), Vec::<&Report>::new(), false);
     let mut only_open_connections = origin == Origin::Configuration;
     for failed in group_by_call(reports, origin) {
@@ -136,7 +124,7 @@ pub(super) fn judge_by_records(problem: &mut Problem, reports: &[&Report], succe
 /// Corrects the state of a problem by a daemon's simulation of its calls, which is in `fix` and `caveats`.
 pub(super) fn judge_by_simulation(problem: &mut Problem) {
     if has_changed_facts(problem) {
-        if problem.works_since.is_some() && Origin::of(problem) != Origin::Runtime {
+        if problem.works_since.is_some() && origin_of(problem) != Origin::Runtime {
             problem.state = ProblemState::Fixed;
         }
     } else if problem.fix.patch.is_some() {
@@ -158,8 +146,8 @@ pub(super) fn is_uncertain(problem: &Problem) -> bool {
 
 /// Returns whether a problem from before the time range probably still exists.
 pub(super) fn may_remain(problem: &Problem) -> bool {
-    let is_configured = (Origin::of(problem) != Origin::Runtime && !has_changed_facts(problem))
-        || reason_of(problem) == Some(Reason::SidecarAddressDialled);
+    let is_configured = (origin_of(problem) != Origin::Runtime && !has_changed_facts(problem))
+        || has_trait(problem, ReasonTrait::Lasting);
     !problem.is_over() && (problem.state == ProblemState::Failing || is_configured)
 }
 
@@ -177,7 +165,7 @@ pub(super) fn sort_problems(problems: &mut [Problem]) {
         let can_be_repaired = !fix.commands.is_empty() && !has_working_route(problem) && !is_stray;
         // The user can do little about these, and most of them pass by themselves.
         let is_passing = has_changed_facts(problem)
-            || matches!(reason_of(problem), None | Some(Reason::ListenerDrained | Reason::ServerTerminating));
+            || reason_of(problem).is_none_or(|reason| reason.has_trait(ReasonTrait::Passing));
         let urgency = match problem.state {
             ProblemState::Failing if problem.idle => 2,
             ProblemState::Failing | ProblemState::Ongoing if can_be_repaired => 0,
@@ -195,57 +183,20 @@ pub(super) fn sort_problems(problems: &mut [Problem]) {
 
 /// Returns whether no route of the mesh is at fault, so that a simulation cannot show the problem.
 pub(super) fn has_working_route(problem: &Problem) -> bool {
-    use Reason as R;
-    matches!(
-        reason_of(problem),
-        Some(
-            R::KeepAliveRace
-                | R::ServerTerminating
-                | R::ServerCrashed
-                | R::ListenerDrained
-                | R::CircuitBreakerOpen
-                | R::RouteTimeout
-                | R::ProxyIdleTimeout
-                | R::MeshHandshakeFailed
-                | R::ConnectionStateLost
-                | R::PacketsLost
-                | R::SidecarAddressDialled
-        )
-    ) || matches!(
-        problem.cause.as_deref().and_then(Cause::from_code),
-        Some(Cause::OutliersEjected | Cause::ProxyOutOfDate | Cause::ConntrackFull)
-    )
+    has_trait(problem, ReasonTrait::WorkingRoute)
+        || problem.cause.as_deref().and_then(Cause::from_code).is_some_and(Cause::has_working_route)
 }
 
 fn reason_of(problem: &Problem) -> Option<Reason> {
     problem.reason.as_deref().and_then(Reason::from_code)
 }
 
-impl Origin {
-    fn of(problem: &Problem) -> Self {
-        Self::of_reason(reason_of(problem))
-    }
+fn has_trait(problem: &Problem, property: ReasonTrait) -> bool {
+    reason_of(problem).is_some_and(|reason| reason.has_trait(property))
+}
 
-    fn of_reason(reason: Option<Reason>) -> Self {
-        use Reason as R;
-        match reason {
-            Some(
-                R::PlaintextToStrict
-                | R::TlsWithoutMeshCertificate
-                | R::TlsToHttpPort
-                | R::NotHttpOnHttpPort
-                | R::IdentityMismatch
-                | R::MtlsNotTerminated
-                | R::NoVirtualHost
-                | R::Blackhole
-                | R::ServerFirstStall
-                | R::AmbientPolicyDenied
-                | R::NetworkPolicyDenied,
-            ) => Self::Configuration,
-            Some(R::NoRoute | R::AnsweredByRoute | R::AuthorizationDenied | R::TokenRefused) => Self::Request,
-            _ => Self::Runtime,
-        }
-    }
+fn origin_of(problem: &Problem) -> Origin {
+    reason_of(problem).map_or(Origin::Runtime, Reason::origin)
 }
 
 fn group_by_call<'r>(reports: &[&'r Report], origin: Origin) -> impl Iterator<Item = FailedCall<'r>> {
@@ -315,21 +266,6 @@ mod tests {
     use tracer_engine::{Engine, EngineConfig};
     use tracer_istio::net::{Endpoint, Ktime};
     use tracer_istio::walk::outcome::{Call, CallSource, Circumstances, ClientBytes};
-
-    #[test]
-    fn the_page_gives_each_reason_the_same_origin() {
-        let script = include_str!("../page/www/state.js");
-        for (name, origin) in [("CONFIGURED", Origin::Configuration), ("BY_REQUEST", Origin::Request)] {
-            let list = script.split_once(&format!("const {name} =")).unwrap().1.split_once(';').unwrap().0;
-            for reason in Reason::ALL {
-                assert_eq!(
-                    list.contains(&format!("\"{reason}\"")),
-                    Origin::of_reason(Some(*reason)) == origin,
-                    "{reason}"
-                );
-            }
-        }
-    }
 
     #[test]
     fn recognizes_the_caveat_about_changed_facts() {

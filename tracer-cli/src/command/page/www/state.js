@@ -1,6 +1,8 @@
 // Decides whether a problem of the view `why` still fails, has stopped or is fixed. The rules are those of
 // `why/state.rs`, without the daemon's simulation. All times are in milliseconds.
 
+import { BY_CONFIGURATION, BY_REQUEST, OF_DEPARTED_POD } from "./reasons.js";
+
 /**
  * @typedef {object} Flow The fields of `summarize` in `flows.js` that this file reads.
  * @property {string} id
@@ -30,12 +32,6 @@ const MIN_SILENCE = 70_000;
 const MAX_SILENCE = 660_000;
 /** The number of failures from which they have an interval, and are no accident of load balancing. */
 const MIN_SERIES = 3;
-/** The reasons that the configuration alone decides. If the same call works later, the configuration has changed. */
-const CONFIGURED = new Set(["plaintext-to-strict", "tls-without-mesh-certificate", "tls-to-http-port", "not-http-on-http-port",
-  "identity-mismatch", "mtls-not-terminated", "no-virtual-host", "blackhole", "server-first-stall", "ambient-policy-denied",
-  "network-policy-denied"]);
-/** The reasons that also depend on parts of the request, such as its path. */
-const BY_REQUEST = new Set(["no-route", "answered-by-route", "authorization-denied", "token-refused"]);
 
 /** Returns whether a flow belongs to a problem. A pool or a check of the port opens connections and never uses them.
     @param {Flow} flow */
@@ -79,9 +75,9 @@ function append(map, key, value) {
     problem with a lower `rank` comes first. `worksSince` is null unless all calls were seen to work again.
     @param {Flow} verdict @param {Flow[]} failed @param {Successes} successes @param {number} now */
 export function judgeState(verdict, failed, successes, now) {
-  const isConfigured = CONFIGURED.has(verdict.reason);
+  const isConfigured = BY_CONFIGURATION.has(verdict.reason);
   const isRuntime = !isConfigured && !BY_REQUEST.has(verdict.reason);
-  const anyServer = !isRuntime || verdict.reason === "stale-pod-ip" || verdict.reason === "server-terminating";
+  const anyServer = !isRuntime || OF_DEPARTED_POD.has(verdict.reason);
   /** @param {Flow} flow */
   const formOf = (flow) => isRuntime || flow.reporter !== "source" ? "" : `source ${flow.payload}`;
   /** @type {Map<string, Flow[]>} */

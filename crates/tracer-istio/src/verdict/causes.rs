@@ -1,0 +1,302 @@
+//! The causes that each reason can have, with their texts.
+
+use super::texts::{VerdictText, verdict_text};
+use super::{Cause, Reason};
+
+impl Cause {
+    /// Returns whether the facts alone can lead to this cause, if they can lead to its reason.
+    pub const fn is_predictable(self) -> bool {
+        use Cause as C;
+        !matches!(self, C::OutliersEjected | C::HostUnknown | C::ConnectionTooOld | C::MtlsNotPushed | C::InitContainer)
+    }
+
+    /// Returns whether a call with this cause fails although no route of the mesh is at fault.
+    pub const fn has_working_route(self) -> bool {
+        matches!(self, Cause::OutliersEjected | Cause::ProxyOutOfDate | Cause::ConntrackFull)
+    }
+}
+
+/// Builds a table from rows of the form `Reason | ... / Cause: "explanation" "remedy" FixGoal,`. The goal is optional.
+macro_rules! cause_texts {
+    ($($($reason:ident)|+ / $cause:ident: $explanation:literal $remedy:literal $($goal:ident)?,)*) => {
+        &[$((&[$(Reason::$reason),+], Cause::$cause, verdict_text!($explanation $remedy $($goal)?)),)*]
+    };
+}
+
+pub(super) const CAUSE_TEXTS: &[(&[Reason], Cause, VerdictText)] = cause_texts! {
+    PlaintextToStrict / ProxyUid:
+        "The client has the proxy's user ID, so its sidecar did not capture the connection, but the destination requires mutual TLS."
+        "Run the application with another user ID (`runAsUser`), or set `portLevelMtls` to PERMISSIVE for this port of the destination." Delivered,
+    PlaintextToStrict / SourcePortExcluded:
+        "The client's pod excludes this port from capture, so the connection left in plaintext, but the destination requires mutual TLS."
+        "Remove the port from the client's annotation `traffic.sidecar.istio.io/excludeOutboundPorts`, or set `portLevelMtls` to PERMISSIVE for this port of the destination." Delivered,
+    PlaintextToStrict / SourceRangeExcluded:
+        "The client's pod does not capture connections to this IP range, so the connection left in plaintext, but the destination requires mutual TLS."
+        "Remove the range from the client's `excludeOutboundIPRanges` (or add it to `includeOutboundIPRanges`), or set `portLevelMtls` to PERMISSIVE for this port of the destination." Delivered,
+    PlaintextToStrict / InitContainer:
+        "An init container made the call before the pod's sidecar had started, so the connection left in plaintext, but the destination requires mutual TLS."
+        "Use a native sidecar, which starts before the init containers (annotation `sidecar.istio.io/nativeSidecar: \"true\"` in the pod template), or move the call into the application's container.",
+    PlaintextToStrict / SourceNotInMesh:
+        "The client has no sidecar and sent plaintext, but the destination requires mutual TLS."
+        "Inject a sidecar into the client, or set `portLevelMtls` to PERMISSIVE for this port of the destination." Delivered,
+    PlaintextToStrict / WorkloadPolicyIgnoredByClient:
+        "The mTLS mode of the Service's namespace made the client's proxy send plaintext, but a different policy applies to the destination pod and requires mutual TLS."
+        "Add a DestinationRule with ISTIO_MUTUAL for the Service's host and port, or set the mode for the whole namespace of the Service." MutualTls,
+    PlaintextToStrict / DestinationRuleDisable:
+        "A DestinationRule disables TLS to this host, but the destination requires mutual TLS."
+        "Set `trafficPolicy.tls.mode: ISTIO_MUTUAL` in that DestinationRule, or remove its `tls` block; also check its `portLevelSettings`." MutualTls,
+    PlaintextToStrict / AutoMtlsOff:
+        "The mesh has `enableAutoMtls: false`, so the client's proxy sent plaintext, but the destination requires mutual TLS."
+        "Add a DestinationRule with ISTIO_MUTUAL for the host, or enable automatic mutual TLS." MutualTls,
+    PlaintextToStrict / ServiceEntryNone:
+        "A ServiceEntry with resolution NONE matched, so the proxy connected to the destination IP in plaintext, but the destination requires mutual TLS."
+        "Narrow the ServiceEntry so that it does not cover pods, or declare the port in a headless Service that selects the pod: the Service has priority." MutualTls,
+    PlaintextToStrict / MixedHeadlessEndpoints:
+        "One endpoint of this headless port lacks the label `security.istio.io/tlsMode: istio`, so clients send plaintext to all endpoints, but the destination requires mutual TLS."
+        "Inject the sidecar into every pod of the Service, set the label on pods that have one, or exclude pods without a sidecar from the selector." MutualTls,
+    PlaintextToStrict / EndpointWithoutLabel:
+        "The chosen endpoint lacks the label `security.istio.io/tlsMode: istio`, so the client's proxy sent plaintext, but the endpoint requires mutual TLS."
+        "Set the label on the pod and in its template, or restart the pod so that the injector sets it." MutualTls,
+    PlaintextToStrict / NonHttpOnHttpNamedPort:
+        "The port is named as HTTP, and the client sent something else, so the proxy sent plaintext to a destination that requires mutual TLS."
+        "Name the Service port after its real protocol (`tcp-...`, `tls-...`), or set its `appProtocol`." MutualTls,
+    PlaintextToStrict / HttpNamedHeadlessPort:
+        "The headless Service names this port as HTTP, and no route matches this Host, so the proxy sent plaintext to a destination that requires mutual TLS."
+        "Name the port `tcp-...` or without a protocol, so that pod IPs get routes of their own, or connect by the Service's name." MutualTls,
+    PlaintextToStrict / TargetPortDialled:
+        "The client connected to the container's port, which has no route because the Service declares another number, so the proxy sent plaintext to a destination that requires mutual TLS."
+        "Connect to the Service's port, or use the same number for `port` and `targetPort` in a headless Service." MutualTls,
+    PlaintextToStrict / NodePortDialled:
+        "The client connected to a port of a node, which has no route, so the proxy sent plaintext to a destination that requires mutual TLS."
+        "Connect by the name of the Service.",
+    PlaintextToStrict / ServiceNotVisible:
+        "A headless Service declares this port, but `exportTo` or a `Sidecar` hides it from the client, so the proxy sent plaintext to a destination that requires mutual TLS."
+        "Add the client's namespace to `exportTo` of the Service, or the Service's host to `egress` of the client's `Sidecar`." MutualTls,
+    PlaintextToStrict / HostIsPodIp:
+        "The request's Host is the pod IP, which has no route, so the proxy sent plaintext to a destination that requires mutual TLS."
+        "Send the Service's name as Host, or declare the port in a headless Service with a port name that is not HTTP." MutualTls,
+    PlaintextToStrict / HostUnknown:
+        "No route matches the request's Host, so the proxy sent plaintext to a destination that requires mutual TLS."
+        "Send the Service's name as Host, or declare the port in a headless Service with a port name that is not HTTP: such a port accepts any Host." MutualTls,
+    PlaintextToStrict / PortUndeclared:
+        "No headless Service of the pod declares this port, so the proxy sent plaintext to a destination that requires mutual TLS."
+        "Add the port to a headless Service that selects the pod; connections to the pod IP then use mutual TLS." MutualTls,
+    PlaintextToStrict / AmbientToSidecar:
+        "The client is in ambient mode and the destination's sidecar does not accept HBONE, so plaintext reached a proxy that requires mutual TLS."
+        "Enable HBONE in the destination's sidecar (`ISTIO_META_ENABLE_HBONE`) or move the pod to ambient mode; until then, set `portLevelMtls` to PERMISSIVE for this port." Delivered,
+    PlaintextToStrict / EndpointTooNew:
+        "The pod became ready after the client's proxy got its last configuration, so the proxy had no route yet and sent plaintext."
+        "Retry; if it continues, check istiod's push times and the proxy's sync state (`istioctl proxy-status`).",
+    PlaintextToStrict / ConnectionTooOld:
+        "The configuration now lets new connections through, but the client still uses a connection from before the change, and its proxy keeps that connection on the old route in plaintext."
+        "Restart the client, or make it open new connections.",
+    PlaintextToStrict / MtlsNotPushed:
+        "A headless Service calls for mutual TLS, but the client's proxy sent plaintext, as it does if istiod pushed the Service before it had endpoints."
+        "Change a label of the Service, so that istiod pushes it again, or restart the client; if it continues, check the proxy's sync state (`istioctl proxy-status`).",
+    TlsWithoutMeshCertificate / AppTls:
+        "The application uses TLS itself, on a port where the destination's proxy requires a mesh certificate."
+        "Declare the port as `tcp-...` in a headless Service, so that the application's TLS runs inside the mesh's mutual TLS, or set `portLevelMtls` to PERMISSIVE for this port of the destination." Delivered,
+    TlsWithoutMeshCertificate / DestinationRule:
+        "A DestinationRule, or `outboundTrafficPolicy.tls` in the mesh configuration, makes the client's proxy use TLS without a mesh certificate, but the destination requires one."
+        "If the cause is a DestinationRule, set `trafficPolicy.tls.mode: ISTIO_MUTUAL` in it; if the cause is the mesh configuration, send a Host that has a route." MutualTls,
+    NotHttpOnHttpPort / InvalidRequest:
+        "Envoy does not accept the Host, the method or the headers of this HTTP request, so a proxy answered 400 or 431."
+        "Send exactly one Host header, with a name or an address and at most a port, and check the request's method and headers.",
+    MtlsNotTerminated / WorkloadPolicyIgnoredByClient:
+        "A policy for the workload or port disables mutual TLS, but clients follow the mode of the namespace and still use mutual TLS."
+        "Set `portLevelMtls` to PERMISSIVE for this port in that policy, or add a DestinationRule with `tls.mode: DISABLE` for this host and port." MutualTls,
+    MtlsNotTerminated / InboundPortExcluded:
+        "The destination excludes this port from capture, so the application itself received the mesh's mutual TLS."
+        "Disable TLS for this host and port in a DestinationRule, or remove the port from `excludeInboundPorts` (or add it to `includeInboundPorts`)." Delivered,
+    MtlsNotTerminated / LabelWithoutSidecar:
+        "The pod has the label `security.istio.io/tlsMode: istio` but no sidecar, so clients use mutual TLS that no proxy terminates."
+        "Remove the label from the pod and its template, or inject the sidecar." Delivered,
+    MtlsNotTerminated / DestinationRule:
+        "A DestinationRule requires ISTIO_MUTUAL for a pod that cannot terminate it."
+        "Set `tls.mode: DISABLE` in that DestinationRule for this port, or inject a sidecar at the destination." Delivered,
+    NoVirtualHost / HttpNamedHeadlessPort:
+        "The headless Service names this port as HTTP, so only its own names have routes, and under REGISTRY_ONLY the client's proxy answers 502 to any other Host."
+        "Name the port `tcp-...` or without a protocol, so that pod IPs get routes of their own, or send the Service's name as Host." Delivered,
+    NoVirtualHost / TargetPortDialled:
+        "The client connected to the container's port, but the Service declares another number, and under REGISTRY_ONLY the client's proxy answers 502."
+        "Connect to the Service's port, or use the same number for `port` and `targetPort` in a headless Service." Delivered,
+    NoVirtualHost / NodePortDialled:
+        "The client connected to a port of a node, which has no route, and under REGISTRY_ONLY the client's proxy answers 502."
+        "Connect by the name of the Service.",
+    NoVirtualHost / ServiceNotVisible:
+        "A headless Service declares this port, but `exportTo` or a `Sidecar` hides it from the client, and under REGISTRY_ONLY the client's proxy answers 502."
+        "Add the client's namespace to `exportTo` of the Service, or the Service's host to `egress` of the client's `Sidecar`." Delivered,
+    NoVirtualHost / HostIsPodIp:
+        "The request's Host is the pod IP, which has no route, and under REGISTRY_ONLY the client's proxy answers 502."
+        "Send the Service's name as Host, or declare the port in a headless Service with a port name that is not HTTP." Delivered,
+    NoVirtualHost / HostUnknown:
+        "No route matches the request's Host, and under REGISTRY_ONLY the client's proxy answers 502."
+        "Send the Service's name as Host, or declare the port in a headless Service with a port name that is not HTTP: such a port accepts any Host." Delivered,
+    NoVirtualHost / EndpointTooNew:
+        "The pod became ready after the client's proxy got its last configuration, so the proxy has no route yet and answers 502 under REGISTRY_ONLY."
+        "Retry; if it continues, check istiod's push times and the proxy's sync state (`istioctl proxy-status`).",
+    NoVirtualHost / ConnectionTooOld:
+        "The configuration now lets new connections through, but the client still uses a connection from before the change, and its proxy keeps that connection on the old route and answers 502."
+        "Restart the client, or make it open new connections.",
+    NoHealthyUpstream / HostUnknown:
+        "The client's proxy had to look up the request's Host in DNS, as under ALLOW_ANY_DYNAMIC_DNS, and got no address, so it answered 503."
+        "Send a Host that DNS can resolve in the client's pod, and check that the cluster's DNS works.",
+    NoHealthyUpstream / OutliersEjected:
+        "The Service has ready endpoints, but the client's proxy has ejected all of them after errors, so it answered 503."
+        "Repair the errors that came first; to keep some endpoints in use, lower `outlierDetection.maxEjectionPercent` in the DestinationRule.",
+    NoHealthyUpstream / BackendMissing:
+        "A route leads to a Service, port or subset that does not exist, so the client's proxy or a waypoint rejected the call."
+        "Correct the destination of that route, or create the Service, port or subset.",
+    NoHealthyUpstream / WaypointNotReady:
+        "The destination has a waypoint, but the waypoint has no ready pod, so the client's ztunnel closed the connection."
+        "Check the pods of the waypoint that the label `istio.io/use-waypoint` names, and why they are not ready.",
+    Blackhole / NonHttpOnHttpNamedPort:
+        "The port is named as HTTP, but the client sent something else, so the client's proxy closes the connection under REGISTRY_ONLY."
+        "Name the Service port after its real protocol (`tcp-...`, `tls-...`), or set its `appProtocol`." Delivered,
+    Blackhole / TargetPortDialled:
+        "The client connected to the container's port, but the Service declares another number, and under REGISTRY_ONLY the client's proxy closes the connection."
+        "Connect to the Service's port, or use the same number for `port` and `targetPort` in a headless Service." Delivered,
+    Blackhole / NodePortDialled:
+        "The client connected to a port of a node, which has no route, and under REGISTRY_ONLY the client's proxy closes the connection."
+        "Connect by the name of the Service.",
+    Blackhole / ServiceNotVisible:
+        "A headless Service declares this port, but `exportTo` or a `Sidecar` hides it from the client, and under REGISTRY_ONLY the client's proxy closes the connection."
+        "Add the client's namespace to `exportTo` of the Service, or the Service's host to `egress` of the client's `Sidecar`." Delivered,
+    Blackhole / PortUndeclared:
+        "No headless Service of the pod declares this port, and under REGISTRY_ONLY the client's proxy closes connections without a route."
+        "Add the port to a headless Service that selects the pod, or to a ServiceEntry if the address is not a pod's." Delivered,
+    Blackhole / EndpointTooNew:
+        "The pod became ready after the client's proxy got its last configuration, so the proxy has no route yet and closes the connection under REGISTRY_ONLY."
+        "Retry; if it continues, check istiod's push times and the proxy's sync state (`istioctl proxy-status`).",
+    ServerFirstStall / SourceSniffs:
+        "The server sends first, but the client's proxy waits for the client's first bytes, because the Service port names no protocol or the outbound policy is ALLOW_ANY_DYNAMIC_DNS."
+        "Name the Service port `tcp-...` or after its protocol (`mysql`, `mongo`), or declare it so in a headless Service that selects the pod; under ALLOW_ANY_DYNAMIC_DNS, also set ALLOW_ANY in the client's `Sidecar`." Delivered,
+    ServerFirstStall / DestinationSniffs:
+        "The server sends first, but the connection arrived in plaintext, so the destination's proxy waits for the client's first bytes."
+        "Declare the port as `tcp-...` and set its `portLevelMtls` to DISABLE, or use mutual TLS, which needs a client in the mesh and, for a call by pod IP, a `tcp-...` port in a headless Service." Delivered,
+    ServerFirstStall / WaypointSniffs:
+        "The server sends first, but the waypoint waits for the client's first bytes to detect the protocol."
+        "Give each port with this number a name like `tcp-...` in all Services that use the waypoint, and use a waypoint that serves only Services; calls to pod IPs then bypass the waypoint's policies.",
+    ServerFirstStall / HttpCodec:
+        "The server sends first, but the port is declared as HTTP, so a proxy waits for a request."
+        "Name the Service port `tcp-...` or after its protocol, or set its `appProtocol` to `tcp`." Delivered,
+    AmbientPolicyDenied / SourceNotInMesh:
+        "The destination's ztunnel closed the connection: a policy requires mutual TLS or a client identity, and the client is not in the mesh."
+        "Add the client to the mesh; or, if a PeerAuthentication denies the call, set `portLevelMtls` to PERMISSIVE for this port of the destination." Delivered,
+    AmbientPolicyDenied / SidecarToAmbient:
+        "The client's sidecar sends plaintext to pods of this headless Service, but the destination's ztunnel requires mutual TLS."
+        "Connect to a ClusterIP Service, for which sidecars use HBONE, or set `portLevelMtls` to PERMISSIVE for this port of the destination." Delivered,
+    AmbientPolicyDenied / EndpointTooNew:
+        "The destination joined ambient mode after the client's ztunnel got its last configuration, so the client's ztunnel sent plaintext, but the destination requires mutual TLS."
+        "Retry; if it continues, check what the client's ztunnel knows of the pod (`istioctl ztunnel-config workloads`).",
+    Refused / InitContainer:
+        "An init container made the call before the pod's sidecar had started, so the connection was redirected to a closed port and never left the pod."
+        "Use a native sidecar, which starts before the init containers (annotation `sidecar.istio.io/nativeSidecar: \"true\"` in the pod template), or move the call into the application's container; `holdApplicationUntilProxyStarts` does not help an init container.",
+    Refused / SidecarNotReady:
+        "The client's own sidecar was not listening, so the connection never left the pod: the application started before its sidecar, or outlived it."
+        "Use native sidecars (`ENABLE_NATIVE_SIDECARS`), or set `holdApplicationUntilProxyStarts: true` in the client's proxy configuration.",
+    Refused / NoReadyEndpoint:
+        "The Service has no ready endpoint, so kube-proxy refused the connection."
+        "Check the Service's EndpointSlices: whether its selector matches pods, and why they are not ready.",
+    Refused / IcmpPortUnreachable:
+        "The SYN was answered with an ICMP error (port unreachable), not with a reset; firewalls send such errors."
+        "Look for a NetworkPolicy or firewall rule with `reject` on the way to this address and port.",
+    Abandoned / NoLocalPort:
+        "The client's pod had no free local port for another connection to this address."
+        "Reuse connections instead of opening one per request, or widen `net.ipv4.ip_local_port_range` in the pod.",
+    Dropped / ConntrackFull:
+        "The node's conntrack table was full, so the kernel dropped the first packet of a new connection."
+        "Raise `net.netfilter.nf_conntrack_max` on the node (kube-proxy's `conntrack.maxPerCore`), or reuse connections instead of opening one per request.",
+    NetworkPolicyDenied / PolicyEgress:
+        "NetworkPolicies isolate the client, or a waypoint on the way, for egress and none of their rules admits this connection, so the network plugin drops it."
+        "If the call is intended, add an egress rule for the destination and the port that is on the wire: the target port, or 15008 in ambient mode." Admitted,
+    NetworkPolicyDenied / PolicyIngress:
+        "NetworkPolicies isolate the destination, or its waypoint, for ingress and none of their rules admits this connection, so the network plugin drops it."
+        "If the call is intended, add an ingress rule for the client and the port that is on the wire: the target port, or 15008 in ambient mode." Admitted,
+    StalePodIp / WaypointNotReady:
+        "The client's ztunnel tried to reach the destination's waypoint at a pod that no longer exists."
+        "Retry; if it continues, check the pods of the waypoint, and what the client's ztunnel knows of them (`istioctl ztunnel-config workloads`).",
+    StalePodIp / ProxyOutOfDate:
+        "The client called the Service, but its proxy's endpoints are old, so the proxy connected to a pod that no longer exists."
+        "Check whether the client's proxy reaches istiod on port 15012 (`istioctl proxy-status`); the client's application needs no change.",
+    SidecarAddressDialled / RedisPort:
+        "Behind a sidecar, Redis sees its peers as 127.0.0.6 or ::6 and passes that address on, but a call to it never leaves the pod."
+        "Start each node with `--cluster-announce-ip $POD_IP` (from `status.podIP`), then repeat `CLUSTER MEET` with the pod IPs; without cluster mode, start each replica with `--replica-announce-ip $POD_IP`.",
+    SidecarAddressDialled / SentinelPort:
+        "Behind a sidecar, Redis Sentinel learned 127.0.0.6 or ::6 as the address of a peer, but a call to it never leaves the pod."
+        "Set `sentinel announce-ip` in each Sentinel and `replica-announce-ip` in each Redis to the pod's own IP, then run `SENTINEL RESET *` on one Sentinel after the other.",
+    SidecarAddressDialled / NatsPort:
+        "Behind a sidecar, NATS sees the servers of its cluster as 127.0.0.6 or ::6 and passes that address on, but a call to it never leaves the pod."
+        "Make each server announce its own address with `--cluster_advertise $POD_IP:6222` (from `status.podIP`), and restart the servers.",
+    SidecarAddressDialled / HdfsPort:
+        "Behind a sidecar, the NameNode of HDFS registers its DataNodes as 127.0.0.6 or ::6, but a call to that address never leaves the pod."
+        "Make each DataNode announce its own DNS name (`dfs.datanode.hostname`), and set `dfs.client.use.datanode.hostname` and `dfs.datanode.use.datanode.hostname` to true.",
+    ServerTerminating / AppExitedFirst:
+        "The server's pod was being deleted, and its application stopped while it still had requests to answer."
+        "Add a `preStop` sleep of a few seconds to the application's container, so that clients stop sending first, and make the application finish its open requests after SIGTERM.",
+    ServerTerminating / SidecarExitedFirst:
+        "The server's pod was being deleted, and its sidecar stopped while the application still had requests to answer."
+        "Use native sidecars, or raise `terminationDrainDuration` in the pod's `proxy.istio.io/config` above the longest request, with `terminationGracePeriodSeconds` above that.",
+    ServerCrashed / OomKilled:
+        "The kernel killed a container of the server's pod, because memory ran out."
+        "Raise the container's memory limit, or find out what uses the memory.",
+    PacketsLost / LargePacketsOnly:
+        "The peer is alive, but a large segment never reached it, so the MTU of the path is the suspect."
+        "Compare the pods' MTU with that of the path, minus the overhead of tunnels and encryption, and let ICMP `fragmentation needed` pass.",
+    PacketsLost / PeerSilent:
+        "The peer stopped answering without a FIN or a reset: its pod or node is gone, or something drops all packets."
+        "Check the peer's pod and node, and the NetworkPolicies and firewalls on the way; `connectionPool.tcp.tcpKeepalive` in a DestinationRule finds dead peers of idle connections.",
+    Passthrough / ServiceEntryNone:
+        "A ServiceEntry with resolution NONE matched, so the proxy connected to the destination IP in plaintext."
+        "If the call needs mutual TLS, declare the port in a headless Service that selects the pod, or narrow the ServiceEntry so that it does not cover pods." MutualTls,
+    Passthrough / NonHttpOnHttpNamedPort:
+        "The port is named as HTTP, and the client sent something else, so the client's proxy forwarded the bytes unchanged."
+        "Name the Service port after its real protocol (`tcp-...`, `tls-...`), or set its `appProtocol`." MutualTls,
+    Passthrough / HttpNamedHeadlessPort:
+        "The headless Service names this port as HTTP, and no route matches this Host, so the proxy forwarded the request without mutual TLS."
+        "Name the port `tcp-...` or without a protocol, so that pod IPs get routes of their own, or connect by the Service's name." MutualTls,
+    Passthrough / TargetPortDialled:
+        "The client connected to the container's port, which has no route because the Service declares another number, so the proxy forwarded the bytes unchanged."
+        "Connect to the Service's port, or use the same number for `port` and `targetPort` in a headless Service." MutualTls,
+    Passthrough / NodePortDialled:
+        "The client connected to a port of a node, which has no route, so the proxy forwarded the bytes unchanged."
+        "If the call needs mutual TLS, connect by the name of the Service.",
+    Passthrough / ServiceNotVisible:
+        "A headless Service declares this port, but `exportTo` or a `Sidecar` hides it from the client, so the proxy forwarded the bytes unchanged."
+        "Add the client's namespace to `exportTo` of the Service, or the Service's host to `egress` of the client's `Sidecar`." MutualTls,
+    Passthrough / HostIsPodIp:
+        "The request's Host is the pod IP, which has no route, so the proxy forwarded the request without mutual TLS."
+        "Send the Service's name as Host, or declare the port in a headless Service with a port name that is not HTTP." MutualTls,
+    Passthrough / HostUnknown:
+        "No route matches the request's Host, so the proxy forwarded the request without mutual TLS."
+        "Send the Service's name as Host, or declare the port in a headless Service with a port name that is not HTTP: such a port accepts any Host." MutualTls,
+    Passthrough / PortUndeclared:
+        "No headless Service of the pod declares this port, so the proxy forwarded the bytes unchanged."
+        "If the call needs mutual TLS, declare the port in a headless Service that selects the pod." MutualTls,
+    Passthrough / AmbientToSidecar:
+        "The client is in ambient mode and the destination's sidecar does not accept HBONE, so the call used plaintext."
+        "Enable HBONE in the destination's sidecar (`ISTIO_META_ENABLE_HBONE`), or move the pod to ambient mode.",
+    Passthrough / EndpointTooNew:
+        "The pod became ready or joined ambient mode after the client's proxy got its last configuration, so the proxy had no route yet."
+        "Nothing if it happened once; if it continues, check the proxy's sync state (`istioctl proxy-status`).",
+    SourceUncaptured / ProxyUid:
+        "The client has the proxy's user ID, so its sidecar did not capture the connection."
+        "If the call should use the mesh, run the application with another user ID (`runAsUser`).",
+    SourceUncaptured / SourcePortExcluded:
+        "The client's pod excludes this port from capture."
+        "If the call should use the mesh, remove the port from the client's annotation `traffic.sidecar.istio.io/excludeOutboundPorts`.",
+    SourceUncaptured / SourceRangeExcluded:
+        "The client's pod does not capture connections to this IP range."
+        "If the call should use the mesh, remove the range from the client's `excludeOutboundIPRanges` (or add it to `includeOutboundIPRanges`).",
+    SourceUncaptured / InitContainer:
+        "An init container made the call before the pod's sidecar had started, so the connection left in plaintext."
+        "Before you set the destination to STRICT, use a native sidecar, which starts before the init containers (annotation `sidecar.istio.io/nativeSidecar: \"true\"` in the pod template).",
+    SourceUncaptured / SourceNotInMesh:
+        "The client has no sidecar, and the destination accepts plaintext."
+        "Inject a sidecar into the client before you set the destination to STRICT.",
+    // All other reasons keep their general text, because it is true for the previous configuration too.
+    PlaintextToStrict | TlsWithoutMeshCertificate | MtlsNotTerminated | NoVirtualHost | NoRoute | AnsweredByRoute
+    | NoHealthyUpstream | Blackhole | AmbientPolicyDenied | AuthorizationDenied | TokenRefused / ConfigurationTooNew:
+        "The configuration changed shortly before, and a proxy still used the previous one."
+        "Retry; if it continues, check istiod's push times and the proxy's sync state (`istioctl proxy-status`).",
+};
