@@ -11,6 +11,7 @@
 //! The module `idle_timeout` has the fix for a keep-alive race, which the simulation cannot reproduce.
 
 mod advice;
+mod context;
 mod headless;
 mod idle_timeout;
 mod mutual_tls;
@@ -34,9 +35,9 @@ use crate::verdict::{Cause, Class, FixGoal, Reason, Security, Verdict, reason_te
 use crate::walk::outcome::{Call, Circumstances, Outcomes};
 use crate::walk::walk;
 use advice::{CaseTexts, describe_case};
+use context::FixContext;
 use mutual_tls::set_port_mtls_mode;
 use plan::FixPlan;
-use proposals::FixContext;
 use restart::KeptConnection;
 use std::fmt;
 use std::net::IpAddr;

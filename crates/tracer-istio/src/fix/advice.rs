@@ -6,8 +6,8 @@ mod plaintext;
 mod policies;
 mod routes;
 
+use super::context::{FixContext, find_source};
 use super::obstacles::{Obstacle, needs_http};
-use super::proposals::{FixContext, find_source};
 use super::{Advice, ObjectChange, RejectedCall, Repair};
 use crate::explain::traps::find_server_first_stall;
 use crate::mesh::facts::{Enrolment, InterceptionMode, Pod};

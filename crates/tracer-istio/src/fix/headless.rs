@@ -1,9 +1,9 @@
 //! Proposes headless Services that give the pods of a workload routes by IP, on the called port and on its siblings.
 
 use super::Proposal;
+use super::context::{FixContext, PROPOSAL_TIME, is_wrong_protocol};
 use super::obstacles::find_route_obstacle;
-use super::proposals::{FixContext, PROPOSAL_TIME};
-use super::routes::{ChangedServices, PortProtocol, can_detect_protocol, correct_protocols, is_wrong_protocol};
+use super::routes::{ChangedServices, PortProtocol, can_detect_protocol, correct_protocols};
 use super::selectors::WorkloadLabels;
 use crate::mesh::authorization::find_policies;
 use crate::mesh::capture::captures_inbound;

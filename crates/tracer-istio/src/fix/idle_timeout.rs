@@ -1,6 +1,6 @@
 //! The fix for a keep-alive race: the proxy must close an idle connection before the application does.
 
-use super::proposals::{PROPOSAL_TIME, find_unused_key};
+use super::context::{PROPOSAL_TIME, find_unused_key};
 use super::{Fix, ObjectChange};
 use crate::mesh::connection_pool::{SettingOwner, find_inbound_pool, find_service_ports};
 use crate::mesh::destination_rule::MergedDestinationRule;

@@ -2,8 +2,8 @@
 //! destination's PeerAuthentication, or the pod label `security.istio.io/tlsMode`. Clients use this label to decide
 //! whether to use mutual TLS.
 
+use super::context::{FixContext, PROPOSAL_TIME};
 use super::obstacles::find_plaintext_obstacle;
-use super::proposals::{FixContext, PROPOSAL_TIME};
 use super::selectors::{WorkloadLabels, selects_other_workloads};
 use super::{Proposal, ProposedObject, Weakening};
 use crate::mesh::capture;

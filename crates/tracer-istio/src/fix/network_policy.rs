@@ -3,7 +3,7 @@
 //! Policies only add to each other, so a new one never changes an existing object. It selects only pods that an
 //! existing policy already isolates, because any other pod would lose all its other connections.
 
-use super::proposals::find_unused_key;
+use super::context::find_unused_key;
 use super::selectors::{WorkloadLabels, is_kept, selects_other_workloads};
 use super::{Proposal, ProposedObject, RejectedCall, Weakening};
 use crate::mesh::endpoint_controller::change_slices;

@@ -1,7 +1,6 @@
 //! The reasons why a fix must not declare or open the port of a call.
 
-use super::proposals::FixContext;
-use super::routes::is_wrong_protocol;
+use super::context::{FixContext, is_wrong_protocol};
 use crate::mesh::facts::{Enrolment, HttpRoute, Pod, Transport};
 use crate::mesh::index::Index;
 use crate::mesh::port_hints::{PodPort, is_cluster_port, is_ephemeral};

@@ -1,7 +1,8 @@
 //! The search for changes that repair several calls together, and break no other call.
 
+use super::context::FixContext;
 use super::network_policy;
-use super::proposals::{FixContext, propose};
+use super::proposals::propose;
 use super::restart::KeptConnection;
 use super::typical_calls::{find_changed_ports, find_typical_calls};
 use super::{ObjectChange, Proposal, ProposedObject, RejectedCall, Repair, Weakening};

@@ -1,7 +1,7 @@
 //! The restart of a client whose open connections a fix does not reach.
 
 use super::RejectedCall;
-use super::proposals::find_source;
+use super::context::find_source;
 use crate::mesh::capture::is_own_address;
 use crate::mesh::facts::{ObjectKey, Pod, Workload};
 use crate::mesh::index::Index;

@@ -1,8 +1,8 @@
 //! Proposes fixes that change the protocol of a port, or make a destination visible. Each `Proposal` creates or changes
 //! Services, a ServiceEntry or a `Sidecar`.
 
+use super::context::{FixContext, PROPOSAL_TIME, is_wrong_protocol};
 use super::obstacles::needs_http;
-use super::proposals::{FixContext, PROPOSAL_TIME};
 use super::{Proposal, ProposedObject, Weakening};
 use crate::mesh::facts::{
     ExportTo, Fact, IstioPort, Kind, Service, ServiceEntry, ServiceEntryLocation, ServiceEntryResolution, ServicePort,
@@ -80,15 +80,6 @@ impl ChangedServices {
         self.0.retain(|new| index.service(&new.key).and_then(|old| old.to_service()).as_ref() != Some(new));
         self.0.sort_by(|a, b| a.key.cmp(&b.key));
         self.0.into_iter().map(|service| Fact::Service(service).into()).collect()
-    }
-}
-
-/// Returns whether a port with this protocol cannot carry the client's bytes.
-pub(super) fn is_wrong_protocol(context: &FixContext<'_>, protocol: Protocol) -> bool {
-    match context.call.sends {
-        ClientBytes::Nothing => protocol.is_http_or_sniffed(),
-        ClientBytes::Tls { .. } | ClientBytes::Other => protocol.is_http(),
-        ClientBytes::Unknown | ClientBytes::Http { .. } => false,
     }
 }
 

@@ -1,7 +1,6 @@
 //! Examples of the calls that a proposal could break.
 
-use super::proposals::FixContext;
-use super::routes::is_wrong_protocol;
+use super::context::{FixContext, is_wrong_protocol};
 use crate::mesh::facts::{Fact, Pod, Service};
 use crate::mesh::index::{ClientKind, Index};
 use crate::mesh::protocol::{ListenerProtocol, Protocol};

@@ -3,10 +3,10 @@
 use super::changes::describe_ports;
 use super::routes::describe_http_services;
 use super::{CaseTexts, describe_workload};
+use crate::fix::context::FixContext;
 use crate::fix::obstacles::{
     MERGED_METRICS_PORT, Obstacle, find_plaintext_obstacle, find_route_obstacle, has_merged_metrics, is_scrape,
 };
-use crate::fix::proposals::FixContext;
 use crate::mesh::capture::{CaptureBypass, check_outbound};
 use crate::mesh::facts::Enrolment;
 use crate::mesh::port_hints::PodPort;

@@ -2,7 +2,7 @@
 
 use super::plaintext::describe_way_to_mtls;
 use super::{CaseTexts, describe_consequence};
-use crate::fix::proposals::FixContext;
+use crate::fix::context::FixContext;
 use crate::mesh::authorization::{AccessRequest, ClientIdentity, Denial, HttpAccess, check_access, find_policies};
 use crate::mesh::destination_rule::MergedDestinationRule;
 use crate::mesh::facts::Enrolment;

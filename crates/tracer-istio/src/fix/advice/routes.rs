@@ -2,8 +2,8 @@
 
 use super::plaintext::describe_obstacle;
 use super::{CaseTexts, describe_consequence, describe_workload, join_with_and};
+use crate::fix::context::FixContext;
 use crate::fix::obstacles::find_route_obstacle;
-use crate::fix::proposals::FixContext;
 use crate::fix::routes::{find_hidden_services, service_at_called_address};
 use crate::mesh::facts::Enrolment;
 use crate::mesh::protocol::Protocol;
