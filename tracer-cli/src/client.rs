@@ -12,8 +12,8 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, Lines};
 use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 use tracer_api::{
-    Backlog, CallLookup, Calls, FailedCall, FixReport, Fixes, Line, ObserveRequest, Record, Refusal, Request,
-    SearchTexts, Status,
+    Backlog, CallLookup, Calls, ClusterFlags, ExplainAnswer, FailedCall, FixReport, Fixes, Line, ObserveRequest,
+    Record, Refusal, Request, SearchTexts, Status,
 };
 use tracer_istio::net::Ktime;
 use tracer_kube::fleet::{ExecProcess, ExecSession, Fleet, FleetError, FleetMember};
@@ -58,6 +58,7 @@ pub(crate) enum DaemonClient {
 /// A client that reaches the daemon of each node through the API server.
 pub(crate) struct AllNodesClient {
     fleet: Fleet,
+    pub(crate) cluster: ClusterFlags,
     /// The daemons that existed when the client connected.
     members: Vec<FleetMember>,
     /// Limits the number of parallel requests, because all their data passes through the API server.
@@ -65,6 +66,12 @@ pub(crate) struct AllNodesClient {
     /// The newest list of the daemons, and the time at which it was fetched. If many daemons restart at once, all calls
     /// of `wait_for_daemon` share this list, so that the API server gets only one request.
     latest_members: Mutex<(Ktime, Vec<FleetMember>)>,
+}
+
+/// Returns the flags that make the commands of a fix act on this cluster.
+pub(crate) fn cluster_flags(target: &ApiTarget) -> ClusterFlags {
+    let ApiTarget::Kubeconfig { file, context } = target else { return ClusterFlags::default() };
+    ClusterFlags::new(file.as_deref(), context.as_deref())
 }
 
 /// Sends a request to the daemon of this node. Returns its answer.
@@ -134,17 +141,19 @@ impl AnswerLines {
 }
 
 impl DaemonClient {
-    /// Returns the explanation of a flow, as a line of JSON from the daemon that reported the flow.
-    pub(crate) async fn explain_flow(&self, id: &str) -> Result<String, CommandError> {
+    /// Returns the explanation of a flow, from the daemon that reported the flow.
+    pub(crate) async fn explain_flow(&self, id: &str) -> Result<ExplainAnswer, CommandError> {
         let request = Request::Explain(id.to_owned());
-        match self {
+        let line = match self {
             Self::Local(socket) => request_line(socket, &request).await,
             Self::AllNodes(nodes) => {
                 // List the daemons again, because one may have been replaced since the client connected.
                 let members = nodes.fleet.members().await.map_err(fleet_error)?;
                 nodes.request_line(member_of_flow(&members, id)?, &request).await
             }
-        }
+        };
+        let answer = ExplainAnswer::from_line(&line?).context("cannot read the daemon's answer");
+        answer.map_err(CommandError::unavailable)
     }
 
     /// Returns the records of a flow from the journal of the daemon that reported it. The result is empty if that
@@ -193,7 +202,7 @@ impl DaemonClient {
     ///
     /// This takes two steps. First, the daemon that reported a flow returns the flow's call. Then a single daemon
     /// computes the fixes for all calls together, so that no fix undoes another.
-    pub(crate) async fn fix_flows(&self, groups: &[Vec<String>]) -> Vec<FixReport> {
+    pub(crate) async fn fix_flows(&self, groups: &[Vec<String>], cluster: &ClusterFlags) -> Vec<FixReport> {
         if groups.is_empty() {
             return Vec::new();
         }
@@ -217,7 +226,7 @@ impl DaemonClient {
         let report = |group: &Vec<String>| {
             let calls: Vec<usize> = group.iter().filter_map(|id| indexes.get(&**id).copied()).collect();
             match &fixes {
-                Some(Ok(fixes)) if !calls.is_empty() => return report_fix(fixes, &calls),
+                Some(Ok(fixes)) if !calls.is_empty() => return report_fix(fixes, &calls, cluster),
                 Some(Err(why)) if !calls.is_empty() => return FixReport::unknown(why.clone()),
                 _ => {}
             }
@@ -299,7 +308,8 @@ impl AllNodesClient {
     pub(crate) async fn connect(target: &ApiTarget, namespace: &str) -> Result<Self, CommandError> {
         let fleet = Fleet::open(target, namespace.to_owned()).await.map_err(fleet_error)?;
         let members = fleet.members().await.map_err(fleet_error)?;
-        Ok(Self { fleet, members, slots: Semaphore::new(MAX_PARALLEL_REQUESTS), latest_members: Mutex::default() })
+        let (cluster, slots) = (cluster_flags(target), Semaphore::new(MAX_PARALLEL_REQUESTS));
+        Ok(Self { fleet, cluster, members, slots, latest_members: Mutex::default() })
     }
 
     /// Waits until another request may start. Dropping the permit frees the slot.
@@ -397,7 +407,7 @@ fn select_flows(groups: &[Vec<String>]) -> Vec<&str> {
 }
 
 /// Returns the part of the fixes that repairs the calls with these indexes.
-fn report_fix(fixes: &Fixes, calls: &[usize]) -> FixReport {
+fn report_fix(fixes: &Fixes, calls: &[usize], cluster: &ClusterFlags) -> FixReport {
     let repairs = || calls.iter().filter_map(|call| fixes.repairs.get(*call));
     let mut caveats = repairs().next().map(|repair| repair.caveats.clone()).unwrap_or_default();
     // A call that no longer fails in this way needs no repair.
@@ -409,7 +419,7 @@ fn report_fix(fixes: &Fixes, calls: &[usize]) -> FixReport {
             "the patch does not repair {left} of the {all} listed calls; run `mesh-tracer explain` for them"
         ));
     }
-    FixReport { fix: fixes.for_calls(calls), advice: fixes.advice_for_calls(calls), caveats, unknown: None }
+    FixReport { fix: fixes.for_calls(calls, cluster), advice: fixes.advice_for_calls(calls), caveats, unknown: None }
 }
 
 fn owned_strings(ids: &[&str]) -> Vec<String> {

@@ -3,7 +3,6 @@
 //! Parsing needs no facts, and yields every way to read a name. The facts or the records then decide which reading
 //! applies. No name is ever looked up in a real DNS.
 
-mod cluster_flags;
 mod destination;
 mod dns;
 mod object_name;
@@ -11,7 +10,6 @@ mod scope;
 mod suggest;
 mod targets;
 
-pub use cluster_flags::ClusterFlags;
 pub use destination::{Destination, DestinationHost, DestinationPort};
 pub(crate) use dns::OUTSIDE_ADDRESS;
 pub use object_name::{NameKind, NameReading, ObjectName};

@@ -29,7 +29,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use store::StoreStream;
 use tracer_api::{
-    Client, FailedServer, InvalidLine, Line, ObserveRequest, Record, Request, SearchTexts, Server, Status,
+    Client, ClusterFlags, FailedServer, InvalidLine, Line, ObserveRequest, Record, Request, SearchTexts, Server, Status,
 };
 use tracer_kube::watch::ApiTarget;
 use tracer_program::exit::CommandError;
@@ -121,6 +121,10 @@ impl RecordSource {
                 .map(|nodes| Some(DaemonClient::AllNodes(Box::new(nodes)))),
             Self::Journal(_) | Self::Tape(_) | Self::Store(_) => Ok(None),
         }
+    }
+
+    pub(crate) fn cluster_flags(&self) -> ClusterFlags {
+        if let Self::AllNodes(target, _) = self { client::cluster_flags(target) } else { ClusterFlags::default() }
     }
 
     /// Returns the `since` of a request without a time range: a journal is read as a whole, and a daemon sends only its
@@ -223,6 +227,17 @@ impl SourceLine {
     fn new(text: String) -> Self {
         let parsed = tracer_api::read_line(&text);
         Self { text, parsed }
+    }
+
+    /// Writes the commands of the record's fix for this cluster. Any other line keeps its text.
+    fn write_commands(&mut self, cluster: &ClusterFlags) {
+        if let Ok(Line::Record(record)) = &mut self.parsed
+            && let Some(fix) = record.failure.as_mut().and_then(|failure| failure.fix.as_mut())
+            && *cluster != ClusterFlags::default()
+        {
+            fix.commands = fix.plan.commands(cluster);
+            record.to_line().trim_end().clone_into(&mut self.text);
+        }
     }
 
     fn record(&self) -> Option<&Record> {

@@ -7,7 +7,7 @@ use crate::record::{
     Candidate, Client, DroppedPackets, Evidence, FailedServer, Failure, Leg, Record, RepeatedFlows, RevisedVerdict,
     Server, Symptom,
 };
-use crate::{Code, SentPayload, VERSION};
+use crate::{ClusterFlags, Code, FixStep, ObjectRef, Plan, SentPayload, VERSION};
 use jiff::Timestamp;
 use sha2::{Digest, Sha256};
 use std::net::IpAddr;
@@ -174,13 +174,13 @@ impl From<&engine::Failure> for Failure {
 
 fn encode_fix(fix: &tracer_istio::fix::Fix) -> crate::Fix {
     let restarts: Vec<_> = fix.repairs.iter().flatten().filter_map(|repair| repair.restart.clone()).collect();
-    crate::Fix::with_restarts(&fix.changes, &restarts)
+    crate::Fix::with_restarts(&fix.changes, &restarts, &ClusterFlags::default())
 }
 
 /// Returns the fix that makes istiod push a Service again.
 fn relabel_service(ObjectKey { namespace, name }: &ObjectKey) -> crate::Fix {
-    let command = crate::fix::push_again::relabel_command(namespace, name);
-    crate::Fix { commands: vec![command], ..crate::Fix::default() }
+    let plan = Plan::merge([FixStep::Relabel(ObjectRef::new(namespace, name))]);
+    crate::Fix { commands: plan.commands(&ClusterFlags::default()), plan, ..crate::Fix::default() }
 }
 
 impl From<&engine::Party> for Client {

@@ -3,7 +3,7 @@
 use crate::encode::{add_details, extend_remedy, verdict_text};
 use crate::line::json_line;
 use crate::{
-    Advice, Candidate, Client, Code, Evidence, Failure, Fix, JsonLine, Origin, PatchedVerdict, Record, Server, Symptom,
+    Candidate, Client, Code, Evidence, Failure, Fix, JsonLine, Origin, PatchedVerdict, Plan, Record, Server, Symptom,
     VERSION,
 };
 use serde::{Deserialize, Serialize};
@@ -95,6 +95,9 @@ pub struct ExplainAnswer {
     pub caveats: Vec<String>,
     pub explanation: String,
     pub remedy: String,
+    /// The ends of `explanation` and `remedy` that describe an observed failure, and also follow the texts of a fix.
+    #[serde(skip)]
+    pub details: [String; 2],
     /// YAML that does what `remedy` describes: new objects in full, and the changed fields of existing ones. Null if
     /// the call cannot be repaired by changing objects.
     #[serde(default, deserialize_with = "lines")]
@@ -105,6 +108,9 @@ pub struct ExplainAnswer {
     /// Shell commands that apply `patch`. They change only the fields that `patch` contains.
     #[serde(default, deserialize_with = "commands")]
     pub commands: Vec<String>,
+    /// The steps of `commands`, from which a client writes the commands for its cluster.
+    #[serde(default, skip_serializing_if = "Plan::is_untyped")]
+    pub plan: Plan,
     /// One sentence for each thing that the patch makes less secure.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lowers_protection: Vec<String>,
@@ -328,7 +334,9 @@ impl ExplainAnswer {
     }
 
     pub fn from_line(line: &str) -> Result<Self, serde_json::Error> {
-        read_json(line.as_bytes())
+        let mut answer: Self = read_json(line.as_bytes())?;
+        answer.plan.fall_back_to(&answer.commands, false);
+        Ok(answer)
     }
 
     pub fn new(explanation: &Explanation) -> Self {
@@ -363,9 +371,11 @@ impl ExplainAnswer {
             caveats: caveats.iter().map(ToString::to_string).collect(),
             explanation: explanation.to_owned(),
             remedy: remedy.to_owned(),
+            details: Default::default(),
             patch: None,
             patched: None,
             commands: Vec::new(),
+            plan: Plan::default(),
             lowers_protection: Vec::new(),
             warnings: Vec::new(),
             restarts: Vec::new(),
@@ -378,9 +388,9 @@ impl ExplainAnswer {
     #[must_use]
     pub fn with_fix(self, fix: &tracer_istio::fix::Fix) -> Self {
         let mut answer = self.with_commands(Fix::new(fix));
-        if let Some(advice) = fix.advice.first().map(Advice::from) {
-            let ExplainAnswer { reason, cause, explanation, remedy, .. } = &mut answer;
-            advice.rewrite(reason.as_deref(), cause.as_deref(), explanation, remedy);
+        if let Some(advice) = fix.advice.first().cloned() {
+            answer.explanation = advice.explanation.map_or(answer.explanation, |own| own + &answer.details[0]);
+            answer.remedy = advice.remedy.map_or(answer.remedy, |own| own + &answer.details[1]);
         }
         answer
     }
@@ -402,8 +412,9 @@ impl ExplainAnswer {
         Self { likely: Some(Box::new(LikelyCase { send: likely.send.into(), when: likely.when, answer })), ..self }
     }
 
-    fn with_commands(self, Fix { patch, patched, commands, lowers_protection, warnings, restarts }: Fix) -> Self {
-        Self { patch, patched, commands, lowers_protection, warnings, restarts, ..self }
+    fn with_commands(self, fix: Fix) -> Self {
+        let Fix { patch, patched, commands, plan, lowers_protection, warnings, restarts } = fix;
+        Self { patch, patched, commands, plan, lowers_protection, warnings, restarts, ..self }
     }
 
     /// Returns the explanation of an observed flow, with its evidence. A failure also brings its details and its patch.
@@ -416,9 +427,9 @@ impl ExplainAnswer {
         };
         let Some(failure) = flow.failure.as_deref() else { return answer };
         let VerdictText { explanation, remedy, fix_goal: _ } = verdict_text(flow);
-        let answer =
-            Self { explanation: add_details(explanation, flow), remedy: extend_remedy(remedy, flow), ..answer };
-        answer.with_failure(failure.into(), failure.count)
+        let (explanation, remedy) = (add_details(explanation, flow), extend_remedy(remedy, flow));
+        let details = [add_details("", flow), extend_remedy("", flow)];
+        Self { explanation, remedy, details, ..answer }.with_failure(failure.into(), failure.count)
     }
 
     /// Returns the explanation that a record contains. It has no steps, because they need the facts.
@@ -458,9 +469,11 @@ impl ExplainAnswer {
             caveats: vec![caveat.to_owned()],
             explanation: record.explanation,
             remedy: record.remedy,
+            details: Default::default(),
             patch: None,
             patched: None,
             commands: Vec::new(),
+            plan: Plan::default(),
             lowers_protection: Vec::new(),
             warnings: Vec::new(),
             restarts: Vec::new(),

@@ -5,27 +5,27 @@
 
 mod network_policy;
 mod patch;
-pub(crate) mod push_again;
+mod plan;
 mod restart;
+
+pub use plan::{ClusterFlags, FixStep, ObjectRef, Plan};
 
 use crate::line::json_line;
 use crate::{Code, JsonLine};
 use patch::ObjectPatch;
-use push_again::{ExtendedService, push_again};
-use restart::{ClientRestart, WAIT_FOR_PUSH};
-use serde::{Deserialize, Serialize};
+use restart::ClientRestart;
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write;
 use std::net::{IpAddr, SocketAddr};
 use tracer_engine::record::{FlowOutcome, FlowRecord, VerdictScope};
-use tracer_istio::fix::{CallEvidence, ObjectChange, Repair, Restart};
-use tracer_istio::mesh::facts::{Fact, Kind, Manager, ObjectKey};
+use tracer_istio::fix::{CallEvidence, ObjectChange, Restart};
+use tracer_istio::mesh::facts::{Fact, Kind, Manager, ObjectKey, ServiceKind};
 use tracer_istio::net::{Endpoint, Name};
-use tracer_istio::verdict::{Cause, Class, Reason, Verdict, reason_text};
+use tracer_istio::verdict::{Cause, Class, Reason, Verdict};
 use tracer_istio::walk::outcome::{Call, CallSource, Circumstances, ClientBytes, MaybeKnown};
-use tracer_text::{commands, lines, read_json, shell_word};
+use tracer_text::{commands, lines, read_json};
 
 /// The fix of one call. [`crate::ExplainAnswer`] describes the fields.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
@@ -35,6 +35,8 @@ pub struct Fix {
     pub patched: Option<PatchedVerdict>,
     #[serde(deserialize_with = "commands")]
     pub commands: Vec<String>,
+    #[serde(default, skip_serializing_if = "Plan::is_untyped")]
+    pub plan: Plan,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lowers_protection: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -65,11 +67,15 @@ struct FixObject {
     patch: Option<String>,
     #[serde(deserialize_with = "commands")]
     commands: Vec<String>,
+    #[serde(default, skip_serializing_if = "Plan::is_untyped")]
+    plan: Plan,
     lowers_protection: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
+    /// The object, if it is a headless Service that gets new ports. istiod often pushes them before Kubernetes has
+    /// written their EndpointSlice.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    extended: Option<ExtendedService>,
+    extended: Option<ObjectRef>,
 }
 
 /// The verdict that a call gets once its patch is applied.
@@ -178,76 +184,65 @@ enum ObservedName {
 impl Fix {
     /// Returns the fix for all calls that `fix` repairs. Its field `patched` is the new verdict of the first one.
     pub fn new(fix: &tracer_istio::fix::Fix) -> Self {
-        Self::for_repairs(fix, fix.repairs.iter().flatten())
+        let calls: Vec<usize> = (0..fix.repairs.len()).collect();
+        Fixes::new(fix, vec![Vec::new(); calls.len()]).for_calls(&calls, &ClusterFlags::default())
     }
 
-    /// Returns the part of `fix` that these repairs need. Its field `patched` is the new verdict of the first one.
-    pub fn for_repairs<'r>(fix: &tracer_istio::fix::Fix, repairs: impl IntoIterator<Item = &'r Repair>) -> Self {
-        let repairs: Vec<&Repair> = repairs.into_iter().collect();
-        let Some(first) = repairs.first() else { return Self::default() };
-        let indexes: BTreeSet<usize> = repairs.iter().flat_map(|repair| &repair.by).copied().collect();
-        let objects: Vec<FixObject> =
-            indexes.into_iter().filter_map(|index| FixObject::new(fix.changes.get(index)?)).collect();
-        let restarts = repairs.iter().filter_map(|repair| repair.restart.as_ref()).map(ClientRestart::from);
-        Self { patched: Some((&first.then).into()), ..Self::join(objects.iter(), restarts) }
-    }
-
-    /// Returns a fix with the YAML and the commands for these changes. Its field `patched` is `None`.
+    /// Returns a fix with the YAML for these changes, and with commands for the current context.
     pub fn for_changes(changes: &[ObjectChange]) -> Self {
-        Self::with_restarts(changes, &[])
+        Self::with_restarts(changes, &[], &ClusterFlags::default())
     }
 
     /// Returns a fix that applies these changes, waits for istiod's push, and then restarts these clients. Its field
     /// `patched` is `None`.
-    pub fn with_restarts(changes: &[ObjectChange], restarts: &[Restart]) -> Self {
-        let objects: Vec<FixObject> = changes.iter().filter_map(FixObject::new).collect();
-        Self::join(objects.iter(), restarts.iter().map(ClientRestart::from))
+    pub fn with_restarts(changes: &[ObjectChange], restarts: &[Restart], cluster: &ClusterFlags) -> Self {
+        Self::join(changes.iter().filter_map(FixObject::new), restarts.iter().map(ClientRestart::from), cluster)
     }
 
-    fn join<'o>(objects: impl Iterator<Item = &'o FixObject>, restarts: impl Iterator<Item = ClientRestart>) -> Self {
-        let mut fix = Self::default();
-        let mut services = Vec::new();
-        for FixObject { patch: document, commands, lowers_protection, warnings, extended } in objects {
-            services.extend(extended);
-            let patch = fix.patch.get_or_insert_default();
-            if !patch.is_empty() {
-                patch.push_str("---\n");
-            }
-            patch.push_str(document.as_deref().unwrap_or_default());
-            fix.commands.extend(commands.iter().cloned());
-            fix.lowers_protection.extend(lowers_protection.iter().cloned());
-            fix.warnings.extend(warnings.iter().cloned());
+    /// Returns the comments that precede the YAML of a change.
+    pub fn write_comments(change: &ObjectChange) -> String {
+        change
+            .weakens
+            .iter()
+            .flat_map(|weakening| ["# Lowers protection: ".into(), format!("{weakening}.\n")])
+            .collect()
+    }
+
+    fn join(
+        objects: impl Iterator<Item = FixObject>,
+        restarts: impl Iterator<Item = ClientRestart>,
+        cluster: &ClusterFlags,
+    ) -> Self {
+        let (mut fix, mut documents, mut steps) = (Self::default(), Vec::new(), Vec::new());
+        for FixObject { patch, commands, mut plan, lowers_protection, warnings, extended } in objects {
+            plan.fall_back_to(&commands, false);
+            steps.extend(plan.actions().cloned().chain(extended.map(FixStep::Relabel)));
+            documents.push(patch.unwrap_or_default());
+            fix.lowers_protection.extend(lowers_protection);
+            fix.warnings.extend(warnings);
         }
-        fix.commands.extend(push_again(&services));
         // A restart that is left to the user sorts first, and takes precedence over others of the same workload.
         let mut restarts: Vec<ClientRestart> = restarts.collect();
-        restarts.sort();
+        restarts.sort_by_cached_key(|own| (own.workload.clone(), !own.commands.is_empty(), own.warning.clone()));
         restarts.dedup_by(|later, first| later.workload == first.workload);
-        if !fix.commands.is_empty() && restarts.iter().any(|restart| !restart.commands.is_empty()) {
-            fix.commands.push(WAIT_FOR_PUSH.to_owned());
-        }
-        for ClientRestart { workload, commands, warning } in restarts {
+        for ClientRestart { workload, commands, mut plan, warning } in restarts {
+            plan.fall_back_to(&commands, true);
+            steps.extend(plan.actions().cloned());
             fix.restarts.push(workload);
-            fix.commands.extend(commands);
             fix.warnings.push(warning);
         }
-        fix
+        let (patch, plan) = ((!documents.is_empty()).then(|| documents.join("---\n")), Plan::merge(steps));
+        Self { patch, commands: plan.commands(cluster), plan, ..fix }
     }
 }
 
-impl Advice {
-    /// Replaces the general texts of this reason and cause. Keeps the sentences that a record adds to them.
-    pub fn rewrite(&self, reason: Option<&str>, cause: Option<&str>, explanation: &mut String, remedy: &mut String) {
-        let general =
-            reason.and_then(Reason::from_code).map(|reason| reason_text(reason, cause.and_then(Cause::from_code)));
-        let replace = |text: &mut String, general: Option<&str>, own: &Option<String>| {
-            if let Some(own) = own {
-                *text = format!("{own}{}", general.and_then(|general| text.strip_prefix(general)).unwrap_or_default());
-            }
-        };
-        replace(explanation, general.map(|text| text.explanation), &self.explanation);
-        replace(remedy, general.map(|text| text.remedy), &self.remedy);
+/// Deserializes the fix of a record, which either changes objects or restarts clients.
+pub(crate) fn read_fix<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Fix>, D::Error> {
+    let mut fix = Option::<Fix>::deserialize(from)?;
+    if let Some(Fix { plan, commands, patch, restarts, .. }) = &mut fix {
+        plan.fall_back_to(commands, patch.is_none() && !restarts.is_empty());
     }
+    Ok(fix)
 }
 
 impl From<&tracer_istio::fix::Advice> for Advice {
@@ -277,12 +272,13 @@ impl Fixes {
 
     /// Returns the fix for the calls with these indexes. Its field `patched` is the new verdict of the first call that
     /// is repaired.
-    pub fn for_calls(&self, calls: &[usize]) -> Fix {
+    pub fn for_calls(&self, calls: &[usize], cluster: &ClusterFlags) -> Fix {
         let repairs = || calls.iter().filter_map(|call| self.repairs.get(*call));
         let Some(patched) = repairs().find_map(|repair| repair.patched.clone()) else { return Fix::default() };
         let indexes: BTreeSet<usize> = repairs().flat_map(|repair| &repair.by).copied().collect();
-        let objects = indexes.iter().filter_map(|index| self.objects.get(*index));
-        Fix { patched: Some(patched), ..Fix::join(objects, repairs().filter_map(|repair| repair.restart.clone())) }
+        let objects = indexes.iter().filter_map(|index| self.objects.get(*index)).cloned();
+        let restarts = repairs().filter_map(|repair| repair.restart.clone());
+        Fix { patched: Some(patched), ..Fix::join(objects, restarts, cluster) }
     }
 
     /// Returns the advice for the calls with these indexes: that of the first repaired call, so that it agrees with
@@ -325,31 +321,30 @@ impl FixObject {
     /// Returns `None` for a kind of object that fixes never create or change.
     fn new(change: &ObjectChange) -> Option<Self> {
         let ObjectChange { before, after, weakens } = change;
-        let extended = ExtendedService::new(change);
+        let ObjectKey { namespace, name } = after.key();
+        let object = ObjectRef { namespace, name };
+        let old_ports = if let Some(Fact::Service(old)) = before { old.ports.len() } else { 0 };
+        let is_extended =
+            matches!(after, Fact::Service(new) if new.kind == ServiceKind::Headless && new.ports.len() > old_ports);
         let lowers_protection: Vec<String> = weakens.iter().map(|weakening| format!("{weakening}.")).collect();
-        let mut document = String::new();
-        for sentence in &lowers_protection {
-            // Writing into a String cannot fail.
-            let _ = writeln!(document, "# Lowers protection: {sentence}");
-        }
-        let Some(before) = before else {
-            let yaml = to_yaml(after, patch::new_object(after)?)?;
-            let commands = vec![format!("kubectl create -f - <<'EOF'\n{yaml}EOF")];
-            return Some(Self {
-                patch: Some(document + &yaml),
-                commands,
-                lowers_protection,
-                warnings: Vec::new(),
-                extended,
+        let (fields, steps) = if let Some(before) = before {
+            let ObjectPatch { fields, merge, operations } = patch::diff_objects(before, after)?;
+            let kind = Name::from(api_kind(after)?.1.to_ascii_lowercase());
+            // A strategic merge patch can change single items of a list, but only Kubernetes' own kinds support it.
+            let method = if matches!(after.kind(), Kind::Service | Kind::Pod) { "strategic" } else { "merge" };
+            let patches = [(method, merge), ("json", (!operations.is_empty()).then_some(operations).into())];
+            let steps = patches.into_iter().filter(|(_, patch)| !patch.is_null()).map(|(method, patch)| {
+                FixStep::Patch { kind: kind.clone(), object: object.clone(), method: method.into(), patch }
             });
+            (add_header(after, fields)?, steps.collect())
+        } else {
+            let fields = add_header(after, patch::new_object(after)?)?;
+            (fields.clone(), vec![FixStep::Create(fields.as_object()?.clone())])
         };
-        let ObjectPatch { fields, merge, operations } = patch::diff_objects(before, after)?;
-        let merge = (!merge.is_null())
-            .then(|| kubectl_patch(after, if has_strategic_merge(after) { "strategic" } else { "merge" }, merge));
-        let json = (!operations.is_empty()).then(|| kubectl_patch(after, "json", operations.into()));
-        let commands = merge.into_iter().chain(json).collect();
-        let warnings = describe_manager(before).into_iter().collect();
-        Some(Self { patch: Some(document + &to_yaml(after, fields)?), commands, lowers_protection, warnings, extended })
+        let (patch, plan) = (Some(Fix::write_comments(change) + &to_yaml(fields)?), Plan::merge(steps));
+        let (commands, extended) = (plan.commands(&ClusterFlags::default()), is_extended.then_some(object));
+        let warnings = before.iter().filter_map(describe_manager).collect();
+        Some(Self { patch, commands, plan, lowers_protection, warnings, extended })
     }
 }
 
@@ -389,13 +384,17 @@ fn describe_manager(fact: &Fact) -> Option<String> {
     })
 }
 
-fn to_yaml(fact: &Fact, mut body: Value) -> Option<String> {
+fn add_header(fact: &Fact, mut body: Value) -> Option<Value> {
     let (api_version, kind) = api_kind(fact)?;
     let key = fact.key();
     body["apiVersion"] = api_version.into();
     body["kind"] = kind.into();
     body["metadata"]["name"] = key.name.as_str().into();
     body["metadata"]["namespace"] = key.namespace.as_str().into();
+    Some(body)
+}
+
+fn to_yaml(body: Value) -> Option<String> {
     serde_saphyr::to_string(&sort_fields(body)).ok()
 }
 
@@ -409,19 +408,6 @@ fn sort_fields(value: Value) -> Value {
         Value::Array(items) => items.into_iter().map(sort_fields).collect(),
         other => other,
     }
-}
-
-fn kubectl_patch(fact: &Fact, patch_type: &str, patch: Value) -> String {
-    let kind = api_kind(fact).map_or_else(String::new, |(_, kind)| kind.to_ascii_lowercase());
-    let key = fact.key();
-    let (namespace, name, patch) = (shell_word(&key.namespace), shell_word(&key.name), sort_fields(patch).to_string());
-    format!("kubectl patch {kind} {name} --namespace {namespace} --type {patch_type} --patch {}", shell_word(&patch))
-}
-
-/// Returns whether Kubernetes supports strategic merge patches for this kind. Such a patch can change single items of a
-/// list.
-fn has_strategic_merge(fact: &Fact) -> bool {
-    matches!(fact.kind(), Kind::Service | Kind::Pod)
 }
 
 /// Returns the `apiVersion` and the kind of an object.
@@ -566,7 +552,7 @@ mod tests {
         TrafficPolicy, Transport,
     };
 
-    const HOSTILE: [&str; 9] = [
+    pub(super) const HOSTILE: [&str; 9] = [
         "EOF",
         "x\nEOF\ntouch evil\n",
         "'; touch evil; '",
@@ -609,7 +595,7 @@ mod tests {
 
     /// Runs a command with a stand-in for `kubectl`. Returns the arguments that `kubectl` received. For
     /// `kubectl create`, returns its standard input instead.
-    fn run(command: &str) -> String {
+    pub(super) fn run(command: &str) -> String {
         let script =
             format!("kubectl() {{ if [ $1 = create ]; then cat; else printf '%s\\n' \"$@\"; fi; }}\n{command}\n");
         let folder = tempfile::tempdir().expect("a folder");

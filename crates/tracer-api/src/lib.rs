@@ -22,7 +22,10 @@ pub use explain::{
     BatchError, BatchQuestion, CallDestination, CallSource, CandidatePath, ExplainAnswer, Hop, HopAddress,
     InvalidQuestion, LikelyCase, Step,
 };
-pub use fix::{Advice, CallFix, CallLookup, Calls, FailedCall, Fix, FixReport, Fixes, PatchedVerdict};
+pub use fix::{
+    Advice, CallFix, CallLookup, Calls, ClusterFlags, FailedCall, Fix, FixReport, FixStep, Fixes, ObjectRef,
+    PatchedVerdict, Plan,
+};
 pub use impact::{
     CallImpact, ImpactAnswer, ImpactBasis, ImpactCaller, ImpactFixes, ImpactGroup, ImpactVerdict, NamespaceImpact,
     ObjectImpact, StrictAnswer, StrictScope,

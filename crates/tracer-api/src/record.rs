@@ -164,7 +164,7 @@ pub struct Failure {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub server: Option<FailedServer>,
     /// The patch that prevents the failure.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "crate::fix::read_fix")]
     pub fix: Option<Fix>,
 }
 

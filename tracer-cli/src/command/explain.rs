@@ -18,12 +18,12 @@ use super::AnswerFormat;
 use super::batch::{QuestionReader, error_line};
 use super::facts::{ClusterSnapshot, NOW, add_assumptions, drop_assumed_changes};
 use crate::client;
-use crate::names::{ClusterFlags, NameScope, OUTSIDE_ADDRESS};
+use crate::names::{NameScope, OUTSIDE_ADDRESS};
 use crate::records::{RecordSource, RecordStream, StreamItem};
-use anyhow::{Context, anyhow};
+use anyhow::anyhow;
 use spread::VerdictSpread;
 use std::io::{self, BufWriter, Read, Write};
-use tracer_api::{Backlog, BatchError, BatchQuestion, ExplainAnswer, Line, ObserveRequest, Record};
+use tracer_api::{Backlog, BatchError, BatchQuestion, ClusterFlags, ExplainAnswer, Line, ObserveRequest, Record};
 use tracer_istio::assumed::hide_placeholders;
 use tracer_istio::explain::{explain, find_likely_bytes};
 use tracer_istio::fix::{RejectedCall, find_fix};
@@ -74,18 +74,12 @@ pub async fn explain_flow(
             CommandError::input(anyhow!("cannot find flow {id} in the journal; `observe -o json` shows all ids"))
         })?,
         Some(daemons) => match daemons.explain_flow(id).await {
-            Ok(line) => {
-                let answer = ExplainAnswer::from_line(&line).context("cannot read the daemon's answer");
-                answer.map_err(CommandError::unavailable)?
-            }
             // The flow may have left the daemon's backlog, and still be in its journal.
             Err(error) if client::is_refusal(&error) => explain_records(daemons.find_records(id).await).ok_or(error)?,
-            Err(error) => return Err(error),
+            answer => answer?,
         },
     };
-    if let RecordSource::AllNodes(target, _) = source {
-        ClusterFlags::new(target).apply(&mut answer.commands);
-    }
+    answer.commands = answer.plan.commands(&source.cluster_flags());
     write_answer(&answer, format, out).and_then(|()| out.flush()).map_err(CommandError::output)?;
     Ok(judge(&answer, fail_on))
 }
@@ -238,7 +232,7 @@ impl Explainer {
         add_assumptions(assumed, &mut answer);
         answer.caveats.extend(left_out.iter().map(|object| format!("not considered: {object}")));
         answer.caveats.splice(..0, spread.iter().map(|spread| spread.describe(index)).chain(notes));
-        self.cluster.apply(&mut answer.commands);
+        answer.commands = answer.plan.commands(&self.cluster);
         answer.ignored = question.ignored_fields();
         let other_classes = spread.map(|spread| spread.other_classes()).unwrap_or_default();
         let is_open = !answer.candidates.is_empty() || answer.cause.is_some();

@@ -22,14 +22,13 @@ pub use network_policies::impact_of_default_deny;
 use super::AnswerFormat;
 use super::facts::{ClusterSnapshot, NOW};
 use crate::client;
-use crate::names::ClusterFlags;
 use crate::records::RecordSource;
 use anyhow::anyhow;
 use connections::SeenConnections;
 use doubts::MeshDoubts;
 use std::io::Write;
 use std::path::PathBuf;
-use tracer_api::{ImpactAnswer, Limitation};
+use tracer_api::{ClusterFlags, ImpactAnswer, Limitation};
 use tracer_istio::assumed::hide_placeholders;
 use tracer_istio::impact::{restore_ended_pods, restore_replicas};
 use tracer_istio::mesh::index::Index;
@@ -46,8 +45,6 @@ pub struct ImpactOptions {
     /// The namespace of facts without one.
     pub namespace: String,
     pub fail_on: FailOn,
-    /// The flags that the printed commands need to reach the cluster.
-    pub cluster: ClusterFlags,
     pub format: AnswerFormat,
     /// The maximum width of text output.
     pub columns: usize,
@@ -82,6 +79,7 @@ struct ImpactInput {
     left_out: Vec<String>,
     assumed: Assumptions,
     seen: SeenConnections,
+    cluster: ClusterFlags,
 }
 
 /// Writes the impact of a change. Returns `No` if the change fails the guard.
@@ -91,11 +89,7 @@ pub async fn impact(
     out: &mut (impl Write + ?Sized),
 ) -> Result<CommandAnswer, CommandError> {
     let input = read_input(&options.source, &options.namespace).await?;
-    let (mut answer, guard) = change::evaluate_change(input, manifests, &options.fail_on)?;
-    let of_groups = answer.groups.iter_mut().map(|group| &mut group.fix);
-    for fix in of_groups.chain(answer.fixes.as_mut().map(|fixes| &mut fixes.fix)) {
-        options.cluster.apply(&mut fix.commands);
-    }
+    let (answer, guard) = change::evaluate_change(input, manifests, &options.fail_on)?;
     let text = match options.format {
         AnswerFormat::Json => answer.to_line().to_string(),
         AnswerFormat::Text => hide_placeholders(&answer_text::full_text(&answer, options.columns)).into_owned(),
@@ -110,7 +104,7 @@ pub async fn impact_of_strict(
     out: &mut (impl Write + ?Sized),
 ) -> Result<CommandAnswer, CommandError> {
     let input = read_input(&options.source, &options.namespace).await?;
-    let (answer, guard) = strict::find_strict_answer(input, &options.fail_on, &options.cluster);
+    let (answer, guard) = strict::find_strict_answer(input, &options.fail_on);
     let text = match options.format {
         AnswerFormat::Json => answer.to_line().to_string(),
         AnswerFormat::Text => hide_placeholders(&strict_text::strict_text(&answer, options.columns)).into_owned(),
@@ -166,7 +160,13 @@ async fn read_input(source: &ImpactSource, namespace: &str) -> Result<ImpactInpu
     // copy of one of its pods, so add this copy to the facts.
     restore_ended_pods(&mut index, seen.inventory.lock().client_pods(), as_of);
     restore_replicas(&mut index, &seen.find_self_callers(), as_of);
-    Ok(ImpactInput { index, as_of, left_out, assumed, seen })
+    let cluster = match (facts, connections) {
+        (Some(FactsSource::Cluster(target)), _) | (_, ConnectionSource::Records(RecordSource::AllNodes(target, _))) => {
+            client::cluster_flags(target)
+        }
+        _ => ClusterFlags::default(),
+    };
+    Ok(ImpactInput { index, as_of, left_out, assumed, seen, cluster })
 }
 
 /// Returns the place from which the daemons read their facts. Fails if the connections come from a journal, a store or

@@ -383,7 +383,8 @@ fn write_wide_block(record: &Record, out: &mut String) -> fmt::Result {
         writeln!(out, "  to do  {}", paint(&record.remedy, BOLD))?;
     }
     if let Some(fix) = record.failure.as_ref().and_then(|failure| failure.fix.as_ref()) {
-        write_fix(fix.patched.as_ref(), &fix.lowers_protection, &fix.commands.iter().collect::<Vec<_>>(), out)?;
+        fix.warnings.iter().try_for_each(|warning| writeln!(out, "{BOLD}Warning:{BOLD:#} {warning}"))?;
+        write_fix(fix.patched.as_ref(), &fix.lowers_protection, &fix.commands, out)?;
     }
     writeln!(out)
 }

@@ -5,7 +5,6 @@
 
 use super::impact::{ImpactSource, impact_of_text};
 use crate::client::{self, DaemonClient};
-use crate::names::ClusterFlags;
 use crate::records::{RecordSource, RecordStream, StreamEnd, StreamItem};
 use anyhow::anyhow;
 use futures_util::FutureExt;
@@ -176,19 +175,9 @@ impl PageServer {
                 Err(error) => error_response(&error),
             },
             ("status", _) => self.status().await,
-            ("cluster.js", _) => full_response(StatusCode::OK, SCRIPT, self.cluster_script()),
             (_, Some(id)) if is_flow_id(id) => self.explain(id).await,
             _ => full_response(StatusCode::NOT_FOUND, PLAIN_TEXT, "not found\n"),
         }
-    }
-
-    /// Returns a module with the flags that make kubectl act on the cluster of the page.
-    fn cluster_script(&self) -> String {
-        let flags = match &self.source {
-            RecordSource::AllNodes(target, _) => ClusterFlags::new(target),
-            _ => ClusterFlags::default(),
-        };
-        format!("export const CLUSTER_FLAGS = {};\n", serde_json::Value::from(flags.as_str()))
     }
 
     /// Returns one line for each daemon: its status, or an error.
@@ -205,7 +194,7 @@ impl PageServer {
     /// together.
     async fn fixes(&self, groups: &[Vec<String>]) -> Response<PageBody> {
         let Some(daemons) = &self.daemons else { return error_response(&client::no_daemon()) };
-        let reports = daemons.fix_flows(groups).await;
+        let reports = daemons.fix_flows(groups, &self.source.cluster_flags()).await;
         let lines = reports.iter().map(|report| report.to_line().to_string());
         full_response(StatusCode::OK, JSON_LINES, lines.collect::<String>())
     }
@@ -233,7 +222,10 @@ impl PageServer {
     async fn explain(&self, id: &str) -> Response<PageBody> {
         let Some(daemons) = &self.daemons else { return error_response(&client::no_daemon()) };
         match daemons.explain_flow(id).await {
-            Ok(line) => full_response(StatusCode::OK, JSON, line),
+            Ok(mut answer) => {
+                answer.commands = answer.plan.commands(&self.source.cluster_flags());
+                full_response(StatusCode::OK, JSON, answer.to_line().to_string())
+            }
             Err(error) => error_response(&error),
         }
     }

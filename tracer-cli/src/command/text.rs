@@ -127,7 +127,7 @@ pub(super) fn elide_end(text: &str, width: usize) -> String {
 pub(super) fn write_fix(
     patched: Option<&PatchedVerdict>,
     lowers_protection: &[String],
-    commands: &[&String],
+    commands: &[String],
     out: &mut String,
 ) -> fmt::Result {
     if patched.is_none() && commands.is_empty() {

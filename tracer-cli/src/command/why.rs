@@ -25,7 +25,6 @@ pub use subject::Subject;
 use super::AnswerFormat;
 use super::text::count;
 use crate::client::DaemonClient;
-use crate::names::ClusterFlags;
 use crate::records::RecordSource;
 use anyhow::anyhow;
 use flows::TimeRange;
@@ -33,7 +32,7 @@ use jiff::{SignedDuration, Timestamp};
 use limitations::Doubt;
 use std::cmp::Reverse;
 use std::io::Write;
-use tracer_api::{FixReport, Problem, ProblemState, VERSION, WhyAnswer};
+use tracer_api::{ClusterFlags, FixReport, Problem, ProblemState, VERSION, WhyAnswer};
 use tracer_program::exit::{CommandAnswer, CommandError};
 
 /// How far before the time range `why` searches for problems that may remain.
@@ -70,7 +69,8 @@ pub async fn why(options: WhyOptions, out: &mut (impl Write + ?Sized)) -> Result
     match options.format {
         AnswerFormat::Json => out.write_all(answer.to_line().as_bytes()),
         AnswerFormat::Text => {
-            out.write_all(answer_text::full_text(&answer, &doubts, options.detail, options.columns).as_bytes())
+            let cluster = options.source.cluster_flags();
+            out.write_all(answer_text::full_text(&answer, &doubts, options.detail, options.columns, cluster).as_bytes())
         }
     }
     .and_then(|()| out.flush())
@@ -114,8 +114,8 @@ async fn find_answer(options: &WhyOptions) -> Result<(WhyAnswer, Vec<Doubt>), Co
         unknown: Vec::new(),
         unseen: limitations::blind_spots(),
     };
-    let daemons = source.daemons().await?;
-    add_fixes(daemons.as_ref(), &mut answer.troubles).await;
+    let (daemons, cluster) = (source.daemons().await?, source.cluster_flags());
+    add_fixes(daemons.as_ref(), &cluster, &mut answer.troubles).await;
     // A client in back-off, or with a connection that hangs, has no record in a short time range.
     let before = TimeRange { since: since.checked_sub(LOOK_BACK).unwrap_or(*since), until: *since };
     let has_earlier_records = covered.is_some_and(|covered| covered.since <= *since);
@@ -129,17 +129,11 @@ async fn find_answer(options: &WhyOptions) -> Result<(WhyAnswer, Vec<Doubt>), Co
         answer.earlier.retain(|problem| {
             is_shown(problem) && problem.class == "rejected" && problem.last < *since && !problem.is_over()
         });
-        add_fixes(daemons.as_ref(), &mut answer.earlier).await;
+        add_fixes(daemons.as_ref(), &cluster, &mut answer.earlier).await;
         answer.earlier.retain(state::may_remain);
     }
     if let Some(name) = subject.name().filter(|_| answer.nodes.is_empty() && answer.earlier.is_empty()) {
         answer.similar_names = search::find_similar_names(source, name, range).await;
-    }
-    if let RecordSource::AllNodes(target, _) = source {
-        let cluster = ClusterFlags::new(target);
-        for problem in answer.earlier.iter_mut().chain(&mut answer.troubles) {
-            cluster.apply(&mut problem.fix.commands);
-        }
     }
     let doubts = limitations::find_limitations(&result, &answer, source, range);
     answer.unknown = doubts.iter().map(|doubt| doubt.limitation.clone()).collect();
@@ -154,7 +148,7 @@ fn sum_counts(problems: &[Problem], of_requests: bool) -> u64 {
 
 /// Adds a fix to each problem, and sorts the problems again. The daemons compute the fixes, because that requires the
 /// facts of the cluster. `daemons` is `None` if the records come from a recording (a journal, a tape or a store).
-async fn add_fixes(daemons: Option<&DaemonClient>, problems: &mut [Problem]) {
+async fn add_fixes(daemons: Option<&DaemonClient>, cluster: &ClusterFlags, problems: &mut [Problem]) {
     let mut fixable: Vec<_> = problems.iter_mut().filter(|problem| needs_simulated_fix(problem)).collect();
     let Some(daemons) = daemons else {
         let why =
@@ -165,7 +159,7 @@ async fn add_fixes(daemons: Option<&DaemonClient>, problems: &mut [Problem]) {
         return;
     };
     let groups: Vec<_> = fixable.iter().map(|problem| newest_first(problem)).collect();
-    let reports = daemons.fix_flows(&groups).await;
+    let reports = daemons.fix_flows(&groups, cluster).await;
     for (problem, FixReport { fix, advice, caveats, unknown }) in fixable.iter_mut().zip(reports) {
         (problem.fix, problem.caveats, problem.patch_unknown) = (fix, caveats, unknown);
         state::judge_by_simulation(problem);

@@ -384,7 +384,10 @@ async fn read_daemon(
         }
         let message = match item {
             StreamItem::Status(status) => NodeMessage::Status(status),
-            StreamItem::Line(line) => NodeMessage::Line(Box::new(line)),
+            StreamItem::Line(mut line) => {
+                line.write_commands(&nodes.cluster);
+                NodeMessage::Line(Box::new(line))
+            }
             StreamItem::BacklogEnd => {
                 is_in_backlog = false;
                 NodeMessage::BacklogEnd
@@ -405,6 +408,26 @@ async fn read_daemon(
 mod tests {
     use super::*;
     use tracer_api::Loss;
+
+    #[test]
+    fn writes_the_commands_of_a_record_for_the_chosen_cluster() {
+        let journal = include_str!("../../../testing/data/tapes/basic/expected.jsonl");
+        let plain = journal.lines().next().unwrap();
+        let cluster = tracer_api::ClusterFlags::new(None, Some("prod"));
+        let write = |text: &str| {
+            let mut line = SourceLine::new(text.to_owned());
+            line.write_commands(&cluster);
+            line
+        };
+        assert_eq!(write(plain).text, plain);
+        let typed = r#""commands":[],"plan":[{"restart":{"namespace":"a","name":"deployment/b"}}]"#;
+        for fix in [typed, r#""commands":["kubectl rollout restart deployment/b --namespace a"]"#] {
+            let line = write(&format!(r#"{},"failure":{{"fix":{{"patch":null,{fix}}}}}}}"#, &plain[..plain.len() - 1]));
+            let command = "kubectl --context=prod rollout restart deployment/b --namespace a";
+            assert_eq!(line.record().unwrap().failure.as_ref().unwrap().fix.as_ref().unwrap().commands[0], command);
+            assert!(line.text.contains(command) && tracer_api::split_time(line.text.as_bytes()).is_some());
+        }
+    }
 
     #[test]
     fn recognizes_records_that_a_node_sends_again() {

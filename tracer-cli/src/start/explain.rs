@@ -3,12 +3,14 @@
 use super::process::{answer_stdout, block_on};
 use super::sources::{decode_batch, is_remote, name_scope, open_batch};
 use crate::cli::{ClientProtocol, ExplainArgs, GlobalArgs};
+use crate::client::cluster_flags;
 use crate::command::explain::{CallQuestion, Explainer, explain_batch, explain_call, explain_flow};
 use crate::command::facts::ClusterSnapshot;
-use crate::names::{ClusterFlags, Destination};
+use crate::names::Destination;
 use crate::records::RecordSource;
 use anyhow::anyhow;
 use std::path::PathBuf;
+use tracer_api::ClusterFlags;
 use tracer_objects::{IstioInstallation, ReadOptions};
 use tracer_program::exit::{CommandAnswer, CommandError};
 use tracer_program::source::{FactsSource, api_server};
@@ -60,7 +62,7 @@ pub(super) fn run_explain(mut args: ExplainArgs, global: &GlobalArgs) -> Result<
     options.namespace = args.namespace.clone().unwrap_or(options.namespace);
     let scope = name_scope(args.namespace, &source);
     let cluster = match &source {
-        FactsSource::Cluster(target) => ClusterFlags::new(target),
+        FactsSource::Cluster(target) => cluster_flags(target),
         FactsSource::Files(_) => ClusterFlags::default(),
     };
     let facts = block_on(ClusterSnapshot::read_with(source, &options, istio))?;

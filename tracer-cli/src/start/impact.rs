@@ -8,7 +8,6 @@ use crate::command::impact::{
     CallsOptions, ConnectionSource, FailOn, ImpactOptions, ImpactSource, impact, impact_of_default_deny,
     impact_of_strict, impact_on_calls,
 };
-use crate::names::ClusterFlags;
 use anyhow::anyhow;
 use tracer_objects::{IstioInstallation, Manifests, ReadOptions};
 use tracer_program::exit::{CommandAnswer, CommandError};
@@ -78,15 +77,8 @@ pub(super) fn run_impact(args: ImpactArgs, global: &GlobalArgs) -> Result<Comman
         files => ConnectionSource::Inventories(files),
     };
     let source = ImpactSource { connections, facts, own_cluster, istio };
-    let cluster = cluster.as_ref().map(ClusterFlags::new).unwrap_or_default();
-    let options = ImpactOptions {
-        source,
-        namespace: read_options.namespace,
-        fail_on,
-        cluster,
-        format,
-        columns: terminal_columns(),
-    };
+    let options =
+        ImpactOptions { source, namespace: read_options.namespace, fail_on, format, columns: terminal_columns() };
     if let Some(namespace) = network_policies {
         return block_on(impact_of_default_deny(&namespace, &options, out));
     }

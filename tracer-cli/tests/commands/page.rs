@@ -73,7 +73,6 @@ fn every_response_forbids_requests_to_other_servers() {
     assert_eq!(names.len(), 3, "{index}");
     names.extend([
         "classes.js",
-        "cluster.js",
         "detail.js",
         "filter.js",
         "flows.js",

@@ -281,7 +281,7 @@ fn describe_change(chart: &Chart<'_>, change: &ObjectChange) -> Option<ManifestC
             |inner, field| serde_json::json!({field: inner}),
         );
         let (place, object) = chart.describe(&workload.place("/metadata/labels"));
-        let patch = serde_saphyr::to_string(&body).ok()?;
+        let patch = tracer_api::Fix::write_comments(change) + &serde_saphyr::to_string(&body).ok()?;
         return Some(ManifestChange { object, action: "change".into(), place: Some(place), patch, lowers_protection });
     }
     let stand_ins = assumed_client(PLAIN_CLIENT).namespace;

@@ -93,7 +93,7 @@ fn write_answer(answer: &ExplainAnswer, other_cases: &[&CandidatePath], out: &mu
     for warning in warnings {
         writeln!(out, "{BOLD}Warning:{BOLD:#} {warning}")?;
     }
-    write_fix(patched.as_ref(), lowers_protection, &commands.iter().collect::<Vec<_>>(), out)
+    write_fix(patched.as_ref(), lowers_protection, commands, out)
 }
 
 fn write_candidate(label: &str, path: &CandidatePath, out: &mut String) -> fmt::Result {

@@ -25,7 +25,7 @@ pub(super) fn evaluate_change(
 ) -> Result<(ImpactAnswer, CommandAnswer), CommandError> {
     let is_partial = input.is_partial();
     let mut unknown = input.limitations();
-    let ImpactInput { mut index, as_of, assumed, seen, .. } = input;
+    let ImpactInput { mut index, as_of, assumed, seen, cluster, .. } = input;
     let doubts = MeshDoubts::new(&index);
     let mut connections = EvaluatedConnection::predict_all(&index, &seen, as_of);
     if can_change_listeners(manifests) {
@@ -58,9 +58,9 @@ pub(super) fn evaluate_change(
         let (positions, (calls, effects)): (Vec<usize>, (Vec<&TrackedCall>, Vec<&CallChange>)) = repairable.unzip();
         let plan = changed.repair(&calls, &effects, RepairMeans { searches: MAX_SEARCHES, exceptions: false });
         drop(changed);
-        let fix = Fix::with_restarts(&plan.changes, &plan.restarts());
+        let fix = Fix::with_restarts(&plan.changes, &plan.restarts(), &cluster);
         if is_applicable(&plan, &fix, &assumed) {
-            add_repairs(&mut groups, &members, &positions, &plan);
+            add_repairs(&mut groups, &members, &positions, &plan, &cluster);
             let is_unplanned = |own: &&EvaluatedConnection| own.awaits_restart || own.is_stray;
             let unplanned = connections.iter().filter(is_unplanned).filter(|own| own.effect == Effect::Breaks).count();
             let unsure = connections.iter().filter(|own| own.effect == Effect::Unknown && !own.needs_repair()).count();

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
-use tracer_api::{Fix, ImpactGroup};
+use tracer_api::{ClusterFlags, Fix, ImpactGroup};
 use tracer_istio::assumed::hide_placeholders;
 use tracer_istio::fix::{ObjectChange, Restart};
 use tracer_istio::impact::{CallRepair, RepairPlan};
@@ -20,7 +20,13 @@ pub(super) fn is_applicable(plan: &RepairPlan, fix: &Fix, assumed: &Assumptions)
 ///
 /// `members` has the connections of each group, and `positions` the connection of each of the plan's calls, in
 /// ascending order.
-pub(super) fn add_repairs(groups: &mut [ImpactGroup], members: &[Vec<usize>], positions: &[usize], plan: &RepairPlan) {
+pub(super) fn add_repairs(
+    groups: &mut [ImpactGroup],
+    members: &[Vec<usize>],
+    positions: &[usize],
+    plan: &RepairPlan,
+    cluster: &ClusterFlags,
+) {
     for (group, members) in groups.iter_mut().zip(members) {
         let find = |member: &usize| plan.repairs.get(&positions.binary_search(member).ok()?);
         let repairs: Vec<&CallRepair> = members.iter().filter_map(find).collect();
@@ -32,7 +38,7 @@ pub(super) fn add_repairs(groups: &mut [ImpactGroup], members: &[Vec<usize>], po
         let indexes: BTreeSet<&usize> = helpful().flat_map(|repair| &repair.changes).collect();
         let changes: Vec<ObjectChange> = indexes.into_iter().map(|index| plan.changes[*index].clone()).collect();
         let restarts: Vec<Restart> = helpful().filter_map(|repair| repair.restart.clone()).collect();
-        let fix = Fix::with_restarts(&changes, &restarts);
+        let fix = Fix::with_restarts(&changes, &restarts, cluster);
         if fix != Fix::default() {
             let patched = repairs.iter().find_map(|repair| repair.then.as_ref()).map(Into::into);
             group.fix = Fix { patched, ..fix };

@@ -37,8 +37,7 @@ pub async fn impact_of_default_deny(
         return Err(CommandError::input(anyhow!("cannot find a pod in namespace {:?}", namespace.as_str())));
     }
     let is_partial = input.is_partial() || MeshDoubts::new(&input.index).hides_effects();
-    let mut answer = find_answer(input, namespace);
-    options.cluster.apply(&mut answer.commands);
+    let answer = find_answer(input, namespace);
     let mut text = String::new();
     // Writing into a String cannot fail.
     let _ = match options.format {
@@ -55,7 +54,7 @@ fn find_answer(input: ImpactInput, namespace: Name) -> NetworkPolicyAnswer {
     let unseen = UNSEEN.map(|(code, says)| Limitation { code: code.into(), says: says.to_owned() });
     let others = input.limitations().into_iter().filter(|other| other.code != "never-seen");
     let unknown = unseen.into_iter().chain(others).collect();
-    let ImpactInput { mut index, as_of, seen, .. } = input;
+    let ImpactInput { mut index, as_of, seen, cluster, .. } = input;
     let all = EvaluatedConnection::predict_all(&index, &seen, as_of);
     let is_own = |connection: &&EvaluatedConnection| connection.namespaces().any(|own| own == namespace);
     let (failed, working): (Vec<_>, Vec<_>) = all.iter().partition(|connection| connection.has_failed());
@@ -69,7 +68,8 @@ fn find_answer(input: ImpactInput, namespace: Name) -> NetworkPolicyAnswer {
     let unresolved = working.iter().copied().filter(|connection| connection.call.is_err());
     let without_rule: Vec<_> = without_path.map(|(_, own)| *own).chain(unresolved).filter(is_own).collect();
     let undecided = plan.undecided.iter().map(|position| simulated[*position]).chain(without_rule.iter().copied());
-    let fix = if plan.concerned.is_empty() { Fix::default() } else { Fix::for_changes(&plan.policies) };
+    let fix =
+        if plan.concerned.is_empty() { Fix::default() } else { Fix::with_restarts(&plan.policies, &[], &cluster) };
     let failed = describe_all(failed.into_iter().filter(is_own));
     NetworkPolicyAnswer {
         version: VERSION.into(),

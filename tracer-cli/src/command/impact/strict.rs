@@ -6,9 +6,8 @@ use super::fail_on::FailOn;
 use super::fixes::{add_repairs, is_applicable};
 use super::groups::{EvaluatedConnection, group_connections, name_some};
 use super::review::ReviewedCall;
-use crate::names::ClusterFlags;
 use std::collections::BTreeSet;
-use tracer_api::{Fix, Limitation, StrictAnswer, StrictScope, VERSION};
+use tracer_api::{ClusterFlags, Fix, Limitation, StrictAnswer, StrictScope, VERSION};
 use tracer_istio::fix::ObjectChange;
 use tracer_istio::impact::{Effect, RepairPlan, StrictPlan, TrackedCall, UnresolvedPeer, find_strict_plan};
 use tracer_istio::mesh::facts::{Enrolment, Fact, Kind, MtlsMode, PeerAuthentication};
@@ -17,9 +16,6 @@ use tracer_istio::mesh::peer_authentication::{MtlsModeSource, namespace_mtls_mod
 use tracer_istio::net::{Ktime, Name};
 use tracer_objects::derive::Assumptions;
 use tracer_program::exit::CommandAnswer;
-
-/// Waits for istiod's push, which istiod delays by at most 10 s.
-const WAIT_FOR_PUSH: &str = "sleep 10";
 
 /// The inputs that the answers for all namespaces share.
 struct StrictSearch {
@@ -34,13 +30,9 @@ struct StrictSearch {
 }
 
 /// Returns the answer, and `No` unless STRICT can be set everywhere without any preparation.
-pub(super) fn find_strict_answer(
-    input: ImpactInput,
-    fail_on: &FailOn,
-    cluster: &ClusterFlags,
-) -> (StrictAnswer, CommandAnswer) {
+pub(super) fn find_strict_answer(input: ImpactInput, fail_on: &FailOn) -> (StrictAnswer, CommandAnswer) {
     let (mut unknown, is_partial) = (input.limitations(), input.is_partial());
-    let ImpactInput { index, as_of, assumed, seen, .. } = input;
+    let ImpactInput { index, as_of, assumed, seen, cluster, .. } = input;
     let mut connections = EvaluatedConnection::predict_all(&index, &seen, as_of);
     for connection in &mut connections {
         connection.open(&index, as_of);
@@ -51,7 +43,7 @@ pub(super) fn find_strict_answer(
     unknown.extend(find_own_policies(&index, &root));
     unknown.extend(describe_strays(&connections));
     let is_blind = MeshDoubts::new(&index).hides_effects() || connections.iter().all(|own| own.call.is_err());
-    let mut search = StrictSearch { index, as_of, assumed, cluster: cluster.clone(), connections, is_blind };
+    let mut search = StrictSearch { index, as_of, assumed, cluster, connections, is_blind };
     let names = names.iter().filter(|namespace| **namespace != root);
     let namespaces: Vec<StrictScope> = names.map(|namespace| search.find_scope(Some(namespace), namespace)).collect();
     let mesh = search.find_scope(None, &root);
@@ -76,7 +68,7 @@ impl StrictSearch {
         });
         let (positions, calls): (Vec<usize>, Vec<&TrackedCall>) = concerned.unzip();
         let StrictPlan { policy, mut repairs, blockers } = find_strict_plan(index, policy_namespace, &calls, *as_of);
-        let mut fix = Fix::with_restarts(&repairs.changes, &repairs.restarts());
+        let mut fix = Fix::with_restarts(&repairs.changes, &repairs.restarts(), cluster);
         if !is_applicable(&repairs, &fix, assumed) {
             repairs = RepairPlan { unsolved: repairs.repairs.into_keys().collect(), ..RepairPlan::default() };
         }
@@ -115,10 +107,9 @@ impl StrictSearch {
             connection.effect = effect;
         }
         let (mut blockers, members) = group_connections(connections);
-        add_repairs(&mut blockers, &members, &positions, &repairs);
+        add_repairs(&mut blockers, &members, &positions, &repairs, cluster);
         let unsolved: BTreeSet<usize> = repairs.unsolved.iter().map(|call| positions[*call]).collect();
         for (group, members) in blockers.iter_mut().zip(&members) {
-            cluster.apply(&mut group.fix.commands);
             if members.iter().any(|member| unsolved.contains(member)) {
                 let text = "No safe patch keeps this call working, so it blocks STRICT.";
                 group.why = Some(group.why.as_ref().map_or(text.to_owned(), |why| format!("{why}. {text}")));
@@ -163,22 +154,12 @@ fn describe_strays(connections: &[EvaluatedConnection]) -> Option<Limitation> {
 
 /// Appends the STRICT policy to the objects and restarts that prepare it.
 fn append_policy(fix: &mut Fix, repairs: &RepairPlan, policy: ObjectChange, cluster: &ClusterFlags) {
-    let mut last = Fix::for_changes(&[policy]);
-    cluster.apply(&mut fix.commands);
-    cluster.apply(&mut last.commands);
-    let status = format!("kubectl{} rollout status ", cluster.as_str());
-    // A shell goes on after a rollout that has failed, and the policy would then reject the old pods.
-    let rollouts = fix.commands.iter().filter(|command| command.starts_with(&status));
-    let conditions: Vec<&str> = rollouts.map(String::as_str).collect();
-    if !conditions.is_empty() {
-        let conditions = conditions.join(" && ");
-        last.commands.iter_mut().for_each(|command| *command = format!("{conditions} && {command}"));
-    } else if repairs.changes.iter().any(|change| !matches!(change.after, Fact::PeerAuthentication(_))) {
-        fix.commands.push(WAIT_FOR_PUSH.to_owned());
-    }
+    let last = Fix::for_changes(&[policy]);
+    fix.plan
+        .append(last.plan, repairs.changes.iter().any(|change| !matches!(change.after, Fact::PeerAuthentication(_))));
+    fix.commands = fix.plan.commands(cluster);
     let documents: Vec<String> = fix.patch.take().into_iter().chain(last.patch).collect();
     fix.patch = Some(documents.join("---\n"));
-    fix.commands.extend(last.commands);
     fix.warnings.extend(last.warnings);
 }
 

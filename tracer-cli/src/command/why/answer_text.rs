@@ -15,7 +15,7 @@ use jiff::Timestamp;
 use std::collections::{BTreeSet, HashMap};
 use std::fmt::{self, Write};
 use std::num::NonZeroUsize;
-use tracer_api::{Example, Fix, Problem, ProblemState, WhyAnswer, is_about_changed_facts};
+use tracer_api::{ClusterFlags, Example, Fix, Problem, ProblemState, WhyAnswer, is_about_changed_facts};
 use tracer_istio::verdict::Cause;
 
 /// The largest width of text, even in a wider terminal. Longer lines are hard to read.
@@ -51,18 +51,26 @@ struct AnswerWriter<'w> {
     problems: Vec<&'w Problem>,
     detail: Detail,
     columns: usize,
+    cluster: ClusterFlags,
     /// The caveats and limitations that are already written.
     written: BTreeSet<&'w str>,
     /// Maps the index of a problem to the index of the problem whose commands have repaired it.
     repaired_by: HashMap<usize, usize>,
 }
 
-pub(super) fn full_text(answer: &WhyAnswer, doubts: &[Doubt], detail: Detail, columns: usize) -> String {
+pub(super) fn full_text(
+    answer: &WhyAnswer,
+    doubts: &[Doubt],
+    detail: Detail,
+    columns: usize,
+    cluster: ClusterFlags,
+) -> String {
     let writer = AnswerWriter {
         answer,
         problems: answer.problems().collect(),
         detail,
         columns: columns.clamp(MIN_WIDTH, MAX_WIDTH),
+        cluster,
         written: BTreeSet::new(),
         repaired_by: HashMap::new(),
     };
@@ -267,9 +275,9 @@ impl<'w> AnswerWriter<'w> {
             let text = format!("There are further commands for {}; see them with --problem.", list_problems(&left));
             write_wrapped(&text, "   ", self.columns, None, out)?;
         }
-        let Fix { patched, lowers_protection, commands, warnings, .. } = &repair.fix;
+        let Fix { patched, lowers_protection, plan, warnings, .. } = &repair.fix;
         write_warnings(warnings, self.columns, out)?;
-        write_fix(patched.as_ref(), lowers_protection, &commands.iter().collect::<Vec<_>>(), out)
+        write_fix(patched.as_ref(), lowers_protection, &plan.commands(&self.cluster), out)
     }
 
     /// Writes the limitations that can change this answer. `shown` are the problems whose details are written.
@@ -422,7 +430,9 @@ mod tests {
             similar_names: Vec::new(),
         };
         for columns in 40..=120 {
-            let text = anstream::adapter::strip_str(&full_text(&answer, &[], Detail::First, columns)).to_string();
+            let text =
+                anstream::adapter::strip_str(&full_text(&answer, &[], Detail::First, columns, ClusterFlags::default()))
+                    .to_string();
             for line in text.lines() {
                 assert!(line.chars().count() <= columns, "{columns}: {line}");
             }

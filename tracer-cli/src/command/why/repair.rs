@@ -1,7 +1,7 @@
 //! Combines the fixes of several problems, so that one paste repairs all of them.
 
 use std::collections::BTreeSet;
-use tracer_api::{Fix, Problem, ProblemState};
+use tracer_api::{ClusterFlags, Fix, FixStep, Plan, Problem, ProblemState};
 
 /// The number of lines of commands that leave room for the rest of an answer on one screen.
 const MAX_LINES: usize = 22;
@@ -11,6 +11,7 @@ const MAX_PROBLEMS: usize = 8;
 /// The commands for one problem, and for further problems that they can repair at the same time.
 #[derive(Debug)]
 pub(super) struct JointRepair {
+    /// The joint fix, without its `commands`.
     pub(super) fix: Fix,
     /// The indexes of the other problems that the commands repair.
     pub(super) others: BTreeSet<usize>,
@@ -27,14 +28,14 @@ impl JointRepair {
     pub(super) fn new(problems: &[&Problem], index: usize, repairs_all: bool) -> Self {
         Self::collect(problems, index, |Self { fix, others }, problem| {
             let is_related = shares_command(fix, problem) || server_of(problem) == server_of(problems[index]);
-            let new = || problem.fix.commands.iter().filter(|command| !fix.commands.contains(command));
-            let lines = fix.commands.iter().chain(new()).flat_map(|command| command.lines()).count();
-            let has_room = if repairs_all { others.len() + 1 < MAX_PROBLEMS } else { is_related && lines <= MAX_LINES };
+            let commands = || join_plans(fix, problem).commands(&ClusterFlags::default());
+            let fits = || commands().iter().flat_map(|command| command.lines()).count() <= MAX_LINES;
+            let has_room = if repairs_all { others.len() + 1 < MAX_PROBLEMS } else { is_related && fits() };
             // The user sees only the table's row of this problem, which is too little to decide on less protection.
             let is_harmless = problem.fix.lowers_protection.iter().all(|text| fix.lowers_protection.contains(text));
             // The first fix may have a reason to leave a restart to the user.
             let overrules = problem.fix.restarts.iter().any(|workload| fix.restarts.contains(workload))
-                && new().any(|command| is_restart(command));
+                && find_new_steps(fix, problem).any(FixStep::is_restart);
             problem.state == ProblemState::Failing && is_harmless && !overrules && has_room
         })
     }
@@ -47,36 +48,36 @@ impl JointRepair {
     /// `accepts` decides on a problem that needs further commands.
     fn collect(problems: &[&Problem], index: usize, accepts: impl Fn(&Self, &Problem) -> bool) -> Self {
         let can_add = |repair: &Self, problem: &Problem| {
-            let is_covered = || problem.fix.commands.iter().all(|command| repair.fix.commands.contains(command));
+            let is_covered = || find_new_steps(&repair.fix, problem).next().is_none();
             needs_commands(problem) && (is_covered() || accepts(repair, problem))
         };
-        let own = &problems[index].fix;
-        let mut repair = Self { fix: own.clone(), others: BTreeSet::new() };
-        let mut lists = vec![&own.commands[..]];
+        let fix = Fix { commands: Vec::new(), ..problems[index].fix.clone() };
+        let mut repair = Self { fix, others: BTreeSet::new() };
         while let Some(other) = (0..problems.len())
             .find(|other| *other != index && !repair.others.contains(other) && can_add(&repair, problems[*other]))
         {
             let fix = &problems[other].fix;
             repair.others.insert(other);
-            lists.push(&fix.commands);
-            add_new(&mut repair.fix.commands, &fix.commands);
+            repair.fix.plan = join_plans(&repair.fix, problems[other]);
             add_new(&mut repair.fix.restarts, &fix.restarts);
             add_new(&mut repair.fix.warnings, &fix.warnings);
             add_new(&mut repair.fix.lowers_protection, &fix.lowers_protection);
         }
-        repair.fix.commands = merge_in_order(lists);
         repair
     }
 }
 
-/// Returns whether a command restarts a workload, or waits before or after that.
-fn is_restart(command: &str) -> bool {
-    command.starts_with("sleep ") || command.contains(" rollout restart ") || command.contains(" rollout status ")
+fn join_plans(fix: &Fix, problem: &Problem) -> Plan {
+    Plan::merge(fix.plan.actions().chain(problem.fix.plan.actions()).cloned())
 }
 
-/// Returns whether the problem has a command of `fix`. A mere `sleep` does not count.
+/// Returns the steps of the problem that `fix` lacks.
+fn find_new_steps<'p>(fix: &Fix, problem: &'p Problem) -> impl Iterator<Item = &'p FixStep> {
+    problem.fix.plan.actions().filter(|step| fix.plan.actions().all(|known| known != *step))
+}
+
 fn shares_command(fix: &Fix, problem: &Problem) -> bool {
-    problem.fix.commands.iter().any(|command| command.starts_with("kubectl ") && fix.commands.contains(command))
+    find_new_steps(fix, problem).count() < problem.fix.plan.actions().count()
 }
 
 /// Returns the called workload or Service as `namespace/name`, or its address.
@@ -90,42 +91,5 @@ fn add_new(known: &mut Vec<String>, texts: &[String]) {
         if !known.contains(text) {
             known.push(text.clone());
         }
-    }
-}
-
-/// Returns each command once, and keeps the order of each list. A restart comes as late as possible.
-fn merge_in_order(lists: Vec<&[String]>) -> Vec<String> {
-    let mut lists: Vec<Vec<&String>> = lists.into_iter().map(|list| list.iter().collect()).collect();
-    let mut merged = Vec::new();
-    loop {
-        let mut heads = lists.iter().filter_map(|list| list.first().copied());
-        let must_wait = |command: &String| lists.iter().any(|list| list.iter().skip(1).any(|later| *later == command));
-        let Some(next) =
-            heads.clone().filter(|head| !must_wait(head)).min_by_key(|head| is_restart(head)).or_else(|| heads.next())
-        else {
-            return merged;
-        };
-        merged.push(next.clone());
-        for list in &mut lists {
-            list.retain(|command| *command != next);
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn puts_a_shared_restart_after_all_patches() {
-        let merge = |lists: &[&str]| {
-            let lists: Vec<Vec<String>> = lists.iter().map(|list| list.chars().map(String::from).collect()).collect();
-            merge_in_order(lists.iter().map(Vec::as_slice).collect()).concat()
-        };
-        assert_eq!(merge(&["aR", "bR"]), "abR");
-        assert_eq!(merge(&["aR", "ab", "bR"]), "abR");
-        let [restart, patch] = ["kubectl rollout restart a", "kubectl patch b"].map(|command| [command.to_owned()]);
-        assert_eq!(merge_in_order(vec![&restart[..], &patch[..]]), [patch, restart].concat());
-        assert_eq!(merge(&["ab", "ba"]), "ab", "contradictory orders lose no command");
     }
 }

@@ -111,7 +111,7 @@ fn json_has_all_documented_fields() {
     let question = json!({"id": {"a": [1]}, "from": "search/es-0", "to": "10.244.1.21:9300", "send": "tcp", "host": "", "sni": "", "alpn": ""});
     let mut answer = answer_json(&question);
     let steps = answer["steps"].take();
-    for field in ["explanation", "remedy", "caveats", "patch", "patched", "commands"] {
+    for field in ["explanation", "remedy", "caveats", "patch", "patched", "commands", "plan"] {
         answer.as_object_mut().expect("an object").remove(field).expect(field);
     }
     assert_eq!(

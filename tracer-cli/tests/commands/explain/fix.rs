@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::fs;
 use std::path::{Path, PathBuf};
-use tracer_api::{BatchQuestion, Fixes};
+use tracer_api::{BatchQuestion, ClusterFlags, Fixes};
 use tracer_cli::command::explain::CallQuestion;
 use tracer_istio::fix::{CallEvidence, RejectedCall, find_fix};
 use tracer_istio::mesh::index::Index;
@@ -161,7 +161,7 @@ fn fixes_of_one_answer_fit_together_and_break_no_other_call() {
             let (fixable, others): (Vec<_>, Vec<_>) =
                 calls.into_iter().partition(|(.., answer)| !answer["patch"].is_null());
             let fixes = fix_together(&path, &fixable);
-            let fix = fixes.for_calls(&(0..fixable.len()).collect::<Vec<_>>());
+            let fix = fixes.for_calls(&(0..fixable.len()).collect::<Vec<_>>(), &ClusterFlags::default());
             let changed_objects = objects.run(&fix.commands.iter().map(String::as_str).collect::<Vec<_>>());
             let dir = tempfile::tempdir().expect("a folder");
             let file = dir.path().join("cluster.json");

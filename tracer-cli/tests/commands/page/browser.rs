@@ -18,6 +18,7 @@ fn explanation() -> String {
     let answer: Value = json!({
         "version": "v1", "id": "n1-1-3", "class": "rejected", "reason": "plaintext-to-strict", "cause": "host-is-pod-ip",
         "security": "none", "basis": "observed", "candidates": [], "explanation": "e", "remedy": "r",
+        "from": {"mesh": "sidecar"}, "to": {"ip": "10.244.1.70", "port": 8080, "mesh": "sidecar"},
         "steps": [
             {"at": "source", "says": "the sidecar captures 10.244.1.70:8080", "because": "capture rules of Pod shop/cart-0"},
             {"at": "source-proxy", "says": "no virtual host for 10.244.1.70: forwarded unchanged (PassthroughCluster)", "because": "ALLOW_ANY (mesh config)"},

@@ -1,8 +1,6 @@
 // The panel with the details of one flow: its path through the proxies, its verdict, its remedy and its evidence.
 
 import { badge, html, svg } from "./classes.js";
-// The server generates this module.
-import { CLUSTER_FLAGS } from "./cluster.js";
 import { countOf } from "./flows.js";
 
 /** Shows a flow in `panel`. The flow's record lacks the simulation's steps and the patch, so this function fetches
@@ -58,7 +56,7 @@ export function showFix({ patched, commands, lowers_protection: weakenings = [],
   const label = (name) => (sentence) => html("p", {}, html("strong", {}, `${name}: `), sentence);
   const paragraphs = [...weakenings.map(label("Lowers protection")), ...warnings.map(label("Warning"))];
   if (!commands?.length) return paragraphs;
-  const script = `${commands.map((command) => command.replace(/^kubectl(?= \w)/, () => `kubectl${CLUSTER_FLAGS}`)).join("\n")}\n`;
+  const script = `${commands.join("\n")}\n`;
   const button = html("button", {
     onclick: async () => {
       button.textContent = await copy(script) ? "copied" : "copy failed";
