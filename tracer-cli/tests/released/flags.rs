@@ -1,7 +1,8 @@
 //! Commands, flags, environment variables and the keys of the configuration file.
 
-use crate::released_file;
-use crate::transcript::{Statements, assert_unbroken, find_broken};
+use crate::read_in_every_release;
+use crate::releases::check_transcripts;
+use crate::transcript::Statements;
 use clap::{Arg, ArgAction, CommandFactory};
 use std::cell::RefCell;
 use std::fs;
@@ -42,7 +43,7 @@ fn describe_command(words: &str) -> Statements {
 
 #[test]
 fn every_command_keeps_its_flags() {
-    assert_unbroken(&find_broken(&released_file("flags.txt"), describe_command));
+    check_transcripts("flags.txt", |_, words| describe_command(words));
 }
 
 #[test]
@@ -50,7 +51,7 @@ fn run_accepts_every_key_of_the_configuration() {
     // Some keys exclude each other, so each key gets a file of its own.
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("config.toml");
-    for line in fs::read_to_string(released_file("config-keys.txt")).unwrap().lines() {
+    for line in read_in_every_release("config-keys.txt").lines() {
         fs::write(&path, line).unwrap();
         let args = ["mesh-tracer", "run", "--config", path.to_str().unwrap()];
         Cli::parse_all(args.map(Into::into)).unwrap_or_else(|error| panic!("{line}: {error}"));
@@ -64,5 +65,5 @@ fn run_reads_every_variable_of_opentelemetry() {
         read.borrow_mut().insert(name.to_owned());
         None
     });
-    assert_unbroken(&find_broken(&released_file("variables.txt"), |_| read.take()));
+    check_transcripts("variables.txt", |_, _| read.borrow().clone());
 }

@@ -6,8 +6,10 @@
 #![expect(clippy::unwrap_used, reason = "in a test an unwrap is an assertion with a line number")]
 
 mod flags;
+mod releases;
 mod transcript;
 
+use releases::{check_transcripts, release_folders};
 use serde_json::Value;
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -15,37 +17,39 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
-use tracer_api::{ExplainAnswer, InventoryLine, Record, Request, Status};
+use tracer_api::{Calls, ExplainAnswer, Fixes, InventoryLine, Record, Request, Status};
 use tracer_istio::verdict::{Cause, Class, Reason, Symptom};
-use transcript::{Statements, assert_unbroken, describe_json, describe_output, find_broken};
+use transcript::{Statements, assert_unbroken, describe_json, describe_output};
 
 fn checkout_file(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)
 }
 
-fn released_file(name: &str) -> PathBuf {
-    checkout_file("testing/data/released").join(name)
+/// Returns the lines of all releases' files with this name.
+fn read_in_every_release(name: &str) -> String {
+    release_folders().map(|folder| fs::read_to_string(folder.join(name)).unwrap()).concat()
 }
 
-/// Runs the program in the folder of the released files.
-fn run_program(args: &str) -> Statements {
+/// Runs the program in the folder of a release.
+fn run_program(release: &Path, args: &str) -> Statements {
     let mut program = Command::new(env!("CARGO_BIN_EXE_mesh-tracer"));
-    program.args(args.split(' ')).current_dir(released_file("")).env_remove("KUBERNETES_SERVICE_HOST");
+    program.args(args.split(' ')).current_dir(release).env_remove("KUBERNETES_SERVICE_HOST");
     describe_output(&program.output().unwrap())
 }
 
 #[test]
 fn opens_tapes_journals_and_inventories_whole() {
-    assert_unbroken(&find_broken(&released_file("files.txt"), run_program));
+    check_transcripts("files.txt", run_program);
 }
 
 #[test]
 fn commands_keep_their_json_keys_and_exit_statuses() {
-    assert_unbroken(&find_broken(&released_file("answers.txt"), run_program));
+    check_transcripts("answers.txt", run_program);
 }
 
-/// Starts a stand-in for VictoriaLogs, which answers one query with all exported records. Returns its URL.
-fn start_store() -> String {
+/// Starts a stand-in for VictoriaLogs, which answers one query with all exported records of a release. Returns its URL.
+fn start_store(release: &Path) -> String {
+    let body = fs::read_to_string(release.join("exported.jsonl")).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     thread::spawn(move || {
@@ -53,7 +57,6 @@ fn start_store() -> String {
         let head: Vec<_> = stream.by_ref().lines().map(Result::unwrap).take_while(|line| !line.is_empty()).collect();
         let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
         stream.read_exact(&mut vec![0; length.parse().unwrap()]).unwrap();
-        let body = fs::read_to_string(released_file("exported.jsonl")).unwrap();
         write!(stream.get_mut(), "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len()).unwrap();
     });
     url
@@ -61,14 +64,15 @@ fn start_store() -> String {
 
 #[test]
 fn reads_exported_records_from_a_store() {
-    let run = |args: &str| run_program(&args.replace("STORE_URL", &start_store()));
-    assert_unbroken(&find_broken(&released_file("store.txt"), run));
+    check_transcripts("store.txt", |release, args| {
+        run_program(release, &args.replace("STORE_URL", &start_store(release)))
+    });
 }
 
 /// Covers the keys that the demo's mesh does not produce.
 #[test]
 fn reads_and_writes_every_optional_key() {
-    for line in fs::read_to_string(released_file("optional-keys.txt")).unwrap().lines() {
+    for line in read_in_every_release("optional-keys.txt").lines() {
         let (kind, json) = line.split_once(' ').unwrap();
         let written = match kind {
             "record" => serde_json::from_str::<Record>(json).and_then(serde_json::to_value),
@@ -76,6 +80,8 @@ fn reads_and_writes_every_optional_key() {
             "status" => serde_json::from_str::<Status>(json).and_then(serde_json::to_value),
             "inventory" => serde_json::from_str::<InventoryLine>(json).and_then(serde_json::to_value),
             "request" => serde_json::from_str::<Request>(json).and_then(serde_json::to_value),
+            "calls" => serde_json::from_str::<Calls>(json).and_then(serde_json::to_value),
+            "fixes" => serde_json::from_str::<Fixes>(json).and_then(serde_json::to_value),
             _ => panic!("unknown kind of line: {kind}"),
         };
         let [released, current] = [serde_json::from_str::<Value>(json), written].map(|value| {
@@ -89,21 +95,21 @@ fn reads_and_writes_every_optional_key() {
 
 #[test]
 fn verdicts_keep_their_codes() {
-    assert_unbroken(&find_broken(&released_file("codes.txt"), |kind| match kind {
+    check_transcripts("codes.txt", |_, kind| match kind {
         "classes" => Class::ALL.iter().map(ToString::to_string).collect(),
         "reasons" => Reason::ALL.iter().map(ToString::to_string).collect(),
         "causes" => Cause::ALL.iter().map(ToString::to_string).collect(),
         "symptoms" => Symptom::ALL.iter().map(ToString::to_string).collect(),
         _ => panic!("unknown kind of code: {kind}"),
-    }));
+    });
 }
 
 /// Each question names a file, and each statement is a word in it. The daemon's tests check that `docs/metrics.md`
 /// lists exactly the exported metrics, including those that a healthy daemon does not show.
 #[test]
 fn alerts_and_metrics_keep_their_names() {
-    assert_unbroken(&find_broken(&released_file("names.txt"), |path| {
+    check_transcripts("names.txt", |_, path| {
         let text = fs::read_to_string(checkout_file(path)).unwrap();
         text.split(|c: char| !c.is_alphanumeric() && !"_:".contains(c)).map(str::to_owned).collect()
-    }));
+    });
 }

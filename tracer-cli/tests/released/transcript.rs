@@ -22,7 +22,8 @@ pub(crate) fn find_broken(transcript: &Path, mut answer: impl FnMut(&str) -> Sta
         let mut lines = section.lines().filter(|line| !line.is_empty());
         let question = lines.next().unwrap();
         let current = answer(question);
-        broken.extend(lines.filter(|line| !current.contains(*line)).map(|line| format!("$ {question}: {line}")));
+        let describe = |line| format!("{}: $ {question}: {line}", transcript.display());
+        broken.extend(lines.filter(|line| !current.contains(*line)).map(describe));
     }
     broken
 }

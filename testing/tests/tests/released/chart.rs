@@ -1,16 +1,23 @@
-//! The values of the Helm chart, and the names of the objects that it installs.
+//! The values of the Helm chart, and the names of the objects that it and `mesh-tracer install` create.
 
-use crate::transcript::{Statements, assert_unbroken, describe_json, find_broken};
-use crate::{checkout_file, released_file};
+use crate::checkout_file;
+use crate::releases::check_transcripts;
+use crate::transcript::{Statements, describe_json};
+use std::path::Path;
 use std::process::Command;
 use tracer_lab::kubernetes::parse_objects;
 
-/// Returns the statements about the objects that Helm renders. Each begins with `Kind/namespace/name`.
-fn render_chart(args: &str) -> Statements {
-    let mut helm = Command::new(checkout_file(".setup/bin/helm"));
-    helm.args(args.split(' ')).arg(checkout_file("manifests/chart")).current_dir(released_file(""));
-    let output = helm.output().expect("cannot start helm; try `cargo xtask setup`");
-    assert!(output.status.success(), "helm {args}: {}", String::from_utf8_lossy(&output.stderr));
+/// Returns the statements about the objects that a command prints. Each begins with `Kind/namespace/name`. A question
+/// has the arguments of Helm, unless it begins with `mesh-tracer`.
+fn render_objects(release: &Path, question: &str) -> Statements {
+    let output = if let Some(args) = question.strip_prefix("mesh-tracer ") {
+        Command::new(tracer_tests::mesh_tracer()).args(args.split(' ')).env_clear().output().unwrap()
+    } else {
+        let mut helm = Command::new(checkout_file(".setup/bin/helm"));
+        helm.args(question.split(' ')).arg(checkout_file("manifests/chart")).current_dir(release);
+        helm.output().expect("cannot start helm; try `cargo xtask setup`")
+    };
+    assert!(output.status.success(), "{question}: {}", String::from_utf8_lossy(&output.stderr));
     let mut statements = Statements::new();
     for object in parse_objects(&String::from_utf8(output.stdout).unwrap()).unwrap() {
         let parts = [&object["kind"], &object["metadata"]["namespace"], &object["metadata"]["name"]];
@@ -21,5 +28,5 @@ fn render_chart(args: &str) -> Statements {
 
 #[test]
 fn every_value_keeps_its_effect_and_every_object_its_name() {
-    assert_unbroken(&find_broken(&released_file("chart.txt"), render_chart));
+    check_transcripts("chart.txt", render_objects);
 }

@@ -1,13 +1,15 @@
 //! A daemon that starts on the files of a released version, and traces the demo's mesh: its socket, its HTTP routes,
-//! its metrics and its export.
+//! its metrics and its export. Each release gets a daemon, and all daemons trace the same calls.
 
-use crate::released_file;
+use crate::page::ask_page;
+use crate::releases::release_folders;
 use crate::transcript::{Statements, assert_unbroken, describe_lines, describe_output, find_broken};
 use serde_json::Value;
 use std::fs;
 use std::io::{BufRead, BufReader, Lines, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStderr, Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -17,8 +19,12 @@ use tracer_lab::{Mesh, MeshOptions};
 
 const MAX_POLLS: u32 = 30;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The files that a daemon appends to. The first release has no failure journal.
+const JOURNALS: [&str; 2] = ["journal.jsonl", "journal.jsonl.failures"];
 
 struct Daemon {
+    /// The folder of the release whose files the daemon started on.
+    release: PathBuf,
     process: Child,
     log: Lines<BufReader<ChildStderr>>,
     folder: TempDir,
@@ -35,11 +41,11 @@ impl Drop for Daemon {
 }
 
 impl Daemon {
-    /// Starts a daemon on copies of the released journal and inventory, and waits until it is ready.
-    fn start(mesh: &Mesh) -> Self {
+    /// Starts a daemon on copies of a release's journals and inventory.
+    fn start(mesh: &Mesh, release: PathBuf) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        for name in ["journal.jsonl", "inventory"] {
-            fs::copy(released_file(name), folder.path().join(name)).unwrap();
+        for name in find_journals(&release).chain(["inventory"]) {
+            fs::copy(release.join(name), folder.path().join(name)).unwrap();
         }
         let listen = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let exported = Arc::default();
@@ -56,12 +62,15 @@ impl Daemon {
             .spawn()
             .unwrap();
         let log = BufReader::new(process.stderr.take().unwrap()).lines();
-        let mut daemon = Self { process, log, folder, listen, exported };
-        for line in daemon.log.by_ref().map(Result::unwrap) {
+        Self { release, process, log, folder, listen, exported }
+    }
+
+    fn wait_until_ready(&mut self) {
+        for line in self.log.by_ref().map(Result::unwrap) {
             eprintln!("{line}");
             assert!(!(line.contains("WARN") && line.contains("inventory")), "the released inventory does not open");
             if line.contains("INFO ready") {
-                return daemon;
+                return;
             }
         }
         panic!("the daemon ended before it was ready");
@@ -76,11 +85,17 @@ impl Daemon {
     /// Returns the id of the flow from `search/es-0`, or `None` if the daemon has not reported it yet. The
     /// backlog also has such a flow from the released journal, but a daemon explains only its own flows.
     fn find_flow(&self) -> Option<String> {
-        let released = fs::read_to_string(released_file("journal.jsonl")).unwrap();
+        let released = fs::read_to_string(self.release.join("journal.jsonl")).unwrap();
         let records = self.ask_socket(r#"{"observe":{"backlog":"all","follow":false}}"#);
         let records = records.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
         let flows = records.filter(|record| record["client"]["pod"] == "es-0");
         flows.filter_map(|flow| flow["id"].as_str().map(str::to_owned)).find(|id| !released.contains(id))
+    }
+
+    /// Returns the statements of the release's transcript that are not true, or not yet.
+    fn find_broken(&self) -> Vec<String> {
+        let Some(id) = self.find_flow() else { return vec!["the daemon reports the flow from search/es-0".to_owned()] };
+        find_broken(&self.release.join("daemon.txt"), |question| self.answer(&question.replace("FLOW_ID", &id)))
     }
 
     fn answer(&self, question: &str) -> Statements {
@@ -96,10 +111,25 @@ impl Daemon {
                 write!(stream, "GET {path} HTTP/1.1\r\nhost: node-1\r\nconnection: close\r\n\r\n").unwrap();
                 describe_response(&std::io::read_to_string(stream).unwrap())
             }
+            ("page", request) => ask_page(&self.folder.path().join("flows.sock"), &self.release, request),
             ("export", _) => find_protobuf_names(&self.exported.lock().unwrap()),
             _ => panic!("unknown question: {question}"),
         }
     }
+}
+
+fn find_journals(release: &Path) -> impl Iterator<Item = &'static str> {
+    JOURNALS.into_iter().filter(|name| release.join(name).exists())
+}
+
+/// Sends two requests on one connection. The application answers the second with an error.
+fn fail_a_later_request(mesh: &Mesh) {
+    let mut client = mesh
+        .pod(&"shop/cart-0".parse().unwrap())
+        .unwrap()
+        .command(2000, tracer_tests::mesh_tracer().with_file_name("tracer-lab"));
+    client.args(["pod-session", "10.96.0.70:8080", "--host", "web.shop:8080", "/", "/status/500"]);
+    assert_eq!(String::from_utf8_lossy(&client.output().unwrap().stdout), "200\n500\n");
 }
 
 /// Returns the status of an HTTP response, and the type and the labels of each metric in it.
@@ -141,21 +171,25 @@ fn start_collector(bodies: Arc<Mutex<Vec<u8>>>) -> SocketAddr {
 #[test]
 fn keeps_its_files_its_socket_its_routes_its_metrics_and_its_export() {
     let mesh = Mesh::up("demo", &MeshOptions::default()).unwrap_or_else(|error| panic!("{error:#}"));
-    let daemon = Daemon::start(&mesh);
+    let mut daemons = release_folders().map(|release| Daemon::start(&mesh, release));
+    daemons.iter_mut().for_each(Daemon::wait_until_ready);
+    fail_a_later_request(&mesh);
     mesh.call_all(mesh.calls(), Duration::from_millis(60)).unwrap_or_else(|error| panic!("{error:#}"));
-    let mut broken = vec!["the daemon reports the flow from search/es-0".to_owned()];
-    for _ in 0..MAX_POLLS {
-        if let Some(id) = daemon.find_flow() {
-            let answer = |question: &str| daemon.answer(&question.replace("FLOW_ID", &id));
-            broken = find_broken(&released_file("daemon.txt"), answer);
+    for daemon in &daemons {
+        let mut broken = daemon.find_broken();
+        for _ in 0..MAX_POLLS {
+            if broken.is_empty() {
+                break;
+            }
+            #[expect(clippy::disallowed_methods, reason = "polls, because nothing announces new metrics")]
+            thread::sleep(POLL_INTERVAL);
+            broken = daemon.find_broken();
         }
-        if broken.is_empty() {
-            break;
+        assert_unbroken(&broken);
+        for name in find_journals(&daemon.release) {
+            let [released, current] =
+                [&daemon.release, daemon.folder.path()].map(|folder| fs::read(folder.join(name)).unwrap());
+            assert!(current.starts_with(&released), "{name} of {} lost its records", daemon.release.display());
         }
-        #[expect(clippy::disallowed_methods, reason = "polls, because nothing announces new metrics")]
-        thread::sleep(POLL_INTERVAL);
     }
-    assert_unbroken(&broken);
-    let journal = fs::read(daemon.folder.path().join("journal.jsonl")).unwrap();
-    assert!(journal.starts_with(&fs::read(released_file("journal.jsonl")).unwrap()), "the journal lost its records");
 }

@@ -7,6 +7,9 @@
 
 mod chart;
 mod daemon;
+mod page;
+#[path = "../../../../tracer-cli/tests/released/releases.rs"]
+mod releases;
 #[path = "../../../../tracer-cli/tests/released/transcript.rs"]
 mod transcript;
 
@@ -14,8 +17,4 @@ use std::path::{Path, PathBuf};
 
 fn checkout_file(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(path)
-}
-
-fn released_file(name: &str) -> PathBuf {
-    checkout_file("testing/data/released").join(name)
 }
