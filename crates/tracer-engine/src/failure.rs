@@ -7,6 +7,7 @@
 mod answers;
 mod case;
 mod clues;
+mod configuration;
 mod connects;
 mod cuts;
 mod finding;
@@ -14,6 +15,7 @@ mod first_request;
 mod groups;
 mod judge;
 mod lifecycle;
+mod network;
 mod old_route;
 mod report;
 mod sign;

@@ -3,9 +3,10 @@
 
 use super::case::{Case, Related, has_sidecar};
 use super::clues::ClueKind;
+use super::configuration::by_configuration;
 use super::finding::{Finding, Time};
 use super::sign::Vantage;
-use super::{connects, cuts, judge, lifecycle};
+use super::{connects, cuts, lifecycle, network};
 use crate::flow::SocketRole;
 use crate::record::LegKind;
 use crate::socket::{HttpResponse, ResponseBody};
@@ -41,7 +42,7 @@ pub(super) fn explain(case: &Case<'_>, head: HttpResponse) -> Option<Finding> {
             (Some("DF"), Finding::new(Reason::NoHealthyUpstream, by).cause(Cause::HostUnknown))
         }
         Some(ResponseBody::RequestTimeout) => {
-            (Some("UT"), judge::by_network(case).unwrap_or_else(|| route_timeout(case, by)))
+            (Some("UT"), network::by_network(case).unwrap_or_else(|| route_timeout(case, by)))
         }
         Some(ResponseBody::StreamTimeout) => (Some("SI"), stream_timeout(case, by)),
         Some(ResponseBody::AccessDenied) => (None, Finding::new(Reason::AuthorizationDenied, by)),
@@ -216,7 +217,7 @@ fn no_healthy_upstream(case: &Case<'_>, by: Component) -> Finding {
         };
     }
     let Some(Setting { source, .. }) = &case.limits.outlier_detection else {
-        return finding.say(connects::lost_istiod(case, case.client)).tentative();
+        return finding.say(lifecycle::lost_istiod(case, case.client)).tentative();
     };
     let is_error = |kind| kind == ClueKind::Failed { is_ejection: false };
     let earlier = case.known.clues.between(case.seen.at.before(ERRORS_BEFORE), case.seen.at);
@@ -250,7 +251,7 @@ fn other(case: &Case<'_>, head: HttpResponse, writer: Option<Component>) -> (Opt
             Finding::new(Reason::TokenRefused, by)
         }
         400 | 413 | 426 | 431 => Finding::new(Reason::NotHttpOnHttpPort, by).cause(Cause::InvalidRequest),
-        _ => cuts::by_configuration(case).unwrap_or_default(),
+        _ => by_configuration(case).unwrap_or_default(),
     };
     (None, finding)
 }

@@ -2,22 +2,22 @@
 
 use super::case::{Case, Related, has_sidecar};
 use super::clues::ClueKind;
-use super::finding::{Finding, Time};
-use super::{cuts, lifecycle};
+use super::configuration::by_configuration;
+use super::finding::Finding;
+use super::lifecycle::{self, lost_istiod, out_of_date};
 use crate::flow::Side;
 use crate::record::{EvidenceKind, EvidenceLine, Failure, FlowRecord, LegKind};
 use crate::socket::{ConnectError, ConntrackFull};
 use std::sync::Arc;
 use std::time::Duration;
 use tracer_istio::mesh::facts::{Enrolment, Pod};
-use tracer_istio::mesh::network_policy::find_cut_lifelines;
 use tracer_istio::verdict::{Cause, Reason};
 use tracer_istio::walk::outcome::{Component, HopBytes};
 
 /// Explains the phrase `connection failure`, which `writer` wrote.
 pub(super) fn explain(case: &Case<'_>, writer: Option<Component>) -> Finding {
     let local = case.find(LegKind::Local, |kind| matches!(kind, ClueKind::ConnectFailed(_)));
-    let upstream = || cuts::by_configuration(case).or_else(|| by_handshake(case)).or_else(|| by_upstream(case));
+    let upstream = || by_configuration(case).or_else(|| by_handshake(case)).or_else(|| by_upstream(case));
     match writer {
         Some(Component::SourceProxy) => upstream().unwrap_or_else(|| {
             Finding::default()
@@ -70,17 +70,6 @@ pub(super) fn handshake_failed(case: &Case<'_>, by: Side, server: Option<&Arc<Po
     Finding::new(Reason::MeshHandshakeFailed, ended_at).at_pod(server).say(gave_up).say(state)
 }
 
-/// Returns a sentence if this pod's connections to istiod are failing.
-pub(super) fn lost_istiod(case: &Case<'_>, pod: Option<&Arc<Pod>>) -> Option<String> {
-    let pod = pod?;
-    let since = pod.ips.iter().find_map(|ip| case.known.clues.lost_istiod(*ip))?;
-    let index = case.known.index;
-    let cuts = if index.may_have_network_policies() { find_cut_lifelines(index, pod) } else { Vec::new() };
-    let cut = cuts.iter().find(|cut| cut.is_of_istiod());
-    let why = cut.map(|cut| format!(" {}, and no rule admits port {}.", cut.policies, cut.port)).unwrap_or_default();
-    Some(format!("The proxy of {} had not reached istiod for {} or more.{why}", pod.key, Time(case.until.since(since))))
-}
-
 /// Explains a failure by the last connect of the client's proxy that failed during the request.
 pub(super) fn by_upstream(case: &Case<'_>) -> Option<Finding> {
     let related = case.find(LegKind::Upstream, |kind| matches!(kind, ClueKind::ConnectFailed(_)))?;
@@ -128,18 +117,6 @@ pub(super) fn by_stale_endpoint(case: &Case<'_>, related: Related<'_>) -> Option
     let is_known = related.server.is_some() || lost_istiod(case, case.client).is_some();
     let is_chosen = address != case.seen.server.ip && !case.limits.services.is_empty();
     (is_gone && is_known && is_chosen).then(|| out_of_date(case, related.server).shown_by(Some(related)))
-}
-
-pub(super) fn out_of_date(case: &Case<'_>, old: Option<&Arc<Pod>>) -> Finding {
-    let chosen =
-        old.map_or_else(|| "an address that no pod has".to_owned(), |pod| format!("the deleted pod {}", pod.key));
-    let called = case
-        .limits
-        .services
-        .first()
-        .map(|service| format!("The client called Service {service}, and its proxy chose {chosen}."));
-    let finding = Finding::new(Reason::StalePodIp, Component::Network).cause(Cause::ProxyOutOfDate);
-    finding.at_pod(old).say(called).say(lost_istiod(case, case.client))
 }
 
 /// Gives a flow that netfilter dropped the cause `conntrack-full`, if the table dropped packets during its connect.

@@ -2,10 +2,11 @@
 
 use super::case::{Case, Related, SLACK, has_sidecar};
 use super::clues::ClueKind;
+use super::configuration::by_configuration;
 use super::finding::{Finding, Time};
 use super::old_route::by_unpushed_mtls;
 use super::sign::{Doubt, Ending, Sign, Vantage};
-use super::{connects, judge, lifecycle};
+use super::{connects, lifecycle, network};
 use crate::flow::{Side, SocketRole};
 use crate::record::LegKind;
 use crate::socket::Protocol;
@@ -17,7 +18,7 @@ use tracer_istio::mesh::facts::Pod;
 use tracer_istio::mesh::push::MAX_PUSH_DELAY;
 use tracer_istio::net::{Endpoint, Ktime};
 use tracer_istio::timeline::ListenerSide;
-use tracer_istio::verdict::{Class, Reason};
+use tracer_istio::verdict::Reason;
 use tracer_istio::walk::outcome::Component;
 
 /// Envoy closes a connection after this idle time, unless another one is set.
@@ -71,7 +72,7 @@ pub(super) fn explain_unanswered(case: &Case<'_>, writer: Option<Component>) -> 
         by_configuration(case)
             .or_else(|| by_unpushed_mtls(case))
             .or_else(handshake)
-            .or_else(|| judge::by_network(case))
+            .or_else(|| network::by_network(case))
             .filter(|_| !is_relayed)
     };
     on_the_way()
@@ -80,21 +81,6 @@ pub(super) fn explain_unanswered(case: &Case<'_>, writer: Option<Component>) -> 
         .or_else(|| idle_timeout(case))
         .or_else(|| keep_alive_race(case))
         .unwrap_or_else(|| unexplained(case, writer))
-}
-
-/// Returns the reason for which the facts reject the call, if they do so on every possible path. The configuration may
-/// have changed since the connection began.
-pub(super) fn by_configuration(case: &Case<'_>) -> Option<Finding> {
-    let first = case.outcomes.first()?;
-    // A proxy gives these two answers in its own words, and the pods behind them have a story of their own.
-    let is_about_pods = matches!(first.reason, Reason::NoHealthyUpstream | Reason::StalePodIp);
-    // An open TCP connection keeps the configuration with which it began.
-    let is_kept = case.seen.ending.is_some_and(|ending| ending.is_reused);
-    let is_certain = case.outcomes.iter().all(|outcome| outcome.reason == first.reason);
-    (first.reason.class() == Class::Rejected && is_certain && !is_about_pods && !is_kept).then(|| Finding {
-        is_simulated: true,
-        ..Finding::new(first.reason, first.ended_at()).cause(first.causes.first().copied())
-    })
 }
 
 /// Returns whether a timer of this length explains an end after `elapsed`.

@@ -1,10 +1,10 @@
 //! Explains a failure by what happened to the server's pod at that time: it was being deleted, or a container exited.
 
+use super::PATIENCE;
 use super::case::{Case, Related, SLACK, has_sidecar};
 use super::clues::ClueKind;
 use super::finding::{Finding, Time};
 use super::sign::Sign;
-use super::{PATIENCE, connects};
 use crate::flow::Side;
 use crate::record::LegKind;
 use crate::socket::{AnswerError, ResponseBody};
@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tracer_istio::limits::{self, Shutdown};
 use tracer_istio::mesh::facts::Pod;
+use tracer_istio::mesh::network_policy::find_cut_lifelines;
 use tracer_istio::mesh::push::MAX_REMOVAL_DELAY;
 use tracer_istio::net::Ktime;
 use tracer_istio::timeline::{PodEvent, PodEventKind};
@@ -70,11 +71,8 @@ fn terminating_behind(case: &Case<'_>, writer: Option<Component>) -> Option<Find
     let (pod, clue) = (&event.pod, clue_of(case, &event.pod));
     let is_chosen = case.is_by_sidecar() && case.called_pod.is_none();
     let is_late = case.asked.since(event.at) > MAX_REMOVAL_DELAY && case.seen.ending.is_none() && clue.is_some();
-    if is_chosen
-        && case.asked > event.at + WATCH_DELAY / 3
-        && (is_late || connects::lost_istiod(case, case.client).is_some())
-    {
-        return Some(connects::out_of_date(case, Some(pod)).shown_by(clue));
+    if is_chosen && case.asked > event.at + WATCH_DELAY / 3 && (is_late || lost_istiod(case, case.client).is_some()) {
+        return Some(out_of_date(case, Some(pod)).shown_by(clue));
     }
     // A client that calls a deleted pod by its address needs to resolve the address again.
     if case.called_pod.is_some() && case.known.index.pod_at(case.seen.server.ip, case.asked).is_none() {
@@ -170,4 +168,27 @@ pub(super) fn describe_client(case: &Case<'_>) -> Option<String> {
 /// Returns whether a server's readiness changed so recently that the proxy may have known another state than the facts.
 pub(super) fn has_readiness_changed(case: &Case<'_>) -> bool {
     events(case, case.seen.at.before(WATCH_DELAY * 2)).next().is_some()
+}
+
+/// Returns a sentence if this pod's connections to istiod are failing.
+pub(super) fn lost_istiod(case: &Case<'_>, pod: Option<&Arc<Pod>>) -> Option<String> {
+    let pod = pod?;
+    let since = pod.ips.iter().find_map(|ip| case.known.clues.lost_istiod(*ip))?;
+    let index = case.known.index;
+    let cuts = if index.may_have_network_policies() { find_cut_lifelines(index, pod) } else { Vec::new() };
+    let cut = cuts.iter().find(|cut| cut.is_of_istiod());
+    let why = cut.map(|cut| format!(" {}, and no rule admits port {}.", cut.policies, cut.port)).unwrap_or_default();
+    Some(format!("The proxy of {} had not reached istiod for {} or more.{why}", pod.key, Time(case.until.since(since))))
+}
+
+pub(super) fn out_of_date(case: &Case<'_>, old: Option<&Arc<Pod>>) -> Finding {
+    let chosen =
+        old.map_or_else(|| "an address that no pod has".to_owned(), |pod| format!("the deleted pod {}", pod.key));
+    let called = case
+        .limits
+        .services
+        .first()
+        .map(|service| format!("The client called Service {service}, and its proxy chose {chosen}."));
+    let finding = Finding::new(Reason::StalePodIp, Component::Network).cause(Cause::ProxyOutOfDate);
+    finding.at_pod(old).say(called).say(lost_istiod(case, case.client))
 }
