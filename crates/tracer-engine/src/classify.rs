@@ -194,11 +194,11 @@ impl Classifier {
         Some(Box::new(Classification { verdict, ended_at: None, ..analysis.classification(&remaining) }))
     }
 
-    /// Classifies a flow that still has no record when the engine stops. No more events will come, so the verdict is
-    /// based on the evidence so far.
+    /// Classifies a flow that still lacks its record, or the revision of its stall, when the engine stops. No more events
+    /// will come, so the verdict is based on the evidence so far.
     pub fn classify_last(&mut self, index: &Index, flow: &FlowView<'_>, now: Ktime) -> Option<Box<Classification>> {
         let reporter = reporter(index, flow, self.config.attached)?;
-        if flow.has_provisional_verdict || flow.is_connecting() {
+        if flow.has_provisional_verdict && is_silent(flow) || flow.is_connecting() {
             return None;
         }
         let has_ended = flow.primary_socket().is_some_and(LegSocket::has_ended);

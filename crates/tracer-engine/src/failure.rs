@@ -21,15 +21,14 @@ mod report;
 mod sign;
 mod unseen_hop;
 
-pub(crate) use first_request::Refinement;
-
-use crate::flow::{FlowTable, SocketRole, SocketView};
-use crate::record::{FlowRecord, Record};
+use crate::classify::Classification;
+use crate::flow::{FlowTable, FlowView, SocketRole, SocketView};
+use crate::record::FlowRecord;
 use crate::socket::{ConntrackFull, DroppedSegment, SocketChange, SocketEvent};
 use case::Knowledge;
 use clues::ClueTable;
 use first_request::FirstRequests;
-use groups::GroupTable;
+use groups::{Group, GroupTable};
 use sign::{Sighting, Sign};
 use std::time::Duration;
 use tracer_istio::mesh::facts::{Delta, Fact};
@@ -81,6 +80,14 @@ impl FailureTracker {
         connects::explain_drop(record, self.clues.conntrack);
     }
 
+    pub(crate) fn timeline(&self) -> &Timeline {
+        &self.timeline
+    }
+
+    pub(crate) fn rule_out_failed_connects(&self, flow: &FlowView<'_>, result: &mut Classification, now: Ktime) {
+        unseen_hop::rule_out_failed_connects(&self.clues, flow, result, now);
+    }
+
     /// Notes the event of a socket. `view` is the socket's place in its flow.
     pub(crate) fn note_socket(&mut self, flows: &FlowTable, event: &SocketEvent, view: &SocketView) {
         if event.at.since(self.swept) >= SWEEP_INTERVAL {
@@ -112,16 +119,14 @@ impl FailureTracker {
         self.groups.next_due()
     }
 
-    /// Judges the next group of failures that is due at `now`. Returns `false` if there is none. With `is_last`, no
-    /// group waits for more facts.
-    pub(crate) fn judge_next(
-        &mut self,
-        index: &Index,
-        now: Ktime,
-        is_last: bool,
-        emit: &mut impl FnMut(Record),
-    ) -> bool {
-        let Some((at, group)) = self.groups.pop_due(now) else { return false };
+    /// Takes the next group of failures that is due at `now`, and returns it with the time at which it was due.
+    pub(crate) fn pop_due(&mut self, now: Ktime) -> Option<(Ktime, Group)> {
+        self.groups.pop_due(now)
+    }
+
+    /// Returns the record of a group, unless the group is no failure or waits for more facts. With `is_last`, no group
+    /// waits.
+    pub(crate) fn judge(&mut self, index: &Index, group: Group, at: Ktime, is_last: bool) -> Option<FlowRecord> {
         let knowledge = Knowledge { index, timeline: &self.timeline, clues: &self.clues };
         let misses = index.count_misses();
         let case = knowledge.case(&group.seen, group.first_payload.as_ref(), group.last);
@@ -131,10 +136,8 @@ impl FailureTracker {
         if !is_final && !is_last && at < deadline {
             drop(case);
             self.groups.postpone(group, deadline);
-        } else if let Some(mut record) = finding.and_then(|finding| report::failure_record(&case, &group, finding)) {
-            self.explain_drop(&mut record);
-            emit(Record::Failure(Box::new(record)));
+            return None;
         }
-        true
+        report::failure_record(&case, &group, finding?)
     }
 }

@@ -270,16 +270,11 @@ impl FlowTable {
         }
     }
 
-    /// Schedules another classification of this flow, because requested facts are missing. Returns `false` if the flow
-    /// has already waited too long.
-    pub fn wait_for_facts(&mut self, root: LegKey, now: Ktime) -> bool {
-        let Some(leg) = self.leg_mut(root) else { return false };
+    /// Schedules another classification of a flow that [can wait for facts](FlowView::can_wait_for_facts).
+    pub fn wait_for_facts(&mut self, root: LegKey, now: Ktime) {
+        let Some(leg) = self.leg_mut(root) else { return };
         let since = *leg.lacks_facts_since.get_or_insert(now);
-        let may_wait = now.since(since) < MAX_WAIT_FOR_FACTS;
-        if may_wait {
-            self.schedule(root, (now + FACTS_CHECK_INTERVAL).min(since + MAX_WAIT_FOR_FACTS));
-        }
-        may_wait
+        self.schedule(root, (now + FACTS_CHECK_INTERVAL).min(since + MAX_WAIT_FOR_FACTS));
     }
 
     /// Returns the flow whose first leg is `root`.

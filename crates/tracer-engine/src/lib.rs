@@ -9,13 +9,14 @@
 //! - It does not use serde, Kubernetes types or a wire format, so its types can change while the public JSON stays the
 //!   same.
 //! - [`flow`] does not know the facts, and `tracer_istio` does not know the flows. [`classify`] combines both.
-//!   `failure` does the same for requests that fail on a flow.
+//!   `failure` does the same for requests that fail on a flow. `conclude` turns their verdicts into records.
 
 pub mod socket;
 pub mod flow;
 pub mod evidence;
 pub mod classify;
 mod failure;
+mod conclude;
 pub mod explain;
 pub mod record;
 mod missing_facts;
@@ -24,15 +25,13 @@ mod sidecar_address;
 
 pub use network_policy::UnenforcedPolicies;
 
-use classify::{Classifier, ClassifierConfig, Decision};
-use failure::{FailureTracker, Refinement};
-use flow::{EndReason, EndedFlow, FlowChange, FlowLimits, FlowTable, LegKey, ReportedVerdict};
+use classify::{Classifier, ClassifierConfig};
+use conclude::Occasion;
+use failure::FailureTracker;
+use flow::{EndReason, EndedFlow, FlowChange, FlowLimits, FlowTable, ReportedVerdict};
 use missing_facts::MissingFacts;
 use network_policy::PolicyJudge;
-use record::{
-    Attribution, DropsRecord, EvidenceKind, EvidenceLine, FactsRecord, FlowEnd, FlowId, FlowOutcome, FlowRecord,
-    LegKind, Record,
-};
+use record::{DropsRecord, FactsRecord, FlowEnd, FlowId, FlowOutcome, Record};
 use sidecar_address::{NetnsAddresses, is_call_to_sidecar_address};
 use socket::{CgroupOwner, ConntrackFull, DropCount, DroppedSegment, KernelEvent, Socket, SocketChange, SocketEvent};
 use std::collections::BTreeSet;
@@ -43,7 +42,6 @@ use tracer_istio::former_endpoints::FormerEndpoints;
 use tracer_istio::mesh::facts::{Delta, Kind};
 use tracer_istio::mesh::index::{ConfigHistory, FactRequest, Index};
 use tracer_istio::net::{Ktime, Name};
-use tracer_istio::verdict::Class;
 
 /// The state machine that computes records from inputs.
 #[derive(Debug)]
@@ -251,18 +249,10 @@ impl Engine {
     /// open, the next events are unknown, so missing evidence proves nothing. For example, an unanswered SYN does not
     /// count as a failure.
     pub fn drain(&mut self, emit: &mut impl FnMut(Record)) {
-        let now = self.now;
         while let Some((key, _)) = self.flows.pop_due(Ktime(u64::MAX)) {
-            let Some(flow) = self.flows.view(key) else { continue };
-            if let Some(mut classification) = self.classifier.classify_last(&self.index, &flow, now) {
-                self.failures.refine(&self.index, &flow, &mut classification, now, false);
-                let mut record = classification.into_record(&self.index, &flow, now, None);
-                self.policies.judge(&self.index, &mut record);
-                self.explain_unread_payload(&mut record);
-                emit(Record::Flow(Box::new(record)));
-            }
+            self.conclude_flow(key, Occasion::Drain, self.now, emit);
         }
-        while self.judge_next_failure(Ktime(u64::MAX), true, emit) {}
+        self.judge_failures(Ktime(u64::MAX), true, emit);
     }
 
     /// Returns when the engine needs the next `Input::Tick`.
@@ -293,7 +283,7 @@ impl Engine {
     fn apply_socket_event(&mut self, event: &SocketEvent, emit: &mut impl FnMut(Record)) {
         if is_call_to_sidecar_address(event) {
             if let Some(record) = self.netns_addresses.call_record(&self.index, &mut self.flows, event) {
-                emit_with_end(record, emit);
+                self.conclude_record(record, Occasion::SidecarAddress, emit);
             }
             return;
         }
@@ -328,8 +318,10 @@ impl Engine {
         }
         match change {
             Some(FlowChange::Ended(ended)) => emit(Record::End(flow_end(ended))),
-            Some(FlowChange::Retransmitted(key)) => self.report_connecting(key, event.at, emit),
-            None => {}
+            Some(FlowChange::Retransmitted(key)) if self.flows.take_retransmission(key) => {
+                self.conclude_flow(key, Occasion::Connecting, event.at, emit);
+            }
+            Some(FlowChange::Retransmitted(_)) | None => {}
         }
     }
 
@@ -377,141 +369,29 @@ impl Engine {
             // Each flow is classified as of the time when it was due, so records do not depend on how often the engine
             // gets an `Input::Tick`.
             let Some((key, at)) = self.flows.pop_due(self.now) else { break };
-            self.classify(key, at, emit);
+            self.conclude_flow(key, Occasion::Due, at, emit);
         }
         let misses = self.index.count_misses();
-        for _ in 0..MAX_FLOWS_PER_CALL {
-            if !self.judge_next_failure(self.now, false, emit) {
-                break;
-            }
-        }
+        self.judge_failures(self.now, false, emit);
         if self.index.count_misses() != misses {
             self.request_facts(IpAddr::V4(Ipv4Addr::UNSPECIFIED), self.now, emit);
         }
         // If the kernel drops a SYN from another node, this node has no socket of the connection. Such an attempt also
         // gets a record.
         while let Some((at, serial, drops)) = self.flows.pop_unmatched_syn(self.now) {
-            let Some(mut record) = classify::unmatched_syn_record(&self.index, serial, &drops, at) else { continue };
-            self.failures.explain_drop(&mut record);
-            self.policies.judge(&self.index, &mut record);
-            emit_with_end(record, emit);
+            if let Some(record) = classify::unmatched_syn_record(&self.index, serial, &drops, at) {
+                self.conclude_record(record, Occasion::UnmatchedSyn, emit);
+            }
         }
     }
 
-    fn judge_next_failure(&mut self, now: Ktime, is_last: bool, emit: &mut impl FnMut(Record)) -> bool {
-        self.failures.judge_next(&self.index, now, is_last, &mut |mut record| {
-            if let Record::Failure(failure) = &mut record {
-                self.policies.judge(&self.index, failure);
+    /// Emits the failures that are due at `now`. With `is_last`, none waits for more facts or for the next input.
+    fn judge_failures(&mut self, now: Ktime, is_last: bool, emit: &mut impl FnMut(Record)) {
+        for _ in 0..if is_last { usize::MAX } else { MAX_FLOWS_PER_CALL } {
+            let Some((at, group)) = self.failures.pop_due(now) else { break };
+            if let Some(record) = self.failures.judge(&self.index, group, at, is_last) {
+                self.conclude_record(record, Occasion::Failure, emit);
             }
-            emit(record);
-        })
-    }
-
-    fn classify(&mut self, key: LegKey, now: Ktime, emit: &mut impl FnMut(Record)) {
-        let provisional = self.flows.provisional_verdict(key);
-        let Some(mut flow) = self.flows.view(key) else { return };
-        let is_unused_tunnel = flow.is_unused_tunnel;
-        let misses = self.index.count_misses();
-        let mut decision = self.classifier.classify(&self.index, &flow, now);
-        // The pod that the proxy chose may have left its Service since then.
-        if let Decision::Report(classification) = &mut decision
-            && classification.fits_no_outcome()
-            && let Some(endpoint) = flow.endpoint_address()
-            && let Some(Decision::Report(with_endpoint)) =
-                self.former_endpoints.with_endpoint(&mut self.index, endpoint, flow.root.started_at(), |index| {
-                    self.classifier.with_empty_cache().classify(index, &flow, now)
-                })
-            && !with_endpoint.fits_no_outcome()
-        {
-            *classification = with_endpoint;
-        }
-        // A changed configuration may not have reached the proxy yet. If the evidence contradicts the current
-        // configuration but fits the previous one, assume that the proxy still used the previous configuration.
-        if let Decision::Report(classification) = &mut decision
-            && classification.is_contradiction()
-            && let Some(previous) = self.config_history.before(&mut self.index, flow.root.started_at())
-            && let Decision::Report(by_previous) = self.classifier.with_empty_cache().classify(&previous, &flow, now)
-            && !by_previous.is_contradiction()
-        {
-            *classification = by_previous.with_configuration_too_new();
-        }
-        if let Decision::Report(classification) = &decision {
-            network_policy::request_for_verdict(&self.index, &flow, &classification.verdict);
-        }
-        if self.index.count_misses() != misses {
-            let pod = flow.primary_socket().map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |socket| socket.socket.local.ip);
-            drop(flow);
-            let missing = self.request_facts(pod, now, emit);
-            // When the missing facts arrive, the flow is classified again at once, even if it also waits for evidence.
-            self.missing_facts.add_waiting(key, &missing, now);
-            decision = match decision {
-                Decision::NotAFlow if is_unused_tunnel && self.flows.wait_for_facts(key, now) => return,
-                Decision::Report(_) if self.flows.wait_for_facts(key, now) => return,
-                Decision::Report(classification) => Decision::Report(classification.with_facts_missing()),
-                other => other,
-            };
-            let Some(same_flow) = self.flows.view(key) else { return };
-            flow = same_flow;
-        }
-        let (verdict, is_revisable) = match (decision, provisional) {
-            // A proxy opens a tunnel only when it has a call to send. This tunnel has not led to a connection to the
-            // application, so the classifier concluded that ztunnel denied the call. The denied call has already ended,
-            // although the tunnel stays open for other calls. So emit the end record now, and do not wait for the
-            // tunnel's socket to close.
-            (Decision::Report(classification), _) if is_unused_tunnel => {
-                emit_with_end(classification.into_record(&self.index, &flow, now, None), emit);
-                drop(flow);
-                return self.flows.discard(key);
-            }
-            (Decision::Report(mut classification), _) => {
-                let is_revisable = classification.is_stall();
-                if let Refinement::Wait(at) = self.failures.refine(&self.index, &flow, &mut classification, now, true) {
-                    drop(flow);
-                    return self.flows.schedule(key, at);
-                }
-                let mut verdict = classification.reported_verdict();
-                let revises = provisional
-                    .filter(|previous| *previous != verdict)
-                    .map(|previous| (previous.class, previous.reason));
-                if provisional.is_none() || revises.is_some() {
-                    let mut record = classification.into_record(&self.index, &flow, now, revises);
-                    self.failures.explain_drop(&mut record);
-                    self.policies.judge(&self.index, &mut record);
-                    (verdict.class, verdict.reason) = (record.verdict.class, record.verdict.reason);
-                    self.explain_unread_payload(&mut record);
-                    if let Attribution::Node(node) = &record.client.identity {
-                        self.index.add_node_address(record.client.ip, node);
-                    }
-                    emit(Record::Flow(Box::new(record)));
-                }
-                (verdict, is_revisable)
-            }
-            (Decision::Unchanged, Some(verdict)) => (verdict, true),
-            (Decision::Wait(Some(at)), _) => {
-                drop(flow);
-                return self.flows.schedule(key, at);
-            }
-            // This flow already has a record, so an end record must follow. Do not discard the flow, but make the
-            // verdict of that record final.
-            (Decision::NotAFlow, Some(verdict)) => (verdict, false),
-            (Decision::NotAFlow, None) => {
-                drop(flow);
-                self.failures.discard(FlowId(key.serial()));
-                return self.flows.discard(key);
-            }
-            (Decision::Wait(None) | Decision::Unchanged, _) => return,
-        };
-        drop(flow);
-        for ended in self.flows.set_verdict(key, verdict, is_revisable) {
-            emit(Record::End(flow_end(ended)));
-        }
-    }
-
-    /// Adds the likely reason to an undetermined verdict, if the probes read no payload.
-    fn explain_unread_payload(&self, record: &mut FlowRecord) {
-        if !self.reads_payload && record.verdict.class == Class::Undetermined {
-            let text = "this node reads no first bytes; `mesh-tracer status` shows why".into();
-            record.evidence.push(EvidenceLine { kind: EvidenceKind::Unconfirmed, leg: LegKind::App, text });
         }
     }
 
@@ -524,25 +404,6 @@ impl Engine {
         }
         missing
     }
-
-    /// Reports a connection attempt that has no answer yet. Only the first and the third retransmission of its SYN
-    /// cause a report.
-    fn report_connecting(&mut self, key: LegKey, at: Ktime, emit: &mut impl FnMut(Record)) {
-        if !self.flows.take_retransmission(key) {
-            return;
-        }
-        let Some(flow) = self.flows.view(key) else { return };
-        if let Some(classification) = self.classifier.classify_connecting(&self.index, &flow, at) {
-            emit(Record::Connecting(Box::new(classification.into_record(&self.index, &flow, at, None))));
-        }
-    }
-}
-
-/// Emits the records of a flow that ends as soon as it is reported.
-fn emit_with_end(record: FlowRecord, emit: &mut impl FnMut(Record)) {
-    let end = FlowEnd::immediate(&record);
-    emit(Record::Flow(Box::new(record)));
-    emit(Record::End(end));
 }
 
 fn flow_end(ended: EndedFlow) -> FlowEnd {

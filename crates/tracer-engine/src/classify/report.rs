@@ -101,16 +101,13 @@ impl Classification {
     }
 
     /// Adds the cause `configuration-too-new`: a proxy still used the configuration from before the last change.
-    #[must_use]
-    pub fn with_configuration_too_new(mut self: Box<Self>) -> Box<Self> {
+    pub fn mark_configuration_too_new(&mut self) {
         self.verdict.causes.insert(0, Cause::ConfigurationTooNew);
-        self
     }
 
     /// Changes the verdict to `undetermined` with the reason `facts-missing`, because facts that the verdict depends on
     /// were missing. The previous reason becomes one of the verdict's candidates.
-    #[must_use]
-    pub fn with_facts_missing(mut self: Box<Self>) -> Box<Self> {
+    pub fn mark_facts_missing(&mut self) {
         let Verdict { reason, ref causes, ref mut candidates, .. } = self.verdict;
         let mut candidates = std::mem::take(candidates);
         candidates.extend(reason.map(|reason| CandidateReason { reason, cause: causes.first().copied() }));
@@ -124,7 +121,6 @@ impl Classification {
             basis: Basis::Predicted,
             candidates,
         };
-        self
     }
 
     /// Returns whether the verdict is `server-first-stall`: the client waits for the server to send first, while a

@@ -9,7 +9,7 @@ use super::clues::ClueKind;
 use super::finding::Finding;
 use super::groups::GroupKey;
 use super::sign::{Sighting, Sign};
-use super::{FailureTracker, PATIENCE, connects, judge, lifecycle, report, unseen_hop};
+use super::{FailureTracker, PATIENCE, connects, judge, lifecycle, report};
 use crate::classify::Classification;
 use crate::flow::{FlowView, SocketRole, SocketView};
 use crate::record::{EvidenceKind, Failure, FlowId, LegKind};
@@ -39,13 +39,6 @@ struct Judgement {
     finding: Option<Finding>,
     /// The verdict according to the finding.
     verdict: Verdict,
-}
-
-/// What to do with a classified flow.
-pub(crate) enum Refinement {
-    Report,
-    /// Classify the flow again at this time, because facts that explain its failure may still arrive.
-    Wait(Ktime),
 }
 
 const MAX_ENTRIES: usize = 16_384;
@@ -104,35 +97,16 @@ impl FirstRequests {
 }
 
 impl FailureTracker {
-    /// Corrects the classification of a flow by what is known of its first request, and of the sockets around it.
-    pub(crate) fn refine(
+    /// Corrects the classification of a flow by what is known of its first request. Returns when to classify the flow
+    /// again, if facts that explain its failure may still arrive.
+    pub(crate) fn judge_first_request(
         &mut self,
         index: &Index,
         flow: &FlowView<'_>,
         result: &mut Classification,
         now: Ktime,
         may_wait: bool,
-    ) -> Refinement {
-        result.explain_by_unpushed_mtls(index, &self.timeline, flow);
-        let speaks_first = self.note_first_speaker(flow, result, now);
-        if result.is_stall()
-            && let Some(at) = result.judge_silence(index, flow, speaks_first, now, may_wait)
-        {
-            return Refinement::Wait(at);
-        }
-        let refinement = self.refine_by_failure(index, flow, result, now, may_wait);
-        unseen_hop::rule_out_failed_connects(&self.clues, flow, result, now);
-        refinement
-    }
-
-    fn refine_by_failure(
-        &mut self,
-        index: &Index,
-        flow: &FlowView<'_>,
-        result: &mut Classification,
-        now: Ktime,
-        may_wait: bool,
-    ) -> Refinement {
+    ) -> Option<Ktime> {
         let id = FlowId(flow.root.key().serial());
         let known = Knowledge { index, timeline: &self.timeline, clues: &self.clues };
         let held = if self.first_requests.held.is_empty() { None } else { self.first_requests.held.remove(&id) };
@@ -142,7 +116,7 @@ impl FailureTracker {
                 let judgement = self.first_requests.judge(known, &seen, payload, behind_failed_connect, true);
                 adopt(result, &seen, judgement);
             }
-            return Refinement::Report;
+            return None;
         };
         let (seen, payload) = &*held;
         let deadline = seen.noticed + PATIENCE;
@@ -160,11 +134,11 @@ impl FailureTracker {
             None | Some(Finding { is_app_error: true, .. }) => {}
             Some(finding) if is_open && is_answer && !finding.is_final => {
                 self.first_requests.held.insert(id, held);
-                return Refinement::Wait(deadline);
+                return Some(deadline);
             }
             Some(finding) if replaces(result, seen, finding, is_open) => {
                 adopt(result, seen, judgement);
-                return Refinement::Report;
+                return None;
             }
             Some(_) => {}
         }
@@ -189,7 +163,7 @@ impl FailureTracker {
             }
             self.groups.add(seen, || payload);
         }
-        Refinement::Report
+        None
     }
 
     /// Forgets the failure of legs that turned out to be no flow.
@@ -201,7 +175,7 @@ impl FailureTracker {
 
     /// Notes whether the client spoke first and got an answer. For a stalled flow, returns whether the same client did so
     /// on another connection to that address.
-    fn note_first_speaker(&mut self, flow: &FlowView<'_>, result: &Classification, now: Ktime) -> bool {
+    pub(crate) fn note_first_speaker(&mut self, flow: &FlowView<'_>, result: &Classification, now: Ktime) -> bool {
         let Some(client) = &flow.root.client else { return false };
         let key = (client.socket.local.ip, client.socket.remote);
         let known = &mut self.first_requests.client_first;

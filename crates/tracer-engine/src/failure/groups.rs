@@ -18,16 +18,16 @@ pub(super) struct GroupKey {
 }
 
 #[derive(Debug)]
-pub(super) struct Group {
+pub(crate) struct Group {
     /// The first of the failures, with the count of all.
-    pub seen: Sighting,
-    pub first_payload: Option<Payload>,
+    pub(super) seen: Sighting,
+    pub(super) first_payload: Option<Payload>,
     /// When the group began to collect.
-    pub began: Ktime,
+    pub(super) began: Ktime,
     /// The time of the last failure.
-    pub last: Ktime,
+    pub(super) last: Ktime,
     /// The number of failures that differ from the first, but found no room for a group of their own.
-    pub others: u64,
+    pub(super) others: u64,
 }
 
 /// A group's due time, and a serial number.

@@ -1,10 +1,10 @@
 //! Legs and flows as the kernel showed them. A leg is one TCP connection with its two sockets. A flow is the
 //! application's leg, with the legs that proxies opened for it.
 
-use super::FlowTable;
 use super::drops::ConnectionDrops;
 use super::role::{self, ProxyLookalike, SocketRole};
 use super::tunnels::TunnelTable;
+use super::{FlowTable, MAX_WAIT_FOR_FACTS};
 use crate::socket::{Close, ConnectError, Handshake, Payload, Reset, Socket};
 use smallvec::SmallVec;
 use std::net::IpAddr;
@@ -343,6 +343,11 @@ impl<'a> FlowView<'a> {
     /// Returns the leg that leaves the source's pod. For a captured flow, this is the last upstream leg.
     pub fn hop(&self) -> Option<&'a Leg> {
         if self.is_captured() { self.upstream.last().copied() } else { Some(self.root) }
+    }
+
+    /// Returns whether the flow has time left to wait for requested facts.
+    pub fn can_wait_for_facts(&self, now: Ktime) -> bool {
+        self.root.lacks_facts_since.is_none_or(|since| now.since(since) < MAX_WAIT_FOR_FACTS)
     }
 
     /// Returns the address that the hop led to, as far as this node sees it.

@@ -5,6 +5,7 @@ mod ambient;
 mod answers;
 mod correlation;
 mod demo;
+mod drain;
 mod dynamic_dns;
 mod evidence;
 mod facts;
