@@ -4,11 +4,11 @@
 mod calls;
 mod candidates;
 mod end_component;
-mod hidden_headers;
 mod init_container;
 mod late_facts;
 mod predictor;
 mod report;
+mod responder;
 mod rule_out;
 mod silence;
 mod translation;
@@ -237,7 +237,7 @@ impl Classifier {
             Reporter::Destination => calls::from_destination(index, flow, &evidence),
         };
         let outcomes: SmallVec<[_; 2]> = calls.iter().map(|call| self.cache.outcomes(index, call, as_of)).collect();
-        hidden_headers::correct_responder(index, flow, &outcomes, as_of, &mut evidence);
+        responder::name_responder(index, flow, &outcomes, as_of, &mut evidence);
         if flow.root.closed_at().is_some() && !flow.root.has_server_payload() {
             let by_server = evidence.iter().any(|piece| matches!(piece, Evidence::EndedUnanswered { .. }));
             evidence.extend(tunnelled::find_end(index, flow, &outcomes, as_of, by_server).map(Evidence::Tunnelled));

@@ -14,6 +14,7 @@ use smallvec::SmallVec;
 use std::borrow::Cow;
 use std::net::IpAddr;
 use tracer_istio::net::{Endpoint, Name};
+use tracer_istio::walk::outcome::Component;
 
 /// The kernel's drop reason for a SYN to a port without a listener. The kernel also answers with a RST, so the flow
 /// counts as refused, and not as dropped.
@@ -178,6 +179,14 @@ pub enum NearestProxy {
 }
 
 impl NearestProxy {
+    pub fn component(self) -> Component {
+        match self {
+            Self::Source => Component::SourceProxy,
+            Self::AfterZtunnel => Component::Waypoint,
+            Self::Destination => Component::DestinationProxy,
+        }
+    }
+
     /// Returns the responder if this proxy wrote the response.
     pub fn responder(self) -> Responder {
         match self {

@@ -103,11 +103,11 @@ impl FailureTracker {
             SocketChange::ConnectFailed { .. } if view.role == SocketRole::Local => self.clues.is_local_retry(event),
             _ => false,
         };
-        let Some(mut seen) = Sighting::of(event, view, self.may_hide_server).filter(|_| !is_counted) else { return };
+        let Some(seen) = Sighting::of(event, view, self.may_hide_server).filter(|_| !is_counted) else { return };
         if view.role == SocketRole::Capture && seen.sign != Sign::StateLost {
             return;
         }
-        self.clues.note_sighting(&mut seen);
+        self.clues.note_sighting(&seen);
         if seen.is_first && view.is_primary && view.verdict.is_none() && !matches!(seen.sign, Sign::Hung) {
             self.first_requests.hold(seen, flows.first_payload(event.socket.cookie));
         } else if !seen.is_reported_by_its_flow() {

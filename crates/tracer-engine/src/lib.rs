@@ -22,6 +22,7 @@ pub mod record;
 mod missing_facts;
 mod network_policy;
 mod sidecar_address;
+mod writer;
 
 pub use network_policy::UnenforcedPolicies;
 

@@ -7,10 +7,12 @@ use super::candidates::{
 use crate::evidence::{Evidence, HopSecurity, LocalPayload, NearestProxy, Responder};
 use crate::flow::TunnelledEnd;
 use crate::socket::{HttpResponse, ResponseBody};
+use crate::writer::{Prescribed, Proxy, possible_writers};
 use std::net::IpAddr;
 use tracer_istio::net::Endpoint;
+use tracer_istio::proxy_headers::HiddenHeaders;
 use tracer_istio::verdict::Reason;
-use tracer_istio::walk::outcome::{ArrivalEnd, ClientBytes, Hop, HopBytes, HopTarget};
+use tracer_istio::walk::outcome::{ArrivalEnd, ClientBytes, Component, Hop, HopBytes, HopTarget};
 
 /// Returns whether this evidence contradicts the candidate.
 pub(super) fn rules_out(evidence: &Evidence<'_>, candidate: &CandidateOutcome<'_>) -> bool {
@@ -212,17 +214,13 @@ fn by_response(from: Responder, head: HttpResponse, candidate: &CandidateOutcome
 /// Rules out candidates that fit neither a response of the proxy nor one that it forwarded.
 fn by_undisclosed_response(proxy: NearestProxy, head: HttpResponse, candidate: &CandidateOutcome<'_>) -> bool {
     let path = &candidate.outcome.path;
-    // A proxy's own 5xx has one of Envoy's phrases, unless its configuration prescribes the response.
-    let lacks_phrase = head.body == Some(ResponseBody::Other) || head.empty_body == Some(true);
-    let may_be_own = path.proxy_answers.is_some() || head.status < 500 || !lacks_phrase;
-    // Only an Envoy writes these phrases, so they are forwarded only if a second Envoy is on the path.
-    let is_error_phrase = matches!(
-        head.body,
-        Some(ResponseBody::NoHealthyUpstream | ResponseBody::DnsFailure | ResponseBody::UpstreamConnectError)
-    );
-    let may_be_forwarded = !(is_error_phrase && path.http_chain && !path.reaches_envoy());
-    (!may_be_own || by_response(proxy.responder(), head, candidate))
-        && (!may_be_forwarded || by_response(Responder::Upstream, head, candidate))
+    let prescribed = if path.proxy_answers.is_some() { Prescribed::Maybe } else { Prescribed::Never };
+    let nearest = Proxy { prescribed, ..Proxy::at(proxy.component()) };
+    let proxies = [nearest, Proxy::at(Component::DestinationProxy)];
+    let count = if path.http_chain && !path.reaches_envoy() { 1 } else { 2 };
+    let writers = possible_writers(head, &proxies[..count], HiddenHeaders::ALL);
+    (writers.nearest.is_none() || by_response(proxy.responder(), head, candidate))
+        && (!writers.may_be_forwarded() || by_response(Responder::Upstream, head, candidate))
 }
 
 /// Rules out candidates by the body of a waypoint's own response. A waypoint answers 503 in two cases: it has no

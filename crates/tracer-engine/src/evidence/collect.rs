@@ -237,7 +237,8 @@ fn add_answer<'a>(flow: &FlowView<'a>, evidence: &mut EvidenceList<'a>) {
         match &first.payload {
             _ if is_hop_answer => {}
             Payload::HttpResponse(head) if may_answer_http(flow.root) => {
-                evidence.push(Evidence::Response { from: responder(flow, *head), head: *head });
+                // `classify::responder` names the writer, because that needs the facts.
+                evidence.push(Evidence::Response { from: Responder::Unknown, head: *head });
             }
             Payload::Http2Response { status: Some(status) } if *status < 400 => {
                 let head = HttpResponse {
@@ -266,18 +267,6 @@ fn add_answer<'a>(flow: &FlowView<'a>, evidence: &mut EvidenceList<'a>) {
 /// Returns whether the client's first payload is an HTTP request or was not seen.
 fn may_answer_http(leg: &Leg) -> bool {
     leg.first_from_client().is_none_or(|first| matches!(first.payload, Payload::Http1 { .. } | Payload::Http2 { .. }))
-}
-
-fn responder(flow: &FlowView<'_>, head: HttpResponse) -> Responder {
-    match head.upstream_service_time {
-        Some(true) => Responder::Upstream,
-        // Envoy adds the header `x-envoy-upstream-service-time` to the responses that it forwards. If this header is
-        // missing, but the header `server` names Envoy (`head.envoy`), a proxy wrote the response itself. Envoy sets
-        // `server` only if it handles the connection as HTTP.
-        Some(false) if head.envoy => nearest_proxy(flow).responder(),
-        Some(false) => Responder::Application,
-        None => Responder::Unknown,
-    }
 }
 
 pub fn nearest_proxy(flow: &FlowView<'_>) -> NearestProxy {

@@ -1,5 +1,4 @@
-//! Explains an error answer. The headers and the clues show who wrote it, and Envoy's phrase in the body shows why. An
-//! application can send the same phrases, so a phrase counts only if a proxy on the path can have written it.
+//! Explains an error answer. `writer` and the clues show who wrote it, and Envoy's phrase in the body shows why.
 
 use super::case::{Case, Related, has_sidecar};
 use super::clues::ClueKind;
@@ -10,6 +9,7 @@ use super::{connects, cuts, lifecycle, network};
 use crate::flow::SocketRole;
 use crate::record::LegKind;
 use crate::socket::{HttpResponse, ResponseBody};
+use crate::writer::{Marks, Proxy, possible_writers};
 use std::time::Duration;
 use tracer_istio::limits::{self, Setting};
 use tracer_istio::mesh::facts::Enrolment;
@@ -19,20 +19,21 @@ use tracer_istio::walk::outcome::{Caveat, Component, Outcome};
 
 /// Explains a response. Returns `None` for an application's own 4xx.
 pub(super) fn explain(case: &Case<'_>, head: HttpResponse) -> Option<Finding> {
-    let (head, is_undisclosed) = correct_hidden_headers(case, head);
+    let writers = possible_writers(head, &find_proxies(case, head), find_hidden_headers(case));
     let is_same = |kind| matches!(kind, ClueKind::AppAnswered { status, body } if status == head.status && (body == head.body || body.is_none() || head.body.is_none()));
     // The client's own proxy marks the answers that it forwards. Without the mark, the application's answer at the same
     // time was to another request.
-    let is_unmarked = case.is_by_sidecar() && head.envoy && head.upstream_service_time == Some(false);
-    let has_http_chain = case.outcomes.iter().any(|outcome| outcome.path.http_chain);
-    let from_app = case.find(LegKind::Local, is_same).filter(|_| !(is_unmarked && has_http_chain));
-    let writer = match from_app {
-        Some(_) => Some(Component::Application),
-        None if is_undisclosed => undisclosed_writer(case, head),
-        None => writer(case, head),
-    };
+    let from_app = case.find(LegKind::Local, is_same);
+    let from_app = from_app.filter(|_| writers.marks != Marks::Own || writers.only() != Some(Component::SourceProxy));
+    let writer = if from_app.is_some() { Some(Component::Application) } else { writers.only() };
     if writer == Some(Component::Application) {
         return (head.status >= 500).then(|| app_error(case, from_app));
+    }
+    // Applications answer 4xx all the time. One that may be theirs counts only if a header or a route points to a proxy.
+    let is_predicted = case.outcomes.iter().any(|outcome| outcome.path.proxy_answers == Some(head.status));
+    if head.status < 500 && writers.application && writers.marks != Marks::Own && !(is_predicted && head.body.is_none())
+    {
+        return None;
     }
     let by = writer.unwrap_or(Component::DestinationProxy);
     let (flag, finding) = match head.body {
@@ -56,101 +57,50 @@ pub(super) fn explain(case: &Case<'_>, head: HttpResponse) -> Option<Finding> {
     Some(Finding { written_by: writer, response_flag: flag, ended_at: finding.ended_at.or(writer), ..finding })
 }
 
-/// Returns the response without the conclusions that hidden headers would suggest. Also returns whether the writer is
-/// undisclosed: the nearest proxy may have written or forwarded the response.
-fn correct_hidden_headers(case: &Case<'_>, head: HttpResponse) -> (HttpResponse, bool) {
-    if head.upstream_service_time == Some(true) || case.seen.vantage == Vantage::Local {
-        return (head, false);
-    }
+fn find_hidden_headers(case: &Case<'_>) -> HiddenHeaders {
     let index = case.known.index;
-    let hidden = match case.called_pod.filter(|_| case.outcomes.is_empty()) {
+    let configured = match case.called_pod.filter(|_| case.outcomes.is_empty()) {
         Some(pod) => HiddenHeaders::of_pod(index, pod),
         None => HiddenHeaders::of_call(index, case.client.map(AsRef::as_ref), &case.outcomes, case.seen.at),
     };
-    let is_read_by_sidecar = case.is_by_sidecar() && case.outcomes.iter().all(|outcome| outcome.path.http_chain);
-    let lacks_server = !head.envoy && head.upstream_service_time == Some(false);
-    match hidden {
-        HiddenHeaders { server: true, service_time: false } if is_read_by_sidecar => {
-            (HttpResponse { envoy: true, ..head }, false)
-        }
-        // A sidecar that reads HTTP always names itself, unless something hides the header.
-        _ if lacks_server && (hidden.server || is_read_by_sidecar) || head.envoy && hidden.service_time => {
-            (HttpResponse { upstream_service_time: None, ..head }, true)
-        }
-        _ => (head, false),
-    }
+    configured | HiddenHeaders { server: false, service_time: case.known.clues.lacks_service_time(case.seen.client.ip) }
 }
 
-/// Returns the writer of a response whose headers do not show it. A proxy's own answer can lack a phrase, such as the
-/// 404 for a request without a route.
-fn undisclosed_writer(case: &Case<'_>, head: HttpResponse) -> Option<Component> {
-    let answering = case.outcomes.iter().find(|outcome| outcome.path.proxy_answers == Some(head.status));
-    let is_certain = || case.outcomes.iter().all(|outcome| outcome.path.proxy_answers == Some(head.status));
-    let lacks_phrase = head.body.is_none_or(|body| !body.is_phrase());
-    match answering {
-        Some(outcome) if is_certain() => {
-            Some(if outcome.path.by_waypoint { Component::Waypoint } else { Component::SourceProxy })
-        }
-        Some(_) if lacks_phrase && head.body.is_none() => None,
-        _ if head.empty_body == Some(true) && matches!(head.status, 502 | 503) => None,
-        _ => writer(case, head),
-    }
-}
-
-/// Returns the component that wrote a response, if the response and the simulated path show it.
-fn writer(case: &Case<'_>, head: HttpResponse) -> Option<Component> {
+/// Returns the Envoys on the simulated path, from the client's side.
+fn find_proxies(case: &Case<'_>, head: HttpResponse) -> Vec<Proxy> {
     let any = |test: fn(&Outcome) -> bool| case.outcomes.iter().any(test);
-    let has_source_envoy =
-        case.is_by_sidecar() && any(|outcome| outcome.path.http_chain || outcome.path.proxy_answers.is_some());
-    let has_waypoint = any(|outcome| outcome.path.by_waypoint);
+    let mut proxies = Vec::new();
+    if any(|outcome| outcome.path.by_waypoint) {
+        proxies.push(Proxy::on_route(Component::Waypoint, case.outcomes.iter(), head));
+    } else if case.is_by_sidecar() && any(|outcome| outcome.path.http_chain || outcome.path.proxy_answers.is_some()) {
+        proxies.push(Proxy::on_route(Component::SourceProxy, case.outcomes.iter(), head));
+    }
     let has_gateway = any(|outcome| outcome.reason == Reason::ToGateway)
         || case.called_pod.is_some_and(|pod| *pod.enrolment == Enrolment::Gateway);
-    let has_far_envoy = match case.seen.vantage {
+    let has_sidecar = match case.seen.vantage {
         // Without a ready endpoint, the simulation has no path to a server. The answer still came from one.
-        Vantage::Source => any(|outcome| outcome.path.reaches_envoy() || outcome.path.hop.is_none()) || has_gateway,
+        Vantage::Source => any(|outcome| outcome.path.reaches_envoy() || outcome.path.hop.is_none()),
         Vantage::Destination => {
-            case.seen.role == SocketRole::Inbound && case.called_pod.is_none_or(|pod| has_sidecar(pod)) || has_gateway
+            case.seen.role == SocketRole::Inbound && case.called_pod.is_none_or(|pod| has_sidecar(pod))
         }
-        Vantage::Local => false,
+        Vantage::Local => return Vec::new(),
     };
-    let far =
-        if has_waypoint { Some(Component::Waypoint) } else { has_far_envoy.then_some(Component::DestinationProxy) };
-    let nearest = has_source_envoy.then_some(Component::SourceProxy).or(far);
-    let phrase = head.body.filter(|body| body.is_phrase());
-    // A sidecar has no timeout and no choice of endpoints on the way to its own application.
-    let needs_router = matches!(
-        phrase,
-        Some(ResponseBody::NoHealthyUpstream | ResponseBody::RequestTimeout | ResponseBody::DnsFailure)
-    );
-    let may_be_far = far.is_some() && (!needs_router || has_waypoint || has_gateway);
-    let is_unread = head.body.is_none() && head.empty_body != Some(true) && matches!(head.status, 502..=504);
-    match head.upstream_service_time {
-        _ if nearest.is_none() => Some(Component::Application),
-        Some(false) if head.envoy && (has_source_envoy || may_be_far) => nearest,
-        // The nearest Envoy forwarded the answer. Only another Envoy behind it can have written it.
-        Some(true) if !(has_source_envoy || has_gateway || has_waypoint && has_far_envoy) => {
-            Some(Component::Application)
-        }
-        Some(true) if may_be_far && phrase.is_some_and(|phrase| has_gateway || is_configured(case, phrase)) => far,
-        Some(true) if is_unread && far.is_some() => None,
-        None if needs_router && (has_source_envoy || may_be_far) => nearest,
-        None if phrase.is_some() && !needs_router || is_unread => nearest.filter(|_| nearest == far || far.is_none()),
-        _ => Some(Component::Application),
+    let at_server = Proxy::at(Component::DestinationProxy);
+    if has_gateway {
+        // The gateway's routes are not simulated, so any Envoy can follow it.
+        proxies.extend([at_server; 2]);
+    } else if has_sidecar {
+        // Behind another proxy, only the body points to this one. So the facts must have the object that it needs.
+        let is_nearest = proxies.is_empty();
+        let (can_deny, can_overflow) = (is_nearest || any(can_deny), is_nearest || case.limits.pool.is_some());
+        proxies.push(Proxy { can_route: false, can_deny, can_overflow, ..at_server });
     }
+    proxies
 }
 
-/// Returns whether the facts have the object without which a proxy does not write this phrase.
-fn is_configured(case: &Case<'_>, phrase: ResponseBody) -> bool {
-    let can_deny = |outcome: &Outcome| {
-        let is_policy =
-            |caveat: &Caveat| matches!(caveat, Caveat::AuthorizationPolicy { .. } | Caveat::WaypointPolicy(_));
-        outcome.reason == Reason::AuthorizationDenied || outcome.caveats.iter().any(is_policy)
-    };
-    match phrase {
-        ResponseBody::AccessDenied => case.outcomes.iter().any(can_deny),
-        ResponseBody::Overflow => case.limits.pool.is_some(),
-        _ => true,
-    }
+fn can_deny(outcome: &Outcome) -> bool {
+    let is_policy = |caveat: &Caveat| matches!(caveat, Caveat::AuthorizationPolicy { .. } | Caveat::WaypointPolicy(_));
+    outcome.reason == Reason::AuthorizationDenied || outcome.caveats.iter().any(is_policy)
 }
 
 pub(super) fn app_error(case: &Case<'_>, shown: Option<Related<'_>>) -> Finding {

@@ -9,6 +9,7 @@ use crate::socket::{
     AnswerError, Close, ConnectError, ConntrackFull, Direction, DroppedSegment, Payload, ResponseBody, Segment,
     SocketChange, SocketEvent,
 };
+use crate::writer::shows_hidden_service_time;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::net::IpAddr;
 use std::time::Duration;
@@ -111,7 +112,7 @@ impl ClueTable {
                 self.note_opening(event, view);
             }
             SocketChange::FirstBytes { direction: Direction::Received, payload: Payload::HttpResponse(head) }
-                if head.status < 300 && head.envoy && head.upstream_service_time == Some(false) =>
+                if shows_hidden_service_time(*head) =>
             {
                 insert_bounded(&mut self.without_relay_header, socket.local.ip, *at);
             }
@@ -151,16 +152,12 @@ impl ClueTable {
         attempt > 1
     }
 
-    /// Notes a failure that a client on this node saw. Also corrects what the sighting says about the header that shows
-    /// a forwarded answer, if the client never gets that header.
-    pub(super) fn note_sighting(&mut self, seen: &mut Sighting) {
-        let mut is_ejection = false;
-        if let Sign::Answer(AnswerError::Response { head, .. }) = &mut seen.sign {
-            is_ejection = head.body == Some(ResponseBody::NoHealthyUpstream);
-            if head.upstream_service_time == Some(false) && self.without_relay_header.contains_key(&seen.client.ip) {
-                head.upstream_service_time = None;
-            }
-        }
+    /// Notes a failure that a client on this node saw.
+    pub(super) fn note_sighting(&mut self, seen: &Sighting) {
+        let is_ejection = matches!(
+            seen.sign,
+            Sign::Answer(AnswerError::Response { head, .. }) if head.body == Some(ResponseBody::NoHealthyUpstream)
+        );
         if seen.vantage != Vantage::Local && !seen.is_doubtful() {
             let pod = if seen.vantage == Vantage::Source { seen.client.ip } else { seen.server.ip };
             let (leg, peer, kind) = (LegKind::App, seen.server, ClueKind::Failed { is_ejection });
@@ -384,6 +381,11 @@ impl ClueTable {
     pub(super) fn remote_clients(&self, pod: IpAddr, at: Ktime) -> impl Iterator<Item = &RemoteClient> {
         let clients = self.remote_clients.get(&pod).into_iter().flat_map(BTreeMap::values);
         clients.filter(move |client| client.open > 0 || client.closed_at >= at)
+    }
+
+    /// Returns whether this client has got a forwarded answer without `x-envoy-upstream-service-time`.
+    pub(super) fn lacks_service_time(&self, client: IpAddr) -> bool {
+        self.without_relay_header.contains_key(&client)
     }
 
     pub(super) fn has_connected_since(&self, peer: IpAddr, since: Ktime) -> bool {
