@@ -6,7 +6,8 @@
 //! A new reason needs:
 //! - a row in `verdict/reasons.rs`. `cargo xtask generate` derives `docs/reasons.md`, the alerts and the page's lists.
 //! - a test case that ends with this reason, in `tests/walk/reasons.rs` if the facts alone lead to it, and otherwise in
-//!   the `tests/flow` of `tracer-engine`
+//!   the `tests/flow` of `tracer-engine`. Two tests fail until they know the reason: the one that demands a case for
+//!   each reason, and the one that keeps the published codes (`codes.txt` in `tracer-recording`).
 //!
 //! A new cause needs a variant of [`Cause`], a row in `verdict/causes.rs` for each of its reasons, and such a test case.
 
