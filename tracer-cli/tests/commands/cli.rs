@@ -106,6 +106,25 @@ fn commands_in_the_documentation_are_valid() {
     assert!(count > 15, "{count}");
 }
 
+/// A new user pastes these commands in a fresh clone.
+#[test]
+fn the_first_commands_of_the_readme_need_only_the_clone() {
+    let checkout = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let readme = fs::read_to_string(checkout.join("README.md")).unwrap();
+    let commands = readme.split("```\n").nth(1).unwrap();
+    assert!(commands.starts_with("cargo xtask demo "), "{commands}");
+    let answer = |line: &str| {
+        let words: Vec<_> = line.split(" #").next().unwrap().split_whitespace().collect();
+        let output = mesh_tracer(&words).current_dir(&checkout).output().unwrap();
+        assert!(output.status.success(), "{line}: {}", stderr(&output));
+        stdout(&output)
+    };
+    let answers: Vec<_> = commands.lines().filter_map(|line| line.strip_prefix("mesh-tracer ")).map(answer).collect();
+    let [why, explain] = &answers[..] else { panic!("{commands}") };
+    assert!(why.contains("REJECTED  plaintext-to-strict"), "{why}");
+    assert!(explain.starts_with("MESH-ROUTED  service-vip"), "{explain}");
+}
+
 /// kubectl runs `kubectl-mesh_tracer` from the PATH, with the arguments after `kubectl mesh-tracer`.
 #[test]
 fn works_as_a_kubectl_plugin() {
