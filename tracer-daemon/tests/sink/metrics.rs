@@ -3,8 +3,11 @@
 use crate::sample::{application_error, failure, healthy, key, pod, rejected};
 use smallvec::smallvec;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{env, fs};
 use tracer_daemon::sink::metrics::{
     self, DaemonMetrics, EventStage, Exposition, ExpositionFormat, FlowMetrics, MetricsOptions,
 };
@@ -167,17 +170,38 @@ fn every_family_has_its_type_and_labels() {
     );
 }
 
-/// Returns the names in the table of `docs/metrics.md`.
-fn documented_families() -> BTreeSet<String> {
-    let rows = include_str!("../../../docs/metrics.md").lines().filter_map(|line| line.strip_prefix("| `"));
-    let cells = rows.filter_map(|row| row.split_once(" | ")).map(|(cell, _)| cell);
-    cells.flat_map(|cell| cell.split(", ")).map(|name| name.trim_matches('`').to_owned()).collect()
+/// Returns the table of `docs/metrics.md`, with a row for each family in a scrape of the classic format.
+fn table_of_metrics(scrape: &str) -> String {
+    let endpoints: BTreeSet<String> = F.split_whitespace().map(str::to_owned).collect();
+    let mut table = "| metric | type | labels | description |\n|---|---|---|---|\n".to_owned();
+    for (name, (kind, labels)) in &families(scrape) {
+        let help = scrape.lines().find_map(|line| line.strip_prefix(&format!("# HELP {name} "))).unwrap();
+        let help = help.trim_end_matches('.');
+        let has_endpoints = labels.is_superset(&endpoints);
+        let others = labels.iter().filter(|label| !(has_endpoints && endpoints.contains(*label)));
+        let labels = has_endpoints.then(|| "*endpoints*".to_owned()).into_iter();
+        let labels: Vec<_> = labels.chain(others.map(|label| format!("`{label}`"))).collect();
+        writeln!(table, "| `{name}` | {kind} | {} | {help} |", labels.join(", ")).unwrap();
+    }
+    table
 }
 
+/// A scrape omits families without samples. So this test generates the table, because it has a sample for each family.
 #[test]
+#[expect(clippy::disallowed_methods, reason = "a switch of this test, not of the product")]
 fn documents_exactly_the_exported_families() {
-    let exported: BTreeSet<_> = families(&filled().encode(ExpositionFormat::Classic).unwrap()).into_keys().collect();
-    assert_eq!(documented_families(), exported);
+    const START: &str =
+        "<!-- Generated from the daemon's registry: see CONTRIBUTING.md#golden-files. Do not edit. -->\n\n";
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/metrics.md");
+    let page = fs::read_to_string(&path).unwrap();
+    let (before, rest) = page.split_once(START).expect("the start of the table");
+    let (documented, after) = rest.split_once("\n\n").expect("the end of the table");
+    let table = table_of_metrics(&filled().encode(ExpositionFormat::Classic).unwrap());
+    if env::var_os("MESH_TRACER_KEEP_METRICS").is_some() {
+        fs::write(&path, format!("{before}{START}{table}\n{after}")).unwrap();
+    } else {
+        assert_eq!(documented, table.trim_end(), "docs/metrics.md is stale; run with MESH_TRACER_KEEP_METRICS=1");
+    }
 }
 
 #[test]
