@@ -21,18 +21,24 @@ use tracer_text::read_json;
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum InventoryLine {
+    /// The first line.
     Inventory(InventoryHeader),
+    /// Each line in the middle.
     Client(Box<ClientConnections>),
+    /// The last line, by which a reader notices if a part is missing.
     End(InventoryEnd),
 }
 
 /// The node and the time that an inventory covers.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct InventoryHeader {
+    /// The version of the format: `v1`.
     pub version: Code,
+    /// The node that saw the connections.
     pub node: Name,
     /// The start of the time that the inventory covers, at most 30 days ago.
     pub since: Timestamp,
+    /// The end of the time that the inventory covers.
     pub until: Timestamp,
     /// The number of connections that are missing because the inventory was full.
     pub evicted: u64,
@@ -40,60 +46,80 @@ pub struct InventoryHeader {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct InventoryEnd {
+    /// The number of all connections.
     pub connections: u64,
 }
 
 /// Connections of one client. A client with many connections has several lines.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct ClientConnections {
+    /// The client.
     pub from: ConnectionPeer,
     /// The last known pod of the client's workload, with the same fields as a pod on a tape.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod: Option<Value>,
+    /// The client's distinct connections.
     pub connections: Vec<SeenConnection>,
 }
 
 /// All connections of a client that have the same destination, port and first bytes.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct SeenConnection {
+    /// The destination.
     pub to: ConnectionPeer,
     /// The destination address of the last connection.
     pub address: IpAddr,
+    /// The destination port.
     pub port: u16,
     #[serde(flatten)]
     pub sent: SentPayload,
+    /// The user ID of the client's process, if this process may be a proxy. A sidecar does not capture connections of
+    /// processes that have the proxy's user ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uid: Option<u32>,
     /// The side whose node reported the connections: `source` or `destination`.
     pub reporter: Code,
+    /// The number of connections.
     pub count: u64,
+    /// The time of the first connection.
     pub first: Timestamp,
+    /// The time of the last connection.
     pub last: Timestamp,
     /// If the last connection had mutual TLS, the time of the last one that had none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_plaintext: Option<Timestamp>,
-    /// The verdict on the last connection.
+    /// The class of the verdict on the last connection.
     pub class: Code,
+    /// The reason of this verdict.
     pub reason: Option<Code>,
+    /// The cause of this verdict.
     pub cause: Option<Code>,
+    /// The security of the last connection.
     pub security: Code,
 }
 
 /// The workload, Service, node or address of a client or server. A peer outside the cluster has at most the field `ip`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ConnectionPeer {
+    /// The namespace of the workload or Service.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<Name>,
+    /// The name of the workload.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workload: Option<Name>,
+    /// The kind of the workload, such as `Deployment`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workload_kind: Option<Name>,
+    /// As for a [`Client`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mesh: Option<Code>,
+    /// The name of the Service.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<Name>,
+    /// The name of the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<Name>,
+    /// The address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ip: Option<IpAddr>,
 }

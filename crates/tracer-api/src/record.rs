@@ -28,72 +28,115 @@ pub enum InvalidLine {
 /// One flow and its verdict.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Record {
+    /// The version of the format: `v1`.
     pub version: Code,
+    /// The time of the verdict, in UTC.
     #[serde(with = "crate::record::time")]
     pub time: Timestamp,
+    /// The node that reported the flow.
     pub node: Name,
-    /// The id of the flow. It is unique in the cluster, even across restarts of the daemon. If a later record revises
-    /// the flow's verdict, both records have the same id.
+    /// The id of the flow, for `explain`. It is unique in the cluster, even across restarts of the daemon. If two nodes
+    /// report the same connection, their records have different ids. If a later record revises the flow's verdict, both
+    /// records have the same id.
     pub id: String,
+    /// The side that this node saw: `source` or `destination`.
     pub reporter: Code,
+    /// The endpoint that opened the connection.
     pub client: Client,
+    /// The endpoint that the client connected to.
     pub server: Server,
+    /// The class of the verdict (`docs/classification.md#classes`).
     pub class: Code,
+    /// The reason of the verdict (`docs/reasons.md`). Null if no single reason is certain.
     pub reason: Option<Code>,
+    /// The most specific cause of the reason, such as a port that no Service declares.
     pub cause: Option<Code>,
     /// All causes that apply, the most specific one first. `cause` is the first of them.
     #[serde(default)]
     pub causes: Vec<Code>,
+    /// `mutual-tls`, `tls` (begun by a proxy), `app-tls`, `none` or `unknown`.
     pub security: Code,
+    /// `observed` if the evidence decides the verdict, `predicted` if the configuration does.
     pub basis: Code,
+    /// The verdicts that are still possible.
     pub candidates: Vec<Candidate>,
     /// The component that accepted or refused the flow, or that could not be reached: `source`, `source-proxy`,
     /// `network`, `waypoint`, `destination-proxy`, `application`. Null if the component is unknown, or if an older
     /// version of mesh-tracer wrote the record.
     #[serde(default)]
     pub ended_at: Option<Code>,
+    /// What went wrong although the route worked.
     #[serde(default)]
     pub symptom: Option<Symptom>,
+    /// What the verdict covers: the whole `connection`, for HTTP only the `first-request`, or a `failure`
+    /// (`docs/records.md#failures`).
     pub scope: Code,
+    /// The id of the TCP connection. Both nodes report the same value, unless ztunnel carried the connection in a
+    /// tunnel.
     pub handshake: Option<String>,
+    /// Why `handshake` is null: `opened-before-the-tracer`, `not-established` or `not-seen`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub handshake_unknown: Option<Code>,
+    /// `start`, or `middle` for a connection that is older than the daemon.
     pub seen_from: Code,
     /// What the client sent first. Null if `reporter` is `destination`, because a proxy may have changed or encrypted
     /// these bytes on the way.
     #[serde(default)]
     pub first_bytes: Option<SentPayload>,
+    /// `app`, `probe` (the kubelet), `scrape` (metrics) or `control-plane` (a proxy to istiod, mesh-tracer to the API
+    /// server).
     pub traffic: Code,
+    /// Whether it is unclear which of the proxy's connections belong to this flow.
     pub legs_ambiguous: bool,
+    /// The earlier verdict with the same `id`, if this record corrects it.
     pub revises: Option<RevisedVerdict>,
+    /// `established`, `closed`, `refused`, `reset`, `timed-out`, `unreachable`, `abandoned`, `dropped` or
+    /// `still-connecting`.
     pub outcome: Code,
+    /// Microseconds until the application's connection was established.
     pub connect_us: Option<u64>,
+    /// Why `connect_us` is null: `seen-at-destination`, or a value of `handshake_unknown`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connect_us_unknown: Option<Code>,
+    /// The bytes of payload that the client sent until the verdict.
     pub bytes_sent: u64,
+    /// The bytes of payload that the client received until the verdict.
     pub bytes_received: u64,
+    /// The number of repeated SYN packets.
     #[serde(default)]
     pub syn_retransmits: u32,
-    /// Present if the record stands for several flows. The record's other fields describe just one of these flows.
+    /// Present if the record stands for several flows or failed requests. The record's other fields describe just one
+    /// of them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repeated: Option<RepeatedFlows>,
     /// Present if `scope` is `failure`, and in a rejected flow if the probes saw how its first request failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<Box<Failure>>,
+    /// The TCP connections of the flow.
     pub legs: Vec<Leg>,
+    /// What the kernel showed.
     pub evidence: Vec<Evidence>,
+    /// The packets that the kernel dropped.
     pub drops: Vec<DroppedPackets>,
+    /// What happened. For a failure, further sentences name the objects, times and limits of this case.
     pub explanation: String,
+    /// What to do.
     pub remedy: String,
+    /// The number of kernel events that were lost during the flow. If it is not 0, missing evidence proves nothing.
     pub events_lost: u64,
 }
 
 /// The endpoint that opened the connection.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Client {
+    /// The client's address.
     pub ip: IpAddr,
+    /// The client's port.
     pub port: u16,
+    /// The namespace of `pod`.
     pub namespace: Option<Name>,
+    /// The pod that had the address when the connection began. If the address was unused at that time but a pod had it
+    /// shortly before, this is that pod, and `pod_gone` is true.
     pub pod: Option<Name>,
     /// Why no pod is named: `facts-not-synced`, `pod-not-seen-yet`, `address-not-unique`, `service`, `node`,
     /// `external`.
@@ -105,34 +148,49 @@ pub struct Client {
     /// The client completed no handshake, so its address may be forged.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unconfirmed: bool,
+    /// The pod's workload, such as `web`.
     pub workload: Option<Name>,
+    /// The kind of the workload, such as `Deployment`.
     pub workload_kind: Option<Name>,
+    /// `sidecar`, `ambient`, `gateway`, `none` or `unknown`.
     pub mesh: Code,
 }
 
 /// The endpoint that the client connected to. It may be a Service instead of a pod.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Server {
+    /// The address that the client connected to.
     pub ip: IpAddr,
+    /// The port that the client connected to.
     pub port: u16,
+    /// As for a [`Client`].
     pub namespace: Option<Name>,
+    /// As for a [`Client`].
     pub pod: Option<Name>,
+    /// As for a [`Client`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_unknown: Option<Code>,
+    /// As for a [`Client`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pod_gone: bool,
+    /// As for a [`Client`].
     pub workload: Option<Name>,
+    /// As for a [`Client`].
     pub workload_kind: Option<Name>,
-    /// `namespace/name`
+    /// The Service, as `namespace/name`.
     pub service: Option<String>,
+    /// As for a [`Client`].
     pub mesh: Code,
 }
 
 /// A verdict that is still possible.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Candidate {
+    /// As in a [`Record`].
     pub class: Code,
+    /// As in a [`Record`].
     pub reason: Code,
+    /// As in a [`Record`].
     pub cause: Option<Code>,
 }
 
@@ -154,6 +212,7 @@ pub struct RepeatedFlows {
 pub struct Failure {
     /// The HTTP status that the client got. Null if the connection or the stream ended without one.
     pub status: Option<u16>,
+    /// gRPC's status, if it could be read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grpc_status: Option<u8>,
     /// The component that wrote the status, with the same values as `ended_at`.
@@ -163,7 +222,8 @@ pub struct Failure {
     /// The pod behind the called Service, if the evidence shows which one failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub server: Option<FailedServer>,
-    /// The patch that prevents the failure.
+    /// The commands that prevent the failure, with their patch if they change objects. They can also restart the
+    /// client.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "crate::fix::read_fix")]
     pub fix: Option<Fix>,
 }
@@ -171,8 +231,11 @@ pub struct Failure {
 /// The pod at which a request failed.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct FailedServer {
+    /// The pod's namespace.
     pub namespace: Name,
+    /// The pod's name.
     pub pod: Name,
+    /// The pod's workload.
     pub workload: Name,
 }
 
@@ -181,25 +244,34 @@ pub struct FailedServer {
 pub struct Symptom {
     /// `answer-not-http` or `application-error`
     pub code: Code,
+    /// What went wrong.
     pub explanation: Code,
+    /// What to do.
     pub remedy: Code,
 }
 
 /// The verdict of the previous record with the same id.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RevisedVerdict {
+    /// As in a [`Record`].
     pub class: Code,
+    /// As in a [`Record`].
     pub reason: Option<Code>,
 }
 
 /// One TCP connection of the flow. A connection that a proxy accepted can have an entry for each of its two sockets.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Leg {
+    /// `app`, `capture`, `upstream`, `inbound` or `local` (`docs/kernel.md#sidecar`). For example, `app` and `capture`
+    /// are the same connection, as the application and its sidecar see it.
     pub kind: Code,
-    /// `ip:port`, `[ip6]:port`
+    /// The end that connected, as `ip:port` or `[ip6]:port`.
     pub client: String,
+    /// The other end.
     pub server: String,
+    /// As in a [`Record`].
     pub outcome: Code,
+    /// The side that reset the connection: `client` or `server`.
     pub reset_by: Option<Code>,
 }
 
@@ -212,6 +284,7 @@ pub struct SentPayload {
     /// `destination ip`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host: Option<Name>,
+    /// The TLS server name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sni: Option<Name>,
     /// The ALPN protocols, separated by commas.
@@ -225,15 +298,20 @@ pub struct SentPayload {
 /// One thing that the kernel showed of the flow.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Evidence {
+    /// The kind of evidence (`docs/classification.md#evidence`).
     pub kind: Code,
+    /// The `kind` of the [`Leg`] that showed it.
     pub leg: Code,
+    /// The evidence as text.
     pub says: String,
 }
 
 /// Packets of the flow that the kernel dropped for the same reason.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DroppedPackets {
+    /// The kernel's drop reason.
     pub reason: Name,
+    /// The number of packets.
     pub count: u64,
 }
 
@@ -254,12 +332,17 @@ pub struct Loss {
 /// no field `lost`. A string value cannot contain the text either, because JSON escapes the quotes inside strings.
 pub const LOSS_TEXT: &str = r#","lost":{"#;
 
+/// A line that counts what is missing before it.
 #[derive(Serialize, Deserialize)]
 struct LossNotice {
+    /// As in a [`Record`].
     version: Code,
+    /// The time of the notice.
     #[serde(with = "crate::record::time")]
     time: Timestamp,
+    /// The node that reported the loss.
     node: Name,
+    /// What is missing.
     lost: Loss,
 }
 

@@ -30,17 +30,20 @@ pub enum Request {
 
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct ObserveRequest {
+    /// The records from before the request that the daemon sends.
     pub backlog: Backlog,
     /// Whether the daemon keeps sending new records after it has sent the backlog.
     pub follow: bool,
-    /// Groups of texts. The daemon sends only records that contain at least one text of every group.
+    /// Groups of texts, with at most 64 texts in all. The daemon sends only records that contain at least one text of
+    /// every group. For example, `[["a","b"],["c"]]` means (`a` or `b`) and `c`.
     #[serde(default, skip_serializing_if = "SearchTexts::is_empty")]
     pub texts: SearchTexts,
     /// Whether the answer begins with a [`Status`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub status: bool,
-    /// With `Backlog::All`, asks for the records from this time on, oldest first. The daemon then also searches its
-    /// journal and the failures that it keeps apart. Older daemons ignore the field and send their backlog.
+    /// With the backlog `all`, asks for the records from this time on. The daemon then also searches its journals and
+    /// its backlog of failures. Each record comes once, oldest first; only a record with `repeated` can come late.
+    /// Three such searches run at once, and further ones wait. Older daemons ignore the field and send their backlog.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<Timestamp>,
 }
@@ -55,14 +58,17 @@ pub struct SearchTexts(pub Vec<Vec<String>>);
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Backlog {
+    /// No earlier records.
     #[default]
     None,
+    /// All records of the backlog.
     All,
 }
 
 /// `{"error":"..."}`: the answer to a request that the daemon refuses.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Refusal {
+    /// Why the request is refused.
     pub error: String,
 }
 
@@ -73,17 +79,25 @@ pub struct Status {
     pub version: String,
     /// The name and version of the program, such as `mesh-tracer 0.1.0`.
     pub program: String,
+    /// The daemon's node.
     pub node: Name,
+    /// The kernel's version.
     pub kernel: String,
+    /// The daemon's process ID.
     pub pid: u32,
+    /// The time of the daemon's start.
     #[serde(with = "crate::record::time")]
     pub started: Timestamp,
+    /// The time of this status.
     #[serde(with = "crate::record::time")]
     pub time: Timestamp,
+    /// Whether all parts of the daemon are ready.
     pub ready: bool,
     /// The parts of the daemon that are not ready yet, such as the facts.
     pub waiting_for: Vec<String>,
+    /// The state of each hook.
     pub hooks: Vec<Hook>,
+    /// The counts of each kind of kernel events.
     pub events: Vec<EventCount>,
     /// Sockets that the probes do not track, because the socket maps were full.
     pub untracked_sockets: u64,
@@ -94,6 +108,7 @@ pub struct Status {
     /// Dropped packets that the probes counted but did not report as events, because of the rate limit.
     #[serde(default)]
     pub limited_drop_events: u64,
+    /// The state of each kind of facts.
     pub facts: Vec<FactsStatus>,
     /// The files of `--facts`. Empty if the facts come from an API server.
     #[serde(default)]
@@ -101,6 +116,7 @@ pub struct Status {
     /// Every istiod among the facts.
     #[serde(default)]
     pub istio: Vec<IstioVersion>,
+    /// The counts of records and readers.
     pub records: RecordCounts,
     /// The journal has all records from this time on. Absent if the daemon has no journal file to search.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -117,14 +133,18 @@ pub struct Status {
     /// Null without a collector.
     #[serde(default)]
     pub export: Option<ExportStatus>,
+    /// The daemon's memory.
     pub memory: MemoryUsage,
 }
 
 /// A place in the kernel where a probe can be attached.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Hook {
+    /// The name of the hook, such as `inet_sock_set_state`.
     pub name: String,
+    /// Whether the daemon cannot run without this hook.
     pub required: bool,
+    /// Whether the probe is attached.
     pub attached: bool,
     /// Whether the user has turned the probe off.
     #[serde(default)]
@@ -138,18 +158,26 @@ pub struct Hook {
 /// Counts of one kind of kernel events: `emitted = decoded + malformed + lost`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct EventCount {
+    /// The kind of events, such as `connect`.
     pub kind: String,
+    /// Events that the probes emitted.
     pub emitted: u64,
+    /// Events that the daemon decoded.
     pub decoded: u64,
+    /// Events that the daemon could not decode.
     pub malformed: u64,
+    /// Events that never reached the daemon.
     pub lost: u64,
 }
 
 /// The state of the facts of one kind.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct FactsStatus {
+    /// The kind of facts, such as `MeshConfig`.
     pub kind: String,
+    /// The number of known objects.
     pub objects: u64,
+    /// Whether the initial sync is complete.
     pub synced: bool,
     /// Seconds since the last change.
     pub age_seconds: Option<u64>,
@@ -188,6 +216,7 @@ pub struct FactsStatus {
 /// A revision of Istio's control plane.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct IstioVersion {
+    /// The name of the revision, such as `default`.
     pub revision: Name,
     /// The tag of istiod's image, such as `1.30.3`.
     pub version: Option<Name>,
@@ -196,7 +225,9 @@ pub struct IstioVersion {
 /// The answer of `mesh-tracer version`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Versions {
+    /// The version of the program that answers.
     pub client: String,
+    /// The running daemons.
     pub daemons: Vec<DaemonVersion>,
     /// The control planes that the daemons know.
     pub istio: Vec<IstioVersion>,
@@ -204,16 +235,22 @@ pub struct Versions {
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DaemonVersion {
+    /// The daemon's node.
     pub node: Name,
+    /// The daemon's version.
     pub version: String,
 }
 
 /// Counts of the records since the daemon's start, and counts of the readers on its socket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct RecordCounts {
+    /// Records that the engine has emitted.
     pub made: u64,
+    /// Records that were written to the journal.
     pub journal_written: u64,
+    /// Records that could not be written to the journal.
     pub journal_lost: u64,
+    /// Readers that are connected.
     pub readers: u64,
     /// Readers that were disconnected because they stopped reading.
     pub readers_dropped: u64,
@@ -229,7 +266,9 @@ pub struct RecordCounts {
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct KubernetesEventCounts {
+    /// Kubernetes Events that were written.
     pub written: u64,
+    /// Kubernetes Events that could not be written.
     pub failed: u64,
     /// Why the last Kubernetes Event was not written, and what to do. Null if it was written.
     pub why: Option<String>,
@@ -240,7 +279,9 @@ pub struct KubernetesEventCounts {
 pub struct ExportStatus {
     /// The URL that the records are sent to. Empty if the settings are invalid.
     pub collector: String,
+    /// Records that were delivered.
     pub sent: u64,
+    /// Records that were lost.
     pub lost: u64,
     /// Records that wait in memory to be sent.
     pub waiting: u64,
@@ -250,7 +291,9 @@ pub struct ExportStatus {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct MemoryUsage {
+    /// Resident memory without mapped files.
     pub rss_anon_bytes: u64,
+    /// Resident memory.
     pub rss_bytes: u64,
 }
 

@@ -306,13 +306,13 @@ fn writes_ipv6_endpoints_with_brackets() {
 
 #[test]
 fn documents_every_field_of_a_record() {
-    let page = include_str!("../../../../docs/records.md");
+    let page = include_str!("../../../../docs/json.md");
     let value = serde_json::to_value(Record::new(&rejected(), &origin(), epoch())).unwrap();
     for part in [&value, &value["client"], &value["server"]] {
         for field in
             part.as_object().unwrap().keys().filter(|field| !field.ends_with("_unknown") || *field == "pod_unknown")
         {
-            assert!(page.contains(&format!("`{field}`")), "docs/records.md lacks {field}");
+            assert!(page.contains(&format!("| `{field}` |")), "docs/json.md lacks {field}");
         }
     }
 }
