@@ -51,6 +51,8 @@ pub struct ChangedFacts<'i> {
     objects: Vec<ChangedObject>,
     /// The objects that the change creates, configures or deletes.
     changed: HashSet<(Kind, ObjectKey)>,
+    /// The namespaces of these objects. A Namespace counts as being in itself.
+    changed_namespaces: HashSet<Name>,
     /// The addresses of the Services that the change replaces or deletes, with their Service and its TCP ports.
     released: HashMap<IpAddr, (ObjectKey, Vec<u16>)>,
     /// The node ports of these Services.
@@ -106,6 +108,7 @@ impl<'i> ChangedFacts<'i> {
             as_of,
             objects: Vec::new(),
             changed: HashSet::default(),
+            changed_namespaces: HashSet::default(),
             released: HashMap::default(),
             released_node_ports: HashSet::default(),
             deleted_pods: HashMap::default(),
@@ -139,6 +142,13 @@ impl<'i> ChangedFacts<'i> {
 
     fn has_changed(&self, kind: Kind, key: &ObjectKey) -> bool {
         self.changed.contains(&(kind, key.clone()))
+    }
+
+    /// Returns whether the change creates, configures or deletes an object in one of these namespaces, or one for the
+    /// whole mesh.
+    fn has_changed_in<'n>(&self, mut namespaces: impl Iterator<Item = &'n Name>) -> bool {
+        self.changed_namespaces.contains(&self.trial.mesh_config(None).root_namespace)
+            || namespaces.any(|namespace| self.changed_namespaces.contains(namespace))
     }
 
     /// Returns the call as it is made after the change. If the change deletes the client, another pod of its workload
@@ -216,11 +226,6 @@ impl CallPrediction {
     /// Returns the namespaces of the pods and Services that the connection may reach.
     pub fn namespaces(&self) -> &[Name] {
         &self.reach.namespaces
-    }
-
-    /// Returns the hosts of the Services and ServiceEntries that choose the endpoint.
-    pub fn hosts(&self) -> &[Name] {
-        &self.reach.hosts
     }
 
     fn from_outcomes(index: &Index, call: &Call, as_of: Ktime, outcomes: &[Outcome]) -> Self {

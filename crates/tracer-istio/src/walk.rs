@@ -21,7 +21,7 @@
 //!
 //! S2 to S6 describe sources with a sidecar. The modules `ambient` and `gateway` simulate sources that are in ambient
 //! mode or are gateways. The module `waypoint` simulates a waypoint between ztunnel and the destination (W1 to W4). The
-//! module `hop` turns the end of a path into an outcome. It uses the modules `causes` and `caveats` for the details.
+//! module `hop` turns the end of a path into an outcome. It uses the modules `causes`, `caveats` and `left_out` for the details.
 //! The module `dynamic_dns` replaces S5 and S6 if a sidecar looks up the request's Host in DNS and connects to the
 //! result.
 
@@ -42,6 +42,7 @@ mod destination;
 mod access;
 mod causes;
 mod caveats;
+mod left_out;
 mod unsimulated;
 
 use crate::mesh::index::Index;

@@ -1,4 +1,5 @@
-//! Prints `src/schema/fields.txt`: the fields of Kubernetes' types, of the CRDs, and of Istio's mesh configuration.
+//! Prints `src/schema/fields.txt`: the fields of Kubernetes' types, of the CRDs and of Istio's mesh configuration, and
+//! the keys of Istio's labels and annotations.
 //!
 //! The arguments are the folders of the Go modules `k8s.io/client-go`, `istio.io/api` and `sigs.k8s.io/gateway-api`.
 //! `go mod download -json MODULE@VERSION` prints such a folder.
@@ -100,6 +101,12 @@ fn main() -> Result<(), Box<dyn Error>> {
         source += &fs::read_to_string(file)?;
     }
     structs.add_go("MeshConfig", "MeshConfig", &source);
+    for (name, folder, list) in [("IstioLabels", "label", "labels"), ("IstioAnnotations", "annotation", "annotations")]
+    {
+        let file = parse_yaml(&fs::read_to_string(istio.join(format!("{folder}/{list}.yaml")))?)?;
+        let keys = items(&file[list]).map(|entry| text(&entry["name"])).filter(|key| key.contains("istio.io/"));
+        structs.add(name, keys.map(|key| (key.to_owned(), "string".to_owned())).collect());
+    }
     for (name, field, shape) in NEWER {
         structs.0.get_mut(name).ok_or(name)?.insert(field.to_owned(), shape.to_owned());
     }

@@ -328,7 +328,7 @@ fn decode_created(kind: ObjectKind, json: &str) -> Option<Object> {
     if kind.is_of_control_plane() {
         return None;
     }
-    let object = kind.decode(&mut serde_json::Deserializer::from_str(json)).ok()?;
+    let object = kind.decode_json(json).ok()?;
     let metadata = object.metadata();
     let is_created = match &object {
         Object::Pod(pod) if !pod.status.phase.is_empty() => true,

@@ -6,6 +6,7 @@
 //! and `run --tape` does not record them.
 
 pub mod derive;
+pub mod fields;
 pub mod object;
 
 mod file;

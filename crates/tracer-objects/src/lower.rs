@@ -20,8 +20,8 @@ mod values;
 pub(crate) use gateway_api::ROUTE_IGNORED;
 pub use pod::raise_ended_pod;
 
-use crate::IstioInstallation;
 use crate::object::{ClusterEvent, Metadata, Object, ObjectKind, ObjectRef};
+use crate::{IstioInstallation, fields};
 use network_policy::lower_plugin_policy;
 use std::collections::HashSet;
 use std::fmt;
@@ -144,12 +144,13 @@ fn lower_object(object: &Object, installation: &IstioInstallation) -> Result<Opt
         Object::Sidecar(o) => Some(Fact::Sidecar(istio::lower_sidecar(o, values))),
         Object::VirtualService(o) => Some(Fact::VirtualService(istio::lower_virtual_service(o, values))),
     };
-    let unread = parser.into_unread();
+    let (values, unsimulated) = (parser.into_unread(), fields::lower_marks(object));
     Ok(Some(match fact {
-        Some(fact) if unread.is_empty() => Delta::Upsert(Box::new(fact)),
-        Some(fact) => {
-            Delta::UpsertPartly(Box::new(fact), UnreadObject { object: reference.to_string().into(), values: unread })
-        }
+        Some(fact) if values.is_empty() && unsimulated.is_empty() => Delta::Upsert(Box::new(fact)),
+        Some(fact) => Delta::UpsertPartly(
+            Box::new(fact),
+            UnreadObject { object: reference.to_string().into(), values, unsimulated },
+        ),
         // This version of the object gives no fact, for example because it is a route whose only parent is a Gateway.
         // An earlier version may have given a fact, which must now be removed.
         None => Delta::Remove(reference.kind.fact_kind(), key),
@@ -268,7 +269,7 @@ mod tests {
                     "spec": {{ "nodeName": "{node}" }}
                 }}"#
             );
-            let object = ObjectKind::Pod.decode(&mut serde_json::Deserializer::from_str(&text)).expect("a pod");
+            let object = ObjectKind::Pod.decode_json(&text).expect("a pod");
             ClusterEvent::Applied(Box::new(object))
         };
         let deleted = |created: &str| ClusterEvent::Deleted {

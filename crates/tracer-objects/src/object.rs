@@ -1,7 +1,8 @@
 //! The Kubernetes and Istio objects that are read, reduced to the fields that the engine needs.
 //!
 //! To add a kind, add a row to `declare_kinds!` in this file and a struct to one of the modules below. Also add a row
-//! to the macro of the same name in `tracer_istio::mesh::facts`, and a match arm to `lower.rs`.
+//! to the macro of the same name in `tracer_istio::mesh::facts`, and a match arm to `lower.rs`. Each field of the kind needs a
+//! row in `fields/table`.
 
 mod gateway_api;
 mod istio;
@@ -20,9 +21,11 @@ pub use limits::*;
 pub use network_policy::*;
 pub use protobuf::{ProtobufList, ProtobufMessage, ResponseContent};
 
+use crate::fields;
 use serde::de::{DeserializeSeed, Error};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
+use std::borrow::Borrow;
 use std::fmt;
 use std::marker::PhantomData;
 use std::net::IpAddr;
@@ -315,8 +318,20 @@ impl ObjectKind {
 
     /// Decodes an object of this kind into its struct. Fields that the struct does not have are never stored.
     ///
-    /// Parts that exceed the limits of the kind are skipped, and listed in `metadata.unread`.
-    pub fn decode<'de, D: Deserializer<'de>>(self, from: D) -> Result<Object, D::Error> {
+    /// Parts that exceed the limits of the kind are skipped, and listed in `metadata.unread`. Fields that are unknown or
+    /// not simulated are listed in `metadata.unsimulated`.
+    pub fn decode(self, value: impl Borrow<Value>) -> Result<Object, serde_json::Error> {
+        Ok(self.decode_struct(value.borrow())?.with_marks(value.borrow()))
+    }
+
+    /// Like [`Self::decode`], but for a text.
+    pub fn decode_json(self, text: &str) -> Result<Object, serde_json::Error> {
+        let read = || serde_json::Deserializer::from_str(text);
+        Ok(self.decode_struct(&mut read())?.with_marks(&mut read()))
+    }
+
+    /// Decodes the fields of the struct. The result is complete only after [`Object::with_marks`].
+    pub(crate) fn decode_struct<'de, D: Deserializer<'de>>(self, from: D) -> Result<Object, D::Error> {
         // A cluster has many pods, so their decoder must be fast. It is compiled separately for each format, such as
         // JSON and protobuf. As a result, it is twice as fast as the type-erased decoder below.
         if self == Self::Pod {
@@ -350,7 +365,9 @@ impl ObjectKind {
 
     /// Decodes an object of this kind. Skips values of the wrong type, and lists them in `metadata.unread`.
     pub fn decode_valid_values(self, value: Value) -> Result<Object, serde_json::Error> {
-        let (mut object, skipped) = repair::decode_valid_values(value, |from| self.decode(from))?;
+        let marks = fields::mark_spec(self, &value);
+        let (mut object, skipped) = repair::decode_valid_values(value, |from| self.decode_struct(from))?;
+        object.metadata_mut().unsimulated.extend(marks);
         self.check_required_fields(&skipped).map_err(serde_json::Error::custom)?;
         object.metadata_mut().unread.extend(skipped);
         Ok(object)
@@ -403,6 +420,13 @@ impl ClusterEvent {
 }
 
 impl Object {
+    /// Adds the marks for the fields that the struct has dropped. `source` is the input from which it was decoded.
+    pub(crate) fn with_marks<'de>(mut self, source: impl Deserializer<'de>) -> Self {
+        let marks = fields::mark_spec(self.kind(), source);
+        self.metadata_mut().unsimulated.extend(marks);
+        self
+    }
+
     pub fn reference(&self) -> ObjectRef {
         let Metadata { namespace, name, .. } = self.metadata();
         ObjectRef { kind: self.kind(), namespace: namespace.clone(), name: name.clone() }

@@ -81,6 +81,22 @@ pub(crate) fn convert_object(object: &Node) -> Value {
         .convert(object, Naming::Exact)
 }
 
+/// Returns the OpenAPI schema of a struct.
+#[cfg(test)]
+pub(crate) fn to_open_api(name: &'static str) -> Value {
+    let shape = Shape(name);
+    match (shape.item(), shape.map_value(), shape.fields()) {
+        (Some(item), ..) => serde_json::json!({ "items": to_open_api(item.0) }),
+        (_, Some(value), _) => serde_json::json!({ "additionalProperties": to_open_api(value.0) }),
+        (.., Some(fields)) => {
+            let fields: Map<_, _> =
+                fields.iter().map(|(name, shape)| ((*name).to_owned(), to_open_api(shape.0))).collect();
+            serde_json::json!({ "properties": fields })
+        }
+        _ => serde_json::json!({ "type": name }),
+    }
+}
+
 impl Shape {
     pub(crate) const MESH_CONFIG: Self = Self("MeshConfig");
     pub(crate) const PROXY_CONFIG: Self = Self("DefaultConfig");

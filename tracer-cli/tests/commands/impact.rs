@@ -5,5 +5,5 @@ mod guard;
 mod inventory;
 mod network_policies;
 mod migration;
-mod shop;
+pub(crate) mod shop;
 mod truth;

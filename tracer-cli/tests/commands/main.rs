@@ -7,6 +7,7 @@ mod apps;
 mod cli;
 mod derived;
 mod explain;
+mod gaps;
 mod hostile;
 mod impact;
 mod input_files;

@@ -8,7 +8,7 @@
 use super::ChangedFacts;
 use crate::mesh::endpoint_controller::write_slices_among;
 use crate::mesh::facts::{
-    AmbientCapture, Delta, Enrolment, Fact, Kind, Labels, ObjectKey, Pod, Service, ServiceKind, Timestamp,
+    AmbientCapture, Delta, Enrolment, Fact, Kind, Labels, ObjectKey, Pod, Service, ServiceKind, Timestamp, UnreadObject,
 };
 use crate::mesh::index::Index;
 use crate::net::{Ktime, Name};
@@ -91,7 +91,7 @@ impl ChangedFacts<'_> {
                     let (kind, key) = (fact.kind(), fact.key());
                     let action = match merge_with_current(&self.trial, fact) {
                         Ok(None) => ObjectAction::NotEvaluated,
-                        Ok(Some(merged)) => self.upsert(&merged, &mut stale_services),
+                        Ok(Some(merged)) => self.upsert(&merged, delta.left_out(), &mut stale_services),
                         Err(why) => return Err(InvalidChange { kind, key, why }),
                     };
                     (kind, key, action)
@@ -104,6 +104,8 @@ impl ChangedFacts<'_> {
             };
             if matches!(action, ObjectAction::Created | ObjectAction::Configured | ObjectAction::Deleted) {
                 self.changed.insert((kind, key.clone()));
+                self.changed_namespaces
+                    .insert(if kind == Kind::Namespace { &key.name } else { &key.namespace }.clone());
             }
             self.objects.push(ChangedObject { kind, key, action });
         }
@@ -129,6 +131,13 @@ impl ChangedFacts<'_> {
             self.trial.apply(at, &Fact::Pod(pod));
         }
         self.rewrite_slices(stale_services);
+    }
+
+    /// Sets the parts of their template that the facts of replaced pods lack.
+    pub fn set_left_out_of_pods(&mut self, pods: &[(ObjectKey, Option<UnreadObject>)]) {
+        for (key, left_out) in pods {
+            self.trial.set_left_out(Kind::Pod, key, left_out.as_ref());
+        }
     }
 
     /// Takes the node ports from an applied Service whose type has none. The facts lack the type.
@@ -179,9 +188,14 @@ impl ChangedFacts<'_> {
     }
 
     /// Adds or replaces an object.
-    fn upsert(&mut self, fact: &Fact, stale_services: &mut StaleServices) -> ObjectAction {
+    fn upsert(
+        &mut self,
+        fact: &Fact,
+        left_out: Option<&UnreadObject>,
+        stale_services: &mut StaleServices,
+    ) -> ObjectAction {
         // The facts have too little of an object that is not simulated to show that it stays the same.
-        if !is_unsimulated(fact.kind()) && self.trial.is_applied(&Delta::Upsert(Box::new(fact.clone()))) {
+        if !is_unsimulated(fact.kind()) && self.trial.has_fact(fact, left_out) {
             return ObjectAction::Unchanged;
         }
         match fact {
@@ -212,6 +226,7 @@ impl ChangedFacts<'_> {
         }
         let is_new = !self.trial.has_object(fact.kind(), &fact.key());
         self.trial.apply(self.as_of, fact);
+        self.trial.set_left_out(fact.kind(), &fact.key(), left_out);
         if is_new { ObjectAction::Created } else { ObjectAction::Configured }
     }
 

@@ -6,7 +6,7 @@ use crate::mesh::index::Index;
 use crate::net::Ktime;
 use crate::open_connection::OpenConnection;
 use crate::verdict::Class;
-use crate::walk::outcome::{Call, Caveat};
+use crate::walk::outcome::{Call, CallSource, Caveat};
 use rustc_hash::FxHashSet as HashSet;
 use std::fmt;
 
@@ -138,7 +138,8 @@ impl TrackedCall {
         if is_delivered(before) && is_delivered(&after) {
             let lost_port =
                 after.reach.find_lost_port(&before.reach).filter(|_| changed.find_probed_pod(&self.call).is_none());
-            doubt = (find_caveat(changed, before, &after).cloned().map(EffectDoubt::Caveat))
+            let caveat = find_caveat(changed, before, &after).or_else(|| self.find_left_out(changed, before, &after));
+            doubt = (caveat.cloned().map(EffectDoubt::Caveat))
                 .or(lost_port.map(|(workload, port)| EffectDoubt::UndeclaredPort(workload, port)));
             diversion = after.reach.find_diversion(&before.reach);
         }
@@ -148,6 +149,24 @@ impl TrackedCall {
             effect = Effect::Reroutes;
         }
         CallChange { effect, after, doubt, diversion, old_route: None }
+    }
+
+    /// Returns a part that the facts lack of an object on the call's path, if the change removes that part or can
+    /// interact with it. It can if it changes the call's outcome, or an object that may apply to the call.
+    fn find_left_out<'p>(
+        &self,
+        changed: &ChangedFacts<'_>,
+        before: &'p CallPrediction,
+        after: &'p CallPrediction,
+    ) -> Option<&'p Caveat> {
+        let client = match &self.call.from {
+            CallSource::Pod(key) => Some(&key.namespace),
+            CallSource::Ip(_) => None,
+        };
+        let namespaces = after.namespaces().iter().chain(client);
+        let may_interact = before.outcomes != after.outcomes || changed.has_changed_in(namespaces);
+        let is_left_out = |caveat: &&Caveat| matches!(caveat, Caveat::Field { .. } | Caveat::Unread { .. });
+        before.caveats.iter().filter(is_left_out).find(|caveat| may_interact || !after.caveats.contains(caveat))
     }
 }
 
@@ -180,6 +199,7 @@ fn is_policy(caveat: &Caveat) -> bool {
 pub(super) fn can_reject(caveat: &Caveat) -> bool {
     find_object(caveat).is_some()
         || matches!(caveat, Caveat::Unsimulated(_) | Caveat::NetworkPolicy(_) | Caveat::Missing(_))
+        || matches!(caveat, Caveat::Field { .. } | Caveat::Unread { .. })
 }
 
 /// Returns the policy or extension that a caveat is about.

@@ -88,6 +88,10 @@ impl<'a> MergedDestinationRule<'a> {
         with_policy.or(self.rules.first()).copied()
     }
 
+    pub(crate) fn rules(&self) -> impl Iterator<Item = &'a DestinationRule> {
+        self.rules.iter().copied()
+    }
+
     pub(crate) fn key(&self) -> &'a ObjectKey {
         &self.rules[0].key
     }

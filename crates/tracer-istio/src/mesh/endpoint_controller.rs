@@ -202,7 +202,7 @@ impl Index {
 
     /// Returns a change that replaces an object, and keeps the list of its unreadable values.
     pub fn keep_unread(&self, fact: Fact) -> Delta {
-        match self.unread_of(fact.kind(), &fact.key()) {
+        match self.left_out_of(fact.kind(), &fact.key()) {
             Some(unread) => Delta::UpsertPartly(Box::new(fact), unread.clone()),
             None => Delta::Upsert(Box::new(fact)),
         }

@@ -10,6 +10,7 @@ mod gateway_api;
 mod istio;
 mod kubernetes;
 mod labels;
+mod left_out;
 mod lifecycle;
 mod limits;
 mod managed_by;
@@ -38,6 +39,7 @@ pub use kubernetes::{
 };
 pub(crate) use labels::LabelPairs;
 pub use labels::{LabelExpression, LabelOperator, LabelSelector, Labels};
+pub use left_out::{FieldScope, UnreadObject, UnreadValue, UnsimulatedField};
 pub use lifecycle::{ContainerExit, InitContainer, PodLifecycle, ShutdownSettings};
 pub use limits::{ConnectionPool, MeshLimits, ProxySettings, RouteTimeout, RouteTimeouts};
 pub use managed_by::Manager;
@@ -58,8 +60,8 @@ use std::net::IpAddr;
 pub enum Delta {
     /// An object that was added or changed.
     Upsert(Box<Fact>),
-    /// An object that was added or changed, and has values that could not be read. The `Fact` lacks these values, and
-    /// the `UnreadObject` lists them.
+    /// An object that was added or changed, and has values that could not be read or are not simulated. The `Fact`
+    /// lacks these values, and the `UnreadObject` lists them.
     UpsertPartly(Box<Fact>, UnreadObject),
     /// The object no longer exists.
     Remove(Kind, ObjectKey),
@@ -186,6 +188,11 @@ impl Delta {
 
     /// Returns the object's unreadable values, if it has any.
     pub fn unread(&self) -> Option<&UnreadObject> {
+        self.left_out().filter(|unread| !unread.values.is_empty())
+    }
+
+    /// Returns all parts of the object that its fact lacks.
+    pub fn left_out(&self) -> Option<&UnreadObject> {
         match self {
             Delta::UpsertPartly(_, unread) => Some(unread),
             _ => None,
@@ -203,46 +210,4 @@ impl fmt::Display for ObjectKey {
 /// Returns the key of an object without a namespace.
 fn cluster_scoped(name: &Name) -> ObjectKey {
     ObjectKey { namespace: "".into(), name: name.clone() }
-}
-
-/// An object with values that this version of mesh-tracer cannot read. Such values come from a newer Kubernetes or
-/// Istio, or have a wrong type.
-///
-/// The fact is used without these values, and answers that depend on them carry a caveat.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct UnreadObject {
-    /// The kind, namespace and name, such as `ConfigMap istio-system/istio`.
-    pub object: Name,
-    pub values: Vec<UnreadValue>,
-}
-
-/// A value that this version cannot read.
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub struct UnreadValue {
-    /// The path in the object, such as `spec.mtls.mode`.
-    pub field: Name,
-    /// The value as text. Empty if the problem is that the value is missing.
-    pub value: Name,
-    /// The reason, such as `is not one of STRICT, PERMISSIVE`.
-    pub why: Name,
-}
-
-impl fmt::Display for UnreadObject {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: ", self.object)?;
-        for (position, value) in self.values.iter().enumerate() {
-            let separator = if position == 0 { "" } else { "; " };
-            write!(f, "{separator}{value}")?;
-        }
-        Ok(())
-    }
-}
-
-impl fmt::Display for UnreadValue {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &*self.value {
-            "" => write!(f, "{} {}", self.field, self.why),
-            value => write!(f, "{} {value:?} {}", self.field, self.why),
-        }
-    }
 }

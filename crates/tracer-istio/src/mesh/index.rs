@@ -468,6 +468,11 @@ impl Index {
         self.services.has_entry_proxy(ip) || self.external_workloads.at(ip).iter().any(|known| known.entry.has_proxy())
     }
 
+    /// Returns the WorkloadEntries with this address.
+    pub(crate) fn workload_entries_at(&self, ip: IpAddr) -> impl Iterator<Item = &ObjectKey> {
+        self.external_workloads.at(ip).iter().map(|workload| &workload.key)
+    }
+
     /// Returns whether a Service or ServiceEntry has this host. `host` may have the form `namespace/host`.
     pub(crate) fn has_host(&self, host: &str) -> bool {
         match host.split_once('/') {

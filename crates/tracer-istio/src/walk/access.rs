@@ -1,10 +1,8 @@
 //! Step D2 of `docs/classification.md`, for policies: whether RequestAuthentication and AuthorizationPolicy let a call
 //! pass the destination's proxy.
 
-use super::context::{CallContext, ChosenCluster, SourceCapture, SourcePath, Trace};
-use super::destination::ArrivalDecision;
+use super::context::{ArrivalDecision, CallContext, ChosenCluster, HopEndpoint, SourceCapture, SourcePath, Trace};
 use super::first_bytes::sni_of;
-use super::hop::HopEndpoint;
 use super::outcome::{ArrivalEnd, CallSource, Caveat, ClientBytes, Component, DestinationArrival, MaybeKnown};
 use crate::mesh::authorization::{
     self, AccessDecision, AccessDoubt, AccessRequest, ClientIdentity, Denial, HttpAccess,
@@ -72,7 +70,7 @@ pub(super) fn check<'a, T: Trace>(
         let unknown_token = if has_sidecar && is_http { first_with_rules() } else { None };
         return AccessCheck { doubts, unknown_token, ..AccessCheck::default() };
     }
-    let head = context.call.request.as_deref().filter(|_| !path.decisions.rewrites);
+    let head = context.call.request.as_deref().filter(|_| !path.decisions.rewrites());
     let token = match head {
         _ if !is_http => TokenCheck::None,
         Some(head) => request_authentication::check_tokens(authentications(), head),
@@ -80,7 +78,7 @@ pub(super) fn check<'a, T: Trace>(
         None => first_with_rules().map_or(TokenCheck::None, TokenCheck::Unknown),
     };
     let host = match &path.sends {
-        ClientBytes::Http { host: MaybeKnown::Known(Some(host)), .. } if !path.decisions.rewrites => Some(&**host),
+        ClientBytes::Http { host: MaybeKnown::Known(Some(host)), .. } if !path.decisions.rewrites() => Some(&**host),
         _ => None,
     };
     let request = AccessRequest {

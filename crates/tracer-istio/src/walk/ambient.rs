@@ -1,8 +1,9 @@
 //! Ambient mode: ztunnel at the source and at the destination.
 
-use super::context::{CallContext, SourceCapture, SourcePath, Trace, is_in_mesh};
-use super::destination::ArrivalDecision;
-use super::hop::{self, HopEndpoint, SourceEnd, VisibleTarget};
+use super::context::{
+    ArrivalDecision, CallContext, HopEndpoint, SourceCapture, SourcePath, Trace, VisibleTarget, is_in_mesh,
+};
+use super::hop::{self, SourceEnd};
 use super::outcome::{ArrivalEnd, CallSource, ClientBytes, Component, DestinationArrival, MaybeKnown, Outcomes};
 use super::waypoint;
 use crate::mesh::facts::{AmbientCapture, Enrolment, MtlsMode, Pod};

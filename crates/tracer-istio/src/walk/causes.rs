@@ -1,8 +1,6 @@
 //! Finds all causes of an outcome, such as a port that no Service declares. The most specific cause comes first.
 
-use super::context::{CallContext, HostMatch, SourceCapture, SourceDecisions};
-use super::destination::ArrivalDecision;
-use super::hop::HopEndpoint;
+use super::context::{ArrivalDecision, CallContext, HopEndpoint, HostMatch, SourceCapture, SourceDecisions};
 use crate::mesh::facts::{Enrolment, MtlsMode};
 use crate::mesh::index::AddressOwner;
 use crate::mesh::protocol::Protocol;

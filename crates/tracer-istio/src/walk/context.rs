@@ -1,18 +1,23 @@
 //! The state of a simulation: the call itself, and the decisions and steps of each path so far. A path is one possible
 //! sequence of Istio's decisions for the call.
 
-use super::outcome::{Call, CallSource, Caveat, ClientBytes, Component, EnvoyCluster, Routing, Step};
-use crate::mesh::destination_rule::MergedDestinationRule;
+use super::outcome::{
+    ArrivalEnd, Call, CallSource, Caveat, ClientBytes, Component, DestinationArrival, EnvoyCluster, Routing, Step,
+};
 use crate::mesh::extensions::UsedRoutes;
-use crate::mesh::facts::{Enrolment, ObjectKey, Pod, RouteTimeouts};
+use crate::mesh::facts::{Enrolment, HttpRoute, Pod};
 use crate::mesh::gateway_api::HostRoutes;
 use crate::mesh::index::{AddressOwner, Index};
 use crate::mesh::network_policy::WireConnection;
+use crate::mesh::peer_authentication::EffectiveMtlsMode;
 use crate::mesh::registry::{RegistryPort, RegistryService};
+use crate::mesh::xds::client_tls::{ClientTlsChoice, HopEncryption};
 use crate::mesh::xds::cluster::{ClusterSni, OutboundCluster};
+use crate::mesh::xds::inbound::InboundPort;
 use crate::mesh::xds::listener::ListenerBind;
 use crate::net::{Endpoint, Ktime, Name};
 use crate::verdict::{Cause, Reason};
+use smallvec::SmallVec;
 use std::cell::RefCell;
 use std::fmt::Display;
 use std::net::IpAddr;
@@ -73,10 +78,8 @@ pub(super) struct SourceDecisions<'a> {
     pub(super) host: HostMatch,
     /// The routes that handled the connection, from a VirtualService or from the Gateway API.
     pub(super) routes: Option<&'a HostRoutes>,
-    /// The route changes the request.
-    pub(super) rewrites: bool,
-    /// The timeouts of the HTTP route.
-    pub(super) timeouts: Option<&'a RouteTimeouts>,
+    /// The HTTP route of `routes` that the request took.
+    pub(super) route: Option<&'a HttpRoute>,
     /// Envoy's names for the route configuration and the virtual host that a request uses. They are needed to decide
     /// whether an EnvoyFilter or WasmPlugin affects the call, and are recorded only if such an object exists.
     pub(super) route_configuration: Option<UsedRoutes>,
@@ -107,14 +110,55 @@ pub(super) enum HostMatch {
     Unmatched,
 }
 
+/// An endpoint that the hop may reach.
+#[derive(Clone)]
+pub(super) struct HopEndpoint<'a> {
+    pub(super) address: Endpoint,
+    /// The addresses of the tunnels that lead to this endpoint. The proxy connects to one of them, so the source's
+    /// kernel shows that address instead of `address`.
+    pub(super) via: SmallVec<[Endpoint; 1]>,
+    pub(super) pod: Option<&'a Arc<Pod>>,
+    /// The endpoint is a workload outside of Kubernetes, and a proxy of the mesh runs there.
+    pub(super) has_external_proxy: bool,
+    pub(super) encryption: HopEncryption,
+    pub(super) tls_choice: Option<ClientTlsChoice<'a>>,
+    /// The mTLS mode to simulate for the port. If a PeerAuthentication has an unknown mode, each possible mode is
+    /// simulated with its own copy of the endpoint. `None`: use the mode in the facts.
+    pub(super) assumed_mode: Option<EffectiveMtlsMode<'a>>,
+    /// The source's proxy accepts the certificate of this pod.
+    pub(super) accepts_certificate: bool,
+    /// The reason why the connect fails, if it does.
+    pub(super) unreachable: Option<Reason>,
+}
+
+/// The destination of the hop, as the source's kernel shows it.
+#[derive(Clone, Copy)]
+pub(super) enum VisibleTarget {
+    OriginalDst(Endpoint),
+    /// The endpoints, or the tunnels to them.
+    Endpoints,
+    Unknown,
+}
+
+/// The result of the connection at the destination, and the settings behind it.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(super) struct ArrivalDecision<'a> {
+    pub(super) arrival: DestinationArrival,
+    /// Whether a stalled connection waits in Envoy's HTTP parser (the codec). If `false`, it waits in a listener filter
+    /// that detects the protocol.
+    pub(super) waits_in_codec: bool,
+    pub(super) mode: Option<EffectiveMtlsMode<'a>>,
+    /// The port in the sidecar's configuration. `None` if no object declares the port, or if no sidecar captures the
+    /// connection.
+    pub(super) port: Option<InboundPort<'a>>,
+}
+
 /// The Envoy cluster that the source's proxy chose.
 #[derive(Clone)]
 pub(super) struct ChosenCluster<'a> {
     pub(super) service: &'a Arc<RegistryService>,
     pub(super) port: &'a RegistryPort,
     pub(super) subset: Option<Name>,
-    /// The DestinationRule that applies to this Envoy cluster.
-    pub(super) rule: Option<&'a ObjectKey>,
     /// The SNI that a DestinationRule sets.
     sni: Option<Name>,
 }
@@ -179,8 +223,7 @@ impl<'a, T: Trace> SourcePath<'a, T> {
                 took_http_chain: false,
                 host: HostMatch::NotCompared,
                 routes: None,
-                rewrites: false,
-                timeouts: None,
+                route: None,
                 route_configuration: None,
                 cluster: None,
                 by_outbound_policy: false,
@@ -194,8 +237,20 @@ impl SourceDecisions<'_> {
     pub(super) fn routing(&self) -> Routing {
         Routing {
             cluster: self.cluster.as_ref().map(ChosenCluster::envoy_cluster),
-            timeouts: self.timeouts.cloned().unwrap_or_default(),
+            timeouts: self.route.map(|route| route.timeouts.clone()).unwrap_or_default(),
         }
+    }
+
+    /// Returns whether the route changes the request.
+    pub(super) fn rewrites(&self) -> bool {
+        self.route.is_some_and(|route| route.rewrites)
+    }
+}
+
+impl ArrivalDecision<'_> {
+    /// Creates the decision for a connection that no proxy captures at the destination.
+    pub(super) fn without_proxy(end: ArrivalEnd) -> Self {
+        Self { arrival: DestinationArrival::at_application(end), waits_in_codec: false, mode: None, port: None }
     }
 }
 
@@ -205,7 +260,6 @@ impl<'a> ChosenCluster<'a> {
             service: cluster.service,
             port: cluster.port,
             subset: cluster.subset.clone(),
-            rule: cluster.rule.as_ref().map(MergedDestinationRule::key),
             sni: cluster.policy.and_then(|policy| policy.tls).and_then(|tls| tls.sni.clone()),
         }
     }

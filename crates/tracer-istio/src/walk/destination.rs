@@ -1,8 +1,7 @@
 //! The destination, steps D1 to D3 of `docs/classification.md`: what a pod's proxy does with the bytes that arrive.
 
 use super::ambient;
-use super::context::CallContext;
-use super::hop::HopEndpoint;
+use super::context::{ArrivalDecision, CallContext, HopEndpoint};
 use super::outcome::{ArrivalEnd, ClientBytes, Component, DestinationArrival};
 use crate::mesh::capture;
 use crate::mesh::facts::{Enrolment, MtlsMode, Pod};
@@ -10,7 +9,7 @@ use crate::mesh::peer_authentication::{EffectiveMtlsMode, pod_mtls_mode};
 use crate::mesh::protocol::ListenerProtocol;
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::xds::client_tls::HopEncryption;
-use crate::mesh::xds::inbound::{self, InboundPort};
+use crate::mesh::xds::inbound;
 use smallvec::{SmallVec, smallvec};
 
 /// The kind of the application's first bytes, as far as inbound filter chains distinguish it.
@@ -25,19 +24,6 @@ pub(super) enum PayloadKind {
     },
     Other,
     Nothing,
-}
-
-/// The result of the connection at the destination, and the settings behind it.
-#[derive(Clone, Copy, PartialEq, Debug)]
-pub(super) struct ArrivalDecision<'a> {
-    pub(super) arrival: DestinationArrival,
-    /// Whether a stalled connection waits in Envoy's HTTP parser (the codec). If `false`, it waits in a listener filter
-    /// that detects the protocol.
-    pub(super) waits_in_codec: bool,
-    pub(super) mode: Option<EffectiveMtlsMode<'a>>,
-    /// The port in the sidecar's configuration. `None` if no object declares the port, or if no sidecar captures the
-    /// connection.
-    pub(super) port: Option<InboundPort<'a>>,
 }
 
 /// Returns one copy of the endpoint for each mTLS mode that its port may enforce. There are several copies if a
@@ -163,13 +149,6 @@ fn match_plaintext(
         _ => ArrivalEnd::Delivered,
     };
     (end, false)
-}
-
-impl ArrivalDecision<'_> {
-    /// Creates the decision for a connection that no proxy captures at the destination.
-    pub(super) fn without_proxy(end: ArrivalEnd) -> Self {
-        Self { arrival: DestinationArrival::at_application(end), waits_in_codec: false, mode: None, port: None }
-    }
 }
 
 impl PayloadKind {

@@ -3,8 +3,8 @@
 //! Envoy's dynamic forward proxy resolves the Host, and connects to the result. The address and port that the client
 //! called do not matter (`buildAllowAnyDFPCluster` in istiod).
 
-use super::context::{CallContext, SourcePath, Trace};
-use super::hop::{self, HopEndpoint, SourceEnd, VisibleTarget};
+use super::context::{CallContext, HopEndpoint, SourcePath, Trace, VisibleTarget};
+use super::hop::{self, SourceEnd};
 use super::outcome::{Caveat, ClientBytes, Component, MaybeKnown, Outcomes};
 use crate::mesh::index::AddressOwner;
 use crate::mesh::proxy_scope::ProxyScope;

@@ -3,9 +3,9 @@
 //! the destination's proxy does with it.
 
 use super::ambient::is_ambient;
-use super::context::{CallContext, ChosenCluster, SourceCapture, SourcePath, Trace};
+use super::context::{CallContext, ChosenCluster, HopEndpoint, SourceCapture, SourcePath, Trace, VisibleTarget};
 use super::first_bytes::possible_payload_kinds;
-use super::hop::{self, HopEndpoint, VisibleTarget};
+use super::hop;
 use super::outcome::{ClientBytes, Component, MaybeKnown, Outcomes};
 use crate::mesh::facts::{ObjectKey, Pod};
 use crate::mesh::proxy_scope::ProxyScope;

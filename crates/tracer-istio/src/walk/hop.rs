@@ -2,16 +2,18 @@
 //! what each endpoint does with the connection, and records the outcomes.
 
 use super::access::{self, AccessCheck};
-use super::context::{CallContext, ChosenCluster, SourceCapture, SourcePath, Trace, is_in_mesh};
-use super::destination::{self, ArrivalDecision, PayloadKind};
+use super::context::{
+    ArrivalDecision, CallContext, ChosenCluster, HopEndpoint, SourceCapture, SourcePath, Trace, VisibleTarget,
+    is_in_mesh,
+};
+use super::destination::{self, PayloadKind};
 use super::outcome::{
     ArrivalEnd, Component, DestinationArrival, ExpectedPath, Hop, HopBytes, HopTarget, Outcome, Outcomes,
 };
-use super::{causes, caveats, hop_steps, network_policy, unsimulated};
+use super::{causes, caveats, hop_steps, left_out, network_policy, unsimulated};
 use crate::mesh::facts::{Enrolment, Pod};
 use crate::mesh::index::{AddressOwner, ServiceEndpoint, TlsModeLabel};
 use crate::mesh::network_policy::WireCheck;
-use crate::mesh::peer_authentication::EffectiveMtlsMode;
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::xds::client_tls::{ClientTlsChoice, HopEncryption};
 use crate::mesh::xds::cluster::OutboundCluster;
@@ -19,36 +21,6 @@ use crate::net::{Endpoint, HBONE_PORT};
 use crate::verdict::{Cause, Causes, Class, Reason, Security};
 use smallvec::{SmallVec, smallvec};
 use std::sync::Arc;
-
-/// An endpoint that the hop may reach.
-#[derive(Clone)]
-pub(super) struct HopEndpoint<'a> {
-    pub(super) address: Endpoint,
-    /// The addresses of the tunnels that lead to this endpoint. The proxy connects to one of them, so the source's
-    /// kernel shows that address instead of `address`.
-    pub(super) via: SmallVec<[Endpoint; 1]>,
-    pub(super) pod: Option<&'a Arc<Pod>>,
-    /// The endpoint is a workload outside of Kubernetes, and a proxy of the mesh runs there.
-    pub(super) has_external_proxy: bool,
-    pub(super) encryption: HopEncryption,
-    pub(super) tls_choice: Option<ClientTlsChoice<'a>>,
-    /// The mTLS mode to simulate for the port. If a PeerAuthentication has an unknown mode, each possible mode is
-    /// simulated with its own copy of the endpoint. `None`: use the mode in the facts.
-    pub(super) assumed_mode: Option<EffectiveMtlsMode<'a>>,
-    /// The source's proxy accepts the certificate of this pod.
-    pub(super) accepts_certificate: bool,
-    /// The reason why the connect fails, if it does.
-    pub(super) unreachable: Option<Reason>,
-}
-
-/// The destination of the hop, as the source's kernel shows it.
-#[derive(Clone, Copy)]
-pub(super) enum VisibleTarget {
-    OriginalDst(Endpoint),
-    /// The endpoints, or the tunnels to them.
-    Endpoints,
-    Unknown,
-}
 
 /// The end of a path on which the source's proxy opens no upstream connection.
 #[derive(Clone, Copy)]
@@ -88,7 +60,7 @@ pub(super) fn end_at_source<'a, T: Trace>(
     let extensions = caveats::find_extension_caveats(context, &path, &[], None);
     path.caveats.extend(extensions);
     unsimulated::add_caveats(context, &mut path, &[], reason);
-    caveats::add_unread_caveats(context, &mut path, &[], None);
+    left_out::add_caveats(context, &mut path, &[], None);
     let expected = ExpectedPath {
         captured: true,
         source_sniffs: path.decisions.inspects,
@@ -192,7 +164,7 @@ pub(super) fn end_at_dns_proxy<'a, T: Trace>(
         || "port 53 is redirected to it (ambient.istio.io/dns-capture, or ISTIO_META_DNS_CAPTURE of a sidecar)",
     );
     caveats::add_caveats(context, &mut path, std::iter::empty());
-    caveats::add_unread_caveats(context, &mut path, &[], None);
+    left_out::add_caveats(context, &mut path, &[], None);
     let hop = Hop { to: HopTarget::OriginalDst(context.to), via: Vec::new(), begins: HopBytes::AsSent, cluster: None };
     let arrival =
         DestinationArrival { at: Component::SourceProxy, ..DestinationArrival::at_application(ArrivalEnd::Delivered) };
@@ -383,7 +355,7 @@ fn build_outcome<'a, T: Trace>(
     let extensions = caveats::find_extension_caveats(context, &path, group, decision.as_ref());
     path.caveats.extend(extensions);
     unsimulated::add_caveats(context, &mut path, group, reason);
-    caveats::add_unread_caveats(context, &mut path, group, decision.as_ref());
+    left_out::add_caveats(context, &mut path, group, decision.as_ref());
     let expected = ExpectedPath {
         captured: !matches!(path.decisions.capture, SourceCapture::None(_)),
         source_sniffs: path.decisions.inspects,

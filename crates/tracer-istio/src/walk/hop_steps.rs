@@ -1,9 +1,7 @@
 //! The last steps of `explain`: how the hop is secured, and what the destination decides.
 
 use super::access::AccessCheck;
-use super::context::{CallContext, SourcePath, Trace};
-use super::destination::ArrivalDecision;
-use super::hop::HopEndpoint;
+use super::context::{ArrivalDecision, CallContext, HopEndpoint, SourcePath, Trace};
 use super::outcome::{ArrivalEnd, Component, Hop, HopTarget};
 use crate::mesh::facts::Enrolment;
 use crate::mesh::index::AddressOwner;

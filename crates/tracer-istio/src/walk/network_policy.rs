@@ -1,7 +1,6 @@
 //! Step N of `docs/classification.md`: the NetworkPolicies on each connection between two pods.
 
-use super::context::{CallContext, PolicyUse, SourcePath, Trace};
-use super::hop::{HopEndpoint, VisibleTarget};
+use super::context::{CallContext, HopEndpoint, PolicyUse, SourcePath, Trace, VisibleTarget};
 use super::outcome::{CallSource, Caveat, Component};
 use crate::mesh::facts::Pod;
 use crate::mesh::index::AddressOwner;

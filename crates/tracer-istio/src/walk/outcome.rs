@@ -1,7 +1,7 @@
 //! The input of a simulation and its outcomes: plain data without rules.
 
 use crate::mesh::authorization::AccessDoubt;
-use crate::mesh::facts::{Kind, ObjectKey, RouteTimeouts, UnreadValue};
+use crate::mesh::facts::{Kind, ObjectKey, RouteTimeouts, UnreadValue, UnsimulatedField};
 use crate::mesh::network_policy::CutLifeline;
 use crate::mesh::release::{NEWEST_CHECKED, OLDEST_CHECKED};
 use crate::mesh::request::RequestHead;
@@ -291,6 +291,8 @@ pub enum Caveat {
     /// The answer depends on a value that mesh-tracer cannot read. For some fields, such as an mTLS mode, the
     /// simulation tries every valid value in place of the unreadable one.
     Unread { object: Name, value: UnreadValue },
+    /// An object that the call touches sets a field that is unknown or not simulated.
+    Field { object: Name, field: UnsimulatedField },
     /// A part of the mesh that is not simulated can change the result, even from a rejection to a delivery.
     Unsimulated(String),
     /// It is unknown whether a network policy denies the call.
@@ -436,6 +438,7 @@ impl fmt::Display for Caveat {
             Caveat::Unread { object, value } => {
                 write!(f, "{object}: {value}; this answer depends on it")
             }
+            Caveat::Field { object, field } => write!(f, "{object} {field}"),
             Caveat::Missing(what) | Caveat::Unsimulated(what) | Caveat::NetworkPolicy(what) => f.write_str(what),
             Caveat::CutLifeline(cut) => cut.fmt(f),
             Caveat::UnseenMatch { routes } => {

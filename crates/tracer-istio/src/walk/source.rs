@@ -1,9 +1,11 @@
 //! The source, steps S1 to S6 of `docs/classification.md`: from the application's `connect()` to the upstream
 //! connection that its sidecar opens.
 
-use super::context::{CallContext, ChosenCluster, HostMatch, SourceCapture, SourcePath, Trace};
+use super::context::{
+    CallContext, ChosenCluster, HopEndpoint, HostMatch, SourceCapture, SourcePath, Trace, VisibleTarget,
+};
 use super::first_bytes::{ChosenChain, possible_first_bytes, possible_payload_kinds};
-use super::hop::{self, HopEndpoint, SourceEnd, VisibleTarget};
+use super::hop::{self, SourceEnd};
 use super::outcome::{CallSource, Caveat, ClientBytes, Component, MaybeKnown, Outcomes};
 use super::{ambient, dynamic_dns, gateway, shared_chain, unsimulated};
 use crate::mesh::capture::{self, CaptureBypass};
@@ -354,7 +356,7 @@ impl<'a> SourceProxy<'_, 'a> {
         };
         for route in routes::find_possible_routes(&self.scope, routes, &request) {
             let mut path = path.clone();
-            (path.decisions.rewrites, path.decisions.timeouts) = (route.rewrites, route.timeouts);
+            path.decisions.route = route.route;
             let unseen = route.depends_on_unseen.then(|| routes.to_string().into());
             path.caveats.extend(unseen.map(|routes| Caveat::UnseenMatch { routes }));
             let because = || routes;

@@ -2,8 +2,8 @@
 //! A rejection that one
 //! of them can prevent gets a [`Caveat::Unsimulated`].
 
-use super::context::{CallContext, SourceCapture, SourcePath, Trace};
-use super::hop::{self, HopEndpoint, VisibleTarget};
+use super::context::{CallContext, HopEndpoint, SourceCapture, SourcePath, Trace, VisibleTarget};
+use super::hop;
 use super::outcome::{CallSource, Caveat, Component, Outcome, Outcomes};
 use crate::mesh::facts::{BackendTlsPolicy, BackendTlsTarget, Enrolment, Kind, Pod};
 use crate::mesh::index::AddressOwner;

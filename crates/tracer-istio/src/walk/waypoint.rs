@@ -5,14 +5,14 @@
 //! destination sees the identity and the address of the waypoint. `join_parts` makes one outcome of both parts.
 
 use super::access::{self, AccessCheck, Refusal};
-use super::context::{CallContext, ChosenCluster, SourceCapture, SourcePath, Trace};
+use super::context::{CallContext, ChosenCluster, HopEndpoint, SourceCapture, SourcePath, Trace, VisibleTarget};
 use super::first_bytes::sni_of;
-use super::hop::{self, HopEndpoint, SourceEnd, VisibleTarget};
+use super::hop::{self, SourceEnd};
 use super::outcome::{
     ArrivalEnd, Call, CallSource, Caveat, ClientBytes, Component, DestinationArrival, ExpectedPath, Hop, HopBytes,
     HopTarget, MaybeKnown, Outcome, Outcomes, Step,
 };
-use super::{ambient, caveats, network_policy, source};
+use super::{ambient, caveats, left_out, network_policy, source};
 use crate::mesh::authorization::{self, AccessDoubt, AccessRequest, HttpAccess};
 use crate::mesh::facts::{ClientTlsMode, ObjectKey, Pod, RouteDestination};
 use crate::mesh::gateway_api::HostRoutes;
@@ -178,7 +178,7 @@ fn enter_waypoint<'a, T: Trace>(
         || "the label istio.io/use-waypoint",
     );
     caveats::add_caveats(context, &mut tunnel, std::iter::empty());
-    caveats::add_unread_caveats(context, &mut tunnel, &[], None);
+    left_out::add_caveats(context, &mut tunnel, &[], None);
     if !pass_network_policies(context, &mut tunnel, pods, &via, out) {
         return;
     }
@@ -307,6 +307,7 @@ impl<'a> WaypointProxy<'_, 'a> {
         check.add_step(Component::SourceProxy, &mut path.trace);
         let doubts = check.caveats(self.scope.proxy.proxy);
         path.caveats.extend(doubts.map(|doubt| Caveat::WaypointPolicy(Box::new(doubt))));
+        left_out::add_waypoint_caveats(self.onward, &mut path, &self.scope, self.service.map(AsRef::as_ref));
         let end = match (check.refusal, self.service.zip(port)) {
             (Some(Refusal::Token(_)), _) => SourceEnd::answered(Reason::TokenRefused, 401),
             (Some(Refusal::Denied(_)), _) => reject(&path, Reason::AuthorizationDenied, 403),
@@ -388,8 +389,7 @@ impl<'a> WaypointProxy<'_, 'a> {
         }
         for (routes, route) in possible {
             let mut path = path.clone();
-            (path.decisions.routes, path.decisions.rewrites) = (Some(routes), route.rewrites);
-            path.decisions.timeouts = route.timeouts;
+            (path.decisions.routes, path.decisions.route) = (Some(routes), route.route);
             path.caveats
                 .extend(route.depends_on_unseen.then(|| Caveat::UnseenMatch { routes: routes.to_string().into() }));
             let (what, reason, status) = match route.action {

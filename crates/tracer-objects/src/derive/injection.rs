@@ -54,7 +54,7 @@ struct SidecarSettings {
 #[derive(Clone, PartialEq, Debug)]
 pub struct DerivedPod {
     pub pod: Pod,
-    /// The values of the template that cannot be read.
+    /// The values of the template that cannot be read, or are not simulated.
     pub unread: Option<UnreadObject>,
     /// How the pod takes part in the mesh, and why: `a sidecar, because namespace shop has istio-injection=enabled`.
     pub enrolment: String,
@@ -312,7 +312,7 @@ fn merge_capture(usual: &CaptureRules, own: CaptureRules, annotations: &BTreeMap
 
 fn lower_pod(pod: object::Pod) -> (Pod, Option<UnreadObject>) {
     let delta = lower(&ClusterEvent::Applied(Box::new(Object::Pod(pod))), &IstioInstallation::default());
-    match delta.ok().flatten().as_ref().map(|delta| (delta.fact(), delta.unread())) {
+    match delta.ok().flatten().as_ref().map(|delta| (delta.fact(), delta.left_out())) {
         Some((Some(Fact::Pod(pod)), unread)) => (pod.clone(), unread.cloned()),
         _ => unreachable!("a pod with a name and a namespace always becomes a fact"),
     }

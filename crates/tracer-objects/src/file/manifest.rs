@@ -62,8 +62,6 @@ pub enum GapScope {
     Marked,
     /// Those from or to this namespace. The root namespace stands for all.
     Namespace(Name),
-    /// Those that go through this Service.
-    Service(ObjectKey),
     Cluster,
 }
 
@@ -180,11 +178,6 @@ impl Manifests {
         }
         let service =
             delta.as_ref().and_then(Delta::fact).filter(|fact| matches!(fact, Fact::Service(_))).map(Fact::key);
-        if let Some(field) = delta.as_ref().and_then(|_| kinds::find_unsimulated_field(source)) {
-            let text = format!("{} has {field}, which is not simulated", name());
-            let scope = service.clone().map_or_else(|| GapScope::of(namespace), GapScope::Service);
-            self.gaps.push(ChangeGap::unsimulated(text, scope));
-        }
         let has_node_ports = matches!(source.value["spec"]["type"].as_str(), Some("NodePort" | "LoadBalancer"));
         self.internal_services.extend(service.filter(|_| !has_node_ports));
         let plain_config_map = match &delta {

@@ -219,8 +219,8 @@ impl SourceObject {
             return Ok(None);
         }
         let mut track = Track::new();
-        let error = match kind.decode(serde_path_to_error::Deserializer::new(&self.value, &mut track)) {
-            Ok(object) => return Ok(Some(object)),
+        let error = match kind.decode_struct(serde_path_to_error::Deserializer::new(&self.value, &mut track)) {
+            Ok(object) => return Ok(Some(object.with_marks(&self.value))),
             Err(error) => error,
         };
         match kind.decode_valid_values(self.value.clone()) {

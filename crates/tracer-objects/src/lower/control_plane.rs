@@ -127,6 +127,7 @@ fn lower_mesh_config(config: &object::MeshConfig, values: &mut ValueParser) -> f
         default_config,
         extension_providers,
         unread,
+        unsimulated: _,
     } = config;
     values.add_skipped(unread);
     let export_to = |to: &Option<Vec<String>>| {

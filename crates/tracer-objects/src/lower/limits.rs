@@ -35,7 +35,8 @@ pub(super) fn lower_pool(object::ConnectionPool { tcp, http }: &object::Connecti
 }
 
 pub(super) fn lower_proxy_config(config: &ProxyConfig) -> ProxySettings {
-    let ProxyConfig { drain_duration, termination_drain_duration, proxy_metadata, proxy_headers } = config;
+    let ProxyConfig { drain_duration, termination_drain_duration, proxy_metadata, proxy_headers, unsimulated: _ } =
+        config;
     let is_unrecognizable =
         |server: &object::HeaderSetting| server.disabled || !matches!(&*server.value, "" | "envoy" | "istio-envoy");
     ProxySettings {
@@ -48,10 +49,9 @@ pub(super) fn lower_proxy_config(config: &ProxyConfig) -> ProxySettings {
     }
 }
 
-/// Lowers a pod's annotation `proxy.istio.io/config`, which the decoder has reduced to JSON.
+/// Lowers a pod's annotation `proxy.istio.io/config`.
 pub(super) fn lower_proxy_annotation(annotations: &object::Annotations) -> ProxySettings {
-    let config = annotations.get(ProxyConfig::ANNOTATION).and_then(|text| tracer_text::read_json(text.as_bytes()).ok());
-    config.as_ref().map(lower_proxy_config).unwrap_or_default()
+    ProxyConfig::of(annotations).as_ref().map(lower_proxy_config).unwrap_or_default()
 }
 
 /// Lowers a timeout. `route` names the route that has it.

@@ -1,9 +1,10 @@
 //! Istio's objects, and its mesh configuration in a ConfigMap.
 
 use super::TOO_LARGE;
-use super::kubernetes::{LabelSelector, Metadata, SkippedValue, api_structs};
+use super::kubernetes::{FieldMark, LabelSelector, Metadata, SkippedValue, api_structs};
 use super::limits::{ConnectionPool, HttpRetry, ProxyConfig};
 use super::repair::decode_valid_values;
+use crate::fields::mark_mesh_config;
 use crate::schema::Shape;
 use crate::yaml;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -424,6 +425,8 @@ api_structs! {
         extension_providers: Vec<ExtensionProvider>,
         /// The values that the decoder skipped. mesh-tracer adds this field; it is not a setting of Istio.
         unread: Vec<SkippedValue>,
+        /// The settings that are unknown or not simulated. mesh-tracer adds this field too.
+        unsimulated: Vec<FieldMark>,
     }
     DefaultTrafficPolicy {
         outlier_detection: Option<OutlierDetection>,
@@ -529,10 +532,12 @@ impl<'de> Deserialize<'de> for EmbeddedMeshConfig {
                 let tree = yaml::parse_embedded(text)
                     .map_err(|error| E::custom(format_args!("in key mesh, line {}: {}", error.line, error.why)))?;
                 let read = |from: PathDeserializer<'_, '_, &Value>| read_mesh_config(from);
-                let (mut config, unread) = decode_valid_values(Shape::MESH_CONFIG.convert_settings(&tree), read)
+                let settings = Shape::MESH_CONFIG.convert_settings(&tree);
+                let unsimulated = mark_mesh_config(&settings);
+                let (mut config, unread) = decode_valid_values(settings, read)
                     .map_err(|_| E::custom("in key mesh: the settings are not a map"))?;
                 config.unread.extend(unread);
-                Ok(EmbeddedMeshConfig(config))
+                Ok(EmbeddedMeshConfig(MeshConfig { unsimulated, ..config }))
             }
 
             fn visit_newtype_struct<D: Deserializer<'de>>(self, from: D) -> Result<EmbeddedMeshConfig, D::Error> {

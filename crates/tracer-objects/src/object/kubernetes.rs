@@ -7,6 +7,7 @@
 
 use super::istio::Present;
 use super::limits::{ProxyConfig, ProxyConfigAnnotation};
+use crate::fields::{is_marked_annotation, reduce_annotation};
 use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -62,6 +63,16 @@ api_structs! {
         /// The values that the decoder skipped anywhere in the object. mesh-tracer adds this field and writes it to
         /// tapes. The API has no such field.
         unread: Vec<SkippedValue>,
+        /// The fields of `spec` that are unknown or not simulated. Like `unread`, it is only in tapes.
+        unsimulated: Vec<FieldMark>,
+    }
+    /// The trace of a field that is unknown or not simulated. A mark without a path stands for any number of fields.
+    FieldMark {
+        path: String,
+        /// The type and the name of the field in the table of fields, such as `TrafficPolicy.tunnel`.
+        row: String,
+        /// A hash of the value, which shows whether a manifest changes it.
+        digest: u32,
     }
     OwnerReference {
         kind: String,
@@ -205,7 +216,8 @@ api_structs! {
     }
 }
 
-/// The annotations that the engine needs. All others are skipped while the object is decoded.
+/// The annotations that the engine needs, and a digest of those of Istio that are unknown or not simulated. All others
+/// are skipped while the object is decoded.
 #[derive(Clone, PartialEq, Debug, Default, Serialize)]
 #[serde(transparent)]
 pub struct Annotations(BTreeMap<String, String>);
@@ -381,10 +393,17 @@ impl Annotations {
         "traffic.sidecar.istio.io/includeOutboundPorts",
     ];
 
-    /// Keeps only the annotations that the engine needs.
-    pub(crate) fn new(mut annotations: BTreeMap<String, String>) -> Self {
-        annotations.retain(|key, _| Self::KEPT.contains(&&**key));
-        Self(annotations)
+    /// Keeps only what the decoder would keep.
+    pub(crate) fn new(annotations: BTreeMap<String, String>) -> Self {
+        let reduce = |(key, value): (String, String)| {
+            let value = if Self::KEPT.contains(&&*key) { value } else { reduce_annotation(&key, &value)? };
+            Some((key, value))
+        };
+        Self(annotations.into_iter().filter_map(reduce).collect())
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&String, &String)> {
+        self.0.iter()
     }
 
     pub fn get(&self, key: &str) -> Option<&str> {
@@ -411,6 +430,9 @@ impl<'de> Deserialize<'de> for Annotations {
                         kept.extend(map.next_value_seed(ProxyConfigAnnotation)?.map(|config| (key, config)));
                     } else if Annotations::KEPT.contains(&&*key) {
                         kept.insert(key, map.next_value()?);
+                    } else if is_marked_annotation(&key) {
+                        let value = map.next_value::<Option<String>>()?.unwrap_or_default();
+                        kept.extend(reduce_annotation(&key, &value).map(|digest| (key, digest)));
                     } else {
                         map.next_value::<serde::de::IgnoredAny>()?;
                     }

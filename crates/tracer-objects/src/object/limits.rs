@@ -1,6 +1,7 @@
 //! Istio's settings for timeouts and limits. Several kinds of objects contain them.
 
-use super::kubernetes::api_structs;
+use super::kubernetes::{Annotations, FieldMark, api_structs};
+use crate::fields::{mark_proxy_config, mark_unread_proxy_config};
 use crate::schema::Shape;
 use crate::yaml;
 use serde::de::{DeserializeSeed, Deserializer, Error, Visitor};
@@ -32,6 +33,9 @@ api_structs! {
         termination_drain_duration: String,
         proxy_metadata: ProxyMetadata,
         proxy_headers: ProxyHeaders,
+        /// The settings of an annotation that are unknown or not simulated. mesh-tracer adds this field.
+        #[serde(rename = "mesh-tracer/unsimulated")]
+        unsimulated: Vec<FieldMark>,
     }
     ProxyHeaders {
         server: Option<HeaderSetting>,
@@ -51,21 +55,25 @@ api_structs! {
 
 impl ProxyConfig {
     pub const ANNOTATION: &str = "proxy.istio.io/config";
-    /// A part of the name of each setting that is read.
-    const KEYWORDS: [&str; 6] =
-        ["rainDuration", "drain_duration", "proxy_headers", "IDLE_TIMEOUT", "DNS_CAPTURE", "proxyHeaders"];
     /// The size of the largest annotation that is parsed, in bytes.
     const MAX_ANNOTATION: usize = 16 << 10;
 
-    /// Parses the YAML text of the annotation. Returns `None` if the text is invalid or has none of the settings.
-    fn from_annotation(text: &str) -> Option<Self> {
-        // Most annotations have other settings only. The search is much faster than the YAML parser.
-        if text.len() > Self::MAX_ANNOTATION || !Self::KEYWORDS.iter().any(|word| text.contains(word)) {
-            return None;
-        }
-        let guard = InputGuard::new(InputLimits { text: 32, field: 1 << 10 });
-        let settings = Shape::PROXY_CONFIG.convert_settings(&yaml::parse_embedded(text).ok()?);
-        guard.read(&settings, PhantomData::<Self>).ok()
+    /// Parses the YAML text of the annotation. A text that cannot be read counts as an unknown setting.
+    fn from_annotation(text: &str) -> Self {
+        let parse = || {
+            let settings = Shape::PROXY_CONFIG.convert_settings(&yaml::parse_embedded(text).ok()?);
+            let guard = InputGuard::new(InputLimits { text: 512, field: 32 << 10 });
+            let mut config = guard.read(&settings, PhantomData::<Option<Self>>).ok()?.unwrap_or_default();
+            config.unsimulated.extend(mark_proxy_config(&settings));
+            Some(config)
+        };
+        let config = if text.len() <= Self::MAX_ANNOTATION { parse() } else { None };
+        config.unwrap_or_else(|| Self { unsimulated: vec![mark_unread_proxy_config(text)], ..Self::default() })
+    }
+
+    /// Returns the settings of a pod's annotation, which the decoder has reduced to JSON.
+    pub(crate) fn of(annotations: &Annotations) -> Option<Self> {
+        tracer_text::read_json(annotations.get(Self::ANNOTATION)?.as_bytes()).ok()
     }
 }
 
@@ -90,7 +98,8 @@ impl<'de> Visitor<'de> for ProxyConfigAnnotation {
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<Self::Value, E> {
-        Ok(ProxyConfig::from_annotation(text).and_then(|config| serde_json::to_string(&config).ok()))
+        let config = ProxyConfig::from_annotation(text);
+        Ok(serde_json::to_string(&config).ok().filter(|_| config != ProxyConfig::default()))
     }
 
     fn visit_newtype_struct<D: Deserializer<'de>>(self, from: D) -> Result<Self::Value, D::Error> {

@@ -119,8 +119,10 @@ const SERVICE: Fields = &[
             (3, "clusterIP", Text),
             (4, "type", Text),
             (10, "externalName", Text),
+            (11, "externalTrafficPolicy", Text),
             (13, "publishNotReadyAddresses", Bool),
             (18, "clusterIPs", List(&Text)),
+            (22, "internalTrafficPolicy", Text),
             (23, "trafficDistribution", Text),
         ]),
     ),
@@ -166,7 +168,8 @@ impl ObjectKind {
     /// Decodes an object of this kind from one message.
     pub fn decode_protobuf(self, bytes: &[u8]) -> Result<Object, Error> {
         let fields = self.protobuf_fields().ok_or_else(|| Error::custom("this kind has no fields in protobuf"))?;
-        self.decode(ProtobufMessage { bytes, fields })
+        let message = ProtobufMessage { bytes, fields };
+        Ok(self.decode_struct(message)?.with_marks(message))
     }
 }
 

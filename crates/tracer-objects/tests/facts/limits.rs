@@ -17,7 +17,8 @@ fn taped(object: &Value) -> (Fact, String) {
     let decoded = kind.decode_valid_values(object.clone()).expect("an object");
     let text = serde_json::to_string(&ClusterEvent::Applied(decoded.into())).expect("JSON");
     let event = tracer_text::read_json(text.as_bytes()).expect("the event");
-    let Ok(Some(Delta::Upsert(lowered))) = tracer_objects::lower(&event, &IstioInstallation::default()) else {
+    let delta = tracer_objects::lower(&event, &IstioInstallation::default()).expect("names");
+    let Some(Delta::Upsert(lowered) | Delta::UpsertPartly(lowered, _)) = delta.filter(|delta| delta.unread().is_none()) else {
         panic!("not a complete fact: {text}")
     };
     assert_eq!(*lowered, fact(&object.to_string()));
@@ -82,7 +83,7 @@ fn reads_the_same_ends_from_protobuf() {
         [key, vec![content.len() as u8], content].concat()
     }
     let time: &[u8] = &[1 << 3, 0x80, 0x9c, 0xb8, 0xd8, 0x06];
-    let annotation = field(12, &[&field(1, &[b"proxy.istio.io/config"]), &field(2, &[b"a: b\ndrainDuration: 3s"])]);
+    let annotation = field(12, &[&field(1, &[b"proxy.istio.io/config"]), &field(2, &[b"concurrency: 1\ndrainDuration: 3s"])]);
     let container = field(20, &[&field(1, &[b"log"]), &field(12, &[&field(2, &[])]), &field(24, &[b"Always"])]);
     let state = field(3, &[&[1 << 3, 1], &field(3, &[b"Error"]), &field(6, &[time])]);
     let status = |list, at| field(list, &[&field(1, &[b"log"]), &field(at, &[&state]), &[5 << 3, 2]]);

@@ -9,6 +9,7 @@ mod control_planes;
 mod daemon;
 mod events;
 mod explain;
+mod fields;
 mod fixes;
 mod install;
 mod manifests;

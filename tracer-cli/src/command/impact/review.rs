@@ -31,8 +31,6 @@ pub(super) struct ChangeReview {
     pub(super) cut_off: Vec<String>,
     /// For each namespace, the first of `gaps` that concerns its calls. `None` stands for all namespaces.
     gap_by_namespace: HashMap<Option<Name>, usize>,
-    /// For the host of a Service, the first of `gaps` that concerns only its calls.
-    gap_by_host: HashMap<Name, usize>,
     /// The namespaces in which an object changes. `None` stands for all namespaces.
     namespaces: HashSet<Option<Name>>,
     /// The pods that change with their next restart.
@@ -108,15 +106,11 @@ impl ChangeReview {
         }
         notes.extend(describe_ignored(manifests));
         notes.extend(manifests.ignored_routes.iter().map(ToString::to_string));
-        let (mut gap_by_namespace, mut gap_by_host) = (HashMap::new(), HashMap::new());
+        let mut gap_by_namespace = HashMap::new();
         for (position, gap) in gaps.iter().enumerate() {
             let scope = match &gap.scope {
                 GapScope::Marked => continue,
                 GapScope::Namespace(namespace) => to_scope(namespace),
-                GapScope::Service(key) => {
-                    gap_by_host.extend(facts.index().service(key).map(|service| (service.hostname.clone(), position)));
-                    continue;
-                }
                 GapScope::Cluster => None,
             };
             gap_by_namespace.entry(scope).or_insert(position);
@@ -124,7 +118,7 @@ impl ChangeReview {
         let cuts = find_all_cut_lifelines(facts.index()).into_iter();
         let cut_off = cuts.filter(|cut| !was_cut.contains(&(cut.pod.clone(), cut.lifeline))).map(|cut| cut.to_string());
         let cut_off = cut_off.collect();
-        Ok((Self { objects, notes, gaps, cut_off, gap_by_namespace, gap_by_host, namespaces, restarted }, facts))
+        Ok((Self { objects, notes, gaps, cut_off, gap_by_namespace, namespaces, restarted }, facts))
     }
 
     /// Evaluates the calls. If pods change with their next restart, `facts` then has these pods, and each call gets
@@ -187,9 +181,6 @@ impl ChangeReview {
     }
 
     fn find_gap(&self, call: &TrackedCall, change: &CallChange) -> Option<&ChangeGap> {
-        if let Some(position) = change.after.hosts().iter().find_map(|host| self.gap_by_host.get(host)) {
-            return Some(&self.gaps[*position]);
-        }
         if self.gap_by_namespace.is_empty() {
             return None;
         }

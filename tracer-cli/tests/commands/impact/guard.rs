@@ -224,7 +224,7 @@ fn notices_a_wrong_name_and_a_missing_namespace() {
 fn doubts_only_the_calls_of_a_service_with_local_traffic() {
     let local = |name, ip| service(name, ip).replace("selector:", "internalTrafficPolicy: Local, selector:");
     apply(&local("web", "10.96.0.7")).assert(1, &["unknown"]);
-    apply(&local("other", "10.96.0.9")).assert(1, &["none", "not simulated"]);
+    apply(&local("other", "10.96.0.9")).assert(0, &["none"]);
 }
 
 #[test]

@@ -5,16 +5,16 @@ use std::process::Command;
 
 /// What the command did.
 #[derive(Debug)]
-pub(super) struct Printed {
-    pub(super) status: i32,
-    pub(super) out: String,
-    pub(super) errors: String,
+pub(crate) struct Printed {
+    pub(crate) status: i32,
+    pub(crate) out: String,
+    pub(crate) errors: String,
 }
 
 impl Printed {
     /// Checks the exit status, and that the output or the errors have these texts. Line breaks do not count.
     #[track_caller]
-    pub(super) fn assert(&self, status: i32, texts: &[&str]) {
+    pub(crate) fn assert(&self, status: i32, texts: &[&str]) {
         let all = format!("{} {}", self.out, self.errors).split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(
             self.status == status && texts.iter().all(|text| all.contains(text)),
@@ -27,7 +27,12 @@ impl Printed {
 }
 
 /// Runs `impact` with the arguments in a folder that has these files.
-pub(super) fn run(files: &[(&str, &[u8])], args: &str) -> Printed {
+pub(crate) fn run(files: &[(&str, &[u8])], args: &str) -> Printed {
+    run_command(files, &format!("impact {args}"))
+}
+
+/// Runs the program with the arguments in a folder that has these files.
+pub(crate) fn run_command(files: &[(&str, &[u8])], args: &str) -> Printed {
     let folder = tempfile::tempdir().expect("a folder");
     for (name, content) in files {
         let path = folder.path().join(name);
@@ -35,23 +40,23 @@ pub(super) fn run(files: &[(&str, &[u8])], args: &str) -> Printed {
         fs::write(path, content).expect("a new file");
     }
     let mut command = Command::new(env!("CARGO_BIN_EXE_mesh-tracer"));
-    command.current_dir(&folder).arg("impact").args(args.split_whitespace()).env_remove("RUST_LOG");
+    command.current_dir(&folder).args(args.split_whitespace()).env_remove("RUST_LOG");
     let output = command.output().expect("mesh-tracer runs");
     let text = |bytes| String::from_utf8(bytes).expect("text");
     Printed { status: output.status.code().expect("a status"), out: text(output.stdout), errors: text(output.stderr) }
 }
 
 /// Returns an object of the namespace `shop`.
-pub(super) fn object(api_version: &str, kind: &str, name: &str, spec: &str) -> String {
+pub(crate) fn object(api_version: &str, kind: &str, name: &str, spec: &str) -> String {
     format!("---\napiVersion: {api_version}\nkind: {kind}\nmetadata: {{name: {name}, namespace: shop}}\nspec: {spec}\n")
 }
 
-pub(super) fn namespace(name: &str, labels: &str) -> String {
+pub(crate) fn namespace(name: &str, labels: &str) -> String {
     format!("---\napiVersion: v1\nkind: Namespace\nmetadata: {{name: {name}, labels: {{{labels}}}}}\n")
 }
 
 /// Returns a workload whose pods have the label `app: APP` and declare the port 8080 as `http`.
-pub(super) fn workload(kind: &str, name: &str, app: &str) -> String {
+pub(crate) fn workload(kind: &str, name: &str, app: &str) -> String {
     let container = "{name: app, image: app, ports: [{name: http, containerPort: 8080}]}";
     let template = format!(
         "{{metadata: {{labels: {{app: {app}}}}}, spec: {{serviceAccountName: {app}, containers: [{container}]}}}}"
@@ -61,16 +66,16 @@ pub(super) fn workload(kind: &str, name: &str, app: &str) -> String {
 }
 
 /// Returns a Service that leads from port 80 to the port `http` of the pods with the label `app: NAME`.
-pub(super) fn service(name: &str, ip: &str) -> String {
+pub(crate) fn service(name: &str, ip: &str) -> String {
     let spec =
         format!("{{clusterIP: {ip}, selector: {{app: {name}}}, ports: [{{name: http, port: 80, targetPort: http}}]}}");
     object("v1", "Service", name, &spec)
 }
 
-pub(super) fn mtls(mode: &str) -> String {
+pub(crate) fn mtls(mode: &str) -> String {
     object("security.istio.io/v1", "PeerAuthentication", "default", &format!("{{mtls: {{mode: {mode}}}}}"))
 }
 
-pub(super) fn authorization(spec: &str) -> String {
+pub(crate) fn authorization(spec: &str) -> String {
     object("security.istio.io/v1", "AuthorizationPolicy", "web", spec)
 }

@@ -6,7 +6,7 @@ use super::Index;
 use super::maps::{HasCreationTime, ObjectMap};
 use super::on_demand::remove_pod;
 use crate::mesh::facts::{
-    Delta, DestinationRule, ExportTo, Fact, Kind, ObjectKey, OnDemandChange, Pod, RouteParentKind,
+    Delta, DestinationRule, ExportTo, Fact, Kind, ObjectKey, OnDemandChange, Pod, RouteParentKind, UnreadObject,
 };
 use crate::net::{Ktime, Name};
 use crate::plugin_policy;
@@ -234,16 +234,19 @@ impl Index {
     /// this function returns `true` for the objects that did not change.
     pub fn is_applied(&self, delta: &Delta) -> bool {
         match delta {
-            Delta::Upsert(fact) => self.contains_fact(fact) && self.has_unread_values(fact, &[]),
-            Delta::UpsertPartly(fact, unread) => {
-                self.contains_fact(fact) && self.has_unread_values(fact, &unread.values)
-            }
+            Delta::Upsert(fact) | Delta::UpsertPartly(fact, _) => self.has_fact(fact, delta.left_out()),
             Delta::Remove(kind, key) => !self.has_object(*kind, key),
             Delta::Synced(kind) => self.is_synced(*kind) && !self.is_withheld(*kind),
             Delta::Withheld(kind) => self.is_withheld(*kind),
             Delta::OnDemand(OnDemandChange::NamespaceKnown(namespace)) => self.is_namespace_known(namespace),
             Delta::OnDemand(_) => false,
         }
+    }
+
+    /// Returns whether the index contains exactly this fact, and has recorded exactly these parts as left out.
+    pub(crate) fn has_fact(&self, fact: &Fact, left_out: Option<&UnreadObject>) -> bool {
+        let known = self.has_left_out().then(|| self.left_out_of(fact.kind(), &fact.key())).flatten();
+        known == left_out && self.contains_fact(fact)
     }
 
     /// Returns whether the index contains exactly this object.

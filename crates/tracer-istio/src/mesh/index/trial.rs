@@ -39,10 +39,19 @@ impl Trial<'_> {
     /// Adds or replaces an object. The caller must not change the uid or the addresses of a pod, because a trial cannot
     /// undo such a change. The index keeps a history of the pods that have had each address, and a new entry would stay
     /// in this history after the trial.
+    ///
+    /// Like a patch, the new fact leaves alone the parts of the object that facts lack.
     pub(crate) fn apply(&mut self, at: Ktime, fact: &Fact) {
         self.remember(at, fact.kind(), &fact.key());
-        self.index.unread.clear(fact.kind(), || fact.key());
         self.index.upsert(at, fact);
+    }
+
+    /// Replaces the parts that the fact of an object lacks. The trial must have applied the fact.
+    pub(crate) fn set_left_out(&mut self, kind: Kind, key: &ObjectKey, left_out: Option<&UnreadObject>) {
+        match left_out {
+            Some(left_out) => self.index.unread.set(kind, key.clone(), left_out),
+            None => self.index.unread.clear(kind, || key.clone()),
+        };
     }
 
     /// Removes an object. Returns whether it existed.
@@ -72,7 +81,7 @@ impl Trial<'_> {
     fn remember(&mut self, at: Ktime, kind: Kind, key: &ObjectKey) {
         let entry = (kind == Kind::ServiceEntry).then(|| self.index.services.entry(key).cloned()).flatten();
         self.undo.push(match entry {
-            Some(entry) => Undo::ServiceEntry(key.clone(), entry, self.index.unread_of(kind, key).cloned()),
+            Some(entry) => Undo::ServiceEntry(key.clone(), entry, self.index.left_out_of(kind, key).cloned()),
             None => Undo::Delta(at, self.index.undo_delta(kind, key)),
         });
     }
@@ -183,7 +192,7 @@ impl Index {
             // `Trial` restores a ServiceEntry from these services instead.
             Kind::ServiceEntry => None,
         };
-        match (known.map(Box::new), self.unread_of(kind, key)) {
+        match (known.map(Box::new), self.left_out_of(kind, key)) {
             (None, _) => Delta::Remove(kind, key.clone()),
             (Some(fact), None) => Delta::Upsert(fact),
             (Some(fact), Some(unread)) => Delta::UpsertPartly(fact, unread.clone()),

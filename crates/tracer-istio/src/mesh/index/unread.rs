@@ -3,60 +3,78 @@
 use super::Index;
 use super::maps::ObjectMap;
 use crate::mesh::facts::{
-    ControlPlane, DEFAULT_REVISION, Fact, Kind, ObjectKey, Pod, UnreadObject, UnreadValue, name_for_revision,
+    ControlPlane, DEFAULT_REVISION, Kind, ObjectKey, Pod, UnreadObject, UnreadValue, name_for_revision,
 };
 use crate::net::Name;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-/// The objects with unreadable values. A kind without such objects has no entry.
+/// The objects whose facts lack a part. A kind without such objects has no entry.
 #[derive(Debug, Default)]
 pub(super) struct UnreadObjects {
     by_kind: BTreeMap<Kind, BTreeMap<ObjectKey, UnreadObject>>,
+    /// The keys of those that have unreadable values.
+    unreadable: BTreeMap<Kind, BTreeSet<ObjectKey>>,
 }
 
 impl UnreadObjects {
-    fn get(&self, kind: Kind, key: &ObjectKey) -> Option<&UnreadObject> {
-        self.by_kind.get(&kind)?.get(key)
-    }
-
-    /// Records the unreadable values of an object. Returns whether anything changed.
+    /// Records the parts that the fact of an object lacks. Returns whether anything changed.
     pub(super) fn set(&mut self, kind: Kind, key: ObjectKey, unread: &UnreadObject) -> bool {
-        let objects = self.by_kind.entry(kind).or_default();
-        objects.insert(key, unread.clone()).as_ref() != Some(unread)
+        if unread.values.is_empty() {
+            self.remove_unreadable(kind, &key);
+        } else {
+            self.unreadable.entry(kind).or_default().insert(key.clone());
+        }
+        self.by_kind.entry(kind).or_default().insert(key, unread.clone()).as_ref() != Some(unread)
     }
 
-    /// Removes the entry of an object, so that it no longer counts as having unreadable values. Returns whether
-    /// anything changed.
+    /// Removes the entry of an object, so that its fact counts as whole. Returns whether anything changed.
     pub(super) fn clear(&mut self, kind: Kind, key: impl FnOnce() -> ObjectKey) -> bool {
         let Some(objects) = self.by_kind.get_mut(&kind) else { return false };
-        let cleared = objects.remove(&key()).is_some();
+        let key = key();
+        let cleared = objects.remove(&key).is_some();
         if objects.is_empty() {
             self.by_kind.remove(&kind);
         }
+        self.remove_unreadable(kind, &key);
         cleared
+    }
+
+    fn remove_unreadable(&mut self, kind: Kind, key: &ObjectKey) {
+        if self.unreadable.get_mut(&kind).is_some_and(|keys| keys.remove(key) && keys.is_empty()) {
+            self.unreadable.remove(&kind);
+        }
     }
 }
 
 impl Index {
     /// Returns the objects of this kind with values that could not be read.
     pub fn unread_objects(&self, kind: Kind) -> impl ExactSizeIterator<Item = &UnreadObject> {
-        static NONE: BTreeMap<ObjectKey, UnreadObject> = BTreeMap::new();
-        self.unread.by_kind.get(&kind).unwrap_or(&NONE).values()
+        static NONE: BTreeSet<ObjectKey> = BTreeSet::new();
+        self.unread.unreadable.get(&kind).unwrap_or(&NONE).iter().map(move |key| &self.unread.by_kind[&kind][key])
     }
 
     pub(crate) fn has_unread(&self) -> bool {
-        !self.unread.by_kind.is_empty()
+        !self.unread.unreadable.is_empty()
     }
 
     /// Returns the unreadable values of an object.
     pub(crate) fn unread_of(&self, kind: Kind, key: &ObjectKey) -> Option<&UnreadObject> {
-        self.unread.get(kind, key)
+        self.left_out_of(kind, key).filter(|unread| !unread.values.is_empty())
     }
 
-    /// Returns whether exactly these values of the object are recorded as unreadable.
-    pub(super) fn has_unread_values(&self, fact: &Fact, values: &[UnreadValue]) -> bool {
-        let known = self.unread.by_kind.get(&fact.kind()).and_then(|objects| objects.get(&fact.key()));
-        known.map_or(&[][..], |known| &known.values) == values
+    /// Returns whether the fact of any object lacks a part.
+    pub(crate) fn has_left_out(&self) -> bool {
+        !self.unread.by_kind.is_empty()
+    }
+
+    /// Returns whether the fact of an object of this kind lacks a part.
+    pub(crate) fn has_left_out_kind(&self, kind: Kind) -> bool {
+        self.unread.by_kind.contains_key(&kind)
+    }
+
+    /// Returns the parts of an object that its fact lacks.
+    pub fn left_out_of(&self, kind: Kind, key: &ObjectKey) -> Option<&UnreadObject> {
+        self.unread.by_kind.get(&kind)?.get(key)
     }
 }
 
@@ -132,7 +150,7 @@ impl Index {
                 "is not read. For pods of revision {revision}, mesh-tracer uses the ConfigMap {used} and treats the mesh's outbound policy as unknown. Add it to the facts, or {revision} to --revisions if that flag is set"
             );
             let value = UnreadValue { field: "the whole object".into(), value: "".into(), why: why.into() };
-            UnreadObject { object: format!("ConfigMap {namespace}/istio-{revision}").into(), values: vec![value] }
+            UnreadObject { object: format!("ConfigMap {namespace}/istio-{revision}").into(), values: vec![value], unsimulated: Vec::new() }
         })
     }
 }

@@ -54,6 +54,11 @@ type RouteOrder = (Timestamp, ObjectKey, Kind);
 const MAX_ROUTES_PER_PARENT: usize = 256;
 
 impl Index {
+    /// Returns the VirtualServices to which a VirtualService delegates.
+    pub(crate) fn delegates_of(&self, root: &ObjectKey) -> &[ObjectKey] {
+        self.virtual_services.delegates.get(root).map_or(&[], Vec::as_slice)
+    }
+
     /// Returns whether one of the parents of a Gateway API route has more routes than are simulated.
     pub fn is_route_past_limit(&self, kind: Kind, key: &ObjectKey) -> bool {
         let table = &self.virtual_services;

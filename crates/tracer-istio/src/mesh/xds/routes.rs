@@ -1,7 +1,7 @@
 //! Step S4 of `docs/classification.md`: the virtual host that matches a request's Host, and the route that the request
 //! takes (`httproute.go BuildSidecarOutboundVirtualHosts`).
 
-use crate::mesh::facts::{HttpMatch, HttpRoute, RouteDestination, RouteTimeouts, StringMatch};
+use crate::mesh::facts::{HttpMatch, HttpRoute, RouteDestination, StringMatch};
 use crate::mesh::gateway_api::HostRoutes;
 use crate::mesh::hosts::hosts_overlap;
 use crate::mesh::index::HasCreationTime;
@@ -247,10 +247,8 @@ pub(crate) enum RouteAction<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PossibleRoute<'a> {
     pub(crate) action: RouteAction<'a>,
-    /// The route changes the request.
-    pub(crate) rewrites: bool,
     /// `None` if no route matches.
-    pub(crate) timeouts: Option<&'a RouteTimeouts>,
+    pub(crate) route: Option<&'a HttpRoute>,
     /// An unknown part of the request, such as a header, decides whether the request takes this route.
     pub(crate) depends_on_unseen: bool,
 }
@@ -341,15 +339,14 @@ pub(crate) fn find_possible_routes<'a>(
         };
         if is_match != Some(false) {
             depends_on_unseen |= is_match.is_none();
-            let (rewrites, timeouts) = (route.rewrites, Some(&route.timeouts));
-            let possible_route = |action| PossibleRoute { action, rewrites, timeouts, depends_on_unseen };
+            let possible_route = |action| PossibleRoute { action, route: Some(route), depends_on_unseen };
             possible.extend(route_actions(route).map(possible_route));
         }
         if is_match == Some(true) {
             return possible;
         }
     }
-    possible.push(PossibleRoute { action: RouteAction::NotFound, rewrites: false, timeouts: None, depends_on_unseen });
+    possible.push(PossibleRoute { action: RouteAction::NotFound, route: None, depends_on_unseen });
     possible
 }
 

@@ -167,21 +167,6 @@ pub(super) fn is_node_agent(kind: &str, name: &str) -> bool {
     kind == "DaemonSet" && (name.starts_with("ztunnel") || name.starts_with("istio-cni"))
 }
 
-/// Returns a field of a fact's object that can reject calls, and that the facts leave out.
-pub(super) fn find_unsimulated_field(object: &SourceObject) -> Option<&'static str> {
-    let spec = &object.value["spec"];
-    let items = |list: &str| spec[list].as_array().into_iter().flatten();
-    let policies = || std::iter::once(spec).chain(items("subsets")).map(|owner| &owner["trafficPolicy"]);
-    match object.kind() {
-        "VirtualService" if items("http").any(|route| route["fault"]["abort"].is_object()) => Some("fault.abort"),
-        "DestinationRule" => {
-            ["proxyProtocol", "tunnel"].into_iter().find(|field| policies().any(|policy| policy[*field].is_object()))
-        }
-        "Service" if spec["internalTrafficPolicy"] == "Local" => Some("internalTrafficPolicy: Local"),
-        _ => None,
-    }
-}
-
 /// Returns how many containers of a workload's application have the proxy's user or group ID, and how many there are.
 pub(super) fn count_proxy_users(object: &SourceObject) -> (usize, usize) {
     let template = find_template_pointer(&object.value).and_then(|pointer| object.value.pointer(pointer));

@@ -1,13 +1,15 @@
 //! Applies a change to the facts, with its workloads as they will be after their rollouts.
 
 use super::{ChangeGap, GapScope, Manifests};
-use crate::derive::{Injector, MAX_STATEFUL_PODS, WorkloadManifest};
+use crate::derive::{DerivedPod, Injector, MAX_STATEFUL_PODS, WorkloadManifest};
 use serde_json::json;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use tracer_istio::assumed::AssumedAddresses;
 use tracer_istio::impact::{ChangedFacts, InvalidChange, ObjectAction};
-use tracer_istio::mesh::facts::{Delta, Enrolment, Fact, Kind, Labels, ObjectKey, Pod, SidecarProxy, Workload};
+use tracer_istio::mesh::facts::{
+    Delta, Enrolment, Fact, Kind, Labels, ObjectKey, Pod, SidecarProxy, UnreadObject, Workload,
+};
 use tracer_istio::mesh::index::{Index, PodIdentity};
 use tracer_istio::net::{Ktime, Name};
 
@@ -45,6 +47,8 @@ struct Rollouts<'a> {
     injector: &'a Injector,
     addresses: AssumedAddresses,
     pods: Vec<Pod>,
+    /// The parts of their templates that `pods` lack.
+    left_out: Vec<(ObjectKey, Option<UnreadObject>)>,
     deleted: Vec<ObjectKey>,
     gaps: Vec<ChangeGap>,
     notes: Vec<String>,
@@ -77,6 +81,7 @@ impl Manifests {
             injector: &injector,
             addresses: AssumedAddresses::for_change(),
             pods: Vec::new(),
+            left_out: Vec::new(),
             deleted: Vec::new(),
             gaps: Vec::new(),
             notes: Vec::new(),
@@ -100,13 +105,14 @@ impl Manifests {
             workloads.push(ChangedWorkload { kind: manifest.kind.into(), key: manifest.key.clone(), action });
         }
         let restarted = rollouts.find_restarted(&namespaces, &pods);
-        let Rollouts { pods, deleted, gaps, notes, .. } = rollouts;
+        let Rollouts { pods, left_out, deleted, gaps, notes, .. } = rollouts;
         let is_proxy_user = |pod: &&Pod| {
             matches!(*pod.enrolment, Enrolment::Sidecar(_))
                 && self.proxy_users.contains(&(pod.key.namespace.clone(), pod.workload.clone()))
         };
         facts.run_as_proxy(pods.iter().filter(is_proxy_user).map(|pod| pod.key.clone()).collect());
         facts.replace_pods(pods, &deleted);
+        facts.set_left_out_of_pods(&left_out);
         Ok(AppliedChange { facts, workloads, gaps, notes, restarted })
     }
 }
@@ -134,7 +140,7 @@ impl Rollouts<'_> {
         let labels = self.index.namespace(&manifest.key.namespace).map(|namespace| &namespace.labels);
         let example = self.injector.create_pod(manifest, &manifest.key.name, labels);
         let scope = || GapScope::Namespace(manifest.key.namespace.clone());
-        if let Some(unread) = &example.unread {
+        if let Some(unread) = example.unread.as_ref().filter(|unread| !unread.values.is_empty()) {
             self.gaps.push(ChangeGap::unread(format!("{name}: {unread}"), scope()));
         }
         let mut names: HashSet<Name> = manifest.name_pods().into_iter().collect();
@@ -147,7 +153,8 @@ impl Rollouts<'_> {
         self.deleted.extend(deleted.iter().map(|pod| pod.key.clone()));
         let own_labels = find_own_labels(current);
         for running in &kept {
-            let mut pod = self.injector.roll_out(manifest, running, labels).pod;
+            let DerivedPod { mut pod, unread, .. } = self.injector.roll_out(manifest, running, labels);
+            self.left_out.push((pod.key.clone(), unread));
             let is_own = |(key, _): &&(Name, Name)| own_labels.contains(key) && pod.labels.get(key).is_none();
             pod.labels = pod.labels.iter().chain(running.labels.iter().filter(is_own)).cloned().collect();
             pod.host_network = running.host_network;
@@ -168,8 +175,9 @@ impl Rollouts<'_> {
         let mut names: Vec<Name> = names.into_iter().collect();
         names.sort_unstable();
         for name in names {
-            let mut pod = self.injector.create_pod(manifest, &name, labels).pod;
+            let DerivedPod { mut pod, unread, .. } = self.injector.create_pod(manifest, &name, labels);
             if self.index.known_pod(&pod.key).is_none() {
+                self.left_out.push((pod.key.clone(), unread));
                 pod.ips = self.addresses.next_pod_ip().into_iter().collect();
                 self.pods.push(pod);
             }

@@ -1,0 +1,368 @@
+//! The objects that a path touches, and the caveats for the parts of these objects that their facts lack: values that
+//! cannot be read, and fields that are unknown or not simulated.
+
+use super::context::{
+    ArrivalDecision, CallContext, ChosenCluster, HopEndpoint, SourceCapture, SourceDecisions, SourcePath,
+};
+use super::outcome::{Caveat, ClientBytes};
+use crate::mesh::destination_rule::MergedDestinationRule;
+use crate::mesh::facts::{Enrolment, FieldScope, Kind, ObjectKey, Pod, TrafficPolicy, UnsimulatedField};
+use crate::mesh::gateway_api::HostRoutes;
+use crate::mesh::index::AddressOwner;
+use crate::mesh::peer_authentication::MtlsModeSource;
+use crate::mesh::proxy_scope::ProxyScope;
+use crate::mesh::registry::{RegistryService, ServiceRegistry};
+use crate::mesh::waypoint::WaypointScope;
+use crate::mesh::xds::client_tls::HopEncryption;
+use crate::mesh::xds::inbound::DeclaringObject;
+use crate::mesh::{authorization, request_authentication};
+use rustc_hash::FxHashSet as HashSet;
+
+/// Collects the caveats of one path.
+struct LeftOutParts<'c, 'a> {
+    context: &'c CallContext<'a>,
+    decisions: &'c SourceDecisions<'a>,
+    sends: &'c ClientBytes,
+    /// Whether the client's proxy adds TLS without a mesh certificate.
+    adds_tls: bool,
+    /// Whether the objects that are being added configure the server's side of the call.
+    is_server: bool,
+    found: Vec<Caveat>,
+    listed: HashSet<Caveat>,
+}
+
+/// Adds the caveats of a path that may end at any of `endpoints`. `arrival` describes what happens to the connection
+/// there.
+pub(super) fn add_caveats<'a, T>(
+    context: &CallContext<'a>,
+    path: &mut SourcePath<'a, T>,
+    endpoints: &[&HopEndpoint<'a>],
+    arrival: Option<&ArrivalDecision<'a>>,
+) {
+    collect(context, path, |parts| {
+        parts.adds_tls = endpoints.iter().any(|endpoint| endpoint.encryption == HopEncryption::ForeignTls);
+        parts.add_client();
+        parts.is_server = true;
+        for endpoint in endpoints {
+            parts.add_server(endpoint, arrival.is_some_and(|arrival| arrival.arrival.captured));
+        }
+        let tls_choice = endpoints.first().and_then(|endpoint| endpoint.tls_choice);
+        let client_modes = tls_choice.into_iter().flat_map(|choice| [choice.namespace_mode, choice.endpoint_mode]);
+        for mode in client_modes.chain([arrival.and_then(|arrival| arrival.mode)]).flatten() {
+            parts.add_peer_authentication(mode.source, endpoints.first().map(|endpoint| endpoint.address.port));
+        }
+        if let Some(DeclaringObject::Service(service)) = arrival.and_then(|arrival| Some(arrival.port?.declared_by)) {
+            // This Service only lends the port its protocol. Its other settings concern the calls that go through it.
+            parts.add_service(service, |field| !field.is_known);
+        }
+    });
+}
+
+/// Adds the caveats for the policies of a waypoint.
+pub(super) fn add_waypoint_caveats<'a, T>(
+    context: &CallContext<'a>,
+    path: &mut SourcePath<'a, T>,
+    scope: &WaypointScope<'_, 'a>,
+    service: Option<&'a RegistryService>,
+) {
+    collect(context, path, |parts| {
+        for namespace in scope.policy_namespaces(service) {
+            let policies = context.index.authorization_policies(namespace).iter().filter(|policy| !policy.dry_run);
+            let policies = policies.map(|policy| (Kind::AuthorizationPolicy, &policy.key, &policy.targets));
+            let rules = context.index.request_authentications(namespace).iter();
+            let rules = rules.map(|rule| (Kind::RequestAuthentication, &rule.key, &rule.targets));
+            for (kind, key, _) in
+                policies.chain(rules).filter(|(_, key, targets)| scope.is_target(key, targets, service))
+            {
+                parts.add(kind, key, |_| true);
+            }
+        }
+    });
+}
+
+fn collect<'a, T>(
+    context: &CallContext<'a>,
+    path: &mut SourcePath<'a, T>,
+    add: impl FnOnce(&mut LeftOutParts<'_, 'a>),
+) {
+    if context.index.has_left_out() {
+        let SourcePath { sends, decisions, caveats, .. } = path;
+        let (found, listed) = (Vec::new(), HashSet::default());
+        let mut parts = LeftOutParts { context, decisions, sends, adds_tls: false, is_server: false, found, listed };
+        add(&mut parts);
+        let mut found = parts.found;
+        found.retain(|caveat| !caveats.contains(caveat));
+        caveats.append(&mut found);
+    }
+}
+
+impl<'a> LeftOutParts<'_, 'a> {
+    /// Adds the parts that the fact of an object lacks, if their path is relevant to the call.
+    fn add(&mut self, kind: Kind, key: &ObjectKey, is_relevant: impl Fn(&str) -> bool) {
+        self.add_values(kind, key, &is_relevant);
+        self.add_fields(kind, key, |field| is_relevant(&field.path));
+    }
+
+    fn add_values(&mut self, kind: Kind, key: &ObjectKey, is_relevant: impl Fn(&str) -> bool) {
+        let Some(unread) = self.context.index.unread_of(kind, key) else { return };
+        for value in unread.values.iter().filter(|value| is_relevant(&value.field)) {
+            self.push(Caveat::Unread { object: unread.object.clone(), value: value.clone() });
+        }
+    }
+
+    fn add_fields(&mut self, kind: Kind, key: &ObjectKey, is_relevant: impl Fn(&UnsimulatedField) -> bool) {
+        let Some(left_out) = self.context.index.left_out_of(kind, key) else { return };
+        for field in &left_out.unsimulated {
+            if field.path.is_empty() || is_relevant(field) && self.is_in_scope(field.scope) {
+                self.push(Caveat::Field { object: left_out.object.clone(), field: field.clone() });
+            }
+        }
+    }
+
+    fn push(&mut self, caveat: Caveat) {
+        if self.listed.insert(caveat.clone()) {
+            self.found.push(caveat);
+        }
+    }
+
+    fn is_in_scope(&self, scope: FieldScope) -> bool {
+        let (call, destination) = (self.context.call, self.context.destination);
+        let is_http = matches!(self.sends, ClientBytes::Http { .. });
+        match scope {
+            FieldScope::All => true,
+            FieldScope::Client => !self.is_server,
+            FieldScope::Server => self.is_server,
+            FieldScope::Http => is_http,
+            FieldScope::Tls => self.adds_tls && !self.is_server,
+            FieldScope::Token => is_http && call.request.as_ref().is_none_or(|head| !head.tokens.is_empty()),
+            FieldScope::Ambient => self.decisions.capture == SourceCapture::Ztunnel,
+            FieldScope::Outside => {
+                let is_inside = matches!(destination, AddressOwner::Pod(_) | AddressOwner::Node(_));
+                !self.is_server && !is_inside && destination.kubernetes_service().is_none()
+            }
+            FieldScope::NodePort => matches!(destination, AddressOwner::Node(_)),
+        }
+    }
+
+    fn scope_of(&self, pod: &'a Pod) -> ProxyScope<'a> {
+        ProxyScope::new(self.context.index, pod, self.context.as_of)
+    }
+
+    fn add_client(&mut self) {
+        let (context, decisions) = (self.context, self.decisions);
+        if let Some(source) = context.source {
+            self.add_pod(source);
+            match decisions.capture {
+                SourceCapture::Sidecar => self.add_source_proxy(source),
+                SourceCapture::Ztunnel => self.add_receiving_proxy(source),
+                SourceCapture::None(_) => {}
+            }
+        }
+        if let Some(cluster) = &decisions.cluster {
+            self.add_service(cluster.service, |_| true);
+            self.add_destination_rules(cluster);
+            self.add_ignored_routes(cluster.service);
+        }
+        // Without a cluster, kube-proxy or ztunnel chooses the endpoint.
+        match (context.forwarded_port(), context.destination) {
+            _ if decisions.cluster.is_some() => {}
+            (Some((service, _)), _) | (None, AddressOwner::Service(service)) => self.add_service(service, |_| true),
+            _ => {}
+        }
+        if let Some(routes) = decisions.routes {
+            self.add_routes(routes);
+        }
+    }
+
+    fn add_server(&mut self, endpoint: &HopEndpoint<'a>, is_captured: bool) {
+        let index = self.context.index;
+        let Some(pod) = endpoint.pod else {
+            for key in index.workload_entries_at(endpoint.address.ip) {
+                self.add(Kind::WorkloadEntry, key, |_| true);
+            }
+            return;
+        };
+        self.add_pod(pod);
+        if !is_captured {
+            return;
+        }
+        self.add_receiving_proxy(pod);
+        let ProxyScope { mesh, sidecar, .. } = self.scope_of(pod);
+        let namespace = &pod.key.namespace;
+        if let Some(sidecar) = sidecar {
+            let is_called =
+                |at: usize| sidecar.ingress.get(at).is_none_or(|own| own.port.number == endpoint.address.port);
+            self.add_values(Kind::Sidecar, &sidecar.key, |path| path.starts_with("spec.ingress"));
+            self.add_fields(Kind::Sidecar, &sidecar.key, |UnsimulatedField { path, .. }| {
+                !path.starts_with("spec.egress")
+                    && !path.starts_with("spec.outboundTrafficPolicy")
+                    && find_item(path, "spec.ingress").is_none_or(|(at, _)| is_called(at))
+            });
+        }
+        if index.has_left_out_kind(Kind::PeerAuthentication) {
+            let policies =
+                [&mesh.root_namespace, namespace].into_iter().flat_map(|own| index.peer_authentications(own));
+            for policy in policies.filter(|own| own.selector.as_ref().is_none_or(|labels| labels.selects(&pod.labels)))
+            {
+                self.add_fields(Kind::PeerAuthentication, &policy.key, |_| true);
+            }
+        }
+        if index.has_left_out_kind(Kind::AuthorizationPolicy) {
+            for policy in authorization::find_policies(index, mesh, namespace, &pod.labels) {
+                self.add(Kind::AuthorizationPolicy, &policy.key, |_| true);
+            }
+        }
+        if index.has_left_out_kind(Kind::RequestAuthentication) && matches!(self.sends, ClientBytes::Http { .. }) {
+            for policy in request_authentication::find_policies(index, mesh, namespace, &pod.labels) {
+                self.add(Kind::RequestAuthentication, &policy.key, |_| true);
+            }
+        }
+    }
+
+    fn add_pod(&mut self, pod: &'a Pod) {
+        let namespace = ObjectKey { namespace: "".into(), name: pod.key.namespace.clone() };
+        let uses_namespace =
+            matches!(*pod.enrolment, Enrolment::Ambient(_)) || !self.scope_of(pod).mesh.discovery_selectors.is_empty();
+        self.add_values(Kind::Pod, &pod.key, |_| true);
+        self.add_values(Kind::Namespace, &namespace, |_| uses_namespace);
+        if *pod.enrolment != Enrolment::None {
+            self.add_fields(Kind::Pod, &pod.key, |_| true);
+            self.add_fields(Kind::Namespace, &namespace, |_| true);
+        }
+    }
+
+    fn add_source_proxy(&mut self, pod: &'a Pod) {
+        let (scope, decisions, sends) = (self.scope_of(pod), self.decisions, self.sends);
+        let is_mesh_policy = scope.outbound_policy().sidecar.is_none();
+        self.add_mesh_config(pod, |path| match path {
+            _ if path.starts_with("outboundTrafficPolicy") => decisions.by_outbound_policy && is_mesh_policy,
+            _ if path.starts_with("trustDomain") || path == "enableAutoMtls" => decisions.cluster.is_some(),
+            _ => concerns_both_proxies(path, sends),
+        });
+        if let Some(sidecar) = scope.sidecar {
+            let port = self.context.to.port;
+            let is_used = |at: usize| {
+                sidecar.egress.get(at).and_then(|own| own.port.as_ref()).is_none_or(|own| own.number == port)
+            };
+            self.add(Kind::Sidecar, &sidecar.key, |path| match path {
+                _ if path.starts_with("spec.outboundTrafficPolicy") => decisions.by_outbound_policy,
+                _ => {
+                    !path.starts_with("spec.ingress")
+                        && find_item(path, "spec.egress").is_none_or(|(at, _)| is_used(at))
+                }
+            });
+        }
+    }
+
+    /// Adds the mesh configuration of a proxy that is not a client's sidecar.
+    fn add_receiving_proxy(&mut self, pod: &'a Pod) {
+        let (source_fields, sends) = (["outboundTrafficPolicy", "trustDomain", "enableAutoMtls"], self.sends);
+        // ztunnel reads no ProxyConfig.
+        let is_ztunnel = matches!(*pod.enrolment, Enrolment::Ambient(_));
+        self.add_mesh_config(pod, |path| {
+            !(source_fields.iter().any(|prefix| path.starts_with(prefix))
+                || is_ztunnel && path.starts_with("defaultConfig"))
+                && concerns_both_proxies(path, sends)
+        });
+    }
+
+    fn add_mesh_config(&mut self, pod: &Pod, is_relevant: impl Fn(&str) -> bool) {
+        for key in &self.context.index.revision_of(pod).config_maps {
+            self.add_values(Kind::MeshConfig, key, &is_relevant);
+            // Only a CUSTOM policy hands a call to a provider, and such a policy is a caveat of its own.
+            self.add_fields(Kind::MeshConfig, key, |field| {
+                !field.path.starts_with("extensionProviders") && is_relevant(&field.path)
+            });
+        }
+    }
+
+    fn add_service(&mut self, service: &RegistryService, is_relevant: impl Fn(&UnsimulatedField) -> bool) {
+        let kind = match service.registry {
+            ServiceRegistry::ServiceEntry => Kind::ServiceEntry,
+            ServiceRegistry::Kubernetes => Kind::Service,
+        };
+        self.add_values(kind, &service.key, |_| true);
+        self.add_fields(kind, &service.key, is_relevant);
+        if kind == Kind::Service {
+            for slice in self.context.index.endpoint_slices(&service.key) {
+                self.add_values(Kind::EndpointSlice, &slice.key, |_| true);
+            }
+        }
+    }
+
+    /// Adds the DestinationRules of a cluster, without the policies for other subsets and ports.
+    fn add_destination_rules(&mut self, cluster: &ChosenCluster<'a>) {
+        let source = self.context.source.filter(|_| self.context.index.has_left_out_kind(Kind::DestinationRule));
+        let merged = source.and_then(|pod| MergedDestinationRule::find(&self.scope_of(pod), cluster.service));
+        let is_for_port = |policy: Option<&TrafficPolicy>, path: &str| {
+            let Some((at, _)) = find_item(path, ".trafficPolicy.portLevelSettings") else { return true };
+            policy.and_then(|policy| policy.port_level.get(at)).is_none_or(|(port, _)| *port == cluster.port.number)
+        };
+        for rule in merged.iter().flat_map(MergedDestinationRule::rules) {
+            self.add(Kind::DestinationRule, &rule.key, |path| match find_item(path, "spec.subsets") {
+                Some((at, rest)) => rule.subsets.get(at).is_none_or(|subset| {
+                    Some(&subset.name) == cluster.subset.as_ref() && is_for_port(subset.traffic_policy.as_ref(), rest)
+                }),
+                None => is_for_port(rule.traffic_policy.as_ref(), path.trim_start_matches("spec")),
+            });
+        }
+    }
+
+    /// Adds the objects that the routes come from. Of a VirtualService, only the chosen route counts, and the conditions
+    /// of the routes before it.
+    fn add_routes(&mut self, routes: &HostRoutes) {
+        let SourceDecisions { route, took_http_chain, .. } = *self.decisions;
+        let delegates = self.context.index.delegates_of(&routes.key);
+        let has_own_order = !routes.is_gateway_api() && delegates.is_empty();
+        let chosen = route.and_then(|route| routes.http.iter().position(|own| std::ptr::eq(own, route)));
+        let is_relevant = |path: &str| match find_item(path, "spec.http") {
+            Some((at, rest)) => {
+                let is_condition = rest.starts_with(".match") && chosen.is_none_or(|chosen| at < chosen);
+                took_http_chain && (!has_own_order || Some(at) == chosen || is_condition)
+            }
+            None => !(took_http_chain && (path.starts_with("spec.tcp[") || path.starts_with("spec.tls["))),
+        };
+        for (kind, key) in routes.objects().chain(delegates.iter().map(|key| (Kind::VirtualService, key))) {
+            self.add_values(kind, key, |_| true);
+            self.add_fields(kind, key, |field| is_relevant(&field.path));
+        }
+    }
+
+    /// Adds a caveat for each route of the Gateway API that is ignored because its rules are not valid. Only the routes
+    /// for `service` count, and only if they are in the namespace of the Service or of the client.
+    fn add_ignored_routes(&mut self, service: &RegistryService) {
+        let client_namespace = self.context.source.map(|pod| &pod.key.namespace);
+        for (kind, key) in self.context.index.gateway_routes_of(service) {
+            if key.namespace == service.key.namespace || client_namespace == Some(&key.namespace) {
+                self.add_values(*kind, key, |path| path == "spec.rules");
+            }
+        }
+    }
+
+    /// Adds the unreadable values of the PeerAuthentication that sets the mTLS mode. `port` is the destination pod's
+    /// port, not the Service port.
+    fn add_peer_authentication(&mut self, source: MtlsModeSource<'_>, port: Option<u16>) {
+        const PORTS: &str = "spec.portLevelMtls";
+        match source {
+            MtlsModeSource::Port(key) => self.add(Kind::PeerAuthentication, key, |path| {
+                find_item(path, PORTS).is_some_and(|(number, _)| port.is_some_and(|port| usize::from(port) == number))
+            }),
+            MtlsModeSource::Workload(key) | MtlsModeSource::Namespace(key) | MtlsModeSource::Mesh(key) => {
+                self.add(Kind::PeerAuthentication, key, |path| !path.starts_with(PORTS));
+            }
+            MtlsModeSource::Default => {}
+        }
+    }
+}
+
+/// Splits `spec.http[2].fault` into 2 and `.fault`, if `list` is `spec.http`.
+fn find_item<'p>(path: &'p str, list: &str) -> Option<(usize, &'p str)> {
+    let (index, rest) = path.strip_prefix(list)?.strip_prefix('[')?.split_once(']')?;
+    Some((index.parse().ok()?, rest))
+}
+
+/// Returns whether this connection depends on a field of the mesh configuration that both proxies use.
+/// `protocolDetectionTimeout` matters only if the client sends nothing. All other fields always matter.
+fn concerns_both_proxies(path: &str, sends: &ClientBytes) -> bool {
+    path != "protocolDetectionTimeout" || *sends == ClientBytes::Nothing
+}

@@ -1,0 +1,111 @@
+//! Finds the fields of objects that are unknown or not simulated (`docs/gaps.md#fields`).
+//!
+//! The decoder drops every field that its structs lack. So each field needs a row in the module `table`, which states
+//! whether dropping it is safe. The decoder leaves a [`FieldMark`] for every other field, and `lower` turns the marks
+//! into facts. A field without a row is unknown, and is never taken for harmless.
+
+mod audit;
+mod search;
+mod table;
+
+pub use audit::{UnsimulatedRow, find_missing_rows, list_unsimulated_rows};
+
+use crate::object::{FieldMark, Object, ObjectKind, ProxyConfig};
+use search::FieldSearch;
+use table::{FieldEffect, FieldRow, TABLE};
+use tracer_istio::mesh::facts::{FieldScope, UnsimulatedField};
+
+/// Returns the marks for the `spec` of an object.
+pub(crate) fn mark_spec<'de>(kind: ObjectKind, object: impl serde::Deserializer<'de>) -> Vec<FieldMark> {
+    if !has_rows(kind) {
+        return Vec::new();
+    }
+    FieldSearch::in_spec(kind.name(), &mut <dyn erased_serde::Deserializer<'_>>::erase(object)).marks
+}
+
+/// Returns the marks for a mesh configuration.
+pub(crate) fn mark_mesh_config(settings: &serde_json::Value) -> Vec<FieldMark> {
+    FieldSearch::in_settings("MeshConfig", "", settings).marks
+}
+
+/// Returns the marks for the content of the annotation `proxy.istio.io/config`.
+pub(crate) fn mark_proxy_config(settings: &serde_json::Value) -> Vec<FieldMark> {
+    FieldSearch::in_settings("ProxyConfig", &metadata_path("annotations", "proxy.istio.io/config"), settings).marks
+}
+
+/// Returns the mark for a value of `proxy.istio.io/config` that cannot be read.
+pub(crate) fn mark_unread_proxy_config(text: &str) -> FieldMark {
+    let path = metadata_path("annotations", "proxy.istio.io/config");
+    FieldMark { path, row: String::new(), digest: search::digest(text) }
+}
+
+fn has_rows(kind: ObjectKind) -> bool {
+    TABLE.rows(kind.name()).is_some()
+}
+
+/// Returns whether this is the key of a label or annotation of Istio.
+fn is_istio_key(key: &str) -> bool {
+    key.split_once('/').is_some_and(|(prefix, _)| prefix == "istio.io" || prefix.ends_with(".istio.io"))
+}
+
+/// Returns whether some values of this annotation are a gap.
+pub(crate) fn is_marked_annotation(key: &str) -> bool {
+    is_istio_key(key) && TABLE.row("Annotations", key).is_none_or(FieldRow::is_gap)
+}
+
+/// Returns what is kept of an annotation of Istio that is unknown or not simulated: `#` and the digest of its value.
+/// Returns `None` for all other annotations.
+pub(crate) fn reduce_annotation(key: &str, value: &str) -> Option<String> {
+    find_gap_digest("Annotations", key, value).map(|digest| format!("#{digest:08x}"))
+}
+
+/// Returns the digest of a label or annotation of Istio, if it is unknown or not simulated.
+fn find_gap_digest(type_name: &str, key: &str, value: &str) -> Option<u32> {
+    let is_gap = |row: &FieldRow| row.is_gap() && !row.is_harmless(value);
+    // A tape has the result of `reduce_annotation` in place of the value.
+    let reduced = value.strip_prefix('#').filter(|digits| digits.len() == 8);
+    let digest =
+        || reduced.and_then(|digits| u32::from_str_radix(digits, 16).ok()).unwrap_or_else(|| search::digest(value));
+    (is_istio_key(key) && TABLE.row(type_name, key).is_none_or(is_gap)).then(digest)
+}
+
+fn metadata_path(map: &str, key: &str) -> String {
+    format!("metadata.{map}[{key}]")
+}
+
+/// Returns the facts about an object's marks, labels and annotations.
+pub(crate) fn lower_marks(object: &Object) -> Vec<UnsimulatedField> {
+    let (kind, metadata) = (object.kind(), object.metadata());
+    let embedded = match object {
+        Object::ConfigMap(config_map) => config_map.data.mesh.as_ref().map(|mesh| mesh.0.unsimulated.clone()),
+        Object::Pod(_) => ProxyConfig::of(&metadata.annotations).map(|config| config.unsimulated),
+        _ => None,
+    };
+    let mut found = FieldSearch::default();
+    let is_configuration = || kind != ObjectKind::Service && has_rows(kind);
+    let labels = metadata.labels.iter().filter(|(key, _)| is_istio_key(key)).map(|(key, value)| {
+        let has_own_row = is_configuration() && TABLE.row("ConfigurationLabels", key).is_some();
+        ("labels", if has_own_row { "ConfigurationLabels" } else { "Labels" }, key, value)
+    });
+    let annotations = metadata.annotations.iter().map(|(key, value)| ("annotations", "Annotations", key, value));
+    for (map, type_name, key, value) in labels.chain(annotations) {
+        if let Some(digest) = find_gap_digest(type_name, key, value) {
+            found.add(&metadata_path(map, key), &format!("{type_name}.{key}"), digest);
+        }
+    }
+    // A manifest can contain `metadata.unsimulated` itself, with any number of entries.
+    let lists = [&metadata.unsimulated, &embedded.unwrap_or_default(), &found.marks];
+    lists.into_iter().flat_map(|marks| marks.iter().take(search::MAX_MARKS + 1)).filter_map(lower_mark).collect()
+}
+
+/// Returns `None` for a field that was unknown when a tape was recorded, and that has no effect.
+fn lower_mark(FieldMark { path, row, digest }: &FieldMark) -> Option<UnsimulatedField> {
+    let row = row.split_once('.').and_then(|(type_name, field)| TABLE.row(type_name, field));
+    let scope = match row.map(|row| row.effect) {
+        Some(FieldEffect::NoEffect) => return None,
+        Some(FieldEffect::NotSimulated(scope)) => scope?,
+        // The tape lacks the value of a field that this version would simulate.
+        Some(FieldEffect::Simulated) | None => FieldScope::All,
+    };
+    Some(UnsimulatedField { path: tracer_text::label_key(path), is_known: row.is_some(), scope, digest: *digest })
+}
