@@ -21,6 +21,27 @@ mod batch;
 mod text;
 
 use clap::ValueEnum;
+use tracer_api::{Coverage, GuardStatus};
+use tracer_istio::gap::GapKind;
+
+/// The values of `--fail-on` and `--allow-gaps` of `explain` and `why`.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ClassGuard {
+    /// Classes of verdicts, such as `rejected`. Without any, the command is no guard.
+    pub fail_on: Vec<String>,
+    pub allowed: Vec<GapKind>,
+}
+
+impl ClassGuard {
+    fn fails_on(&self, class: &str) -> bool {
+        self.fail_on.iter().any(|code| code == class)
+    }
+
+    /// Returns the status for an answer with these classes.
+    fn judge<'c>(&self, coverage: &Coverage, classes: impl IntoIterator<Item = &'c str>) -> GuardStatus {
+        coverage.judge_on_request(&self.fail_on, &self.allowed, classes.into_iter().any(|class| self.fails_on(class)))
+    }
+}
 
 /// The output formats of commands that answer a question.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]

@@ -19,7 +19,9 @@ fn main() -> ExitCode {
         return print_error(&format_args!("{error:#}"), 2);
     }
     match run_command(command, &global) {
-        Ok(CommandAnswer::Yes) | Err(CommandError::ClosedPipe) => ExitCode::SUCCESS,
+        Ok(CommandAnswer::Yes) => ExitCode::SUCCESS,
+        // A shell reports this status for a program that SIGPIPE has ended.
+        Err(CommandError::ClosedPipe) => ExitCode::from(141),
         Ok(CommandAnswer::No) => ExitCode::from(1),
         Err(error @ CommandError::Input(_)) => print_error(&error, 2),
         Err(error @ CommandError::Unavailable(_)) => print_error(&error, 3),

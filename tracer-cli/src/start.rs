@@ -16,15 +16,40 @@ mod why;
 use crate::cli::{Command, GlobalArgs};
 use crate::command::relay::relay;
 use std::io::{self, BufReader};
+use tracer_api::GuardStatus;
 use tracer_program::exit::{CommandAnswer, CommandError};
 
 /// Runs the command to its end.
 pub fn run_command(command: Command, global: &GlobalArgs) -> Result<CommandAnswer, CommandError> {
+    // These commands check nothing, so their reader may stop at any time.
+    let is_viewer = matches!(
+        command,
+        Command::Run(_)
+            | Command::Observe(_)
+            | Command::Replay(_)
+            | Command::Install(_)
+            | Command::Relay { .. }
+            | Command::Page(_)
+            | Command::Rbac(_)
+            | Command::Completions { .. }
+    );
+    match dispatch(command, global) {
+        Err(CommandError::ClosedPipe) if is_viewer => Ok(CommandAnswer::Yes),
+        result => result,
+    }
+}
+
+/// Turns the status of a guard into that of the process.
+fn to_answer(status: GuardStatus) -> CommandAnswer {
+    if status.is_passed() { CommandAnswer::Yes } else { CommandAnswer::No }
+}
+
+fn dispatch(command: Command, global: &GlobalArgs) -> Result<CommandAnswer, CommandError> {
     match command {
         Command::Run(args) => node::run_daemon(*args),
         Command::Observe(args) => observe::run_observe(*args, global),
         Command::Why(args) => why::run_why(*args, global),
-        Command::Explain(args) => explain::run_explain(*args, global),
+        Command::Explain(args) => explain::run_explain(*args, global).map(to_answer),
         Command::Impact(args) => impact::run_impact(*args, global),
         Command::Analyze(args) => analyze::run_analyze(*args, global),
         Command::Replay(args) => replay::run_replay(&args, global),

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use tracer_istio::mesh::facts::{Delta, Fact, PodUid};
 use tracer_objects::{Facts, IstioInstallation, read_facts};
 use tracer_probes::{FieldStatus, HookState, NodeCgroups, ProbeConfig, ProbeError, Probes};
-use tracer_program::exit::{CommandAnswer, CommandError};
+use tracer_program::exit::{CommandAnswer, CommandError, keep_result};
 use tracer_system::process;
 
 const BTF: &str = "/sys/kernel/btf/vmlinux";
@@ -56,10 +56,10 @@ enum RequirementState {
 /// Checks all requirements and shows them. Returns `No` if one is degraded or not met.
 pub fn check(options: &CheckOptions, out: &mut (impl Write + ?Sized)) -> Result<CommandAnswer, CommandError> {
     let requirements = check_all(options);
-    show(&requirements, out).and_then(|()| out.flush()).map_err(CommandError::output)?;
+    let written = show(&requirements, out).and_then(|()| out.flush());
     let is_good = |state: &RequirementState| matches!(state, RequirementState::Met | RequirementState::Skipped);
     let all_good = requirements.iter().all(|requirement| is_good(&requirement.state));
-    Ok(if all_good { CommandAnswer::Yes } else { CommandAnswer::No })
+    keep_result(if all_good { CommandAnswer::Yes } else { CommandAnswer::No }, written)
 }
 
 fn show(requirements: &[Requirement], out: &mut (impl Write + ?Sized)) -> io::Result<()> {

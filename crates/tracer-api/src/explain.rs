@@ -3,18 +3,19 @@
 use crate::encode::{add_details, extend_remedy, verdict_text};
 use crate::line::json_line;
 use crate::{
-    Candidate, Client, Code, Evidence, Failure, Fix, JsonLine, Origin, PatchedVerdict, Plan, Record, Server, Symptom,
-    VERSION,
+    AllClear, Candidate, Client, Code, Conclusion, Coverage, Evidence, Failure, Fix, Gap, JsonLine, Origin,
+    PatchedVerdict, Plan, Record, Server, Symptom, VERSION,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::net::{IpAddr, Ipv4Addr};
 use tracer_engine::record::{FlowRecord, Party};
 use tracer_istio::explain::{self, Explanation};
+use tracer_istio::gap::GapKind;
 use tracer_istio::mesh::facts::ObjectKey;
 use tracer_istio::mesh::peer_authentication::mode_name;
 use tracer_istio::net::{Endpoint, Name};
-use tracer_istio::verdict::{Cause, Reason, Verdict, VerdictText, reason_text};
+use tracer_istio::verdict::{Basis, Cause, Class, Reason, Verdict, VerdictText, reason_text};
 use tracer_istio::walk::outcome;
 use tracer_text::{commands, lines, read_json, read_question};
 
@@ -93,6 +94,13 @@ pub struct ExplainAnswer {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub evidence: Vec<Evidence>,
     pub caveats: Vec<String>,
+    /// What bears on the question, and was not read, not seen or not simulated. `caveats` has these texts too.
+    #[serde(default)]
+    pub gaps: Vec<Gap>,
+    /// `clear` if the call is delivered and the answer has no gap, `problems` if the call fails, and otherwise
+    /// `incomplete`. Empty in the answer of an older daemon.
+    #[serde(default)]
+    pub conclusion: Code,
     pub explanation: String,
     pub remedy: String,
     /// The ends of `explanation` and `remedy` that describe an observed failure, and also follow the texts of a fix.
@@ -339,8 +347,9 @@ impl ExplainAnswer {
         Ok(answer)
     }
 
+    /// Returns an answer that still lacks its caveats and gaps: see [`Self::conclude`].
     pub fn new(explanation: &Explanation) -> Self {
-        let Explanation { from, to, mtls, verdict, ended_at, steps, outcomes, caveats } = explanation;
+        let Explanation { from, to, mtls, verdict, ended_at, steps, outcomes, caveats: _ } = explanation;
         let VerdictText { explanation, remedy, fix_goal: _ } = verdict.text(to.is_outside());
         let Verdict { class, reason, causes: _, kernel: _, security, basis, candidates } = verdict;
         let causes: Vec<Code> = verdict.cause_codes().map(|cause| Code::Owned(cause.to_owned())).collect();
@@ -368,7 +377,9 @@ impl ExplainAnswer {
             candidates: candidate_paths.iter().map(CandidatePath::from).collect(),
             steps: steps.iter().map(Step::from).collect(),
             evidence: Vec::new(),
-            caveats: caveats.iter().map(ToString::to_string).collect(),
+            caveats: Vec::new(),
+            gaps: Vec::new(),
+            conclusion: Conclusion::Incomplete.code(),
             explanation: explanation.to_owned(),
             remedy: remedy.to_owned(),
             details: Default::default(),
@@ -381,6 +392,36 @@ impl ExplainAnswer {
             restarts: Vec::new(),
             likely: None,
             ignored: Vec::new(),
+        }
+    }
+
+    /// Returns the coverage of an answer that was read from a daemon or a record.
+    pub fn coverage(&self) -> Coverage {
+        let mut coverage = Coverage::new(None);
+        self.caveats.iter().for_each(|caveat| coverage.add_note(GapKind::Facts, caveat));
+        coverage.extend(self.gaps.iter().cloned());
+        coverage
+    }
+
+    /// Fills the keys about what the answer covers. The remedy of a delivered call stays only if all is clear.
+    pub fn conclude(&mut self, coverage: &Coverage) {
+        self.caveats = coverage.limitations().map(|limitation| limitation.says.clone()).collect();
+        self.gaps = coverage.gaps();
+        let has_problems = self.class == Class::Rejected.code() || self.symptom.is_some() || self.failure.is_some();
+        let is_open = self.class == Class::Undetermined.code();
+        let conclusion = match coverage.conclude(has_problems) {
+            Conclusion::Clear(_) if is_open => Conclusion::Incomplete,
+            conclusion => conclusion,
+        };
+        self.conclusion = conclusion.code();
+        match conclusion {
+            Conclusion::Clear(AllClear { .. }) | Conclusion::Problems => {}
+            Conclusion::Incomplete if is_open || !self.commands.is_empty() || self.patch.is_some() => {}
+            Conclusion::Incomplete => {
+                let first = self.gaps.first().map_or("", |gap| &gap.remedy);
+                let which = if self.gaps.len() == 1 { "the gap" } else { "the gaps, beginning with the first" };
+                self.remedy = format!("Do not rely on this verdict until you have closed {which}: {first}.");
+            }
         }
     }
 
@@ -419,12 +460,20 @@ impl ExplainAnswer {
 
     /// Returns the explanation of an observed flow, with its evidence. A failure also brings its details and its patch.
     pub fn for_flow(explanation: &Explanation, flow: &FlowRecord, origin: &Origin) -> Self {
-        let answer = Self {
+        let mut answer = Self {
             id: Value::String(origin.record_id(flow.id)),
             symptom: flow.symptom.map(Symptom::from),
             evidence: flow.evidence.iter().map(Evidence::from).collect(),
             ..Self::new(explanation)
         };
+        // The evidence of an observed flow decides, whatever the simulation leaves out.
+        let is_open = explanation.verdict.basis == Basis::Predicted || explanation.verdict.reason.is_none();
+        let mut coverage = Coverage::new(None);
+        for caveat in &explanation.caveats {
+            coverage.add_if(is_open && caveat.can_hide_failure(), Gap::new(caveat.kind(), caveat.to_string()));
+        }
+        answer.failure = flow.failure.as_deref().map(|failure| Box::new(failure.into()));
+        answer.conclude(&coverage);
         let Some(failure) = flow.failure.as_deref() else { return answer };
         let VerdictText { explanation, remedy, fix_goal: _ } = verdict_text(flow);
         let (explanation, remedy) = (add_details(explanation, flow), extend_remedy(remedy, flow));
@@ -467,6 +516,8 @@ impl ExplainAnswer {
             steps: Vec::new(),
             evidence: record.evidence,
             caveats: vec![caveat.to_owned()],
+            gaps: Vec::new(),
+            conclusion: Conclusion::Incomplete.code(),
             explanation: record.explanation,
             remedy: record.remedy,
             details: Default::default(),

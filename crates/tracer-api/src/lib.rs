@@ -4,6 +4,7 @@
 //! from the engine's types. So a change in the engine cannot silently change the JSON and break a user's dashboard.
 //! Such a change breaks the build of this crate instead.
 
+mod coverage;
 mod line;
 mod network_policy;
 mod record;
@@ -17,6 +18,7 @@ mod why;
 mod analyze;
 
 pub use analyze::{AnalyzeAnswer, Finding, FindingCall, ManifestChange, ManifestPlace, Severity};
+pub use coverage::{AllClear, Conclusion, Coverage, Gap, GuardStatus, Limitation};
 pub use encode::{Origin, PublicCode};
 pub use explain::{
     BatchError, BatchQuestion, CallDestination, CallSource, CandidatePath, ExplainAnswer, Hop, HopAddress,
@@ -41,7 +43,7 @@ pub use socket::{
     Backlog, DaemonVersion, EventCount, ExportStatus, FactsStatus, Hook, IstioVersion, KubernetesEventCounts,
     MemoryUsage, ObserveRequest, RecordCounts, Refusal, Request, SearchTexts, Status, Versions,
 };
-pub use why::{Example, Limitation, Problem, ProblemState, WhyAnswer, is_about_changed_facts};
+pub use why::{Example, Problem, ProblemState, WhyAnswer, is_about_changed_facts};
 
 use std::borrow::Cow;
 

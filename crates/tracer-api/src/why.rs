@@ -2,7 +2,7 @@
 //! protocol.
 
 use crate::line::json_line;
-use crate::{Candidate, Code, Fix, JsonLine};
+use crate::{Candidate, Code, Fix, JsonLine, Limitation};
 use jiff::Timestamp;
 use serde::Serialize;
 use tracer_istio::net::Name;
@@ -137,15 +137,6 @@ pub struct Example {
     pub id: String,
     #[serde(with = "crate::record::time")]
     pub last: Timestamp,
-}
-
-/// One reason why the answer may be incomplete.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-pub struct Limitation {
-    /// The kind of limitation, such as `events-lost`. The code `window` means that the records cover only a part of the
-    /// time range.
-    pub code: Code,
-    pub says: String,
 }
 
 /// Returns whether a daemon's caveat says that the simulation of a call no longer ends with the recorded reason. That is

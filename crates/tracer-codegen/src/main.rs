@@ -6,6 +6,7 @@ mod alerts;
 mod chart;
 mod dashboard;
 mod flags;
+mod gaps;
 mod json_keys;
 mod manifests;
 mod reasons;
@@ -49,6 +50,7 @@ fn generate_files(checkout: &Path) -> Result<Vec<GeneratedFile>> {
     let files = [
         ("docs/reasons.md", reasons::reasons_document()),
         ("tracer-cli/src/command/page/www/reasons.js", reasons::reasons_script()),
+        ("docs/gaps.md", gaps::gaps_document()),
         ("docs/json.md", json_keys::json_document(checkout)?),
         ("docs/flags.md", flags::flags_document(tracer_cli::cli::Cli::command())),
         ("manifests/components/prometheus-operator/rules.yaml", alerts::prometheus_rules()),

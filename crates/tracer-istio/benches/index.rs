@@ -159,6 +159,7 @@ fn slice(number: u32) -> Fact {
         address: ip(pod),
         ready: true,
         terminating: false,
+        is_draining: false,
         pod: Some(pod_name(pod).into()),
     });
     let port = |name: &str, port: u16| SlicePort { name: name.into(), port: Some(port), transport: Transport::Tcp };

@@ -8,6 +8,7 @@ pub use traps::find_server_first_protocol;
 
 pub use likely::{LikelyBytes, find_likely_bytes};
 
+use crate::gap::GapKind;
 use crate::mesh::facts::{MtlsMode, ObjectKey, Pod};
 use crate::mesh::index::{AddressOwner, Index};
 use crate::mesh::index::{Attribution, PodIdentity, UnknownReason};
@@ -95,7 +96,7 @@ pub fn explain(index: &Index, call: &Call, as_of: Ktime) -> Result<Explanation, 
     let verdict = doubt_rejection(index, predict_from(index, call, as_of, &outcomes), &outcomes);
     let mut caveats = find_fact_caveats(index, call, as_of);
     caveats.extend(traps::find_server_first_stall(index, call, as_of).map(|protocol| {
-        Caveat::Missing(format!(
+        Caveat::Gap(GapKind::ServerFirst, format!(
             "this port usually carries {protocol}, whose server sends first; such a call stalls here (server-first-stall)"
         ))
     }));
@@ -158,12 +159,7 @@ pub fn find_caveats(index: &Index, call: &Call, reason: Reason, as_of: Ktime) ->
     // The flow has passed a policy if the network plugin does not enforce it.
     let has_reason = |outcomes: &[Outcome]| outcomes.iter().any(|outcome| outcome.reason == reason);
     if !has_reason(&outcomes) && !has_reason(&walk::walk_mesh(index, call, as_of)) {
-        caveats.insert(
-            0,
-            Caveat::Missing(
-                "the facts have changed since this flow, and the same call would now have another result".to_owned(),
-            ),
-        );
+        caveats.insert(0, Caveat::ChangedFacts);
     }
     add_new(&mut caveats, outcomes.into_iter().flat_map(|outcome| outcome.caveats));
     caveats
@@ -348,9 +344,16 @@ fn known_mode(index: &Index, pod: &Pod, port: u16) -> Option<MtlsMode> {
     pod_mtls_mode(index, pod, port).map(|effective| effective.mode).filter(|mode| *mode != MtlsMode::Unknown)
 }
 
+/// Returns a caveat for each unknown part of the mesh configuration.
+pub fn find_mesh_caveats(index: &Index) -> Vec<Caveat> {
+    // Facts without a control plane may be only the manifests of an application. Istio's defaults are then the best guess.
+    let to_caveat = if index.has_control_plane() { Caveat::Gap } else { Caveat::Note };
+    index.mesh_doubts().into_iter().map(|text| to_caveat(GapKind::MeshConfig, text)).collect()
+}
+
 /// Returns a caveat for each missing fact on which the answer depends.
 pub fn find_fact_caveats(index: &Index, call: &Call, as_of: Ktime) -> Vec<Caveat> {
-    let mut caveats: Vec<_> = index.mesh_doubts().into_iter().map(Caveat::Missing).collect();
+    let mut caveats = find_mesh_caveats(index);
     let source = match &call.from {
         CallSource::Pod(key) => index.pod(key),
         CallSource::Ip(ip) => index.pod_at(ip.to_canonical(), as_of),
@@ -378,7 +381,7 @@ pub fn find_revision_caveat(index: &Index, pod: &Pod) -> Option<Caveat> {
         return Some(Caveat::missing_revision(&pod.key, revision));
     }
     index.is_revision_guessed(pod).then(|| {
-        Caveat::Missing(format!(
+        Caveat::Gap(GapKind::MeshConfig, format!(
             "{} names no revision of Istio, and the revisions differ in their mesh configuration; that of {} is assumed",
             pod.key,
             index.main_revision().istiod.revision

@@ -231,7 +231,7 @@ impl CallPrediction {
     fn from_outcomes(index: &Index, call: &Call, as_of: Ktime, outcomes: &[Outcome]) -> Self {
         let (mut caveats, mut listed) = (Vec::new(), HashSet::default());
         for caveat in outcomes.iter().flat_map(|outcome| &outcome.caveats) {
-            if tracked::can_reject(caveat) && listed.insert(caveat) {
+            if caveat.can_hide_failure() && !matches!(caveat, Caveat::CutLifeline(_)) && listed.insert(caveat) {
                 caveats.push(caveat.clone());
             }
         }

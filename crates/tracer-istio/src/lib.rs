@@ -11,6 +11,7 @@
 pub mod net;
 pub mod assumed;
 pub mod verdict;
+pub mod gap;
 pub mod mesh;
 pub mod walk;
 pub mod party;

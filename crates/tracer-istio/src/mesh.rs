@@ -16,6 +16,7 @@
 //! | `push` | how long a change takes to reach the proxies |
 //! | `release` | rules that differ between releases of Istio |
 //! | `request` | the head of a request, and how routes and policies match it |
+//! | `path` | how proxies normalize the path of a request |
 //! | `peer_authentication` | which mTLS mode a workload enforces |
 //! | `request_authentication`, `authorization` | which requests a workload accepts |
 //! | `network_policy` | N: which connections the network plugin admits |
@@ -40,6 +41,7 @@ pub(crate) mod gateway_api;
 pub mod hosts;
 pub mod index;
 pub mod network_policy;
+pub(crate) mod path;
 pub mod peer_authentication;
 pub(crate) mod port_hints;
 pub mod protocol;

@@ -120,6 +120,12 @@ codes! {
         HttpCodec = "http-codec",
         /// For `not-http-on-http-port`: HTTP that Envoy's codec rejects.
         InvalidRequest = "invalid-request",
+        /// For `not-http-on-http-port`: HTTP/1.0, which Envoy refuses by default.
+        Http10 = "http-1-0",
+        /// For `answered-by-route`: the route's `fault.abort`.
+        FaultInjected = "fault-injected",
+        /// A sidecar ignores the `tls` of a DestinationRule that has a `credentialName` but no `workloadSelector`.
+        CredentialIgnored = "credential-ignored",
         NoLocalPort = "no-local-port",
         /// For `no-healthy-upstream`: a route leads to a Service, port or subset that does not exist.
         BackendMissing = "backend-missing",

@@ -17,7 +17,7 @@
 //! | D1 | Does a proxy capture it at the destination? | `destination::simulate` | `mesh::capture` |
 //! | D2 | Which filter chain matches? | `destination::simulate` | `mesh::xds::inbound`, `mesh::peer_authentication` |
 //! | D2 | Do the policies of the destination allow it? | `access::check` | `mesh::authorization`, `mesh::request_authentication` |
-//! | D3 | Does the application accept it? | assumed; the evidence decides | `tracer_engine::classify` |
+//! | D3 | Does the application accept it? | `mismatch`; otherwise assumed, and the evidence decides | `tracer_engine::classify` |
 //!
 //! S2 to S6 describe sources with a sidecar. The modules `ambient` and `gateway` simulate sources that are in ambient
 //! mode or are gateways. The module `waypoint` simulates a waypoint between ztunnel and the destination (W1 to W4). The
@@ -40,6 +40,7 @@ mod hop_steps;
 mod network_policy;
 mod destination;
 mod access;
+mod mismatch;
 mod causes;
 mod caveats;
 mod left_out;
@@ -83,6 +84,10 @@ pub fn find_wire_connections(index: &Index, call: &Call, as_of: Ktime) -> Vec<Wi
 
 fn simulate<T: Trace>(index: &Index, call: &Call, as_of: Ktime, policies: PolicyUse<'_>) -> Outcomes {
     let mut outcomes = Outcomes::new();
-    source::simulate(&CallContext::new(index, call, as_of, policies), T::default(), &mut outcomes);
+    let context = CallContext::new(index, call, as_of, policies);
+    match context.normalize_call() {
+        Some(call) => source::simulate(&CallContext { call: &call, ..context }, T::default(), &mut outcomes),
+        None => source::simulate(&context, T::default(), &mut outcomes),
+    }
     outcomes
 }

@@ -20,9 +20,17 @@ pub enum CommandError {
     /// Something that the command needs is unavailable, such as the daemon or the API server.
     #[error("{0:#}")]
     Unavailable(anyhow::Error),
-    /// The program that reads the output has closed the pipe.
+    /// The program that reads the output has closed the pipe before the command knew its result.
     #[error("the output was closed")]
     ClosedPipe,
+}
+
+/// Returns the result of a command that has written its answer. A closed pipe does not change the result.
+pub fn keep_result<T>(result: T, written: io::Result<()>) -> Result<T, CommandError> {
+    match written.map_err(CommandError::output) {
+        Ok(()) | Err(CommandError::ClosedPipe) => Ok(result),
+        Err(error) => Err(error),
+    }
 }
 
 impl CommandError {

@@ -21,7 +21,7 @@ use tracer_engine::record::{Attribution, FlowOutcome, FlowRecord, Reporter, Traf
 use tracer_istio::impact::{DistinctConnection, Peer, SentBytes};
 use tracer_istio::mesh::facts::{ObjectKey, Pod};
 use tracer_istio::net::HBONE_PORT;
-use tracer_istio::verdict::{Cause, Class, Reason, Security, Verdict};
+use tracer_istio::verdict::{Cause, Class, Reason, ReasonTrait, Security, Verdict};
 use tracer_istio::walk::outcome::Call;
 
 /// The number of distinct connections that a daemon keeps. They take up to 10 MB.
@@ -398,21 +398,7 @@ fn connection_of(FlowRecord { client, server, .. }: &FlowRecord, call: &Call) ->
 /// Returns whether Istio decided the outcome of a flow with this reason. For example, this is false for a connection
 /// that was refused or timed out.
 fn is_decided_by_istio(reason: Option<Reason>) -> bool {
-    !matches!(
-        reason,
-        Some(
-            Reason::Refused
-                | Reason::TimedOut
-                | Reason::Unreachable
-                | Reason::Abandoned
-                | Reason::Dropped
-                | Reason::StalePodIp
-                | Reason::SidecarAddressDialled
-                | Reason::AppNotListening
-                | Reason::NoPayload
-                | Reason::SelfCall
-        )
-    )
+    reason.is_none_or(|reason| !reason.has_trait(ReasonTrait::OutsideIstio))
 }
 
 impl SharedInventory {

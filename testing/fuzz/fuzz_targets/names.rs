@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use libfuzzer_sys::fuzz_target;
 use tracer_cli::cli::TimeArg;
-use tracer_cli::command::AnswerFormat;
+use tracer_cli::command::{AnswerFormat, ClassGuard};
 use tracer_cli::command::explain::{CallQuestion, Explainer, explain_call};
 use tracer_cli::command::facts::ClusterSnapshot;
 use tracer_fuzz::assert_controls_no_terminal;
@@ -29,7 +29,7 @@ fuzz_target!(|text: &str| {
         let question = CallQuestion { from: from.to_owned(), to: to.to_owned(), ..CallQuestion::default() };
         let mut out = Vec::new();
         match EXPLAINER
-            .with_borrow_mut(|explainer| explain_call(explainer, &question, AnswerFormat::Text, &[], &mut out))
+            .with_borrow_mut(|explainer| explain_call(explainer, &question, AnswerFormat::Text, &ClassGuard::default(), &mut out))
         {
             Ok(_) => assert_controls_no_terminal(&String::from_utf8(out).expect("text")),
             Err(error) => assert_controls_no_terminal(&error.to_string()),

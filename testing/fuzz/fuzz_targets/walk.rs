@@ -6,7 +6,7 @@ use std::cell::RefCell;
 use std::path::PathBuf;
 
 use libfuzzer_sys::fuzz_target;
-use tracer_cli::command::AnswerFormat;
+use tracer_cli::command::{AnswerFormat, ClassGuard};
 use tracer_cli::command::explain::{CallQuestion, Explainer, explain_call};
 use tracer_cli::command::facts::ClusterSnapshot;
 use tracer_fuzz::assert_controls_no_terminal;
@@ -32,7 +32,7 @@ fuzz_target!(|host: &str| {
         };
         let mut out = Vec::new();
         let result = EXPLAINER
-            .with_borrow_mut(|explainer| explain_call(explainer, &question, AnswerFormat::Text, &[], &mut out));
+            .with_borrow_mut(|explainer| explain_call(explainer, &question, AnswerFormat::Text, &ClassGuard::default(), &mut out));
         result.expect("an answer to any Host");
         assert_controls_no_terminal(&String::from_utf8(out).expect("text"));
     }

@@ -3,6 +3,7 @@
 mod analyze;
 mod explain;
 mod facts;
+mod gaps;
 mod impact;
 mod install;
 mod observe;
@@ -16,6 +17,7 @@ mod why;
 pub use analyze::AnalyzeArgs;
 pub use explain::{ClientProtocol, ExplainArgs};
 pub use facts::FactsArgs;
+pub use gaps::GapArgs;
 pub use impact::ImpactArgs;
 pub use install::{CheckCommandArgs, InstallArgs, RbacArgs};
 pub use observe::ObserveArgs;

@@ -14,7 +14,7 @@ use super::install::{InstallFlags, survey_cluster};
 use finding::{Finding, FindingState, write_findings};
 use std::io::Write;
 use tracer_kube::watch::ApiTarget;
-use tracer_program::exit::{CommandAnswer, CommandError};
+use tracer_program::exit::{CommandAnswer, CommandError, keep_result};
 
 /// Checks a cluster and shows the findings. Returns `No` if it finds a problem, or if one of its checks cannot run.
 pub async fn check_cluster(
@@ -52,11 +52,7 @@ pub async fn check_cluster(
     };
     let written = write_findings(&findings, out).and_then(|()| writeln!(out, "\n{summary}")).and_then(|()| out.flush());
     let is_good = findings.iter().all(|finding| matches!(finding.state, FindingState::Met | FindingState::Skipped));
-    match written.map_err(CommandError::output) {
-        // A closed pipe must not turn a problem into the exit status 0.
-        Ok(()) | Err(CommandError::ClosedPipe) => Ok(if is_good { CommandAnswer::Yes } else { CommandAnswer::No }),
-        Err(error) => Err(error),
-    }
+    keep_result(if is_good { CommandAnswer::Yes } else { CommandAnswer::No }, written)
 }
 
 fn check_platform(plan: &InstallPlan, survey: &ClusterSurvey) -> Finding {

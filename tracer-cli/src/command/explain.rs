@@ -15,6 +15,7 @@ pub(super) use named_calls::find_cut_dns;
 pub use question::CallQuestion;
 
 use super::AnswerFormat;
+use super::ClassGuard;
 use super::batch::{QuestionReader, error_line};
 use super::facts::{ClusterSnapshot, NOW, add_assumptions, drop_assumed_changes};
 use crate::client;
@@ -23,12 +24,19 @@ use crate::records::{RecordSource, RecordStream, StreamItem};
 use anyhow::anyhow;
 use spread::VerdictSpread;
 use std::io::{self, BufWriter, Read, Write};
-use tracer_api::{Backlog, BatchError, BatchQuestion, ClusterFlags, ExplainAnswer, Line, ObserveRequest, Record};
+use tracer_api::{
+    Backlog, BatchError, BatchQuestion, ClusterFlags, Coverage, ExplainAnswer, Gap, GuardStatus, Line, ObserveRequest,
+    Record,
+};
 use tracer_istio::assumed::hide_placeholders;
 use tracer_istio::explain::{explain, find_likely_bytes};
 use tracer_istio::fix::{RejectedCall, find_fix};
-use tracer_istio::verdict::Class;
-use tracer_program::exit::{CommandAnswer, CommandError};
+use tracer_istio::gap::GapKind;
+use tracer_istio::net::Name;
+use tracer_istio::verdict::{Class, Verdict};
+use tracer_istio::walk::outcome::Caveat;
+use tracer_istio::walk::walk;
+use tracer_program::exit::{CommandError, keep_result};
 
 /// The largest number of the calls of one question for which the fix is simulated.
 const MAX_FIXED_CALLS: usize = 8;
@@ -44,31 +52,31 @@ pub struct Explainer {
 /// The answer for the worst call of a question, and how the other calls differ.
 struct SpreadAnswer {
     answer: ExplainAnswer,
-    /// The classes of the calls with another verdict. The first caveat of `answer` describes them.
-    other_classes: Vec<Class>,
+    coverage: Coverage,
+    /// The verdicts of the other calls, and the note that describes them.
+    others: Option<(Vec<Verdict>, String)>,
 }
 
-/// Explains one possible call. Returns `No` if its class is in `fail_on`.
+/// Explains one possible call. The guard fails for its class or for a gap.
 pub fn explain_call(
     explainer: &mut Explainer,
     question: &CallQuestion,
     format: AnswerFormat,
-    fail_on: &[String],
+    guard: &ClassGuard,
     out: &mut (impl Write + ?Sized),
-) -> Result<CommandAnswer, CommandError> {
-    let spread = explainer.answer_all(question).map_err(|error| CommandError::input(anyhow!(error)))?;
-    write_answer(&spread.answer, format, out).and_then(|()| out.flush()).map_err(CommandError::output)?;
-    Ok(spread.judge(fail_on))
+) -> Result<GuardStatus, CommandError> {
+    let mut spread = explainer.answer_all(question).map_err(|error| CommandError::input(anyhow!(error)))?;
+    keep_result(spread.judge(guard), write_answer(&spread.answer, format, out).and_then(|()| out.flush()))
 }
 
-/// Explains the observed flow with this id. Returns `No` if its class is in `fail_on`.
+/// Explains the observed flow with this id. The guard fails for its class or for a gap.
 pub async fn explain_flow(
     source: &RecordSource,
     id: &str,
     format: AnswerFormat,
-    fail_on: &[String],
+    guard: &ClassGuard,
     out: &mut (impl Write + ?Sized),
-) -> Result<CommandAnswer, CommandError> {
+) -> Result<GuardStatus, CommandError> {
     let mut answer = match source.daemons().await? {
         None => explain_records(read_records(source, id).await?).ok_or_else(|| {
             CommandError::input(anyhow!("cannot find flow {id} in the journal; `observe -o json` shows all ids"))
@@ -80,8 +88,8 @@ pub async fn explain_flow(
         },
     };
     answer.commands = answer.plan.commands(&source.cluster_flags());
-    write_answer(&answer, format, out).and_then(|()| out.flush()).map_err(CommandError::output)?;
-    Ok(judge(&answer, fail_on))
+    let mut spread = SpreadAnswer { coverage: answer.coverage(), answer, others: None };
+    keep_result(spread.judge(guard), write_answer(&spread.answer, format, out).and_then(|()| out.flush()))
 }
 
 /// Returns the records with this id from a recording.
@@ -113,19 +121,18 @@ pub fn explain_batch(
     explainer: &mut Explainer,
     questions: impl Read,
     format: AnswerFormat,
-    fail_on: &[String],
+    guard: &ClassGuard,
     out: &mut (impl Write + ?Sized),
-) -> Result<CommandAnswer, CommandError> {
+) -> Result<GuardStatus, CommandError> {
     let mut questions = QuestionReader::new(questions);
     let mut out = BufWriter::new(out);
-    let (mut answered, mut answer) = (0, CommandAnswer::Yes);
+    let (mut answered, mut status) = (0, None);
     while let Some(question) = questions.next() {
-        match question?.and_then(|question| answer_question(explainer, question)) {
-            Ok(line) => {
+        let written = match question?.and_then(|question| answer_question(explainer, question)) {
+            Ok(mut line) => {
                 answered += 1;
-                if line.judge(fail_on) == CommandAnswer::No {
-                    answer = CommandAnswer::No;
-                }
+                let own = line.judge(guard);
+                status = Some(status.map_or(own, |all| own.and(all)));
                 match format {
                     AnswerFormat::Json => write_answer(&line.answer, format, &mut out),
                     AnswerFormat::Text => out.write_all(hide_placeholders(&line.batch_line()).as_bytes()),
@@ -138,15 +145,23 @@ pub fn explain_batch(
                     AnswerFormat::Text => out.write_all(error_line(&error).as_bytes()),
                 }
             }
-        }
-        .map_err(CommandError::output)?;
-        if questions.is_drained() {
-            out.flush().map_err(CommandError::output)?;
+        };
+        let written = written.and_then(|()| if questions.is_drained() { out.flush() } else { Ok(()) });
+        match written.map_err(CommandError::output) {
+            // The remaining questions could still fail a guard, and only a guard needs their answers.
+            Err(CommandError::ClosedPipe) if guard.fail_on.is_empty() || status == Some(GuardStatus::FAILED) => break,
+            Ok(()) | Err(CommandError::ClosedPipe) => {}
+            Err(error) => return Err(error),
         }
     }
-    out.flush().map_err(CommandError::output)?;
+    let written = out.flush();
     questions.finish(answered)?;
-    Ok(answer)
+    let status = status.unwrap_or_else(|| {
+        let gap = Gap::new(GapKind::NoEvidence, "the batch has no question");
+        tracing::warn!("{gap}");
+        guard.judge(&Coverage::new(Some(gap)), [])
+    });
+    keep_result(status, written)
 }
 
 fn answer_question(explainer: &mut Explainer, question: BatchQuestion) -> Result<SpreadAnswer, BatchError> {
@@ -164,22 +179,35 @@ fn write_answer(answer: &ExplainAnswer, format: AnswerFormat, out: &mut (impl Wr
     }
 }
 
-fn judge(answer: &ExplainAnswer, fail_on: &[String]) -> CommandAnswer {
-    if fail_on.iter().any(|class| *class == answer.class) { CommandAnswer::No } else { CommandAnswer::Yes }
-}
-
 impl SpreadAnswer {
-    fn judge(&self, fail_on: &[String]) -> CommandAnswer {
-        let has_failed = self.other_classes.iter().any(|class| fail_on.iter().any(|code| code == class.code()));
-        if has_failed { CommandAnswer::No } else { judge(&self.answer, fail_on) }
+    /// Returns the status of the guard. If an open outcome fails it, the answer gets a gap.
+    fn judge(&mut self, guard: &ClassGuard) -> GuardStatus {
+        let Self { answer, coverage, others } = self;
+        let others = others.iter().flat_map(|(verdicts, _)| verdicts);
+        let classes: Vec<&str> = others.clone().map(|verdict| verdict.class.code()).chain([&*answer.class]).collect();
+        let candidates =
+            others.flat_map(|verdict| &verdict.candidates).map(|own| (own.reason.class().code(), own.reason.code()));
+        let mut candidates = candidates.chain(answer.candidates.iter().map(|own| (&*own.class, &*own.reason)));
+        let is_undetermined = classes.contains(&Class::Undetermined.code());
+        let open = match candidates.find(|(class, _)| guard.fails_on(class)) {
+            _ if !is_undetermined || classes.iter().any(|class| guard.fails_on(class)) => None,
+            Some((class, reason)) => Some(format!("the call may be {class} ({reason})")),
+            None => {
+                (answer.candidates.len() < 2 && !guard.fail_on.is_empty()).then(|| "the call has no verdict".to_owned())
+            }
+        };
+        coverage.extend(open.map(|says| Gap::new(GapKind::OpenOutcome, says)));
+        let status = guard.judge(coverage, classes);
+        answer.conclude(coverage);
+        status
     }
 
     fn batch_line(&self) -> String {
         let line = answer_text::batch_line(&self.answer);
-        match self.answer.caveats.first().filter(|_| !self.other_classes.is_empty()) {
-            Some(difference) => format!("{}  [{difference}]\n", line.trim_end()),
-            None => line,
-        }
+        let remarks =
+            self.others.iter().map(|(_, note)| note.clone()).chain(self.answer.gaps.iter().map(ToString::to_string));
+        let remarks: Vec<_> = remarks.take(2).map(|remark| format!("  [{remark}]")).collect();
+        format!("{}{}\n", line.trim_end(), remarks.concat())
     }
 }
 
@@ -200,7 +228,7 @@ impl Explainer {
     }
 
     fn answer_all(&mut self, question: &CallQuestion) -> Result<SpreadAnswer, String> {
-        let ClusterSnapshot { index, left_out, missing_pod_hint, assumed } = &mut self.facts;
+        let ClusterSnapshot { index, left_out, input_gaps, missing_pod_hint, assumed } = &mut self.facts;
         let NamedCalls { mut calls, mut notes, dials_name } = question.to_calls(index, &self.scope)?;
         if let Some((declared, note)) = question.with_declared_protocol(index, &calls[0]) {
             calls = declared.to_calls(index, &self.scope)?.calls;
@@ -209,6 +237,13 @@ impl Explainer {
         let spread = VerdictSpread::new(index, &calls);
         let worst = spread.as_ref().map_or_else(|| vec![&calls[0]], |spread| spread.worst_calls().to_vec());
         let explanation = explain(index, worst[0], NOW).map_err(|unknown| format!("{unknown}; {missing_pod_hint}"))?;
+        let mut coverage = Coverage::new(None);
+        let difference = spread.as_ref().map(|spread| spread.describe(index));
+        difference.iter().chain(&notes).for_each(|note| coverage.add_note(GapKind::Facts, note));
+        explanation.caveats.iter().for_each(|caveat| coverage.add_caveat(caveat));
+        let others = calls.iter().filter(|call| *call != worst[0]).flat_map(|call| walk(index, call, NOW));
+        let gaps = others.flat_map(|outcome| outcome.caveats).filter(Caveat::can_hide_failure);
+        gaps.for_each(|caveat| coverage.add_caveat(&caveat));
         let fixed = worst.iter().take(MAX_FIXED_CALLS);
         let mut rejected: Vec<_> =
             fixed.filter_map(|call| RejectedCall::new(call, &explanation.verdict, NOW)).collect();
@@ -223,23 +258,24 @@ impl Explainer {
         // The remedy of a rejected call mentions DNS already.
         let is_unresolved = dials_name && explanation.verdict.class != Class::Rejected;
         if let Some(cut) = is_unresolved.then(|| find_cut_dns(index, calls.iter())).flatten() {
-            answer.remedy = format!(
-                "This call fails before it connects, because the client cannot resolve the name. Admit {} to port {} of \
-                 the cluster's DNS: {}. For the route: {}",
-                cut.pod, cut.port, cut.policies, answer.remedy
-            );
+            let remedy = format!("admit {} to port {} of the cluster's DNS: {}", cut.pod, cut.port, cut.policies);
+            let says = "this call fails before it connects, because the client cannot resolve the name";
+            coverage.add(Gap::new(GapKind::Lifeline, says).with_remedy(remedy));
         }
-        add_assumptions(assumed, &mut answer);
-        answer.caveats.extend(left_out.iter().map(|object| format!("not considered: {object}")));
-        answer.caveats.splice(..0, spread.iter().map(|spread| spread.describe(index)).chain(notes));
+        add_assumptions(assumed, &mut answer, &mut coverage);
+        coverage.extend(left_out.iter().map(|object| Gap::new(GapKind::Facts, format!("not considered: {object}"))));
+        let namespaces = [&answer.from.namespace, &answer.to.server.namespace].into_iter().flatten().map(Name::as_str);
+        let service = answer.to.server.service.as_deref().and_then(|service| Some(service.split_once('/')?.0));
+        coverage.extend(input_gaps.bearing_on(index, &namespaces.chain(service).collect::<Vec<_>>()));
+        answer.conclude(&coverage);
         answer.commands = answer.plan.commands(&self.cluster);
         answer.ignored = question.ignored_fields();
-        let other_classes = spread.map(|spread| spread.other_classes()).unwrap_or_default();
+        let others = spread.map(|spread| spread.other_verdicts()).filter(|others| !others.is_empty()).zip(difference);
         let is_open = !answer.candidates.is_empty() || answer.cause.is_some();
         if let Some(likely) = find_likely_bytes(index, worst[0], NOW).filter(|_| is_open) {
             let case = self.answer(&CallQuestion { send: Some(likely.send.to_owned()), ..question.clone() })?;
             answer = answer.with_likely(likely, case);
         }
-        Ok(SpreadAnswer { answer, other_classes })
+        Ok(SpreadAnswer { answer, coverage, others })
     }
 }

@@ -1,8 +1,10 @@
 //! Reads facts from files or from an API server, for the commands that simulate calls.
 
 mod assumed;
+mod input_gaps;
 
 pub(super) use assumed::{add_assumptions, drop_assumed_changes};
+pub use input_gaps::InputGaps;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -31,6 +33,7 @@ pub struct ClusterSnapshot {
     /// Objects that could not be read. `explain` and `impact` list them in their answers, but `impact --calls` does
     /// not.
     pub left_out: Vec<String>,
+    pub input_gaps: InputGaps,
     /// The advice that the user gets after asking about a pod that is not among the facts.
     pub missing_pod_hint: &'static str,
     /// The pods, addresses and endpoints that were derived, because files lack them.
@@ -43,7 +46,7 @@ impl ClusterSnapshot {
         for delta in facts {
             index.apply(NOW, &delta);
         }
-        Self { index, left_out, missing_pod_hint, assumed: Assumptions::default() }
+        Self { index, left_out, input_gaps: InputGaps::default(), missing_pod_hint, assumed: Assumptions::default() }
     }
 
     /// Returns the facts of files, with the pods, addresses and endpoints that follow from them.
@@ -54,9 +57,10 @@ impl ClusterSnapshot {
     }
 
     /// Returns the facts of files as they are, and the objects for [`complete`](Self::complete).
-    fn split(Facts { deltas, skipped, workloads, .. }: Facts) -> (Self, Vec<SourceObject>) {
+    fn split(Facts { deltas, skipped, workloads, report }: Facts) -> (Self, Vec<SourceObject>) {
         let hint = "add it to the facts (kubectl get pods -A -o yaml), or choose another pod";
-        (Self::new(deltas, skipped.iter().map(ToString::to_string).collect(), hint), workloads)
+        let snapshot = Self::new(deltas, skipped.iter().map(ToString::to_string).collect(), hint);
+        (Self { input_gaps: InputGaps::new(&report), ..snapshot }, workloads)
     }
 
     /// Derives the pods of workloads, and the addresses and endpoints of Services.

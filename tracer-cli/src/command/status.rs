@@ -9,7 +9,7 @@ use futures_util::StreamExt;
 use std::io::{self, Write};
 use tracer_api::{EventCount, ExportStatus, FactsStatus, Hook, KubernetesEventCounts, Status};
 use tracer_istio::mesh::facts::Kind;
-use tracer_program::exit::{CommandAnswer, CommandError};
+use tracer_program::exit::{CommandAnswer, CommandError, keep_result};
 
 /// Shows the status of each daemon. Returns `CommandAnswer::No` if a daemon has a problem, or if the status of a node
 /// cannot be read.
@@ -24,7 +24,7 @@ pub async fn status(
     let mut statuses = daemons.stream_statuses().await.enumerate();
     while let Some((number, line)) = statuses.next().await {
         if number > 0 && format == AnswerFormat::Text {
-            writeln!(out).map_err(CommandError::output)?;
+            keep_result((), writeln!(out))?;
         }
         let status = line.and_then(|line| Ok((client::parse_status(&line)?, line)));
         let is_healthy = match status {
@@ -50,14 +50,12 @@ fn show_daemon(
     format: AnswerFormat,
     out: &mut (impl Write + ?Sized),
 ) -> Result<bool, CommandError> {
-    match format {
+    let written = match format {
         // Print the original line, because a newer daemon may send more fields than this version knows.
         AnswerFormat::Json => writeln!(out, "{}", tracer_text::escape_json(line)),
         AnswerFormat::Text => write_text(status, out),
-    }
-    .and_then(|()| out.flush())
-    .map_err(CommandError::output)?;
-    Ok(find_problems(status).is_empty())
+    };
+    keep_result(find_problems(status).is_empty(), written.and_then(|()| out.flush()))
 }
 
 /// Returns a short text for each problem of a daemon. `status` exits with 0 only if there is none.

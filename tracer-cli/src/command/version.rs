@@ -6,7 +6,7 @@ use crate::records::RecordSource;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use tracer_api::{DaemonVersion, IstioVersion, Status, Versions};
-use tracer_program::exit::{CommandAnswer, CommandError};
+use tracer_program::exit::{CommandAnswer, CommandError, keep_result};
 
 /// Prints the versions, and an error for each daemon that does not answer. Returns `CommandAnswer::No` if there is such
 /// an error.
@@ -21,12 +21,11 @@ pub async fn version(
         daemons: statuses.iter().map(daemon_version).collect(),
         istio: statuses.iter().flat_map(|status| &status.istio).cloned().collect::<BTreeSet<_>>().into_iter().collect(),
     };
-    match format {
+    let written = match format {
         AnswerFormat::Json => write!(out, "{}", versions.to_line()),
         AnswerFormat::Text => write_text(&versions, out),
-    }
-    .and_then(|()| out.flush())
-    .map_err(CommandError::output)?;
+    };
+    keep_result((), written.and_then(|()| out.flush()))?;
     for error in &errors {
         // Ignore a failed write. Even if stderr is closed, the exit status shows that the answer is incomplete.
         let _ = writeln!(io::stderr(), "mesh-tracer: {error}");

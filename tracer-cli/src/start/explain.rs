@@ -4,6 +4,7 @@ use super::process::{answer_stdout, block_on};
 use super::sources::{decode_batch, is_remote, name_scope, open_batch};
 use crate::cli::{ClientProtocol, ExplainArgs, GlobalArgs};
 use crate::client::cluster_flags;
+use crate::command::ClassGuard;
 use crate::command::explain::{CallQuestion, Explainer, explain_batch, explain_call, explain_flow};
 use crate::command::facts::ClusterSnapshot;
 use crate::names::Destination;
@@ -11,11 +12,12 @@ use crate::records::RecordSource;
 use anyhow::anyhow;
 use std::path::PathBuf;
 use tracer_api::ClusterFlags;
+use tracer_api::GuardStatus;
 use tracer_objects::{IstioInstallation, ReadOptions};
-use tracer_program::exit::{CommandAnswer, CommandError};
+use tracer_program::exit::CommandError;
 use tracer_program::source::{FactsSource, api_server};
 
-pub(super) fn run_explain(mut args: ExplainArgs, global: &GlobalArgs) -> Result<CommandAnswer, CommandError> {
+pub(super) fn run_explain(mut args: ExplainArgs, global: &GlobalArgs) -> Result<GuardStatus, CommandError> {
     require_protocol(&args)?;
     if args.all_nodes || (global.as_plugin && args.flow.is_none() && args.facts.is_empty()) {
         args.kube.kube.get_or_insert_default();
@@ -37,6 +39,7 @@ pub(super) fn run_explain(mut args: ExplainArgs, global: &GlobalArgs) -> Result<
         fail_on,
         ..
     } = args;
+    let guard = ClassGuard { fail_on, allowed: args.gaps.allow_gaps };
     let out = &mut answer_stdout(global, format);
     if let Some(id) = flow {
         let source = if let Some(path) = args.journal {
@@ -46,16 +49,16 @@ pub(super) fn run_explain(mut args: ExplainArgs, global: &GlobalArgs) -> Result<
         } else {
             RecordSource::Socket(args.socket)
         };
-        return block_on(explain_flow(&source, &id, format, &fail_on, out));
+        return block_on(explain_flow(&source, &id, format, &guard, out));
     }
     let is_stdin = |path: &PathBuf| path.as_os_str() == "-";
-    if batch.as_ref().is_some_and(is_stdin) && args.facts.iter().any(is_stdin) {
+    if batch.iter().any(is_stdin) && args.facts.iter().any(is_stdin) {
         return Err(CommandError::input(anyhow!(
             "--facts - and --batch - cannot both read stdin; use a file for one of them"
         )));
     }
     // Reading the facts may take a long time. Open the input file first, so that a wrong path is reported at once.
-    let batch = batch.map(|path| open_batch(&path)).transpose()?;
+    let batches = batch.iter().map(|path| open_batch(path)).collect::<Result<Vec<_>, _>>()?;
     let istio = IstioInstallation { namespace: args.istio_namespace, revisions: args.revisions };
     let source = FactsSource::new(args.facts, args.kube).map_err(CommandError::input)?;
     let mut options = ReadOptions::default();
@@ -67,8 +70,11 @@ pub(super) fn run_explain(mut args: ExplainArgs, global: &GlobalArgs) -> Result<
     };
     let facts = block_on(ClusterSnapshot::read_with(source, &options, istio))?;
     let mut explainer = Explainer::with_scope(facts, scope, cluster);
-    if let Some(batch) = batch {
-        return explain_batch(&mut explainer, decode_batch(batch)?, format, &fail_on, out);
+    // One batch after the other, because decoding waits for the first bytes of its input.
+    let mut statuses =
+        batches.into_iter().map(|batch| explain_batch(&mut explainer, decode_batch(batch)?, format, &guard, out));
+    if let Some(first) = statuses.next() {
+        return statuses.try_fold(first?, |all, status| Ok(all.and(status?)));
     }
     let question = CallQuestion {
         from: from.unwrap_or_default(),
@@ -83,7 +89,7 @@ pub(super) fn run_explain(mut args: ExplainArgs, global: &GlobalArgs) -> Result<
         uid,
         unknown_fields: Vec::new(),
     };
-    explain_call(&mut explainer, &question, format, &fail_on, out)
+    explain_call(&mut explainer, &question, format, &guard, out)
 }
 
 /// Fails if a flag describes what the client sends, and neither `--send` nor a URL names the protocol.

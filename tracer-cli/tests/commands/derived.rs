@@ -4,9 +4,9 @@ use serde_json::{Value, json};
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
-use tracer_cli::command::AnswerFormat;
 use tracer_cli::command::explain::{CallQuestion, Explainer, explain_call};
 use tracer_cli::command::facts::ClusterSnapshot;
+use tracer_cli::command::{AnswerFormat, ClassGuard};
 use tracer_istio::explain::explain;
 use tracer_istio::mesh::facts::{Enrolment, Fact, Kind, ObjectKey, Pod};
 use tracer_istio::mesh::index::Index;
@@ -244,7 +244,13 @@ fn a_pod_has_a_name_only_under_its_own_service() {
         let facts = derive_objects(&[set, headless, workload("Pod", "cart", json!({}))]);
         let question =
             CallQuestion { from: "shop/cart".to_owned(), to: "db-0.db:8080".to_owned(), ..CallQuestion::default() };
-        let answer = explain_call(&mut Explainer::new(facts), &question, AnswerFormat::Json, &[], &mut Vec::new());
+        let answer = explain_call(
+            &mut Explainer::new(facts),
+            &question,
+            AnswerFormat::Json,
+            &ClassGuard::default(),
+            &mut Vec::new(),
+        );
         assert_eq!(answer.is_ok(), resolves, "{answer:?}");
     }
 }
@@ -288,7 +294,7 @@ fn answers_name_their_assumptions_and_show_no_placeholder() {
     ]);
     let question = ask_as_the_lab(&facts.index, "shop/cart", "shop/web:8080", "http");
     let mut out = Vec::new();
-    explain_call(&mut Explainer::new(facts), &question, AnswerFormat::Text, &[], &mut out).unwrap();
+    explain_call(&mut Explainer::new(facts), &question, AnswerFormat::Text, &ClassGuard::default(), &mut out).unwrap();
     let text = String::from_utf8(out).unwrap();
     for part in [
         "plaintext-to-strict",

@@ -13,11 +13,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::fs;
 use std::path::{Path, PathBuf};
-use tracer_cli::command::AnswerFormat;
 use tracer_cli::command::explain::{Explainer, explain_batch};
 use tracer_cli::command::facts::ClusterSnapshot;
+use tracer_cli::command::{AnswerFormat, ClassGuard};
 use tracer_objects::{IstioInstallation, read_facts};
-use tracer_program::exit::{CommandAnswer, CommandError};
+use tracer_program::exit::CommandError;
 
 /// Returns a path in the folder of this crate.
 fn crate_path(path: &str) -> PathBuf {
@@ -37,9 +37,12 @@ fn create_explainer(path: &Path) -> Explainer {
 }
 
 /// Returns the answers to the questions, and the result of the command.
-fn answer_batch(explainer: &mut Explainer, questions: &str) -> (Vec<Value>, Result<CommandAnswer, CommandError>) {
+fn answer_batch(
+    explainer: &mut Explainer,
+    questions: &str,
+) -> (Vec<Value>, Result<tracer_api::GuardStatus, CommandError>) {
     let mut out = Vec::new();
-    let result = explain_batch(explainer, questions.as_bytes(), AnswerFormat::Json, &[], &mut out);
+    let result = explain_batch(explainer, questions.as_bytes(), AnswerFormat::Json, &ClassGuard::default(), &mut out);
     let text = String::from_utf8(out).expect("answers are text");
     (text.lines().map(|line| serde_json::from_str(line).expect("an answer is JSON")).collect(), result)
 }

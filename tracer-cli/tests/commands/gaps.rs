@@ -1,6 +1,8 @@
 //! Tests that answers state what they do not cover, and that a guard passes only without a gap.
 
+mod explain;
 mod fields;
+mod mismatches;
 
 use crate::impact::shop::{Printed, mtls, namespace, object, run_command, service, workload};
 
@@ -30,6 +32,12 @@ fn istio(kind: &str, name: &str, spec: &str) -> String {
 fn explain(facts: &str, args: &str) -> Printed {
     let call = "--from shop/deploy/cart --to http://web.shop/";
     run_command(&[("facts.yaml", facts.as_bytes())], &format!("explain --facts facts.yaml {call} {args}"))
+}
+
+/// Runs `explain` for a call of `cart` as a guard.
+fn guard(facts: &str, args: &str) -> Printed {
+    let args = format!("explain --facts facts.yaml --fail-on rejected --from shop/deploy/cart {args}");
+    run_command(&[("facts.yaml", facts.as_bytes())], &args)
 }
 
 /// Runs `impact` for `CALL`.

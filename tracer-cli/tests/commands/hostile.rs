@@ -311,7 +311,9 @@ async fn answers_of_a_daemon_cannot_control_the_terminal() {
         for format in [AnswerFormat::Text, AnswerFormat::Json] {
             let mut out = Vec::new();
             let source = RecordSource::Socket(socket.clone());
-            let answered = explain::explain_flow(&source, "n1-1-1", format, &[], &mut out).await;
+            let answered =
+                explain::explain_flow(&source, "n1-1-1", format, &tracer_cli::command::ClassGuard::default(), &mut out)
+                    .await;
             let output = answered.map_or_else(|failure| failure.to_string(), |_| String::from_utf8(out).unwrap());
             assert_is_safe(&output, &format!("explain, {path}"));
             // A patch is YAML and keeps its line breaks, so the false line may appear in it.

@@ -79,6 +79,7 @@ fn every_response_forbids_requests_to_other_servers() {
         "graph.js",
         "impact.js",
         "list.js",
+        "reasons.js",
         "state.js",
         "why.js",
         "",

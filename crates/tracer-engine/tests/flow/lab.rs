@@ -599,7 +599,7 @@ fn service_port((name, port, target): &PortSpec) -> ServicePort {
 }
 
 fn slice_endpoint(pod: &str, address: &str) -> SliceEndpoint {
-    SliceEndpoint { address: ip(address), ready: true, terminating: false, pod: Some(pod.into()) }
+    SliceEndpoint { address: ip(address), ready: true, terminating: false, is_draining: false, pod: Some(pod.into()) }
 }
 
 fn labels(pairs: &[(&str, &str)]) -> Labels {

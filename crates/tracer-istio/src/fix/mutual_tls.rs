@@ -154,7 +154,7 @@ fn policy_with_tls(mode: ClientTlsMode) -> TrafficPolicy {
 }
 
 fn tls_settings(mode: ClientTlsMode) -> ClientTls {
-    ClientTls { mode, sni: None, subject_alt_names: Vec::new() }
+    ClientTls { mode, sni: None, subject_alt_names: Vec::new(), needs_secret: false }
 }
 
 fn is_accepted_by_endpoints(

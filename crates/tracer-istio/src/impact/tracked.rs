@@ -195,13 +195,6 @@ fn is_policy(caveat: &Caveat) -> bool {
     matches!(find_object(caveat), Some((Kind::AuthorizationPolicy, _)))
 }
 
-/// Returns whether the caveat means that something may reject the call.
-pub(super) fn can_reject(caveat: &Caveat) -> bool {
-    find_object(caveat).is_some()
-        || matches!(caveat, Caveat::Unsimulated(_) | Caveat::NetworkPolicy(_) | Caveat::Missing(_))
-        || matches!(caveat, Caveat::Field { .. } | Caveat::Unread { .. })
-}
-
 /// Returns the policy or extension that a caveat is about.
 fn find_object(caveat: &Caveat) -> Option<(Kind, &ObjectKey)> {
     match caveat {

@@ -66,7 +66,13 @@ fn select_endpoints(
             let group = SliceGroup { is_ipv6: address.is_ipv6(), ports: ports.clone() };
             let ready = pod.ready && !pod.is_terminating() || service.publish_not_ready;
             let terminating = !ready && pod.is_terminating();
-            let endpoint = SliceEndpoint { address: *address, ready, terminating, pod: Some(pod.key.name.clone()) };
+            let endpoint = SliceEndpoint {
+                address: *address,
+                ready,
+                terminating,
+                is_draining: terminating && pod.ready,
+                pod: Some(pod.key.name.clone()),
+            };
             match groups.iter_mut().find(|(known, _)| *known == group) {
                 Some((_, endpoints)) => endpoints.push(endpoint),
                 None => groups.push((group, vec![endpoint])),

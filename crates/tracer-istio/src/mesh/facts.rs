@@ -19,7 +19,8 @@ mod security;
 
 pub use control_plane::{
     AuthorizationProvider, ControlPlane, DEFAULT_REVISION, MeshConfig, MeshConfigMap, MeshSetting, OutboundPolicy,
-    RevisionTag, ServiceEntryVisibility, USUAL_ISTIO_NAMESPACES, Visibility, VisibilityPolicy, name_for_revision,
+    PathNormalization, RevisionTag, ServiceEntryVisibility, USUAL_ISTIO_NAMESPACES, Visibility, VisibilityPolicy,
+    name_for_revision,
 };
 pub use extensions::{
     BackendTlsPolicy, BackendTlsTarget, EnvoyFilter, EnvoyPatch, PatchContext, PatchTarget, TrafficSelector, WasmPlugin,
@@ -28,9 +29,9 @@ pub use gateway_api::{
     BackendHost, GatewayHttpRule, GatewayRoute, GatewayRouteRules, RouteBackend, RouteParent, RouteParentKind,
 };
 pub use istio::{
-    ClientTls, ClientTlsMode, DestinationRule, EgressListener, ExternalWorkload, HttpMatch, HttpRoute, IngressListener,
-    IstioPort, L4Match, L4Route, RouteDestination, ServiceEntry, ServiceEntryLocation, ServiceEntryResolution, Sidecar,
-    StringMatch, Subset, TrafficPolicy, VirtualService, WorkloadEntry,
+    ClientTls, ClientTlsMode, DestinationRule, EgressListener, ExternalWorkload, FaultAbort, HttpMatch, HttpRoute,
+    IngressListener, IstioPort, L4Match, L4Route, RouteDestination, ServiceEntry, ServiceEntryLocation,
+    ServiceEntryResolution, Sidecar, StringMatch, Subset, TrafficPolicy, VirtualService, WorkloadEntry,
 };
 pub use kubernetes::{
     AmbientCapture, CaptureRules, EndpointSlice, Enrolment, ExportTo, InterceptionMode, NamedPort, Namespace, Node,
@@ -41,7 +42,7 @@ pub(crate) use labels::LabelPairs;
 pub use labels::{LabelExpression, LabelOperator, LabelSelector, Labels};
 pub use left_out::{FieldScope, UnreadObject, UnreadValue, UnsimulatedField};
 pub use lifecycle::{ContainerExit, InitContainer, PodLifecycle, ShutdownSettings};
-pub use limits::{ConnectionPool, MeshLimits, ProxySettings, RouteTimeout, RouteTimeouts};
+pub use limits::{ConnectionPool, MeshLimits, ProxySettings, RouteTimeout, RouteTimeouts, UpstreamVersion};
 pub use managed_by::Manager;
 pub use network_policy::{
     NetworkPeer, NetworkPolicy, NetworkPort, NetworkRule, PluginPolicy, PolicyDirection, PolicySubject, PortSelection,

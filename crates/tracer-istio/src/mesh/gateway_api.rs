@@ -179,6 +179,7 @@ fn convert_http_rules<'r>(
             matches: Vec::new(),
             route: if has_weight { convert_backends(&rule.backends, domain) } else { Vec::new() },
             response: rule.redirect.or((!has_weight).then_some(NO_WEIGHT_STATUS)),
+            abort: None,
             rewrites: rule.rewrites,
             timeouts: rule.timeouts.clone(),
             delegate: None,

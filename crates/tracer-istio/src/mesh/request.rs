@@ -18,6 +18,7 @@ pub struct RequestHead {
     /// The JSON Web Tokens that a RequestAuthentication finds in the request. Tokens that cannot be decoded are left
     /// out.
     pub tokens: Vec<Token>,
+    pub is_http10: bool,
 }
 
 /// A JSON Web Token.
@@ -50,7 +51,7 @@ const MAX_REGEX_SIZE: usize = 256 << 10;
 impl Default for RequestHead {
     /// Returns `GET /` without headers.
     fn default() -> Self {
-        Self { method: "GET".into(), path: "/".into(), headers: Vec::new(), tokens: Vec::new() }
+        Self { method: "GET".into(), path: "/".into(), headers: Vec::new(), tokens: Vec::new(), is_http10: false }
     }
 }
 
@@ -68,6 +69,19 @@ impl RequestHead {
             .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
             .find(|(key, _)| *key == name)
             .map(|p| p.1)
+    }
+
+    /// Returns whether this is a request of gRPC. Unlike gRPC-Web, it needs HTTP/2 from end to end.
+    pub(crate) fn is_grpc(&self) -> bool {
+        let rest = |kind: Cow<'_, str>| kind.strip_prefix("application/grpc").map(|rest| rest.chars().next());
+        matches!(self.header("content-type").and_then(rest), Some(None | Some('+' | ';')))
+    }
+
+    /// Returns the protocol to which the client asks to switch (`Utility::isUpgrade`). Envoy removes the offer `h2c`.
+    pub(crate) fn upgrade(&self) -> Option<Cow<'_, str>> {
+        let is_asked = self.header("connection")?.split(',').any(|word| word.trim().eq_ignore_ascii_case("upgrade"));
+        self.header("upgrade")
+            .filter(|protocol| is_asked && !protocol.is_empty() && !protocol.eq_ignore_ascii_case("h2c"))
     }
 
     /// Returns the values of a header, joined by commas.

@@ -24,6 +24,15 @@ macro_rules! cause_texts {
 }
 
 pub(super) const CAUSE_TEXTS: &[(&[Reason], Cause, VerdictText)] = cause_texts! {
+    PlaintextToStrict | TlsNotAdded / CredentialIgnored:
+        "The DestinationRule has a `credentialName` but no `workloadSelector`, so sidecars ignore its `tls` and send plaintext."
+        "Add a `workloadSelector` for the client, and put the DestinationRule and the Secret into the client's namespace, where the client's service account must be allowed to list Secrets.",
+    NotHttpOnHttpPort / Http10:
+        "The client sent HTTP/1.0, so the first proxy that reads HTTP answered 426."
+        "Let the client send HTTP/1.1 (in nginx, `proxy_http_version 1.1`), or set `ISTIO_META_HTTP10: \"1\"` in the `proxyMetadata` of that proxy.",
+    AnsweredByRoute / FaultInjected:
+        "The route has a `fault.abort`, so the client's proxy or a waypoint answered the request itself."
+        "If the fault is left over from a test, remove it from the VirtualService.",
     PlaintextToStrict / ProxyUid:
         "The client has the proxy's user ID, so its sidecar did not capture the connection, but the destination requires mutual TLS."
         "Run the application with another user ID (`runAsUser`), or set `portLevelMtls` to PERMISSIVE for this port of the destination." Delivered,

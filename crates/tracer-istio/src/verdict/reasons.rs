@@ -36,6 +36,8 @@ pub enum ReasonTrait {
     Passing,
     /// The problem stays until a setting changes, although its origin is `Runtime`.
     Lasting,
+    /// Istio did not decide the outcome, so such a flow says nothing about its routes.
+    OutsideIstio,
 }
 
 /// The columns of a reason that decide behaviour.
@@ -226,6 +228,26 @@ reasons! {
         "Name the Service port after its real protocol (`tcp-...`), or set its `appProtocol`."
         log "The proxy that answered: `400 DPE http1.codec_error`, and `0 DPE` on its listener. An invalid Host gives `400`, and the log's field for details refers to the header. If only the destination's proxy parses HTTP, the source logs `0 -` (TCP) on `PassthroughCluster`.",
         confirm [SHARED_LISTENER, INBOUND, SLICES, SERVER_LOG], fix Delivered;
+    UpgradeRefused = "upgrade-refused": Rejected, Request, Predicted, alerts [Rejected], traits []
+        "The request has an `Upgrade` header for another protocol than WebSocket, so the first proxy that reads HTTP answered 403, without any policy."
+        "Let the client send no `Upgrade` (in Apache HttpClient 5.4 and later, call `setProtocolUpgradeEnabled(false)`); an application that needs the upgrade needs a port that is declared as `tcp`, where routes and policies for HTTP do not apply."
+        log "The proxy that answered: `403 - upgrade_failed`.",
+        confirm [CLIENT_LOG, SERVER_LOG];
+    GrpcOverHttp1 = "grpc-over-http1": Rejected, Request, Predicted, alerts [Rejected], traits []
+        "The port is declared as `http`, so a proxy forwards the gRPC call as HTTP/1.1, but a gRPC server needs HTTP/2."
+        "Set the port's `appProtocol` to `grpc`, which has priority over the port's name; if the port also serves HTTP/1.1, set `connectionPool.http.useClientProtocol` in a DestinationRule instead."
+        log "The last proxy before the server: `502 UPE upstream_reset_before_response_started{protocol_error}`, or `503 UC`.",
+        confirm [CLUSTERS, DESCRIBE];
+    TlsInTls = "tls-in-tls": Rejected, Configuration, Predicted, alerts [Rejected], traits []
+        "The application sends TLS, and its proxy wraps it in a second TLS, so the server finds a handshake in place of a request."
+        "Let only one of them add TLS: either limit the DestinationRule's `tls` with `portLevelSettings` to the port on which clients send plaintext, or let the application send plain HTTP to that port."
+        log "Source: a TCP line without a flag. The client reports `wrong version number`.",
+        confirm [CLUSTERS];
+    TlsNotAdded = "tls-not-added": Rejected, Configuration, Predicted, alerts [Rejected], traits []
+        "A DestinationRule asks for TLS, but the client's sidecar sends plaintext, which a server that expects TLS refuses."
+        "Check the `tls` of the DestinationRule."
+        log "Source: `400 - via_upstream` (`The plain HTTP request was sent to HTTPS port`), or `503 UC`.",
+        confirm [CLUSTERS];
     IdentityMismatch = "identity-mismatch": Rejected, Configuration, Predicted, alerts [Rejected], traits []
         "The Host header names a Service, but the destination pod runs as a different service account than all endpoints of that Service, so the client's proxy closed the connection."
         "Connect to a pod of that Service, or send the name of the pod's own Service as Host."
@@ -261,7 +283,7 @@ reasons! {
         "Declare the destination in a Service or ServiceEntry that the client can see, or set ALLOW_ANY in the client's `Sidecar`; if the port is 15001, use another port."
         log "Source: `0 UH` (TCP) on `BlackHoleCluster`.",
         confirm [LISTENER, OUTBOUND_POLICY, SLICES], fix Delivered;
-    NoPayload = "no-payload": Undetermined, Runtime, Observed, alerts [], traits []
+    NoPayload = "no-payload": Undetermined, Runtime, Observed, alerts [], traits [OutsideIstio]
         "The connection was closed without any data, so its route is unknown."
         "Nothing: port checks and unused pooled connections look like this."
         log "Source: `0 -` (TCP) with no bytes in either direction, or no line at all.",
@@ -286,32 +308,32 @@ reasons! {
         "Send a valid token with the right audience, from an issuer that the RequestAuthentication names; a request without a token passes unless a rule has `presence: REQUIRED`."
         log "Destination: `401 - jwt_authn_access_denied{...}`, which names what is wrong with the token. Source: `401 - via_upstream`.",
         confirm ["kubectl get requestauthentication -A -o yaml", SERVER_LOG];
-    AppNotListening = "app-not-listening": Rejected, Runtime, Observed, alerts [Unanswered], traits []
+    AppNotListening = "app-not-listening": Rejected, Runtime, Observed, alerts [Unanswered], traits [OutsideIstio]
         "The connection reached the pod, but no process listens on this port."
         "Check the port number, and whether the application has started and listens on the pod IP instead of 127.0.0.1."
         log "Destination: `503 URX,UF upstream_reset_before_response_started{remote_connection_failure|delayed_connect_error:_Connection_refused}` (HTTP) or `0 UF,URX` with transport failure `delayed_connect_error:_Connection_refused` (TCP). Source: `503 - via_upstream`, or `0 -` or `0 UR` (TCP).",
         confirm [SOCKETS, SERVER_LOG];
-    Refused = "refused": Rejected, Runtime, Observed, alerts [Unanswered], traits []
+    Refused = "refused": Rejected, Runtime, Observed, alerts [Unanswered], traits [OutsideIstio]
         "The destination answered the SYN with a reset: no process listens at this address and port."
         "Check the address and the port, whether the Service has ready endpoints, and whether the destination's proxy is running."
         log "Source: `503 UF,URX …delayed_connect_error:_Connection_refused` (HTTP) or `0 UF,URX` (TCP) on the cluster that the proxy chose.",
         confirm [IP_OWNER, "kubectl exec CLIENT -- nc -vz IP PORT"];
-    TimedOut = "timed-out": Rejected, Runtime, Observed, alerts [Unanswered], traits []
+    TimedOut = "timed-out": Rejected, Runtime, Observed, alerts [Unanswered], traits [OutsideIstio]
         "The kernel or the proxy gave up, because no SYN was answered."
         "Look for a NetworkPolicy, a firewall or a routing problem on the way, and check whether the address still exists; if the call ended at the application, check whether its accept queue is full."
         log "Source: `503 UF,URX upstream_reset_before_response_started{connection_timeout}` (HTTP) or `0 UF,URX` (TCP) after 10 s, Envoy's connect timeout.",
         confirm [IP_OWNER, "kubectl get networkpolicy -A", "kubectl exec CLIENT -- nc -vz -w 3 IP PORT"];
-    Unreachable = "unreachable": Rejected, Runtime, Observed, alerts [Unanswered], traits []
+    Unreachable = "unreachable": Rejected, Runtime, Observed, alerts [Unanswered], traits [OutsideIstio]
         "The network reported that the address is unreachable."
         "Check the route to this address: its node may be down, or the IP may be unused."
         log "Source: `503 UF upstream_reset_before_response_started{remote_connection_failure|delayed_connect_error:_No_route_to_host}` (HTTP) or `0 UF,URX` with that transport failure (TCP).",
         confirm [IP_OWNER, "ip route get IP   # on the client's node", "kubectl get nodes -o wide"];
-    Abandoned = "abandoned": Rejected, Runtime, Observed, alerts [Unanswered], traits []
+    Abandoned = "abandoned": Rejected, Runtime, Observed, alerts [Unanswered], traits [OutsideIstio]
         "The client gave up before its SYN was answered."
         "Look for a NetworkPolicy or a routing problem on the way, or for a full accept queue if the call ended at the application."
         log "None: the client closed the connection before its SYN was answered.",
         confirm [IP_OWNER, "kubectl get networkpolicy -A", "sysctl net.ipv4.ip_local_port_range   # in the client's pod"];
-    Dropped = "dropped": Rejected, Runtime, Observed, alerts [Dropped], traits []
+    Dropped = "dropped": Rejected, Runtime, Observed, alerts [Dropped], traits [OutsideIstio]
         "The kernel dropped packets of this connection, and the record has the drop reason."
         "Look up the drop reason: NETFILTER_DROP is a NetworkPolicy or firewall rule, TCP_LISTEN_OVERFLOW a full accept queue."
         log "As for `timed-out`: the proxy only notices that there is no answer.",
@@ -321,12 +343,12 @@ reasons! {
         "If the call is intended, add a NetworkPolicy that admits it on the port that is on the wire: the target port, or 15008 in ambient mode."
         log "As for `timed-out`: the proxy only notices that there is no answer. ztunnel logs `connection timed out, maybe a NetworkPolicy is blocking HBONE port 15008`.",
         confirm ["kubectl get networkpolicy -A", "kubectl get pods -A --show-labels", "kubectl get namespaces --show-labels"], fix Admitted;
-    StalePodIp = "stale-pod-ip": Rejected, Runtime, Observed, alerts [Unanswered], traits [DepartedPod]
+    StalePodIp = "stale-pod-ip": Rejected, Runtime, Observed, alerts [Unanswered], traits [DepartedPod, OutsideIstio]
         "The destination IP belonged to a pod that no longer exists."
         "Make the client resolve the address again: refresh its cached peers or DNS entries, and connect by name instead of IP."
         log "Source: as for `unreachable`, `timed-out` or `refused`, on `PassthroughCluster`. If the proxy is out of date: `503 URX,UF` on `outbound|PORT||SERVICE`, with the deleted pod as upstream host.",
         confirm [IP_OWNER, SLICES, STOPPED_PODS, PROXY_STATUS];
-    SidecarAddressDialled = "sidecar-address-dialled": Rejected, Runtime, Predicted, alerts [Rejected], traits [WorkingRoute, Lasting]
+    SidecarAddressDialled = "sidecar-address-dialled": Rejected, Runtime, Predicted, alerts [Rejected], traits [WorkingRoute, Lasting, OutsideIstio]
         "The application called 127.0.0.6 or ::6, the address under which a server behind a sidecar sees all its clients, and such a call never leaves the pod."
         "Make each peer announce its own pod IP or DNS name (look for a setting named announce, advertise or broadcast), and then let the peers register again."
         log "None: the connection never leaves the pod's loopback interface.",
@@ -396,7 +418,7 @@ reasons! {
         "Nothing; if the application does not need the certificate itself, its sidecar can do the mutual TLS instead."
         log "Source: none. Destination: `200 - via_upstream` or `0 -` with the application's identity as `%DOWNSTREAM_PEER_URI_SAN%`.",
         confirm [CAPTURE, SERVER_LOG];
-    SelfCall = "self": Unmeshed, Runtime, Predicted, alerts [], traits []
+    SelfCall = "self": Unmeshed, Runtime, Predicted, alerts [], traits [OutsideIstio]
         "The pod connected to its own IP, so the connection never left it and no proxy captured it."
         "Nothing; 127.0.0.1 is the usual address for this."
         log "None: the connection never leaves the pod's loopback interface.",

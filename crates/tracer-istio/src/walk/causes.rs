@@ -86,6 +86,7 @@ fn find_tls_causes(decisions: &SourceDecisions<'_>, endpoint: &HopEndpoint<'_>) 
     causes.extend(is_disabled_by_namespace.then_some(Cause::WorkloadPolicyIgnoredByClient));
     causes.extend(match choice.reason {
         TlsReason::DestinationRule(_) => Some(Cause::DestinationRuleDisable),
+        TlsReason::CredentialIgnored(_) => Some(Cause::CredentialIgnored),
         TlsReason::AutoMtlsOff => Some(Cause::AutoMtlsOff),
         _ => None,
     });

@@ -9,8 +9,10 @@ use crate::mesh::facts::{Enrolment, HttpRoute, Pod};
 use crate::mesh::gateway_api::HostRoutes;
 use crate::mesh::index::{AddressOwner, Index};
 use crate::mesh::network_policy::WireConnection;
+use crate::mesh::path::normalize_path;
 use crate::mesh::peer_authentication::EffectiveMtlsMode;
 use crate::mesh::registry::{RegistryPort, RegistryService};
+use crate::mesh::request::RequestHead;
 use crate::mesh::xds::client_tls::{ClientTlsChoice, HopEncryption};
 use crate::mesh::xds::cluster::{ClusterSni, OutboundCluster};
 use crate::mesh::xds::inbound::InboundPort;
@@ -178,6 +180,21 @@ impl<'a> CallContext<'a> {
             CallSource::Ip(ip) => index.pod_at(ip.to_canonical(), as_of),
         };
         Self { index, as_of, call, to, source, destination: index.address_owner(to.ip, as_of), caveats, policies }
+    }
+
+    /// Returns the call with the path that routes and policies see, if the proxies change it.
+    pub(super) fn normalize_call(&self) -> Option<Call> {
+        let head = self.call.request.as_ref()?;
+        let proxies = [self.source, self.destination_pod()].into_iter().flatten().filter(|pod| is_in_mesh(pod));
+        let level = proxies.map(|pod| self.index.mesh_config_of(pod).path_normalization).max();
+        let path = normalize_path(&head.path, level.unwrap_or(self.index.mesh_config(None).path_normalization))?;
+        let request = Some(Arc::new(RequestHead { path: path.into(), ..RequestHead::clone(head) }));
+        Some(Call { request, ..self.call.clone() })
+    }
+
+    /// Returns whether the call is only predicted. For an observed flow, the evidence shows what the application did.
+    pub(super) fn is_predicted(&self) -> bool {
+        self.call.request.is_some() || self.call.circumstances.any_request
     }
 
     /// Returns the live pod with this address.

@@ -6,6 +6,7 @@
 use super::context::{CallContext, HopEndpoint, SourcePath, Trace, VisibleTarget};
 use super::hop::{self, SourceEnd};
 use super::outcome::{Caveat, ClientBytes, Component, MaybeKnown, Outcomes};
+use crate::gap::GapKind;
 use crate::mesh::index::AddressOwner;
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::registry::{RegistryService, ServiceRegistry};
@@ -82,9 +83,10 @@ impl<'a, T: Trace> ForwardedRequest<'_, 'a, T> {
     /// Host resolves to the called address, or the Host does not exist.
     fn connect_to_unknown(&self, host: &str, out: &mut Outcomes) {
         let mut path = self.path.clone();
-        path.caveats.push(Caveat::Missing(format!(
-            "the client's proxy resolves the Host {host} in DNS, and the facts do not contain the result"
-        )));
+        path.caveats.push(Caveat::Gap(
+            GapKind::Unsimulated,
+            format!("the client's proxy resolves the Host {host} in DNS, and the facts do not contain the result"),
+        ));
         let request = ForwardedRequest { path: &path, ..*self };
         request.end_at(VisibleTarget::Unknown, vec![HopEndpoint::unknown(self.context)], out);
         if !matches!(self.context.destination, AddressOwner::External) {

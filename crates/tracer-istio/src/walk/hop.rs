@@ -7,11 +7,13 @@ use super::context::{
     is_in_mesh,
 };
 use super::destination::{self, PayloadKind};
+use super::mismatch::{self, Mismatch};
 use super::outcome::{
     ArrivalEnd, Component, DestinationArrival, ExpectedPath, Hop, HopBytes, HopTarget, Outcome, Outcomes,
 };
 use super::{causes, caveats, hop_steps, left_out, network_policy, unsimulated};
 use crate::mesh::facts::{Enrolment, Pod};
+use crate::mesh::gateway_api::HostRoutes;
 use crate::mesh::index::{AddressOwner, ServiceEndpoint, TlsModeLabel};
 use crate::mesh::network_policy::WireCheck;
 use crate::mesh::proxy_scope::ProxyScope;
@@ -42,6 +44,7 @@ struct HopResult<'a> {
     /// `None` if the connect fails.
     decision: Option<ArrivalDecision<'a>>,
     access: AccessCheck<'a>,
+    mismatch: Option<Mismatch<'a>>,
 }
 
 /// Adds the outcome of a path that ends at the source's proxy.
@@ -76,6 +79,32 @@ pub(super) fn end_at_source<'a, T: Trace>(
     out.push(Outcome { reason, causes, security, sends, path: expected, routing: decisions.routing(), steps, caveats });
 }
 
+/// Adds the outcome of a request that a fault of its route aborts.
+pub(super) fn end_by_fault<'a, T: Trace>(
+    context: &CallContext<'a>,
+    mut path: SourcePath<'a, T>,
+    routes: &HostRoutes,
+    status: u16,
+    out: &mut Outcomes,
+) {
+    let decision = || format!("the route's fault.abort answers the request with {status}");
+    path.trace.add_step(Component::SourceProxy, decision, || routes);
+    let end = SourceEnd { cause: Some(Cause::FaultInjected), ..SourceEnd::answered(Reason::AnsweredByRoute, status) };
+    end_at_source(context, path, end, out);
+}
+
+/// Adds the outcome of a request whose form the source's proxy refuses.
+pub(super) fn end_by_refusal<'a, T: Trace>(
+    context: &CallContext<'a>,
+    mut path: SourcePath<'a, T>,
+    refusal: &Mismatch<'a>,
+    out: &mut Outcomes,
+) {
+    refusal.add_step(Component::SourceProxy, &mut path.trace);
+    let (reason, cause) = refusal.reason();
+    end_at_source(context, path, SourceEnd { reason, cause, status: refusal.status(), gives_up: false }, out);
+}
+
 /// Adds the outcomes of a path that leads to the destination address itself.
 pub(super) fn end_at_destination<'a, T: Trace>(
     context: &CallContext<'a>,
@@ -108,6 +137,7 @@ pub(super) fn end_at_endpoints<'a, T: Trace>(
                 && known.causes == result.causes
                 && known.encryption == result.encryption
                 && known.access == result.access
+                && known.mismatch == result.mismatch
                 && known.decision.map(|decision| decision.arrival) == result.decision.map(|decision| decision.arrival)
         };
         match groups.iter_mut().find(|(known, ..)| is_same(known)) {
@@ -147,6 +177,7 @@ pub(super) fn end_at_own_address<'a, T: Trace>(context: &CallContext<'a>, path: 
         encryption: HopEncryption::AsSent,
         decision: Some(ArrivalDecision::without_proxy(ArrivalEnd::Delivered)),
         access: AccessCheck::default(),
+        mismatch: None,
     };
     let endpoint = HopEndpoint::new(context.to, context.source, None, true);
     out.push(build_outcome(context, path, VisibleTarget::OriginalDst(context.to), result, &[&endpoint], &[]));
@@ -221,9 +252,11 @@ pub(super) fn destination_endpoints<'a>(
                 return vec![HopEndpoint { unreachable: is_closed.then_some(Reason::TimedOut), ..endpoint(to, None) }];
             };
             let service_endpoints = context.index.kube_proxy_endpoints(service, port, context.as_of);
+            // Without a ready endpoint, kube-proxy uses those that are draining (`CategorizeEndpoints`).
+            let has_ready = service_endpoints.iter().any(|known| known.ready);
             let endpoints: Vec<_> = service_endpoints
                 .iter()
-                .filter(|known| known.ready)
+                .filter(|known| if has_ready { known.ready } else { known.is_draining })
                 .map(|known| {
                     let address = Endpoint { ip: known.ip, port: known.port };
                     endpoint(address, known.pod.or_else(|| context.pod_at(known.ip)))
@@ -261,9 +294,26 @@ fn evaluate_endpoint<'a, T: Trace>(
         None => ArrivalDecision::without_proxy(ArrivalEnd::Delivered),
     };
     let mut access = AccessCheck::default();
+    let mut mismatch = mismatch::find_refusal_at_destination(context, path, endpoint, &decision);
+    if mismatch.is_some() {
+        decision.arrival = DestinationArrival::at_proxy(ArrivalEnd::CodecError);
+    }
     if let Some(pod) = endpoint.pod.filter(|pod| decision.arrival.meets_policies() && is_in_mesh(pod)) {
         access = access::check(context, path, endpoint, pod, &decision);
         decision.arrival = access.refused_arrival(decision.arrival.by_ztunnel).unwrap_or(decision.arrival);
+    }
+    if decision.arrival.end == ArrivalEnd::Delivered {
+        mismatch = mismatch::find_at_application(context, path, endpoint, &decision);
+    }
+    if let Some((reason, cause)) = mismatch.as_ref().map(Mismatch::reason) {
+        return HopResult {
+            reason,
+            causes: cause.into_iter().collect(),
+            encryption,
+            decision: Some(decision),
+            access,
+            mismatch,
+        };
     }
     let is_foreign_tls = encryption == HopEncryption::ForeignTls
         || (encryption == HopEncryption::AsSent && matches!(payload, PayloadKind::Tls { .. }));
@@ -295,7 +345,7 @@ fn evaluate_endpoint<'a, T: Trace>(
         _ if access.refusal.is_some() && !access.lacks_only_identity => Causes::new(),
         _ => causes::find_causes(context, &path.decisions, endpoint, &decision, reason),
     };
-    HopResult { reason, causes, encryption, decision: Some(decision), access }
+    HopResult { reason, causes, encryption, decision: Some(decision), access, mismatch }
 }
 
 fn leads_to_gateway(endpoint: &HopEndpoint<'_>) -> bool {
@@ -315,7 +365,7 @@ fn build_outcome<'a, T: Trace>(
     group: &[&HopEndpoint<'a>],
     checks: &[WireCheck<'a>],
 ) -> Outcome {
-    let HopResult { reason, causes, encryption, decision, access } = result;
+    let HopResult { reason, causes, encryption, decision, access, mismatch } = result;
     let cluster = path.decisions.cluster.as_ref();
     let (begins, security) = match encryption {
         HopEncryption::MeshTls => {
@@ -350,6 +400,13 @@ fn build_outcome<'a, T: Trace>(
         hop_steps::add_arrival_step(context, &mut path, &hop, decision.as_ref(), &access, reason, group[0]);
     }
     access.add_step(Component::DestinationProxy, &mut path.trace);
+    match (mismatch, &decision) {
+        (Some(mismatch), Some(decision)) => mismatch.add_step(decision.arrival.at, &mut path.trace),
+        (None, Some(decision)) if reason.class() != Class::Rejected => {
+            mismatch::add_caveats(context, &mut path, group[0], decision);
+        }
+        _ => {}
+    }
     caveats::add_caveats(context, &mut path, group.iter().filter_map(|endpoint| endpoint.pod));
     path.caveats.extend(group.iter().filter_map(|endpoint| endpoint.pod).flat_map(|pod| access.caveats(pod)));
     let extensions = caveats::find_extension_caveats(context, &path, group, decision.as_ref());
@@ -383,7 +440,14 @@ fn build_outcome<'a, T: Trace>(
 impl HopResult<'_> {
     /// Creates the result of a connect that fails.
     fn unconnected(reason: Reason, causes: Causes, endpoint: &HopEndpoint<'_>) -> Self {
-        Self { reason, causes, encryption: endpoint.encryption, decision: None, access: AccessCheck::default() }
+        Self {
+            reason,
+            causes,
+            encryption: endpoint.encryption,
+            decision: None,
+            access: AccessCheck::default(),
+            mismatch: None,
+        }
     }
 }
 

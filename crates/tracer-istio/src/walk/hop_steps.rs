@@ -2,12 +2,13 @@
 
 use super::access::AccessCheck;
 use super::context::{ArrivalDecision, CallContext, HopEndpoint, SourcePath, Trace};
+use super::mismatch;
 use super::outcome::{ArrivalEnd, Component, Hop, HopTarget};
 use crate::mesh::facts::Enrolment;
 use crate::mesh::index::AddressOwner;
 use crate::mesh::peer_authentication::mode_name;
 use crate::mesh::xds::client_tls::HopEncryption;
-use crate::verdict::Reason;
+use crate::verdict::{Class, Reason};
 
 /// Adds the step with the security that the source's proxy chooses.
 pub(super) fn add_security_step(trace: &mut impl Trace, hop: &Hop, endpoint: &HopEndpoint<'_>) {
@@ -59,8 +60,14 @@ pub(super) fn add_arrival_step<T: Trace>(
         );
         return;
     };
+    let is_refused_for_form = mismatch::find_refusal_by(context, endpoint.pod, &path.sends).is_some();
     let end = match decision.arrival.end {
+        ArrivalEnd::Delivered if reason.class() == Class::Rejected => "the bytes reach the application",
+        ArrivalEnd::Delivered if endpoint.pod.is_some_and(|pod| *pod.enrolment == Enrolment::Gateway) => {
+            "the gateway gets the connection"
+        }
         ArrivalEnd::Delivered => "delivered to the application",
+        ArrivalEnd::CodecError if is_refused_for_form => "a filter chain matches",
         ArrivalEnd::NoFilterChain => "no filter chain matches, the proxy resets the connection",
         ArrivalEnd::HandshakeFails => "the client has no certificate, the TLS handshake fails",
         ArrivalEnd::CodecError => "not HTTP, the proxy answers 400",

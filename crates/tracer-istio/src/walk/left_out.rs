@@ -5,6 +5,7 @@ use super::context::{
     ArrivalDecision, CallContext, ChosenCluster, HopEndpoint, SourceCapture, SourceDecisions, SourcePath,
 };
 use super::outcome::{Caveat, ClientBytes};
+use crate::gap::GapKind;
 use crate::mesh::destination_rule::MergedDestinationRule;
 use crate::mesh::facts::{Enrolment, FieldScope, Kind, ObjectKey, Pod, TrafficPolicy, UnsimulatedField};
 use crate::mesh::gateway_api::HostRoutes;
@@ -328,13 +329,16 @@ impl<'a> LeftOutParts<'_, 'a> {
         }
     }
 
-    /// Adds a caveat for each route of the Gateway API that is ignored because its rules are not valid. Only the routes
+    /// Adds a note for each route of the Gateway API that is ignored because its rules are not valid. Only the routes
     /// for `service` count, and only if they are in the namespace of the Service or of the client.
     fn add_ignored_routes(&mut self, service: &RegistryService) {
         let client_namespace = self.context.source.map(|pod| &pod.key.namespace);
         for (kind, key) in self.context.index.gateway_routes_of(service) {
             if key.namespace == service.key.namespace || client_namespace == Some(&key.namespace) {
-                self.add_values(*kind, key, |path| path == "spec.rules");
+                let Some(unread) = self.context.index.unread_of(*kind, key) else { continue };
+                for value in unread.values.iter().filter(|value| value.field == "spec.rules") {
+                    self.push(Caveat::Note(GapKind::UnreadValue, format!("{}: {value}", unread.object)));
+                }
             }
         }
     }

@@ -1,9 +1,10 @@
 //! The input of a simulation and its outcomes: plain data without rules.
 
-use crate::mesh::authorization::AccessDoubt;
-use crate::mesh::facts::{Kind, ObjectKey, RouteTimeouts, UnreadValue, UnsimulatedField};
-use crate::mesh::network_policy::CutLifeline;
-use crate::mesh::release::{NEWEST_CHECKED, OLDEST_CHECKED};
+mod caveat;
+
+pub use caveat::Caveat;
+
+use crate::mesh::facts::{ObjectKey, RouteTimeouts};
 use crate::mesh::request::RequestHead;
 use crate::mesh::xds::routes::is_valid_authority;
 use crate::net::{Endpoint, Name};
@@ -269,57 +270,6 @@ pub enum Component {
     Application,
 }
 
-/// A reason why an answer may be wrong or incomplete.
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub enum Caveat {
-    /// An AuthorizationPolicy selects the destination. It is unknown whether the policy denies the call.
-    AuthorizationPolicy { policy: ObjectKey, pod: Name, doubt: AccessDoubt },
-    /// It is unknown whether the destination accepts the token of the request.
-    UnknownToken { policy: ObjectKey, pod: Name },
-    /// An EnvoyFilter or WasmPlugin changes configuration that the call uses.
-    Extension { kind: Kind, key: ObjectKey, pod: Name },
-    /// The simulation's rules were not checked against this version of a sidecar or of its istiod. An answer has at
-    /// most one such caveat.
-    UncheckedVersion(Name),
-    /// The call passes this waypoint, whose Gateway is not among the facts.
-    Waypoint(ObjectKey),
-    /// An EnvoyFilter or WasmPlugin is attached to the waypoint that the call passes.
-    WaypointExtension { kind: Kind, key: ObjectKey },
-    /// Wraps an `AuthorizationPolicy` or `UnknownToken` caveat whose policy applies to the waypoint, and not to the
-    /// destination.
-    WaypointPolicy(Box<Caveat>),
-    /// The answer depends on a value that mesh-tracer cannot read. For some fields, such as an mTLS mode, the
-    /// simulation tries every valid value in place of the unreadable one.
-    Unread { object: Name, value: UnreadValue },
-    /// An object that the call touches sets a field that is unknown or not simulated.
-    Field { object: Name, field: UnsimulatedField },
-    /// A part of the mesh that is not simulated can change the result, even from a rejection to a delivery.
-    Unsimulated(String),
-    /// It is unknown whether a network policy denies the call.
-    NetworkPolicy(String),
-    /// NetworkPolicies cut a pod of the call off from istiod or DNS.
-    CutLifeline(CutLifeline),
-    /// The simulation needed a fact that is missing.
-    Missing(String),
-    /// A route depends on an unknown part of the request, such as the path or a header. `routes` names the object with
-    /// that route.
-    UnseenMatch { routes: Name },
-}
-
-impl Caveat {
-    /// Returns whether `self` adds nothing to an answer that already has the caveat `other`.
-    pub(crate) fn repeats(&self, other: &Self) -> bool {
-        self == other || matches!((self, other), (Self::UncheckedVersion(_), Self::UncheckedVersion(_)))
-    }
-
-    pub(crate) fn missing_revision(pod: &ObjectKey, revision: &str) -> Self {
-        Self::Missing(format!(
-            "{pod} has Istio revision {revision}, but ConfigMap istio-{revision} is not among the facts; the default \
-             ConfigMap is used instead, and the outbound policy is unknown"
-        ))
-    }
-}
-
 impl Outcome {
     /// Returns the component at which the call ends.
     pub fn ended_at(&self) -> Component {
@@ -403,51 +353,6 @@ impl ClientBytes {
 impl fmt::Display for EnvoyCluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "outbound|{}|{}|{}", self.port, self.subset.as_deref().unwrap_or_default(), self.host)
-    }
-}
-
-impl fmt::Display for Caveat {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Caveat::AuthorizationPolicy { policy, pod, doubt } => {
-                write!(f, "AuthorizationPolicy {policy} selects {pod} and ")?;
-                match doubt {
-                    AccessDoubt::AsksProvider(provider) => {
-                        write!(f, "asks the external service {provider}, which may deny the call")
-                    }
-                    AccessDoubt::DependsOn(what) => write!(f, "may deny the call: that depends on {what}"),
-                    AccessDoubt::NotEvaluated => f.write_str("is not evaluated"),
-                    AccessDoubt::WaitsForClient => f.write_str("denies the call as soon as the client sends a byte"),
-                }
-            }
-            Caveat::UnknownToken { policy, pod } => {
-                write!(f, "RequestAuthentication {policy} selects {pod} and may reject the token")
-            }
-            Caveat::Extension { kind, key, pod } => {
-                write!(f, "{} {key} changes the configuration of {pod} for this call and is not simulated", kind.name())
-            }
-            Caveat::UncheckedVersion(version) => write!(
-                f,
-                "this call uses Istio {version}, but the rules were checked only with {OLDEST_CHECKED} to {NEWEST_CHECKED}"
-            ),
-            Caveat::Waypoint(key) => write!(f, "the Gateway of waypoint {key} is not read"),
-            Caveat::WaypointExtension { kind, key } => {
-                write!(f, "{} {key} may change the configuration of the waypoint and is not simulated", kind.name())
-            }
-            Caveat::WaypointPolicy(caveat) => caveat.fmt(f),
-            Caveat::Unread { object, value } => {
-                write!(f, "{object}: {value}; this answer depends on it")
-            }
-            Caveat::Field { object, field } => write!(f, "{object} {field}"),
-            Caveat::Missing(what) | Caveat::Unsimulated(what) | Caveat::NetworkPolicy(what) => f.write_str(what),
-            Caveat::CutLifeline(cut) => cut.fmt(f),
-            Caveat::UnseenMatch { routes } => {
-                write!(
-                    f,
-                    "a route of {routes} has a condition that cannot be evaluated, for example on the path, a header or the Host"
-                )
-            }
-        }
     }
 }
 

@@ -7,7 +7,7 @@ use super::context::{
 use super::first_bytes::{ChosenChain, possible_first_bytes, possible_payload_kinds};
 use super::hop::{self, SourceEnd};
 use super::outcome::{CallSource, Caveat, ClientBytes, Component, MaybeKnown, Outcomes};
-use super::{ambient, dynamic_dns, gateway, shared_chain, unsimulated};
+use super::{ambient, dynamic_dns, gateway, mismatch, shared_chain, unsimulated};
 use crate::mesh::capture::{self, CaptureBypass};
 use crate::mesh::extensions::UsedRoutes;
 use crate::mesh::facts::{Enrolment, RouteDestination};
@@ -278,6 +278,9 @@ impl<'a> SourceProxy<'_, 'a> {
         out: &mut Outcomes,
     ) {
         path.decisions.took_http_chain = true;
+        if let Some(refusal) = mismatch::find_refusal_by(self.context, self.context.source, &path.sends) {
+            return hop::end_by_refusal(self.context, path, &refusal, out);
+        }
         let authority = match &path.sends {
             ClientBytes::Http { host: MaybeKnown::Known(Some(host)), .. } => Some(host.clone()),
             _ => None,
@@ -389,6 +392,7 @@ impl<'a> SourceProxy<'_, 'a> {
                     );
                     hop::end_at_source(self.context, path, SourceEnd::answered(Reason::AnsweredByRoute, status), out);
                 }
+                RouteAction::Abort(status) => hop::end_by_fault(self.context, path, routes, status, out),
                 RouteAction::NotFound => {
                     path.trace.add_step(
                         Component::SourceProxy,

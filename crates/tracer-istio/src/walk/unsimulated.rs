@@ -5,6 +5,7 @@
 use super::context::{CallContext, HopEndpoint, SourceCapture, SourcePath, Trace, VisibleTarget};
 use super::hop;
 use super::outcome::{CallSource, Caveat, Component, Outcome, Outcomes};
+use crate::gap::GapKind;
 use crate::mesh::facts::{BackendTlsPolicy, BackendTlsTarget, Enrolment, Kind, Pod};
 use crate::mesh::index::AddressOwner;
 use crate::mesh::registry::{RegistryService, ServiceRegistry};
@@ -25,13 +26,14 @@ pub(super) fn add_caveats<'a, T: Trace>(
             .any(|pod| matches!(*pod.enrolment, Enrolment::Sidecar(_)));
     let withheld = |kind: Kind, can_matter: bool| {
         (can_matter && context.index.is_withheld(kind)).then(|| {
-            Caveat::Missing(format!(
-                "objects of the kind {} may change this call, but may not be read; grant the permissions of `mesh-tracer rbac`",
-                kind.name()
-            ))
+            Caveat::Gap(
+                GapKind::Permission,
+                format!("objects of the kind {} may change this call, but may not be read", kind.name()),
+            )
         })
     };
     let caveats = [
+        gateway_routes(endpoints, reason),
         other_clusters(context, path, reason),
         proxyless_grpc(context, endpoints, reason),
         backend_tls(context, path).filter(|_| !endpoints.is_empty()),
@@ -43,6 +45,16 @@ pub(super) fn add_caveats<'a, T: Trace>(
             path.caveats.push(caveat);
         }
     }
+}
+
+fn gateway_routes(endpoints: &[&HopEndpoint<'_>], reason: Reason) -> Option<Caveat> {
+    let mut pods = endpoints.iter().filter_map(|endpoint| endpoint.pod).filter(|_| reason.class() != Class::Rejected);
+    let gateway = pods.find(|pod| *pod.enrolment == Enrolment::Gateway)?;
+    let (namespace, name) = (&gateway.key.namespace, &gateway.workload.name);
+    Some(Caveat::Gap(
+        GapKind::Gateway,
+        format!("the call reaches the gateway {namespace}/{name}, whose listeners and routes are not simulated"),
+    ))
 }
 
 /// Returns the Service or ServiceEntry whose endpoints a proxy uses.
@@ -80,7 +92,7 @@ fn other_clusters<'a, T>(context: &CallContext<'a>, path: &SourcePath<'a, T>, re
         _ => return None,
     };
     let text = format!("Istio is set up for several clusters, but only this one is read: {what}");
-    Some(if can_deliver { Caveat::Unsimulated(text) } else { Caveat::Missing(text) })
+    Some(if can_deliver { Caveat::Unsimulated(text) } else { Caveat::Gap(GapKind::Unsimulated, text) })
 }
 
 fn find_backend_tls_policy<'a, T>(context: &CallContext<'a>, path: &SourcePath<'a, T>) -> Option<&'a BackendTlsPolicy> {
@@ -142,7 +154,7 @@ fn proxyless_grpc(context: &CallContext<'_>, endpoints: &[&HopEndpoint<'_>], rea
     );
     let depends_on_tls =
         matches!(reason, Reason::PlaintextToStrict | Reason::MtlsNotTerminated | Reason::TlsWithoutMeshCertificate);
-    Some(if depends_on_tls { Caveat::Unsimulated(text) } else { Caveat::Missing(text) })
+    Some(if depends_on_tls { Caveat::Unsimulated(text) } else { Caveat::Gap(GapKind::Unsimulated, text) })
 }
 
 /// Adds the outcome in which the source's sidecar chooses an endpoint in another cluster. `local` is the number of

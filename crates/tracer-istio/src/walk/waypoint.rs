@@ -12,7 +12,8 @@ use super::outcome::{
     ArrivalEnd, Call, CallSource, Caveat, ClientBytes, Component, DestinationArrival, ExpectedPath, Hop, HopBytes,
     HopTarget, MaybeKnown, Outcome, Outcomes, Step,
 };
-use super::{ambient, caveats, left_out, network_policy, source};
+use super::{ambient, caveats, left_out, mismatch, network_policy, source};
+use crate::gap::GapKind;
 use crate::mesh::authorization::{self, AccessDoubt, AccessRequest, HttpAccess};
 use crate::mesh::facts::{ClientTlsMode, ObjectKey, Pod, RouteDestination};
 use crate::mesh::gateway_api::HostRoutes;
@@ -71,10 +72,13 @@ pub(super) fn simulate<'a, T: Trace>(
         // (`reportGatewayStatus`). So ztunnel closes the connection if the waypoint once had a ready pod, and bypasses
         // the waypoint if it never had one. The facts do not show which is the case, so both paths are possible.
         WaypointState::NotReady => {
-            path.caveats.push(Caveat::Missing(format!(
-                "waypoint {key} has no ready pod: ztunnel closes the connection if the waypoint's Gateway has an \
+            path.caveats.push(Caveat::Gap(
+                GapKind::Waypoint,
+                format!(
+                    "waypoint {key} has no ready pod: ztunnel closes the connection if the waypoint's Gateway has an \
                  address in its status, and bypasses the waypoint if not; Gateways are not among the facts"
-            )));
+                ),
+            ));
             let mut closed = path.clone();
             closed.trace.add_step(
                 Component::SourceProxy,
@@ -88,10 +92,13 @@ pub(super) fn simulate<'a, T: Trace>(
                 || "istiod ignores a waypoint that has never had a ready pod",
             );
         }
-        WaypointState::Missing => path.caveats.push(Caveat::Missing(format!(
-            "a label requests waypoint {key}, but no pod or Service of it is among the facts; ztunnel bypasses a \
+        WaypointState::Missing => path.caveats.push(Caveat::Gap(
+            GapKind::Waypoint,
+            format!(
+                "a label requests waypoint {key}, but no pod or Service of it is among the facts; ztunnel bypasses a \
              waypoint that does not exist"
-        ))),
+            ),
+        )),
     }
     true
 }
@@ -149,7 +156,7 @@ fn uncertain_outcome<T: Trace>(
 /// Adds the outcome of a path on which the waypoint's next step is not simulated. The outcome assumes that the waypoint
 /// delivers the call. `why` becomes a caveat.
 fn end_unsimulated<T: Trace>(mut path: SourcePath<'_, T>, why: String, out: &mut Outcomes) {
-    path.caveats.push(Caveat::Missing(why));
+    path.caveats.push(Caveat::Gap(GapKind::Waypoint, why));
     let hop = Hop { to: HopTarget::Unknown, via: Vec::new(), begins: HopBytes::Hbone, cluster: None };
     out.push(uncertain_outcome(
         path,
@@ -189,6 +196,11 @@ fn enter_waypoint<'a, T: Trace>(
     let mut outcomes = Outcomes::new();
     if pod.is_waypoint() {
         tunnel.caveats.push(Caveat::Waypoint(key.clone()));
+        let home = service.map(|service| &service.key).or(context.destination_pod().map(|pod| &pod.key));
+        if let Some(ObjectKey { namespace, .. }) = home.filter(|home| home.namespace != key.namespace) {
+            let text = format!("waypoint {key} serves namespace {namespace} only if its Gateway allows that");
+            tunnel.caveats.push(Caveat::Gap(GapKind::Waypoint, text));
+        }
         let scope = WaypointScope::new(key, ProxyScope::new(context.index, pod, context.as_of));
         tunnel.caveats.extend(caveats::find_waypoint_extension_caveats(&scope, service.map(AsRef::as_ref)));
         WaypointProxy { client: context, onward: &onward, scope, service }.choose_filter_chain(path, &mut outcomes);
@@ -288,7 +300,11 @@ impl<'a> WaypointProxy<'_, 'a> {
                 let is_http = protocol != ListenerProtocol::Tcp && matches!(sends, ClientBytes::Http { .. });
                 add_step(if is_http { "handled as HTTP" } else { "handled as TCP" });
                 path.decisions.took_http_chain = is_http;
-                return self.apply_policies(path, port, out);
+                return match mismatch::find_refusal_by(self.onward, self.onward.source.filter(|_| is_http), &path.sends)
+                {
+                    Some(refusal) => hop::end_by_refusal(self.onward, path, &refusal, out),
+                    None => self.apply_policies(path, port, out),
+                };
             }
         };
         add_step(what);
@@ -395,6 +411,10 @@ impl<'a> WaypointProxy<'_, 'a> {
             let (what, reason, status) = match route.action {
                 RouteAction::Forward(destination) => {
                     self.follow_route(path, routes, destination, out);
+                    continue;
+                }
+                RouteAction::Abort(status) => {
+                    hop::end_by_fault(self.onward, path, routes, status, out);
                     continue;
                 }
                 RouteAction::Respond(status) => ("the waypoint itself answers", Reason::AnsweredByRoute, status),

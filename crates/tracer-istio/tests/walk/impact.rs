@@ -252,7 +252,11 @@ fn restores_a_changed_service_entry() {
     impact(&mut mesh, &[Delta::Remove(Kind::ServiceEntry, key("shop/api"))], &to_api);
     assert_eq!(CallPrediction::new(&mesh.index, &to_api, AT).verdict, routed);
     // The unread values of the ServiceEntry must be restored too.
-    let unread = UnreadObject { object: "ServiceEntry shop/api".into(), values: vec![UnreadValue { field: "spec".into(), value: "".into(), why: "is odd".into() }], unsimulated: Vec::new() };
+    let unread = UnreadObject {
+        object: "ServiceEntry shop/api".into(),
+        values: vec![UnreadValue { field: "spec".into(), value: "".into(), why: "is odd".into() }],
+        unsimulated: Vec::new(),
+    };
     mesh.index.apply(Ktime(1), &Delta::UpsertPartly(Box::new(entry(443)), unread));
     impact(&mut mesh, &[apply(entry(8443))], &to_api);
     assert_eq!(mesh.index.unread_objects(Kind::ServiceEntry).len(), 1);

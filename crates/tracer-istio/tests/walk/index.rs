@@ -116,7 +116,11 @@ fn removes_the_unread_values_of_a_namespace_that_is_no_longer_watched() {
     let own = Pod { node: "n1".into(), ..pod("1", 1, false) };
     let foreign = Pod { node: "n2".into(), ..named("app/b", pod("2", 2, false)) };
     for fact in [Fact::EndpointSlice(slice), Fact::Pod(own), Fact::Pod(foreign)] {
-        let unread = UnreadObject { object: "object".into(), values: vec![UnreadValue { field: "spec".into(), value: "".into(), why: "is odd".into() }], unsimulated: Vec::new() };
+        let unread = UnreadObject {
+            object: "object".into(),
+            values: vec![UnreadValue { field: "spec".into(), value: "".into(), why: "is odd".into() }],
+            unsimulated: Vec::new(),
+        };
         index.apply(at(1), &Delta::UpsertPartly(Box::new(fact), unread));
     }
     index.apply(at(2), &Delta::OnDemand(OnDemandChange::NamespaceForgotten("app".into())));

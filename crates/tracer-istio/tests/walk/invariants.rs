@@ -106,7 +106,8 @@ fn check_consistency(outcome: &Outcome) -> Result<(), TestCaseError> {
     let is_unreachable = matches!(outcome.reason, Reason::StalePodIp | Reason::Refused | Reason::TimedOut);
     prop_assert_eq!(path.arrival.is_none(), path.hop.is_none() || is_unreachable, "{:?}", outcome);
     let delivered = path.arrival.is_some_and(|arrival| arrival.end == ArrivalEnd::Delivered);
-    prop_assert_eq!(delivered, outcome.reason.class() != Class::Rejected, "{:?}", outcome);
+    let is_unreadable = matches!(outcome.reason, Reason::TlsInTls | Reason::TlsNotAdded | Reason::GrpcOverHttp1);
+    prop_assert_eq!(delivered, outcome.reason.class() != Class::Rejected || is_unreadable, "{:?}", outcome);
     let mesh_tls =
         path.hop.as_ref().is_some_and(|hop| matches!(hop.begins, HopBytes::MeshTls { .. } | HopBytes::Hbone));
     // A connect that fails has no security, whatever the proxy would have sent.

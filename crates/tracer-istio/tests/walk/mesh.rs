@@ -352,7 +352,7 @@ pub(crate) fn app_label(app: &str) -> Labels {
 }
 
 pub(crate) fn tls(mode: ClientTlsMode) -> ClientTls {
-    ClientTls { mode, sni: None, subject_alt_names: Vec::new() }
+    ClientTls { needs_secret: false, mode, sni: None, subject_alt_names: Vec::new() }
 }
 
 pub(crate) fn destination(host: &str, port: Option<u16>) -> RouteDestination {
@@ -361,6 +361,7 @@ pub(crate) fn destination(host: &str, port: Option<u16>) -> RouteDestination {
 
 pub(crate) fn route(destination: RouteDestination) -> HttpRoute {
     HttpRoute {
+        abort: None,
         name: "".into(),
         matches: Vec::new(),
         route: vec![destination],
@@ -442,7 +443,13 @@ fn service_port(port: &TestPort) -> ServicePort {
 }
 
 fn endpoint(pod: &Pod) -> SliceEndpoint {
-    SliceEndpoint { address: pod.ips[0], ready: true, terminating: false, pod: Some(pod.key.to_string().into()) }
+    SliceEndpoint {
+        address: pod.ips[0],
+        ready: true,
+        terminating: false,
+        is_draining: false,
+        pod: Some(pod.key.to_string().into()),
+    }
 }
 
 /// Shortens the pod's name from `namespace/name` to `name` if the pod is in the namespace of the EndpointSlice.

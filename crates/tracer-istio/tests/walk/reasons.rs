@@ -106,6 +106,28 @@ fn walk_by_proxy_uid(change: impl FnOnce(&mut Mesh)) -> Vec<Outcome> {
     walk(&mesh.index, &Call { uid: Some(1337), ..call("app/client", POD, ClientBytes::Other) }, Ktime(2))
 }
 
+/// Simulates a request with these headers to a port that is declared as `http`.
+fn walk_request(http2: bool, is_http10: bool, headers: &[(&str, &str)]) -> Vec<Outcome> {
+    let mut mesh = Mesh::strict();
+    headless("http")(&mut mesh);
+    let headers = headers.iter().map(|&(name, value)| (name.into(), value.into())).collect();
+    let mut call = call("app/client", POD, http("db"));
+    if let ClientBytes::Http { http2: own, .. } = &mut call.sends {
+        *own = http2;
+    }
+    call.request = Some(Arc::new(RequestHead { headers, is_http10, ..RequestHead::default() }));
+    walk(&mesh.index, &call, Ktime(2))
+}
+
+/// Adds a Service of `legacy/plain`, and a DestinationRule that asks for TLS to it.
+fn tls_to_plain_pod(mesh: &mut Mesh, needs_secret: bool) {
+    mesh.headless("legacy/plain", &[("tcp", 9000)], &["legacy/plain"]);
+    mesh.destination_rule_with("app/plain", "plain.legacy.svc.cluster.local", |rule| {
+        let tls = Some(ClientTls { needs_secret, ..tls(ClientTlsMode::Simple) });
+        rule.traffic_policy = Some(TrafficPolicy { tls, ..TrafficPolicy::default() });
+    });
+}
+
 /// Adds a NodePort Service whose endpoint is [`POD`].
 fn node_port(mesh: &mut Mesh) {
     mesh.upsert(Fact::Node(Node {
@@ -230,6 +252,21 @@ const ROWS: &[ReasonRow] = {
         (R::TlsToHttpPort, None, || walk_changed(|m| { headless("http")(m); permissive(m); }, POD, client_hello("a"))),
         (R::NotHttpOnHttpPort, Some(C::InvalidRequest), || walk_changed(headless("http"), POD, http("a b"))),
         (R::NotHttpOnHttpPort, None, || walk_changed(|m| { headless("http")(m); permissive(m); }, POD, ClientBytes::Other)),
+        (R::NotHttpOnHttpPort, Some(C::Http10), || walk_request(false, true, &[])),
+        (R::UpgradeRefused, None, || walk_request(false, false, &[("connection", "Upgrade"), ("upgrade", "TLS/1.2")])),
+        (R::GrpcOverHttp1, None, || walk_request(true, false, &[("content-type", "application/grpc")])),
+        (R::TlsInTls, None, || walk_changed(|m| tls_to_plain_pod(m, false), "10.0.0.9:9000", client_hello("a"))),
+        (R::TlsNotAdded, Some(C::CredentialIgnored), || walk_changed(|m| tls_to_plain_pod(m, true), "10.0.0.9:9000", ClientBytes::Other)),
+        (R::PlaintextToStrict, Some(C::CredentialIgnored), || walk_changed(|m| {
+            headless("tcp")(m);
+            let tls = Some(ClientTls { needs_secret: true, ..tls(ClientTlsMode::Mutual) });
+            m.destination_rule_with("app/db", "db", |rule| rule.traffic_policy = Some(TrafficPolicy { tls, ..TrafficPolicy::default() }));
+        }, POD, ClientBytes::Other)),
+        (R::AnsweredByRoute, Some(C::FaultInjected), || walk_changed(|m| {
+            headless("x")(m);
+            let abort = Some(FaultAbort { status: 503, is_certain: true });
+            m.virtual_service("app/db", &["db"], |v| v.http = vec![HttpRoute { abort, ..route(destination("db", None)) }]);
+        }, POD, http("x"))),
         (R::IdentityMismatch, None, || walk_changed(|m| {
             m.pod_with("app/other-0", "10.0.0.5", |p| Arc::make_mut(&mut p.template).service_account = "other".into()).headless("app/other", &[("http", 9000)], &["app/other-0"]);
         }, POD, http("other"))),

@@ -305,8 +305,9 @@ fn names_an_ignored_route_beside_many_valid_routes() {
         mesh.upsert(http_route(&format!("app/a-{number}"), vec![GatewayHttpRule::default()]));
     }
     mesh.upsert_partly(http_route("app/ignored", Vec::new()), "HTTPRoute app/ignored", "spec.rules");
-    let (_, fields) = mesh.possible_results("app/client", "10.0.0.2:9000", ClientBytes::Other);
-    assert_eq!(fields, ["HTTPRoute app/ignored: spec.rules".to_owned()].into());
+    let outcomes = mesh.walk("app/client", "10.0.0.2:9000", ClientBytes::Other);
+    let caveats: Vec<_> = outcomes.iter().flat_map(|outcome| &outcome.caveats).map(ToString::to_string).collect();
+    assert!(caveats.len() == 1 && caveats[0].starts_with("HTTPRoute app/ignored: spec.rules"), "{caveats:?}");
 }
 
 #[test]

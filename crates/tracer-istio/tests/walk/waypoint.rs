@@ -448,8 +448,13 @@ fn is_not_reported_as_unready_if_only_its_pod_is_unknown() {
             service.selector = labels(&[(GATEWAY_NAME, "far")]);
         },
     );
-    let endpoint =
-        SliceEndpoint { address: addr("10.0.0.26"), ready: true, terminating: false, pod: Some("shop/far-0".into()) };
+    let endpoint = SliceEndpoint {
+        is_draining: false,
+        address: addr("10.0.0.26"),
+        ready: true,
+        terminating: false,
+        pod: Some("shop/far-0".into()),
+    };
     mesh.endpoint_slice("shop/far", vec![endpoint], &ports.map(Into::into));
     let outcome = mesh.walk_one(CLIENT, TCP, ClientBytes::Other);
     assert_eq!((outcome.reason, outcome.security), (Reason::AmbientHbone, Security::Unknown));

@@ -203,7 +203,8 @@ impl<'de> Visitor<'de> for ContentVisitor<'_> {
 }
 
 impl SummaryVisitor {
-    fn summarize(self, text: &str) -> ValueSummary {
+    fn summarize(self, value: impl fmt::Display) -> ValueSummary {
+        let text = &value.to_string();
         ValueSummary { digest: digest(text), is_harmless: self.0.is_some_and(|row| row.is_harmless(text)) }
     }
 }
@@ -223,7 +224,7 @@ impl<'de> Visitor<'de> for SummaryVisitor {
         f.write_str("any value")
     }
 
-    visit_scalars!(|visitor, value| visitor.summarize(&format!("{value}")));
+    visit_scalars!(|visitor, value| visitor.summarize(value));
 
     fn visit_unit<E: Error>(self) -> Result<ValueSummary, E> {
         Ok(ValueSummary { digest: 0, is_harmless: true })

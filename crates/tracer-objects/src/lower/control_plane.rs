@@ -8,8 +8,19 @@ use crate::installation::is_object_name;
 use crate::object::{self, IstiodContainer};
 use crate::{IstioInstallation, Istiod};
 use std::time::Duration;
-use tracer_istio::mesh::facts::{self, ControlPlane, ExportTo, MeshSetting, OutboundPolicy, Visibility};
+use tracer_istio::mesh::facts::{
+    self, ControlPlane, ExportTo, MeshSetting, OutboundPolicy, PathNormalization, Visibility,
+};
 use tracer_istio::mesh::hosts::ClusterDomain;
+
+const NORMALIZATIONS: [(&str, PathNormalization); 6] = [
+    ("", PathNormalization::Base),
+    ("DEFAULT", PathNormalization::Base),
+    ("BASE", PathNormalization::Base),
+    ("NONE", PathNormalization::None),
+    ("MERGE_SLASHES", PathNormalization::MergeSlashes),
+    ("DECODE_AND_MERGE_SLASHES", PathNormalization::DecodeAndMergeSlashes),
+];
 
 /// Lowers the Deployment of istiod. istiod parses its boolean environment variables with Go's `strconv.ParseBool`, so
 /// `1` and `t` also mean true.
@@ -42,6 +53,7 @@ pub(super) fn lower_control_plane(
         selects_workload_entries: setting(IstiodContainer::SELECTS_WORKLOAD_ENTRIES, defaults.selects_workload_entries),
         allows_several_providers: setting(IstiodContainer::ALLOWS_SEVERAL_PROVIDERS, defaults.allows_several_providers),
         sends_unready_by_default: setting(IstiodContainer::SENDS_UNREADY_BY_DEFAULT, defaults.sends_unready_by_default),
+        accepts_http10: setting(IstiodContainer::ACCEPTS_HTTP10, defaults.accepts_http10),
         always_sends_unready: setting(IstiodContainer::ALWAYS_SENDS_UNREADY, defaults.always_sends_unready),
         shares_headless_listeners: setting(
             IstiodContainer::SHARES_HEADLESS_LISTENERS,
@@ -103,6 +115,8 @@ fn find_written(config: &object::MeshConfig) -> Vec<MeshSetting> {
         (MeshSetting::DefaultDestinationRuleExportTo, config.default_destination_rule_export_to.is_some()),
         (MeshSetting::DiscoverySelectors, config.discovery_selectors.is_some()),
         (MeshSetting::ProtocolDetectionTimeout, !config.protocol_detection_timeout.is_empty()),
+        (MeshSetting::H2UpgradePolicy, !config.h2_upgrade_policy.is_empty()),
+        (MeshSetting::PathNormalization, config.path_normalization.is_some()),
         (MeshSetting::ServiceEntryVisibility, config.service_entry_visibility.is_some()),
         (MeshSetting::DefaultTrafficPolicy, config.default_traffic_policy != object::DefaultTrafficPolicy::default()),
     ];
@@ -126,6 +140,8 @@ fn lower_mesh_config(config: &object::MeshConfig, values: &mut ValueParser) -> f
         default_traffic_policy: object::DefaultTrafficPolicy { outlier_detection, connection_pool },
         default_config,
         extension_providers,
+        h2_upgrade_policy,
+        path_normalization,
         unread,
         unsimulated: _,
     } = config;
@@ -157,6 +173,17 @@ fn lower_mesh_config(config: &object::MeshConfig, values: &mut ValueParser) -> f
             .collect(),
         protocol_detection_timeout: parse_timeout(protocol_detection_timeout, values),
         service_entry_visibility: service_entry_visibility.as_ref().map(|setting| lower_visibility(setting, values)),
+        upgrades_to_http2: values
+            .parse_enum(
+                "h2UpgradePolicy",
+                h2_upgrade_policy,
+                &[("", false), ("DO_NOT_UPGRADE", false), ("UPGRADE", true)],
+            )
+            .unwrap_or_default(),
+        path_normalization: path_normalization
+            .as_ref()
+            .and_then(|own| values.parse_enum("pathNormalization.normalization", &own.normalization, &NORMALIZATIONS))
+            .unwrap_or_default(),
         min_health_percent: outlier_detection.as_ref().map_or(0, |own| own.min_health_percent.clamp(0, 100) as u8),
         limits: facts::MeshLimits {
             proxy: lower_proxy_config(default_config),

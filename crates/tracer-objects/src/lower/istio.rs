@@ -10,8 +10,8 @@ use crate::object;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use tracer_istio::mesh::facts::{
-    self, ClientTls, ClientTlsMode, IstioPort, ObjectKey, OutboundPolicy, ServiceEntryLocation, ServiceEntryResolution,
-    StringMatch,
+    self, ClientTls, ClientTlsMode, FaultAbort, IstioPort, ObjectKey, OutboundPolicy, ServiceEntryLocation,
+    ServiceEntryResolution, StringMatch,
 };
 use tracer_istio::net::Name;
 
@@ -24,6 +24,23 @@ pub(super) const MESH_OUTBOUND_MODES: [(&str, OutboundPolicy); 4] = [
 ];
 /// The modes that a Sidecar may set: all except `ALLOW_ANY_DYNAMIC_DNS` (`validateSidecarOutboundTrafficPolicy`).
 const SIDECAR_OUTBOUND_MODES: &[(&str, OutboundPolicy)] = MESH_OUTBOUND_MODES.split_at(3).0;
+
+/// The statuses of gRPC that stand for another status of HTTP than 500.
+const GRPC_STATUSES: [(&str, u16); 13] = [
+    ("CANCELLED", 499),
+    ("INVALID_ARGUMENT", 400),
+    ("DEADLINE_EXCEEDED", 504),
+    ("NOT_FOUND", 404),
+    ("ALREADY_EXISTS", 409),
+    ("PERMISSION_DENIED", 403),
+    ("RESOURCE_EXHAUSTED", 429),
+    ("FAILED_PRECONDITION", 400),
+    ("ABORTED", 409),
+    ("OUT_OF_RANGE", 400),
+    ("UNIMPLEMENTED", 501),
+    ("UNAVAILABLE", 503),
+    ("UNAUTHENTICATED", 401),
+];
 
 pub(super) fn parse_outbound_policy(
     field: &str,
@@ -96,11 +113,12 @@ fn parse_passthrough(settings: &object::LoadBalancerSettings, values: &mut Value
 }
 
 fn lower_client_tls(settings: &object::ClientTlsSettings, values: &mut ValueParser) -> ClientTls {
-    let object::ClientTlsSettings { mode, sni, subject_alt_names } = settings;
+    let object::ClientTlsSettings { mode, sni, subject_alt_names, credential_name } = settings;
     ClientTls {
         mode: parse_tls_mode("spec.trafficPolicy.tls.mode", mode, values),
         sni: to_optional_name(sni),
         subject_alt_names: to_patterns(subject_alt_names),
+        needs_secret: !credential_name.is_empty() && !credential_name.starts_with("configmap://"),
     }
 }
 
@@ -294,6 +312,7 @@ fn lower_http_route(
         delegate,
         timeout,
         retries,
+        fault,
     } = http_route;
     let namespace = &metadata.namespace;
     let lower_timeout = |text: &String| {
@@ -310,6 +329,7 @@ fn lower_http_route(
         matches: r#match.iter().map(|http_match| lower_http_match(http_match, &field, values)).collect(),
         route: lower_destinations(route, &field, values),
         response: redirect.or(response),
+        abort: fault.abort.as_ref().and_then(lower_abort),
         rewrites: rewrite.is_some()
             || headers.is_some()
             || route.iter().any(|destination| destination.headers.is_some()),
@@ -322,6 +342,15 @@ fn lower_http_route(
             name: to_name(&delegate.name),
         }),
     }
+}
+
+/// Returns `None` for a fault that aborts nothing, because it has no percentage or no status (`TranslateFault`).
+fn lower_abort(object::FaultAbort { http_status, grpc_status, percentage }: &object::FaultAbort) -> Option<FaultAbort> {
+    let status = match &**grpc_status {
+        "" => u16::try_from(*http_status).ok().filter(|status| *status > 0)?,
+        name => GRPC_STATUSES.iter().find(|(known, _)| *known == name).map_or(500, |(_, status)| *status),
+    };
+    (percentage.value > 0.0).then_some(FaultAbort { status, is_certain: percentage.value >= 100.0 })
 }
 
 fn lower_http_match(http_match: &object::HttpMatch, field: &str, values: &mut ValueParser) -> facts::HttpMatch {

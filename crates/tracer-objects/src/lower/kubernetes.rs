@@ -156,7 +156,8 @@ fn lower_endpoint(
         other => to_pattern(&format!("{other}/{}", pod.name)),
     });
     let addresses = addresses.iter().filter_map(|ip| values.parse_ip(format_args!("endpoints[{at}].addresses"), ip));
-    addresses.map(|address| SliceEndpoint { address, ready, terminating, pod: pod.clone() }).collect()
+    let is_draining = conditions.terminating == Some(true) && conditions.serving.unwrap_or(ready) && !ready;
+    addresses.map(|address| SliceEndpoint { address, ready, terminating, is_draining, pod: pod.clone() }).collect()
 }
 
 fn lower_endpoint_port(endpoint_port: &object::EndpointPort, at: usize, values: &mut ValueParser) -> Option<SlicePort> {

@@ -8,7 +8,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 use tracer_istio::mesh::facts::{
-    ConnectionPool, ContainerExit, PodLifecycle, ProxySettings, RouteTimeout, ShutdownSettings,
+    ConnectionPool, ContainerExit, PodLifecycle, ProxySettings, RouteTimeout, ShutdownSettings, UpstreamVersion,
 };
 
 /// The largest number of exits that are kept for one pod.
@@ -31,6 +31,12 @@ pub(super) fn lower_pool(object::ConnectionPool { tcp, http }: &object::Connecti
         max_retries: limit(http.max_retries),
         tcp_idle_timeout: parse_duration(&tcp.idle_timeout),
         http_idle_timeout: parse_duration(&http.idle_timeout),
+        http_version: match &*http.h2_upgrade_policy {
+            _ if http.use_client_protocol => Some(UpstreamVersion::AsClient),
+            "UPGRADE" => Some(UpstreamVersion::Http2),
+            "DO_NOT_UPGRADE" => Some(UpstreamVersion::AsDeclared),
+            _ => None,
+        },
     }
 }
 
@@ -44,6 +50,7 @@ pub(super) fn lower_proxy_config(config: &ProxyConfig) -> ProxySettings {
         termination_drain: parse_duration(termination_drain_duration),
         idle_timeout: parse_duration(&proxy_metadata.idle_timeout),
         captures_dns: parse_go_bool(&proxy_metadata.dns_capture),
+        accepts_http10: (!proxy_metadata.http10.is_empty()).then_some(proxy_metadata.http10 == "1"),
         hides_server: proxy_headers.server.as_ref().map(is_unrecognizable),
         hides_service_time: proxy_headers.envoy_debug_headers.as_ref().map(|headers| headers.disabled),
     }

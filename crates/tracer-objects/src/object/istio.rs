@@ -56,6 +56,7 @@ api_structs! {
         mode: String,
         sni: String,
         subject_alt_names: Vec<String>,
+        credential_name: String,
     }
     LoadBalancerSettings {
         simple: String,
@@ -159,6 +160,18 @@ api_structs! {
         delegate: Option<Delegate>,
         timeout: String,
         retries: HttpRetry,
+        fault: HttpFault,
+    }
+    HttpFault {
+        abort: Option<FaultAbort>,
+    }
+    FaultAbort {
+        http_status: i64,
+        grpc_status: String,
+        percentage: Percentage,
+    }
+    Percentage {
+        value: f64,
     }
     HttpRedirect {
         redirect_code: i64,
@@ -423,10 +436,15 @@ api_structs! {
         default_traffic_policy: DefaultTrafficPolicy,
         default_config: Box<ProxyConfig>,
         extension_providers: Vec<ExtensionProvider>,
+        h2_upgrade_policy: String,
+        path_normalization: Option<PathNormalization>,
         /// The values that the decoder skipped. mesh-tracer adds this field; it is not a setting of Istio.
         unread: Vec<SkippedValue>,
         /// The settings that are unknown or not simulated. mesh-tracer adds this field too.
         unsimulated: Vec<FieldMark>,
+    }
+    PathNormalization {
+        normalization: String,
     }
     DefaultTrafficPolicy {
         outlier_detection: Option<OutlierDetection>,

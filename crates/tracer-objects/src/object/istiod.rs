@@ -75,12 +75,14 @@ impl IstiodContainer {
     pub const SENDS_UNREADY_BY_DEFAULT: &str = "PILOT_AUTO_SEND_UNHEALTHY_ENDPOINTS";
     pub const ALWAYS_SENDS_UNREADY: &str = "PILOT_SEND_UNHEALTHY_ENDPOINTS";
     pub const SHARES_HEADLESS_LISTENERS: &str = "PILOT_ENABLE_HEADLESS_FILTER_CHAIN_LISTENER";
+    pub const ACCEPTS_HTTP10: &str = "PILOT_HTTP10";
     pub const REVISION: &str = "REVISION";
     pub const SHARED_MESH_CONFIG: &str = "SHARED_MESH_CONFIG";
     pub const CLUSTER_ID: &str = "CLUSTER_ID";
     pub const EXTERNAL_ISTIOD: &str = "EXTERNAL_ISTIOD";
     const DOMAIN_FLAG: &str = "--domain=";
-    const KEPT: [&str; 11] = [
+    const KEPT: [&str; 12] = [
+        Self::ACCEPTS_HTTP10,
         Self::CLUSTER_ID,
         Self::EXTERNAL_ISTIOD,
         Self::REVISION,

@@ -202,6 +202,7 @@ api_structs! {
     }
     EndpointConditions {
         ready: Option<bool>,
+        serving: Option<bool>,
         terminating: Option<bool>,
     }
     TargetRef {

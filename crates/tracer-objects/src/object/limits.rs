@@ -22,6 +22,8 @@ api_structs! {
         http1_max_pending_requests: i64,
         http2_max_requests: i64,
         max_retries: i64,
+        h2_upgrade_policy: String,
+        use_client_protocol: bool,
         idle_timeout: String,
     }
     HttpRetry {
@@ -50,6 +52,8 @@ api_structs! {
         idle_timeout: String,
         #[serde(rename = "ISTIO_META_DNS_CAPTURE")]
         dns_capture: String,
+        #[serde(rename = "ISTIO_META_HTTP10")]
+        http10: String,
     }
 }
 

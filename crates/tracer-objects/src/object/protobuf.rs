@@ -144,7 +144,11 @@ const ENDPOINT_SLICE: Fields = &[
 ];
 const ENDPOINT: Fields = &[
     (1, "addresses", List(&Text)),
-    (2, "conditions", Message(&[(1, "ready", OptionalBool), (3, "terminating", OptionalBool)])),
+    (
+        2,
+        "conditions",
+        Message(&[(1, "ready", OptionalBool), (2, "serving", OptionalBool), (3, "terminating", OptionalBool)]),
+    ),
     (4, "targetRef", Message(&[(1, "kind", Text), (2, "namespace", Text), (3, "name", Text)])),
 ];
 

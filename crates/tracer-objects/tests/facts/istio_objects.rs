@@ -32,6 +32,8 @@ fn mesh_config(config: &str) -> MeshConfig {
 #[test]
 fn uses_the_defaults_of_istio_for_missing_settings() {
     let expected = MeshConfig {
+        upgrades_to_http2: false,
+        path_normalization: tracer_istio::mesh::facts::PathNormalization::Base,
         root_namespace: "istio-system".into(),
         outbound: OutboundPolicy::AllowAny,
         outbound_tls: None,
@@ -253,7 +255,7 @@ fn reads_a_destination_rule() {
                 portLevelSettings: [{port: {number: 9200}, tls: {mode: ISTIO_MUTUAL}}, {port: {number: 9300}}]}, \
                 subsets: [{name: v1, labels: {version: v1}, trafficPolicy: {tls: {}}}]";
     let rule = fact_as!(DestinationRule, &object("networking.istio.io", "DestinationRule", spec));
-    let tls = |mode| ClientTls { mode, sni: None, subject_alt_names: Vec::new() };
+    let tls = |mode| ClientTls { needs_secret: false, mode, sni: None, subject_alt_names: Vec::new() };
     assert_eq!(&*rule.host, "es.search.svc.cluster.local");
     assert_eq!(rule.export_to, Some(ExportTo::Namespaces(vec!["shop".into(), "other".into()])));
     assert_eq!(rule.workload_selector, Some(labels(&[("app", "a")])));

@@ -108,6 +108,7 @@ fn reads_the_endpoints_of_a_slice() {
          ports: [{name: http, port: 8080, protocol: TCP}, {port: null}]",
     );
     let endpoint = |ip: &str, ready, pod: Option<&str>| SliceEndpoint {
+        is_draining: false,
         address: ip.parse().expect("an ip"),
         ready,
         terminating: !ready,
@@ -117,7 +118,7 @@ fn reads_the_endpoints_of_a_slice() {
     assert_eq!(
         *slice.endpoints,
         [
-            endpoint("10.0.0.1", false, Some("web-0")),
+            SliceEndpoint { is_draining: true, ..endpoint("10.0.0.1", false, Some("web-0")) },
             endpoint("10.0.0.2", true, Some("web-1")),
             endpoint("10.0.1.2", true, Some("web-1")),
             endpoint("10.0.0.3", false, None),

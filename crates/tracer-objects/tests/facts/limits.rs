@@ -18,7 +18,8 @@ fn taped(object: &Value) -> (Fact, String) {
     let text = serde_json::to_string(&ClusterEvent::Applied(decoded.into())).expect("JSON");
     let event = tracer_text::read_json(text.as_bytes()).expect("the event");
     let delta = tracer_objects::lower(&event, &IstioInstallation::default()).expect("names");
-    let Some(Delta::Upsert(lowered) | Delta::UpsertPartly(lowered, _)) = delta.filter(|delta| delta.unread().is_none()) else {
+    let Some(Delta::Upsert(lowered) | Delta::UpsertPartly(lowered, _)) = delta.filter(|delta| delta.unread().is_none())
+    else {
         panic!("not a complete fact: {text}")
     };
     assert_eq!(*lowered, fact(&object.to_string()));
@@ -83,7 +84,8 @@ fn reads_the_same_ends_from_protobuf() {
         [key, vec![content.len() as u8], content].concat()
     }
     let time: &[u8] = &[1 << 3, 0x80, 0x9c, 0xb8, 0xd8, 0x06];
-    let annotation = field(12, &[&field(1, &[b"proxy.istio.io/config"]), &field(2, &[b"concurrency: 1\ndrainDuration: 3s"])]);
+    let annotation =
+        field(12, &[&field(1, &[b"proxy.istio.io/config"]), &field(2, &[b"concurrency: 1\ndrainDuration: 3s"])]);
     let container = field(20, &[&field(1, &[b"log"]), &field(12, &[&field(2, &[])]), &field(24, &[b"Always"])]);
     let state = field(3, &[&[1 << 3, 1], &field(3, &[b"Error"]), &field(6, &[time])]);
     let status = |list, at| field(list, &[&field(1, &[b"log"]), &field(at, &[&state]), &[5 << 3, 2]]);
@@ -118,6 +120,7 @@ fn reads_pools_of_rules_sidecars_and_the_mesh() {
         "http": {"http1MaxPendingRequests": 2, "http2MaxRequests": 3, "maxRetries": 4, "idleTimeout": "0.025s"},
     });
     let pool = ConnectionPool {
+        http_version: None,
         max_connections: Some(1),
         max_pending_requests: Some(2),
         max_requests: Some(3),

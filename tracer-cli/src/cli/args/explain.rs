@@ -54,9 +54,9 @@ pub struct ExplainArgs {
     #[arg(long, value_name = "UID", requires = "from", help_heading = "Possible call")]
     pub uid: Option<u32>,
     /// Answer the questions in this file, one per line. A line is a JSON object such as
-    /// {"id":1,"from":"shop/cart","to":"web.shop:80","send":"http"}
+    /// {"id":1,"from":"shop/cart","to":"web.shop:80","send":"http"}. May be repeated
     #[arg(long, value_name = "FILE|-")]
-    pub batch: Option<PathBuf>,
+    pub batch: Vec<PathBuf>,
     /// Read the cluster's objects from YAML or JSON, as `kubectl get -o yaml` prints it: a file, a directory, or - for
     /// stdin. May be repeated
     #[arg(long, value_name = "FILE|DIR|-", num_args = 1.., conflicts_with = "flow", help_heading = "Facts")]
@@ -87,17 +87,24 @@ pub struct ExplainArgs {
     /// Print text (one line per answer with --batch), or one JSON object per line
     #[arg(short, long, value_name = "FORMAT", default_value = "text")]
     pub output: AnswerFormat,
-    /// Exit with status 1 if an answer has one of these classes, separated by commas
+    /// Exit with status 1 if an answer has or may have one of these classes, separated by commas, or has a gap
     #[arg(long, value_name = "CLASS", value_delimiter = ',', value_parser = class_parser())]
     pub fail_on: Vec<String>,
+    #[command(flatten)]
+    pub gaps: super::GapArgs,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub enum ClientProtocol {
     /// An HTTP/1.1 request
     Http,
+    /// An HTTP/1.0 request
+    #[value(name = "http1.0")]
+    Http10,
     /// HTTP/2 without TLS
     Http2,
+    /// gRPC without TLS
+    Grpc,
     /// TLS of the application itself
     Tls,
     /// Neither HTTP nor TLS
@@ -111,7 +118,9 @@ impl ClientProtocol {
     pub fn code(self) -> &'static str {
         match self {
             Self::Http => "http",
+            Self::Http10 => "http1.0",
             Self::Http2 => "http2",
+            Self::Grpc => "grpc",
             Self::Tls => "tls",
             Self::Tcp => "tcp",
             Self::None => "none",

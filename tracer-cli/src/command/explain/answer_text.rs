@@ -1,7 +1,9 @@
 //! Answers of `explain` as text for a terminal.
 
 use crate::command::batch::id_prefix;
-use crate::command::text::{BOLD, DIM, class_style, describe_end, describe_failure, describe_reason, paint, write_fix};
+use crate::command::text::{
+    BOLD, DIM, class_style, count, describe_end, describe_failure, describe_reason, paint, write_fix,
+};
 use crate::records::UNKNOWN_CLIENT;
 use std::fmt::{self, Write};
 use std::net::SocketAddr;
@@ -45,7 +47,11 @@ fn write_answer(answer: &ExplainAnswer, other_cases: &[&CandidatePath], out: &mu
     let class = paint(&answer.class.to_uppercase(), class_style(&answer.class));
     let ExplainAnswer { basis, security, .. } = answer;
     let end = describe_end(&answer.class, answer.ended_at.as_ref());
-    writeln!(out, "{class}  {}  {DIM}{basis}, security {security}{end}{DIM:#}", reason(answer))?;
+    let gaps = match answer.gaps.len() {
+        0 => String::new(),
+        gaps => format!("  {BOLD}with {}{BOLD:#}", count(gaps as u64, "gap")),
+    };
+    writeln!(out, "{class}  {}  {DIM}{basis}, security {security}{end}{DIM:#}{gaps}", reason(answer))?;
     writeln!(out, "{}", picture(answer))?;
     if let Some(failure) = &answer.failure {
         writeln!(out, "Failed: {}", describe_failure(failure, answer.failed_requests.unwrap_or(1)))?;
@@ -76,9 +82,10 @@ fn write_answer(answer: &ExplainAnswer, other_cases: &[&CandidatePath], out: &mu
     if !answer.caveats.is_empty() || !answer.ignored.is_empty() {
         writeln!(out)?;
     }
-    for caveat in &answer.caveats {
-        writeln!(out, "  note: {caveat}")?;
+    for note in answer.coverage().notes() {
+        writeln!(out, "  note: {}", note.says)?;
     }
+    answer.gaps.iter().try_for_each(|gap| writeln!(out, "  {gap}"))?;
     if !answer.ignored.is_empty() {
         writeln!(out, "  note: ignored options: {}", answer.ignored.join(", "))?;
     }

@@ -90,7 +90,7 @@ impl CallQuestion {
         })?;
         let mut question = self.clone();
         question.send = question.send.or(to.send().map(str::to_owned));
-        if matches!(question.send.as_deref(), Some("http" | "http2")) {
+        if super::question::is_http(question.send.as_deref()) {
             question.path = question.path.or(to.path.clone());
         }
         if question.alpn.is_empty() && question.send.as_deref() == Some("tls") {

@@ -11,6 +11,14 @@ use tracer_istio::mesh::request::RequestHead;
 use tracer_istio::net::{Endpoint, Name};
 use tracer_istio::walk::outcome::{Call, CallSource, Circumstances, ClientBytes, MaybeKnown};
 
+/// The values of `send` that stand for HTTP.
+const HTTP_SENDS: [&str; 4] = ["http", "http1.0", "http2", "grpc"];
+
+/// Returns whether a value of `send` stands for HTTP.
+pub(super) fn is_http(send: Option<&str>) -> bool {
+    send.is_some_and(|send| HTTP_SENDS.contains(&send))
+}
+
 /// A call that may happen, as the user describes it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct CallQuestion {
@@ -18,8 +26,8 @@ pub struct CallQuestion {
     pub from: String,
     /// An address, a DNS name, a URL, or a pod or workload (see [`Destination`]).
     pub to: String,
-    /// The first bytes of the client: `http`, `http2`, `tls`, `tcp` or `none`. If this field is not set, the answer
-    /// covers all five cases.
+    /// The first bytes of the client: one of `HTTP_SENDS`, `tls`, `tcp` or `none`. If this field is not set, the answer
+    /// covers all cases.
     pub send: Option<String>,
     /// The Host of the request. The default is what the client dials. An empty text stands for no Host.
     pub host: Option<String>,
@@ -51,12 +59,17 @@ impl CallQuestion {
 
     /// Returns the head of the request. The RequestAuthentications in `index` define where it has JSON Web Tokens.
     pub(super) fn request_head(&self, index: &Index) -> Arc<RequestHead> {
+        let is_grpc = self.send.as_deref() == Some("grpc");
         let mut request = RequestHead {
-            method: tracer_text::pattern(self.method.as_deref().unwrap_or("GET")),
+            is_http10: self.send.as_deref() == Some("http1.0"),
+            method: tracer_text::pattern(self.method.as_deref().unwrap_or(if is_grpc { "POST" } else { "GET" })),
             path: tracer_text::request_text(self.path.as_deref().unwrap_or("/")),
             headers: self.headers.iter().filter(|(name, _)| !is_host_header(name)).map(to_header).collect(),
             tokens: Vec::new(),
         };
+        if is_grpc && request.headers.iter().all(|(name, _)| name != "content-type") {
+            request.headers.push(("content-type".into(), "application/grpc".into()));
+        }
         request.tokens = tokens::read_tokens(index, &request);
         Arc::new(request)
     }
@@ -102,7 +115,7 @@ impl CallQuestion {
     pub(in crate::command) fn ignored_fields(&self) -> Vec<String> {
         let send = self.send.as_deref().or_else(|| self.to.parse::<Destination>().ok()?.send());
         let is_set = |value: &Option<String>| value.as_ref().is_some_and(|value| !value.is_empty());
-        let is_http = matches!(send, Some("http" | "http2"));
+        let is_http = is_http(send);
         // If `send` is not set, the answer covers every protocol, including HTTP. The path, the method and the headers
         // are used for the HTTP case. `host` is ignored, because the answer covers every possible Host.
         let may_be_http = is_http || send.is_none();
@@ -124,10 +137,10 @@ impl CallQuestion {
         let host_name = |name: &str| (!name.is_empty()).then(|| tracer_text::host(name));
         Ok(match self.send.as_deref() {
             None => ClientBytes::Unknown,
-            Some(http @ ("http" | "http2")) => {
+            Some(http) if HTTP_SENDS.contains(&http) => {
                 let header = self.headers.iter().find(|(name, _)| is_host_header(name)).map(|(_, value)| value);
                 let host = self.host.as_ref().or(header).cloned().unwrap_or_else(|| default_host(to, dialled));
-                ClientBytes::Http { http2: http == "http2", host: MaybeKnown::Known(host_name(&host)) }
+                ClientBytes::Http { http2: matches!(http, "http2" | "grpc"), host: MaybeKnown::Known(host_name(&host)) }
             }
             Some("tls") => ClientBytes::Tls {
                 // A server name is never an address, and has no dot at its end (RFC 6066).
@@ -140,7 +153,7 @@ impl CallQuestion {
             Some("none") => ClientBytes::Nothing,
             Some(other) => {
                 return Err(format!(
-                    "send must be http, http2, tls, tcp or none, not {other:?}; omit it to see the answers for all of them"
+                    "send must be http, http1.0, http2, grpc, tls, tcp or none, not {other:?}; omit it to see the answers for all of them"
                 ));
             }
         })

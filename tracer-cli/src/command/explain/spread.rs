@@ -40,9 +40,9 @@ impl<'c> VerdictSpread<'c> {
         &self.groups[0].1
     }
 
-    /// Returns the classes of the verdicts other than the worst.
-    pub(super) fn other_classes(&self) -> Vec<Class> {
-        self.groups[1..].iter().map(|(verdict, _)| verdict.class).collect()
+    /// Returns the verdicts other than the worst.
+    pub(super) fn other_verdicts(&self) -> Vec<Verdict> {
+        self.groups[1..].iter().map(|(verdict, _)| verdict.clone()).collect()
     }
 
     /// Returns a note that states for how many calls the worst verdict holds, and what the others get.

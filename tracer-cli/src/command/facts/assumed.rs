@@ -1,14 +1,15 @@
 //! Marks the answers that rest on derived facts, and keeps these facts out of patches.
 
 use std::borrow::Cow;
-use tracer_api::ExplainAnswer;
+use tracer_api::{Coverage, ExplainAnswer};
 use tracer_istio::assumed::{hide_placeholders, is_assumed};
 use tracer_istio::fix::Fix;
+use tracer_istio::gap::GapKind;
 use tracer_istio::mesh::facts::{Fact, ObjectKey};
 use tracer_objects::derive::Assumptions;
 
-/// Adds a caveat for each assumption behind the answer. Removes a patch that contains a placeholder.
-pub(in crate::command) fn add_assumptions(assumed: &Assumptions, answer: &mut ExplainAnswer) {
+/// Adds a note for each assumption behind the answer. Removes a patch that contains a placeholder.
+pub(in crate::command) fn add_assumptions(assumed: &Assumptions, answer: &mut ExplainAnswer, coverage: &mut Coverage) {
     let (from, to) = (&answer.from, &answer.to.server);
     let ends = [(&from.namespace, &from.pod), (&to.namespace, &to.pod)].into_iter();
     let ends =
@@ -17,7 +18,9 @@ pub(in crate::command) fn add_assumptions(assumed: &Assumptions, answer: &mut Ex
     let reached = hops.flat_map(|hop| &hop.to).filter_map(|address| parse_key(address.pod.as_ref()?));
     let pods: Vec<ObjectKey> = ends.chain(reached).collect();
     let service = to.service.as_ref().and_then(|service| parse_key(service));
-    answer.caveats.extend(assumed.describe_call(&pods, service.as_ref(), is_assumed(to.ip)));
+    for sentence in assumed.describe_call(&pods, service.as_ref(), is_assumed(to.ip)) {
+        coverage.add_note(GapKind::Facts, sentence);
+    }
     if answer.commands.iter().any(|command| matches!(hide_placeholders(command), Cow::Owned(_))) {
         answer.remove_fix();
     }

@@ -8,15 +8,15 @@ use std::process::Command;
 use std::sync::mpsc;
 use std::time::Duration;
 use tracer_api::{BatchQuestion, ExplainAnswer, Origin};
-use tracer_cli::command::AnswerFormat;
 use tracer_cli::command::explain::{CallQuestion, Explainer, explain_batch, explain_call};
+use tracer_cli::command::{AnswerFormat, ClassGuard};
 use tracer_engine::explain::explain_flow;
 use tracer_engine::record::{FlowRecord, Record};
 use tracer_engine::{Engine, EngineConfig, Input};
 use tracer_istio::mesh::facts::{Delta, Kind, ObjectKey};
 use tracer_istio::net::Ktime;
 use tracer_istio::verdict::Cause;
-use tracer_program::exit::{CommandAnswer, CommandError};
+use tracer_program::exit::CommandError;
 use tracer_recording::tape::TapeReader;
 
 const VALID: &str = r#"{"id":"good","from":"search/es-0","to":"10.244.1.21:9300","send":"tcp"}"#;
@@ -39,7 +39,7 @@ fn question(from: &str, to: &str, send: Option<&str>, host: Option<&str>) -> Cal
 /// Returns the text of an answer without colours.
 fn answer_text(question: &CallQuestion) -> String {
     let mut out = Vec::new();
-    explain_call(&mut demo(), question, AnswerFormat::Text, &[], &mut out).expect("an answer");
+    explain_call(&mut demo(), question, AnswerFormat::Text, &ClassGuard::default(), &mut out).expect("an answer");
     anstream::adapter::strip_str(&String::from_utf8(out).expect("text")).to_string()
 }
 
@@ -125,7 +125,7 @@ fn json_has_all_documented_fields() {
             "to": {"ip": "10.244.1.21", "port": 9300, "namespace": "search", "pod": "es-1", "workload": "es",
                 "workload_kind": "StatefulSet", "service": null, "mesh": "sidecar", "mtls": "STRICT"},
             "hop": {"to": [{"address": "10.244.1.21:9300", "pod": "search/es-1"}], "cluster": null, "sni": null},
-            "candidates": [], "steps": null
+            "candidates": [], "steps": null, "gaps": [], "conclusion": "problems"
         })
     );
     assert_eq!(steps[0]["at"], "source");
@@ -157,11 +157,19 @@ fn fail_on_selects_the_classes_that_fail() {
     let question = question("search/es-0", "10.244.1.21:9300", Some("tcp"), None);
     let explain = |fail_on: &[&str]| {
         let fail_on: Vec<String> = fail_on.iter().map(ToString::to_string).collect();
-        explain_call(&mut demo(), &question, AnswerFormat::Json, &fail_on, &mut Vec::new()).expect("an answer")
+        explain_call(
+            &mut demo(),
+            &question,
+            AnswerFormat::Json,
+            &ClassGuard { fail_on, allowed: Vec::new() },
+            &mut Vec::new(),
+        )
+        .expect("an answer")
+        .is_passed()
     };
-    assert_eq!(explain(&[]), CommandAnswer::Yes);
-    assert_eq!(explain(&["unmeshed"]), CommandAnswer::Yes);
-    assert_eq!(explain(&["unmeshed", "rejected"]), CommandAnswer::No);
+    assert!(explain(&[]));
+    assert!(explain(&["unmeshed"]));
+    assert!(!explain(&["unmeshed", "rejected"]));
 }
 
 #[test]
@@ -176,8 +184,8 @@ fn ends_without_a_message_if_the_pipe_is_closed() {
         }
     }
     let question = question("search/es-0", "10.244.1.21:9300", Some("tcp"), None);
-    let result = explain_call(&mut demo(), &question, AnswerFormat::Json, &[], &mut ClosedPipe);
-    assert!(matches!(result, Err(CommandError::ClosedPipe)), "{result:?}");
+    let result = explain_call(&mut demo(), &question, AnswerFormat::Json, &ClassGuard::default(), &mut ClosedPipe);
+    assert!(matches!(result, Ok(status) if status.is_passed()), "{result:?}");
 }
 
 #[test]
@@ -344,7 +352,7 @@ fn answers_an_invalid_line_with_its_error() {
         (
             r#"{"id":7,"from":"search/es-0","to":"10.0.0.1:80","send":"udp"}"#,
             json!(7),
-            "send must be http, http2, tls, tcp or none, not \"udp\"",
+            "send must be http, http1.0, http2, grpc, tls, tcp or none, not \"udp\"",
         ),
         (
             r#"{"id":7,"from":"search/es-0","to":"10.0.0.1:80","uid":-1}"#,
@@ -383,7 +391,7 @@ fn rejects_bytes_that_are_not_utf8() {
     questions.extend(b"\n{\"id\":1,\"from\":\"\xff\xfe\"}\n\n  \n");
     questions.extend(VALID.as_bytes());
     let mut out = Vec::new();
-    let result = explain_batch(&mut demo(), &*questions, AnswerFormat::Text, &[], &mut out);
+    let result = explain_batch(&mut demo(), &*questions, AnswerFormat::Text, &ClassGuard::default(), &mut out);
     assert!(matches!(result, Err(CommandError::Input(_))));
     let text = String::from_utf8(out).expect("text");
     let lines: Vec<&str> = text.lines().collect();
@@ -426,7 +434,8 @@ fn writes_each_answer_before_it_waits_for_the_next_question() {
     }
     let (answer, answered) = mpsc::sync_channel(8);
     let questions = QuestionReader { left: 3, answered };
-    explain_batch(&mut demo(), questions, AnswerFormat::Json, &[], &mut AnswerWriter(answer)).expect("good lines");
+    explain_batch(&mut demo(), questions, AnswerFormat::Json, &ClassGuard::default(), &mut AnswerWriter(answer))
+        .expect("good lines");
 }
 
 #[test]

@@ -5,13 +5,12 @@ use serde_json::{Value, json};
 use std::fmt::Write;
 use std::fs;
 use std::process::Command;
-use tracer_cli::command::AnswerFormat;
 use tracer_cli::command::explain::{CallQuestion, Explainer, explain_batch};
 use tracer_cli::command::facts::ClusterSnapshot;
+use tracer_cli::command::{AnswerFormat, ClassGuard};
 use tracer_cli::names::NameScope;
 use tracer_istio::walk::outcome::{Call, ClientBytes, MaybeKnown};
 use tracer_objects::{IstioInstallation, read_facts};
-use tracer_program::exit::CommandAnswer;
 
 const OBJECTS: &str = "
 apiVersion: security.istio.io/v1
@@ -232,10 +231,13 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata: {name: own, namespace: shop}
 spec: {podSelector: {}, policyTypes: [Egress], egress: [{to: [{podSelector: {}}]}]}";
-    for (to, start) in [("web:80", "This call fails before it connects"), ("10.96.0.7:80", "Nothing")] {
-        let answer = call_from_db(policy, to);
-        assert!(answer["remedy"].as_str().unwrap().starts_with(start), "{answer}");
-    }
+    let (by_name, by_ip) = (call_from_db(policy, "web:80"), call_from_db(policy, "10.96.0.7:80"));
+    assert!(
+        by_name["gaps"][0]["says"].as_str().unwrap().starts_with("this call fails before it connects"),
+        "{by_name}"
+    );
+    assert!(by_name["remedy"].as_str().unwrap().contains("to port 53 of the cluster's DNS"), "{by_name}");
+    assert!(by_ip["remedy"].as_str().unwrap().starts_with("Nothing"), "{by_ip}");
 }
 
 #[test]
@@ -266,8 +268,14 @@ fn answers_with_the_worst_pod_of_a_workload_and_names_the_others() {
         (&json!("plaintext-to-strict"), &json!("cart-6d4b7-bbbbb"))
     );
     let mut out = Vec::new();
-    let result = explain_batch(&mut explainer, line.as_bytes(), AnswerFormat::Text, &["mesh-routed".into()], &mut out);
-    assert_eq!(result.unwrap(), CommandAnswer::No, "--fail-on judges the other pods too");
+    let result = explain_batch(
+        &mut explainer,
+        line.as_bytes(),
+        AnswerFormat::Text,
+        &ClassGuard { fail_on: vec!["mesh-routed".into()], allowed: Vec::new() },
+        &mut out,
+    );
+    assert!(!result.unwrap().is_passed(), "--fail-on judges the other pods too");
     let text = String::from_utf8(out).unwrap();
     assert!(text.contains("1 of 2 calls; mesh-routed") && text.contains("shop/cart-6d4b7-aaaaa"), "{text}");
     assert_eq!(text.lines().count(), 1);

@@ -1,10 +1,7 @@
 //! Fields that are unknown or not simulated.
 
 use super::{explain, impact, istio, shop, shop_with};
-use crate::impact::shop::{mtls, namespace, object, workload};
-
-const NOT_SIMULATED: &str = "which is not simulated";
-const UNKNOWN: &str = "which this version does not know";
+use crate::impact::shop::{mtls, object, workload};
 
 fn rule(host: &str, fields: &str) -> String {
     istio("DestinationRule", host, &format!("{{host: {host}, {fields}}}"))
@@ -29,12 +26,10 @@ fn field_lines(facts: &str) -> Vec<String> {
     assert_eq!(answer.status, 0, "{answer:?}");
     let answer: serde_json::Value = serde_json::from_str(&answer.out).unwrap();
     assert_eq!(answer["class"], "mesh-routed", "{answer}");
-    let caveats = answer["caveats"].as_array().unwrap().iter().map(|caveat| caveat.as_str().unwrap().to_owned());
-    caveats
-        .filter(|caveat| {
-            caveat.contains(NOT_SIMULATED) || caveat.contains(UNKNOWN) || caveat.contains("further fields")
-        })
-        .collect()
+    let gaps = answer["gaps"].as_array().unwrap();
+    assert!(gaps.iter().all(|gap| gap["code"].as_str().unwrap().ends_with("-field")), "{answer}");
+    assert_eq!(answer["conclusion"], if gaps.is_empty() { "clear" } else { "incomplete" });
+    gaps.iter().map(|gap| gap["says"].as_str().unwrap().to_owned()).collect()
 }
 
 #[test]
@@ -48,7 +43,7 @@ fn names_a_field_of_each_object_on_the_path() {
             "DestinationRule shop/web sets spec.trafficPolicy.proxyProtocol",
         ),
         (rule("web", "trafficPolicy: {connectionPool: {tcp: {tcpKeepalive: {novel: false}}}}"), "tcpKeepalive.novel"),
-        (routes("{fault: {delay: {fixedDelay: 9s}}, ROUTE}"), "VirtualService shop/web sets spec.http[0].fault"),
+        (routes("{fault: {delay: {fixedDelay: 9s}}, ROUTE}"), "VirtualService shop/web sets spec.http[0].fault.delay"),
         (routes("{match: [{uri: {exact: /a}, novel: 1}], ROUTE}, {ROUTE}"), "spec.http[0].match[0].novel"),
         (routes("{delegate: {name: part}}") + &delegate, "VirtualService shop/part sets spec.http[0].novel"),
         (revision, "VirtualService shop/web sets metadata.labels[istio.io/rev]"),
@@ -58,22 +53,22 @@ fn names_a_field_of_each_object_on_the_path() {
         ),
         (istio("Sidecar", "default", "{egress: [{hosts: ['*/*'], captureMode: NONE}]}"), "spec.egress[0].captureMode"),
         (istio("Sidecar", "default", "{novel: {a: 1}}"), "Sidecar shop/default sets spec.novel"),
-        (mtls("STRICT, novel: 1"), "PeerAuthentication shop/default sets spec.mtls.novel"),
         (
             istio("AuthorizationPolicy", "all", "{rules: [{novel: [a]}]}"),
             "AuthorizationPolicy shop/all sets spec.rules[0].novel",
         ),
         (istio("RequestAuthentication", "jwt", "{jwtRules: [{issuer: a, novel: 1}]}"), "spec.jwtRules[0].novel"),
-        (
-            namespace("shop", "istio-injection: enabled, istio.io/novel: a"),
-            "Namespace shop sets metadata.labels[istio.io/novel]",
-        ),
     ] {
         let lines = field_lines(&(shop() + &objects));
         assert!(lines.len() == 1 && lines[0].contains(expected), "{expected}: {lines:?}");
     }
     for (facts, expected) in [
         (shop().replace("clusterIP: 10.96.0.7", "clusterIP: 10.96.0.7, novel: 1"), "Service shop/web sets spec.novel"),
+        (shop().replace("STRICT", "STRICT, novel: 1"), "PeerAuthentication shop/default sets spec.mtls.novel"),
+        (
+            shop().replace("istio-injection: enabled", "istio-injection: enabled, istio.io/novel: a"),
+            "Namespace shop sets metadata.labels[istio.io/novel]",
+        ),
         (shop_with("{inboundTrafficPolicy: {mode: LOCALHOST}}"), "istio-system/istio sets inboundTrafficPolicy.mode"),
         (shop_with("{defaultConfig: {proxyMetadata: {NOVEL: a}}}"), "defaultConfig.proxyMetadata.NOVEL"),
     ] {
@@ -95,7 +90,7 @@ fn names_a_field_of_each_object_on_the_path() {
         ("web", "proxy.istio.io/config: '{a: ['", "annotations[proxy.istio.io/config], which"),
     ] {
         let lines = field_lines(&shop().replace(&workload("Deployment", app, app), &annotated(app, annotation)));
-        assert!(!lines.is_empty() && lines.iter().all(|line| line.contains(expected)), "{expected}: {lines:?}");
+        assert!(lines.len() == 1 && lines[0].contains(expected), "{expected}: {lines:?}");
     }
 }
 

@@ -139,12 +139,12 @@ fn shows_diverted_calls_and_fails_on_request() {
 fn calls_nothing_safe_that_is_not_simulated() {
     let patch = "{configPatches: [{applyTo: HTTP_FILTER, patch: {operation: INSERT_FIRST, value: {name: lua}}}]}";
     let filter = object("networking.istio.io/v1alpha3", "EnvoyFilter", "lua", patch);
-    let abort = "{hosts: [web], http: [{fault: {abort: {httpStatus: 500}}, route: [{destination: {host: web}}]}]}";
+    let delay = "{hosts: [web], http: [{fault: {delay: {fixedDelay: 9s}}, route: [{destination: {host: web}}]}]}";
     for change in [
         &filter,
         &object("extensions.istio.io/v1alpha1", "WasmPlugin", "auth", "{url: 'oci://example.com/auth'}"),
         &object("networking.istio.io/v1beta1", "ProxyConfig", "all", "{concurrency: 1}"),
-        &object("networking.istio.io/v1", "VirtualService", "web", abort),
+        &object("networking.istio.io/v1", "VirtualService", "web", delay),
     ] {
         apply(change).assert(1, &["unknown", "not simulated"]);
         evaluate("", change, "-f change --fail-on breaks").assert(0, &["not simulated"]);

@@ -144,7 +144,11 @@ fn finds_the_revision_of_an_ambient_pod() {
     ];
     for hint in hints {
         let answer = call(&[&both[..], &hint].concat());
-        assert_eq!((&answer["reason"], &answer["caveats"]), (&json!("ambient-hbone"), &json!([])), "{hint:?}");
+        // The Namespace of a hint replaces the one in the mesh's file.
+        let gaps = answer["gaps"].as_array().unwrap();
+        assert!(gaps.iter().all(|gap| gap["code"] == "duplicate"), "{answer}");
+        let caveats = answer["caveats"].as_array().unwrap().len();
+        assert_eq!((&answer["reason"], caveats), (&json!("ambient-hbone"), gaps.len()), "{hint:?}");
     }
 }
 

@@ -51,6 +51,8 @@ pub enum MeshSetting {
     DefaultDestinationRuleExportTo,
     DiscoverySelectors,
     ProtocolDetectionTimeout,
+    H2UpgradePolicy,
+    PathNormalization,
     ServiceEntryVisibility,
     DefaultTrafficPolicy,
 }
@@ -74,11 +76,24 @@ pub struct MeshConfig {
     /// Zero, the default, means no timeout.
     pub protocol_detection_timeout: Duration,
     pub service_entry_visibility: Option<ServiceEntryVisibility>,
+    /// Whether `h2UpgradePolicy` is UPGRADE.
+    pub upgrades_to_http2: bool,
+    pub path_normalization: PathNormalization,
     /// `defaultTrafficPolicy.outlierDetection.minHealthPercent`, from 0 to 100.
     pub min_health_percent: u8,
     pub limits: MeshLimits,
     /// The external authorization services that an AuthorizationPolicy with the action CUSTOM can name as its provider.
     pub authorization_providers: Vec<AuthorizationProvider>,
+}
+
+/// What proxies do to the path of a request before routes and policies see it. Each level includes the earlier ones.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub enum PathNormalization {
+    None,
+    #[default]
+    Base,
+    MergeSlashes,
+    DecodeAndMergeSlashes,
 }
 
 /// The setting `serviceEntryVisibility`. It limits which clients can see a ServiceEntry, even if the ServiceEntry's
@@ -165,6 +180,8 @@ pub struct ControlPlane {
     /// `PILOT_ENABLE_HEADLESS_FILTER_CHAIN_LISTENER`: for a TCP port of a headless Service, each endpoint has a filter
     /// chain in the listener `0.0.0.0:port` instead of a listener of its own.
     pub shares_headless_listeners: bool,
+    /// `PILOT_HTTP10`: all proxies accept HTTP/1.0.
+    pub accepts_http10: bool,
 }
 
 impl ControlPlane {
@@ -188,6 +205,7 @@ impl ControlPlane {
             sends_unready_by_default: true,
             always_sends_unready: false,
             shares_headless_listeners: false,
+            accepts_http10: false,
         }
     }
 }
@@ -215,6 +233,8 @@ impl MeshConfigMap {
             discovery_selectors,
             protocol_detection_timeout,
             service_entry_visibility,
+            upgrades_to_http2,
+            path_normalization,
             min_health_percent,
             limits: MeshLimits { proxy, pool, has_outlier_detection },
             authorization_providers,
@@ -246,6 +266,12 @@ impl MeshConfigMap {
         }
         if has(MeshSetting::ProtocolDetectionTimeout) {
             merged.protocol_detection_timeout = protocol_detection_timeout;
+        }
+        if has(MeshSetting::H2UpgradePolicy) {
+            merged.upgrades_to_http2 = upgrades_to_http2;
+        }
+        if has(MeshSetting::PathNormalization) {
+            merged.path_normalization = path_normalization;
         }
         if has(MeshSetting::ServiceEntryVisibility) {
             merged.service_entry_visibility = service_entry_visibility;
@@ -286,6 +312,8 @@ impl Default for MeshConfig {
             discovery_selectors: Vec::new(),
             protocol_detection_timeout: Duration::ZERO,
             service_entry_visibility: None,
+            upgrades_to_http2: false,
+            path_normalization: PathNormalization::Base,
             min_health_percent: 0,
             limits: MeshLimits::default(),
             authorization_providers: Vec::new(),

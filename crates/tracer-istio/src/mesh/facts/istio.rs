@@ -39,6 +39,8 @@ pub struct ClientTls {
     pub mode: ClientTlsMode,
     pub sni: Option<Name>,
     pub subject_alt_names: Vec<Name>,
+    /// Whether `credentialName` names a Secret.
+    pub needs_secret: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -181,12 +183,22 @@ pub struct HttpRoute {
     pub route: Vec<RouteDestination>,
     /// The HTTP status code, if the proxy itself answers the request (`redirect`, `directResponse`).
     pub response: Option<u16>,
+    pub abort: Option<FaultAbort>,
     /// The route can change the Host, the path or headers, so the request that arrives at the destination may differ
     /// from the request that the client sent.
     pub rewrites: bool,
     pub timeouts: RouteTimeouts,
     /// The VirtualService whose routes replace this route.
     pub delegate: Option<ObjectKey>,
+}
+
+/// `fault.abort` of a route: the proxy answers requests itself instead of routing them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct FaultAbort {
+    /// The HTTP status, or the one that stands for the status of gRPC.
+    pub status: u16,
+    /// Whether it aborts every request.
+    pub is_certain: bool,
 }
 
 /// One entry of the `match` list of an `http` route. All conditions in it must match.

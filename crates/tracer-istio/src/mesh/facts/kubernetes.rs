@@ -402,6 +402,8 @@ pub struct SliceEndpoint {
     pub ready: bool,
     /// The endpoint is not ready, because its pod is shutting down.
     pub terminating: bool,
+    /// The endpoint is terminating, but still passes its readiness probe (the condition `serving`).
+    pub is_draining: bool,
     /// The pod in `targetRef`: its name, or `namespace/name` if the pod and the slice are in different namespaces. One
     /// `Name` takes less memory than an `ObjectKey`. The saving matters, because a cluster has about as many endpoints
     /// as pods.

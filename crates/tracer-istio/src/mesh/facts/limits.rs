@@ -19,6 +19,17 @@ pub struct ConnectionPool {
     pub tcp_idle_timeout: Option<Duration>,
     /// `http.idleTimeout`. Zero turns the timeout off.
     pub http_idle_timeout: Option<Duration>,
+    /// `http.useClientProtocol` and `http.h2UpgradePolicy`
+    pub http_version: Option<UpstreamVersion>,
+}
+
+/// The version of HTTP in which a proxy forwards the requests for a port that is declared as `http`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum UpstreamVersion {
+    /// HTTP/1.1
+    AsDeclared,
+    AsClient,
+    Http2,
 }
 
 /// The settings of Istio's `ProxyConfig`, from the mesh's `defaultConfig` or the annotation `proxy.istio.io/config`.
@@ -32,6 +43,8 @@ pub struct ProxySettings {
     pub idle_timeout: Option<Duration>,
     /// `proxyMetadata.ISTIO_META_DNS_CAPTURE`
     pub captures_dns: Option<bool>,
+    /// `proxyMetadata.ISTIO_META_HTTP10`
+    pub accepts_http10: Option<bool>,
     /// Whether `proxyHeaders.server` removes the header `server`, or gives it a value other than Envoy's.
     pub hides_server: Option<bool>,
     /// Whether `proxyHeaders.envoyDebugHeaders` removes `x-envoy-upstream-service-time`.
@@ -75,6 +88,7 @@ impl ProxySettings {
             termination_drain: self.termination_drain.or(fallback.termination_drain),
             idle_timeout: self.idle_timeout.or(fallback.idle_timeout),
             captures_dns: self.captures_dns.or(fallback.captures_dns),
+            accepts_http10: self.accepts_http10.or(fallback.accepts_http10),
             hides_server: self.hides_server.or(fallback.hides_server),
             hides_service_time: self.hides_service_time.or(fallback.hides_service_time),
         }

@@ -28,6 +28,8 @@ pub struct ServiceEndpoint<'a> {
     pub labels: Option<&'a Labels>,
     pub ready: bool,
     pub terminating: bool,
+    /// The endpoint is terminating, but still serves.
+    pub is_draining: bool,
     pub tls_mode_label: TlsModeLabel,
     /// The namespace and name of the service account in the endpoint's certificate.
     pub account: Option<(&'a Name, &'a Name)>,
@@ -190,6 +192,7 @@ impl Index {
             labels: pod.map(|pod| &pod.labels),
             ready: endpoint.ready,
             terminating: endpoint.terminating,
+            is_draining: endpoint.is_draining,
             tls_mode_label,
             account: pod.map(|pod| (&pod.key.namespace, &pod.template.service_account)),
             name: pod.map_or(EndpointName::Address(ip), |pod| EndpointName::Pod(&pod.key)),
@@ -217,6 +220,7 @@ impl Index {
                 labels: Some(&pod.labels),
                 ready: pod.ready,
                 terminating: false,
+                is_draining: false,
                 tls_mode_label: if pod.tls_mode_istio { TlsModeLabel::Yes } else { TlsModeLabel::No },
                 account: Some((&pod.key.namespace, &pod.template.service_account)),
                 name: EndpointName::Pod(&pod.key),
@@ -298,6 +302,7 @@ fn external_endpoint<'a>(namespace: &'a Name, entry: &'a WorkloadEntry, port: u1
         labels: Some(&entry.labels),
         ready: true,
         terminating: false,
+        is_draining: false,
         tls_mode_label: if entry.has_proxy() { TlsModeLabel::Yes } else { TlsModeLabel::No },
         account: entry.service_account.as_ref().map(|account| (namespace, account)),
         name: ip.map_or(EndpointName::Host(&entry.address), EndpointName::Address),
@@ -316,6 +321,7 @@ fn host_endpoint<'a>(service: &'a RegistryService, port: &RegistryPort) -> Optio
         labels: None,
         ready: true,
         terminating: false,
+        is_draining: false,
         tls_mode_label: TlsModeLabel::No,
         account: None,
         name: EndpointName::Host(&service.hostname),
@@ -578,6 +584,7 @@ mod tests {
             address: ip.parse().expect("an address"),
             ready: true,
             terminating: false,
+            is_draining: false,
             pod: None,
         };
         EndpointSlice {

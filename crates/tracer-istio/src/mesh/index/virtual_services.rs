@@ -300,7 +300,14 @@ impl VirtualServiceTable {
             // A value that the delegate's route lacks comes from the root's route (`mergeHTTPRoute`).
             let (rewrites, response) = (delegate.rewrites || route.rewrites, delegate.response.or(route.response));
             let timeouts = delegate.timeouts.or(&route.timeouts);
-            let mut merged = HttpRoute { matches, response, rewrites, timeouts, ..delegate.clone() };
+            let mut merged = HttpRoute {
+                matches,
+                response,
+                abort: delegate.abort.or(route.abort),
+                rewrites,
+                timeouts,
+                ..delegate.clone()
+            };
             for destination in &mut merged.route {
                 destination.host = self.domain.resolve_short_name(&destination.host, &service.key.namespace);
             }

@@ -41,6 +41,8 @@ pub(crate) type ClientTlsChoices<'a> = SmallVec<[ClientTlsChoice<'a>; 2]>;
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(crate) enum TlsReason<'a> {
     DestinationRule(&'a ObjectKey),
+    /// This DestinationRule asks for TLS with a Secret. It has no `workloadSelector`, so sidecars ignore its `tls`.
+    CredentialIgnored(&'a ObjectKey),
     /// With `ALLOW_ANY_DYNAMIC_DNS`, the proxy resolves the request's Host and connects to the resulting address.
     /// `outboundTrafficPolicy.tls` decides the encryption of such a connection.
     DynamicDns,
@@ -172,6 +174,14 @@ fn choose_by_modes<'a>(
 fn choose_without_endpoints<'a>(scope: &ProxyScope<'a>, cluster: &OutboundCluster<'a>) -> Option<ClientTlsChoices<'a>> {
     let choose = |encryption, reason| ClientTlsChoice::new(encryption, reason, None, None);
     if let Some((tls, rule)) = cluster.policy.and_then(|policy| policy.tls).zip(cluster.rule.as_ref()) {
+        // Otherwise, every sidecar would get the Secret (`buildUpstreamClusterTLSContext`).
+        let is_ignored = tls.needs_secret
+            && matches!(tls.mode, ClientTlsMode::Simple | ClientTlsMode::Mutual)
+            && matches!(*scope.proxy.enrolment, Enrolment::Sidecar(_))
+            && rule.rules().all(|rule| rule.workload_selector.is_none());
+        if is_ignored {
+            return Some(smallvec![choose(HopEncryption::AsSent, TlsReason::CredentialIgnored(rule.key()))]);
+        }
         return Some(choose_by_tls_mode(tls.mode, TlsReason::DestinationRule(rule.key())));
     }
     if cluster.service.mesh_external {
@@ -220,6 +230,12 @@ impl fmt::Display for ClientTlsChoice<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.reason {
             TlsReason::DestinationRule(key) => write!(f, "DestinationRule {key}"),
+            TlsReason::CredentialIgnored(key) => {
+                write!(
+                    f,
+                    "DestinationRule {key} has a credentialName but no workloadSelector, so sidecars ignore its tls"
+                )
+            }
             TlsReason::DynamicDns if self.encryption == HopEncryption::AsSent => {
                 f.write_str("outboundTrafficPolicy (mesh config) adds no TLS")
             }

@@ -18,6 +18,8 @@ pub(crate) const RESERVED_PORTS: [u16; 4] = [OUTBOUND_PORT, INBOUND_PORT, 15021,
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(crate) struct InboundPort<'a> {
     pub(crate) protocol: ListenerProtocol,
+    /// The protocol as the object declares it.
+    pub(crate) declared: Protocol,
     /// The object that declares the port.
     pub(crate) declared_by: DeclaringObject<'a>,
 }
@@ -29,7 +31,11 @@ pub(crate) enum DeclaringObject<'a> {
     Sidecar(&'a ObjectKey),
 }
 
-impl InboundPort<'_> {
+impl<'a> InboundPort<'a> {
+    fn new(declared: Protocol, declared_by: DeclaringObject<'a>) -> Self {
+        Self { protocol: declared.inbound_listener(), declared, declared_by }
+    }
+
     /// Describes the port for a step of `explain`.
     pub(crate) fn describe(&self) -> String {
         let protocol = match self.protocol {
@@ -50,8 +56,10 @@ impl InboundPort<'_> {
 pub(crate) fn find_inbound_port<'a>(scope: &ProxyScope<'a>, port: u16) -> Option<InboundPort<'a>> {
     if let Some(sidecar) = scope.sidecar.filter(|sidecar| !sidecar.ingress.is_empty()) {
         let listener = sidecar.ingress.iter().find(|listener| listener.port.number == port)?;
-        let protocol = Protocol::parse(&listener.port.protocol).inbound_listener();
-        return Some(InboundPort { protocol, declared_by: DeclaringObject::Sidecar(&sidecar.key) });
+        return Some(InboundPort::new(
+            Protocol::parse(&listener.port.protocol),
+            DeclaringObject::Sidecar(&sidecar.key),
+        ));
     }
     if RESERVED_PORTS.contains(&port) {
         return None;
@@ -60,7 +68,7 @@ pub(crate) fn find_inbound_port<'a>(scope: &ProxyScope<'a>, port: u16) -> Option
         .filter(|(_, _, number)| *number == port)
         .min_by_key(|(service, _, _)| (service.created, service.hostname.clone()))
         .map(|(service, protocol, _)| (protocol, service))?;
-    Some(InboundPort { protocol: protocol.inbound_listener(), declared_by: DeclaringObject::Service(service) })
+    Some(InboundPort::new(protocol, DeclaringObject::Service(service)))
 }
 
 /// Returns the target ports, with their protocols, of the Services and ServiceEntries that have this pod as an endpoint

@@ -239,6 +239,8 @@ pub(crate) enum RouteAction<'a> {
     Forward(&'a RouteDestination),
     /// The proxy itself answers with this status: a redirect or a direct response.
     Respond(u16),
+    /// A fault aborts the request with this status.
+    Abort(u16),
     /// No route matches: the proxy answers 404.
     NotFound,
 }
@@ -351,12 +353,15 @@ pub(crate) fn find_possible_routes<'a>(
 }
 
 /// Returns the actions of a route: a response by the proxy itself, or else one `Forward` for each destination with a
-/// weight above 0. If the route has only one destination, its weight is ignored (`applyHTTPRouteDestination`).
+/// weight above 0. If the route has only one destination, its weight is ignored (`applyHTTPRouteDestination`). A fault
+/// comes before all of them.
 fn route_actions(route: &HttpRoute) -> impl Iterator<Item = RouteAction<'_>> {
     let is_only = route.route.len() == 1;
     let destinations = route.route.iter().filter(move |destination| is_only || destination.weight > 0);
     let response = route.response.map(RouteAction::Respond).or(route.route.is_empty().then_some(RouteAction::NotFound));
-    destinations.map(RouteAction::Forward).filter(move |_| response.is_none()).chain(response)
+    let routed = destinations.map(RouteAction::Forward).filter(move |_| response.is_none()).chain(response);
+    let is_routed = route.abort.is_none_or(|abort| !abort.is_certain);
+    routed.filter(move |_| is_routed).chain(route.abort.map(|abort| RouteAction::Abort(abort.status)))
 }
 
 /// Returns whether a match applies to this proxy and port (`sourceMatchHTTP`).

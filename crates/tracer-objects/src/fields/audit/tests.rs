@@ -5,7 +5,8 @@ use crate::schema::to_open_api;
 use serde_json::json;
 
 /// Words of the rows that no schema has, because only source code defines their fields.
-const WITHOUT_SCHEMA: [&str; 6] = [
+const WITHOUT_SCHEMA: [&str; 7] = [
+    "VisibilityRule ",
     "ProxyMetadata  ",
     "ConfigurationLabels",
     "mesh-tracer/unsimulated",
@@ -105,7 +106,12 @@ fn find_dropped(written: &Value, kept: &Value, path: &str) -> Vec<String> {
             .flat_map(|(name, value)| find_dropped(value, &kept[name], &format!("{path}.{name}")))
             .collect(),
         Value::Array(items) => find_dropped(&items[0], &kept[0], path),
-        _ if written == kept || written.is_null() => Vec::new(),
+        _ if written == kept
+            || written.as_f64().is_some_and(|number| Some(number.to_bits()) == kept.as_f64().map(f64::to_bits))
+            || written.is_null() =>
+        {
+            Vec::new()
+        }
         _ => vec![path.to_owned()],
     }
 }

@@ -1,0 +1,178 @@
+//! The reasons why a simulated outcome may be wrong, and the kind of gap that each of them is.
+
+use crate::gap::GapKind;
+use crate::mesh::authorization::AccessDoubt;
+use crate::mesh::facts::{Kind, ObjectKey, UnreadValue, UnsimulatedField};
+use crate::mesh::network_policy::CutLifeline;
+use crate::mesh::release::{NEWEST_CHECKED, OLDEST_CHECKED};
+use crate::net::Name;
+use std::fmt;
+
+/// A reason why an answer may be wrong or incomplete.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub enum Caveat {
+    /// An AuthorizationPolicy selects the destination. It is unknown whether the policy denies the call.
+    AuthorizationPolicy { policy: ObjectKey, pod: Name, doubt: AccessDoubt },
+    /// It is unknown whether the destination accepts the token of the request.
+    UnknownToken { policy: ObjectKey, pod: Name },
+    /// An EnvoyFilter or WasmPlugin changes configuration that the call uses.
+    Extension { kind: Kind, key: ObjectKey, pod: Name },
+    /// The simulation's rules were not checked against this version of a sidecar or of its istiod. An answer has at
+    /// most one such caveat.
+    UncheckedVersion(Name),
+    /// The call passes this waypoint, whose Gateway is not among the facts.
+    Waypoint(ObjectKey),
+    /// An EnvoyFilter or WasmPlugin is attached to the waypoint that the call passes.
+    WaypointExtension { kind: Kind, key: ObjectKey },
+    /// Wraps an `AuthorizationPolicy` or `UnknownToken` caveat whose policy applies to the waypoint, and not to the
+    /// destination.
+    WaypointPolicy(Box<Caveat>),
+    /// The answer depends on a value that mesh-tracer cannot read. For some fields, such as an mTLS mode, the
+    /// simulation tries every valid value in place of the unreadable one.
+    Unread { object: Name, value: UnreadValue },
+    /// An object that the call touches sets a field that is unknown or not simulated.
+    Field { object: Name, field: UnsimulatedField },
+    /// A part of the mesh that is not simulated can change the result, even from a rejection to a delivery.
+    Unsimulated(String),
+    /// It is unknown whether a network policy denies the call.
+    NetworkPolicy(String),
+    /// NetworkPolicies cut a pod of the call off from istiod or DNS.
+    CutLifeline(CutLifeline),
+    /// The simulation needed a fact that is missing.
+    Missing(String),
+    /// Something else leaves open whether the call works.
+    Gap(GapKind, String),
+    /// An assumption or a remark that leaves the outcome as it is.
+    Note(GapKind, String),
+    /// The simulation of an observed call no longer ends with the recorded reason.
+    ChangedFacts,
+    /// A route depends on an unknown part of the request, such as the path or a header. `routes` names the object with
+    /// that route.
+    UnseenMatch { routes: Name },
+}
+
+impl Caveat {
+    pub fn kind(&self) -> GapKind {
+        match self {
+            Self::AuthorizationPolicy { .. } | Self::UnknownToken { .. } | Self::WaypointPolicy(_) => GapKind::Policies,
+            Self::Extension { .. } | Self::WaypointExtension { .. } => GapKind::Extension,
+            Self::UncheckedVersion(_) => GapKind::Version,
+            Self::Waypoint(_) => GapKind::Waypoint,
+            Self::Unread { .. } => GapKind::UnreadValue,
+            Self::Field { field, .. } if field.is_known => GapKind::UnsimulatedField,
+            Self::Field { .. } => GapKind::UnknownField,
+            Self::Unsimulated(_) => GapKind::Unsimulated,
+            Self::NetworkPolicy(_) => GapKind::NetworkPolicy,
+            Self::CutLifeline(_) => GapKind::Lifeline,
+            Self::Missing(_) | Self::ChangedFacts => GapKind::Facts,
+            Self::UnseenMatch { .. } => GapKind::OpenOutcome,
+            Self::Gap(kind, _) | Self::Note(kind, _) => *kind,
+        }
+    }
+
+    /// Returns whether a call that the simulation delivers may fail for this reason. Otherwise, the caveat is a note.
+    pub fn can_hide_failure(&self) -> bool {
+        match self {
+            // The outcomes contain every route that the request may take.
+            Self::UnseenMatch { .. }
+            // A call through a waypoint of another namespace has a caveat of its own.
+            | Self::Waypoint(_)
+            | Self::UncheckedVersion(_)
+            | Self::Note(..)
+            | Self::ChangedFacts => false,
+            // Only the question shows whether the client dials a name.
+            Self::CutLifeline(cut) => cut.is_of_istiod(),
+            Self::AuthorizationPolicy { .. }
+            | Self::UnknownToken { .. }
+            | Self::WaypointPolicy(_)
+            | Self::Extension { .. }
+            | Self::WaypointExtension { .. }
+            | Self::Unread { .. }
+            | Self::Field { .. }
+            | Self::Unsimulated(_)
+            | Self::NetworkPolicy(_)
+            | Self::Missing(_)
+            | Self::Gap(..) => true,
+        }
+    }
+
+    /// Returns what the caveat is about, if each pod of a call can have one about the same thing.
+    pub fn shared_subject(&self) -> Option<String> {
+        match self {
+            Self::Extension { kind, key, .. } | Self::WaypointExtension { kind, key } => {
+                Some(format!("{} {key}", kind.name()))
+            }
+            Self::Field { field, .. } => field.path.starts_with("metadata.").then(|| field.path.to_string()),
+            Self::AuthorizationPolicy { policy, doubt, .. } => Some(format!("{policy} {doubt:?}")),
+            Self::UnknownToken { policy, .. } => Some(format!("{policy} token")),
+            _ => None,
+        }
+    }
+
+    /// Returns whether `self` adds nothing to an answer that already has the caveat `other`.
+    pub(crate) fn repeats(&self, other: &Self) -> bool {
+        self == other || matches!((self, other), (Self::UncheckedVersion(_), Self::UncheckedVersion(_)))
+    }
+
+    pub(crate) fn missing_revision(pod: &ObjectKey, revision: &str) -> Self {
+        Self::Gap(
+            GapKind::MeshConfig,
+            format!(
+                "{pod} has Istio revision {revision}, but ConfigMap istio-{revision} is not among the facts; the default \
+             ConfigMap is used instead, and the outbound policy is unknown"
+            ),
+        )
+    }
+}
+
+impl fmt::Display for Caveat {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Caveat::AuthorizationPolicy { policy, pod, doubt } => {
+                write!(f, "AuthorizationPolicy {policy} selects {pod} and ")?;
+                match doubt {
+                    AccessDoubt::AsksProvider(provider) => {
+                        write!(f, "asks the external service {provider}, which may deny the call")
+                    }
+                    AccessDoubt::DependsOn(what) => write!(f, "may deny the call: that depends on {what}"),
+                    AccessDoubt::NotEvaluated => f.write_str("is not evaluated"),
+                    AccessDoubt::WaitsForClient => f.write_str("denies the call as soon as the client sends a byte"),
+                }
+            }
+            Caveat::UnknownToken { policy, pod } => {
+                write!(f, "RequestAuthentication {policy} selects {pod} and may reject the token")
+            }
+            Caveat::Extension { kind, key, pod } => {
+                write!(f, "{} {key} changes the configuration of {pod} for this call and is not simulated", kind.name())
+            }
+            Caveat::UncheckedVersion(version) => write!(
+                f,
+                "this call uses Istio {version}, but the rules were checked only with {OLDEST_CHECKED} to {NEWEST_CHECKED}"
+            ),
+            Caveat::Waypoint(key) => write!(f, "the Gateway of waypoint {key} is not read"),
+            Caveat::WaypointExtension { kind, key } => {
+                write!(f, "{} {key} may change the configuration of the waypoint and is not simulated", kind.name())
+            }
+            Caveat::WaypointPolicy(caveat) => caveat.fmt(f),
+            Caveat::Unread { object, value } => {
+                write!(f, "{object}: {value}; this answer depends on it")
+            }
+            Caveat::Field { object, field } => write!(f, "{object} {field}"),
+            Caveat::Missing(what)
+            | Caveat::Unsimulated(what)
+            | Caveat::NetworkPolicy(what)
+            | Caveat::Note(_, what)
+            | Caveat::Gap(_, what) => f.write_str(what),
+            Caveat::ChangedFacts => {
+                f.write_str("the facts have changed since this flow, and the same call would now have another result")
+            }
+            Caveat::CutLifeline(cut) => cut.fmt(f),
+            Caveat::UnseenMatch { routes } => {
+                write!(
+                    f,
+                    "a route of {routes} has a condition that cannot be evaluated, for example on the path, a header or the Host"
+                )
+            }
+        }
+    }
+}
