@@ -20,7 +20,7 @@ use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use tracer_engine::record::{FlowOutcome, FlowRecord, VerdictScope};
-use tracer_istio::fix::{CallEvidence, ObjectChange, Restart};
+use tracer_istio::fix::{CallEvidence, ObjectChange, Restart, Weakening};
 use tracer_istio::mesh::facts::{Fact, Kind, Manager, ObjectKey, ServiceKind};
 use tracer_istio::net::{Endpoint, Name};
 use tracer_istio::verdict::{Cause, Class, Reason, Verdict};
@@ -201,11 +201,8 @@ impl Fix {
 
     /// Returns the comments that precede the YAML of a change.
     pub fn write_comments(change: &ObjectChange) -> String {
-        change
-            .weakens
-            .iter()
-            .flat_map(|weakening| ["# Lowers protection: ".into(), format!("{weakening}.\n")])
-            .collect()
+        let label = |weakening: &Weakening| if weakening.is_break() { "Warning" } else { "Lowers protection" };
+        change.weakens.iter().map(|own| format!("# {}: {own}.\n", label(own))).collect::<Vec<_>>().concat()
     }
 
     fn join(
@@ -214,12 +211,14 @@ impl Fix {
         cluster: &ClusterFlags,
     ) -> Self {
         let (mut fix, mut documents, mut steps) = (Self::default(), Vec::new(), Vec::new());
+        // Several objects can have the same side effect.
+        let mut known = BTreeSet::new();
         for FixObject { patch, commands, mut plan, lowers_protection, warnings, extended } in objects {
             plan.fall_back_to(&commands, false);
             steps.extend(plan.actions().cloned().chain(extended.map(FixStep::Relabel)));
             documents.push(patch.unwrap_or_default());
-            fix.lowers_protection.extend(lowers_protection);
-            fix.warnings.extend(warnings);
+            fix.lowers_protection.extend(lowers_protection.into_iter().filter(|text| known.insert(text.clone())));
+            fix.warnings.extend(warnings.into_iter().filter(|text| known.insert(text.clone())));
         }
         // A restart that is left to the user sorts first, and takes precedence over others of the same workload.
         let mut restarts: Vec<ClientRestart> = restarts.collect();
@@ -326,7 +325,8 @@ impl FixObject {
         let old_ports = if let Some(Fact::Service(old)) = before { old.ports.len() } else { 0 };
         let is_extended =
             matches!(after, Fact::Service(new) if new.kind == ServiceKind::Headless && new.ports.len() > old_ports);
-        let lowers_protection: Vec<String> = weakens.iter().map(|weakening| format!("{weakening}.")).collect();
+        let describe =
+            |is_break| weakens.iter().filter(move |own| own.is_break() == is_break).map(|own| format!("{own}."));
         let (fields, steps) = if let Some(before) = before {
             let ObjectPatch { fields, merge, operations } = patch::diff_objects(before, after)?;
             let kind = Name::from(api_kind(after)?.1.to_ascii_lowercase());
@@ -343,8 +343,8 @@ impl FixObject {
         };
         let (patch, plan) = (Some(Fix::write_comments(change) + &to_yaml(fields)?), Plan::merge(steps));
         let (commands, extended) = (plan.commands(&ClusterFlags::default()), is_extended.then_some(object));
-        let warnings = before.iter().filter_map(describe_manager).collect();
-        Some(Self { patch, commands, plan, lowers_protection, warnings, extended })
+        let warnings = describe(true).chain(before.iter().filter_map(describe_manager)).collect();
+        Some(Self { patch, commands, plan, lowers_protection: describe(false).collect(), warnings, extended })
     }
 }
 

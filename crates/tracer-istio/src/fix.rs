@@ -4,7 +4,8 @@
 //!    the call. The modules `headless`, `routes` and `mutual_tls` build the objects of each proposal, with the labels
 //!    that `selectors` chooses. The module `obstacles` rules out ports that no fix may open.
 //! 2. `FixPlan` temporarily applies each proposal to the facts, and simulates the call again. It accepts a proposal
-//!    that repairs the call and breaks none of the `typical_calls`.
+//!    that repairs the call and breaks none of the `typical_calls`. It prefers one without `side_effects`, and otherwise
+//!    names them.
 //! 3. If the changes do not reach the client's open connections, the repair includes a `restart`.
 //! 4. The module `advice` describes the case and the changes.
 //!
@@ -12,20 +13,24 @@
 
 mod advice;
 mod context;
+mod guards;
 mod headless;
 mod idle_timeout;
 mod mutual_tls;
 pub(crate) mod network_policy;
 mod obstacles;
+mod phrases;
 mod plan;
 mod proposals;
 mod restart;
 mod routes;
 mod selectors;
+mod side_effects;
 mod typical_calls;
 
 pub use idle_timeout::shorten_idle_timeout;
 pub use restart::{Restart, RestartMethod};
+pub use side_effects::SideEffect;
 
 use crate::mesh::facts::{Fact, MtlsMode, ObjectKey, PolicyDirection};
 use crate::mesh::index::{Index, Trial};
@@ -39,6 +44,7 @@ use context::FixContext;
 use mutual_tls::set_port_mtls_mode;
 use plan::FixPlan;
 use restart::KeptConnection;
+use side_effects::find_side_effects;
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -88,7 +94,7 @@ pub struct ObjectChange {
     /// The current object. `None` if the change creates the object.
     pub before: Option<Fact>,
     pub after: Fact,
-    /// The ways in which the change weakens security.
+    /// The ways in which the change weakens security or breaks other calls.
     pub weakens: Vec<Weakening>,
 }
 
@@ -103,7 +109,7 @@ pub struct Repair {
     pub restart: Option<Restart>,
 }
 
-/// A way in which a change weakens security.
+/// A way in which a change weakens security or breaks other calls.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Weakening {
     /// A port accepts plaintext in addition to mutual TLS. If `mode` is `Disable`, the port accepts only plaintext.
@@ -120,6 +126,8 @@ pub enum Weakening {
     AllowsOutbound { namespace: Name, to: Endpoint },
     /// A new NetworkPolicy admits connections that the others deny.
     AdmitsConnection { direction: PolicyDirection, from: String, to: String, port: u16 },
+    /// An effect that the change does not need in order to repair its call.
+    SideEffect(SideEffect),
 }
 
 /// Changes that may repair a call, to be applied together.
@@ -143,6 +151,7 @@ pub(crate) fn find_fix_in(trial: Trial<'_>, calls: &[RejectedCall<'_>]) -> Fix {
     let connections: Vec<_> = calls.iter().map(|rejected| KeptConnection::find(&trial, rejected)).collect();
     let new_calls: Vec<Call> = calls.iter().map(RejectedCall::build_new_call).collect();
     let is_closed = |to| calls.iter().any(|other| other.reason == Reason::AppNotListening && other.call.to == to);
+    let knows_requests: Vec<bool> = calls.iter().map(|rejected| rejected.call.request.is_some()).collect();
     let calls = calls.iter().zip(&new_calls).map(|(rejected, call)| {
         let mut evidence = rejected.evidence;
         // An application that declares the port may only have been starting.
@@ -156,8 +165,8 @@ pub(crate) fn find_fix_in(trial: Trial<'_>, calls: &[RejectedCall<'_>]) -> Fix {
     });
     let calls: Vec<RejectedCall<'_>> = calls.collect();
     let outcomes: Vec<_> = calls.iter().map(|rejected| reproduce(&trial, rejected)).collect();
-    let describe = |(rejected, outcomes): (_, &Option<Outcomes>)| describe_case(&trial, rejected, outcomes.as_deref());
-    let texts: Vec<CaseTexts> = calls.iter().zip(&outcomes).map(describe).collect();
+    let describe = |at: usize| describe_case(&trial, &calls[at], outcomes[at].as_deref(), knows_requests[at]);
+    let texts: Vec<CaseTexts> = (0..calls.len()).map(describe).collect();
     let mut plan = FixPlan::new(trial, calls.len() > 1);
     for (position, ((rejected, outcomes), connection)) in calls.iter().zip(outcomes).zip(&connections).enumerate() {
         match outcomes {
@@ -188,9 +197,9 @@ fn reproduce(index: &Index, rejected: &RejectedCall<'_>) -> Option<Outcomes> {
     (is_reproduced || network_policy::is_reproduced(index, rejected, &outcomes)).then_some(outcomes)
 }
 
-/// Adds or changes a PeerAuthentication in `trial`, so that the port which rejects this call accepts plaintext. Returns
-/// the policy, or nothing if no policy helps.
-pub(crate) fn accept_plaintext(trial: &mut Trial<'_>, call: &Call, as_of: Ktime) -> Vec<Fact> {
+/// Returns a new or changed PeerAuthentication with which the port that rejects this call accepts plaintext. Returns
+/// nothing if no policy helps. Leaves `trial` unchanged.
+pub(crate) fn accept_plaintext(trial: &mut Trial<'_>, call: &Call, as_of: Ktime) -> Vec<ObjectChange> {
     let outcomes = walk(trial, call, as_of);
     let mut tried = Vec::new();
     // If the first bytes are unknown, the call can be rejected for several reasons. A policy might remove one of these
@@ -210,10 +219,19 @@ pub(crate) fn accept_plaintext(trial: &mut Trial<'_>, call: &Call, as_of: Ktime)
             // that no outcome has the old reason any more.
             let patched = walk(trial, call, as_of);
             let is_accepted = patched.iter().all(|patched| patched.reason != outcome.reason);
-            if is_accepted && predict_from(trial, call, as_of, &patched).class != Class::Rejected {
-                return proposal.into_iter().map(|object| object.fact).collect();
-            }
+            let is_repaired = is_accepted && predict_from(trial, call, as_of, &patched).class != Class::Rejected;
             trial.revert_to(before);
+            if is_repaired {
+                let facts: Vec<&Fact> = proposal.iter().map(|object| &object.fact).collect();
+                let intended: Vec<&Weakening> = proposal.iter().flat_map(|object| &object.weakens).collect();
+                let effects = find_side_effects(trial, (call, outcome, as_of), &facts, &intended, usize::MAX);
+                let to_change = |ProposedObject { fact, weakens }| ObjectChange {
+                    before: trial.undo_delta(fact.kind(), &fact.key()).fact().cloned(),
+                    after: fact,
+                    weakens: weakens.into_iter().chain(effects.iter().cloned().map(Weakening::SideEffect)).collect(),
+                };
+                return proposal.into_iter().map(to_change).collect();
+            }
         }
     }
     Vec::new()
@@ -262,6 +280,13 @@ impl From<Fact> for ProposedObject {
     }
 }
 
+impl Weakening {
+    /// Returns whether calls that work today will fail. Everything else lowers the protection.
+    pub fn is_break(&self) -> bool {
+        matches!(self, Self::SideEffect(effect) if effect.is_break())
+    }
+}
+
 impl fmt::Display for Weakening {
     /// Writes a sentence without its full stop.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -278,6 +303,7 @@ impl fmt::Display for Weakening {
             Self::AdmitsConnection { direction, from, to, port } => {
                 f.write_str(&network_policy::describe_weakening(*direction, from, to, *port))
             }
+            Self::SideEffect(effect) => effect.fmt(f),
         }
     }
 }

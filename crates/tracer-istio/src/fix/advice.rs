@@ -2,19 +2,23 @@
 //! and remedies that the facts allow. The remedy for a repaired call describes its patch.
 
 mod changes;
+mod denials;
 mod plaintext;
 mod policies;
 mod routes;
 
 use super::context::{FixContext, find_source};
 use super::obstacles::{Obstacle, needs_http};
-use super::{Advice, ObjectChange, RejectedCall, Repair};
+use super::phrases::name_some;
+use super::side_effects::{name_opaque_losses, name_plaintext_losses};
+use super::{Advice, ObjectChange, RejectedCall, Repair, Weakening};
 use crate::explain::traps::find_server_first_stall;
 use crate::mesh::facts::{Enrolment, InterceptionMode, Pod};
 use crate::mesh::index::Index;
 use crate::mesh::port_hints::{PodPort, find_own_services};
 use crate::verdict::{Cause, Class, Reason, reason_text};
 use crate::walk::outcome::Outcome;
+use crate::walk::walk;
 
 /// The texts that follow from the facts before the fix. `None` keeps the general text.
 #[derive(Default)]
@@ -30,8 +34,14 @@ pub(super) struct CaseTexts {
     setting: Option<String>,
 }
 
-/// Describes a case. `outcomes` is `None` if the simulation does not reproduce the verdict.
-pub(super) fn describe_case(index: &Index, rejected: &RejectedCall<'_>, outcomes: Option<&[Outcome]>) -> CaseTexts {
+/// Describes a case. `outcomes` is `None` if the simulation does not reproduce the verdict. `knows_request` is
+/// whether the call has the head of the real request.
+pub(super) fn describe_case(
+    index: &Index,
+    rejected: &RejectedCall<'_>,
+    outcomes: Option<&[Outcome]>,
+    knows_request: bool,
+) -> CaseTexts {
     use Cause as C;
     use Reason as R;
     let RejectedCall { call, reason, cause, as_of, evidence } = *rejected;
@@ -39,6 +49,11 @@ pub(super) fn describe_case(index: &Index, rejected: &RejectedCall<'_>, outcomes
         return find_source(index, call, as_of)
             .and_then(|pod| describe_init_container(pod, reason))
             .unwrap_or_default();
+    }
+    // A plain request may pass where the observed one was denied.
+    if reason == R::AuthorizationDenied && outcomes.is_none() && !knows_request {
+        let describe = |outcome| denials::describe_denial(&FixContext::new(index, call, outcome, as_of), false);
+        return walk(index, call, as_of).iter().find_map(describe).unwrap_or_default();
     }
     let stall = (reason.class() != Class::Rejected).then(|| find_server_first_stall(index, call, as_of)).flatten();
     let stall = stall.map(|name| {
@@ -59,13 +74,19 @@ pub(super) fn describe_case(index: &Index, rejected: &RejectedCall<'_>, outcomes
                 | C::InvalidRequest,
             ),
         ) => None,
+        // The waypoint that denies a call is a gateway.
+        (R::AuthorizationDenied, _) if outcome.path.ends_at_waypoint() => {
+            denials::describe_denial(&context, knows_request)
+        }
         _ if context.has_gateway() => None,
         (_, Some(C::ServiceNotVisible)) => routes::describe_hidden_service(&context),
         (_, Some(C::DestinationRuleDisable | C::DestinationRule)) => policies::describe_destination_rule(&context),
         (_, Some(C::MixedHeadlessEndpoints | C::EndpointWithoutLabel)) => policies::describe_unlabelled_pods(&context),
         (R::NoHealthyUpstream, None) => routes::describe_missing_endpoints(&context),
         (R::TimedOut, None) => routes::describe_closed_port(&context),
-        (R::AuthorizationDenied, _) => policies::describe_denial(&context),
+        (R::AuthorizationDenied, _) | (R::AmbientPolicyDenied, None) => {
+            denials::describe_denial(&context, knows_request)
+        }
         (R::ServerFirstStall, Some(C::SourceSniffs)) => routes::describe_source_stall(&context),
         (R::TlsToHttpPort | R::NotHttpOnHttpPort, _) | (_, Some(C::HttpCodec)) => routes::describe_http_port(&context),
         (R::SourceUncaptured, _) => plaintext::describe_uncaptured(&context),
@@ -101,6 +122,10 @@ pub(super) fn describe_case(index: &Index, rejected: &RejectedCall<'_>, outcomes
     if let Some(port) = context.server_port().filter(|_| is_about_protocol && needs_http(&context)) {
         texts.remedy = Some(plaintext::describe_obstacle(&port, Obstacle::HttpRoutes));
     }
+    if let Some(caution) = describe_cost_of_remedy(&context, reason, cause) {
+        let remedy = texts.remedy.as_deref().unwrap_or(reason_text(reason, cause).remedy);
+        texts.remedy = Some(format!("{remedy} {caution}"));
+    }
     texts.remedy = stall.or(texts.remedy);
     texts.setting = context
         .server_port()
@@ -118,7 +143,8 @@ impl CaseTexts {
         let Self { explanation, remedy, safer, goal, setting } = self;
         let changes: Vec<&ObjectChange> =
             repair.iter().flat_map(|repair| &repair.by).map(|change| &changes[*change]).collect();
-        let weakens = changes.iter().any(|change| !change.weakens.is_empty());
+        let weakens =
+            changes.iter().flat_map(|change| &change.weakens).any(|own| !matches!(own, Weakening::SideEffect(_)));
         let remedy = match (changes::describe(&changes), safer, goal) {
             (None, ..) => remedy,
             (Some(patch), Some(safer), _) if weakens => {
@@ -130,6 +156,26 @@ impl CaseTexts {
         let remedy = remedy.map(|remedy| [remedy].into_iter().chain(setting).collect::<Vec<_>>().join(" "));
         Advice { explanation, remedy }
     }
+}
+
+/// Returns what ends if the user makes the usual change by hand: declares the port as TCP, or lets it accept plaintext.
+fn describe_cost_of_remedy(context: &FixContext<'_>, reason: Reason, cause: Option<Cause>) -> Option<String> {
+    use Reason as R;
+    let needs_mtls = matches!(reason, R::PlaintextToStrict | R::TlsWithoutMeshCertificate | R::AmbientPolicyDenied);
+    let needs_route = matches!(reason, R::Passthrough | R::Blackhole | R::NoVirtualHost | R::AuthorizationDenied);
+    let needs_protocol = matches!(reason, R::TlsToHttpPort | R::NotHttpOnHttpPort | R::ServerFirstStall);
+    let may_become_opaque = cause == Some(Cause::HttpNamedHeadlessPort)
+        || !context.sends_http() && (needs_protocol || context.outcome.path.captured && (needs_mtls || needs_route));
+    let opaque = if may_become_opaque { name_opaque_losses(context) } else { Vec::new() };
+    let plaintext =
+        if needs_mtls || reason == R::ServerFirstStall { name_plaintext_losses(context) } else { Vec::new() };
+    let costs = [
+        ("Declaring the port as TCP or TLS turns off", opaque),
+        ("If the port accepts plaintext, which has no identity, any client can evade", plaintext),
+    ];
+    let costs = costs.into_iter().filter(|(_, names)| !names.is_empty());
+    let sentences: Vec<String> = costs.map(|(text, names)| format!("{text} {}.", name_some(&names))).collect();
+    (!sentences.is_empty()).then(|| sentences.join(" "))
 }
 
 fn describe_init_container(pod: &Pod, reason: Reason) -> Option<CaseTexts> {
@@ -178,14 +224,6 @@ fn describe_workload(pod: &Pod) -> String {
     match &*pod.workload.kind {
         "Pod" => format!("pod {}", pod.key),
         kind => format!("{kind} {}/{}", pod.key.namespace, pod.workload.name),
-    }
-}
-
-/// Joins items as in `a, b and c`.
-fn join_with_and(items: &[String]) -> String {
-    match items {
-        [first @ .., last] if !first.is_empty() => format!("{} and {last}", first.join(", ")),
-        _ => items.concat(),
     }
 }
 

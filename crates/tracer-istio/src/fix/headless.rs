@@ -2,10 +2,10 @@
 
 use super::Proposal;
 use super::context::{FixContext, PROPOSAL_TIME, is_wrong_protocol};
+use super::guards::Guard;
 use super::obstacles::find_route_obstacle;
 use super::routes::{ChangedServices, PortProtocol, can_detect_protocol, correct_protocols};
 use super::selectors::WorkloadLabels;
-use crate::mesh::authorization::find_policies;
 use crate::mesh::capture::captures_inbound;
 use crate::mesh::facts::{
     Enrolment, ExportTo, Kind, MtlsMode, Pod, Service, ServiceKind, ServicePort, TargetPort, Transport,
@@ -163,14 +163,13 @@ fn declare_sibling(context: &FixContext<'_>, service: &mut Service, sibling: &Po
     }
 }
 
-/// Returns the protocol for a port on which no call was seen. TCP carries any bytes, but an AuthorizationPolicy cannot
-/// match requests on it. Detection keeps the requests visible, but stalls a server that sends first.
+/// Returns the protocol for a port on which no call was seen. TCP carries any bytes, but no policy can check
+/// requests on it. Detection keeps the requests visible, but stalls a server that sends first.
 fn guess_protocol(context: &FixContext<'_>, port: &PodPort<'_>) -> PortProtocol {
     let PodPort { pod, services, .. } = port;
     let is_tcp =
         services.first().is_some_and(|(_, port)| port.protocol.outbound_listener() == Some(ListenerProtocol::Tcp));
-    let mesh = context.index.mesh_config_of(pod);
-    let has_policy = || find_policies(context.index, mesh, &pod.key.namespace, &pod.labels).next().is_some();
+    let has_policy = || !Guard::of_pod(context.index, pod, context.as_of).is_empty();
     if is_tcp || port.server_first_protocol().is_some() || !(port.seems_http() || context.sends_http() || has_policy())
     {
         PortProtocol::Tcp

@@ -1,7 +1,8 @@
 //! The reasons why a fix must not declare or open the port of a call.
 
 use super::context::{FixContext, is_wrong_protocol};
-use crate::mesh::facts::{Enrolment, HttpRoute, Pod, Transport};
+use super::guards::has_http_routes_for;
+use crate::mesh::facts::{Enrolment, Pod, Transport};
 use crate::mesh::index::Index;
 use crate::mesh::port_hints::{PodPort, is_cluster_port, is_ephemeral};
 use crate::mesh::protocol::Protocol;
@@ -58,13 +59,8 @@ pub(super) fn needs_http(context: &FixContext<'_>) -> bool {
 /// Returns whether sidecars apply HTTP routes to a Service port that is declared as HTTP and leads to this port.
 fn has_http_routes(index: &Index, port: &PodPort<'_>) -> bool {
     port.services.iter().filter(|(_, own)| own.protocol.is_http()).any(|(service, own)| {
-        let is_for_port = |route: &HttpRoute| {
-            route.matches.is_empty() || route.matches.iter().any(|one| one.port.is_none_or(|port| port == own.number))
-        };
-        index.virtual_services_by_host().exact(&service.hostname).iter().any(|routes| {
-            (routes.gateways.is_empty() || routes.gateways.iter().any(|gateway| gateway == "mesh"))
-                && routes.http.iter().any(is_for_port)
-        })
+        let mut routes = index.virtual_services_by_host().exact(&service.hostname).iter();
+        routes.any(|routes| has_http_routes_for(routes, own.number))
     })
 }
 

@@ -4,6 +4,7 @@ use super::context::FixContext;
 use super::network_policy;
 use super::proposals::propose;
 use super::restart::KeptConnection;
+use super::side_effects::{SideEffect, find_side_effects};
 use super::typical_calls::{find_changed_ports, find_typical_calls};
 use super::{ObjectChange, Proposal, ProposedObject, RejectedCall, Repair, Weakening};
 use crate::mesh::endpoint_controller::change_slices;
@@ -15,6 +16,9 @@ use crate::verdict::{Class, FixGoal, Reason, Security, Verdict};
 use crate::walk::outcome::{Call, Outcome, Outcomes};
 use crate::walk::walk;
 use rustc_hash::FxHashMap as HashMap;
+
+/// The largest number of proposals that repair a call and are compared by their side effects.
+const MAX_COMPARED: usize = 6;
 
 /// The state of the search for a fix. It has the changes that were accepted so far, for any of the rejected calls. A
 /// proposal is accepted only if the calls that work without it still work with it.
@@ -51,6 +55,14 @@ impl AcceptedObject {
     fn facts(&self) -> impl Iterator<Item = &Fact> {
         [&self.fact].into_iter().chain(&self.slices)
     }
+}
+
+/// A proposal that repairs its call, and breaks no typical call.
+struct WorkingProposal {
+    objects: Vec<AcceptedObject>,
+    verdict: Verdict,
+    requirements: Vec<(Call, Requirement)>,
+    effects: Vec<SideEffect>,
 }
 
 /// A call that the plan repairs.
@@ -106,14 +118,28 @@ impl<'i> FixPlan<'i> {
             |object: &ProposedObject| self.trial.unread_of(object.fact.kind(), &object.fact.key()).is_some();
         proposals.retain(|proposal| !proposal.iter().any(is_unread));
         let only_policies = (reason == Reason::NetworkPolicyDenied).then(Proposal::new);
-        let accepted = only_policies.into_iter().chain(proposals).find_map(|proposal| {
-            let proposal = network_policy::complete(&mut self.trial, proposal, call, as_of)?;
-            self.try_proposal(proposal, rejected, outcome)
-        });
-        self.repaired.extend(accepted.map(|(objects, verdict)| {
-            let changes = self.trial.change_count();
-            RepairedCall { position, objects: Some(objects), verdict, changes }
-        }));
+        // The best proposal weakens nothing by itself, and has the fewest side effects. Among equal ones, the first wins.
+        let mut best: Option<((bool, usize), WorkingProposal)> = None;
+        let mut compared = 0;
+        for proposal in only_policies.into_iter().chain(proposals) {
+            let weakens = proposal.iter().any(|object| object.weakens.is_some());
+            if compared == MAX_COMPARED || best.as_ref().is_some_and(|(cost, _)| *cost <= (weakens, 0)) {
+                break;
+            }
+            let enough = best.as_ref().map_or(usize::MAX, |((_, weight), _)| *weight);
+            let proposal = network_policy::complete(&mut self.trial, proposal, call, as_of);
+            let Some(working) = proposal.and_then(|own| self.try_proposal(own, rejected, outcome, enough)) else {
+                continue;
+            };
+            let cost = (weakens, working.effects.iter().map(SideEffect::weight).sum());
+            compared += 1;
+            if best.as_ref().is_none_or(|(lowest, _)| cost < *lowest) {
+                best = Some((cost, working));
+            }
+        }
+        if let Some((_, working)) = best {
+            self.accept(position, working, as_of);
+        }
     }
 
     /// Records a call that fails only on an old connection, if a new connection gets through.
@@ -159,14 +185,15 @@ impl<'i> FixPlan<'i> {
         (changes, repairs)
     }
 
-    /// Applies the proposal if it repairs the rejected call and meets all requirements. Returns the indexes of the
-    /// proposal's objects in `self.objects`, and the call's new verdict.
+    /// Returns `None` unless the proposal repairs the rejected call and meets all requirements. Leaves the facts
+    /// unchanged. `enough` is the weight of side effects with which the proposal is no better than an earlier one.
     fn try_proposal(
         &mut self,
         proposal: Proposal,
         rejected: &RejectedCall<'_>,
         outcome: &Outcome,
-    ) -> Option<(Vec<usize>, Verdict)> {
+        enough: usize,
+    ) -> Option<WorkingProposal> {
         let RejectedCall { call, as_of, .. } = *rejected;
         let context = FixContext::new(&self.trial, call, outcome, as_of);
         let objects: Vec<AcceptedObject> =
@@ -197,15 +224,27 @@ impl<'i> FixPlan<'i> {
         // for later proposals. It needs all calls for that, so the filter removes nothing.
         let verdicts = verdicts.filter(|(verdict, _)| self.repairs_several || !FixGoal::MutualTls.is_met_by(verdict));
         let verdicts: Vec<(Verdict, Call)> = verdicts.collect();
-        if !verdicts.is_empty() {
-            self.trial.revert_to(before);
-            // Every later proposal checks all requirements, so the many calls to sibling ports are not kept.
-            let working = find_working_calls(&self.trial, verdicts, as_of)?;
-            self.requirements.extend(working.into_iter().filter(|(call, _)| !siblings.contains(&call.to.port)));
-            self.apply(&objects, as_of);
+        self.trial.revert_to(before);
+        let mut requirements = find_working_calls(&self.trial, verdicts, as_of)?;
+        // Every later proposal checks all requirements, so the many calls to sibling ports are not kept.
+        requirements.retain(|(call, _)| !siblings.contains(&call.to.port));
+        requirements.push((call.clone(), own_requirement));
+        let intended: Vec<&Weakening> = objects.iter().flat_map(|object| &object.weakens).collect();
+        let effects = find_side_effects(&mut self.trial, (call, outcome, as_of), &facts, &intended, enough);
+        Some(WorkingProposal { objects, verdict, requirements, effects })
+    }
+
+    /// Applies the proposal for the call at this position.
+    fn accept(&mut self, position: usize, proposal: WorkingProposal, as_of: Ktime) {
+        let WorkingProposal { mut objects, verdict, requirements, effects } = proposal;
+        self.apply(&objects, as_of);
+        self.requirements.extend(requirements);
+        // The fix of another call may contain only one of these objects, so each of them carries the effects.
+        for object in objects.iter_mut().filter(|object| !matches!(object.fact, Fact::NetworkPolicy(_))) {
+            object.weakens.extend(effects.iter().cloned().map(Weakening::SideEffect));
         }
-        self.requirements.insert(call.clone(), own_requirement);
-        Some((objects.into_iter().map(|object| self.accept_object(object)).collect(), verdict))
+        let objects = Some(objects.into_iter().map(|object| self.accept_object(object)).collect());
+        self.repaired.push(RepairedCall { position, objects, verdict, changes: self.trial.change_count() });
     }
 
     fn apply(&mut self, objects: &[AcceptedObject], as_of: Ktime) {

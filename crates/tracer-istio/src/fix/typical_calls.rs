@@ -90,7 +90,7 @@ fn affected_pods<'a>(context: &FixContext<'a>, proposal: &[&Fact]) -> Vec<&'a Ar
     pods
 }
 
-fn selected_pods<'a>(context: &FixContext<'a>, fact: &Fact) -> Vec<&'a Arc<Pod>> {
+pub(super) fn selected_pods<'a>(context: &FixContext<'a>, fact: &Fact) -> Vec<&'a Arc<Pod>> {
     match fact {
         Fact::Pod(pod) => context.index.pod(&pod.key).into_iter().collect(),
         Fact::EndpointSlice(slice) => {
@@ -110,7 +110,7 @@ fn selected_pods<'a>(context: &FixContext<'a>, fact: &Fact) -> Vec<&'a Arc<Pod>>
 /// Returns the client of the rejected call, and one pod of each [`ClientKind`]: with a sidecar, in ambient mode, and
 /// outside the mesh. For each kind, the function looks first in the destination's namespace, then in the client's
 /// namespace, then in all others.
-fn likely_clients<'a>(context: &FixContext<'a>, destination: &Pod) -> Vec<&'a Arc<Pod>> {
+pub(super) fn likely_clients<'a>(context: &FixContext<'a>, destination: &Pod) -> Vec<&'a Arc<Pod>> {
     let client_namespace = context.source.map(|pod| &pod.key.namespace);
     let nearest = || [Some(&destination.key.namespace), client_namespace].into_iter().flatten();
     let find_client = |kind: ClientKind| {
@@ -133,7 +133,7 @@ fn has_own_address(pod: &Pod) -> bool {
 }
 
 /// Returns the first bytes that clients usually send to a port of this protocol.
-fn typical_first_bytes(service: &RegistryService, port: &RegistryPort) -> Vec<ClientBytes> {
+pub(super) fn typical_first_bytes(service: &RegistryService, port: &RegistryPort) -> Vec<ClientBytes> {
     let http = || ClientBytes::Http { http2: false, host: MaybeKnown::Known(Some(service.hostname.clone())) };
     match (port.protocol, port.protocol.outbound_listener()) {
         // The server sends the first bytes.

@@ -3,10 +3,10 @@
 use super::reach::Reach;
 use super::{CallChange, ChangedFacts, ChangedObject, Effect, OldRoute, TrackedCall};
 use crate::fix::{
-    Advice, CallEvidence, ObjectChange, RejectedCall, Restart, RestartMethod, Weakening, accept_plaintext, find_fix_in,
+    Advice, CallEvidence, ObjectChange, RejectedCall, Restart, RestartMethod, accept_plaintext, find_fix_in,
 };
 use crate::mesh::endpoint_controller::change_slices;
-use crate::mesh::facts::{Fact, MtlsMode, ObjectKey, Pod, Workload};
+use crate::mesh::facts::{Fact, Pod, Workload};
 use crate::mesh::index::Index;
 use crate::net::{Endpoint, Ktime, Name};
 use crate::verdict::{Cause, Class, Reason, Verdict};
@@ -206,12 +206,10 @@ impl ChangedFacts<'_> {
 
     /// Lets the port that rejects the call accept plaintext, if that is allowed and helps.
     fn add_exception(&mut self, call: &Call, position: usize, plan: &mut RepairPlan) {
-        let policies = accept_plaintext(&mut self.trial.nested(), call, self.as_of);
-        for after in policies {
-            let before = self.trial.undo_delta(after.kind(), &after.key()).fact().cloned();
-            let weakens = describe_exception(&self.trial, before.as_ref(), &after);
-            self.apply_fix(&after);
-            let index = plan.add_change(ObjectChange { before, after, weakens });
+        let changes = accept_plaintext(&mut self.trial.nested(), call, self.as_of);
+        for change in changes {
+            self.apply_fix(&change.after);
+            let index = plan.add_change(change);
             plan.repairs.entry(position).or_default().changes.insert(index);
         }
     }
@@ -245,24 +243,6 @@ impl ChangedFacts<'_> {
         let is_member = members.contains(&(client.key.namespace.clone(), client.workload.clone()));
         Some(Restart::new(client, is_member.then_some(client)))
     }
-}
-
-/// Returns the ports that accept plaintext in the new version of a PeerAuthentication, and did not in the old one.
-fn describe_exception(index: &Index, before: Option<&Fact>, after: &Fact) -> Vec<Weakening> {
-    let Fact::PeerAuthentication(policy) = after else { return Vec::new() };
-    let old: &[(u16, MtlsMode)] = if let Some(Fact::PeerAuthentication(old)) = before { &old.port_level } else { &[] };
-    let pods = index.pods_in(&policy.key.namespace);
-    let selected = pods.filter(|pod| policy.selector.as_ref().is_some_and(|selector| selector.selects(&pod.labels)));
-    let names: BTreeSet<_> = selected.map(|pod| &pod.workload.name).collect();
-    let Some(name) = names.first() else { return Vec::new() };
-    let workload = ObjectKey { namespace: policy.key.namespace.clone(), name: (*name).clone() };
-    let describe = |(port, mode): &(u16, MtlsMode)| Weakening::AcceptsPlaintext {
-        port: *port,
-        workload: workload.clone(),
-        others: names.len() > 1,
-        mode: *mode,
-    };
-    policy.port_level.iter().filter(|entry| !old.contains(entry)).map(describe).collect()
 }
 
 impl RepairPlan {

@@ -174,6 +174,17 @@ pub(crate) fn check_access<'a>(
     decide(Enforcer::Envoy, mesh, policies, request)
 }
 
+/// Returns whether one rule of a policy matches a call in Envoy.
+pub(crate) fn matches_rule(
+    mesh: &MeshConfig,
+    policy: &AuthorizationPolicy,
+    rule: &AuthorizationRule,
+    request: &AccessRequest<'_>,
+) -> MaybeMatch {
+    let (policy_namespace, is_allow) = (&policy.key.namespace, policy.action == AuthorizationAction::Allow);
+    RuleEvaluation { enforcer: Enforcer::Envoy, request, mesh, policy_namespace, is_allow }.matches(rule)
+}
+
 /// Applies the DENY policies first. If no DENY policy matches and ALLOW policies exist, one ALLOW policy must match.
 fn decide<'a>(
     enforcer: Enforcer,
@@ -383,7 +394,7 @@ impl RuleEvaluation<'_> {
 impl Attribute {
     /// Returns whether the attribute exists only in HTTP requests. For TCP connections, the proxy cannot check such an
     /// attribute.
-    fn is_http_only(&self) -> bool {
+    pub(crate) fn is_http_only(&self) -> bool {
         match self {
             Attribute::Host
             | Attribute::Path

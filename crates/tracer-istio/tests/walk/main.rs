@@ -13,6 +13,7 @@ mod listeners;
 mod mesh;
 mod open_connection;
 mod network_policy;
+mod protection;
 mod reasons;
 mod timeline;
 mod unknown;

@@ -2,6 +2,7 @@
 
 mod advice;
 mod cluster;
+mod protection;
 mod workloads;
 
 use super::kubectl_simulator::ClusterObjects;

@@ -1,7 +1,7 @@
 //! Describes what a patch does.
 
-use super::join_with_and;
 use crate::fix::ObjectChange;
+use crate::fix::phrases::{describe_ports, join_with_and};
 use crate::mesh::facts::{Fact, PeerAuthentication, Service};
 use crate::mesh::peer_authentication::mode_name;
 
@@ -62,10 +62,4 @@ fn describe_modes(old: Option<&PeerAuthentication>, new: &PeerAuthentication) ->
     let changed = new.port_level.iter().filter(|entry| old.is_none_or(|old| !old.port_level.contains(entry)));
     let modes: Vec<String> = changed.map(|(port, mode)| format!("{} for port {port}", mode_name(*mode))).collect();
     format!("sets `portLevelMtls` to {}", join_with_and(&modes))
-}
-
-/// Returns `port 80`, or `ports 80 and 443`.
-pub(super) fn describe_ports(numbers: impl IntoIterator<Item = u16>) -> String {
-    let numbers: Vec<String> = numbers.into_iter().map(|number| number.to_string()).collect();
-    format!("port{} {}", if numbers.len() == 1 { "" } else { "s" }, join_with_and(&numbers))
 }

@@ -1,12 +1,13 @@
 //! Advice for a call that cannot use mutual TLS as it is, and for a port that no patch may open.
 
-use super::changes::describe_ports;
 use super::routes::describe_http_services;
 use super::{CaseTexts, describe_workload};
 use crate::fix::context::FixContext;
 use crate::fix::obstacles::{
     MERGED_METRICS_PORT, Obstacle, find_plaintext_obstacle, find_route_obstacle, has_merged_metrics, is_scrape,
 };
+use crate::fix::phrases::describe_ports;
+use crate::fix::side_effects::name_opaque_losses;
 use crate::mesh::capture::{CaptureBypass, check_outbound};
 use crate::mesh::facts::Enrolment;
 use crate::mesh::port_hints::PodPort;
@@ -75,7 +76,9 @@ pub(super) fn describe_rejection(context: &FixContext<'_>) -> Option<CaseTexts> 
     );
     let can_mesh = context.source.is_some_and(|pod| !pod.host_network);
     let metrics = (has_merged_metrics(port.pod) && is_scrape(context, &port)).then(|| describe_merged_metrics(&port));
-    let safer = metrics.or_else(|| can_mesh.then(|| mtls.clone()));
+    // A sidecar's way to mutual TLS is a port that is declared as TCP, which may end more than the patch does.
+    let ends_checks = context.outcome.path.captured && !context.sends_http() && !name_opaque_losses(context).is_empty();
+    let safer = metrics.or_else(|| (can_mesh && !ends_checks).then(|| mtls.clone()));
     let obstacle = if context.outcome.path.captured { find_route_obstacle(context) } else { None };
     let remedy = match obstacle.or_else(|| find_plaintext_obstacle(context)) {
         Some(Obstacle::Undeclared) if obstacle.is_none() => {
@@ -88,7 +91,7 @@ pub(super) fn describe_rejection(context: &FixContext<'_>) -> Option<CaseTexts> 
             let mode = if context.outcome.reason == Reason::ServerFirstStall { "DISABLE" } else { "PERMISSIVE" };
             let (number, server) = (port.number, describe_workload(port.pod));
             format!(
-                "{mtls} Port {number} of {server} needs its real protocol in every Service, and the mode {mode} in `portLevelMtls`; check first what that does to its other clients."
+                "{mtls} Port {number} of {server} needs its real protocol in every Service, and the mode {mode} in `portLevelMtls`. Any client can then send plaintext to that port; check first what that does to its other clients."
             )
         }
     };

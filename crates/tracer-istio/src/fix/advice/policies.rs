@@ -1,92 +1,14 @@
-//! Advice for a call that an AuthorizationPolicy, a DestinationRule or the labels of other pods break.
+//! Advice for a call that a DestinationRule or the labels of other pods break.
 
-use super::plaintext::describe_way_to_mtls;
 use super::{CaseTexts, describe_consequence};
 use crate::fix::context::FixContext;
-use crate::mesh::authorization::{AccessRequest, ClientIdentity, Denial, HttpAccess, check_access, find_policies};
 use crate::mesh::destination_rule::MergedDestinationRule;
 use crate::mesh::facts::Enrolment;
 use crate::mesh::index::TlsModeLabel;
-use crate::mesh::protocol::ListenerProtocol;
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::registry::{RegistryPort, RegistryService};
-use crate::mesh::request_authentication::TokenCheck;
-use crate::mesh::xds::inbound::find_inbound_port;
-use crate::net::{Endpoint, Name};
-use crate::verdict::{Reason, Security};
-use crate::walk::outcome::{ClientBytes, MaybeKnown};
+use crate::verdict::Reason;
 use std::sync::Arc;
-
-/// Describes a denial of plaintext by the destination's sidecar. Such a call has no identity, so a rule for a principal
-/// or a namespace cannot allow it. Names the policy of any other denial.
-pub(super) fn describe_denial(context: &FixContext<'_>) -> Option<CaseTexts> {
-    let (pod, port) =
-        context.destination.filter(|_| context.outcome.path.reaches_envoy() && !context.outcome.path.by_waypoint)?;
-    let scope = ProxyScope::new(context.index, pod, context.as_of);
-    let policies: Vec<_> = find_policies(context.index, scope.mesh, &pod.key.namespace, &pod.labels).collect();
-    let is_tcp = find_inbound_port(&scope, port).is_some_and(|port| port.protocol == ListenerProtocol::Tcp);
-    let authority = match &context.outcome.sends {
-        ClientBytes::Http { host: MaybeKnown::Known(host), .. } if !is_tcp => Some(host.as_deref()),
-        ClientBytes::Http { .. } if !is_tcp => Some(None),
-        _ => None,
-    };
-    let head = context.call.request.as_deref();
-    let destination = Endpoint::new(*pod.ips.first()?, port);
-    let find_denial = |peer| {
-        let request = AccessRequest {
-            peer,
-            source: context.source.and_then(|client| client.ips.first().copied()),
-            at_waypoint: false,
-            destination,
-            sni: Name::default(),
-            http: authority.map(|authority| HttpAccess {
-                authority,
-                head,
-                token: TokenCheck::None,
-                release: scope.release(),
-            }),
-        };
-        check_access(scope.mesh, &policies, &request).denied_by
-    };
-    let identity = context.source.filter(|client| !client.host_network).map(|client| ClientIdentity {
-        trust_domain: &context.index.mesh_config_of(client).trust_domain,
-        namespace: &client.key.namespace,
-        account: &client.template.service_account,
-    });
-    let has_identity = context.outcome.security == Security::MutualTls;
-    let Denial { policy, rule } = find_denial(identity.filter(|_| has_identity))?;
-    let name = format!("AuthorizationPolicy {policy}");
-    let is_allowed_with_identity = identity.is_some() && find_denial(identity).is_none();
-    let denial = rule.map_or_else(
-        || format!("No rule of {name} allows the call"),
-        |rule| format!("Rule {} of {name} denies the call", rule + 1),
-    );
-    let (explanation, remedy) = match (describe_way_to_mtls(context), identity) {
-        (Some(way), _) if !has_identity && is_allowed_with_identity => (
-            format!(
-                "{name} would allow this client, but the call has no identity, because it does not use mutual TLS."
-            ),
-            format!("{way}, so that the call can use mutual TLS. The policy needs no change."),
-        ),
-        _ if rule.is_some() => (format!("{denial}."), "If the call is intended, narrow that rule.".to_owned()),
-        (_, Some(ClientIdentity { trust_domain, namespace, account })) if has_identity => (
-            format!("{denial}, which has the principal {trust_domain}/ns/{namespace}/sa/{account}."),
-            format!(
-                "If the call is intended, compare its client, port {port} and its request with the rules of {name}, and add a rule for it."
-            ),
-        ),
-        (way, _) => {
-            let by_address = format!("allow its address (`ipBlocks`) for port {port} in {name}");
-            let remedy = way.map_or_else(
-                || format!("The client cannot join the mesh, so {by_address}."),
-                |way| format!("{way}, and add a rule for the identity that it then has; or {by_address}."),
-            );
-            (format!("{denial}. The call has no identity, because it does not use mutual TLS."), remedy)
-        }
-    };
-    let goal = Some("Use mutual TLS, which carries the client's identity");
-    Some(CaseTexts { explanation: Some(explanation), remedy: Some(remedy), goal, ..CaseTexts::default() })
-}
 
 /// Names the DestinationRule that sets the wrong TLS mode.
 pub(super) fn describe_destination_rule(context: &FixContext<'_>) -> Option<CaseTexts> {
@@ -108,8 +30,13 @@ pub(super) fn describe_destination_rule(context: &FixContext<'_>) -> Option<Case
         }
         _ => return None,
     };
+    let cost = if mode == "DISABLE" {
+        " Clients then send plaintext. To keep the encryption, let a sidecar capture that port instead."
+    } else {
+        ""
+    };
     let remedy = format!(
-        "Set `tls.mode: {mode}` for port {} of {host}, in {name} or in a rule for this host alone.",
+        "Set `tls.mode: {mode}` for port {} of {host}, in {name} or in a rule for this host alone.{cost}",
         port.number
     );
     Some(CaseTexts { explanation: Some(format!("{name} {problem}.")), remedy: Some(remedy), ..CaseTexts::default() })

@@ -1,9 +1,10 @@
 //! Advice for a call that has no route, or whose port has the wrong protocol.
 
 use super::plaintext::describe_obstacle;
-use super::{CaseTexts, describe_consequence, describe_workload, join_with_and};
+use super::{CaseTexts, describe_consequence, describe_workload};
 use crate::fix::context::FixContext;
 use crate::fix::obstacles::find_route_obstacle;
+use crate::fix::phrases::join_with_and;
 use crate::fix::routes::{find_hidden_services, service_at_called_address};
 use crate::mesh::facts::Enrolment;
 use crate::mesh::protocol::Protocol;
@@ -240,7 +241,7 @@ pub(super) fn describe_blackhole(context: &FixContext<'_>) -> CaseTexts {
     } else {
         (
             "No route matches this address, so under REGISTRY_ONLY the client's proxy closed the connection.",
-            "Declare the destination in a Service or ServiceEntry that the client can see, or set ALLOW_ANY in the client's `Sidecar`.",
+            "Declare the destination in a Service or ServiceEntry that the client can see, or set ALLOW_ANY in the client's `Sidecar`, which lets its pods call every address.",
         )
     };
     CaseTexts { explanation: Some(explanation.to_owned()), remedy: Some(remedy.to_owned()), ..CaseTexts::default() }

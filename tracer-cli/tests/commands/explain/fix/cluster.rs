@@ -58,7 +58,11 @@ pub(super) fn mesh_config(mesh: &str) -> Value {
 }
 
 pub(super) fn istio_object(kind: &str, name: &str, spec: &Value) -> Value {
-    let group = if matches!(kind, "PeerAuthentication" | "AuthorizationPolicy") { "security" } else { "networking" };
+    let group = if matches!(kind, "PeerAuthentication" | "AuthorizationPolicy" | "RequestAuthentication") {
+        "security"
+    } else {
+        "networking"
+    };
     json!({"apiVersion": format!("{group}.istio.io/v1"), "kind": kind, "metadata": metadata(name), "spec": spec})
 }
 
@@ -107,4 +111,20 @@ pub(super) fn assert_texts(answer: &Value, field: &str, has: &[&str], lacks: &[&
     let text = answer[field].as_str().map_or_else(|| answer[field].to_string(), str::to_owned);
     assert!(has.iter().all(|part| text.contains(part)), "{field} lacks one of {has:?}: {text}");
     assert!(!lacks.iter().any(|part| text.contains(part)), "{field} has one of {lacks:?}: {text}");
+}
+
+/// Returns a [`plain_pod`] in ambient mode.
+pub(super) fn ambient_pod(name: &str, host: u8, ports: &[u16]) -> Value {
+    with(plain_pod(name, host, ports), &[("metadata annotations ambient.istio.io/redirection", json!("enabled"))])
+}
+
+/// Returns the pod of the waypoint `way`, and the namespace `app` that uses it.
+pub(super) fn waypoint() -> [Value; 2] {
+    let labels = json!({"gateway.istio.io/managed": "istio.io-mesh-controller", "gateway.networking.k8s.io/gateway-name": "way"});
+    let containers = json!([{"name": "istio-proxy", "image": "istio/proxyv2:1.30.3"}]);
+    let namespace = json!({"name": "app", "labels": {"istio.io/use-waypoint": "way"}});
+    [
+        with(plain_pod("way-0", 99, &[]), &[("metadata labels", labels), ("spec containers", containers)]),
+        json!({"apiVersion": "v1", "kind": "Namespace", "metadata": namespace}),
+    ]
 }
