@@ -1,6 +1,7 @@
 //! The texts for one case. Unlike the general texts of a verdict, they name the object at fault, and only the causes
 //! and remedies that the facts allow. The remedy for a repaired call describes its patch.
 
+mod backends;
 mod changes;
 mod denials;
 mod plaintext;
@@ -49,6 +50,13 @@ pub(super) fn describe_case(
         return find_source(index, call, as_of)
             .and_then(|pod| describe_init_container(pod, reason))
             .unwrap_or_default();
+    }
+    // The route with the missing backend may be one of several that the call can take.
+    if cause == Some(C::BackendMissing) {
+        let outcomes = walk(index, call, as_of);
+        let mut missing = outcomes.iter().filter(|outcome| outcome.causes.contains(&C::BackendMissing));
+        let describe = |outcome| backends::describe_missing_backend(&FixContext::new(index, call, outcome, as_of));
+        return missing.find_map(describe).unwrap_or_default();
     }
     // A plain request may pass where the observed one was denied.
     if reason == R::AuthorizationDenied && outcomes.is_none() && !knows_request {

@@ -1,6 +1,7 @@
 //! Tries every fix: applies its commands to the objects of the cluster, and explains the repaired call again.
 
 mod advice;
+mod backends;
 mod cluster;
 mod protection;
 mod workloads;
