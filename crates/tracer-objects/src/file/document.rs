@@ -78,7 +78,8 @@ pub(super) fn split_objects(
     handle: &mut ObjectHandler<'_>,
 ) -> Result<usize, FactsError> {
     budget.add_text(text);
-    let ObjectText { text, namespace: of_release } = remove_messages(text);
+    let text = replace_bare_returns(text);
+    let ObjectText { text, namespace: of_release } = remove_messages(&text);
     let default_namespace = of_release.filter(|_| namespace == "default").unwrap_or(namespace);
     let mut splitter = Splitter {
         place,
@@ -101,6 +102,15 @@ pub(super) fn split_objects(
     }
     splitter.read_section(&text[start..], first_line, budget)?;
     Ok(splitter.document)
+}
+
+/// Turns each CR without an LF into an LF. YAML ends a line at both.
+fn replace_bare_returns(text: &str) -> Cow<'_, str> {
+    let is_bare = |at: usize| text.as_bytes().get(at + 1) != Some(&b'\n');
+    if memchr::memchr_iter(b'\r', text.as_bytes()).any(is_bare) {
+        return text.replace("\r\n", "\n").replace('\r', "\n").replace("\n\u{feff}", "\n").into();
+    }
+    text.into()
 }
 
 /// Returns whether a line separates documents. It does so even within a quoted text or a block scalar.
@@ -130,7 +140,7 @@ impl<'s> Splitter<'s, '_> {
             self.read_json(head, &rest[..length], None, &mut lines)?;
             rest = &rest[length..];
         }
-        if rest.split(['\n', '\r']).all(is_without_content) {
+        if rest.lines().all(is_without_content) {
             return Ok(());
         }
         self.section = (rest, lines.line_of(rest));
