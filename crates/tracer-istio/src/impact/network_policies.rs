@@ -9,7 +9,9 @@ use crate::mesh::facts::{
     PolicyDirection, Transport, Workload,
 };
 use crate::mesh::index::Index;
-use crate::mesh::network_policy::{Lifeline, SideCheck, WireConnection, WireEnd, XDS_PORT, find_lifelines};
+use crate::mesh::network_policy::{
+    Lifeline, SideCheck, WireConnection, WireEnd, XDS_PORT, find_lifelines, has_dns_cache,
+};
 use crate::net::{Ktime, Name};
 use crate::walk::outcome::Call;
 use ipnet::IpNet;
@@ -248,9 +250,7 @@ fn lifeline_rules(index: &Index, pods: &[Arc<Pod>]) -> Vec<NetworkRule> {
         Some((NetworkPeer::Pods { namespaces, pods }, connection.port))
     };
     // NodeLocal DNSCache answers from an address of the node, which no selector matches.
-    let is_cache = |pod: &Arc<Pod>| pod.labels.get("k8s-app").is_some_and(|app| app == "node-local-dns");
-    let has_cache = index.pods_in(&"kube-system".into()).any(is_cache);
-    let dns = pods.first().and_then(|pod| find(pod, Lifeline::Dns)).filter(|_| !has_cache);
+    let dns = pods.first().and_then(|pod| find(pod, Lifeline::Dns)).filter(|_| !has_dns_cache(index));
     let (peers, port) = dns.map_or((Vec::new(), DNS_PORT), |(peer, port)| (vec![peer], port));
     let ports = [Transport::Udp, Transport::Tcp].map(|transport| NetworkPort::single(transport, port)).into();
     let mut rules = vec![NetworkRule { peers, ports }];

@@ -6,8 +6,11 @@
 mod describe;
 mod lifelines;
 
-pub use lifelines::{CutLifeline, Lifeline, find_all_cut_lifelines, find_cut_lifelines};
-pub(crate) use lifelines::{XDS_PORT, find_lifelines};
+pub use lifelines::{
+    CutLifeline, Lifeline, describe_closed_dns_cache, find_all_cut_lifelines, find_all_cut_off_from_dns_cache,
+    find_cut_lifelines, is_cut_off_from_dns_cache,
+};
+pub(crate) use lifelines::{XDS_PORT, find_lifelines, has_dns_cache};
 
 use super::facts::{
     Kind, LabelSelector, Labels, NamedPort, NetworkPeer, NetworkPolicy, NetworkPort, NetworkRule, ObjectKey, Pod,

@@ -32,8 +32,19 @@ impl WireCheck<'_> {
         }
     }
 
-    /// Names the policies that select the pod, and the rule that comes nearest to admitting the connection.
-    pub fn describe_denial(&self, index: &Index, side: &SideCheck<'_>) -> String {
+    /// Returns whether the policies deny the tunnel of ambient mode by its port. A rule that admits this port for other
+    /// peers shows that the denial is intended.
+    pub fn has_closed_tunnel(&self, index: &Index) -> bool {
+        let is_for_others = |side| matches!(self.find_nearest_rule(index, side), Some((false, true, ..)));
+        self.connection.port == HBONE_PORT && self.denial().is_some_and(|side| !is_for_others(side))
+    }
+
+    /// Returns whether the nearest rule admits the peer and the port, and its policy, its position and itself.
+    fn find_nearest_rule<'p>(
+        &self,
+        index: &Index,
+        side: &SideCheck<'p>,
+    ) -> Option<(bool, bool, &'p NetworkPolicy, usize, &'p NetworkRule)> {
         let (connection, direction) = (&self.connection, side.direction);
         let peer = connection.subject_and_peer(direction).1;
         let rules = side.policies.iter().flat_map(|policy| {
@@ -49,11 +60,15 @@ impl WireCheck<'_> {
         let is_related = |rule: &NetworkRule| {
             rule.ports.is_empty() || rule.ports.iter().any(|port| port.ports != PortSelection::Range(53, 53))
         };
-        let nearest = with_matches.min_by_key(|(has_peer, has_port, _, _, rule)| {
+        with_matches.min_by_key(|(has_peer, has_port, _, _, rule)| {
             Reverse((*has_port || is_related(rule), *has_peer, *has_port))
-        });
-        let (selecting, field) = (side.describe_policies(), direction.field());
-        let Some((has_peer, has_port, policy, position, rule)) = nearest else {
+        })
+    }
+
+    /// Names the policies that select the pod, and the rule that comes nearest to admitting the connection.
+    pub fn describe_denial(&self, index: &Index, side: &SideCheck<'_>) -> String {
+        let (selecting, field) = (side.describe_policies(), side.direction.field());
+        let Some((has_peer, has_port, policy, position, rule)) = self.find_nearest_rule(index, side) else {
             return format!("{selecting}, without any {field} rule");
         };
         let (peers, ports) = (describe_peers(policy, rule), describe_ports(rule));

@@ -2,11 +2,12 @@
 //! them breaks the pod's calls later, or before the first SYN.
 
 use super::{WireConnection, WireEnd};
-use crate::mesh::facts::{Enrolment, Kind, ObjectKey, Pod, PolicyDirection, Transport};
+use crate::mesh::facts::{Enrolment, Kind, NetworkPeer, ObjectKey, Pod, PolicyDirection, Transport};
 use crate::mesh::index::Index;
 use crate::net::Name;
 use std::collections::BTreeSet;
 use std::fmt;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 /// The port on which istiod serves configuration and certificates.
@@ -17,6 +18,11 @@ const DNS_SERVERS: [(&str, &str, &str, u16); 2] = [
     ("kube-system", "k8s-app", "kube-dns", 53),
     ("openshift-dns", "dns.operator.openshift.io/daemonset-dns", "default", 5353),
 ];
+
+/// The usual address of NodeLocal DNSCache.
+const DNS_CACHE: IpAddr = IpAddr::V4(Ipv4Addr::new(169, 254, 20, 10));
+/// The largest number of link-local addresses in the policies of a pod that are tried as that of the cache.
+const MAX_CACHE_ADDRESSES: usize = 16;
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub enum Lifeline {
@@ -101,6 +107,56 @@ fn find_pods<'a>(index: &'a Index, namespace: &Name, key: &str, value: &str) -> 
     pods
 }
 
+/// Returns a pod of NodeLocal DNSCache.
+fn find_dns_cache(index: &Index) -> Option<&Arc<Pod>> {
+    find_pods(index, &"kube-system".into(), "k8s-app", "node-local-dns").first().copied()
+}
+
+pub(crate) fn has_dns_cache(index: &Index) -> bool {
+    find_dns_cache(index).is_some()
+}
+
+/// Returns whether a policy may admit the pod to NodeLocal DNSCache, or `None` if the cluster has no such cache.
+///
+/// The cache listens on the pod's node: on a link-local address, which the facts lack, and with kube-proxy's iptables
+/// mode also on the address of kube-dns. With Cilium, it is an ordinary pod.
+fn may_reach_dns_cache(index: &Index, pod: &Arc<Pod>) -> Option<bool> {
+    let cache = find_dns_cache(index)?;
+    let policies = index.selecting_policies(pod, PolicyDirection::Egress);
+    let rules = policies.iter().flat_map(|policy| policy.egress.iter().flatten());
+    let link_local = rules.flat_map(|rule| &rule.peers).filter_map(|peer| match peer {
+        NetworkPeer::Block { cidr, .. } => {
+            Some(cidr.addr()).filter(|ip| matches!(ip, IpAddr::V4(ip) if ip.is_link_local()))
+        }
+        NetworkPeer::Pods { .. } => None,
+    });
+    let service = index.service(&ObjectKey { namespace: "kube-system".into(), name: "kube-dns".into() });
+    let of_service = service.into_iter().flat_map(|service| &service.addresses).map(ipnet::IpNet::addr);
+    // The metadata service of a cloud has a link-local address too.
+    let link_local = link_local.filter(|ip| *ip != Ipv4Addr::new(169, 254, 169, 254)).take(MAX_CACHE_ADDRESSES);
+    let addresses = [DNS_CACHE].into_iter().chain(of_service).chain(link_local).map(WireEnd::Outside);
+    let mut ends = addresses.chain((!cache.host_network).then(|| WireEnd::of_pod(cache, None)));
+    Some(ends.any(|to| {
+        let connection = WireConnection::tcp(WireEnd::of_pod(pod, None), to, 53);
+        WireConnection { transport: Transport::Udp, ..connection }.check(index).denial().is_none()
+    }))
+}
+
+/// Returns whether NetworkPolicies admit a pod to the pods of the cluster's DNS, but not to NodeLocal DNSCache. The
+/// network plugin and the kubelet's settings then decide whether it can resolve names.
+pub fn is_cut_off_from_dns_cache(index: &Index, pod: &Arc<Pod>) -> bool {
+    !pod.host_network
+        && !index.selecting_policies(pod, PolicyDirection::Egress).is_empty()
+        && may_reach_dns_cache(index, pod) == Some(false)
+        && find_cut_lifelines(index, pod).iter().all(CutLifeline::is_of_istiod)
+}
+
+pub fn describe_closed_dns_cache(client: &impl fmt::Display) -> String {
+    format!(
+        "NetworkPolicies admit {client} to the pods of kube-dns, but not to NodeLocal DNSCache, such as {DNS_CACHE}:53"
+    )
+}
+
 /// Returns the lifelines of a pod that NetworkPolicies surely deny.
 pub fn find_cut_lifelines(index: &Index, pod: &Arc<Pod>) -> Vec<CutLifeline> {
     let is_isolated = !index.selecting_policies(pod, PolicyDirection::Egress).is_empty();
@@ -114,6 +170,9 @@ pub fn find_cut_lifelines(index: &Index, pod: &Arc<Pod>) -> Vec<CutLifeline> {
         let mut checks = find_lifelines(index, pod, lifeline).into_iter().map(|connection| connection.check(index));
         let first = checks.next()?;
         let side = first.denial().filter(|_| checks.all(|check| check.denial().is_some()))?;
+        if lifeline == Lifeline::Dns && may_reach_dns_cache(index, pod) == Some(true) {
+            return None;
+        }
         let (port, policies) = (first.connection.port, side.describe_policies());
         Some(CutLifeline { pod: pod.key.clone(), lifeline, port, policies })
     };
@@ -122,6 +181,17 @@ pub fn find_cut_lifelines(index: &Index, pod: &Arc<Pod>) -> Vec<CutLifeline> {
 
 /// Returns the cut lifelines of all known pods, for one pod of each workload.
 pub fn find_all_cut_lifelines(index: &Index) -> Vec<CutLifeline> {
+    find_example_pods(index).into_iter().flat_map(|pod| find_cut_lifelines(index, pod)).collect()
+}
+
+/// Returns one pod of each workload for which [`is_cut_off_from_dns_cache`] holds.
+pub fn find_all_cut_off_from_dns_cache(index: &Index) -> BTreeSet<ObjectKey> {
+    let pods = has_dns_cache(index).then(|| find_example_pods(index)).into_iter().flatten();
+    pods.filter(|pod| is_cut_off_from_dns_cache(index, pod)).map(|pod| pod.key.clone()).collect()
+}
+
+/// Returns one pod of each workload, or none if the cluster has no network policies.
+fn find_example_pods(index: &Index) -> Vec<&Arc<Pod>> {
     if !index.has_network_policies() {
         return Vec::new();
     }
@@ -129,8 +199,7 @@ pub fn find_all_cut_lifelines(index: &Index) -> Vec<CutLifeline> {
     keys.sort_unstable();
     let mut seen = BTreeSet::new();
     let pods = keys.iter().filter_map(|key| index.known_pod(key)).filter(|pod| !pod.gone);
-    let firsts = pods.filter(|pod| seen.insert((&pod.key.namespace, &pod.workload)));
-    firsts.flat_map(|pod| find_cut_lifelines(index, pod)).collect()
+    pods.filter(|pod| seen.insert((&pod.key.namespace, &pod.workload))).collect()
 }
 
 impl fmt::Display for CutLifeline {
