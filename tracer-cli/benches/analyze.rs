@@ -30,9 +30,9 @@ fn measure(workloads: usize, namespaces: usize) -> Duration {
 fn run_analyze(text: &str, workloads: usize) -> Duration {
     let started = now();
     let manifests = SourceObjects::parse(&FactsLocation::Stdin, text, "default").expect("valid manifests");
-    let answer = analyze(&manifests, None, &IstioInstallation::default()).expect("an answer");
-    write_answer(&answer, AnswerFormat::Text, 120, &mut Vec::new()).expect("a vector takes text");
-    let time = started.elapsed();
+    let analysis = analyze(&manifests, None, &IstioInstallation::default()).expect("an answer");
+    write_answer(&analysis, &[], AnswerFormat::Text, 120, &mut Vec::new()).expect("a vector takes text");
+    let (time, answer) = (started.elapsed(), analysis.answer);
     assert_eq!((answer.workloads, answer.errors), (workloads, workloads / 4));
     assert!(answer.findings[..answer.errors].iter().all(|finding| !finding.changes.is_empty()));
     time

@@ -18,6 +18,7 @@ pub mod version;
 pub mod why;
 
 mod batch;
+mod gap_lines;
 mod text;
 
 use clap::ValueEnum;

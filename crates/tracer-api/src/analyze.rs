@@ -1,7 +1,7 @@
 //! The answer of `analyze`.
 
 use crate::line::json_line;
-use crate::{Code, JsonLine, PatchedVerdict};
+use crate::{Code, Gap, JsonLine, PatchedVerdict};
 use serde::{Deserialize, Serialize};
 
 /// The findings about a set of manifests.
@@ -20,6 +20,10 @@ pub struct AnalyzeAnswer {
     pub assumptions: Vec<String>,
     /// One sentence for each thing that was not checked, or that can change a verdict.
     pub caveats: Vec<String>,
+    /// What bears on the question, and was not read, not seen, not simulated or lost. `caveats` has these texts too.
+    pub gaps: Vec<Gap>,
+    /// `problems` with an error, else `incomplete` with a gap, else `clear`.
+    pub conclusion: Code,
 }
 
 /// How sure it is that a finding breaks the application.

@@ -1,7 +1,7 @@
 //! Answers of `impact`. The commands `impact` and `page` compute these answers in their own process, not in a daemon.
 
 use crate::line::json_line;
-use crate::{Code, Fix, JsonLine, Limitation};
+use crate::{Code, Conclusion, Fix, Gap, JsonLine, Limitation};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -27,6 +27,11 @@ pub struct CallImpact {
     /// The reason for the effect, where the verdicts do not show it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
+    /// What bears on the question, and was not read, not seen, not simulated or lost. Of the gaps that concern
+    /// all calls, it has the first of each code.
+    pub gaps: Vec<Gap>,
+    /// `problems` if the call breaks or has another effect of `--fail-on`, else `incomplete` with a gap, else `clear`.
+    pub conclusion: Code,
 }
 
 /// The verdict on a call before or after a change.
@@ -63,8 +68,13 @@ pub struct ImpactAnswer {
     pub namespaces: Vec<NamespaceImpact>,
     /// Null if nothing breaks, or if no fix was found.
     pub fixes: Option<ImpactFixes>,
-    /// Reasons why the answer may be incomplete.
+    /// The gaps, and the limits that do not bear on the question.
     pub unknown: Vec<Limitation>,
+    /// What bears on the question, and was not read, not seen, not simulated or lost.
+    pub gaps: Vec<Gap>,
+    /// `problems` if a call breaks or has another effect of `--fail-on`, or if pods are cut off. Otherwise, `incomplete`
+    /// with a gap, and `clear` without one.
+    pub conclusion: Code,
 }
 
 /// All fixes of an answer, to be applied together with the change.
@@ -168,6 +178,10 @@ pub struct StrictAnswer {
     pub mesh: StrictScope,
     pub namespaces: Vec<StrictScope>,
     pub unknown: Vec<Limitation>,
+    /// What bears on the question, and was not read, not seen, not simulated or lost.
+    pub gaps: Vec<Gap>,
+    /// `problems` if STRICT alone would break a connection, else `incomplete` with a gap, else `clear`.
+    pub conclusion: Code,
 }
 
 /// Whether a namespace, or the whole mesh, can be STRICT.
@@ -215,8 +229,9 @@ impl From<&CallPrediction> for ImpactVerdict {
 }
 
 impl CallImpact {
+    /// Returns an answer that still lacks its gaps and its conclusion.
     pub fn new(id: Value, before: &CallPrediction, change: &CallChange, ignored: Vec<String>) -> Self {
-        let CallChange { effect, after, doubt, diversion, old_route: _ } = change;
+        let CallChange { effect, after, diversion, doubts: _, simulated: _, old_route: _ } = change;
         Self {
             id,
             before: before.into(),
@@ -224,7 +239,9 @@ impl CallImpact {
             effect: effect.code().into(),
             ignored,
             diverted_to: diversion.as_ref().map(ToString::to_string),
-            why: doubt.as_ref().map(ToString::to_string),
+            why: change.doubt().map(ToString::to_string),
+            gaps: Vec::new(),
+            conclusion: Conclusion::Incomplete.code(),
         }
     }
 

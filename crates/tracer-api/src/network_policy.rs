@@ -1,7 +1,7 @@
 //! The answer of `impact --network-policies`.
 
 use crate::line::json_line;
-use crate::{Code, ImpactBasis, JsonLine, Limitation};
+use crate::{Code, Gap, ImpactBasis, JsonLine, Limitation};
 use serde::Serialize;
 use tracer_istio::net::Name;
 
@@ -24,6 +24,10 @@ pub struct NetworkPolicyAnswer {
     /// What to know before running the commands.
     pub warnings: Vec<String>,
     pub unknown: Vec<Limitation>,
+    /// What bears on the question, and was not read, not seen, not simulated or lost.
+    pub gaps: Vec<Gap>,
+    /// `problems` if the policies deny a connection, else `incomplete` with a gap, else `clear`.
+    pub conclusion: Code,
 }
 
 impl NetworkPolicyAnswer {

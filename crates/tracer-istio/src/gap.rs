@@ -47,6 +47,7 @@ gap_kinds! {
     Permission = "permission": NotRead "The API server forbids reading a kind." "grant the permissions of `mesh-tracer rbac`";
     MeshConfig = "mesh-config": NotRead "The settings of istiod or of its injector are unknown." "add istiod's Deployment and ConfigMaps to the facts";
     UnreadValue = "unread-value": NotRead "A value is too large, has the wrong type, or is from a newer release." "correct the value, or upgrade mesh-tracer";
+    UnreadChange = "unread-change": NotRead "An object of a change is past a size limit, or has an unreadable value." "split or correct that object";
     UnknownField = "unknown-field": NotRead "An object has a field that the table of fields lacks." "correct its name, or upgrade mesh-tracer";
     Duplicate = "duplicate": NotRead "The input has one object twice, with different contents." "keep one of them";
     Wrapped = "wrapped": NotRead "An object contains or deploys other objects." "render them, and pass the result";
@@ -82,6 +83,7 @@ gap_kinds! {
 
     EventsLost = "events-lost": Lost "The daemon did not keep up with the kernel's events." "give it more CPU";
     RecordsLost = "records-lost": Lost "Records did not reach the journal or the client." "see `mesh-tracer status`";
+    Evicted = "evicted": Lost "A full inventory has dropped connections." "check the rare calls yourself, as with `impact --calls`";
     SocketsUntracked = "sockets-untracked": Lost "The table of sockets was full." "see `mesh-tracer status`";
 }
 

@@ -7,10 +7,13 @@
 //!    evaluated after the pods are gone.
 //! 5. The module `repair` finds the objects and restarts that keep the calls working.
 //! 6. The module `strict` finds the policies with which a namespace can require mutual TLS.
+//! 7. The module `istiod` finds the proxies that lose their control plane.
 
 mod change;
 mod connection;
+mod istiod;
 mod network_policies;
+mod peers;
 mod reach;
 mod repair;
 mod strict;
@@ -20,8 +23,9 @@ pub use change::{ChangedObject, InvalidChange, ObjectAction, is_unsimulated};
 pub use connection::{
     DistinctConnection, Peer, SentBytes, SentKind, UnresolvedPeer, WorkloadPods, restore_ended_pods, restore_replicas,
 };
+pub use istiod::{LostIstiod, UsedIstiod};
 pub use network_policies::{PolicyPlan, find_policy_plan};
-pub use reach::Diversion;
+pub use reach::{Diversion, Listener};
 pub use repair::{CallRepair, RepairMeans, RepairPlan};
 pub use strict::{StrictPlan, find_strict_plan};
 pub use tracked::{CallChange, EffectDoubt, OldRoute, TrackedCall};
@@ -70,6 +74,8 @@ pub struct CallPrediction {
     reach: Reach,
     /// The caveats by which the call may be rejected, whatever the verdict is.
     caveats: Vec<Caveat>,
+    /// The ends of the call as a network policy sees them. Empty unless the decision of such a policy is unknown.
+    peers: Vec<u64>,
     /// Hash of the addresses to which the connection may lead.
     destinations: u64,
     /// Hash of all outcomes.
@@ -228,6 +234,11 @@ impl CallPrediction {
         &self.reach.namespaces
     }
 
+    /// Returns the caveats for the fields and values that the facts lack of the objects on the call's path.
+    pub fn left_out(&self) -> impl Iterator<Item = &Caveat> {
+        self.caveats.iter().filter(|caveat| matches!(caveat, Caveat::Field { .. } | Caveat::Unread { .. }))
+    }
+
     fn from_outcomes(index: &Index, call: &Call, as_of: Ktime, outcomes: &[Outcome]) -> Self {
         let (mut caveats, mut listed) = (Vec::new(), HashSet::default());
         for caveat in outcomes.iter().flat_map(|outcome| &outcome.caveats) {
@@ -238,6 +249,11 @@ impl CallPrediction {
         Self {
             verdict: predict_from(index, call, as_of, outcomes),
             reach: Reach::new(index, outcomes, as_of),
+            peers: if caveats.iter().any(peers::is_about_peers) {
+                peers::hash_all(index, call, as_of)
+            } else {
+                Vec::new()
+            },
             caveats,
             destinations: hash_destinations(outcomes),
             outcomes: hash_outcomes(outcomes),
@@ -263,6 +279,7 @@ impl CallPrediction {
             verdict,
             reach: Reach::default(),
             caveats: Vec::new(),
+            peers: Vec::new(),
             destinations: 0,
             outcomes: !hash_outcomes(outcomes),
         }

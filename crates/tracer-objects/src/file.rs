@@ -7,17 +7,21 @@
 //! none of the node's few inotify instances.
 
 mod document;
+mod duplicate;
 mod encoding;
 mod location;
 mod manifest;
 mod mistake;
 mod source_object;
 mod tool_output;
+mod wrapper;
 
+pub use duplicate::Duplicate;
 pub use encoding::{ByteStream, open_text, read_text_file};
 pub use manifest::*;
 pub use mistake::Mistake;
 pub use source_object::{ReadOptions, SourceObject, SourceObjects};
+pub use wrapper::Wrapper;
 
 use crate::lower::{LowerError, lower};
 use crate::object::{ClusterEvent, Object, ObjectKind, ObjectRef, Pod};
@@ -25,9 +29,10 @@ use crate::yaml::AliasBudget;
 use crate::{IstioInstallation, derive};
 use document::{NOT_AN_OBJECT, RawContent, RawObject};
 use location::{FileStamp, Input, InputText};
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, HashMap};
 use std::fmt;
+use std::hash::BuildHasher;
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -83,6 +88,9 @@ struct FactsReader<'r> {
     /// Whether the objects for `derive` are kept.
     keeps_workloads: bool,
     objects: BTreeMap<ObjectRef, Object>,
+    files: Vec<FactsLocation>,
+    /// The position in `files` and the line of each object, by the hash of its name.
+    places: HashMap<u64, (usize, usize)>,
     workloads: Vec<SourceObject>,
     report: FactsReport,
     mistakes: usize,
@@ -118,14 +126,20 @@ pub enum FactsRemark {
     /// A subdirectory with manifests was not read.
     SkippedDirectory(PathBuf),
     Mistake(Mistake),
-    /// Two documents contain different versions of the same object.
-    Conflict(ObjectRef),
+    Duplicate(Duplicate),
+    /// No API server has returned this object, so the facts may lack the objects that it stands for.
+    Wrapper(Wrapper),
     SharedIp {
         ip: String,
         pods: Vec<ObjectRef>,
     },
     NoPorts(ObjectRef),
     NoIp(ObjectRef),
+}
+
+/// Returns whether an object of this kind can route the calls between any two namespaces.
+pub fn can_route_anywhere(kind: &str) -> bool {
+    matches!(kind, "ServiceEntry" | "VirtualService")
 }
 
 /// Reads files, directories and standard input (`-`) once.
@@ -234,19 +248,22 @@ impl<'r> FactsReader<'r> {
         istio: &'r IstioInstallation,
         keeps_workloads: bool,
     ) -> Result<Self, FactsError> {
-        let (objects, report) = (BTreeMap::new(), FactsReport::default());
-        let mut reader = Self { istio, keeps_workloads, objects, workloads: Vec::new(), report, mistakes: 0 };
+        let (objects, files, places, workloads, report) = Default::default();
+        let mut reader = Self { istio, keeps_workloads, objects, files, places, workloads, report, mistakes: 0 };
         let mut budget = AliasBudget::default();
         for input in inputs {
             let skipped = input.read(&mut |text| reader.add_text(text, namespace, &mut budget))?;
             reader.report.remarks.extend(skipped.into_iter().map(FactsRemark::SkippedDirectory));
         }
+        let workloads = Duplicate::find_all(reader.workloads.iter().filter(|object| object.kind() != "Pod"));
+        reader.report.remarks.extend(workloads.into_iter().map(|(_, duplicate)| FactsRemark::Duplicate(duplicate)));
         add_remarks(&reader.objects, &mut reader.report);
         Ok(reader)
     }
 
     fn add_text(&mut self, input: &InputText, namespace: &str, budget: &mut AliasBudget) -> Result<(), FactsError> {
         let InputText { place, text, is_nested } = input;
+        self.files.push(place.clone());
         match document::split_objects(place, text, namespace, budget, &mut |raw| self.add_raw(place, raw)) {
             Ok(0) => self.report.remarks.push(FactsRemark::Empty(place.clone())),
             Ok(_) => {}
@@ -262,11 +279,11 @@ impl<'r> FactsReader<'r> {
 
     fn add_raw(&mut self, place: &FactsLocation, raw: RawObject<'_>) -> Result<(), FactsError> {
         // Most of a large dump is decoded directly from its JSON.
-        if let RawContent::Json { head, text, line: _ } = &raw.content {
+        if let RawContent::Json { head, text, line } = &raw.content {
             match ObjectKind::from_api(&head.api_version, &head.kind) {
                 Some(kind) => {
                     if let Some(object) = decode_created(kind, text) {
-                        self.add_object(object);
+                        self.add_object(object, *line);
                         return Ok(());
                     }
                 }
@@ -279,15 +296,17 @@ impl<'r> FactsReader<'r> {
         }
         let source = SourceObject::new(place, raw, false)?;
         // The API server has checked an object with a uid, and may know newer fields.
-        if source.value["metadata"]["uid"].is_null() && self.mistakes < MAX_MISTAKES {
+        let is_manifest = source.value["metadata"]["uid"].is_null();
+        if is_manifest && self.mistakes < MAX_MISTAKES {
             for mistake in source.field_mistakes().take(MAX_MISTAKES - self.mistakes) {
                 self.mistakes += 1;
                 self.report.remarks.push(FactsRemark::Mistake(mistake));
             }
         }
+        self.report.remarks.extend(is_manifest.then(|| source.to_wrapper()).flatten().map(FactsRemark::Wrapper));
         let is_workload = self.keeps_workloads && derive::is_needed(&source.value);
         match source.decode(self.istio)? {
-            Some(object) => self.add_object(object),
+            Some(object) => self.add_object(object, source.line),
             None if is_workload || source.kind() == ObjectKind::ConfigMap.name() => {}
             None => self.add_unknown(source.kind()),
         }
@@ -301,17 +320,22 @@ impl<'r> FactsReader<'r> {
         *self.report.unknown_kinds.entry(tracer_text::phrase(kind).into_owned()).or_default() += 1;
     }
 
-    fn add_object(&mut self, object: Object) {
+    fn add_object(&mut self, object: Object, line: usize) {
         self.report.objects += 1;
         // A Deployment that no longer runs istiod must be reported as deleted.
         if object.kind() == ObjectKind::Deployment && self.istio.find_istiod(&object).is_none() {
             return;
         }
-        match self.objects.entry(object.reference()) {
+        let (reference, place) = (object.reference(), (self.files.len() - 1, line));
+        let earlier = self.places.insert(self.places.hasher().hash_one(&reference), place).unwrap_or(place);
+        match self.objects.entry(reference) {
             Entry::Vacant(entry) => drop(entry.insert(object)),
             Entry::Occupied(mut entry) => {
                 if *entry.get() != object {
-                    self.report.remarks.push(FactsRemark::Conflict(entry.key().clone()));
+                    let ObjectRef { kind, namespace, name } = entry.key();
+                    let places = [earlier, place].map(|(file, line)| format!("{}:{line}", self.files[file]));
+                    let duplicate = Duplicate::new(kind.name(), namespace, name, places);
+                    self.report.remarks.push(FactsRemark::Duplicate(duplicate));
                 }
                 entry.insert(object);
             }
@@ -409,9 +433,8 @@ impl fmt::Display for FactsRemark {
                 write!(f, "the subdirectory {} is not read; add -R", FactsLocation::Path(path.clone()))
             }
             FactsRemark::Mistake(mistake) => mistake.fmt(f),
-            FactsRemark::Conflict(object) => {
-                write!(f, "{object} occurs twice with different content; the last one is used")
-            }
+            FactsRemark::Duplicate(duplicate) => duplicate.fmt(f),
+            FactsRemark::Wrapper(wrapper) => wrapper.fmt(f),
             FactsRemark::SharedIp { ip, pods } => {
                 let pods: Vec<_> = pods.iter().map(|pod| format!("{}/{}", pod.namespace, pod.name)).collect();
                 write!(

@@ -112,6 +112,13 @@ impl Default for AliasBudget {
 }
 
 impl AliasBudget {
+    /// Returns a budget that only depends on the size of a text, for texts of which a file can have many.
+    pub(crate) fn for_text(text: &str) -> Self {
+        let mut budget = Self(0);
+        budget.add_text(text);
+        budget
+    }
+
     /// Raises the budget in proportion to a text that is read.
     pub(crate) fn add_text(&mut self, text: &str) {
         self.0 = self.0.saturating_add(text.len().saturating_mul(4));

@@ -37,8 +37,8 @@ fuzz_target!(|text: &str| {
     let container = &mut manifests.objects[1].value["spec"]["template"]["spec"]["containers"][0];
     container["args"][0] = text.into();
     container["env"][1]["value"] = text.into();
-    let answer = analyze(&manifests, None, &IstioInstallation::default()).expect("an answer to any configuration");
+    let analysis = analyze(&manifests, None, &IstioInstallation::default()).expect("an answer to any configuration");
     let mut out = Vec::new();
-    write_answer(&answer, AnswerFormat::Text, 120, &mut out).expect("a vector takes text");
+    write_answer(&analysis, &[], AnswerFormat::Text, 120, &mut out).expect("a vector takes text");
     assert_controls_no_terminal(&String::from_utf8(out).expect("text"));
 });

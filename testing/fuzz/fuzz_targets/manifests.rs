@@ -4,11 +4,12 @@
 use libfuzzer_sys::fuzz_target;
 use tracer_objects::{FactsLocation, IstioInstallation, SourceObjects};
 
-const HEADS: [&str; 4] = [
+const HEADS: [&str; 5] = [
     "",
     "apiVersion: apps/v1\nkind: Deployment\nspec:\n  template:\n    spec: ",
     "apiVersion: networking.istio.io/v1\nkind: VirtualService\nspec: ",
     "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: istio}\ndata:\n  mesh: ",
+    "apiVersion: example.com/v1\nkind: Bundle\nspec: ",
 ];
 
 fn check_message(message: impl ToString) {
@@ -20,6 +21,7 @@ fuzz_target!(|text: &str| {
         let parsed = SourceObjects::parse(&FactsLocation::Stdin, &format!("{head}{text}"), "istio-system");
         for object in parsed.map_err(check_message).unwrap_or_default().objects {
             object.mistakes().iter().for_each(check_message);
+            object.to_wrapper().iter().for_each(check_message);
             let _ = object.decode(&IstioInstallation::default()).map_err(check_message);
             assert!(object.line_of("/spec/template") > 0);
         }

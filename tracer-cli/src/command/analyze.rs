@@ -3,6 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | `deploy` | applies the manifests to the user's mesh, or to an assumed one |
+//! | `input` | the parts of the manifests and of the facts that are not used |
 //! | `chart` | the objects and workloads of the manifests, and places in them |
 //! | `settings`, `address` | the words of a container's configuration, and the addresses among them |
 //! | `call` | an implied call, and the ways in which a client may make it |
@@ -17,6 +18,7 @@ mod call;
 mod chart;
 mod deploy;
 mod findings;
+mod input;
 mod named;
 mod outside;
 mod peers;
@@ -34,19 +36,27 @@ use anyhow::anyhow;
 use chart::Chart;
 use report::AnalysisReport;
 use std::io::Write;
-use tracer_api::AnalyzeAnswer;
+use tracer_api::{AnalyzeAnswer, Coverage, GuardStatus};
+use tracer_istio::gap::GapKind;
 use tracer_objects::{IstioInstallation, SourceObject, SourceObjects};
-use tracer_program::exit::{CommandAnswer, CommandError};
+use tracer_program::exit::{CommandError, keep_result};
 
 /// The facts of the user's mesh, and the workloads among them, from [`ClusterSnapshot::read_incomplete`].
 pub type MeshFacts = (ClusterSnapshot, Vec<SourceObject>);
+
+/// The findings about a set of manifests, and what they cover.
+#[derive(Debug)]
+pub struct Analysis {
+    pub answer: AnalyzeAnswer,
+    coverage: Coverage,
+}
 
 /// Returns the findings about the manifests. Without `mesh`, a mesh with injection and STRICT is assumed.
 pub fn analyze(
     manifests: &SourceObjects,
     mesh: Option<MeshFacts>,
     istio: &IstioInstallation,
-) -> Result<AnalyzeAnswer, CommandError> {
+) -> Result<Analysis, CommandError> {
     require_whole_input(manifests)?;
     let mut report = AnalysisReport::default();
     let mut facts = deploy::deploy(&manifests.objects, mesh, istio, &mut report)?;
@@ -69,9 +79,10 @@ pub fn analyze(
              to evaluate a change of policies or routes, use `mesh-tracer impact -f`"
         )));
     }
+    input::report_unused_facts(&chart, &facts, &calls, &mut report);
     let simulated = findings::simulate(&chart, &mut facts.index, calls, &mut report);
-    report.describe_workloads(&chart, &facts.assumed);
-    Ok(report.into_answer(chart.workloads.len(), simulated))
+    report.describe_workloads(&chart, &facts.index, &facts.assumed);
+    Ok(report.into_analysis(chart.workloads.len(), simulated))
 }
 
 /// Fails if an argument of `-f` gave no object, or only a part of its objects.
@@ -86,17 +97,18 @@ pub fn require_whole_input(manifests: &SourceObjects) -> Result<(), CommandError
     }
 }
 
-/// Writes the answer. Returns `No` if it has an error.
+/// Writes the answer. The guard fails for an error, and for a gap whose kind is not in `allowed`.
 pub fn write_answer(
-    answer: &AnalyzeAnswer,
+    Analysis { answer, coverage }: &Analysis,
+    allowed: &[GapKind],
     format: AnswerFormat,
     columns: usize,
     out: &mut (impl Write + ?Sized),
-) -> Result<CommandAnswer, CommandError> {
+) -> Result<GuardStatus, CommandError> {
+    let status = coverage.judge(allowed, answer.errors > 0);
     let written = match format {
         AnswerFormat::Json => out.write_all(answer.to_line().as_bytes()),
-        AnswerFormat::Text => out.write_all(answer_text::full_text(answer, columns).as_bytes()),
+        AnswerFormat::Text => out.write_all(answer_text::full_text(answer, coverage, columns).as_bytes()),
     };
-    written.and_then(|()| out.flush()).map_err(CommandError::output)?;
-    Ok(if answer.errors == 0 { CommandAnswer::Yes } else { CommandAnswer::No })
+    keep_result(status, written.and_then(|()| out.flush()))
 }

@@ -2,9 +2,11 @@
 
 mod assumed;
 mod input_gaps;
+mod namespaces;
 
 pub(super) use assumed::{add_assumptions, drop_assumed_changes};
 pub use input_gaps::InputGaps;
+pub(super) use namespaces::KnownNamespaces;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -30,8 +32,7 @@ pub(super) const NOW: Ktime = Ktime(0);
 #[derive(Debug)]
 pub struct ClusterSnapshot {
     pub index: Index,
-    /// Objects that could not be read. `explain` and `impact` list them in their answers, but `impact --calls` does
-    /// not.
+    /// Objects that could not be read. Each is a gap of all answers.
     pub left_out: Vec<String>,
     pub input_gaps: InputGaps,
     /// The advice that the user gets after asking about a pod that is not among the facts.

@@ -5,10 +5,10 @@ mod answer_text;
 mod calls;
 mod change;
 mod connections;
-mod doubts;
-mod fail_on;
+mod coverage;
 mod fixes;
 mod groups;
+mod guard;
 mod network_policies;
 mod restarts;
 mod review;
@@ -16,19 +16,19 @@ mod strict;
 mod strict_text;
 
 pub use calls::{CallsOptions, impact_on_calls};
-pub use fail_on::{FailOn, FailingEffect};
+pub use guard::{FailingEffect, ImpactGuard};
 pub use network_policies::impact_of_default_deny;
 
 use super::AnswerFormat;
-use super::facts::{ClusterSnapshot, NOW};
+use super::facts::{ClusterSnapshot, InputGaps, NOW};
 use crate::client;
 use crate::records::RecordSource;
 use anyhow::anyhow;
 use connections::SeenConnections;
-use doubts::MeshDoubts;
+use coverage::FactsLimits;
 use std::io::Write;
 use std::path::PathBuf;
-use tracer_api::{ClusterFlags, ImpactAnswer, Limitation};
+use tracer_api::{ClusterFlags, GuardStatus, ImpactAnswer, JsonLine};
 use tracer_istio::assumed::hide_placeholders;
 use tracer_istio::impact::{restore_ended_pods, restore_replicas};
 use tracer_istio::mesh::index::Index;
@@ -36,7 +36,7 @@ use tracer_istio::net::Ktime;
 use tracer_kube::watch::ApiTarget;
 use tracer_objects::derive::Assumptions;
 use tracer_objects::{FactsLocation, IstioInstallation, Manifests, ReadOptions};
-use tracer_program::exit::{CommandAnswer, CommandError};
+use tracer_program::exit::{CommandError, keep_result};
 use tracer_program::source::FactsSource;
 
 #[derive(Clone, Debug)]
@@ -44,7 +44,7 @@ pub struct ImpactOptions {
     pub source: ImpactSource,
     /// The namespace of facts without one.
     pub namespace: String,
-    pub fail_on: FailOn,
+    pub guard: ImpactGuard,
     pub format: AnswerFormat,
     /// The maximum width of text output.
     pub columns: usize,
@@ -75,42 +75,48 @@ pub enum ConnectionSource {
 struct ImpactInput {
     index: Index,
     as_of: Ktime,
-    /// Objects that could not be read.
-    left_out: Vec<String>,
+    limits: FactsLimits,
     assumed: Assumptions,
     seen: SeenConnections,
     cluster: ClusterFlags,
 }
 
-/// Writes the impact of a change. Returns `No` if the change fails the guard.
+/// Writes the impact of a change.
 pub async fn impact(
     manifests: &Manifests,
     options: &ImpactOptions,
     out: &mut (impl Write + ?Sized),
-) -> Result<CommandAnswer, CommandError> {
+) -> Result<GuardStatus, CommandError> {
     let input = read_input(&options.source, &options.namespace).await?;
-    let (answer, guard) = change::evaluate_change(input, manifests, &options.fail_on)?;
-    let text = match options.format {
-        AnswerFormat::Json => answer.to_line().to_string(),
-        AnswerFormat::Text => hide_placeholders(&answer_text::full_text(&answer, options.columns)).into_owned(),
-    };
-    out.write_all(text.as_bytes()).and_then(|()| out.flush()).map_err(CommandError::output)?;
-    Ok(guard)
+    let (answer, coverage, status) = change::evaluate_change(input, manifests, &options.guard)?;
+    let text = || answer_text::full_text(&answer, &coverage, options.columns);
+    write_answer(status, options.format, || answer.to_line(), text, out)
 }
 
-/// Writes whether each namespace can be STRICT. Returns `No` if STRICT alone would or may break a connection.
+/// Writes whether each namespace can be STRICT. The guard fails if STRICT alone would or may break a connection.
 pub async fn impact_of_strict(
     options: &ImpactOptions,
     out: &mut (impl Write + ?Sized),
-) -> Result<CommandAnswer, CommandError> {
+) -> Result<GuardStatus, CommandError> {
     let input = read_input(&options.source, &options.namespace).await?;
-    let (answer, guard) = strict::find_strict_answer(input, &options.fail_on);
-    let text = match options.format {
-        AnswerFormat::Json => answer.to_line().to_string(),
-        AnswerFormat::Text => hide_placeholders(&strict_text::strict_text(&answer, options.columns)).into_owned(),
+    let (report, status) = strict::find_strict_answer(input, &options.guard);
+    let text = || strict_text::strict_text(&report, options.columns);
+    write_answer(status, options.format, || report.answer.to_line(), text, out)
+}
+
+/// Writes an answer in one of its forms, and returns `status` even if the output is closed.
+fn write_answer(
+    status: GuardStatus,
+    format: AnswerFormat,
+    json: impl FnOnce() -> JsonLine,
+    text: impl FnOnce() -> String,
+    out: &mut (impl Write + ?Sized),
+) -> Result<GuardStatus, CommandError> {
+    let written = match format {
+        AnswerFormat::Json => out.write_all(json().as_bytes()),
+        AnswerFormat::Text => out.write_all(hide_placeholders(&text()).as_bytes()),
     };
-    out.write_all(text.as_bytes()).and_then(|()| out.flush()).map_err(CommandError::output)?;
-    Ok(guard)
+    keep_result(status, written.and_then(|()| out.flush()))
 }
 
 /// Evaluates the manifests that a user entered in the page of `mesh-tracer page`.
@@ -122,38 +128,23 @@ pub(super) async fn impact_of_text(
     let mut manifests = Manifests::default();
     manifests.add_text(&FactsLocation::Stdin, text, namespace, &source.istio).map_err(CommandError::input)?;
     let input = read_input(source, &ReadOptions::default().namespace).await?;
-    Ok(change::evaluate_change(input, &manifests, &FailOn::default())?.0)
-}
-
-impl ImpactInput {
-    /// Returns the reasons why any answer from this input may be incomplete.
-    fn limitations(&self) -> Vec<Limitation> {
-        let assumed = self.assumed.summarize().into_iter().map(|says| Limitation { code: "facts".into(), says });
-        let seen = self.seen.limitations(&self.left_out);
-        let withheld = network_policies::describe_withheld(&self.index);
-        MeshDoubts::new(&self.index).limitations().chain(seen).chain(assumed).chain(withheld).collect()
-    }
-
-    /// Returns whether a node or an object could not be read.
-    fn is_partial(&self) -> bool {
-        !self.left_out.is_empty() || self.seen.lacks_nodes()
-    }
+    Ok(change::evaluate_change(input, &manifests, &ImpactGuard::default())?.0)
 }
 
 async fn read_input(source: &ImpactSource, namespace: &str) -> Result<ImpactInput, CommandError> {
     let ImpactSource { connections, facts, own_cluster, istio } = source;
     let (seen, tape_facts) = connections::read_connections(connections).await?;
-    let (mut index, as_of, left_out, assumed) = match (tape_facts, facts) {
-        (Some((index, as_of)), None) => (index, as_of, Vec::new(), Assumptions::default()),
+    let (mut index, as_of, left_out, input_gaps, assumed) = match (tape_facts, facts) {
+        (Some((index, as_of)), None) => (index, as_of, Vec::new(), InputGaps::default(), Assumptions::default()),
         (_, facts) => {
             let facts = match facts {
                 Some(facts) => facts.clone(),
                 None => find_facts(connections, own_cluster.as_ref()).await?,
             };
             let options = ReadOptions { namespace: namespace.to_owned(), ..ReadOptions::default() };
-            let ClusterSnapshot { index, left_out, assumed, .. } =
+            let ClusterSnapshot { index, left_out, input_gaps, assumed, .. } =
                 ClusterSnapshot::read_with(facts, &options, istio.clone()).await?;
-            (index, NOW, left_out, assumed)
+            (index, NOW, left_out, input_gaps, assumed)
         }
     };
     // A client may have no pod in the facts any more, for example a CronJob between two runs. The inventory has kept a
@@ -166,7 +157,8 @@ async fn read_input(source: &ImpactSource, namespace: &str) -> Result<ImpactInpu
         }
         _ => ClusterFlags::default(),
     };
-    Ok(ImpactInput { index, as_of, left_out, assumed, seen, cluster })
+    let limits = FactsLimits::new(&index, &left_out, input_gaps, &assumed);
+    Ok(ImpactInput { index, as_of, limits, assumed, seen, cluster })
 }
 
 /// Returns the place from which the daemons read their facts. Fails if the connections come from a journal, a store or

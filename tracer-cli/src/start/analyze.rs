@@ -5,12 +5,14 @@ use crate::cli::{AnalyzeArgs, GlobalArgs};
 use crate::command::analyze::{analyze, require_whole_input, write_answer};
 use crate::command::facts::ClusterSnapshot;
 use anyhow::anyhow;
+use tracer_api::GuardStatus;
 use tracer_objects::{IstioInstallation, ReadOptions, SourceObjects};
-use tracer_program::exit::{CommandAnswer, CommandError};
+use tracer_program::exit::CommandError;
 use tracer_program::source::FactsSource;
 
-pub(super) fn run_analyze(args: AnalyzeArgs, global: &GlobalArgs) -> Result<CommandAnswer, CommandError> {
-    let AnalyzeArgs { filename, recursive, namespace, facts, istio_namespace, revisions, kube, output: format } = args;
+pub(super) fn run_analyze(args: AnalyzeArgs, global: &GlobalArgs) -> Result<GuardStatus, CommandError> {
+    let AnalyzeArgs { filename, recursive, namespace, gaps, facts, istio_namespace, revisions, kube, output: format } =
+        args;
     if filename.iter().chain(&facts).filter(|path| path.as_os_str() == "-").count() > 1 {
         return Err(CommandError::input(anyhow!("cannot read standard input twice; use a file for one of the inputs")));
     }
@@ -30,6 +32,6 @@ pub(super) fn run_analyze(args: AnalyzeArgs, global: &GlobalArgs) -> Result<Comm
     let options = ReadOptions { recursive: true, ..options };
     let mesh =
         source.map(|source| block_on(ClusterSnapshot::read_incomplete(source, &options, istio.clone()))).transpose()?;
-    let answer = analyze(&manifests, mesh, &istio)?;
-    write_answer(&answer, format, terminal_columns(), &mut answer_stdout(global, format))
+    let analysis = analyze(&manifests, mesh, &istio)?;
+    write_answer(&analysis, &gaps.allow_gaps, format, terminal_columns(), &mut answer_stdout(global, format))
 }

@@ -5,16 +5,17 @@ use super::sources::{decode_batch, find_facts, is_remote, name_scope, open_batch
 use crate::cli::{FactsArgs, GlobalArgs, ImpactArgs};
 use crate::command::facts::ClusterSnapshot;
 use crate::command::impact::{
-    CallsOptions, ConnectionSource, FailOn, ImpactOptions, ImpactSource, impact, impact_of_default_deny,
+    CallsOptions, ConnectionSource, ImpactGuard, ImpactOptions, ImpactSource, impact, impact_of_default_deny,
     impact_of_strict, impact_on_calls,
 };
 use anyhow::anyhow;
+use tracer_api::GuardStatus;
 use tracer_objects::{IstioInstallation, Manifests, ReadOptions};
-use tracer_program::exit::{CommandAnswer, CommandError};
+use tracer_program::exit::CommandError;
 use tracer_program::source::{FactsSource, api_server, own_cluster};
 use tracer_system::clock;
 
-pub(super) fn run_impact(args: ImpactArgs, global: &GlobalArgs) -> Result<CommandAnswer, CommandError> {
+pub(super) fn run_impact(args: ImpactArgs, global: &GlobalArgs) -> Result<GuardStatus, CommandError> {
     let ImpactArgs {
         filename,
         recursive,
@@ -22,6 +23,7 @@ pub(super) fn run_impact(args: ImpactArgs, global: &GlobalArgs) -> Result<Comman
         strict,
         network_policies,
         fail_on,
+        gaps,
         namespace,
         calls,
         inventory,
@@ -39,14 +41,11 @@ pub(super) fn run_impact(args: ImpactArgs, global: &GlobalArgs) -> Result<Comman
     let istio = IstioInstallation { namespace: istio_namespace, revisions };
     let mut manifests = Manifests::default();
     let namespace = namespace.0;
-    if calls.is_some() && facts.is_empty() && (nodes.all_nodes || global.as_plugin) {
+    if !calls.is_empty() && facts.is_empty() && (nodes.all_nodes || global.as_plugin) {
         nodes.kube.kube.get_or_insert_default();
     }
-    let has_daemons = calls.is_none()
-        && inventory.is_empty()
-        && source.journal.is_none()
-        && source.tape.is_none()
-        && source.store.is_none();
+    let has_recording = source.journal.is_some() || source.tape.is_some() || source.store.is_some();
+    let has_daemons = calls.is_empty() && inventory.is_empty() && !has_recording;
     let reads_cluster = facts.is_empty() && nodes.kube.selects_cluster()
         || has_daemons && (nodes.all_nodes || is_remote(&nodes.kube, &source.socket, global));
     let cluster = reads_cluster.then(|| api_server(nodes.kube.clone()));
@@ -57,16 +56,23 @@ pub(super) fn run_impact(args: ImpactArgs, global: &GlobalArgs) -> Result<Comman
     let read_options = ReadOptions { namespace: default_namespace, recursive };
     manifests.delete_all(&delete, &read_options.namespace, &istio).map_err(CommandError::input)?;
     manifests.read(&filename, &read_options, &istio).map_err(CommandError::input)?;
-    let fail_on = FailOn(fail_on);
+    let guard = ImpactGuard { fail_on, allowed: gaps.allow_gaps };
     let out = &mut stdout(global);
-    if let Some(calls) = calls {
+    if !calls.is_empty() {
+        if has_recording {
+            tracing::warn!(
+                "--calls replaces the connections that were seen, so the journal, tape or store is not read"
+            );
+        }
         let source = FactsSource::new(facts, nodes.kube).map_err(CommandError::input)?;
-        // Reading the facts may take a long time. Open the input file first, so that a wrong path is reported at once.
-        let file = open_batch(&calls)?;
+        // Reading the facts may take a long time. Open the input files first, so that a wrong path is reported at once.
+        let files = calls.iter().map(|path| open_batch(path)).collect::<Result<Vec<_>, _>>()?;
         let read_options = ReadOptions { recursive: true, ..read_options };
-        let options = CallsOptions { format, fail_on, scope: name_scope(namespace, &source) };
-        let mut facts = block_on(ClusterSnapshot::read_with(source, &read_options, istio))?;
-        return impact_on_calls(&mut facts, &manifests, decode_batch(file)?, options, out);
+        let options = CallsOptions { format, guard, scope: name_scope(namespace, &source) };
+        let facts = block_on(ClusterSnapshot::read_with(source, &read_options, istio))?;
+        let names = calls.iter().map(|path| tracer_text::message(&path.to_string_lossy()).into_owned());
+        let files = names.zip(files).map(|(name, file)| Ok((name, decode_batch(file)?)));
+        return impact_on_calls(facts, &manifests, files, options, out);
     }
     let (facts, own_cluster) = (find_facts(facts, &nodes)?, own_cluster(&nodes.kube));
     let connections = match inventory {
@@ -78,9 +84,9 @@ pub(super) fn run_impact(args: ImpactArgs, global: &GlobalArgs) -> Result<Comman
     };
     let source = ImpactSource { connections, facts, own_cluster, istio };
     let options =
-        ImpactOptions { source, namespace: read_options.namespace, fail_on, format, columns: terminal_columns() };
-    if let Some(namespace) = network_policies {
-        return block_on(impact_of_default_deny(&namespace, &options, out));
+        ImpactOptions { source, namespace: read_options.namespace, guard, format, columns: terminal_columns() };
+    if !network_policies.is_empty() {
+        return block_on(impact_of_default_deny(&network_policies, &options, out));
     }
     if strict {
         return block_on(impact_of_strict(&options, out));

@@ -1,7 +1,10 @@
 //! Tests that answers state what they do not cover, and that a guard passes only without a gap.
 
+mod analyze;
 mod explain;
 mod fields;
+mod impact;
+mod manifests;
 mod mismatches;
 
 use crate::impact::shop::{Printed, mtls, namespace, object, run_command, service, workload};

@@ -442,8 +442,11 @@ fn change_enrolment(pod: &Pod, requested_before: bool, requests_now: bool) -> Op
     }
 }
 
+pub(super) fn is_managed(label: &str) -> bool {
+    MANAGED_LABEL_PREFIXES.iter().any(|prefix| label.starts_with(prefix))
+}
+
 fn merge_labels(current: &Labels, manifest: &Labels) -> Labels {
-    let is_managed = |key: &str| MANAGED_LABEL_PREFIXES.iter().any(|prefix| key.starts_with(prefix));
     let kept = current.iter().filter(|(key, _)| is_managed(key) && manifest.get(key).is_none());
     kept.chain(manifest.iter()).cloned().collect()
 }

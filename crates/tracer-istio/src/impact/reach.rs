@@ -2,6 +2,7 @@
 
 use crate::mesh::facts::{Enrolment, ObjectKey, Pod};
 use crate::mesh::index::{AddressOwner, Index};
+use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::registry::{RegistryService, ServiceRegistry};
 use crate::net::{Endpoint, Ktime, Name};
 use crate::walk::outcome::{HopTarget, Outcome};
@@ -21,10 +22,20 @@ pub(super) struct Reach {
     workloads: SmallVec<[ObjectKey; 1]>,
     /// Whether an endpoint is neither a pod nor a node.
     is_outside: bool,
-    /// A workload and a port that the call reaches, although no container declares that port.
-    undeclared: Option<(ObjectKey, u16)>,
+    /// A workload and a listener that the call reaches, although no container declares it.
+    undeclared: Option<(ObjectKey, Listener)>,
+    /// The listener to which a Sidecar's `defaultEndpoint` leads, unless that is the called port.
+    forwarded: Option<Listener>,
     /// Whether the call reaches a port that is not known to be declared. Older tapes have only the ports with a name.
     has_other_port: bool,
+}
+
+/// The place in a pod at which a call ends.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub enum Listener {
+    Port(u16),
+    /// A Unix socket, as in `unix:///run/app.sock`.
+    Socket(Name),
 }
 
 /// The new destination of a call that a change sends to another Service or out of the cluster.
@@ -55,17 +66,20 @@ impl Reach {
                     &[]
                 }
             };
+            let is_captured = outcome.path.arrival.is_some_and(|arrival| arrival.captured && !arrival.by_ztunnel);
             for address in addresses {
-                reach.add_address(index, *address, as_of);
+                reach.add_address(index, *address, is_captured, as_of);
             }
         }
         reach
     }
 
-    fn add_address(&mut self, index: &Index, address: Endpoint, as_of: Ktime) {
+    /// `is_captured` is set if the sidecar of the destination gets the connection.
+    fn add_address(&mut self, index: &Index, address: Endpoint, is_captured: bool, as_of: Ktime) {
+        let forward = |pod: &Pod, port| is_captured.then(|| find_default_endpoint(index, pod, port, as_of)).flatten();
         let owner = index.address_owner(address.ip, as_of);
         match owner {
-            AddressOwner::Pod(pod) => self.add_pod(pod, address.port),
+            AddressOwner::Pod(pod) => self.add_pod(pod, address.port, forward(pod, address.port)),
             AddressOwner::Service(service) => self.add_namespace(service),
             AddressOwner::External | AddressOwner::Unknown(_) => self.is_outside = true,
             AddressOwner::Node(_) | AddressOwner::Tombstone(_) => {}
@@ -75,7 +89,7 @@ impl Reach {
         add(&mut self.hosts, &service.hostname);
         for endpoint in index.kube_proxy_endpoints(service, port, as_of).iter().filter(|endpoint| endpoint.ready) {
             match index.address_owner(endpoint.ip, as_of) {
-                AddressOwner::Pod(pod) => self.add_pod(pod, endpoint.port),
+                AddressOwner::Pod(pod) => self.add_pod(pod, endpoint.port, forward(pod, endpoint.port)),
                 AddressOwner::External | AddressOwner::Unknown(_) => self.is_outside = true,
                 _ => {}
             }
@@ -86,10 +100,19 @@ impl Reach {
         add(&mut self.namespaces, &service.key.namespace);
     }
 
-    fn add_pod(&mut self, pod: &Pod, port: u16) {
+    fn add_pod(&mut self, pod: &Pod, port: u16, forwarded: Option<Listener>) {
         add(&mut self.namespaces, &pod.key.namespace);
         let workload = ObjectKey { namespace: pod.key.namespace.clone(), name: pod.workload.name.clone() };
         add(&mut self.workloads, &workload);
+        self.forwarded = self.forwarded.take().or(forwarded.clone());
+        let port = match forwarded.unwrap_or(Listener::Port(port)) {
+            Listener::Port(port) => port,
+            socket @ Listener::Socket(_) => {
+                self.has_other_port = true;
+                self.undeclared.get_or_insert((workload, socket));
+                return;
+            }
+        };
         let has_envoy = matches!(*pod.enrolment, Enrolment::Sidecar(_) | Enrolment::Gateway);
         let declared = if has_envoy && STATUS_PORTS.contains(&port) {
             Some(true)
@@ -99,7 +122,7 @@ impl Reach {
         self.has_other_port |=
             !declared.unwrap_or_else(|| pod.template.named_ports.iter().any(|own| own.number == port));
         if declared == Some(false) {
-            self.undeclared.get_or_insert((workload, port));
+            self.undeclared.get_or_insert((workload, Listener::Port(port)));
         }
     }
 
@@ -118,15 +141,37 @@ impl Reach {
         (leaves_cluster || host.is_some()).then_some(Diversion { host, leaves_cluster })
     }
 
-    /// Returns the workload and the port if the call reached only declared ports before a change, and no longer does.
-    pub(super) fn find_lost_port(&self, before: &Self) -> Option<(ObjectKey, u16)> {
-        self.undeclared.clone().filter(|_| !before.has_other_port && !before.workloads.is_empty())
+    /// Returns the workload and the undeclared listener to which a change leads the call. Before the change, the call
+    /// has reached only declared ports, or had another `defaultEndpoint`.
+    pub(super) fn find_lost_port(&self, before: &Self) -> Option<(ObjectKey, Listener)> {
+        let is_new = !before.has_other_port || self.forwarded != before.forwarded;
+        self.undeclared.clone().filter(|_| is_new && !before.workloads.is_empty())
     }
+}
+
+/// Returns where the pod's sidecar sends the calls of a port, if that is not the same port
+/// (`buildInboundClustersFromSidecar`).
+fn find_default_endpoint(index: &Index, pod: &Pod, port: u16, as_of: Ktime) -> Option<Listener> {
+    let listeners = &ProxyScope::new(index, pod, as_of).sidecar?.ingress;
+    let endpoint = listeners.iter().find(|listener| listener.port.number == port)?.default_endpoint.as_ref()?;
+    if endpoint.starts_with("unix://") {
+        return Some(Listener::Socket(endpoint.clone()));
+    }
+    endpoint.rsplit_once(':')?.1.parse().ok().filter(|own| *own != port).map(Listener::Port)
 }
 
 fn add<T: PartialEq + Clone>(known: &mut SmallVec<[T; 1]>, value: &T) {
     if !known.contains(value) {
         known.push(value.clone());
+    }
+}
+
+impl fmt::Display for Listener {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Port(port) => write!(f, "port {port}"),
+            Self::Socket(path) => f.write_str(path),
+        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Finds the objects with which a namespace, or the whole mesh, can require mutual TLS without breaking a known call.
 
-use super::{CallChange, ChangedFacts, Effect, OldRoute, RepairMeans, RepairPlan, TrackedCall};
+use super::{CallChange, ChangedFacts, Effect, EffectDoubt, OldRoute, RepairMeans, RepairPlan, TrackedCall};
 use crate::fix::ObjectChange;
 use crate::mesh::facts::{Enrolment, Fact, Kind, Labels, MtlsMode, ObjectKey, PeerAuthentication, Pod, Timestamp};
 use crate::mesh::index::Index;
@@ -22,6 +22,8 @@ pub struct StrictPlan {
     pub repairs: RepairPlan,
     /// The calls that `policy` alone would break, or whose open connections it may break.
     pub blockers: Vec<(usize, CallChange)>,
+    /// Why the effect is unknown, for each call in [`RepairPlan::undecided`].
+    pub doubts: Vec<(usize, Vec<EffectDoubt>)>,
 }
 
 /// The creation time of a new policy. The maximum value makes the new policy younger than all existing ones.
@@ -49,7 +51,16 @@ pub fn find_strict_plan(index: &mut Index, namespace: &Name, calls: &[&TrackedCa
         repairs = RepairPlan { unsolved: repairs.repairs.into_keys().collect(), ..RepairPlan::default() };
     }
     let blocks = |change: &CallChange| change.effect == Effect::Breaks || change.old_route == Some(OldRoute::Fails);
+    let find_doubts = |call: &usize| {
+        let mut doubts = effects[*call].doubts.clone();
+        // A blocker has no doubts of its own until it is repaired.
+        if doubts.is_empty() {
+            doubts.extend(calls[*call].before.left_out().cloned().map(EffectDoubt::Caveat));
+        }
+        (*call, if doubts.is_empty() { vec![EffectDoubt::OpenOutcome] } else { doubts })
+    };
     StrictPlan {
+        doubts: repairs.undecided.iter().map(find_doubts).collect(),
         policy: Some(ObjectChange { before, after, weakens: Vec::new() }),
         repairs,
         blockers: effects.into_iter().enumerate().filter(|(_, change)| blocks(change)).collect(),
@@ -59,6 +70,7 @@ pub fn find_strict_plan(index: &mut Index, namespace: &Name, calls: &[&TrackedCa
 fn with_policy<'i>(index: &'i mut Index, policy: &Fact, as_of: Ktime) -> ChangedFacts<'i> {
     let mut changed = ChangedFacts::unchanged(index, as_of);
     changed.trial.apply(as_of, policy);
+    changed.changed_namespaces.insert(policy.key().namespace);
     changed
 }
 

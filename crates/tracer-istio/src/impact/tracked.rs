@@ -1,6 +1,7 @@
 //! Follows one call through a change: its new connections, and a connection that is open when the change arrives.
 
-use super::{CallPrediction, ChangedFacts, Diversion, Effect};
+use super::peers::is_about_peers;
+use super::{CallPrediction, ChangedFacts, Diversion, Effect, Listener};
 use crate::mesh::facts::{Kind, ObjectKey};
 use crate::mesh::index::Index;
 use crate::net::Ktime;
@@ -40,8 +41,10 @@ pub struct CallChange {
     pub effect: Effect,
     /// The prediction after the change. With `OldRoute::Fails`, it is the prediction for the open connection.
     pub after: CallPrediction,
-    /// Why the effect is unknown, unless the reason is that several outcomes are possible.
-    pub doubt: Option<EffectDoubt>,
+    /// Why the effect is unknown. Empty for any other effect.
+    pub doubts: Vec<EffectDoubt>,
+    /// The effect if none of `doubts` comes true.
+    pub simulated: Effect,
     pub diversion: Option<Diversion>,
     /// Set if the change does not reach an open connection of the call.
     pub old_route: Option<OldRoute>,
@@ -57,13 +60,42 @@ pub enum OldRoute {
     FailsAlready,
 }
 
-/// A reason why a call may break, although the simulation delivers it.
+/// A reason why the effect of a change on a call is unknown.
 #[derive(Clone, PartialEq, Debug)]
 pub enum EffectDoubt {
     /// The change adds this caveat, or changes its object.
     Caveat(Caveat),
-    /// The call reaches this port of this workload, which no container declares any more.
-    UndeclaredPort(ObjectKey, u16),
+    /// The change alters what the network policy of this caveat can know about the call.
+    OtherPeers(Caveat),
+    /// The call reaches this listener of this workload, which no container declares.
+    UndeclaredPort(ObjectKey, Listener),
+    /// Several outcomes are possible.
+    OpenOutcome,
+    /// An open connection would break, but none is known to exist.
+    OpenConnection,
+}
+
+impl CallChange {
+    /// Returns the first doubt that the verdicts and `old_route` do not show.
+    pub fn doubt(&self) -> Option<&EffectDoubt> {
+        self.doubts.iter().find(|doubt| !matches!(doubt, EffectDoubt::OpenOutcome | EffectDoubt::OpenConnection))
+    }
+
+    /// Makes the effect unknown.
+    pub fn add_doubt(&mut self, doubt: EffectDoubt) {
+        self.effect = Effect::Unknown;
+        self.doubts.push(doubt);
+    }
+
+    /// Adds what another state of the same call leaves open, if the effect in this one is unknown.
+    #[must_use]
+    pub fn with_doubts_of(mut self, other: Self) -> Self {
+        if self.effect == Effect::Unknown {
+            self.doubts.extend(other.doubts);
+            self.simulated = self.simulated.min(other.simulated);
+        }
+        self
+    }
 }
 
 impl TrackedCall {
@@ -104,16 +136,19 @@ impl TrackedCall {
             return new;
         }
         let before = kept.earlier.as_ref().unwrap_or(&self.before);
-        let open = self.compare(changed, before, changed.predict(kept.connection.requests()));
+        let mut open = self.compare(changed, before, changed.predict(kept.connection.requests()));
         let old_route = Some(OldRoute::Fails);
         match open.effect {
             Effect::Breaks if kept.is_seen => CallChange { old_route, ..open },
-            Effect::Breaks => CallChange { effect: Effect::Unknown, old_route, ..open },
-            Effect::Unknown if new.effect != Effect::Unknown => CallChange { old_route, ..open },
+            Effect::Breaks => {
+                open.add_doubt(EffectDoubt::OpenConnection);
+                CallChange { old_route, simulated: Effect::None, ..open }.with_doubts_of(new)
+            }
+            Effect::Unknown if new.effect != Effect::Unknown => CallChange { old_route, ..open }.with_doubts_of(new),
             _ if open.after.verdict.class == Class::Rejected => {
                 CallChange { old_route: Some(OldRoute::FailsAlready), ..new }
             }
-            _ => CallChange { old_route: Some(OldRoute::Works), ..new },
+            _ => CallChange { old_route: Some(OldRoute::Works), ..new }.with_doubts_of(open),
         }
     }
 
@@ -123,7 +158,8 @@ impl TrackedCall {
             None => CallChange {
                 effect: Effect::None,
                 after: self.before.clone(),
-                doubt: None,
+                doubts: Vec::new(),
+                simulated: Effect::None,
                 diversion: None,
                 old_route: None,
             },
@@ -131,51 +167,57 @@ impl TrackedCall {
     }
 
     fn compare(&self, changed: &ChangedFacts<'_>, before: &CallPrediction, after: CallPrediction) -> CallChange {
-        let mut effect =
-            if self.works { Effect::on_working_call(before, &after) } else { Effect::between(before, &after) };
+        let effect = if self.works { Effect::on_working_call(before, &after) } else { Effect::between(before, &after) };
         let is_delivered = |prediction: &CallPrediction| prediction.verdict.class != Class::Rejected;
-        let (mut doubt, mut diversion) = (None, changed.find_new_alias(&self.call));
+        let (mut doubts, mut diversion) = (Vec::new(), changed.find_new_alias(&self.call));
         if is_delivered(before) && is_delivered(&after) {
+            let caveats =
+                find_caveats(changed, before, &after).into_iter().chain(self.find_left_out(changed, before, &after));
+            doubts.extend(caveats.cloned().map(EffectDoubt::Caveat));
+            let has_other_peers = after.peers.iter().any(|peer| before.peers.binary_search(peer).is_err());
+            let policy = after.caveats.iter().find(|caveat| has_other_peers && is_about_peers(caveat));
+            doubts.extend(policy.filter(|_| !before.peers.is_empty()).cloned().map(EffectDoubt::OtherPeers));
             let lost_port =
                 after.reach.find_lost_port(&before.reach).filter(|_| changed.find_probed_pod(&self.call).is_none());
-            let caveat = find_caveat(changed, before, &after).or_else(|| self.find_left_out(changed, before, &after));
-            doubt = (caveat.cloned().map(EffectDoubt::Caveat))
-                .or(lost_port.map(|(workload, port)| EffectDoubt::UndeclaredPort(workload, port)));
+            doubts.extend(lost_port.map(|(workload, port)| EffectDoubt::UndeclaredPort(workload, port)));
             diversion = after.reach.find_diversion(&before.reach);
         }
-        if doubt.is_some() {
-            effect = Effect::Unknown;
-        } else if diversion.is_some() && effect == Effect::None {
-            effect = Effect::Reroutes;
-        }
-        CallChange { effect, after, doubt, diversion, old_route: None }
+        let simulated = match effect {
+            Effect::Unknown => {
+                doubts.push(EffectDoubt::OpenOutcome);
+                Effect::None
+            }
+            Effect::None if diversion.is_some() => Effect::Reroutes,
+            effect => effect,
+        };
+        let effect = if doubts.is_empty() { simulated } else { Effect::Unknown };
+        CallChange { effect, after, doubts, simulated, diversion, old_route: None }
     }
 
-    /// Returns a part that the facts lack of an object on the call's path, if the change removes that part or can
-    /// interact with it. It can if it changes the call's outcome, or an object that may apply to the call.
+    /// Returns the parts that the facts lack of the objects on the call's path, if the change removes these parts or can
+    /// interact with them. It can if it changes the call's outcome, or an object that may apply to the call.
     fn find_left_out<'p>(
         &self,
         changed: &ChangedFacts<'_>,
         before: &'p CallPrediction,
         after: &'p CallPrediction,
-    ) -> Option<&'p Caveat> {
+    ) -> impl Iterator<Item = &'p Caveat> + use<'p> {
         let client = match &self.call.from {
             CallSource::Pod(key) => Some(&key.namespace),
             CallSource::Ip(_) => None,
         };
         let namespaces = after.namespaces().iter().chain(client);
         let may_interact = before.outcomes != after.outcomes || changed.has_changed_in(namespaces);
-        let is_left_out = |caveat: &&Caveat| matches!(caveat, Caveat::Field { .. } | Caveat::Unread { .. });
-        before.caveats.iter().filter(is_left_out).find(|caveat| may_interact || !after.caveats.contains(caveat))
+        before.left_out().filter(move |caveat| may_interact || !after.caveats.contains(caveat))
     }
 }
 
-/// Returns a caveat by which the change may break the call.
-fn find_caveat<'p>(
+/// Returns the caveats by which the change may break the call.
+fn find_caveats<'p>(
     changed: &ChangedFacts<'_>,
     before: &'p CallPrediction,
     after: &'p CallPrediction,
-) -> Option<&'p Caveat> {
+) -> Vec<&'p Caveat> {
     let is_changed = |caveat: &&Caveat| find_object(caveat).is_some_and(|(kind, key)| changed.has_changed(kind, key));
     let known_objects: HashSet<_> = before.caveats.iter().filter_map(find_object).collect();
     let is_new = |caveat: &&Caveat| match find_object(caveat) {
@@ -184,11 +226,11 @@ fn find_caveat<'p>(
     };
     // The simulation decides what happens without a policy. It cannot decide whether a call needs an extension.
     let is_extension = |caveat: &&Caveat| matches!(caveat, Caveat::Extension { .. } | Caveat::WaypointExtension { .. });
-    let added = after.caveats.iter().find(|caveat| is_changed(caveat) || is_new(caveat));
-    let removed = || before.caveats.iter().find(|caveat| is_changed(caveat) && is_extension(caveat));
+    let added = after.caveats.iter().filter(|caveat| is_changed(caveat) || is_new(caveat));
+    let removed = before.caveats.iter().filter(|caveat| is_changed(caveat) && is_extension(caveat));
     // If several policies may allow the request, the one that does may be gone.
-    let narrowed = || before.caveats.iter().find(is_changed).and(after.caveats.iter().find(|own| is_policy(own)));
-    added.or_else(removed).or_else(narrowed)
+    let narrowed = before.caveats.iter().find(is_changed).and(after.caveats.iter().find(|own| is_policy(own)));
+    added.chain(removed).chain(narrowed).collect()
 }
 
 fn is_policy(caveat: &Caveat) -> bool {
@@ -210,11 +252,18 @@ impl fmt::Display for EffectDoubt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Caveat(caveat) => caveat.fmt(f),
-            Self::UndeclaredPort(workload, port) => write!(
+            Self::OtherPeers(caveat) => {
+                write!(f, "the labels, the service account or the port of the call's pods change, and {caveat}")
+            }
+            Self::UndeclaredPort(workload, listener) => write!(
                 f,
-                "the call reaches port {port} of {workload}, which no container declares after the change; it breaks \
+                "the call reaches {listener} of {workload}, which no container declares after the change; it breaks \
                  unless a process listens there"
             ),
+            Self::OpenOutcome => f.write_str(
+                "the effect depends on the endpoint that the proxy picks, or on the path or headers of a request",
+            ),
+            Self::OpenConnection => f.write_str("a connection that the client keeps open would break"),
         }
     }
 }

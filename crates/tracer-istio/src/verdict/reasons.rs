@@ -38,6 +38,8 @@ pub enum ReasonTrait {
     Lasting,
     /// Istio did not decide the outcome, so such a flow says nothing about its routes.
     OutsideIstio,
+    /// Users write a policy or a route in order to get this result for some clients.
+    Filter,
 }
 
 /// The columns of a reason that decide behaviour.
@@ -263,12 +265,12 @@ reasons! {
         "Send the Service's name as Host, or add a ServiceEntry for this Host."
         log "Source: `502 - direct_response` without a cluster: the route `block_all`.",
         confirm [ROUTES, OUTBOUND_POLICY];
-    NoRoute = "no-route": Rejected, Request, Predicted, alerts [Rejected], traits []
+    NoRoute = "no-route": Rejected, Request, Predicted, alerts [Rejected], traits [Filter]
         "A VirtualService, HTTPRoute or GRPCRoute matches this Host, but none of its routes matches the request, so the client's proxy or a waypoint answered 404."
         "Add a route without a match at the end, or correct the matches."
         log "Source: `404 NR route_not_found` without a cluster.",
         confirm [ROUTES, "kubectl get virtualservice,httproute,grpcroute -A -o yaml"];
-    AnsweredByRoute = "answered-by-route": Rejected, Request, Predicted, alerts [Rejected], traits []
+    AnsweredByRoute = "answered-by-route": Rejected, Request, Predicted, alerts [Rejected], traits [Filter]
         "The client's proxy or a waypoint answered the request itself, because the matching route has a redirect, a fixed response, or no destination with a weight above 0."
         "If that is not intended, correct that route of the VirtualService or HTTPRoute."
         log "Source: a line without a cluster, with the status that the route sets: `301 -` for a redirect, `500 - direct_response` for a rule whose backends have no weight.",
@@ -298,12 +300,12 @@ reasons! {
         "In an AuthorizationPolicy, allow the client and the port by a rule without HTTP conditions; for a PeerAuthentication, use mutual TLS, or set `portLevelMtls` to PERMISSIVE for this port."
         log "Source, if it has a sidecar: `0 UR` (TCP) or `503 UC` on `PassthroughCluster`. The destination's ztunnel: `connection complete` with `error=\"connection closed due to policy rejection…\"`; a plaintext client has no `src.identity`. For a call in a tunnel, the source's ztunnel logs `http status: 401 Unauthorized`.",
         confirm [ZTUNNEL, POLICIES, "istioctl ztunnel-config policies", "kubectl logs -n istio-system daemonset/ztunnel | grep IP:PORT"], fix Delivered;
-    AuthorizationDenied = "authorization-denied": Rejected, Request, Predicted, alerts [Rejected], traits []
+    AuthorizationDenied = "authorization-denied": Rejected, Request, Predicted, alerts [Rejected], traits [Filter]
         "An AuthorizationPolicy at the destination or its waypoint denied the client."
         "Allow the call in that AuthorizationPolicy; a rule for a principal or a namespace matches only calls with mutual TLS, because plaintext has no identity."
         log "Destination: `403 - rbac_access_denied_matched_policy[ns[NAMESPACE]-policy[POLICY]-rule[N]]`; on a TCP chain `0 -` with the same text as connection termination details. Source: `403 - via_upstream`.",
         confirm ["istioctl experimental authz check SERVER", "kubectl get authorizationpolicy -A", SERVER_LOG], fix MutualTls;
-    TokenRefused = "token-refused": Rejected, Request, Predicted, alerts [Rejected], traits []
+    TokenRefused = "token-refused": Rejected, Request, Predicted, alerts [Rejected], traits [Filter]
         "A RequestAuthentication of the destination does not accept the token of the request, or requires a token that is missing, so the destination's proxy answered 401."
         "Send a valid token with the right audience, from an issuer that the RequestAuthentication names; a request without a token passes unless a rule has `presence: REQUIRED`."
         log "Destination: `401 - jwt_authn_access_denied{...}`, which names what is wrong with the token. Source: `401 - via_upstream`.",
@@ -338,7 +340,7 @@ reasons! {
         "Look up the drop reason: NETFILTER_DROP is a NetworkPolicy or firewall rule, TCP_LISTEN_OVERFLOW a full accept queue."
         log "As for `timed-out`: the proxy only notices that there is no answer.",
         confirm ["kubectl get networkpolicy -A", "nft list ruleset   # in the pod and on its node", "nstat -az | grep -i drop"];
-    NetworkPolicyDenied = "network-policy-denied": Rejected, Configuration, Predicted, alerts [Rejected, Dropped], traits []
+    NetworkPolicyDenied = "network-policy-denied": Rejected, Configuration, Predicted, alerts [Rejected, Dropped], traits [Filter]
         "NetworkPolicies isolate one of the pods and none of their rules admits this connection, so the network plugin drops it."
         "If the call is intended, add a NetworkPolicy that admits it on the port that is on the wire: the target port, or 15008 in ambient mode."
         log "As for `timed-out`: the proxy only notices that there is no answer. ztunnel logs `connection timed out, maybe a NetworkPolicy is blocking HBONE port 15008`.",

@@ -4,9 +4,12 @@
 mod kinds;
 mod rollout;
 
+pub use kinds::can_change_proxies_or_network;
+pub(super) use kinds::{is_injector, is_unsimulated_group};
 pub use rollout::{AppliedChange, ChangedWorkload};
 
-use super::{FactsError, FactsLocation, Mistake, ReadOptions, SourceObject, SourceObjects};
+use super::source_object::describe_object;
+use super::{Duplicate, FactsError, FactsLocation, Mistake, ReadOptions, SourceObject, SourceObjects};
 use crate::IstioInstallation;
 use crate::derive::{InvalidWorkload, WorkloadManifest};
 use crate::lower::{LowerError, ROUTE_IGNORED, lower};
@@ -15,6 +18,7 @@ use kinds::NamedKind;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
+use tracer_istio::gap::GapKind;
 use tracer_istio::mesh::facts::{Delta, Fact, Kind, ObjectKey, UnreadObject, UnreadValue, Workload};
 use tracer_istio::net::Name;
 use tracer_text::{object_name, phrase};
@@ -50,8 +54,7 @@ pub struct Manifests {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ChangeGap {
     pub text: String,
-    /// Whether the part was not read or not understood. Otherwise, it is only not simulated.
-    pub is_unread: bool,
+    pub kind: GapKind,
     pub scope: GapScope,
 }
 
@@ -98,11 +101,11 @@ pub enum ManifestError {
 
 impl ChangeGap {
     pub fn unread(text: String, scope: GapScope) -> Self {
-        Self { text, is_unread: true, scope }
+        Self { text, kind: GapKind::UnreadChange, scope }
     }
 
     pub fn unsimulated(text: String, scope: GapScope) -> Self {
-        Self { text, is_unread: false, scope }
+        Self { text, kind: GapKind::Change, scope }
     }
 }
 
@@ -139,6 +142,12 @@ impl Manifests {
         !self.workloads.is_empty() || !self.deleted_workloads.is_empty()
     }
 
+    /// Returns whether the change sets the replicas of this Deployment to 0.
+    pub fn stops_deployment(&self, ObjectKey { namespace, name }: &ObjectKey) -> bool {
+        let id = (namespace.clone(), Workload { kind: "Deployment".into(), name: name.clone() });
+        self.workloads.get(&id).is_some_and(|manifest| manifest.replicas == Some(0))
+    }
+
     fn add_objects(&mut self, source: &SourceObjects, istio: &IstioInstallation) -> Result<(), ManifestError> {
         if !source.skipped_directories.is_empty() {
             let names = source.skipped_directories.iter().map(|path| phrase(&path.to_string_lossy()).into_owned());
@@ -151,10 +160,17 @@ impl Manifests {
         if !mistakes.is_empty() {
             return Err(ManifestError::Mistakes(mistakes));
         }
-        source.objects.iter().try_for_each(|object| self.add_object(object, istio))
+        let evaluated = source.objects.iter().map(|object| self.add_object(object, istio));
+        let evaluated = evaluated.collect::<Result<Vec<bool>, _>>()?;
+        for (_, duplicate) in Duplicate::find_all(&source.objects).into_iter().filter(|(at, _)| evaluated[*at]) {
+            let scope = duplicate.find_namespace().map_or(GapScope::Cluster, GapScope::Namespace);
+            self.gaps.push(ChangeGap { text: duplicate.to_string(), kind: GapKind::Duplicate, scope });
+        }
+        Ok(())
     }
 
-    fn add_object(&mut self, source: &SourceObject, istio: &IstioInstallation) -> Result<(), ManifestError> {
+    /// Returns whether the object is evaluated.
+    fn add_object(&mut self, source: &SourceObject, istio: &IstioInstallation) -> Result<bool, ManifestError> {
         let place = || source.place.clone();
         let workload = WorkloadManifest::read(&source.value).map_err(|error| ManifestError::InvalidWorkload {
             place: place(),
@@ -166,7 +182,7 @@ impl Manifests {
         let delta = object.map(|object| lower(&ClusterEvent::Applied(Box::new(object)), istio)).transpose();
         let delta = delta.map_err(|error| ManifestError::Unnamed { place: place(), error })?.flatten();
         let (kind, namespace) = (phrase(source.kind()), source.namespace());
-        let name = || describe_object(&kind, namespace, source.name());
+        let name = || source.describe();
         if let Some(unread) = delta.as_ref().and_then(Delta::unread) {
             if unread.values.iter().any(is_invalid) {
                 return Err(ManifestError::InvalidValue { place: place(), object: unread.clone() });
@@ -184,10 +200,16 @@ impl Manifests {
             Some(Delta::Remove(Kind::MeshConfig, key)) => Some(key.clone()),
             _ => None,
         };
-        if (delta.is_none() || plain_config_map.is_some()) && workload.is_none() {
+        let wrapper = source.to_wrapper();
+        self.gaps.extend(wrapper.iter().map(|wrapper| {
+            let scope = wrapper.namespace.clone().map_or(GapScope::Cluster, GapScope::Namespace);
+            ChangeGap { text: wrapper.to_string(), kind: GapKind::Wrapped, scope }
+        }));
+        let is_ignored = (delta.is_none() || plain_config_map.is_some()) && workload.is_none();
+        if is_ignored {
             self.plain_config_maps.extend(plain_config_map);
             *self.ignored.entry(kind.to_string()).or_default() += 1;
-            if kinds::can_affect_calls(source) {
+            if wrapper.is_none() && kinds::can_affect_calls(source) {
                 let scope = if kinds::configures_mesh(source) { GapScope::Cluster } else { GapScope::of(namespace) };
                 self.add_unsimulated(&name(), scope);
             }
@@ -212,7 +234,7 @@ impl Manifests {
             }
             self.workloads.insert(id, manifest);
         }
-        Ok(())
+        Ok(!is_ignored)
     }
 
     fn add_unsimulated(&mut self, object: &str, scope: GapScope) {
@@ -242,7 +264,7 @@ impl Manifests {
     /// written as `shop/web` or `web`. In the second form, the parameter `namespace` supplies the namespace.
     pub fn delete(&mut self, kind: &str, object: &str, namespace: &str, istio: &IstioInstallation) {
         let (namespace, name) = object.split_once('/').unwrap_or((namespace, object));
-        let deletion = || format!("deleting {}", describe_object(&phrase(kind), namespace, name));
+        let deletion = || format!("deleting {}", describe_object(kind, namespace, name));
         let ignored = match kinds::parse_kind(kind) {
             NamedKind::Workload(known) => {
                 if known == "Deployment" {
@@ -270,7 +292,7 @@ impl Manifests {
             NamedKind::Unknown => {
                 let text =
                     format!("the effect of {} is unknown, because this version does not know the kind", deletion());
-                self.gaps.push(ChangeGap::unread(text, GapScope::of(namespace)));
+                self.gaps.push(ChangeGap { text, kind: GapKind::UnknownName, scope: GapScope::of(namespace) });
                 phrase(kind)
             }
         };
@@ -289,11 +311,6 @@ impl Manifests {
         self.deltas.extend(delta);
         is_fact
     }
-}
-
-fn describe_object(kind: &str, namespace: &str, name: &str) -> String {
-    let separator = if namespace.is_empty() { "" } else { "/" };
-    format!("{kind} {}{separator}{}", object_name(namespace), object_name(name))
 }
 
 /// Joins the first `MAX_NAMED` items, and counts the others.

@@ -3,7 +3,7 @@
 use super::document::{RawObject, split_objects};
 use super::location::{Input, InputText};
 use super::mistake::Mistake;
-use super::{FactsError, FactsLocation};
+use super::{FactsError, FactsLocation, Wrapper};
 use crate::IstioInstallation;
 use crate::object::{ConfigMap, Object, ObjectKind};
 use crate::schema::{self, Finding};
@@ -108,6 +108,13 @@ impl SourceObjects {
     }
 }
 
+/// Returns a clean text such as `Service shop/web`.
+pub(super) fn describe_object(kind: &str, namespace: &str, name: &str) -> String {
+    let separator = if namespace.is_empty() { "" } else { "/" };
+    let [namespace, name] = [namespace, name].map(tracer_text::object_name);
+    format!("{} {namespace}{separator}{name}", tracer_text::phrase(kind))
+}
+
 impl SourceObject {
     pub(super) fn new(place: &FactsLocation, raw: RawObject<'_>, with_lines: bool) -> Result<Self, FactsError> {
         let RawObject { content, document, default_namespace, is_appended, template } = raw;
@@ -158,6 +165,25 @@ impl SourceObject {
         self.value["metadata"]["name"].as_str().unwrap_or_default()
     }
 
+    /// Returns whether the objects of this kind can become facts.
+    pub fn is_fact(&self) -> bool {
+        ObjectKind::from_api(self.api_version(), self.kind()).is_some()
+    }
+
+    /// Returns a clean text such as `Service shop/web`.
+    pub(super) fn describe(&self) -> String {
+        describe_object(self.kind(), self.namespace(), self.name())
+    }
+
+    pub(super) fn describe_place(&self) -> String {
+        format!("{}:{}", self.place, self.line)
+    }
+
+    /// Returns what this object contains or deploys, if that can affect a call.
+    pub fn to_wrapper(&self) -> Option<Wrapper> {
+        Wrapper::find(self, &self.tree)
+    }
+
     /// Returns the line of the field at a JSON pointer, such as `/spec/ports/0/name`. For a missing field, returns the
     /// line of its nearest parent.
     pub fn line_of(&self, pointer: &str) -> usize {
@@ -197,12 +223,9 @@ impl SourceObject {
     }
 
     fn to_mistake(&self, Finding { line, field, why, fix }: Finding) -> Mistake {
-        let (kind, name) = (tracer_text::phrase(self.kind()), tracer_text::object_name(self.name()));
-        let object = match self.namespace() {
-            _ if name.is_empty() => format!("{kind} without a name"),
-            "" => format!("{kind} {name}"),
-            namespace => format!("{kind} {}/{name}", tracer_text::object_name(namespace)),
-        };
+        let is_unnamed = self.name().is_empty();
+        let object =
+            if is_unnamed { format!("{} without a name", tracer_text::phrase(self.kind())) } else { self.describe() };
         Mistake { place: self.place.clone(), line, object, field, why, fix }
     }
 

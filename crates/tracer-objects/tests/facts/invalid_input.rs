@@ -122,7 +122,11 @@ fn uses_the_last_of_two_versions_of_an_object() {
     let same = format!("{}\n---\n{}", namespace("1"), namespace("1"));
     assert_eq!(remarks(&same), Vec::<String>::new());
     let differs = format!("{}\n---\n{}", namespace("1"), namespace("2"));
-    assert_eq!(remarks(&differs), ["Namespace a occurs twice with different content; the last one is used"]);
+    let [remark] = &remarks(&differs)[..] else { panic!("expected one remark") };
+    assert!(
+        remark.starts_with("Namespace a is at ") && remark.contains(":1 and at ") && remark.contains(":3 with"),
+        "{remark}"
+    );
     assert_eq!(facts(&differs).len(), 1);
 }
 

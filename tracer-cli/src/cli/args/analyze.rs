@@ -1,5 +1,6 @@
 //! The arguments of `analyze`.
 
+use super::GapArgs;
 use crate::command::AnswerFormat;
 use clap::Args;
 use std::path::PathBuf;
@@ -17,6 +18,8 @@ pub struct AnalyzeArgs {
     /// Set the namespace of objects without one [default: that of the kubeconfig context with --kube, or else default]
     #[arg(short, long, value_name = "NAMESPACE")]
     pub namespace: Option<String>,
+    #[command(flatten)]
+    pub gaps: GapArgs,
     /// Read the mesh from these files [default: a mesh with sidecar injection and STRICT is assumed]
     #[arg(long, value_name = "FILE|DIR|-", num_args = 1.., help_heading = "Facts")]
     pub facts: Vec<PathBuf>,

@@ -1,6 +1,6 @@
 //! The arguments of `impact`.
 
-use super::{AllNodesArgs, FactsArgs, SourceArgs, TimeArg};
+use super::{AllNodesArgs, FactsArgs, GapArgs, SourceArgs, TimeArg};
 use crate::command::AnswerFormat;
 use crate::command::impact::FailingEffect;
 use clap::builder::{StringValueParser, TypedValueParser};
@@ -25,19 +25,23 @@ pub struct ImpactArgs {
     /// Show for each namespace whether it can require mutual TLS today, and with which policies
     #[arg(long, conflicts_with_all = ["filename", "delete", "calls"])]
     pub strict: bool,
-    /// Propose NetworkPolicies that deny by default in this namespace, and admit the connections that were seen
+    /// Propose NetworkPolicies that deny by default in this namespace, and admit the connections that were seen; may
+    /// be repeated
     #[arg(long, value_name = "NAMESPACE", conflicts_with_all = ["filename", "delete", "calls", "strict"])]
-    pub network_policies: Option<String>,
-    /// Exit with 1 for these effects, separated by commas. A call that breaks, or a change that was not read, always
-    /// exits with 1
+    pub network_policies: Vec<String>,
+    /// Exit with 1 for these effects, separated by commas. A call that breaks, or input that was not read, always
+    /// exits with 1. `unknown` stands for all other gaps
     #[arg(long, value_name = "LIST", value_delimiter = ',', default_value = "breaks,unknown")]
     pub fail_on: Vec<FailingEffect>,
+    #[command(flatten)]
+    pub gaps: GapArgs,
     /// Set the namespace of objects and names without one. For a cluster, the default is that of kubectl's context
     #[arg(short, long, value_name = "NAMESPACE", default_value = "default", value_parser = NamespaceParser)]
     pub namespace: NamespaceArg,
-    /// Evaluate the calls in this file instead of observed connections: one per line, as for `explain --batch`
-    #[arg(long, value_name = "FILE|-", help_heading = "Source")]
-    pub calls: Option<PathBuf>,
+    /// Evaluate the calls in this file instead of observed connections: one per line, as for `explain --batch`; may
+    /// be repeated
+    #[arg(long, value_name = "FILE|-", num_args = 1.., help_heading = "Source")]
+    pub calls: Vec<PathBuf>,
     /// Read connections from a file that `run --inventory` writes; may be repeated, to merge those of several nodes
     #[arg(long, value_name = "FILE", conflicts_with_all = ["calls", "socket", "journal", "tape", "store", "all_nodes"], help_heading = "Source")]
     pub inventory: Vec<PathBuf>,

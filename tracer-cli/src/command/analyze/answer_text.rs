@@ -1,19 +1,27 @@
 //! The answer of `analyze` as text for a terminal.
 
+use crate::command::gap_lines::list_gaps;
 use crate::command::text::{BOLD, DIM, class_style, count, describe_reason, paint, write_wrapped};
 use std::collections::HashMap;
 use std::fmt::{self, Write};
-use tracer_api::{AnalyzeAnswer, Finding, FindingCall, ManifestChange, ManifestPlace, PatchedVerdict, Severity};
+use tracer_api::{
+    AllClear, AnalyzeAnswer, Conclusion, Coverage, Finding, FindingCall, ManifestChange, ManifestPlace, PatchedVerdict,
+    Severity,
+};
 
-pub(super) fn full_text(answer: &AnalyzeAnswer, columns: usize) -> String {
+pub(super) fn full_text(answer: &AnalyzeAnswer, coverage: &Coverage, columns: usize) -> String {
     let mut out = String::new();
     // Writing into a String cannot fail.
-    let _ = write_answer(answer, columns, &mut out);
+    let _ = write_answer(answer, coverage, columns, &mut out);
     out
 }
 
-fn write_answer(answer: &AnalyzeAnswer, columns: usize, out: &mut String) -> fmt::Result {
-    let AnalyzeAnswer { version: _, errors, hints, workloads, calls, findings, assumptions, caveats } = answer;
+fn reassure(_: AllClear) -> String {
+    "0 errors".to_owned()
+}
+
+fn write_answer(answer: &AnalyzeAnswer, coverage: &Coverage, columns: usize, out: &mut String) -> fmt::Result {
+    let AnalyzeAnswer { errors, hints, workloads, calls, findings, assumptions, gaps, .. } = answer;
     let mut shown = HashMap::new();
     for finding in findings {
         write_finding(finding, &mut shown, columns, out)?;
@@ -21,13 +29,18 @@ fn write_answer(answer: &AnalyzeAnswer, columns: usize, out: &mut String) -> fmt
     for sentence in assumptions {
         write_wrapped(sentence, "assumed: ", columns, Some(DIM), out)?;
     }
-    for sentence in caveats {
-        write_wrapped(sentence, "note: ", columns, None, out)?;
-    }
-    let [errors, hints, calls, workloads] =
-        [(errors, "error"), (hints, "hint"), (calls, "call"), (workloads, "workload")]
+    coverage.notes().try_for_each(|note| write_wrapped(&note.says, "note: ", columns, None, out))?;
+    list_gaps(gaps).iter().try_for_each(|line| writeln!(out, "{line}"))?;
+    let [errors, gaps, hints, calls, workloads] =
+        [(errors, "error"), (&gaps.len(), "gap"), (hints, "hint"), (calls, "call"), (workloads, "workload")]
             .map(|(number, noun)| count(*number as u64, noun));
-    writeln!(out, "{BOLD}{errors}, {hints}{BOLD:#} in {calls} that the manifests of {workloads} imply.")?;
+    let result = match coverage.conclude(answer.errors > 0) {
+        Conclusion::Clear(all_clear) => reassure(all_clear),
+        Conclusion::Problems if answer.gaps.is_empty() => errors,
+        Conclusion::Problems => format!("{errors}, {gaps}"),
+        Conclusion::Incomplete => format!("Incomplete: {gaps}"),
+    };
+    writeln!(out, "{BOLD}{result}, {hints}{BOLD:#} in {calls} that the manifests of {workloads} imply.")?;
     if answer.errors == 0 {
         writeln!(out, "Calls whose addresses are only in an image or in code are not checked.")?;
     }

@@ -67,6 +67,7 @@ pub(super) struct Client {
 pub(super) enum WireProtocol {
     Http,
     Http2,
+    Grpc,
     Tls,
     Tcp,
     ServerFirst,
@@ -91,11 +92,14 @@ impl Client {
         let authority = host.as_ref().map_or_else(|| to.to_string(), |host| format!("{host}:{}", to.port));
         let http = |http2| ClientBytes::Http { http2, host: MaybeKnown::Known(Some(tracer_text::host(&authority))) };
         let path = tracer_text::pattern(if path.is_empty() { "/" } else { path });
+        let headers = vec![("content-type".into(), "application/grpc".into())];
+        let of_grpc =
+            Arc::new(RequestHead { method: "POST".into(), path: path.clone(), headers, ..RequestHead::default() });
         let request = Arc::new(RequestHead { path, ..RequestHead::default() });
         let way = |wire: &WireProtocol| {
             let sends = match wire {
                 WireProtocol::Http => http(false),
-                WireProtocol::Http2 => http(true),
+                WireProtocol::Http2 | WireProtocol::Grpc => http(true),
                 WireProtocol::Tls => {
                     let sni = MaybeKnown::Known(host.as_deref().map(tracer_text::host));
                     ClientBytes::Tls { sni, alpn: [].into_iter().collect() }
@@ -103,7 +107,8 @@ impl Client {
                 WireProtocol::Tcp => ClientBytes::Other,
                 WireProtocol::ServerFirst => ClientBytes::Nothing,
             };
-            let (from, request) = (self.source.clone(), Some(Arc::clone(&request)));
+            let (from, request) =
+                (self.source.clone(), Some(Arc::clone(if *wire == WireProtocol::Grpc { &of_grpc } else { &request })));
             CallWay {
                 call: Call { from, to: *to, sends, uid: None, request, circumstances: Circumstances::default() },
                 client: self.clone(),
@@ -128,6 +133,7 @@ impl WireProtocol {
         match self {
             Self::Http => "http",
             Self::Http2 => "http2",
+            Self::Grpc => "grpc",
             Self::Tls => "tls",
             Self::Tcp => "tcp",
             Self::ServerFirst => "none",
@@ -138,7 +144,8 @@ impl WireProtocol {
     pub(super) fn of_scheme(scheme: &str) -> Option<Self> {
         Some(match scheme {
             "http" | "ws" => Self::Http,
-            "grpc" | "h2c" | "dns" => Self::Http2,
+            "h2c" => Self::Http2,
+            "grpc" | "dns" => Self::Grpc,
             "https" | "wss" | "tls" | "ssl" | "grpcs" | "rediss" | "amqps" | "ldaps" | "sasl_ssl" => Self::Tls,
             _ if SERVER_FIRST.iter().any(|(name, _)| *name == scheme) => Self::ServerFirst,
             _ if TCP_SCHEMES.contains(&scheme) => Self::Tcp,
@@ -173,7 +180,7 @@ pub(super) fn guess_wires(chart: &Chart<'_>, index: &Index, pod: &Pod, port: u16
     let probed = probes.find_map(|probe| match &probe["httpGet"] {
         get if is_port(&get["port"]) && get["scheme"] == "HTTPS" => Some(WireProtocol::Tls),
         get if is_port(&get["port"]) => Some(WireProtocol::Http),
-        _ => is_port(&probe["grpc"]["port"]).then_some(WireProtocol::Http2),
+        _ => is_port(&probe["grpc"]["port"]).then_some(WireProtocol::Grpc),
     });
     let server_first = SERVER_FIRST.iter().filter(|(_, ports)| ports.contains(&port));
     let is_server_first =

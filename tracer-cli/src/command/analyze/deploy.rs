@@ -25,9 +25,6 @@ pub(super) const MESHED_CLIENT: &str = "meshed";
 /// The creation time of new objects. In a conflict, Istio prefers the older objects of the mesh.
 const CREATED: &str = "2100-01-01T00:00:00Z";
 
-/// The API groups whose objects make no pods. Objects of any other unread group may belong to an operator.
-const PASSIVE_GROUPS: [&str; 7] = ["", "apps", "autoscaling", "batch", "cert-manager.io", "policy", "extensions"];
-
 pub(super) fn assumed_client(name: &str) -> ObjectKey {
     ObjectKey { namespace: CLIENT_NAMESPACE.into(), name: name.into() }
 }
@@ -42,9 +39,7 @@ pub(super) fn deploy(
     let synced = || Kind::ALL.iter().map(|kind| Delta::Synced(*kind));
     let (mut facts, known_workloads) =
         mesh.unwrap_or_else(|| (ClusterSnapshot::new(synced(), Vec::new(), ""), Vec::new()));
-    for object in &facts.left_out {
-        report.add_gap("not considered in the mesh", object);
-    }
+    super::input::report_unused_objects(objects, &facts.index, report);
     let mut deltas = Vec::new();
     let mut workloads: Vec<Value> = Vec::new();
     let mut replaced: HashSet<(Name, Workload)> = HashSet::new();
@@ -76,9 +71,6 @@ pub(super) fn deploy(
     }
     workloads.extend(add_outside_clients(index));
     facts.complete(known_workloads.iter().map(|object| &object.value).chain(&workloads));
-    for invalid in &facts.assumed.invalid {
-        report.add_gap("not considered", &invalid.to_string());
-    }
     report_unread_pods(objects, &facts.index, report);
     Ok(facts)
 }
@@ -124,13 +116,7 @@ fn lower_object(
     istio: &IstioInstallation,
     report: &mut AnalysisReport,
 ) -> Result<Option<Delta>, CommandError> {
-    let is_read = ObjectKind::ALL.iter().any(|kind| kind.name() == object.kind() && kind.group() == object.group());
-    if !is_read {
-        let group = object.group();
-        let is_passive = PASSIVE_GROUPS.contains(&group) || group.ends_with(".k8s.io") || group.ends_with(".istio.io");
-        if !is_passive && !super::scrapes::is_monitor(object) && object.kind() != "PrometheusRule" {
-            report.add_gap("not analyzed, like the pods that an operator makes of them, are the kinds", object.kind());
-        }
+    if !object.is_fact() {
         return Ok(None);
     }
     let mut dated = None;

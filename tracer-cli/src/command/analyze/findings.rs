@@ -1,6 +1,6 @@
 //! Simulates the implied calls, turns those that fail into findings, and plans their fixes.
 
-use super::call::{CallWay, ImpliedCall};
+use super::call::{CallWay, ImpliedCall, WireProtocol};
 use super::chart::{Chart, Place, locate};
 use super::deploy::{MESHED_CLIENT, PLAIN_CLIENT, assumed_client};
 use super::policies::has_open_rules;
@@ -8,15 +8,17 @@ use super::report::{AnalysisReport, new_finding};
 use crate::command::facts::NOW;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
-use tracer_api::{Finding, FindingCall, ManifestChange, Severity};
+use tracer_api::{Finding, FindingCall, Gap, ManifestChange, Severity};
 use tracer_istio::assumed::hide_placeholders;
 use tracer_istio::explain::{Explanation, explain};
 use tracer_istio::fix::{Fix, ObjectChange, RejectedCall, find_fix};
+use tracer_istio::gap::GapKind;
 use tracer_istio::mesh::facts::Fact;
 use tracer_istio::mesh::index::{Attribution, Index};
-use tracer_istio::net::HBONE_PORT;
-use tracer_istio::verdict::{Cause, Class, Reason, Verdict};
-use tracer_istio::walk::outcome::{CallSource, Caveat, ClientBytes};
+use tracer_istio::predict::predict;
+use tracer_istio::verdict::{Cause, Class, Reason, ReasonTrait, Verdict};
+use tracer_istio::walk::find_wire_connections;
+use tracer_istio::walk::outcome::{Call, CallSource, Caveat, Circumstances, ClientBytes};
 
 /// The largest number of calls to one server for which a fix is planned. Planning takes quadratic time.
 const MAX_PLANNED: usize = 64;
@@ -103,7 +105,7 @@ pub(super) fn simulate(
         }
         for group in &groups[errors..] {
             report.add(describe_group(chart, group, &Fix::default(), &[None]));
-            report.add_gap(
+            report.add_note(
                 "there are many hints, so analyze these servers alone to get the fixes of their hints",
                 server,
             );
@@ -121,21 +123,23 @@ fn judge<'c>(
     let (mut failed, mut is_sure) = (Vec::new(), call.is_certain);
     for way in &call.ways {
         let Ok(explanation) = explain(index, &way.call, NOW) else {
-            report.add_gap("calls are not checked whose client has no pod", &way.client.name);
+            let says = format!("the calls of {} are not checked, because it has no pod", way.client.name);
+            report.add_gap_if(call.is_certain, Gap::new(GapKind::Facts, says));
             is_sure = false;
             continue;
         };
         for caveat in explanation.caveats.iter().filter(|caveat| !matches!(caveat, Caveat::CutLifeline(_))) {
-            report.add_caveat(&caveat.to_string());
+            report.add_caveat(is_gap(caveat, call, way, &explanation.verdict), caveat);
         }
         is_sure &= is_sure_failure(index, way, &explanation);
         let Explanation { verdict, steps, .. } = explanation;
         // In ambient mode, a policy that admits no client to the port of the tunnel keeps out the whole mesh.
-        let lacks_tunnel = verdict.reason == Some(Reason::NetworkPolicyDenied)
-            && steps.last().is_some_and(|step| {
-                step.decision.contains(&format!("port {HBONE_PORT}")) && !step.because.contains("admits this port only")
-            });
-        let is_intended = is_intended(call, &verdict) && !lacks_tunnel;
+        let lacks_tunnel = || {
+            let mut connections = find_wire_connections(index, &way.call, NOW).into_iter();
+            verdict.reason == Some(Reason::NetworkPolicyDenied)
+                && connections.any(|connection| connection.check(index).has_closed_tunnel(index))
+        };
+        let is_intended = is_intended(call, &verdict) && !lacks_tunnel();
         if matches!(verdict.class, Class::Rejected | Class::Undetermined) && !is_intended {
             let decision = steps.last().map(|step| format!("{}: {} [{}]", step.at.code(), step.decision, step.because));
             failed.push(FailedWay { way, verdict, decision: decision.unwrap_or_default() });
@@ -145,16 +149,27 @@ fn judge<'c>(
     (!failed.is_empty()).then_some((if is_sure { Severity::Error } else { Severity::Hint }, failed))
 }
 
+/// Returns whether a caveat of this way is a gap, provided that it can hide a failure.
+///
+/// An object that was read only in part is a gap for every call. What depends on the client or on its bytes can hide an
+/// error only if the manifests show both. Otherwise, it can hide at most a hint.
+fn is_gap(caveat: &Caveat, call: &ImpliedCall, way: &CallWay, verdict: &Verdict) -> bool {
+    let can_hide_error = call.is_certain && !way.client.is_assumed && verdict.class != Class::Rejected;
+    match caveat.kind() {
+        GapKind::ServerFirst => can_hide_error && call.ways.iter().all(|own| own.wire != WireProtocol::ServerFirst),
+        GapKind::Gateway | GapKind::NetworkPolicy | GapKind::Policies | GapKind::Server | GapKind::Unsimulated => {
+            can_hide_error
+        }
+        _ => true,
+    }
+}
+
 /// Returns whether the verdict may only show that a policy or a route keeps out an arbitrary client.
 fn is_intended(call: &ImpliedCall, verdict: &Verdict) -> bool {
-    let is_filter = |reason| {
-        use Reason as R;
-        matches!(
-            reason,
-            R::NetworkPolicyDenied | R::AuthorizationDenied | R::TokenRefused | R::NoRoute | R::AnsweredByRoute
-        )
-    };
+    let is_filter = |reason: Reason| reason.has_trait(ReasonTrait::Filter);
+    let is_injected = |cause| cause == Some(Cause::FaultInjected);
     match (call.check, verdict.reason) {
+        _ if is_injected(verdict.cause()) || verdict.candidates.iter().any(|own| is_injected(own.cause)) => false,
         ("service", Some(reason)) => is_filter(reason) || reason == Reason::AmbientPolicyDenied,
         ("ingress", Some(reason)) => is_filter(reason),
         ("service" | "ingress", None) => verdict.candidates.iter().any(|own| is_filter(own.reason)),
@@ -166,6 +181,10 @@ fn is_intended(call: &ImpliedCall, verdict: &Verdict) -> bool {
 fn is_sure_failure(index: &Index, way: &CallWay, Explanation { verdict, outcomes, to, .. }: &Explanation) -> bool {
     let depends_on_request = matches!(way.call.sends, ClientBytes::Http { .. }) && !way.has_known_request;
     let is_sure = |reason: Reason, cause: Option<Cause>| match reason {
+        Reason::AnsweredByRoute if cause == Some(Cause::FaultInjected) && depends_on_request => {
+            let circumstances = Circumstances { any_request: true, ..way.call.circumstances };
+            predict(index, &Call { request: None, circumstances, ..way.call.clone() }, NOW).class == Class::Rejected
+        }
         Reason::NoRoute | Reason::AnsweredByRoute | Reason::TokenRefused => !depends_on_request,
         Reason::AuthorizationDenied => {
             let namespace = match &to.identity {

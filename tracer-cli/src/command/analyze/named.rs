@@ -160,7 +160,7 @@ impl NameSearch<'_, '_> {
             report.add(new_finding(Severity::Hint, "address", self.chart.describe(&setting.place), message, &remedy));
         } else if name != "kubernetes" {
             let service = format!("{namespace}/{name}").replace(UNKNOWN, "*");
-            report.add_gap("calls are not checked to Services that are not among the manifests or facts", &service);
+            report.add_note("calls are not checked to Services that are not among the manifests or facts", &service);
         }
     }
 

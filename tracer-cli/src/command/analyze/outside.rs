@@ -70,7 +70,7 @@ fn find_probes(workload: &ChartWorkload<'_>) -> Vec<ImpliedCall> {
         for field in ["startupProbe", "readinessProbe", "livenessProbe"] {
             let (get, grpc) = (&container[field]["httpGet"], &container[field]["grpc"]);
             let (port, wire) = match text(&get["scheme"]) {
-                _ if get.is_null() => (&grpc["port"], WireProtocol::Http2),
+                _ if get.is_null() => (&grpc["port"], WireProtocol::Grpc),
                 "HTTPS" => (&get["port"], WireProtocol::Tls),
                 _ => (&get["port"], WireProtocol::Http),
             };
@@ -109,7 +109,8 @@ fn call_webhook(chart: &Chart<'_>, index: &Index, place: Place, report: &mut Ana
     let cluster_ip =
         service.and_then(|service| service.addresses.first()).map(|address| Endpoint::new(address.addr(), number));
     let Some(to) = cluster_ip.or_else(|| endpoints.first().map(|endpoint| Endpoint::new(endpoint.ip, number))) else {
-        report.add_gap("calls are not checked to Services that are not among the manifests or facts", &key.to_string());
+        report
+            .add_note("calls are not checked to Services that are not among the manifests or facts", &key.to_string());
         return None;
     };
     let client =

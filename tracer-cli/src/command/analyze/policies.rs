@@ -4,10 +4,11 @@ use super::call::{CallWay, ImpliedCall};
 use super::chart::Chart;
 use super::report::{AnalysisReport, new_finding};
 use std::collections::HashSet;
-use tracer_api::{Finding, Severity};
+use tracer_api::{Finding, Gap, Severity};
+use tracer_istio::gap::GapKind;
 use tracer_istio::mesh::facts::Attribute;
 use tracer_istio::mesh::index::Index;
-use tracer_istio::mesh::network_policy::find_cut_lifelines;
+use tracer_istio::mesh::network_policy::{describe_closed_dns_cache, find_cut_lifelines, is_cut_off_from_dns_cache};
 use tracer_istio::verdict::Reason;
 use tracer_istio::walk::outcome::CallSource;
 
@@ -22,12 +23,15 @@ pub(super) fn report_cut_lifelines(
     let ways = calls.iter().filter(|call| call.is_certain).flat_map(|call| &call.ways).filter(is_by_name);
     let resolving: HashSet<&CallSource> = ways.map(|way| &way.client.source).collect();
     for workload in &chart.workloads {
+        // A pod that calls nothing works without DNS.
+        let needs_dns = workload.pods.iter().any(|pod| resolving.contains(&CallSource::Pod(pod.key.clone())));
+        if is_cut_off_from_dns_cache(index, &workload.pods[0]) {
+            report.add_gap_if(needs_dns, Gap::new(GapKind::Lifeline, describe_closed_dns_cache(&workload.name)));
+        }
         for cut in find_cut_lifelines(index, &workload.pods[0]) {
-            // A pod that calls nothing works without DNS.
             let (severity, remedy) = if cut.is_of_istiod() {
                 (Severity::Error, "Admit connections from these pods to TCP port 15012 of istiod in a NetworkPolicy.")
             } else {
-                let needs_dns = workload.pods.iter().any(|pod| resolving.contains(&CallSource::Pod(pod.key.clone())));
                 (
                     if needs_dns { Severity::Error } else { Severity::Hint },
                     "Admit connections from these pods to port 53 of the cluster's DNS in a NetworkPolicy.",

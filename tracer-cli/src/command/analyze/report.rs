@@ -1,24 +1,29 @@
-//! Collects the findings, assumptions and caveats of an analysis.
+//! Collects the findings, assumptions, gaps and notes of an analysis.
 
+use super::Analysis;
 use super::chart::{Chart, describe_object, locate};
 use crate::command::text::count;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
-use tracer_api::{AnalyzeAnswer, Finding, ManifestPlace, Severity, VERSION};
+use tracer_api::{AnalyzeAnswer, Coverage, Finding, Gap, ManifestPlace, Severity, VERSION};
 use tracer_istio::assumed::hide_placeholders;
+use tracer_istio::gap::GapKind;
 use tracer_istio::mesh::facts::Enrolment;
+use tracer_istio::mesh::index::Index;
+use tracer_istio::walk::outcome::Caveat;
 use tracer_objects::SourceObject;
-use tracer_objects::derive::Assumptions;
+use tracer_objects::derive::{Assumptions, Injector, WorkloadManifest};
 
-/// The largest number of names in one sentence, and of sentences from the simulation.
+/// The largest number of names in one sentence, and half the largest number of other notes.
 const MAX_LISTED: usize = 5;
 
-#[derive(Default)]
 pub(super) struct AnalysisReport {
     findings: Vec<Finding>,
     assumptions: Vec<String>,
-    /// For the start of each sentence, the names that complete it.
-    gaps: BTreeMap<&'static str, BTreeSet<String>>,
-    caveats: BTreeSet<String>,
+    /// For the start of each note, the names that complete it.
+    lists: BTreeMap<&'static str, BTreeSet<String>>,
+    coverage: Coverage,
+    /// The subjects of the gaps that each pod of a workload would repeat.
+    subjects: HashSet<String>,
     /// The namespaces whose injection the sentence about the assumed mesh covers.
     pub(super) injected_namespaces: HashSet<String>,
 }
@@ -44,6 +49,14 @@ pub(super) fn new_finding(
         remedy: remedy.to_owned(),
         changes: Vec::new(),
         patched: None,
+    }
+}
+
+impl Default for AnalysisReport {
+    fn default() -> Self {
+        let (findings, assumptions, lists, subjects, injected_namespaces) = Default::default();
+        // Manifests without a workload and a call are refused, so every answer has evidence.
+        Self { findings, assumptions, lists, coverage: Coverage::new(None), subjects, injected_namespaces }
     }
 }
 
@@ -79,52 +92,75 @@ impl AnalysisReport {
         }
     }
 
-    /// Adds a name to the caveat that begins with `sentence`.
-    pub(super) fn add_gap(&mut self, sentence: &'static str, name: &str) {
-        self.gaps.entry(sentence).or_default().insert(tracer_text::message(name).into_owned());
+    /// Adds a name to the note that begins with `sentence`.
+    pub(super) fn add_note(&mut self, sentence: &'static str, name: &str) {
+        self.lists.entry(sentence).or_default().insert(tracer_text::message(name).into_owned());
     }
 
-    pub(super) fn add_caveat(&mut self, sentence: &str) {
-        self.caveats.insert(hide_placeholders(sentence).into_owned());
+    /// Adds a gap if it can hide an error, and otherwise a note.
+    pub(super) fn add_gap_if(&mut self, bears: bool, gap: Gap) {
+        self.coverage.add_if(bears, Gap { says: hide_placeholders(&gap.says).into_owned(), ..gap });
+    }
+
+    pub(super) fn add_caveat(&mut self, bears: bool, caveat: &Caveat) {
+        let bears = bears && caveat.can_hide_failure();
+        if !bears || caveat.shared_subject().is_none_or(|subject| self.subjects.insert(subject)) {
+            self.add_gap_if(bears, Gap::new(caveat.kind(), caveat.to_string()));
+        }
     }
 
     /// Adds how the pods take part in the mesh. Workloads with the same reason share a sentence.
-    pub(super) fn describe_workloads(&mut self, chart: &Chart<'_>, assumed: &Assumptions) {
-        let mut by_reason: BTreeMap<String, Vec<&String>> = BTreeMap::new();
+    pub(super) fn describe_workloads(&mut self, chart: &Chart<'_>, index: &Index, assumed: &Assumptions) {
+        let (injector, mut by_reason) = (Injector::new(index), BTreeMap::<String, Vec<&String>>::new());
         for workload in &chart.workloads {
-            for sentence in assumed.describe_pod(&workload.pods[0].key) {
-                match sentence.split_once(" runs with ") {
-                    Some((_, reason))
-                        if reason.starts_with("a sidecar, because namespace")
-                            && self.injected_namespaces.contains(workload.namespace().as_str()) => {}
-                    Some((_, reason)) => by_reason.entry(reason.to_owned()).or_default().push(&workload.name),
-                    None => self.add_caveat(sentence),
-                }
+            let (pod, namespace) = (&workload.pods[0], workload.namespace());
+            // The first sentence has the enrolment.
+            let Some((_, others)) = assumed.describe_pod(&pod.key).split_first() else { continue };
+            for sentence in others {
+                self.coverage.add_note(GapKind::Facts, sentence);
+            }
+            let is_usual =
+                matches!(*pod.enrolment, Enrolment::Sidecar(_)) && self.injected_namespaces.contains(&**namespace);
+            if !is_usual && let Ok(Some(manifest)) = WorkloadManifest::read(&chart.objects[workload.object].value) {
+                let labels = index.namespace(namespace).map(|own| &own.labels);
+                let reason = injector.create_pod(&manifest, &pod.key.name, labels).enrolment;
+                by_reason.entry(reason).or_default().push(&workload.name);
             }
         }
         for (reason, names) in by_reason {
-            let (verb, reason) =
-                if names.len() == 1 { ("runs", reason) } else { ("run", reason.replace(" it has ", " they have ")) };
-            self.assumptions.push(format!("{} {verb} with {reason}", list_names(names.into_iter())));
+            let each = if names.len() == 1 { "" } else { "each of " };
+            self.assumptions.push(format!("{each}{} runs with {reason}", list_names(names.into_iter())));
         }
         if !chart.workloads.is_empty() && chart.workloads.iter().all(|own| *own.pods[0].enrolment == Enrolment::None) {
-            self.add_caveat("no pod of the manifests is in the mesh, so the findings do not show how they work in it");
+            let says = "no pod of the manifests is in the mesh, so the findings do not show how they work in it";
+            self.coverage.add_note(GapKind::Change, says);
         }
     }
 
-    pub(super) fn into_answer(self, workloads: usize, calls: usize) -> AnalyzeAnswer {
-        let Self { mut findings, assumptions, gaps, caveats: simulated, injected_namespaces: _ } = self;
+    pub(super) fn into_analysis(self, workloads: usize, calls: usize) -> Analysis {
+        let Self { mut findings, assumptions, lists, coverage: collected, .. } = self;
         findings.sort_by(|a, b| (a.severity, &a.place).cmp(&(b.severity, &b.place)));
         let errors = findings.iter().filter(|finding| finding.severity == Severity::Error).count();
-        let mut caveats: Vec<String> =
-            gaps.iter().map(|(sentence, names)| format!("{sentence}: {}", list_names(names.iter()))).collect();
-        let more = simulated.len().saturating_sub(2 * MAX_LISTED);
-        caveats.extend(simulated.into_iter().take(2 * MAX_LISTED));
-        caveats.extend(
-            (more > 0).then(|| format!("{}; `explain` shows those of a call", count(more as u64, "more note"))),
-        );
-        let hints = findings.len() - errors;
-        AnalyzeAnswer { version: VERSION.into(), errors, hints, workloads, calls, findings, assumptions, caveats }
+        let listed = lists.iter().map(|(sentence, names)| format!("{sentence}: {}", list_names(names.iter())));
+        let others = collected.notes().take(2 * MAX_LISTED).map(|note| note.says.clone());
+        let more = collected.notes().skip(2 * MAX_LISTED).count() as u64;
+        let more = (more > 0).then(|| format!("{}; `explain` shows those of a call", count(more, "more note")));
+        let mut coverage = Coverage::new(None);
+        listed.chain(others).chain(more).for_each(|says| coverage.add_note(GapKind::Change, says));
+        coverage.extend(collected.gaps());
+        let answer = AnalyzeAnswer {
+            version: VERSION.into(),
+            errors,
+            hints: findings.len() - errors,
+            workloads,
+            calls,
+            findings,
+            assumptions,
+            caveats: coverage.limitations().map(|limitation| limitation.says.clone()).collect(),
+            gaps: coverage.gaps(),
+            conclusion: coverage.conclude(errors > 0).code(),
+        };
+        Analysis { answer, coverage }
     }
 }
 

@@ -295,7 +295,7 @@ fn follow_config(
     report: &mut AnalysisReport,
 ) -> Vec<ImpliedCall> {
     let Ok(document) = serde_saphyr::from_str::<Value>(content) else {
-        report.add_gap("scrapes are not checked where the scrape configuration is not YAML", &workload.name);
+        report.add_note("scrapes are not checked where the scrape configuration is not YAML", &workload.name);
         return Vec::new();
     };
     let (mut open, mut calls) = (vec![&document], Vec::new());
@@ -307,7 +307,7 @@ fn follow_config(
             let name = tracer_text::phrase(text(&config["job_name"]));
             let place = Place { text_line: lines.next().map(|(number, _)| number), ..place.clone() };
             if has_mesh_certificate(config) {
-                report.add_gap(OWN_CERTIFICATE, &format!("job {name}"));
+                report.add_note(OWN_CERTIFICATE, &format!("job {name}"));
                 continue;
             }
             let subject = format!("The job {name} of {}", workload.name);
@@ -358,7 +358,7 @@ fn follow_monitor(
     let mut calls = Vec::new();
     for (at, config) in items(&spec[field]).enumerate() {
         if has_mesh_certificate(config) {
-            report.add_gap(OWN_CERTIFICATE, &name);
+            report.add_note(OWN_CERTIFICATE, &name);
             continue;
         }
         let rules = if config["relabelings"].is_null() { &config["relabelConfigs"] } else { &config["relabelings"] };
@@ -379,7 +379,7 @@ fn follow_monitor(
         calls.extend(selected.iter().filter(has_port).filter_map(|target| job.scrape(target, number.or(target.port))));
         if calls.len() == before {
             report
-                .add_gap("scrapes are not checked where a monitor's endpoint selects no port of the manifests", &name);
+                .add_note("scrapes are not checked where a monitor's endpoint selects no port of the manifests", &name);
         }
     }
     calls

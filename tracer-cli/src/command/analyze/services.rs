@@ -45,7 +45,7 @@ pub(super) fn find_calls(chart: &Chart<'_>, index: &Index, report: &mut Analysis
                     continue;
                 }
                 let sentence = "no pod of the manifests or facts serves these ports of Services";
-                report.add_gap(sentence, &format!("{key}:{}", port.number));
+                report.add_note(sentence, &format!("{key}:{}", port.number));
                 continue;
             };
             // Another pod of the server stands for a client in its namespace.

@@ -249,7 +249,7 @@ impl<'o> SettingsReader<'_, 'o> {
                 && !matches!(name, "kube-root-ca.crt" | "istio-ca-root-cert")
             {
                 let sentence = "addresses are not checked in ConfigMaps that are not among the manifests";
-                self.report.add_gap(sentence, &format!("{namespace}/{name}"));
+                self.report.add_note(sentence, &format!("{namespace}/{name}"));
             }
             return Vec::new();
         };

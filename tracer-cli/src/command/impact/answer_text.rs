@@ -2,14 +2,16 @@
 
 use super::groups::MAX_CALLERS;
 use crate::command::batch::id_prefix;
+use crate::command::gap_lines::list_gaps;
 use crate::command::text::{BOLD, DIM, class_style, count, describe_reason, paint, write_wrapped};
 use anstyle::{AnsiColor, Style};
 use jiff::Timestamp;
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::fmt::{self, Write};
 use tracer_api::{
-    CallImpact, ImpactAnswer, ImpactBasis, ImpactCaller, ImpactFixes, ImpactGroup, ImpactVerdict, Limitation,
-    ObjectImpact,
+    AllClear, CallImpact, Conclusion, Coverage, ImpactAnswer, ImpactBasis, ImpactCaller, ImpactFixes, ImpactGroup,
+    ImpactVerdict, ObjectImpact,
 };
 
 /// The largest width of text, even in a wider terminal. Longer lines are hard to read.
@@ -34,36 +36,37 @@ const HEADINGS: [(&str, &str); 7] = [
     ("reroutes", "would take another route, or be rejected for another reason"),
 ];
 
-pub(super) fn full_text(answer: &ImpactAnswer, columns: usize) -> String {
+pub(super) fn full_text(answer: &ImpactAnswer, coverage: &Coverage, columns: usize) -> String {
     let mut out = String::new();
     // Writing into a String cannot fail.
-    let _ = write_answer(answer, columns.clamp(MIN_WIDTH, MAX_WIDTH), &mut out);
+    let _ = write_answer(answer, coverage, columns.clamp(MIN_WIDTH, MAX_WIDTH), &mut out);
     out
 }
 
-/// Returns the line of one call: its id, the effect, and the verdicts before and after.
-pub(super) fn call_line(CallImpact { id, before, after, effect, diverted_to, why, ignored: _ }: &CallImpact) -> String {
+/// Returns the line of one call: its id, the effect, the verdicts before and after, and the codes of its gaps.
+pub(super) fn call_line(impact: &CallImpact) -> String {
+    let CallImpact { id, before, after, effect, diverted_to, why, gaps, ignored: _, conclusion: _ } = impact;
     let effect = paint(&format!("{effect:<8}"), effect_style(effect));
     let mut line = format!("{}{effect}  {} -> {}", id_prefix(id), describe_verdict(before), describe_verdict(after));
     line.extend(
         diverted_to.iter().map(|to| format!("  {}", paint(&format!("DIVERTED to {to}"), effect_style(DIVERTS)))),
     );
     line.extend(why.iter().map(|why| format!(": {why}")));
+    let codes: BTreeSet<&str> = gaps.iter().map(|gap| &*gap.code).collect();
+    line.extend(codes.into_iter().map(|code| format!("  [gap ({code})]")));
     line + "\n"
 }
 
-fn write_answer(answer: &ImpactAnswer, columns: usize, out: &mut String) -> fmt::Result {
-    let ImpactAnswer { summary, change, cut_off, not_evaluated, basis, groups, fixes, unknown, .. } = answer;
+fn write_answer(answer: &ImpactAnswer, coverage: &Coverage, columns: usize, out: &mut String) -> fmt::Result {
+    let ImpactAnswer { summary, change, cut_off, basis, groups, fixes, .. } = answer;
     for ObjectImpact { object, action } in change {
         writeln!(out, "{object} {action}")?;
     }
     write_wrapped(summary, "", columns, Some(BOLD), out)?;
     write_basis(basis, columns, out)?;
-    for (heading, effect, texts) in [("CUT OFF:", "breaks", cut_off), ("NOT EVALUATED:", "unknown", not_evaluated)] {
-        if !texts.is_empty() {
-            writeln!(out, "\n{}", paint(heading, effect_style(effect)))?;
-            texts.iter().try_for_each(|text| write_wrapped(text, "  - ", columns, None, out))?;
-        }
+    if !cut_off.is_empty() {
+        writeln!(out, "\n{}", paint("CUT OFF:", effect_style("breaks")))?;
+        cut_off.iter().try_for_each(|text| write_wrapped(text, "  - ", columns, None, out))?;
     }
     let mut number = 0;
     for (effect, heading) in HEADINGS {
@@ -85,9 +88,9 @@ fn write_answer(answer: &ImpactAnswer, columns: usize, out: &mut String) -> fmt:
         writeln!(out, "\n{} more: -o json has them all", count((number - MAX_CAUSES) as u64, "cause"))?;
     }
     if let Some(fixes) = fixes {
-        write_fixes(fixes, columns, out)?;
+        write_fixes(fixes, coverage.conclude(!cut_off.is_empty()), columns, out)?;
     }
-    write_limitations(unknown.iter().filter(|limitation| !not_evaluated.contains(&limitation.says)), columns, out)
+    write_coverage(coverage, columns, out)
 }
 
 fn find_section(group: &ImpactGroup) -> &str {
@@ -180,11 +183,19 @@ fn write_clients(groups: &[&ImpactGroup], out: &mut String) -> fmt::Result {
     Ok(())
 }
 
-/// Writes the commands that keep the connections working.
-fn write_fixes(fixes: &ImpactFixes, columns: usize, out: &mut String) -> fmt::Result {
+fn promise_repair(_: AllClear) -> String {
+    "the change breaks no connection that was seen".to_owned()
+}
+
+/// Writes the commands that keep the connections working. `conclusion` leaves out the connections that they repair.
+fn write_fixes(fixes: &ImpactFixes, conclusion: Conclusion, columns: usize, out: &mut String) -> fmt::Result {
     let ImpactFixes { breaks, undecided, before_change, fix } = fixes;
     let result = match (breaks, undecided) {
-        (0, 0) => "the change breaks no connection that was seen".to_owned(),
+        (0, 0) => match conclusion {
+            Conclusion::Clear(all_clear) => promise_repair(all_clear),
+            Conclusion::Problems => "the pods above are still cut off".to_owned(),
+            Conclusion::Incomplete => "the gaps below remain to be checked".to_owned(),
+        },
         (0, left) => format!("the effect on {} is still unknown", count(*left, "connection")),
         (left, _) => format!("the change still breaks {}", count(*left, "connection")),
     };
@@ -231,13 +242,11 @@ pub(super) fn write_commands(
     commands.iter().try_for_each(|command| writeln!(out, "{command}"))
 }
 
-pub(super) fn write_limitations<'l>(
-    mut limitations: impl Iterator<Item = &'l Limitation>,
-    columns: usize,
-    out: &mut String,
-) -> fmt::Result {
+/// Writes the notes, and then the gaps.
+pub(super) fn write_coverage(coverage: &Coverage, columns: usize, out: &mut String) -> fmt::Result {
     writeln!(out, "\n{BOLD}Not known:{BOLD:#}")?;
-    limitations.try_for_each(|limitation| write_wrapped(&limitation.says, "  - ", columns, None, out))
+    coverage.notes().try_for_each(|note| write_wrapped(&note.says, "  - ", columns, None, out))?;
+    list_gaps(&coverage.gaps()).iter().try_for_each(|line| writeln!(out, "  {line}"))
 }
 
 fn describe_verdict(ImpactVerdict { class, reason, cause, security: _ }: &ImpactVerdict) -> String {

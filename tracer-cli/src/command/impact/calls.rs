@@ -1,21 +1,23 @@
 //! `impact --calls`: the impact of a change on a list of calls.
 
 use super::answer_text;
-use super::doubts::MeshDoubts;
-use super::fail_on::FailOn;
+use super::coverage::{FactsLimits, UnknownEffects};
 use super::groups::{UNTIL_RESTART, describe_old_route};
+use super::guard::ImpactGuard;
 use super::review::{ChangeReview, ReviewedCall, can_change_listeners, rank};
 use crate::command::AnswerFormat;
 use crate::command::batch::{QuestionReader, error_line};
 use crate::command::explain::{CallQuestion, NamedCalls, find_cut_dns};
 use crate::command::facts::{ClusterSnapshot, NOW};
+use crate::command::gap_lines::list_gaps;
 use crate::names::{NameScope, OUTSIDE_ADDRESS, PodDirectory};
 use anyhow::anyhow;
 use serde_json::Value;
-use std::collections::{BTreeSet, HashMap};
-use std::io::{BufWriter, Read, Write};
-use tracer_api::{BatchError, CallImpact};
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::io::{Read, Write};
+use tracer_api::{BatchError, CallImpact, Coverage, Gap, GuardStatus};
 use tracer_istio::assumed::hide_placeholders;
+use tracer_istio::gap::GapKind;
 use tracer_istio::impact::{Effect, OldRoute, TrackedCall};
 use tracer_istio::mesh::facts::ObjectKey;
 use tracer_istio::mesh::index::{AddressOwner, Index};
@@ -23,13 +25,13 @@ use tracer_istio::mesh::registry::ServiceRegistry;
 use tracer_istio::verdict::Class;
 use tracer_istio::walk::outcome::{Call, CallSource};
 use tracer_objects::Manifests;
-use tracer_program::exit::{CommandAnswer, CommandError};
+use tracer_program::exit::{CommandError, keep_result};
 use tracing::warn;
 
 #[derive(Debug)]
 pub struct CallsOptions {
     pub format: AnswerFormat,
-    pub fail_on: FailOn,
+    pub guard: ImpactGuard,
     pub scope: NameScope,
 }
 
@@ -49,37 +51,45 @@ struct Question {
     is_dns_cut: bool,
 }
 
-/// Answers the lines of `questions` in their order. Returns `No` if the change fails the guard.
+/// Answers the lines of `files` in their order. Each file comes with its name.
 ///
 /// An invalid line gets an error as its answer. The command then fails, but only after the last line.
-pub fn impact_on_calls(
-    facts: &mut ClusterSnapshot,
+pub fn impact_on_calls<R: Read>(
+    facts: ClusterSnapshot,
     manifests: &Manifests,
-    questions: impl Read,
+    files: impl IntoIterator<Item = Result<(String, R), CommandError>>,
     options: CallsOptions,
     out: &mut (impl Write + ?Sized),
-) -> Result<CommandAnswer, CommandError> {
-    let ClusterSnapshot { index, missing_pod_hint, left_out, assumed, .. } = facts;
-    let CallsOptions { format, fail_on, mut scope } = options;
-    scope.missing_pod_hint = *missing_pod_hint;
-    let doubts = MeshDoubts::new(index);
-    let mut questions = QuestionReader::new(questions);
-    let (mut lines, mut name_notes) = (Vec::new(), BTreeSet::new());
-    while let Some(line) = questions.next() {
-        let line = line?.and_then(|question| {
-            let id = question.id.clone();
-            let question = Question::new(id.clone(), question.into(), index, &scope, &mut name_notes);
-            question.map_err(|error| BatchError { id, error })
-        });
-        if line.is_err() {
-            questions.count_invalid();
+) -> Result<GuardStatus, CommandError> {
+    let ClusterSnapshot { mut index, missing_pod_hint, left_out, input_gaps, assumed } = facts;
+    let CallsOptions { format, guard, mut scope } = options;
+    scope.missing_pod_hint = missing_pod_hint;
+    let limits = FactsLimits::new(&index, &left_out, input_gaps, &assumed);
+    let (mut lines, mut name_notes, mut empty_files, mut validity) = (Vec::new(), BTreeSet::new(), Vec::new(), Ok(()));
+    for file in files {
+        let ((name, file), earlier) = (file?, lines.len());
+        let (mut questions, mut valid) = (QuestionReader::new(file), 0);
+        while let Some(line) = questions.next() {
+            let line = line?.and_then(|question| {
+                let id = question.id.clone();
+                let question = Question::new(id.clone(), question.into(), &index, &scope, &mut name_notes);
+                question.map_err(|error| BatchError { id, error })
+            });
+            match line {
+                Ok(_) => valid += 1,
+                Err(_) => questions.count_invalid(),
+            }
+            lines.push(line);
         }
-        lines.push(line);
+        validity =
+            validity.and(questions.finish(valid).map_err(|error| CommandError::input(anyhow!("{name}: {error}"))));
+        empty_files
+            .extend((lines.len() == earlier).then(|| Gap::new(GapKind::NoEvidence, format!("{name} has no call"))));
     }
     if lines.is_empty() {
         return Err(CommandError::input(anyhow!("cannot evaluate the change: the file of --calls has no call")));
     }
-    let (mut review, mut changed) = ChangeReview::new(index, manifests, NOW)?;
+    let (mut review, mut changed) = ChangeReview::new(&mut index, manifests, NOW)?;
     if can_change_listeners(manifests) {
         let scope = NameScope { directory: PodDirectory::default(), ..scope };
         for question in lines.iter_mut().flatten() {
@@ -90,23 +100,26 @@ pub fn impact_on_calls(
         }
     }
     let calls: Vec<&TrackedCall> = lines.iter().flatten().flat_map(|question| &question.calls).collect();
-    let mut reviewed = review.evaluate(&mut changed, &calls).into_iter();
-    // The answers have no field for what concerns the whole change, so log it.
-    let gaps = review.gaps.iter().map(|gap| gap.text.clone()).chain(review.cut_off.iter().cloned());
-    let notes = doubts.limitations().map(|doubt| doubt.says).chain(assumed.summarize()).chain(name_notes);
-    notes.chain(review.notes.clone()).chain(gaps).for_each(|text| warn!("{text}"));
-    let mut fails = doubts.hides_effects() || review.fails(&fail_on);
-    fails |= fail_on.includes_unknown() && !left_out.is_empty();
-    let (mut out, mut answered) = (BufWriter::new(out), 0);
-    for line in lines {
-        let text = match (line, format) {
+    let reviewed = review.evaluate(&mut changed, &calls);
+    let mut coverage =
+        limits.cover(None, review.find_scope(calls.into_iter().zip(reviewed.iter().map(|own| &own.change))));
+    coverage.extend(empty_files);
+    for note in name_notes {
+        coverage.add_note(GapKind::Facts, note);
+    }
+    review.cover(&mut coverage);
+    coverage.extend(review.cut_off.iter().map(|says| Gap::new(GapKind::Lifeline, says)));
+    let mut codes = HashSet::new();
+    let common: Vec<Gap> = coverage.gaps().into_iter().filter(|gap| codes.insert(gap.code.clone())).collect();
+    let (mut text, mut has_problems, mut rest) = (String::new(), !review.cut_off.is_empty(), &reviewed[..]);
+    for line in &lines {
+        let line = match (line, format) {
             (Ok(question), _) => {
-                answered += 1;
-                let own: Vec<ReviewedCall> = reviewed.by_ref().take(question.calls.len()).collect();
-                let Some(mut impact) = question.answer(&own) else { continue };
-                fails |= impact.effect == Effect::Breaks.code()
-                    || own.iter().any(|own| fail_on.includes(own.change.effect, own.change.diversion.is_some()));
-                if impact.effect == Effect::None.code() && doubts.hides_effects() {
+                let own = rest.split_off(..question.calls.len()).unwrap_or_default();
+                let Some((mut impact, is_problem)) = question.answer(own, &common, &guard) else { continue };
+                has_problems |= is_problem;
+                coverage.extend(impact.gaps.iter().cloned());
+                if impact.effect == Effect::None.code() && limits.lacks_mesh_config() {
                     impact.effect = Effect::Unknown.code().into();
                 }
                 match format {
@@ -115,13 +128,16 @@ pub fn impact_on_calls(
                 }
             }
             (Err(error), AnswerFormat::Json) => error.to_line().to_string(),
-            (Err(error), AnswerFormat::Text) => hide_placeholders(&error_line(&error)).into_owned(),
+            (Err(error), AnswerFormat::Text) => hide_placeholders(&error_line(error)).into_owned(),
         };
-        out.write_all(text.as_bytes()).map_err(CommandError::output)?;
+        text.push_str(&line);
     }
-    out.flush().map_err(CommandError::output)?;
-    questions.finish(answered)?;
-    Ok(if fails { CommandAnswer::No } else { CommandAnswer::Yes })
+    // The answers have no field for the notes about the whole change, so log them.
+    let notes = coverage.notes().map(|note| note.says.clone());
+    notes.chain(list_gaps(&coverage.gaps())).for_each(|line| warn!("{line}"));
+    let status = guard.judge(&coverage, has_problems);
+    let status = keep_result(status, out.write_all(text.as_bytes()).and_then(|()| out.flush()))?;
+    validity.map(|()| status)
 }
 
 impl Question {
@@ -198,13 +214,15 @@ impl Question {
         })
     }
 
-    /// Returns the worst effect on the question's calls. `reviewed` has the effect on each of them.
-    fn answer(self, reviewed: &[ReviewedCall]) -> Option<CallImpact> {
+    /// Returns the worst effect on the question's calls, and whether it is a problem. `reviewed` has the effect on each
+    /// of them, and `common` the gaps of all questions.
+    fn answer(&self, reviewed: &[ReviewedCall], common: &[Gap], guard: &ImpactGuard) -> Option<(CallImpact, bool)> {
         let (tracked, ReviewedCall { change, awaits_restart }) =
             self.calls.iter().zip(reviewed).min_by_key(|(_, own)| rank(&own.change))?;
-        let mut impact = CallImpact::new(self.id, &tracked.before, change, self.asked.ignored_fields());
+        let mut impact = CallImpact::new(self.id.clone(), &tracked.before, change, self.asked.ignored_fields());
         let seems_to_work = change.effect != Effect::Breaks && tracked.before.verdict.class != Class::Rejected;
-        if seems_to_work && (self.is_name_gone || self.is_dns_cut) {
+        let is_unresolved = seems_to_work && (self.is_name_gone || self.is_dns_cut);
+        if is_unresolved {
             impact.effect = Effect::Breaks.code().into();
             let why = if self.is_name_gone {
                 "the name of the destination no longer leads to a pod or Service"
@@ -217,6 +235,14 @@ impl Question {
         } else if *awaits_restart {
             impact.why = Some(UNTIL_RESTART.to_owned());
         }
-        Some(impact)
+        let (mut coverage, mut unknown) = (Coverage::new(None), UnknownEffects::default());
+        let call = format!("{} -> {}", tracer_text::phrase(&self.asked.from), tracer_text::phrase(&self.asked.to));
+        for own in reviewed {
+            unknown.add_doubts(&own.change.doubts, &call);
+        }
+        coverage.extend(common.iter().cloned().chain(unknown.into_gaps()));
+        let is_problem = is_unresolved || reviewed.iter().any(|own| guard.is_problem(own.change.effect, &own.change));
+        (impact.gaps, impact.conclusion) = (coverage.gaps(), coverage.conclude(is_problem).code());
+        Some((impact, is_problem))
     }
 }

@@ -1,32 +1,33 @@
 //! `impact -f` and `impact --delete`: the impact of a change on the connections that were seen.
 
 use super::ImpactInput;
-use super::doubts::MeshDoubts;
-use super::fail_on::FailOn;
+use super::connections::note_unseen;
+use super::coverage::{UnknownEffects, qualify_summary};
 use super::fixes::{add_repairs, is_applicable};
 use super::groups::{self, EvaluatedConnection, group_by_namespace, group_connections};
+use super::guard::ImpactGuard;
 use super::review::{ChangeReview, can_change_listeners, describe_blind_spots};
 use crate::command::text::count;
-use std::collections::BTreeMap;
-use tracer_api::{Code, Fix, ImpactAnswer, ImpactFixes, Limitation, VERSION};
+use std::collections::{BTreeMap, HashSet};
+use tracer_api::{
+    AllClear, Code, Conclusion, Coverage, Fix, Gap, GuardStatus, ImpactAnswer, ImpactFixes, Limitation, VERSION,
+};
+use tracer_istio::gap::GapKind;
 use tracer_istio::impact::{CallChange, Effect, RepairMeans, TrackedCall};
 use tracer_objects::Manifests;
-use tracer_program::exit::{CommandAnswer, CommandError};
+use tracer_program::exit::CommandError;
 
 /// The largest number of broken connections for which `impact` searches a fix. More would take too long, because each
 /// fix is tried together with all earlier fixes.
 const MAX_SEARCHES: usize = 64;
 
-/// Returns the impact of a change, and `No` if the change fails the guard.
+/// Returns the impact of a change, what it covers, and the status of the guard.
 pub(super) fn evaluate_change(
     input: ImpactInput,
     manifests: &Manifests,
-    fail_on: &FailOn,
-) -> Result<(ImpactAnswer, CommandAnswer), CommandError> {
-    let is_partial = input.is_partial();
-    let mut unknown = input.limitations();
-    let ImpactInput { mut index, as_of, assumed, seen, cluster, .. } = input;
-    let doubts = MeshDoubts::new(&index);
+    guard: &ImpactGuard,
+) -> Result<(ImpactAnswer, Coverage, GuardStatus), CommandError> {
+    let ImpactInput { mut index, as_of, limits, assumed, seen, cluster } = input;
     let mut connections = EvaluatedConnection::predict_all(&index, &seen, as_of);
     if can_change_listeners(manifests) {
         for connection in &mut connections {
@@ -76,21 +77,30 @@ pub(super) fn evaluate_change(
     for connection in &connections {
         *effects.entry(connection.effect.code().into()).or_default() += 1;
     }
+    let lack = connections.is_empty().then(|| Gap::new(GapKind::NoEvidence, "no connection was seen"));
+    let simulated = connections.iter().filter_map(|own| own.call.as_ref().ok().zip(own.change.as_ref()));
+    let mut coverage = limits.cover(lack, review.find_scope(simulated));
+    note_unseen(&mut coverage);
+    seen.cover(&mut coverage, |record| record.namespaces().any(|own| review.concerns(own)));
+    review.cover(&mut coverage);
+    cover_connections(&connections, &mut coverage);
+    for says in describe_blind_spots(&objects, manifests) {
+        coverage.add_note(GapKind::Change, says);
+    }
+    let is_problem =
+        |own: &EvaluatedConnection| own.change.as_ref().is_some_and(|change| guard.is_problem(own.effect, change));
+    let has_problems = !review.cut_off.is_empty() || connections.iter().any(is_problem);
+    let (conclusion, gaps) = (coverage.conclude(has_problems), coverage.gaps());
     let not_evaluated: Vec<String> = review.gaps.iter().map(|gap| gap.text.clone()).collect();
-    let texts = not_evaluated.iter().chain(&review.notes).cloned().chain(describe_blind_spots(&objects, manifests));
-    unknown.extend(groups::describe_missing_servers(&connections));
-    unknown.extend(groups::describe_old_routes(&connections));
-    unknown.extend(texts.map(|says| Limitation { code: "change".into(), says }));
-    let fails_guard = |own: &EvaluatedConnection| fail_on.includes(own.effect, own.diversion().is_some());
-    let fails = connections.is_empty()
-        || doubts.hides_effects()
-        || review.fails(fail_on)
-        || is_partial && fail_on.includes_unknown()
-        || connections.iter().any(fails_guard);
     let diverted = connections.iter().filter(|own| own.diversion().is_some()).count() as u64;
     let answer = ImpactAnswer {
         version: VERSION.into(),
-        summary: doubts.qualify(summarize(&effects, diverted, &review, is_partial)),
+        summary: qualify_summary(
+            &summarize(&effects, diverted, &review, conclusion),
+            limits.is_mesh_assumed(),
+            gaps.len(),
+        ),
+        unknown: list_limitations(&coverage, &not_evaluated),
         change: review.objects,
         cut_off: review.cut_off,
         not_evaluated,
@@ -101,25 +111,56 @@ pub(super) fn evaluate_change(
         namespaces: group_by_namespace(&connections),
         groups,
         fixes,
-        unknown,
+        gaps,
+        conclusion: conclusion.code(),
     };
-    Ok((answer, if fails { CommandAnswer::No } else { CommandAnswer::Yes }))
+    let status = guard.judge(&coverage, has_problems);
+    Ok((answer, coverage, status))
 }
 
-fn summarize(effects: &BTreeMap<Code, u64>, diverted: u64, review: &ChangeReview, is_partial: bool) -> String {
+fn cover_connections(connections: &[EvaluatedConnection], coverage: &mut Coverage) {
+    let mut unknown = UnknownEffects::default();
+    for connection in connections.iter().filter(|own| own.effect == Effect::Unknown) {
+        connection.add_unknown_effect(connection.change.as_ref().map_or(&[], |own| &own.doubts), &mut unknown);
+    }
+    coverage.extend(unknown.into_gaps());
+    if let Some(says) = groups::describe_missing_servers(connections) {
+        coverage.add_note(GapKind::Gone, says);
+    }
+    for says in groups::describe_old_routes(connections) {
+        coverage.add_note(GapKind::OpenConnections, says);
+    }
+}
+
+/// Returns the value of the key `unknown`. There, all parts of the change have the code `change`.
+fn list_limitations(coverage: &Coverage, not_evaluated: &[String]) -> Vec<Limitation> {
+    let of_change: HashSet<&String> = not_evaluated.iter().collect();
+    let with_code = |Limitation { code, says }: &Limitation| Limitation {
+        code: if of_change.contains(says) { GapKind::Change.code().into() } else { code.clone() },
+        says: says.clone(),
+    };
+    coverage.limitations().map(with_code).collect()
+}
+
+fn reassure(_: AllClear, affected: u64, connections: &str) -> String {
+    match affected {
+        0 => format!("no change for {connections}"),
+        _ => format!("{affected} of {connections} would change, none would break"),
+    }
+}
+
+fn summarize(effects: &BTreeMap<Code, u64>, diverted: u64, review: &ChangeReview, conclusion: Conclusion) -> String {
     let find = |effect: Effect| effects.get(effect.code()).copied().unwrap_or_default();
     let unpredicted = find(Effect::Unknown);
     let predicted = effects.values().sum::<u64>() - unpredicted;
     let connections = count(predicted, "connection");
-    let is_complete = review.gaps.is_empty() && review.cut_off.is_empty() && unpredicted == 0;
-    let outcome = match (predicted, find(Effect::Breaks), predicted - find(Effect::None)) {
+    let outcome = match (predicted, find(Effect::Breaks), predicted - find(Effect::None), conclusion) {
         (0, ..) if unpredicted == 0 => "no connection was seen, so nothing can be predicted".to_owned(),
         (0, ..) => format!("the effect on {} cannot be predicted", count(unpredicted, "connection")),
-        (_, 0, 0) if is_complete => format!("no change for {connections}"),
-        (_, 0, 0) => format!("{connections} would stay the same"),
-        (_, 0, affected) if is_complete => format!("{affected} of {connections} would change, none would break"),
-        (_, 0, affected) => format!("{affected} of {connections} would change"),
-        (_, broken, _) => format!("{broken} of {connections} would break"),
+        (_, _, affected, Conclusion::Clear(all_clear)) => reassure(all_clear, affected, &connections),
+        (_, 0, 0, _) => format!("no effect is known on {connections}"),
+        (_, 0, affected, _) => format!("{affected} of {connections} would change"),
+        (_, broken, ..) => format!("{broken} of {connections} would break"),
     };
     let parts = [
         (!review.cut_off.is_empty()).then(|| "pods would be cut off from istiod or DNS".to_owned()),
@@ -127,7 +168,6 @@ fn summarize(effects: &BTreeMap<Code, u64>, diverted: u64, review: &ChangeReview
         Some(outcome),
         (diverted > 0).then(|| format!("{diverted} would be diverted")),
         (predicted > 0 && unpredicted > 0).then(|| format!("{unpredicted} more cannot be predicted")),
-        is_partial.then(|| "some nodes or objects were not read".to_owned()),
     ];
     parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
 }

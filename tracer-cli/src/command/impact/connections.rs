@@ -1,7 +1,7 @@
 //! Reads distinct connections from running daemons, from files of `run --inventory`, from a store, a journal or a tape.
 
 use super::ConnectionSource;
-use super::groups::EvaluatedConnection;
+use super::groups::{EvaluatedConnection, name_some};
 use crate::client::{self, AllNodesClient, AnswerLines, DaemonClient, NODE_TIMEOUT, describe_timeout};
 use crate::records::{RecordSource, RecordStream, StreamItem};
 use anyhow::anyhow;
@@ -11,11 +11,13 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs::File;
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
-use tracer_api::{Backlog, ImpactBasis, InventoryHeader, Limitation, Line, Loss, ObserveRequest, Request};
+use tracer_api::{Backlog, Coverage, Gap, ImpactBasis, InventoryHeader, Line, Loss, ObserveRequest, Record, Request};
 use tracer_engine::record::{Reporter, VerdictScope};
+use tracer_istio::gap::GapKind;
 use tracer_istio::impact::{DistinctConnection, Peer};
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::{Ktime, Name};
+use tracer_istio::verdict::{Class, Security};
 use tracer_kube::fleet::FleetMember;
 use tracer_program::exit::CommandError;
 use tracer_recording::inventory::file::{InventoryReader, read_file};
@@ -37,7 +39,36 @@ pub(super) struct SeenConnections {
     since: Option<Timestamp>,
     until: Option<Timestamp>,
     evicted: u64,
-    limitations: Vec<Limitation>,
+    /// Whether the daemon of a node was asked, and did not answer.
+    lacks_nodes: bool,
+    gaps: Vec<Gap>,
+    /// The number of records without the client's first bytes.
+    without_payload: u64,
+    /// The working connections among these records.
+    unusable: BTreeSet<UnusableRecord>,
+}
+
+/// A connection that cannot be simulated, because its record lacks the client's first bytes.
+#[derive(PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct UnusableRecord {
+    /// The namespace and the name of the client's workload.
+    client: Option<(Name, Name)>,
+    server_namespace: Option<Name>,
+    pub(super) has_mutual_tls: bool,
+}
+
+impl UnusableRecord {
+    fn new(Record { client, server, security, .. }: &Record) -> Self {
+        Self {
+            client: client.namespace.clone().zip(client.workload.clone()),
+            server_namespace: server.namespace.clone(),
+            has_mutual_tls: security == Security::MutualTls.code(),
+        }
+    }
+
+    pub(super) fn namespaces(&self) -> impl Iterator<Item = &Name> {
+        self.client.iter().map(|(namespace, _)| namespace).chain(&self.server_namespace)
+    }
 }
 
 /// A connection, its statistics, and a flag that is `true` if the client's node reported the connection.
@@ -92,7 +123,10 @@ impl SeenConnections {
             since: None,
             until: None,
             evicted: 0,
-            limitations: Vec::new(),
+            lacks_nodes: false,
+            gaps: Vec::new(),
+            without_payload: 0,
+            unusable: BTreeSet::new(),
         }
     }
 
@@ -114,10 +148,14 @@ impl SeenConnections {
         let reads = nodes.members().iter().map(|member| async move { (member, read_node(member).await) });
         let headers: Vec<_> = futures_util::stream::iter(reads).buffer_unordered(PARALLEL_NODES).collect().await;
         self.has_all_nodes = headers.iter().all(|(_, header)| header.is_ok());
+        self.lacks_nodes = !self.has_all_nodes;
         for (member, header) in headers {
             match header {
                 Ok(header) => self.add_header(&header),
-                Err(why) => self.add_limitation("node", format!("node {} is missing: {why}", member.node)),
+                Err(why) => self.gaps.push(
+                    Gap::new(GapKind::Node, format!("node {} is missing: {why}", member.node))
+                        .with_remedy("see `mesh-tracer status -A`"),
+                ),
             }
         }
     }
@@ -125,7 +163,7 @@ impl SeenConnections {
     async fn read_records(&mut self, source: &RecordSource) -> Result<(), CommandError> {
         let request = ObserveRequest { backlog: Backlog::All, follow: false, ..ObserveRequest::default() };
         let mut stream = RecordStream::open(source, request).await?;
-        let (mut without_payload, mut invalid, mut lost) = (0_u64, 0_u64, Loss::default());
+        let (mut invalid, mut lost) = (0_u64, Loss::default());
         loop {
             match stream.next().await? {
                 StreamItem::Line(line) => match line.parsed {
@@ -134,7 +172,11 @@ impl SeenConnections {
                     Ok(Line::Record(record)) => {
                         self.add_time(record.time, record.time);
                         self.nodes.insert(record.node.clone());
-                        without_payload += u64::from(!self.inventory.lock().add_record(&record));
+                        if !self.inventory.lock().add_record(&record) {
+                            self.without_payload += 1;
+                            let works = record.class != Class::Rejected.code();
+                            self.unusable.extend(works.then(|| UnusableRecord::new(&record)));
+                        }
                     }
                     Ok(Line::Lost(loss)) => {
                         lost.events += loss.events;
@@ -146,24 +188,20 @@ impl SeenConnections {
                 StreamItem::End(_) => break,
             }
         }
-        if without_payload > 0 {
-            let text = "records without the client's first bytes are left out: they are from the destination's node, \
-                        or from an older version";
-            self.add_limitation("first-bytes", format!("{without_payload} {text}"));
-        }
-        if lost.events + lost.records > 0 {
-            let Loss { events, records } = lost;
-            let text =
-                format!("{events} kernel events and {records} records were lost: some connections may be missing");
-            self.add_limitation("records-lost", text);
-        }
+        self.add_loss(lost);
         if invalid > 0 {
-            self.add_limitation(
-                "lines-skipped",
-                format!("{invalid} lines were skipped, because they are not records of this version"),
-            );
+            let says = format!("{invalid} lines were skipped, because they are not records of this version");
+            self.add_gap(GapKind::LinesSkipped, says);
         }
         Ok(())
+    }
+
+    fn add_loss(&mut self, Loss { events, records }: Loss) {
+        if events + records > 0 {
+            let says =
+                format!("{events} kernel events and {records} records were lost: some connections may be missing");
+            self.add_gap(GapKind::RecordsLost, says);
+        }
     }
 
     /// Replays a tape. Returns its facts.
@@ -185,11 +223,16 @@ impl SeenConnections {
                         }
                     }
                 }
-                Err(error) => self.add_limitation("window", format!("{}: {error}", path.display())),
+                Err(error) => self.add_gap(GapKind::LinesSkipped, format!("{}: {error}", path.display())),
             }
         }
         if let Some(cut) = replay.inputs().cut() {
-            self.add_limitation("window", cut.to_string());
+            self.gaps
+                .push(Gap::new(GapKind::Window, cut.to_string()).with_remedy("use a complete tape, or the inventory"));
+        }
+        self.add_loss(Loss { events: replay.counts().lost, records: 0 });
+        for object in &replay.counts().unreadable {
+            self.add_gap(GapKind::Facts, format!("left out of the facts: {object}"));
         }
         Ok(replay.into_facts())
     }
@@ -205,8 +248,8 @@ impl SeenConnections {
         self.until = self.until.max(Some(until));
     }
 
-    fn add_limitation(&mut self, code: &'static str, text: String) {
-        self.limitations.push(Limitation { code: code.into(), says: text });
+    fn add_gap(&mut self, kind: GapKind, says: String) {
+        self.gaps.push(Gap::new(kind, says));
     }
 
     /// Returns the distinct connections.
@@ -266,36 +309,50 @@ impl SeenConnections {
         connections.filter(|own| own.client == own.server).map(|own| own.client).collect()
     }
 
-    /// Returns whether the daemon of a node was asked, and did not answer.
-    pub(super) fn lacks_nodes(&self) -> bool {
-        self.limitations.iter().any(|known| known.code == "node")
+    /// Adds what the sources lack. `bears` returns whether a connection could change the answer.
+    pub(super) fn cover(&self, coverage: &mut Coverage, bears: impl Fn(&UnusableRecord) -> bool) {
+        coverage.extend(self.gaps.iter().cloned());
+        if self.without_payload > 0 {
+            let text = "records without the client's first bytes are left out: they are from the destination's node, \
+                        or from an older version";
+            coverage.add_note(GapKind::FirstBytes, format!("{} {text}", self.without_payload));
+            coverage.extend(self.find_unused_calls(bears));
+        }
+        if self.evicted > 0 {
+            let says =
+                format!("{} connections are missing, because they were evicted from a full inventory", self.evicted);
+            coverage.add(Gap::new(GapKind::Evicted, says));
+        }
+        if !self.has_all_nodes && !self.lacks_nodes {
+            let says =
+                "connections between pods of other nodes may be missing; `impact -A` reads the daemons of all nodes";
+            coverage.add_note(GapKind::Node, says);
+        }
     }
 
-    /// Returns the reasons why an answer may be incomplete. `left_out` has the objects that could not be read.
-    pub(super) fn limitations(&self, left_out: &[String]) -> Vec<Limitation> {
-        let mut limitations = self.limitations.clone();
-        let mut add = |code: &'static str, text: String| limitations.push(Limitation { code: code.into(), says: text });
-        add("never-seen", "the effect on connections that were not opened in this period".to_owned());
-        if self.evicted > 0 {
-            add(
-                "evicted",
-                format!("{} connections are missing, because they were evicted from a full inventory", self.evicted),
-            );
-        }
-        // Suggest the flag `-A` (read all nodes), unless it was already used. With `-A`, either `has_all_nodes` is set,
-        // or `read_nodes` has added a limitation with the code `node` for each node that could not be read.
-        if !self.has_all_nodes && !self.lacks_nodes() {
-            add(
-                "node",
-                "connections between pods of other nodes may be missing; `impact -A` reads the daemons of all nodes"
-                    .to_owned(),
-            );
-        }
-        for object in left_out {
-            add("facts", format!("left out of the facts: {object}"));
-        }
-        limitations
+    /// Returns a gap for the unusable records, unless another record has a call of their client to the same namespace.
+    fn find_unused_calls(&self, bears: impl Fn(&UnusableRecord) -> bool) -> Option<Gap> {
+        let to_key = |DistinctConnection { client, server, .. }| match client {
+            Peer::Workload { namespace, workload, .. } => Some(((namespace, workload.name), server.namespace())),
+            _ => None,
+        };
+        let used: HashSet<_> = self.inventory.lock().iter().filter_map(|(connection, ..)| to_key(connection)).collect();
+        let is_used = |record: &UnusableRecord| {
+            record.client.clone().zip(record.server_namespace.clone()).is_some_and(|key| used.contains(&key))
+        };
+        let describe = |record: &UnusableRecord| match &record.client {
+            Some((namespace, workload)) => format!("{namespace}/{workload}"),
+            None => "clients that are no known pod".to_owned(),
+        };
+        let clients = self.unusable.iter().filter(|record| bears(record) && !is_used(record)).map(describe).collect();
+        let says = format!("calls of {} were seen, but their records lack the first bytes", name_some(&clients)?);
+        Some(Gap::new(GapKind::FirstBytes, says).with_remedy("ask the daemons with -A, or pass their --inventory"))
     }
+}
+
+/// Adds the note that every answer about seen connections has.
+pub(super) fn note_unseen(coverage: &mut Coverage) {
+    coverage.add_note(GapKind::NeverSeen, "the effect on connections that were not opened in this period");
 }
 
 #[cfg(test)]
@@ -304,7 +361,6 @@ mod tests {
     use tracer_engine::record::DataplaneMode;
     use tracer_istio::mesh::facts::Workload;
     use tracer_istio::net::Endpoint;
-    use tracer_istio::verdict::{Class, Security};
     use tracer_istio::walk::outcome::ClientBytes;
     use tracer_recording::inventory::LastVerdict;
 

@@ -1,15 +1,17 @@
 //! Evaluates connections before and after a change, and groups them by effect and destination.
 
 use super::connections::{SeenConnection, SeenConnections};
+use super::coverage::UnknownEffects;
 use super::review::ReviewedCall;
 use crate::command::text::count;
 use jiff::Timestamp;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use tracer_api::{Fix, ImpactCaller, ImpactGroup, ImpactVerdict, Limitation, NamespaceImpact};
+use tracer_api::{Fix, ImpactCaller, ImpactGroup, ImpactVerdict, NamespaceImpact};
+use tracer_istio::gap::GapKind;
 use tracer_istio::impact::{
-    CallChange, CallPrediction, DistinctConnection, Diversion, Effect, OldRoute, Peer, TrackedCall, UnresolvedPeer,
-    WorkloadPods,
+    CallChange, CallPrediction, DistinctConnection, Diversion, Effect, EffectDoubt, OldRoute, Peer, TrackedCall,
+    UnresolvedPeer, WorkloadPods,
 };
 use tracer_istio::mesh::index::{DataplaneMode, Index};
 use tracer_istio::net::{Endpoint, Ktime, Name};
@@ -218,18 +220,44 @@ impl EvaluatedConnection {
                 return Some(UNTIL_RESTART.to_owned());
             }
             _ if self.effect != Effect::Unknown => return None,
-            Some(CallChange { doubt: Some(doubt), .. }) => return Some(doubt.to_string()),
+            Some(change) if change.doubt().is_some() => return change.doubt().map(ToString::to_string),
             _ => {}
         }
-        Some(match &self.call {
-            Err(missing) => missing.to_string(),
-            Ok(_) if !self.connection.sends.is_known() => "the effect depends on the first bytes, which were not seen".to_owned(),
-            Ok(_) if !self.is_prediction_reliable() => {
-                "the called address is known only to the client's node, which did not report the connection (-A reads all nodes)"
-                    .to_owned()
+        Some(self.find_open_input().1)
+    }
+
+    /// Returns why the simulation leaves the effect open, if no caveat is the reason.
+    fn find_open_input(&self) -> (GapKind, String) {
+        match &self.call {
+            Err(missing) => (GapKind::Gone, missing.to_string()),
+            Ok(_) if self.is_stray && self.change.is_none() => {
+                (GapKind::OpenOutcome, "a single flow without a verdict may be a call that works".to_owned())
             }
-            Ok(_) => "the effect depends on the endpoint that the proxy picks, or on the path or headers of a request".to_owned(),
-        })
+            Ok(_) if !self.connection.sends.is_known() => {
+                (GapKind::FirstBytes, "the effect depends on the first bytes, which were not seen".to_owned())
+            }
+            Ok(_) if !self.is_prediction_reliable() => {
+                let why = "the called address is known only to the client's node, which did not report the connection \
+                           (-A reads all nodes)";
+                (GapKind::Node, why.to_owned())
+            }
+            Ok(_) => (GapKind::OpenOutcome, EffectDoubt::OpenOutcome.to_string()),
+        }
+    }
+
+    /// Adds the reasons for an unknown effect. `doubts` has those that the simulation found.
+    pub(super) fn add_unknown_effect(&self, doubts: &[EffectDoubt], unknown: &mut UnknownEffects) {
+        let call = self.describe_call();
+        let (open, others): (Vec<_>, Vec<_>) = doubts.iter().cloned().partition(|own| *own == EffectDoubt::OpenOutcome);
+        unknown.add_doubts(&others, &call);
+        if others.is_empty() || !open.is_empty() || !self.is_prediction_reliable() {
+            let (kind, why) = self.find_open_input();
+            unknown.add(kind, why, &call);
+        }
+    }
+
+    pub(super) fn describe_call(&self) -> String {
+        format!("{} -> {}", self.connection.client, self.describe_server())
     }
 
     pub(super) fn describe_server(&self) -> String {
@@ -253,13 +281,11 @@ fn has_unrecorded_port(index: &Index, to: Endpoint, as_of: Ktime) -> bool {
 }
 
 /// Names the clients whose open connections are on an old route, unless the change breaks them.
-pub(super) fn describe_old_routes(connections: &[EvaluatedConnection]) -> Vec<Limitation> {
+pub(super) fn describe_old_routes(connections: &[EvaluatedConnection]) -> Vec<String> {
     let describe = |(route, text): (OldRoute, &str)| {
         let is_on_route = |own: &&EvaluatedConnection| own.change.as_ref().and_then(|own| own.old_route) == Some(route);
         let clients = connections.iter().filter(is_on_route).map(|own| own.connection.client.to_string()).collect();
-        let says =
-            format!("open connections of these clients {text} until the client restarts: {}", name_some(&clients)?);
-        Some(Limitation { code: "open-connections".into(), says })
+        Some(format!("open connections of these clients {text} until the client restarts: {}", name_some(&clients)?))
     };
     let routes =
         [(OldRoute::FailsAlready, "are rejected on their old route"), (OldRoute::Works, "keep their old route")];
@@ -286,7 +312,7 @@ pub(super) fn describe_old_route(change: &CallChange) -> String {
         "new connections work, but one that the client keeps open stays on its old listener until the client \
                     restarts"
             .to_owned();
-    if let Some(doubt) = &change.doubt {
+    if let Some(doubt) = change.doubt() {
         text = format!("{text}, and there {doubt}");
     }
     text
@@ -348,7 +374,7 @@ pub(super) fn group_by_namespace(connections: &[EvaluatedConnection]) -> Vec<Nam
 }
 
 /// Describes the connections whose destination is gone. No change can break them.
-pub(super) fn describe_missing_servers(connections: &[EvaluatedConnection]) -> Option<Limitation> {
+pub(super) fn describe_missing_servers(connections: &[EvaluatedConnection]) -> Option<String> {
     let missing: BTreeSet<String> = connections
         .iter()
         .filter_map(|connection| match &connection.call {
@@ -356,7 +382,7 @@ pub(super) fn describe_missing_servers(connections: &[EvaluatedConnection]) -> O
             _ => None,
         })
         .collect();
-    (!missing.is_empty()).then(|| Limitation { code: "gone".into(), says: list_missing_servers(&missing) })
+    (!missing.is_empty()).then(|| list_missing_servers(&missing))
 }
 
 fn list_missing_servers(missing: &BTreeSet<String>) -> String {

@@ -1,20 +1,25 @@
 //! Applies a change, evaluates calls with it, and lists what these calls cannot show about the change.
 
-use super::fail_on::FailOn;
+use super::groups::name_some;
 use super::restarts::find_partial_restarts;
+use crate::command::facts::KnownNamespaces;
 use crate::names::{ObjectName, did_you_mean, near_matches};
 use std::collections::{BTreeSet, HashMap, HashSet};
-use tracer_api::ObjectImpact;
+use tracer_api::{Coverage, Gap, ObjectImpact};
+use tracer_istio::gap::GapKind;
 use tracer_istio::impact::{
-    CallChange, ChangedFacts, ChangedObject, Effect, EffectDoubt, ObjectAction, TrackedCall, is_unsimulated,
+    CallChange, ChangedFacts, ChangedObject, Effect, EffectDoubt, LostIstiod, ObjectAction, TrackedCall, UsedIstiod,
+    is_unsimulated,
 };
 use tracer_istio::mesh::facts::{Delta, Fact, Kind, ObjectKey, Pod};
 use tracer_istio::mesh::index::Index;
-use tracer_istio::mesh::network_policy::find_all_cut_lifelines;
+use tracer_istio::mesh::network_policy::{
+    describe_closed_dns_cache, find_all_cut_lifelines, find_all_cut_off_from_dns_cache,
+};
 use tracer_istio::net::{Ktime, Name};
 use tracer_istio::verdict::Class;
 use tracer_istio::walk::outcome::{CallSource, Caveat};
-use tracer_objects::{AppliedChange, ChangeGap, ChangedWorkload, GapScope, Manifests};
+use tracer_objects::{AppliedChange, ChangeGap, ChangedWorkload, GapScope, Manifests, can_route_anywhere};
 use tracer_program::exit::CommandError;
 
 /// The label by which a namespace joins the mesh in ambient mode.
@@ -25,7 +30,7 @@ const DATAPLANE_MODE: &str = "istio.io/dataplane-mode";
 pub(super) struct ChangeReview {
     pub(super) objects: Vec<ObjectImpact>,
     /// Remarks that leave the exit status alone.
-    pub(super) notes: Vec<String>,
+    notes: Vec<String>,
     pub(super) gaps: Vec<ChangeGap>,
     /// The workloads that the change cuts off from istiod or DNS, as sentences.
     pub(super) cut_off: Vec<String>,
@@ -55,6 +60,10 @@ impl ChangeReview {
         let root = index.mesh_config(None).root_namespace.clone();
         let was_cut: HashSet<_> =
             find_all_cut_lifelines(index).into_iter().map(|cut| (cut.pod, cut.lifeline)).collect();
+        let (lacked_dns_cache, istiods) = (find_all_cut_off_from_dns_cache(index), UsedIstiod::find_all(index, as_of));
+        let applied_facts = || manifests.deltas.iter().filter_map(Delta::fact);
+        let declared = applied_facts().filter(|fact| fact.kind() == Kind::Namespace).map(|fact| fact.key().name);
+        let known_namespaces = KnownNamespaces::new(index, declared);
         let mut gaps: Vec<ChangeGap> =
             manifests.gaps.iter().cloned().chain(find_kept_labels(index, manifests)).collect();
         let may_lack_namespace =
@@ -88,8 +97,7 @@ impl ChangeReview {
                     notes.push(format!("{object} is not evaluated, because it is new and has no address yet"));
                 }
                 ObjectAction::Unchanged => {}
-                // These can route the calls between any two namespaces.
-                _ if matches!(kind, "ServiceEntry" | "VirtualService") => drop(namespaces.insert(None)),
+                _ if can_route_anywhere(kind) => drop(namespaces.insert(None)),
                 _ => drop(namespaces.insert(to_scope(if kind == "Namespace" { &key.name } else { &key.namespace }))),
             }
             objects.push(ObjectImpact { object, action: action.code().into() });
@@ -98,7 +106,11 @@ impl ChangeReview {
             let text = format!("the effect of {} {} is not simulated", object.kind.name(), object.key);
             gaps.push(ChangeGap::unsimulated(text, GapScope::Marked));
         }
-        gaps.extend(find_typos(&facts, &workloads));
+        gaps.extend(find_typos(&facts, &workloads, &known_namespaces));
+        gaps.extend(find_unknown_namespaces(applied_facts(), &workloads, &known_namespaces));
+        gaps.extend(find_all_cut_off_from_dns_cache(facts.index()).difference(&lacked_dns_cache).map(|pod| {
+            ChangeGap { text: describe_closed_dns_cache(pod), kind: GapKind::Lifeline, scope: GapScope::Marked }
+        }));
         if may_lack_namespace && namespaces.contains(&Some(Name::from("default"))) {
             let text = "objects without a namespace were put into namespace default, which has no pod among the facts; \
                         choose theirs with -n";
@@ -117,7 +129,8 @@ impl ChangeReview {
         }
         let cuts = find_all_cut_lifelines(facts.index()).into_iter();
         let cut_off = cuts.filter(|cut| !was_cut.contains(&(cut.pod.clone(), cut.lifeline))).map(|cut| cut.to_string());
-        let cut_off = cut_off.collect();
+        let lost = istiods.iter().filter_map(|istiod| istiod.find_loss(&facts, |key| manifests.stops_deployment(key)));
+        let cut_off = cut_off.chain(lost.map(|lost| describe_lost_istiod(&lost))).collect();
         Ok((Self { objects, notes, gaps, cut_off, gap_by_namespace, namespaces, restarted }, facts))
     }
 
@@ -132,9 +145,10 @@ impl ChangeReview {
             for (call, reviewed) in calls.iter().zip(&mut reviewed) {
                 let later = call.evaluate(facts);
                 if rank(&later) <= rank(&reviewed.change) {
-                    reviewed.change = later;
+                    reviewed.change = later.with_doubts_of(reviewed.change.clone());
                 } else {
                     reviewed.awaits_restart = reviewed.change.effect == Effect::Breaks;
+                    reviewed.change = reviewed.change.clone().with_doubts_of(later);
                 }
             }
         }
@@ -142,8 +156,7 @@ impl ChangeReview {
             let seems_safe = change.after.verdict.class != Class::Rejected
                 && !matches!(change.effect, Effect::Unknown | Effect::Decrypts);
             if let Some(gap) = self.find_gap(call, change).filter(|_| seems_safe) {
-                change.effect = Effect::Unknown;
-                change.doubt = Some(EffectDoubt::Caveat(Caveat::Unsimulated(gap.text.clone())));
+                change.add_doubt(EffectDoubt::Caveat(Caveat::Gap(gap.kind, gap.text.clone())));
             }
         }
         reviewed
@@ -184,12 +197,7 @@ impl ChangeReview {
         if self.gap_by_namespace.is_empty() {
             return None;
         }
-        let client = match &call.call.from {
-            CallSource::Pod(key) => Some(&key.namespace),
-            CallSource::Ip(_) => None,
-        };
-        let namespaces = call.before.namespaces().iter().chain(change.after.namespaces()).chain(client);
-        let mut scopes = namespaces.cloned().map(Some).chain([None]);
+        let mut scopes = find_namespaces(call, change).cloned().map(Some).chain([None]);
         scopes.find_map(|scope| self.gap_by_namespace.get(&scope)).map(|position| &self.gaps[*position])
     }
 
@@ -198,10 +206,57 @@ impl ChangeReview {
         self.namespaces.contains(&None) || self.namespaces.contains(&Some(namespace.clone()))
     }
 
-    /// Returns whether the change fails the guard, whatever it does to the evaluated calls.
-    pub(super) fn fails(&self, fail_on: &FailOn) -> bool {
-        !self.cut_off.is_empty() || self.gaps.iter().any(|gap| gap.is_unread || fail_on.includes_unknown())
+    /// Returns the namespaces of the change, as a test. They include both ends of each call that it concerns.
+    pub(super) fn find_scope<'c>(
+        &self,
+        calls: impl Iterator<Item = (&'c TrackedCall, &'c CallChange)>,
+    ) -> impl Fn(&Name) -> bool {
+        let calls = calls.filter(|(call, change)| find_namespaces(call, change).any(|own| self.concerns(own)));
+        let namespaces: HashSet<&Name> = calls.flat_map(|(call, change)| find_namespaces(call, change)).collect();
+        move |namespace| self.concerns(namespace) || namespaces.contains(namespace)
     }
+
+    /// Adds the gaps and the notes of the change itself.
+    pub(super) fn cover(&self, coverage: &mut Coverage) {
+        coverage.extend(self.gaps.iter().map(|gap| Gap::new(gap.kind, &gap.text)));
+        self.notes.iter().for_each(|note| coverage.add_note(GapKind::Change, note));
+    }
+}
+
+/// Returns the namespaces of the client, and of what the call may reach before or after the change.
+fn find_namespaces<'c>(call: &'c TrackedCall, change: &'c CallChange) -> impl Iterator<Item = &'c Name> {
+    let client = match &call.call.from {
+        CallSource::Pod(key) => Some(&key.namespace),
+        CallSource::Ip(_) => None,
+    };
+    call.before.namespaces().iter().chain(change.after.namespaces()).chain(client)
+}
+
+fn describe_lost_istiod(LostIstiod { cause, workloads }: &LostIstiod) -> String {
+    format!(
+        "{cause}, so these workloads are cut off from istiod: {}; their proxies get no new configuration, their \
+         certificates expire within a day, and their new pods cannot start",
+        name_some(workloads).unwrap_or_default()
+    )
+}
+
+/// Returns a gap for each namespace of the applied objects that is probably misspelt.
+fn find_unknown_namespaces<'f>(
+    applied: impl Iterator<Item = &'f Fact>,
+    workloads: &[ChangedWorkload],
+    known: &KnownNamespaces,
+) -> Vec<ChangeGap> {
+    let describe = |kind: &str, key: &ObjectKey, has_pods| (key.namespace.clone(), format!("{kind} {key}"), has_pods);
+    let created = workloads.iter().filter(|own| own.action == ObjectAction::Created);
+    let objects = created.map(|own| describe(&own.kind, &own.key, true));
+    let objects = objects.chain(applied.map(|fact| describe(fact.kind().name(), &fact.key(), false)));
+    let unknown = known.find_unknown(objects).into_iter();
+    let gaps = unknown.map(|namespace| ChangeGap {
+        text: namespace.to_string(),
+        kind: GapKind::UnknownName,
+        scope: namespace.similar.map_or(GapScope::Marked, GapScope::Namespace),
+    });
+    gaps.collect()
 }
 
 /// Returns a lower value for a worse effect.
@@ -219,7 +274,7 @@ pub(super) fn can_change_listeners(manifests: &Manifests) -> bool {
 }
 
 /// Returns a gap for each deletion that finds nothing, while an object of its kind has a similar name.
-fn find_typos(facts: &ChangedFacts<'_>, workloads: &[ChangedWorkload]) -> Vec<ChangeGap> {
+fn find_typos(facts: &ChangedFacts<'_>, workloads: &[ChangedWorkload], namespaces: &KnownNamespaces) -> Vec<ChangeGap> {
     let index = facts.index();
     let describe = |kind: &str, key: &ObjectKey, known: Vec<ObjectKey>| {
         let wanted: ObjectName = key.to_string().parse().ok()?;
@@ -232,9 +287,15 @@ fn find_typos(facts: &ChangedFacts<'_>, workloads: &[ChangedWorkload]) -> Vec<Ch
         let pods = keys.iter().filter_map(|key| index.known_pod(key)).filter(|pod| pod.workload.kind == *kind);
         pods.map(|pod| ObjectKey { namespace: pod.key.namespace.clone(), name: pod.workload.name.clone() }).collect()
     };
-    let objects =
-        facts.objects().iter().filter(|own| own.action == ObjectAction::NotFound && own.kind != Kind::Namespace);
-    let objects = objects.filter_map(|own| describe(own.kind.name(), &own.key, index.keys(own.kind)));
+    let objects = facts.objects().iter().filter(|own| own.action == ObjectAction::NotFound);
+    let objects = objects.filter_map(|ChangedObject { kind, key, .. }| {
+        if *kind != Kind::Namespace {
+            return describe(kind.name(), key, index.keys(*kind));
+        }
+        let similar = namespaces.find_similar(&key.name)?;
+        let text = format!("Namespace {key} is not among the facts (did you mean {similar}?)");
+        Some(ChangeGap { text, kind: GapKind::UnknownName, scope: GapScope::Namespace(similar.clone()) })
+    });
     let workloads = workloads.iter().filter(|own| own.action == ObjectAction::NotFound);
     objects
         .chain(workloads.filter_map(|own| describe(own.kind.as_str(), &own.key, list_workloads(&own.kind))))

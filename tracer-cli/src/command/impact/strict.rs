@@ -1,21 +1,43 @@
 //! `impact --strict`: whether each namespace, and the whole mesh, can require mutual TLS today.
 
 use super::ImpactInput;
-use super::doubts::MeshDoubts;
-use super::fail_on::FailOn;
+use super::connections::note_unseen;
+use super::coverage::UnknownEffects;
 use super::fixes::{add_repairs, is_applicable};
 use super::groups::{EvaluatedConnection, group_connections, name_some};
+use super::guard::ImpactGuard;
 use super::review::ReviewedCall;
-use std::collections::BTreeSet;
-use tracer_api::{ClusterFlags, Fix, Limitation, StrictAnswer, StrictScope, VERSION};
+use std::collections::{BTreeSet, HashMap};
+use tracer_api::{
+    AllClear, ClusterFlags, Conclusion, Coverage, Fix, Gap, GuardStatus, StrictAnswer, StrictScope, VERSION,
+};
 use tracer_istio::fix::ObjectChange;
+use tracer_istio::gap::GapKind;
 use tracer_istio::impact::{Effect, RepairPlan, StrictPlan, TrackedCall, UnresolvedPeer, find_strict_plan};
 use tracer_istio::mesh::facts::{Enrolment, Fact, Kind, MtlsMode, PeerAuthentication};
 use tracer_istio::mesh::index::Index;
 use tracer_istio::mesh::peer_authentication::{MtlsModeSource, namespace_mtls_mode};
 use tracer_istio::net::{Ktime, Name};
 use tracer_objects::derive::Assumptions;
-use tracer_program::exit::CommandAnswer;
+
+/// The answer, and what its text may promise.
+pub(super) struct StrictReport {
+    pub(super) answer: StrictAnswer,
+    pub(super) coverage: Coverage,
+    /// The conclusion on the plan of each namespace. `None` stands for the whole mesh.
+    plans: HashMap<Option<Name>, Conclusion>,
+    pub(super) is_mesh_assumed: bool,
+}
+
+impl StrictReport {
+    /// Returns the proof that the plan of this scope is complete, and has no gap.
+    pub(super) fn find_all_clear(&self, scope: &StrictScope) -> Option<AllClear> {
+        match self.plans.get(&scope.namespace)? {
+            Conclusion::Clear(all_clear) => Some(*all_clear),
+            Conclusion::Problems | Conclusion::Incomplete => None,
+        }
+    }
+}
 
 /// The inputs that the answers for all namespaces share.
 struct StrictSearch {
@@ -27,53 +49,77 @@ struct StrictSearch {
     /// Whether no policy can be proposed: without the mesh configuration, even the root namespace is unknown, and
     /// without any connection, so are the clients.
     is_blind: bool,
+    lacks_mesh_config: bool,
 }
 
-/// Returns the answer, and `No` unless STRICT can be set everywhere without any preparation.
-pub(super) fn find_strict_answer(input: ImpactInput, fail_on: &FailOn) -> (StrictAnswer, CommandAnswer) {
-    let (mut unknown, is_partial) = (input.limitations(), input.is_partial());
-    let ImpactInput { index, as_of, assumed, seen, cluster, .. } = input;
+/// Returns the answer. The guard passes if STRICT can be set everywhere without any preparation.
+pub(super) fn find_strict_answer(input: ImpactInput, guard: &ImpactGuard) -> (StrictReport, GuardStatus) {
+    let ImpactInput { index, as_of, limits, assumed, seen, cluster } = input;
     let mut connections = EvaluatedConnection::predict_all(&index, &seen, as_of);
     for connection in &mut connections {
         connection.open(&index, as_of);
     }
     let root = index.mesh_config(None).root_namespace.clone();
     let names = find_mesh_namespaces(&index);
-    unknown.extend(find_other_roots(&index, &root));
-    unknown.extend(find_own_policies(&index, &root));
-    unknown.extend(describe_strays(&connections));
-    let is_blind = MeshDoubts::new(&index).hides_effects() || connections.iter().all(|own| own.call.is_err());
-    let mut search = StrictSearch { index, as_of, assumed, cluster, connections, is_blind };
-    let names = names.iter().filter(|namespace| **namespace != root);
-    let namespaces: Vec<StrictScope> = names.map(|namespace| search.find_scope(Some(namespace), namespace)).collect();
-    let mesh = search.find_scope(None, &root);
-    let is_blocked =
-        |scope: &StrictScope| !scope.blockers.is_empty() || scope.undecided > 0 && fail_on.includes_unknown();
-    let fails = is_blind
-        || is_partial && fail_on.includes_unknown()
-        || namespaces.iter().filter(|scope| scope.own_policy).chain([&mesh]).any(is_blocked);
-    let answer =
-        StrictAnswer { version: VERSION.into(), basis: seen.basis(&search.connections), namespaces, mesh, unknown };
-    (answer, if fails { CommandAnswer::No } else { CommandAnswer::Yes })
+    let (lacks_calls, lacks_mesh_config) =
+        (connections.iter().all(|own| own.call.is_err()), limits.lacks_mesh_config());
+    let lack = || Gap::new(GapKind::NoEvidence, "no working connection was seen that can be simulated");
+    let mut coverage = limits.cover(lacks_calls.then(lack), |_| true);
+    note_unseen(&mut coverage);
+    seen.cover(&mut coverage, |record| !record.has_mutual_tls && record.namespaces().any(|own| names.contains(own)));
+    let notes =
+        find_other_roots(&index, &root).chain(find_own_policies(&index, &root)).chain(describe_strays(&connections));
+    notes.for_each(|says| coverage.add_note(GapKind::Policies, says));
+    let is_blind = lacks_calls || lacks_mesh_config;
+    let mut search = StrictSearch { index, as_of, assumed, cluster, connections, is_blind, lacks_mesh_config };
+    let (of_input, mut plans, mut has_problems) = (coverage.conclude(false), HashMap::new(), false);
+    let mut find_scope = |name: Option<&Name>| {
+        let (scope, unknown) = search.find_scope(name, name.unwrap_or(&root));
+        let is_unseen = name.is_none() && scope.strict == "unknown" && !lacks_mesh_config;
+        let mut own = Coverage::new(is_unseen.then(lack));
+        own.extend(unknown.into_gaps());
+        let of_plan = own.conclude(scope.unsolved > 0);
+        plans.insert(name.cloned(), if matches!(of_input, Conclusion::Clear(_)) { of_plan } else { of_input });
+        // The mesh-wide policy stands for all other namespaces.
+        if name.is_none() || scope.own_policy {
+            coverage.extend(own.gaps());
+            has_problems |= !scope.blockers.is_empty();
+        }
+        scope
+    };
+    let namespaces = names.iter().filter(|namespace| **namespace != root).map(|name| find_scope(Some(name))).collect();
+    let mesh = find_scope(None);
+    let answer = StrictAnswer {
+        version: VERSION.into(),
+        basis: seen.basis(&search.connections),
+        namespaces,
+        mesh,
+        unknown: coverage.limitations().cloned().collect(),
+        gaps: coverage.gaps(),
+        conclusion: coverage.conclude(has_problems).code(),
+    };
+    let status = guard.judge(&coverage, has_problems);
+    (StrictReport { answer, coverage, plans, is_mesh_assumed: limits.is_mesh_assumed() }, status)
 }
 
 impl StrictSearch {
     /// Finds out whether the namespace `name` can be STRICT. If `name` is `None`, checks the whole mesh. The proposed
     /// STRICT PeerAuthentication is placed in `policy_namespace`.
-    fn find_scope(&mut self, name: Option<&Name>, policy_namespace: &Name) -> StrictScope {
-        let Self { index, as_of, assumed, cluster, connections, is_blind } = self;
+    fn find_scope(&mut self, name: Option<&Name>, policy_namespace: &Name) -> (StrictScope, UnknownEffects) {
+        let Self { index, as_of, assumed, cluster, connections, is_blind, lacks_mesh_config } = self;
         let concerned = connections.iter().enumerate().filter_map(|(position, connection)| {
             let call = connection.call.as_ref().ok().filter(|call| call.works && !connection.is_stray)?;
             name.is_none_or(|name| call.before.namespaces().contains(name)).then_some((position, call))
         });
         let (positions, calls): (Vec<usize>, Vec<&TrackedCall>) = concerned.unzip();
-        let StrictPlan { policy, mut repairs, blockers } = find_strict_plan(index, policy_namespace, &calls, *as_of);
+        let StrictPlan { policy, mut repairs, blockers, doubts } =
+            find_strict_plan(index, policy_namespace, &calls, *as_of);
         let mut fix = Fix::with_restarts(&repairs.changes, &repairs.restarts(), cluster);
         if !is_applicable(&repairs, &fix, assumed) {
             repairs = RepairPlan { unsolved: repairs.repairs.into_keys().collect(), ..RepairPlan::default() };
         }
         let strict = match &policy {
-            _ if MeshDoubts::new(index).hides_effects() && repairs.unsolved.is_empty() => "unknown",
+            _ if *lacks_mesh_config && repairs.unsolved.is_empty() => "unknown",
             None => "already",
             Some(_) if calls.is_empty() => "unknown",
             Some(_) if !repairs.unsolved.is_empty() => "no",
@@ -98,6 +144,13 @@ impl StrictSearch {
         let unresolved = connections.iter().filter(is_unresolved).count();
         let count = (calls.len() + unresolved) as u64;
         let undecided = if strict == "already" { 0 } else { repairs.undecided.len() + unresolved };
+        let mut unknown = UnknownEffects::default();
+        for (call, doubts) in &doubts {
+            connections[positions[*call]].add_unknown_effect(doubts, &mut unknown);
+        }
+        for connection in connections.iter().filter(is_unresolved).filter(|_| strict != "already") {
+            connection.add_unknown_effect(&[], &mut unknown);
+        }
         for connection in &mut *connections {
             connection.effect = Effect::None;
         }
@@ -116,7 +169,7 @@ impl StrictSearch {
             }
         }
         let Fix { patch, commands, lowers_protection, warnings, .. } = fix;
-        StrictScope {
+        let scope = StrictScope {
             namespace: name.cloned(),
             strict: strict.into(),
             own_policy: name.is_some_and(|name| has_weaker_policy(index, name)),
@@ -130,7 +183,8 @@ impl StrictSearch {
             warnings,
             strict_if_solved,
             patch_if_solved,
-        }
+        };
+        (scope, unknown)
     }
 }
 
@@ -146,10 +200,9 @@ fn name_plan(plan: &RepairPlan) -> &'static str {
 }
 
 /// Names the destinations of the stray connections, for which the plans have no exception.
-fn describe_strays(connections: &[EvaluatedConnection]) -> Option<Limitation> {
+fn describe_strays(connections: &[EvaluatedConnection]) -> Option<String> {
     let servers = connections.iter().filter(|own| own.is_stray).map(EvaluatedConnection::describe_server).collect();
-    let says = format!("no port is opened for a single flow without a verdict: {}", name_some(&servers)?);
-    Some(Limitation { code: "policies".into(), says })
+    Some(format!("no port is opened for a single flow without a verdict: {}", name_some(&servers)?))
 }
 
 /// Appends the STRICT policy to the objects and restarts that prepare it.
@@ -163,16 +216,13 @@ fn append_policy(fix: &mut Fix, repairs: &RepairPlan, policy: ObjectChange, clus
     fix.warnings.extend(last.warnings);
 }
 
-/// Returns a limitation for each revision that ignores the mesh-wide policy in `root`.
-fn find_other_roots<'a>(index: &'a Index, root: &'a Name) -> impl Iterator<Item = Limitation> + 'a {
+/// Returns a note for each revision that ignores the mesh-wide policy in `root`.
+fn find_other_roots<'a>(index: &'a Index, root: &'a Name) -> impl Iterator<Item = String> + 'a {
     index.revisions().iter().filter(move |revision| revision.mesh.root_namespace != *root).map(move |revision| {
-        Limitation {
-            code: "policies".into(),
-            says: format!(
-                "revision {} has the root namespace {}, so a mesh-wide policy in {root} does not apply to its pods",
-                revision.istiod.revision, revision.mesh.root_namespace
-            ),
-        }
+        format!(
+            "revision {} has the root namespace {}, so a mesh-wide policy in {root} does not apply to its pods",
+            revision.istiod.revision, revision.mesh.root_namespace
+        )
     })
 }
 
@@ -182,9 +232,9 @@ fn has_weaker_policy(index: &Index, namespace: &Name) -> bool {
     matches!(mode.source, MtlsModeSource::Namespace(_)) && mode.mode != MtlsMode::Strict
 }
 
-/// Returns limitations that list the policies of namespaces and of workloads which are weaker than STRICT. Making the
+/// Returns notes that list the policies of namespaces and of workloads which are weaker than STRICT. Making the
 /// whole mesh STRICT does not change their pods.
-fn find_own_policies(index: &Index, root: &Name) -> impl Iterator<Item = Limitation> + use<> {
+fn find_own_policies(index: &Index, root: &Name) -> impl Iterator<Item = String> + use<> {
     let policies = index.keys(Kind::PeerAuthentication);
     let namespaces: BTreeSet<&Name> = policies.iter().map(|key| &key.namespace).filter(|own| *own != root).collect();
     let weaker: Vec<&str> =
@@ -204,7 +254,7 @@ fn find_own_policies(index: &Index, root: &Name) -> impl Iterator<Item = Limitat
     let exceptions = policies.filter(|policy| accepts_plaintext(policy)).map(|policy| policy.key.to_string()).collect();
     let exceptions = name_some(&exceptions)
         .map(|names| format!("these PeerAuthentications of workloads go on accepting plaintext: {names}"));
-    weaker.into_iter().chain(exceptions).map(|says| Limitation { code: "policies".into(), says })
+    weaker.into_iter().chain(exceptions)
 }
 
 /// Returns the namespaces that have a pod with a sidecar or in ambient mode.

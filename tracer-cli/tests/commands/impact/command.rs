@@ -268,6 +268,10 @@ apiVersion: v1
 kind: Node
 metadata: {name: new}
 ---
+apiVersion: v1
+kind: Namespace
+metadata: {name: data}
+---
 apiVersion: gateway.networking.k8s.io/v1
 kind: HTTPRoute
 metadata: {name: web, namespace: data}

@@ -198,7 +198,8 @@ fn evaluates_authorization_policies_as_far_as_every_request_shares_them() {
 fn doubts_a_missing_client_only_where_the_change_applies() {
     let flows = [("gone", 8080, 2, PLAINTEXT)];
     evaluate(&facts(1), &flows, &mtls("STRICT"), "-f change").assert(1, &["cannot be predicted"]);
-    let elsewhere = mtls("STRICT").replace("namespace: shop", "namespace: other");
+    let elsewhere =
+        mtls("STRICT").replace("namespace: shop", "namespace: other") + &super::shop::namespace("other", "");
     evaluate(&facts(1), &flows, &elsewhere, "-f change").assert(0, &["no change for 1 connection"]);
 }
 

@@ -10,10 +10,9 @@ use std::path::{Path, PathBuf};
 use tracer_api::{CallImpact, ImpactVerdict};
 use tracer_cli::command::AnswerFormat;
 use tracer_cli::command::facts::ClusterSnapshot;
-use tracer_cli::command::impact::{CallsOptions, FailOn, impact_on_calls};
+use tracer_cli::command::impact::{CallsOptions, ImpactGuard, impact_on_calls};
 use tracer_cli::names::NameScope;
 use tracer_objects::{IstioInstallation, Manifests, ReadOptions, read_facts};
-use tracer_program::exit::CommandAnswer;
 
 /// A line of `before.jsonl` or `after.jsonl`.
 #[derive(Deserialize, Debug)]
@@ -61,7 +60,7 @@ fn predicts_every_call_before_and_after_a_change() {
 fn run_impact(folder: &Path) -> Vec<CallImpact> {
     let istio = IstioInstallation::default();
     let facts = read_facts(&[folder.join("cluster.yaml")], &istio).expect("the cluster");
-    let mut facts = ClusterSnapshot::new(facts.deltas, Vec::new(), "");
+    let facts = ClusterSnapshot::new(facts.deltas, Vec::new(), "");
     let mut manifests = Manifests::default();
     if let Ok(deletions) = fs::read_to_string(folder.join("delete.txt")) {
         for (kind, object) in deletions.lines().filter_map(|line| line.split_once(' ')) {
@@ -72,15 +71,16 @@ fn run_impact(folder: &Path) -> Vec<CallImpact> {
     }
     let calls = File::open(folder.join("calls.jsonl")).expect("the calls");
     let mut out = Vec::new();
-    let options = CallsOptions { format: AnswerFormat::Json, fail_on: FailOn::default(), scope: NameScope::default() };
-    let answer = impact_on_calls(&mut facts, &manifests, calls, options, &mut out).expect("answers");
+    let options =
+        CallsOptions { format: AnswerFormat::Json, guard: ImpactGuard::default(), scope: NameScope::default() };
+    let status = impact_on_calls(facts, &manifests, [Ok((String::new(), calls))], options, &mut out).expect("answers");
     let impacts: Vec<CallImpact> = out
         .split(|byte| *byte == b'\n')
         .filter(|line| !line.is_empty())
         .map(|line| serde_json::from_slice(line).expect("an answer"))
         .collect();
     let breaks = impacts.iter().any(|impact| impact.effect == "breaks");
-    assert_eq!(answer, if breaks { CommandAnswer::No } else { CommandAnswer::Yes });
+    assert_eq!(status.is_passed(), !breaks);
     impacts
 }
 

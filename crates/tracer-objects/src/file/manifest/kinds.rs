@@ -130,7 +130,7 @@ pub(super) fn parse_kind(text: &str) -> NamedKind {
     }
 }
 
-fn is_unsimulated_group(group: &str) -> bool {
+pub(in crate::file) fn is_unsimulated_group(group: &str) -> bool {
     let is_within = |known: &&str| group.strip_suffix(known).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'));
     UNSIMULATED_GROUPS.iter().any(is_within)
 }
@@ -142,7 +142,7 @@ pub(super) fn can_affect_calls(object: &SourceObject) -> bool {
     let spec = value.get("spec").unwrap_or(&Value::Null);
     match (object.group(), object.kind()) {
         ("telemetry.istio.io", _) | (_, "WorkloadGroup") => false,
-        ("", "Endpoints") | ("argoproj.io", "Application" | "ApplicationSet") => true,
+        ("", "Endpoints") => true,
         ("", "ConfigMap") | (_, "MutatingWebhookConfiguration") => is_injector(object.name()),
         ("networking.k8s.io", "Ingress") => {
             is_istio(&spec["ingressClassName"])
@@ -157,8 +157,14 @@ pub(super) fn configures_mesh(object: &SourceObject) -> bool {
     matches!(object.group(), "install.istio.io" | "maistra.io" | "sailoperator.io") || is_injector(object.name())
 }
 
+/// Returns whether an object that is no fact can change the calls between the pods of any application.
+pub fn can_change_proxies_or_network(object: &SourceObject) -> bool {
+    let is_setting = object.kind() == "ProxyConfig" || object.kind().ends_with("NetworkPolicy");
+    is_unsimulated_group(object.group()) && (is_setting || configures_mesh(object))
+}
+
 /// Returns whether a ConfigMap or a webhook with this name decides how sidecars are injected.
-pub(super) fn is_injector(name: &str) -> bool {
+pub(in crate::file) fn is_injector(name: &str) -> bool {
     name.starts_with("istio-sidecar-injector")
 }
 

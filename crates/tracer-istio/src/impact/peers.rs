@@ -1,0 +1,35 @@
+//! What a network policy can know about the ends of a call. If the rules of a policy are not read, only a call whose
+//! ends stay the same is known to keep its decision.
+
+use super::change::is_managed;
+use super::hash;
+use crate::mesh::facts::{Labels, Pod};
+use crate::mesh::index::Index;
+use crate::mesh::network_policy::WireEnd;
+use crate::net::Ktime;
+use crate::walk::find_wire_connections;
+use crate::walk::outcome::{Call, Caveat};
+
+pub(super) fn is_about_peers(caveat: &Caveat) -> bool {
+    matches!(caveat, Caveat::NetworkPolicy(_))
+}
+
+/// Returns a hash for each kind of connection that the call may need, in ascending order.
+pub(super) fn hash_all(index: &Index, call: &Call, as_of: Ktime) -> Vec<u64> {
+    let hash_end = |end: &WireEnd| end.pod().map_or_else(|| hash(&end.ip()), |pod| hash_pod(index, pod));
+    let connections = find_wire_connections(index, call, as_of).into_iter();
+    let mut hashes: Vec<u64> =
+        connections.map(|own| hash(&(hash_end(&own.from), hash_end(&own.to), own.port))).collect();
+    hashes.sort_unstable();
+    hashes.dedup();
+    hashes
+}
+
+fn hash_pod(index: &Index, pod: &Pod) -> u64 {
+    let hash_labels = |labels: &Labels| {
+        let is_users = |key: &str| !is_managed(key) && !key.contains("istio.io/") && !key.starts_with("topology.");
+        labels.iter().filter(|(key, _)| is_users(key)).map(hash).fold(0, u64::wrapping_add)
+    };
+    let of_namespace = index.namespace(&pod.key.namespace).map_or(0, |namespace| hash_labels(&namespace.labels));
+    hash(&(&pod.key.namespace, of_namespace, hash_labels(&pod.labels), &pod.template.service_account))
+}

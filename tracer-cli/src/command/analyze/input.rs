@@ -1,0 +1,75 @@
+//! Reports the parts of the manifests and of the facts that the analysis does not use.
+
+use super::call::ImpliedCall;
+use super::chart::{Chart, ChartWorkload, describe_object};
+use super::report::AnalysisReport;
+use crate::command::facts::{ClusterSnapshot, KnownNamespaces, NOW};
+use std::collections::HashSet;
+use tracer_api::Gap;
+use tracer_istio::gap::GapKind;
+use tracer_istio::mesh::index::{AddressOwner, Index};
+use tracer_istio::net::Name;
+use tracer_objects::{Duplicate, SourceObject, can_change_proxies_or_network, derive};
+use tracer_text::object_name;
+
+/// The API groups whose objects make no pods. Objects of any other unread group may belong to an operator.
+const PASSIVE_GROUPS: [&str; 7] = ["", "apps", "autoscaling", "batch", "cert-manager.io", "policy", "extensions"];
+
+/// The kinds that become no facts, but from which calls are derived.
+const EVIDENCE_KINDS: [&str; 6] =
+    ["APIService", "Ingress", "PodMonitor", "Secret", "ServiceMonitor", "ValidatingWebhookConfiguration"];
+
+/// Reports duplicates, wrapped and unknown objects, and unknown namespaces. `index` has the mesh without the manifests.
+pub(super) fn report_unused_objects(objects: &[SourceObject], index: &Index, report: &mut AnalysisReport) {
+    let is_simulated = |object: &SourceObject| object.is_fact() || derive::is_needed(&object.value);
+    for (position, duplicate) in Duplicate::find_all(objects) {
+        let bears = is_simulated(&objects[position]) || EVIDENCE_KINDS.contains(&objects[position].kind());
+        report.add_gap_if(bears, Gap::new(GapKind::Duplicate, duplicate.to_string()));
+    }
+    for object in objects {
+        let group = object.group();
+        let is_passive = is_simulated(object)
+            || PASSIVE_GROUPS.contains(&group)
+            || group.ends_with(".k8s.io")
+            || group.ends_with(".istio.io");
+        if let Some(wrapper) = object.to_wrapper() {
+            report.add_gap_if(true, Gap::new(GapKind::Wrapped, wrapper.to_string()));
+        } else if !is_simulated(object) && can_change_proxies_or_network(object) {
+            let says = format!("the effect of {} is not simulated", describe_object(object));
+            report.add_gap_if(true, Gap::new(GapKind::Change, says));
+        } else if !is_passive && !super::scrapes::is_monitor(object) && object.kind() != "PrometheusRule" {
+            report.add_note("not analyzed, like the pods that an operator makes of them, are the kinds", object.kind());
+        }
+    }
+    let declared =
+        objects.iter().filter(|object| object.kind() == "Namespace").map(|object| object_name(object.name()));
+    let placed = objects.iter().filter(|object| is_simulated(object) && object.kind() != "ConfigMap").map(|object| {
+        let has_pods = derive::find_template_pointer(&object.value).is_some();
+        (object_name(object.namespace()), describe_object(object), has_pods)
+    });
+    // A chart can have objects for the namespaces of other applications, such as that of Prometheus.
+    for namespace in KnownNamespaces::new(index, declared).find_unknown(placed) {
+        report.add_gap_if(namespace.similar.is_some(), Gap::new(GapKind::UnknownName, namespace.to_string()));
+    }
+}
+
+/// Reports what the facts of the mesh lack for the workloads and their calls.
+pub(super) fn report_unused_facts(
+    chart: &Chart<'_>,
+    ClusterSnapshot { index, left_out, input_gaps, .. }: &ClusterSnapshot,
+    calls: &[ImpliedCall],
+    report: &mut AnalysisReport,
+) {
+    let called =
+        calls.iter().flat_map(|call| &call.ways).filter_map(|way| match index.address_owner(way.call.to.ip, NOW) {
+            AddressOwner::Pod(pod) => Some(&pod.key.namespace),
+            AddressOwner::Service(service) => Some(&service.key.namespace),
+            _ => None,
+        });
+    let own = chart.workloads.iter().map(ChartWorkload::namespace);
+    let namespaces: HashSet<&Name> = own.chain(called).chain([&index.mesh_config(None).root_namespace]).collect();
+    let unread = left_out.iter().map(|object| Gap::new(GapKind::Facts, format!("not considered: {object}")));
+    for gap in unread.chain(input_gaps.select(|namespace| namespaces.contains(namespace))) {
+        report.add_gap_if(true, gap);
+    }
+}

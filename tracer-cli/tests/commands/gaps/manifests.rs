@@ -1,0 +1,101 @@
+//! Every object of the manifests is used, or is a gap: in a change, in a chart, and in the facts.
+
+use super::analyze::{analyze, chart};
+use super::{guard, impact, shop};
+use crate::impact::shop::{authorization, mtls, namespace, object, workload};
+
+const WEB: &str = "--to http://web.shop/";
+const HEAD: &str = "apiVersion: security.istio.io/v1, kind: AuthorizationPolicy";
+
+/// Returns the policy that denies all calls, in one line.
+fn deny() -> String {
+    format!("{{{HEAD}, metadata: {{name: deny, namespace: shop}}, spec: {{}}}}")
+}
+
+fn config_map(text: &str) -> String {
+    object("v1", "ConfigMap", "extra", &format!("{{key: {text:?}}}")).replace("spec: {key", "data: {key")
+}
+
+/// Checks the result of `impact` and of `analyze` for these further manifests.
+#[track_caller]
+fn check(more: &str, status: i32, texts: &[&str]) {
+    impact(&shop(), more, "").assert(status, texts);
+    analyze(&(chart("http://web:80") + more), "").assert(status, texts);
+}
+
+#[test]
+fn names_wrapped_objects() {
+    let foreign = |spec: String| object("example.com/v1", "Bundle", "all", &spec);
+    let template =
+        "{{- range .Values.teams }}\nkind: AuthorizationPolicy\napiVersion: security.istio.io/v1\n{{- end }}";
+    let values = format!("replicas: 2\nextraObjects:\n- {}\n", deny());
+    for (wrapper, text) in [
+        (foreign(format!("{{templates: [{{definition: {}}}]}}", deny())), "contains AuthorizationPolicy shop/deny"),
+        (
+            foreign(format!("{{generate: {{{HEAD}, name: deny, data: {{spec: {{}}}}}}}}")),
+            "contains AuthorizationPolicy deny",
+        ),
+        (foreign(format!("{{helm: {{values: {values:?}}}}}")), "contains AuthorizationPolicy shop/deny"),
+        (foreign(format!("{{raw: {template:?}}}")), "contains AuthorizationPolicy,"),
+        (config_map(&format!("a: b\n---\n{}", deny())), "contains AuthorizationPolicy shop/deny"),
+        (object("argoproj.io/v1alpha1", "Application", "web", "{}"), "deploys other objects"),
+    ] {
+        check(&wrapper, 1, &["gap (wrapped): ", text]);
+        guard(&(shop() + &wrapper), WEB).assert(1, &["gap (wrapped): ", text]);
+    }
+}
+
+#[test]
+fn references_and_the_templates_of_applications_are_not_wrapped() {
+    let reference = "{scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: web}}";
+    let pod = config_map("apiVersion: v1\nkind: Pod\nmetadata: {name: worker}");
+    let secret =
+        object("example.com/v1", "Bundle", "key", "{inner: {apiVersion: v1, kind: Secret, metadata: {name: a}}}");
+    check(&(object("keda.sh/v1alpha1", "ScaledObject", "web", reference) + &pod + &secret), 0, &[]);
+    // A cluster has the objects that its own Application deploys. The other one concerns no call of `shop`.
+    let application = |target: &str| {
+        object("argoproj.io/v1alpha1", "Application", target, &format!("{{destination: {{namespace: {target}}}}}"))
+    };
+    let of_cluster = application("shop").replace("metadata: {", "metadata: {uid: a, ");
+    guard(&(shop() + &of_cluster + &application("blog")), WEB).assert(0, &["To do: Nothing"]);
+}
+
+#[test]
+fn names_both_places_of_a_duplicate() {
+    let twice = authorization("{}") + &authorization("{rules: [{}]}");
+    impact(&shop(), &twice, "").assert(1, &["AuthorizationPolicy shop/web is at change.yaml:2 and at change.yaml:7"]);
+    analyze(&(twice + &chart("")), "").assert(1, &["gap (duplicate)", "is at chart.yaml:2 and at chart.yaml:7"]);
+    let other_cart = workload("Deployment", "cart", "other");
+    guard(&(other_cart + &shop()), WEB).assert(1, &["gap (duplicate): Deployment shop/cart is at facts.yaml:2 and at"]);
+    let hook = mtls("STRICT").replace("metadata: {", "metadata: {annotations: {helm.sh/hook: pre-install}, ");
+    let budgets = ["1", "2"]
+        .map(|count| object("policy/v1", "PodDisruptionBudget", "web", &format!("{{minAvailable: {count}}}")));
+    check(&(mtls("STRICT") + &hook + &budgets.concat()), 0, &[]);
+}
+
+#[test]
+fn names_a_misspelt_namespace() {
+    let moved = |objects: &str, name: &str| objects.replace("namespace: shop", &format!("namespace: {name}"));
+    let misspelt = ["gap (unknown-name): ", "in namespace shpo", "did you mean shop?"];
+    check(&moved(&authorization("{}"), "shpo"), 1, &misspelt);
+    check(
+        &(moved(&authorization("{}"), "shpo")
+            + &namespace("shpo", "")
+            + &namespace("shop", "istio-injection: enabled")),
+        0,
+        &[],
+    );
+    impact(&shop(), &moved(&authorization("{}"), "billing"), "").assert(1, &["gap (unknown-name): "]);
+    impact(&shop(), &mtls("STRICT"), "--delete ns/shpo").assert(1, &["did you mean shop?"]);
+    for (name, status, texts) in [("shpo", 1, &misspelt[..]), ("billing", 0, &[]), ("shop2", 0, &[])] {
+        impact(&shop(), &moved(&chart(""), name).replace("10.96.0.7", "10.96.0.9"), "").assert(status, texts);
+        analyze(&moved(&chart(""), name).replace("10.96.0.7", "10.96.0.9"), "--facts mesh.yaml").assert(status, texts);
+    }
+}
+
+#[test]
+fn reads_lines_that_end_with_a_carriage_return() {
+    let change = format!("# the policies\n{}{}", mtls("STRICT"), authorization("{}"));
+    impact(&shop().replace('\n', "\r"), &change.replace('\n', "\r"), "").assert(1, &["breaks", "authorization-denied"]);
+    analyze(&(chart("http://web:80") + &change).replace('\n', "\r"), "").assert(1, &["chart.yaml:5: error"]);
+}
