@@ -7,8 +7,8 @@ use std::io::{BufWriter, Write};
 use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio::runtime::Builder;
-use tracer_cli::command::AnswerFormat;
-use tracer_cli::command::why::{Detail, WhyOptions, why};
+use tracer_cli::command::why::{AskedTime, Detail, WhyOptions, why};
+use tracer_cli::command::{AnswerFormat, ClassGuard};
 use tracer_cli::records::RecordSource;
 
 const FLOWS: u64 = 1_000_000;
@@ -47,14 +47,13 @@ fn at(since_midnight: Duration) -> jiff::Timestamp {
 fn run_why(path: &Path, since: Duration) -> Duration {
     let options = WhyOptions {
         subject: "data/db".parse().expect("a name"),
-        source: RecordSource::Journal(path.to_owned()),
-        since: at(DAY.saturating_sub(since)),
-        until: at(DAY),
+        source: RecordSource::Journal(vec![path.to_owned()]),
+        time: AskedTime { since: Some(at(DAY.saturating_sub(since))), until: Some(at(DAY)), ends_now: false },
         all: false,
         format: AnswerFormat::Text,
         detail: Detail::First,
         columns: 120,
-        fail_on: Vec::new(),
+        guard: ClassGuard::default(),
     };
     let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
     let mut out = Vec::new();

@@ -5,6 +5,7 @@
 mod args;
 mod config_file;
 mod filter_args;
+mod record_files;
 
 pub use args::*;
 pub use config_file::ConfigFileError;
@@ -132,9 +133,10 @@ pub enum UsageError {
 impl Cli {
     /// Parses `args` and the arguments in the file of `--config`. The first item of `args` is the name of the program.
     pub fn parse_all(args: impl IntoIterator<Item = OsString>) -> Result<Self, UsageError> {
-        let args: Vec<OsString> = args.into_iter().collect();
+        let args = record_files::spread_files(args.into_iter().collect(), Self::command);
         let command = || command_for(args.first());
         let matches = command().try_get_matches_from(&args)?;
+        record_files::refuse_dropped_values(&args, &matches, command)?;
         let matches = match config_file::read_arguments(&matches)? {
             Some(file_args) => command().try_get_matches_from(args.iter().cloned().chain(file_args))?,
             None => matches,

@@ -1,10 +1,13 @@
 //! A client of the daemons. It reaches the daemon of this node through a socket, and the daemons of all nodes through
 //! the API server.
 
+mod fix_request;
+
+pub(crate) use fix_request::{FixRequest, select_flows};
+
 use anyhow::{Context, anyhow};
 use futures_util::stream::{self, BoxStream, FuturesOrdered, StreamExt};
 use jiff::Timestamp;
-use std::collections::HashMap;
 use std::fmt;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -12,8 +15,8 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, Lines};
 use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 use tracer_api::{
-    Backlog, CallLookup, Calls, ClusterFlags, ExplainAnswer, FailedCall, FixReport, Fixes, Line, ObserveRequest,
-    Record, Refusal, Request, SearchTexts, Status,
+    Backlog, CallLookup, Calls, ClusterFlags, ExplainAnswer, FailedCall, FixReport, Fixes, Line, NameQuery,
+    ObserveRequest, PodPlaces, Record, Refusal, Request, SearchTexts, Status,
 };
 use tracer_istio::net::Ktime;
 use tracer_kube::fleet::{ExecProcess, ExecSession, Fleet, FleetError, FleetMember};
@@ -29,8 +32,8 @@ pub(crate) const NODE_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_PARALLEL_REQUESTS: usize = 64;
 /// The interval at which `wait_for_daemon` checks whether a node has a running daemon again.
 const REPLACEMENT_INTERVAL: Duration = Duration::from_secs(2);
-/// The largest number of calls that one fix repairs.
-const MAX_FIXED_CALLS: usize = 128;
+/// The number of daemons that are asked for a name before it counts as unknown.
+const MAX_ASKED_FOR_NAMES: usize = 3;
 
 type BoxedReader = Box<dyn AsyncRead + Send + Unpin>;
 type BoxedWriter = Box<dyn AsyncWrite + Send + Unpin>;
@@ -196,9 +199,8 @@ impl DaemonClient {
         }
     }
 
-    /// Returns one fix for each group of flow ids. A group is, for example, the flows of one problem in `why`. At most
-    /// `MAX_FIXED_CALLS` flows are considered in total, and flows at the end of a group are left out first. Each group
-    /// must therefore begin with its most important flow.
+    /// Returns one fix for each group of flow ids. A group is, for example, the flows of one problem in `why`. Each group
+    /// must begin with its most important flow, because `select_flows` leaves out the last ones first.
     ///
     /// This takes two steps. First, the daemon that reported a flow returns the flow's call. Then a single daemon
     /// computes the fixes for all calls together, so that no fix undoes another.
@@ -206,43 +208,14 @@ impl DaemonClient {
         if groups.is_empty() {
             return Vec::new();
         }
-        let ids = select_flows(groups);
-        let lookups = self.look_up_calls(&ids).await;
-        let (mut calls, mut indexes) = (Vec::new(), HashMap::new());
-        let mut unknown: HashMap<&str, String> = HashMap::new();
-        for (id, lookup) in ids.iter().zip(lookups) {
-            match lookup {
-                CallLookup::Call(call) => {
-                    indexes.insert(*id, calls.len());
-                    calls.push(call);
-                }
-                // No fix can be tried, because the flow does not show exactly what the client called, or does not show
-                // why the call failed.
-                CallLookup::Open => {}
-                CallLookup::Unknown(why) => drop(unknown.insert(id, why)),
-            }
-        }
+        let (request, calls) = FixRequest::new(groups, self.look_up_calls(&select_flows(groups)).await);
         let fixes = if calls.is_empty() { None } else { Some(self.fix_calls(calls).await) };
-        let report = |group: &Vec<String>| {
-            let calls: Vec<usize> = group.iter().filter_map(|id| indexes.get(&**id).copied()).collect();
-            match &fixes {
-                Some(Ok(fixes)) if !calls.is_empty() => return report_fix(fixes, &calls, cluster),
-                Some(Err(why)) if !calls.is_empty() => return FixReport::unknown(why.clone()),
-                _ => {}
-            }
-            let is_left_out = group.first().is_some_and(|id| !ids.contains(&&**id));
-            let left_out = || {
-                is_left_out.then(|| {
-                    format!("a patch covers at most {MAX_FIXED_CALLS} flows; run `mesh-tracer explain` for this one")
-                })
-            };
-            group
-                .iter()
-                .find_map(|id| unknown.get(&**id).cloned())
-                .or_else(left_out)
-                .map_or_else(FixReport::default, FixReport::unknown)
-        };
-        groups.iter().map(report).collect()
+        request.report(fixes.as_ref(), cluster)
+    }
+
+    /// Returns where the pods with these names run, or `None` if no daemon can tell, as older ones cannot.
+    pub(crate) async fn locate_pods(&self, names: Vec<NameQuery>) -> Option<PodPlaces> {
+        PodPlaces::from_line(&self.ask_any(&Request::Locate(names), MAX_ASKED_FOR_NAMES).await.ok()?).ok()
     }
 
     /// Returns the calls of these flows, in the same order.
@@ -284,22 +257,25 @@ impl DaemonClient {
     /// Returns Kubernetes and Istio objects that repair all these calls. Every daemon can read the facts of the whole
     /// cluster, so the answer of one daemon is enough.
     async fn fix_calls(&self, calls: Vec<FailedCall>) -> Result<Fixes, String> {
-        let request = Request::Fix(calls);
-        let line = match self {
-            Self::Local(socket) => request_line(socket, &request).await,
+        let line = self.ask_any(&Request::Fix(calls), usize::MAX).await.map_err(|error| error.to_string())?;
+        Fixes::from_line(&line).map_err(|error| describe_invalid_answer(&error))
+    }
+
+    /// Returns the answer of the first daemon that gives one. It asks at most `limit` daemons.
+    async fn ask_any(&self, request: &Request, limit: usize) -> Result<String, CommandError> {
+        match self {
+            Self::Local(socket) => request_line(socket, request).await,
             Self::AllNodes(nodes) => {
-                let members = nodes.fleet.members().await.map_err(|error| fleet_error(error).to_string())?;
                 let mut answer = Err(CommandError::unavailable(anyhow!("no node has a running daemon")));
-                for member in &members {
-                    answer = nodes.request_line(member, &request).await;
+                for member in nodes.fleet.members().await.map_err(fleet_error)?.iter().take(limit) {
+                    answer = nodes.request_line(member, request).await;
                     if answer.is_ok() {
                         break;
                     }
                 }
                 answer
             }
-        };
-        Fixes::from_line(&line.map_err(|error| error.to_string())?).map_err(|error| describe_invalid_answer(&error))
+        }
     }
 }
 
@@ -396,30 +372,6 @@ fn member_of_flow<'m>(members: &'m [FleetMember], id: &str) -> Result<&'m FleetM
             "no daemon is running on the node of flow {id}; `observe -A -o json` shows all ids"
         ))
     })
-}
-
-/// Selects up to `MAX_FIXED_CALLS` flows to fix: the first flow of every group, then the second flow of every group,
-/// and so on.
-fn select_flows(groups: &[Vec<String>]) -> Vec<&str> {
-    let longest = groups.iter().map(Vec::len).max().unwrap_or_default();
-    let ids = (0..longest).flat_map(|index| groups.iter().filter_map(move |group| group.get(index)));
-    ids.map(String::as_str).take(MAX_FIXED_CALLS).collect()
-}
-
-/// Returns the part of the fixes that repairs the calls with these indexes.
-fn report_fix(fixes: &Fixes, calls: &[usize], cluster: &ClusterFlags) -> FixReport {
-    let repairs = || calls.iter().filter_map(|call| fixes.repairs.get(*call));
-    let mut caveats = repairs().next().map(|repair| repair.caveats.clone()).unwrap_or_default();
-    // A call that no longer fails in this way needs no repair.
-    let unrepaired = repairs().filter(|repair| repair.patched.is_none());
-    let left = unrepaired.filter(|repair| !repair.caveats.iter().any(|it| tracer_api::is_about_changed_facts(it)));
-    let (all, left) = (repairs().count(), left.count());
-    if left > 0 && repairs().any(|repair| repair.patched.is_some()) {
-        caveats.push(format!(
-            "the patch does not repair {left} of the {all} listed calls; run `mesh-tracer explain` for them"
-        ));
-    }
-    FixReport { fix: fixes.for_calls(calls, cluster), advice: fixes.advice_for_calls(calls), caveats, unknown: None }
 }
 
 fn owned_strings(ids: &[&str]) -> Vec<String> {

@@ -22,10 +22,10 @@ mod gap_lines;
 mod text;
 
 use clap::ValueEnum;
-use tracer_api::{Coverage, GuardStatus};
+use tracer_api::{Candidate, Coverage, Gap, GuardStatus};
 use tracer_istio::gap::GapKind;
 
-/// The values of `--fail-on` and `--allow-gaps` of `explain` and `why`.
+/// The values of `--fail-on` and `--allow-gaps` of `explain`, `why` and `observe`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ClassGuard {
     /// Classes of verdicts, such as `rejected`. Without any, the command is no guard.
@@ -36,6 +36,13 @@ pub struct ClassGuard {
 impl ClassGuard {
     fn fails_on(&self, class: &str) -> bool {
         self.fail_on.iter().any(|code| code == class)
+    }
+
+    /// Returns a gap if one of these candidates of observed flows would fail the guard.
+    fn find_open_outcome<'c>(&self, candidates: impl IntoIterator<Item = &'c Candidate>) -> Option<Gap> {
+        let Candidate { class, reason, .. } = candidates.into_iter().find(|own| self.fails_on(&own.class))?;
+        let gap = Gap::new(GapKind::OpenOutcome, format!("an undetermined flow may be {class} ({reason})"));
+        Some(gap.with_remedy("ask `mesh-tracer explain` about that flow"))
     }
 
     /// Returns the status for an answer with these classes.

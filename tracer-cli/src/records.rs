@@ -2,38 +2,47 @@
 //!
 //! `observe`, `why`, `explain` and `page` share this module.
 
-mod coverage;
+mod daemon_history;
 mod daemon_stream;
-mod file_stream;
 mod filter;
+mod journal_index;
+mod journal_stream;
 mod journal_text;
 mod merge;
-mod older_failures;
+mod source_state;
 mod stdin_copy;
 mod store;
+mod tape_stream;
+mod time_spans;
 
 pub use filter::{Filter, FilterCondition, Filters, PodName};
 pub use stdin_copy::StdinCopy;
 pub use store::{RecordStore, StoreUrl};
 
-pub(crate) use coverage::{Coverage, describe_gap};
-pub(crate) use journal_text::{ConvertedJournal, no_record_error, remove_prefix};
+pub(crate) use journal_index::JournalIndex;
+pub(crate) use merge::{ReportTraits, shared_handshake};
+pub(crate) use source_state::{SourceState, list_nodes};
+pub(crate) use tape_stream::open_tapes;
+pub(crate) use time_spans::{TimeQuestion, TimeRange};
 
 use crate::client::{self, AllNodesClient, DaemonClient};
 use anyhow::anyhow;
 use daemon_stream::{AllNodesStream, DaemonStream};
-use file_stream::{JournalStream, StdinStream, TapeStream, is_stdin};
 use jiff::Timestamp;
+use journal_stream::JournalStream;
+use journal_text::has_failure_journals;
 use std::fmt;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use store::StoreStream;
+use tape_stream::TapeStream;
 use tracer_api::{
     Client, ClusterFlags, FailedServer, InvalidLine, Line, ObserveRequest, Record, Request, SearchTexts, Server, Status,
 };
 use tracer_kube::watch::ApiTarget;
 use tracer_program::exit::CommandError;
-use tracer_recording::tape::TapeCut;
+use tracer_recording::replay::PlayedTape;
 
 /// The name of the client if the server's node cannot know which client sent a request.
 pub(crate) const UNKNOWN_CLIENT: &str = "unknown client";
@@ -43,20 +52,20 @@ pub(crate) const UNKNOWN_CLIENT: &str = "unknown client";
 pub enum RecordSource {
     /// The daemon of this node, identified by the path of its socket.
     Socket(PathBuf),
-    /// A file that `run --journal` wrote, or `-` for stdin. Stdin can be read only once.
-    Journal(PathBuf),
-    Tape(PathBuf),
+    /// Files that `run --journal` wrote, or `-` for stdin. Stdin can be read only once.
+    Journal(Vec<PathBuf>),
+    /// Files that `run --tape` wrote, or `-` for stdin.
+    Tape(Vec<PathBuf>),
     Store(RecordStore),
     /// The daemons of all nodes, reached through an API server. The string is the namespace of their DaemonSet.
     AllNodes(ApiTarget, String),
 }
 
-/// The lines that a `RecordSource` provides. Lines of several nodes are merged by time.
+/// The lines that a `RecordSource` provides. The lines of several daemons and of a store are merged by time.
 #[derive(Debug)]
 pub(crate) enum RecordStream {
     Socket(DaemonStream),
-    Journal(JournalStream),
-    Stdin(StdinStream),
+    Journal(Box<JournalStream>),
     Tape(TapeStream),
     Store(Box<StoreStream>),
     AllNodes(Box<AllNodesStream>),
@@ -81,7 +90,7 @@ pub(crate) struct SourceLine {
 }
 
 /// How a stream ended.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub enum StreamEnd {
     #[default]
     Complete,
@@ -90,10 +99,8 @@ pub enum StreamEnd {
     Disconnected,
     /// Some nodes did not answer, or sent only a part of their answer. The list has one message for each such node.
     MissingNodes(Vec<String>),
-    /// The tape is cut off.
-    TapeCut(TapeCut),
-    /// The tape is damaged, and the rest of it cannot be read.
-    TapeDamaged(String),
+    /// All tapes are played. Some of them may be cut off or damaged.
+    Tapes(Vec<Arc<PlayedTape>>),
 }
 
 /// The client or the server of a record.
@@ -164,14 +171,13 @@ impl RecordStream {
             request.texts = SearchTexts::default();
         }
         match source {
-            RecordSource::Journal(path) if is_stdin(path) => StdinStream::open().map(Self::Stdin),
             RecordSource::Store(store) => {
                 StoreStream::open(store, &request.texts).await.map(|stream| Self::Store(stream.into()))
             }
-            RecordSource::Journal(path) => {
-                JournalStream::open(path, request.follow, request.since.is_some()).map(Self::Journal)
+            RecordSource::Journal(paths) => {
+                JournalStream::open(paths, request.follow, request.since.is_some()).map(|it| Self::Journal(it.into()))
             }
-            RecordSource::Tape(path) => TapeStream::open(path).map(Self::Tape),
+            RecordSource::Tape(paths) => TapeStream::open(paths).map(Self::Tape),
             RecordSource::Socket(path) => {
                 let lines = client::send_request(path, &Request::Observe(request.clone())).await?;
                 Ok(Self::Socket(DaemonStream::new(lines, &request)))
@@ -195,11 +201,15 @@ impl RecordStream {
         }
     }
 
+    /// Returns a message for each node that has been missing so far.
+    pub(crate) fn missing_nodes(&self) -> Vec<String> {
+        if let Self::AllNodes(stream) = self { stream.missing.values().cloned().collect() } else { Vec::new() }
+    }
+
     /// Returns the next item. Cancel safe.
     pub(crate) async fn next(&mut self) -> Result<StreamItem, CommandError> {
         match self {
             Self::Journal(stream) => stream.next().await,
-            Self::Stdin(stream) => stream.next().await,
             Self::Store(stream) => stream.next().await,
             Self::Tape(stream) => Ok(stream.next().await),
             Self::Socket(stream) if stream.is_status_next() => {
@@ -224,7 +234,7 @@ impl RecordStream {
 }
 
 impl SourceLine {
-    fn new(text: String) -> Self {
+    pub(crate) fn new(text: String) -> Self {
         let parsed = tracer_api::read_line(&text);
         Self { text, parsed }
     }
@@ -267,10 +277,20 @@ impl fmt::Display for StreamEnd {
                 f.write_str("the daemon closed the stream early: it stopped, or this reader was too slow")
             }
             Self::MissingNodes(messages) => f.write_str(&messages.join("; ")),
-            Self::TapeCut(cut) => cut.fmt(f),
-            Self::TapeDamaged(why) => write!(f, "{why}; the rest of the tape was not read"),
+            Self::Tapes(tapes) => {
+                let describe = |tape: &Arc<PlayedTape>| {
+                    let damage = tape.damage.as_ref().map(ToString::to_string);
+                    Some(format!("{}: {}", tape.file, damage.or(tape.cut.map(|cut| cut.to_string()))?))
+                };
+                f.write_str(&tapes.iter().filter_map(describe).collect::<Vec<_>>().join("; "))
+            }
         }
     }
+}
+
+/// Returns whether a path stands for stdin.
+fn is_stdin(path: &Path) -> bool {
+    path.as_os_str() == "-"
 }
 
 impl RecordEndpoint<'_> {

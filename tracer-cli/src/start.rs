@@ -22,17 +22,17 @@ use tracer_program::exit::{CommandAnswer, CommandError};
 /// Runs the command to its end.
 pub fn run_command(command: Command, global: &GlobalArgs) -> Result<CommandAnswer, CommandError> {
     // These commands check nothing, so their reader may stop at any time.
-    let is_viewer = matches!(
-        command,
-        Command::Run(_)
-            | Command::Observe(_)
-            | Command::Replay(_)
-            | Command::Install(_)
-            | Command::Relay { .. }
-            | Command::Page(_)
-            | Command::Rbac(_)
-            | Command::Completions { .. }
-    );
+    let is_viewer = matches!(&command, Command::Observe(args) if args.fail_on.is_empty())
+        || matches!(
+            command,
+            Command::Run(_)
+                | Command::Replay(_)
+                | Command::Install(_)
+                | Command::Relay { .. }
+                | Command::Page(_)
+                | Command::Rbac(_)
+                | Command::Completions { .. }
+        );
     match dispatch(command, global) {
         Err(CommandError::ClosedPipe) if is_viewer => Ok(CommandAnswer::Yes),
         result => result,
@@ -47,8 +47,8 @@ fn to_answer(status: GuardStatus) -> CommandAnswer {
 fn dispatch(command: Command, global: &GlobalArgs) -> Result<CommandAnswer, CommandError> {
     match command {
         Command::Run(args) => node::run_daemon(*args),
-        Command::Observe(args) => observe::run_observe(*args, global),
-        Command::Why(args) => why::run_why(*args, global),
+        Command::Observe(args) => observe::run_observe(*args, global).map(to_answer),
+        Command::Why(args) => why::run_why(*args, global).map(to_answer),
         Command::Explain(args) => explain::run_explain(*args, global).map(to_answer),
         Command::Impact(args) => impact::run_impact(*args, global).map(to_answer),
         Command::Analyze(args) => analyze::run_analyze(*args, global).map(to_answer),

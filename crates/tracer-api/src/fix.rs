@@ -11,7 +11,7 @@ mod restart;
 pub use plan::{ClusterFlags, FixStep, ObjectRef, Plan};
 
 use crate::line::json_line;
-use crate::{Code, JsonLine};
+use crate::{Code, FixLimits, JsonLine};
 use patch::ObjectPatch;
 use restart::ClientRestart;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -24,7 +24,7 @@ use tracer_istio::fix::{CallEvidence, ObjectChange, Restart, Weakening};
 use tracer_istio::mesh::facts::{Fact, Kind, Manager, ObjectKey, ServiceKind};
 use tracer_istio::net::{Endpoint, Name};
 use tracer_istio::verdict::{Cause, Class, Reason, Verdict};
-use tracer_istio::walk::outcome::{Call, CallSource, Circumstances, ClientBytes, MaybeKnown};
+use tracer_istio::walk::outcome::{Call, CallSource, Caveat, Circumstances, ClientBytes, MaybeKnown};
 use tracer_text::{commands, lines, read_json};
 
 /// The fix of one call. [`crate::ExplainAnswer`] describes the fields.
@@ -93,7 +93,8 @@ pub struct CallFix {
     pub patched: Option<PatchedVerdict>,
     /// The objects that repair the call, as indexes into `Fixes::objects`.
     by: Vec<usize>,
-    pub caveats: Vec<String>,
+    #[serde(flatten)]
+    pub limits: FixLimits,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     restart: Option<ClientRestart>,
     #[serde(default)]
@@ -124,7 +125,8 @@ pub struct FixReport {
     pub fix: Fix,
     #[serde(flatten)]
     pub advice: Advice,
-    pub caveats: Vec<String>,
+    #[serde(flatten)]
+    pub limits: FixLimits,
     /// Set if mesh-tracer could not find out whether a fix exists. The text says why.
     pub unknown: Option<String>,
 }
@@ -252,7 +254,7 @@ impl From<&tracer_istio::fix::Advice> for Advice {
 
 impl Fixes {
     /// Converts the engine's fix. `caveats` has one list for each call.
-    pub fn new(fix: &tracer_istio::fix::Fix, caveats: Vec<Vec<String>>) -> Self {
+    pub fn new(fix: &tracer_istio::fix::Fix, caveats: Vec<Vec<Caveat>>) -> Self {
         let (mut objects, mut indexes) = (Vec::new(), Vec::new());
         for change in &fix.changes {
             let object = FixObject::new(change);
@@ -264,7 +266,7 @@ impl Fixes {
             advice: advice.into(),
             patched: repair.as_ref().map(|repair| (&repair.then).into()),
             by: repair.iter().flat_map(|repair| &repair.by).filter_map(|change| indexes[*change]).collect(),
-            caveats,
+            limits: FixLimits::new(&caveats),
         });
         Self { repairs: repairs.collect(), objects }
     }
@@ -292,7 +294,9 @@ impl Fixes {
     }
 
     pub fn from_line(line: &str) -> Result<Self, serde_json::Error> {
-        read_json(line.as_bytes())
+        let mut fixes: Self = read_json(line.as_bytes())?;
+        fixes.repairs.iter_mut().for_each(|repair| repair.limits.complete_older_answer());
+        Ok(fixes)
     }
 }
 

@@ -41,9 +41,9 @@ pub use record::{
 };
 pub use socket::{
     Backlog, DaemonVersion, EventCount, ExportStatus, FactsStatus, Hook, IstioVersion, KubernetesEventCounts,
-    MemoryUsage, ObserveRequest, RecordCounts, Refusal, Request, SearchTexts, Status, Versions,
+    MemoryUsage, NameQuery, ObserveRequest, PodPlaces, RecordCounts, Refusal, Request, SearchTexts, Status, Versions,
 };
-pub use why::{Example, Problem, ProblemState, WhyAnswer, is_about_changed_facts};
+pub use why::{Example, FixLimits, ObserveConclusion, Problem, ProblemState, WhyAnswer};
 
 use std::borrow::Cow;
 

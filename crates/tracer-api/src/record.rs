@@ -6,6 +6,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 use tracer_istio::net::Name;
+use tracer_istio::verdict::Reason;
 use tracer_text::read_json;
 
 /// A parsed line of the journal or of the live stream.
@@ -363,6 +364,13 @@ impl Record {
         self.scope == "failure"
     }
 
+    /// Returns whether the flow or the request failed, or may have failed.
+    pub fn has_problem(&self) -> bool {
+        // A pool or a check of the port opens connections and never uses them.
+        let is_unused = self.reason.as_deref() == Some(Reason::NoPayload.code());
+        (matches!(&*self.class, "rejected" | "undetermined") && !is_unused) || self.symptom.is_some()
+    }
+
     /// Returns the number of flows that this record stands for, or of requests if it is a failure.
     pub fn flow_count(&self) -> u64 {
         self.repeated.as_ref().map_or(1, |repeated| repeated.count.max(1))
@@ -381,8 +389,8 @@ impl Loss {
 
 impl std::ops::AddAssign for Loss {
     fn add_assign(&mut self, Self { events, records }: Self) {
-        self.events += events;
-        self.records += records;
+        self.events = self.events.saturating_add(events);
+        self.records = self.records.saturating_add(records);
     }
 }
 
@@ -412,7 +420,8 @@ const TIME_LENGTH: usize = 30;
 pub fn split_time(line: &[u8]) -> Option<(&[u8], &[u8])> {
     let (time, rest) = line.strip_prefix(HEAD)?.split_at_checked(TIME_LENGTH)?;
     let rest = rest.strip_prefix(br#"","#)?;
-    (time.last() == Some(&b'Z') && time.first().is_some_and(u8::is_ascii_digit)).then_some((time, rest))
+    (time[10] == b'T' && time.last() == Some(&b'Z') && time.first().is_some_and(u8::is_ascii_digit))
+        .then_some((time, rest))
 }
 
 /// Times in JSON: RFC 3339 in UTC, always with nine digits after the second, so that lines sort as text.
@@ -442,6 +451,7 @@ mod tests {
         let (time, rest) = split_time(line.as_bytes()).unwrap();
         assert_eq!(time, b"2026-11-23T10:00:00.500000000Z");
         assert!(rest.starts_with(br#""node":"n1""#));
+        assert_eq!(split_time(line.replace("23T10", "23 10").as_bytes()), None, "this time does not sort as text");
         for other in
             [&b""[..], b"{}", br#"{"version":"v2","time":"2026"#, br#"{"version":"v1","time":"2026-11-23T10:00:00Z"}"#]
         {

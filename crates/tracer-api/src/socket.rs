@@ -5,6 +5,7 @@ use crate::record::LOSS_TEXT;
 use crate::{FailedCall, JsonLine};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use tracer_istio::net::Name;
 use tracer_text::{describe_json_error, read_json};
 
@@ -22,6 +23,9 @@ pub enum Request {
     /// `{"fix":[...]}`: one [`crate::Fixes`] for the calls in the request. The client gets these calls beforehand with
     /// `Request::Calls`, from this daemon or from other daemons.
     Fix(Vec<FailedCall>),
+    /// `{"locate":[{"namespace":"shop","name":"web"}]}`: one [`PodPlaces`] for the pods that have one of these names.
+    /// Older daemons refuse it.
+    Locate(Vec<NameQuery>),
     /// `"connections"`: the inventory, as lines of [`crate::InventoryLine`].
     Connections,
     /// `"status"`: one [`Status`].
@@ -46,6 +50,31 @@ pub struct ObserveRequest {
     /// Three such searches run at once, and further ones wait. Older daemons ignore the field and send their backlog.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<Timestamp>,
+}
+
+/// The name of a pod, a workload or a Service.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct NameQuery {
+    /// Null stands for all namespaces.
+    pub namespace: Option<Name>,
+    /// Null stands for all pods.
+    pub name: Option<Name>,
+    /// Whether `name` can only be that of a pod.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub only_pod: bool,
+}
+
+/// Where the running pods with some names are, as far as the facts show.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct PodPlaces {
+    /// The namespaces of the pods. Empty if there is no such pod.
+    pub namespaces: BTreeSet<Name>,
+    /// Whether a Service has one of the names.
+    pub has_services: bool,
+    /// The nodes of the pods. Empty for a question about all pods.
+    pub nodes: BTreeSet<Name>,
+    /// The nodes of likely clients: pods that are in the mesh, or in one of `namespaces`.
+    pub client_nodes: BTreeSet<Name>,
 }
 
 /// A text filter for records. A line passes if it contains at least one text of every group. For example,
@@ -342,6 +371,16 @@ impl Refusal {
     /// Returns the refusal, or `None` if the line is not a refusal.
     pub fn from_line(line: &str) -> Option<Self> {
         read_json(line.as_bytes()).ok()
+    }
+}
+
+impl PodPlaces {
+    pub fn to_line(&self) -> JsonLine {
+        json_line(self)
+    }
+
+    pub fn from_line(line: &str) -> Result<Self, serde_json::Error> {
+        read_json(line.as_bytes())
     }
 }
 

@@ -2,10 +2,11 @@
 //! protocol.
 
 use crate::line::json_line;
-use crate::{Candidate, Code, Fix, JsonLine, Limitation};
+use crate::{Candidate, Code, Fix, Gap, JsonLine, Limitation};
 use jiff::Timestamp;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tracer_istio::net::Name;
+use tracer_istio::walk::outcome::Caveat;
 
 /// The problems of one pod, workload or Service in a time range.
 #[derive(Clone, PartialEq, Debug, Serialize)]
@@ -44,10 +45,41 @@ pub struct WhyAnswer {
     pub earlier: Vec<Problem>,
     /// Names like that of the subject, if the subject has no records.
     pub similar_names: Vec<String>,
-    /// Reasons why `troubles` may be incomplete.
+    /// The texts of `gaps`, and the notes: limits that do not bear on the question.
     pub unknown: Vec<Limitation>,
     /// The kinds of failures that no daemon can see.
     pub unseen: Vec<Limitation>,
+    /// What can hide a problem of the subject in the time range.
+    pub gaps: Vec<Gap>,
+    /// `problems` if `troubles` or `earlier` has one, or `hidden_failing` counts one. Otherwise `clear`, or `incomplete`
+    /// if there is a gap.
+    pub conclusion: Code,
+}
+
+/// The last line of `observe -o json --summary`.
+#[derive(Clone, PartialEq, Debug, Serialize)]
+pub struct ObserveConclusion {
+    pub version: Code,
+    /// What can hide a record that passes the filters.
+    pub gaps: Vec<Gap>,
+    /// `problems` if a record that passes the filters is rejected, is undetermined or has a symptom. Otherwise `clear`,
+    /// or `incomplete` if there is a gap.
+    pub conclusion: Code,
+}
+
+/// What the simulation behind a fix does not cover.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub struct FixLimits {
+    /// Reasons why the patch may be wrong.
+    pub caveats: Vec<String>,
+    /// Those of `caveats` that can hide a failure of the patched call. Absent if no patch was simulated, or if an older
+    /// daemon simulated it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gaps: Option<Vec<Gap>>,
+    /// The one of `caveats` which states that the simulation of the call does not end with the recorded reason. That is
+    /// also the case if the client's pod is gone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub changed_facts: Option<String>,
 }
 
 /// Flows or failed requests to one destination that have the same reason and cause.
@@ -107,8 +139,9 @@ pub struct Problem {
     /// The reason why mesh-tracer could not look for a patch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub patch_unknown: Option<String>,
-    /// Reasons why the patch may be wrong.
-    pub caveats: Vec<String>,
+    /// The limits of the fix.
+    #[serde(flatten)]
+    pub limits: FixLimits,
 }
 
 /// The state of a problem at the end of the time that the records cover.
@@ -139,10 +172,28 @@ pub struct Example {
     pub last: Timestamp,
 }
 
-/// Returns whether a daemon's caveat says that the simulation of a call no longer ends with the recorded reason. That is
-/// also the case if the client's pod is gone.
-pub fn is_about_changed_facts(caveat: &str) -> bool {
-    caveat.starts_with("the facts have changed")
+impl FixLimits {
+    pub(crate) fn new(caveats: &[Caveat]) -> Self {
+        let gaps = caveats.iter().filter(|caveat| caveat.can_hide_failure());
+        Self {
+            caveats: caveats.iter().map(ToString::to_string).collect(),
+            gaps: Some(gaps.map(|caveat| Gap::new(caveat.kind(), caveat.to_string())).collect()),
+            changed_facts: caveats.iter().find(|caveat| **caveat == Caveat::ChangedFacts).map(ToString::to_string),
+        }
+    }
+
+    /// Sets `changed_facts` from the texts of a daemon that sends neither this key nor `gaps`.
+    pub(crate) fn complete_older_answer(&mut self) {
+        if self.gaps.is_none() {
+            self.changed_facts = self.caveats.iter().find(|text| text.starts_with("the facts have changed")).cloned();
+        }
+    }
+}
+
+impl ObserveConclusion {
+    pub fn to_line(&self) -> JsonLine {
+        json_line(self)
+    }
 }
 
 impl Problem {

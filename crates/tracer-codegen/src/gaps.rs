@@ -17,8 +17,9 @@ gap (CODE): what the answer does not cover; how to close it
 An answer is all clear only if it has evidence, no problem and no gap. In JSON, `conclusion` is then `clear`, and otherwise `problems` or `incomplete`. The key `gaps`
 lists each gap with its `code`. A limit that does not bear on the question is a note, and changes nothing.
 
-A gap fails a guard: `impact`, `analyze`, `why`, and `explain` or `observe` with `--fail-on`. Once you have checked that part yourself, accept its kind with
-`--allow-gaps CODE,CODE`. The gap stays in the answer.
+A gap fails a guard: `impact`, `analyze`, and `explain`, `why` or `observe` with `--fail-on`. Once you have checked that part yourself, accept its kind with
+`--allow-gaps CODE,CODE`. The gap stays in the answer. Without `--fail-on`, no gap changes the exit status of `explain` or `why`, and `observe` exits with 1 only if a
+node did not answer or a tape is cut off.
 ";
 
 const FIELDS: &str = "

@@ -12,12 +12,13 @@ use source::{JsonType, JsonTypes, Member, Shape, TypeForm};
 const SOURCE_FOLDER: &str = "crates/tracer-api/src";
 
 /// Each kind of output with its type. The page has these types, and all types that they contain.
-const OUTPUTS: [(&str, &str); 15] = [
+const OUTPUTS: [(&str, &str); 17] = [
     ("a line of a journal, of `replay` or of `observe -o json`", "Record"),
     ("a notice of loss among these lines", "LossNotice"),
     ("`explain -o json`", "ExplainAnswer"),
     ("an invalid line of `--batch` or `--calls`", "BatchError"),
     ("`why -o json`", "WhyAnswer"),
+    ("the last line of `observe -o json --summary`", "ObserveConclusion"),
     ("`impact -o json`", "ImpactAnswer"),
     ("`impact --calls FILE -o json`, for each call", "CallImpact"),
     ("`impact --strict -o json`", "StrictAnswer"),
@@ -27,6 +28,7 @@ const OUTPUTS: [(&str, &str); 15] = [
     ("`version -o json`", "Versions"),
     ("a line of [the inventory](records.md#inventory)", "InventoryLine"),
     ("a request to [the socket](records.md#the-socket)", "Request"),
+    ("the answer to the request `locate`", "PodPlaces"),
     ("a request that the daemon refuses", "Refusal"),
 ];
 

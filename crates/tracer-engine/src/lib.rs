@@ -276,6 +276,11 @@ impl Engine {
         (self.index, self.now)
     }
 
+    /// Returns the facts for a simulation that tries changes. It must leave them as they were.
+    pub fn index_mut(&mut self) -> &mut Index {
+        &mut self.index
+    }
+
     /// Finds the objects that together repair all these calls. The facts stay unchanged.
     pub fn fix(&mut self, calls: &[RejectedCall<'_>]) -> Fix {
         tracer_istio::fix::find_fix(&mut self.index, calls)

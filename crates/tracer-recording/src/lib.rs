@@ -4,6 +4,9 @@
 //! releases (`docs/releases.md`).
 
 mod decompressor;
+pub mod joined;
+pub mod lines;
+pub mod answers;
 pub mod fair;
 pub mod aggregate;
 pub mod output;

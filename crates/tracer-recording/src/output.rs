@@ -64,6 +64,11 @@ impl OutputRecord {
         }
     }
 
+    /// Returns the id that the record has in its line.
+    pub fn id(&self) -> Option<String> {
+        self.flow().map(|flow| self.origin.record_id(flow.id))
+    }
+
     pub fn line(&self) -> &JsonLine {
         self.line.get_or_init(|| match &self.content {
             OutputContent::Flow(..) => self.to_public().map(|record| record.to_line()).unwrap_or_default(),

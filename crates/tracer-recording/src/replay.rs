@@ -1,9 +1,14 @@
 //! Replays a tape: runs the engine on the recorded inputs. This produces the same records that the daemon emitted while
 //! it wrote the tape.
 
+mod joined;
+
+pub use joined::{JoinedReplay, PlayedTape, ReplayItem};
+
 use crate::aggregate::{Emit, FlowAggregator};
 use crate::output::OutputRecord;
 use crate::tape::{TapeError, TapeHeader, TapeInput};
+use jiff::Timestamp;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tracer_api::{Loss, Origin};
@@ -30,6 +35,10 @@ pub struct Replay<I> {
     records: VecDeque<Arc<OutputRecord>>,
     counts: ReplayCounts,
     has_ended: bool,
+    /// The time at which the probes were attached, or else that of the first input.
+    beginning: Option<Timestamp>,
+    /// The time of the latest input.
+    latest: Option<Ktime>,
 }
 
 /// The number of inputs that a replay has read so far, and what was missing or unreadable.
@@ -46,6 +55,7 @@ impl<I: Iterator<Item = Result<TapeInput, TapeError>>> Replay<I> {
     /// Creates a replay. `inputs` can be all inputs of the tape, or a selection of them.
     pub fn new(header: &TapeHeader, inputs: I) -> Self {
         let TapeHeader { kernel: _, node, boot, started, istio, engine, on_demand } = header;
+        let beginning = engine.attached.map(|attached| Epoch::from_boot(*boot).at(attached));
         let engine = if *on_demand { Engine::on_demand(*engine, node.as_str().into()) } else { Engine::new(*engine) };
         Self {
             inputs,
@@ -57,11 +67,9 @@ impl<I: Iterator<Item = Result<TapeInput, TapeError>>> Replay<I> {
             records: VecDeque::new(),
             counts: ReplayCounts::default(),
             has_ended: false,
+            beginning,
+            latest: None,
         }
-    }
-
-    pub fn inputs(&self) -> &I {
-        &self.inputs
     }
 
     pub fn counts(&self) -> &ReplayCounts {
@@ -73,8 +81,25 @@ impl<I: Iterator<Item = Result<TapeInput, TapeError>>> Replay<I> {
         self.engine.into_facts()
     }
 
+    /// Returns the time in which the daemon watched, as far as the inputs so far show.
+    fn span(&self) -> Option<(Timestamp, Timestamp)> {
+        let (beginning, end) = (self.beginning?, self.epoch.at(self.latest?));
+        Some((beginning.min(end), end))
+    }
+
+    fn play_first_input(&mut self) -> Result<(), TapeError> {
+        self.inputs.next().transpose().map(|input| input.into_iter().for_each(|input| self.play(input)))
+    }
+
+    /// Sets the start time in the ids of later records.
+    fn set_start(&mut self, started: Timestamp) {
+        self.origin = Arc::new(Origin { node: self.origin.node.clone(), started });
+    }
+
     fn play(&mut self, input: TapeInput) {
         self.counts.inputs += 1;
+        self.latest = self.latest.max(input.at());
+        self.beginning = self.beginning.or_else(|| Some(self.epoch.at(self.latest?)));
         match &input {
             TapeInput::Clock(boot) => self.epoch = Epoch::from_boot(*boot),
             TapeInput::Lost { at, count } => {

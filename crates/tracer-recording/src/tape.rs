@@ -9,14 +9,15 @@
 //! themselves.
 
 mod line;
+mod reader;
 
-use crate::decompressor::Decompressor;
+pub use reader::{TapeCut, TapeReader};
+
 use jiff::Timestamp;
 use line::TapeLine;
 use serde::{Deserialize, Serialize};
-use std::fmt;
 use std::fs::{File, OpenOptions};
-use std::io::{self, BufRead, BufWriter, Read, Write};
+use std::io::{self, BufWriter, Write};
 use std::mem;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -71,6 +72,8 @@ pub enum TapeError {
         "cannot read tape format {0}, because this version knows only formats up to {VERSION}; use the mesh-tracer that wrote it"
     )]
     UnknownVersion(u32),
+    #[error("the file has something else before this tape, which was skipped: {0}")]
+    Skipped(Box<TapeError>),
     #[error("line {line} of the tape is damaged: {why}")]
     Damaged { line: u64, why: String },
 }
@@ -125,6 +128,15 @@ struct HeaderLine {
 }
 
 impl TapeInput {
+    /// Returns the time of the input on the kernel's clock.
+    pub(crate) fn at(&self) -> Option<Ktime> {
+        match self {
+            Self::Kernel(event) => Some(event.at()),
+            Self::Cluster { at, .. } | Self::Tick(at) | Self::Lost { at, .. } => Some(*at),
+            Self::Clock(_) => None,
+        }
+    }
+
     /// Returns `None` for inputs that do not concern the engine.
     pub fn into_input(self, istio: &IstioInstallation) -> Result<Option<Input>, LowerError> {
         Ok(Some(match self {
@@ -202,151 +214,6 @@ fn default_true() -> bool {
 
 fn to_millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
-
-/// Length in bytes of the longest line that is read. All lines of a tape are shorter, but a file that is not a tape may
-/// have no newline at all.
-const LONGEST: u64 = 64 << 20;
-
-/// An iterator over the inputs of a tape. After the last input, the method `cut` shows whether the tape is complete.
-#[derive(Debug)]
-pub struct TapeReader<R: BufRead> {
-    from: Decompressor<R>,
-    header: TapeHeader,
-    has_later_requests: bool,
-    lines: u64,
-    inputs: u64,
-    buffer: Vec<u8>,
-    state: ReadState,
-}
-
-/// The place where an incomplete tape ends. Possible causes are a full disk, a killed daemon and a truncated copy.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct TapeCut {
-    /// The number of inputs before the cut.
-    pub inputs: u64,
-    /// The number of the line that is incomplete or missing, counted from 1.
-    pub line: u64,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum ReadState {
-    Reading,
-    Cut(TapeCut),
-    Ended,
-}
-
-impl fmt::Display for TapeCut {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { inputs, line } = self;
-        write!(
-            f,
-            "the tape ends early, in line {line} after {inputs} inputs; flows that were still open have only a preliminary verdict"
-        )
-    }
-}
-
-impl<R: BufRead> TapeReader<R> {
-    pub fn open(from: R) -> Result<Self, TapeError> {
-        let mut from = Decompressor::new(from).map_err(|error| read_error(1, error))?;
-        let mut buffer = Vec::new();
-        match read_line(&mut from, 1, &mut buffer) {
-            Ok(true) => {}
-            Ok(false) => {
-                let why = "it is incomplete; perhaps the daemon failed to start";
-                return Err(TapeError::NoTape(why.to_owned()));
-            }
-            Err(TapeError::Damaged { line: _, why }) => return Err(TapeError::NoTape(why)),
-            Err(error) => return Err(error),
-        }
-        let header = TapeHeader::from_line(&buffer)?;
-        let has_later_requests =
-            read_json(&buffer).is_ok_and(|HeaderVersion { mesh_tracer_tape }| mesh_tracer_tape >= 4);
-        Ok(Self { from, header, has_later_requests, lines: 1, inputs: 0, buffer, state: ReadState::Reading })
-    }
-
-    pub fn header(&self) -> &TapeHeader {
-        &self.header
-    }
-
-    /// Returns whether the recording daemon watched more than the first request of a connection.
-    pub fn has_later_requests(&self) -> bool {
-        self.has_later_requests
-    }
-
-    /// Returns the place where the tape is cut, or `None` if it is complete. The result is valid once the iterator has
-    /// ended.
-    pub fn cut(&self) -> Option<TapeCut> {
-        match self.state {
-            ReadState::Cut(cut) => Some(cut),
-            ReadState::Reading | ReadState::Ended => None,
-        }
-    }
-
-    fn read(&mut self) -> Result<Option<TapeInput>, TapeError> {
-        if self.state != ReadState::Reading {
-            return Ok(None);
-        }
-        // Set `Ended` in advance, so that the iterator ends after any error below. A valid input sets the state back to
-        // `Reading`.
-        self.state = ReadState::Ended;
-        let line = self.lines + 1;
-        if !read_line(&mut self.from, line, &mut self.buffer)? {
-            self.state = ReadState::Cut(TapeCut { inputs: self.inputs, line });
-            return Ok(None);
-        }
-        self.lines = line;
-        let parsed: TapeLine<'_> =
-            read_json(&self.buffer).map_err(|error| TapeError::Damaged { line, why: describe_json_error(&error) })?;
-        match parsed.into_input() {
-            Ok(input) => {
-                self.inputs += 1;
-                self.state = ReadState::Reading;
-                Ok(Some(input))
-            }
-            // The last line of a tape has no input. It contains the number of all inputs.
-            Err(inputs) if inputs == self.inputs => {
-                // Read beyond the last line, because the checksum of the compressed data comes after it.
-                self.from.fill_buf().map_err(|error| read_error(line, error))?;
-                Ok(None)
-            }
-            Err(inputs) => {
-                let why = format!("the tape has {} inputs instead of {inputs}", self.inputs);
-                Err(TapeError::Damaged { line, why })
-            }
-        }
-    }
-}
-
-impl<R: BufRead> Iterator for TapeReader<R> {
-    type Item = Result<TapeInput, TapeError>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        self.read().transpose()
-    }
-}
-
-/// Reads a line into the buffer. Returns `false` if the tape ends before the newline.
-fn read_line(from: &mut impl BufRead, line: u64, buffer: &mut Vec<u8>) -> Result<bool, TapeError> {
-    buffer.clear();
-    let read = from.take(LONGEST).read_until(b'\n', buffer);
-    read.map_err(|error| read_error(line, error))?;
-    if buffer.last() == Some(&b'\n') {
-        return Ok(true);
-    }
-    if buffer.len() as u64 == LONGEST {
-        return Err(TapeError::Damaged { line, why: format!("it has more than {LONGEST} bytes") });
-    }
-    Ok(false)
-}
-
-/// Converts an I/O error. An error with an OS code means that the file is `Unreadable`. Any other error comes from the
-/// decompressor, and means that the data is `Damaged`.
-fn read_error(line: u64, error: io::Error) -> TapeError {
-    match error.raw_os_error() {
-        Some(_) => TapeError::Unreadable { line, error },
-        None => TapeError::Damaged { line, why: error.to_string() },
-    }
 }
 
 /// The zstd compression level. Higher levels make a tape only a fifth smaller, but need three times the work.

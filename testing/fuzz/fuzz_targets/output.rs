@@ -8,8 +8,8 @@ use std::sync::LazyLock;
 use std::task::{Context, Poll, Waker};
 
 use libfuzzer_sys::fuzz_target;
-use tracer_cli::command::RecordFormat;
 use tracer_cli::command::observe::{ObserveOptions, observe};
+use tracer_cli::command::{ClassGuard, RecordFormat};
 use tracer_cli::records::{Filters, RecordSource};
 use tracer_fuzz::assert_controls_no_terminal;
 
@@ -20,7 +20,7 @@ fuzz_target!(|bytes: &[u8]| {
     std::fs::write(&*FILE, bytes).expect("a temporary file");
     for format in [RecordFormat::Compact, RecordFormat::Wide, RecordFormat::Json] {
         let options = ObserveOptions {
-            source: RecordSource::Journal(FILE.clone()),
+            source: RecordSource::Journal(vec![FILE.clone()]),
             follow: false,
             last: None,
             since: None,
@@ -29,6 +29,7 @@ fuzz_target!(|bytes: &[u8]| {
             filters: Filters::default(),
             format,
             columns: 80,
+            guard: ClassGuard::default(),
         };
         let mut out = Vec::new();
         {

@@ -1,12 +1,13 @@
 //! Reads the questions of `explain --batch` and `impact --calls`. Each line asks about one call.
 
 use anyhow::anyhow;
-use std::io::{self, BufRead, BufReader, Read};
+use std::io::{self, BufReader, Read};
 use tracer_api::{BatchError, BatchQuestion, InvalidQuestion};
 use tracer_program::exit::CommandError;
+use tracer_recording::lines::{read_line, trim_line};
 
 /// The maximum length of a question in bytes.
-const MAX_QUESTION: u64 = 1 << 20;
+const MAX_QUESTION: usize = 1 << 20;
 
 /// An iterator over the questions of a batch. For an invalid line, it yields a `BatchError` and continues, so that the
 /// caller can print the error in place of that line's answer.
@@ -47,24 +48,17 @@ impl<R: Read> QuestionReader<R> {
 
     /// Reads the next line. Returns `None` at the end, and `Some(false)` if the line was too long and was skipped.
     fn read_line(&mut self) -> io::Result<Option<bool>> {
-        self.line.clear();
-        let count = self.lines.by_ref().take(MAX_QUESTION + 1).read_until(b'\n', &mut self.line)?;
-        if count == 0 {
-            return Ok(None);
-        }
-        self.number += 1;
-        if self.line.last() == Some(&b'\n') || self.line.len() as u64 <= MAX_QUESTION {
-            return Ok(Some(true));
-        }
+        let follows_cr = self.line.ends_with(b"\r");
+        let mut is_complete = true;
         loop {
-            let buffer = self.lines.fill_buf()?;
-            let end = buffer.iter().position(|byte| *byte == b'\n');
-            let count = end.map_or(buffer.len(), |index| index + 1);
-            self.lines.consume(count);
-            if count == 0 || end.is_some() {
-                return Ok(Some(false));
+            self.line.clear();
+            if read_line(&mut self.lines, MAX_QUESTION + 1, &mut self.line)? || self.line.len() <= MAX_QUESTION {
+                break;
             }
+            is_complete = false;
         }
+        self.number += u64::from(!(follows_cr && is_complete && self.line == b"\n"));
+        Ok((!is_complete || !self.line.is_empty()).then_some(is_complete))
     }
 }
 
@@ -85,8 +79,8 @@ impl<R: Read> Iterator for QuestionReader<R> {
                 let error = format!("the line is longer than {MAX_QUESTION} bytes");
                 return Some(Ok(Err(BatchError { id: BatchQuestion::default().id, error })));
             }
-            if !self.line.trim_ascii().is_empty() {
-                let question = BatchQuestion::from_line(&self.line);
+            if !trim_line(&self.line).is_empty() {
+                let question = BatchQuestion::from_line(trim_line(&self.line));
                 return Some(Ok(question.map_err(|InvalidQuestion { id, error }| BatchError { id, error })));
             }
         }

@@ -20,7 +20,7 @@ use super::batch::{QuestionReader, error_line};
 use super::facts::{ClusterSnapshot, NOW, add_assumptions, drop_assumed_changes};
 use crate::client;
 use crate::names::{NameScope, OUTSIDE_ADDRESS};
-use crate::records::{RecordSource, RecordStream, StreamItem};
+use crate::records::{RecordSource, RecordStream, SourceLine, SourceState, StreamItem, TimeRange};
 use anyhow::anyhow;
 use spread::VerdictSpread;
 use std::io::{self, BufWriter, Read, Write};
@@ -77,8 +77,9 @@ pub async fn explain_flow(
     guard: &ClassGuard,
     out: &mut (impl Write + ?Sized),
 ) -> Result<GuardStatus, CommandError> {
+    let mut state = SourceState::default();
     let mut answer = match source.daemons().await? {
-        None => explain_records(read_records(source, id).await?).ok_or_else(|| {
+        None => explain_records(read_records(source, id, &mut state).await?).ok_or_else(|| {
             CommandError::input(anyhow!("cannot find flow {id} in the journal; `observe -o json` shows all ids"))
         })?,
         Some(daemons) => match daemons.explain_flow(id).await {
@@ -89,20 +90,29 @@ pub async fn explain_flow(
     };
     answer.commands = answer.plan.commands(&source.cluster_flags());
     let mut spread = SpreadAnswer { coverage: answer.coverage(), answer, others: None };
+    spread.coverage.extend(state.find_losses());
     keep_result(spread.judge(guard), write_answer(&spread.answer, format, out).and_then(|()| out.flush()))
 }
 
-/// Returns the records with this id from a recording.
-async fn read_records(source: &RecordSource, id: &str) -> Result<Vec<Record>, CommandError> {
+/// Returns the records with this id from a recording. `state` gets what is missing after the first of them, because a
+/// later record can revise the verdict.
+async fn read_records(source: &RecordSource, id: &str, state: &mut SourceState) -> Result<Vec<Record>, CommandError> {
     let request = ObserveRequest { backlog: Backlog::All, since: source.default_since(), ..ObserveRequest::default() };
     let mut stream = RecordStream::open(source, request).await?;
-    let mut records = Vec::new();
+    let mut records: Vec<Record> = Vec::new();
     loop {
         match stream.next().await? {
-            StreamItem::Line(line) => match line.parsed {
-                Ok(Line::Record(record)) if record.id == id => records.push(*record),
-                _ => {}
-            },
+            StreamItem::Line(SourceLine { parsed: Ok(Line::Record(record)), .. }) => {
+                if record.id == id {
+                    state.lost.events = state.lost.events.max(record.events_lost);
+                    records.push(*record);
+                }
+            }
+            StreamItem::Line(line) => {
+                if let Some(first) = records.first() {
+                    state.count_missing(&line, TimeRange { since: first.time, ..TimeRange::ALL });
+                }
+            }
             StreamItem::Status(_) | StreamItem::BacklogEnd => {}
             StreamItem::End(_) => return Ok(records),
         }

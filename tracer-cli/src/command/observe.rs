@@ -1,23 +1,21 @@
 //! `mesh-tracer observe`: shows flows and failed requests, live or recorded.
-//!
-//! The text for a terminal has one line per flow (`compact`), or a block with all details (`wide`).
 
-use super::RecordFormat;
-use super::text::{
-    BOLD, DIM, class_style, count, describe_end, describe_failure, describe_reason, describe_response, elide_end,
-    join_endpoints, paint, write_fix,
-};
-use crate::records::{
-    Coverage, Filters, RecordEndpoint, RecordSource, RecordStream, SourceLine, StreamEnd, StreamItem, describe_gap,
-};
+mod record_text;
+
+use super::text::count;
+use super::{ClassGuard, RecordFormat};
+use crate::records::{Filters, RecordSource, RecordStream, SourceLine, SourceState, StreamEnd, StreamItem};
+use crate::records::{TimeQuestion, TimeRange};
 use jiff::Timestamp;
-use std::collections::VecDeque;
-use std::fmt::{self, Write as _};
+use record_text::{compact_line, wide_block};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::io::{self, Write};
-use std::net::SocketAddr;
 use tracer_api::{
-    Backlog, Evidence, InvalidLine, Leg, Line, Loss, ObserveRequest, Record, RepeatedFlows, Status, Symptom,
+    Backlog, Code, Coverage, Gap, GuardStatus, Line, Loss, ObserveConclusion, ObserveRequest, Record, VERSION,
 };
+use tracer_istio::gap::GapKind;
+use tracer_istio::verdict::Class;
 use tracer_program::exit::CommandError;
 
 #[derive(Debug)]
@@ -34,27 +32,49 @@ pub struct ObserveOptions {
     pub format: RecordFormat,
     /// The width of compact lines.
     pub columns: usize,
+    pub guard: ClassGuard,
 }
 
-/// The counts of what `observe` showed and left out.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+/// What `observe` showed and left out, and what it concludes.
+#[derive(Clone, Debug)]
 pub struct ObserveSummary {
-    pub shown: u64,
+    counts: ShownCounts,
+    source: SourceState,
+    pub end: StreamEnd,
+    pub conclusion: ObserveConclusion,
+    pub status: GuardStatus,
+}
+
+#[derive(Clone, Debug, Default)]
+struct ShownCounts {
+    shown: u64,
     /// The number of flows that the shown records stand for. One record can stand for many similar flows.
-    pub flows: u64,
+    flows: u64,
     /// The numbers of failed requests that the shown failures stand for, as the clients' nodes and the servers' nodes
     /// report them. Both may report the same requests.
-    pub requests: [u64; 2],
+    requests: [u64; 2],
     /// The number of flows and requests that were left out, because they are kubelet probes, metric scrapes or
     /// control plane traffic.
-    pub hidden: u64,
-    pub invalid: u64,
-    /// The number of lines in another version of the record format.
-    pub other_version: u64,
-    pub lost: Loss,
-    pub end: StreamEnd,
-    /// For each daemon that lacks records after `--since`: the time at which its records begin, and a message.
-    gaps: Vec<(Timestamp, String)>,
+    hidden: u64,
+}
+
+/// The state of `observe` while it reads.
+struct Observer<'o> {
+    options: &'o ObserveOptions,
+    source: SourceState,
+    counts: ShownCounts,
+    /// The filters that choose pods, addresses and ports.
+    subject: Filters,
+    /// Those of `subject` that no record has met. `None` until a record passes `subject`.
+    unmet: Option<Filters>,
+    /// The classes of the records with a problem that pass the filters, also of those that `--last` leaves out.
+    classes: BTreeSet<Code>,
+    open_outcome: Option<Gap>,
+    has_flow_losses: bool,
+    /// With `--last N`, the newest N records wait here until the backlog ends, by their time and their number.
+    pending: BTreeMap<(Timestamp, u64), (Box<Record>, String)>,
+    selected: u64,
+    is_output_closed: bool,
 }
 
 /// Writes records to `out` until the source ends or the future `interrupted` completes. Returns the summary without
@@ -66,96 +86,56 @@ pub async fn observe(
 ) -> Result<ObserveSummary, CommandError> {
     let mut stream = RecordStream::open(&options.source, options.request()).await?;
     let mut interrupted = std::pin::pin!(interrupted);
-    let mut summary = ObserveSummary::default();
-    let mut pending = VecDeque::new();
-    // With `--last N`, the newest N records wait in `pending` until the backlog ends. Records that arrive after the
-    // backlog are shown at once.
+    let mut observer = Observer::new(&options);
     let mut limit = options.last;
-    loop {
+    let end = loop {
         let item = tokio::select! {
             biased;
-            () = &mut interrupted => break,
+            () = &mut interrupted => break None,
             item = stream.next() => item?,
         };
         match item {
-            StreamItem::Status(status) => summary.gaps.extend(status.and_then(|status| options.find_gap(&status))),
-            StreamItem::Line(SourceLine { text, parsed }) => {
-                let Some(record) = options.select(parsed, &mut summary) else { continue };
-                summary.shown += 1;
-                let count = summary.count_of(&record);
-                *count = count.saturating_add(record.flow_count());
-                pending.push_back((record, text));
+            StreamItem::Status(status) => observer.source.add_status(status),
+            StreamItem::Line(line) => {
+                observer.add_line(line, limit);
                 if limit.is_none() {
-                    options.write_all(&mut pending, out)?;
-                } else if limit.is_some_and(|limit| pending.len() > limit)
-                    && let Some((dropped, _)) = pending.pop_front()
-                {
-                    summary.shown -= 1;
-                    let count = summary.count_of(&dropped);
-                    *count = count.saturating_sub(dropped.flow_count());
+                    observer.write_pending(false, out)?;
                 }
             }
             StreamItem::BacklogEnd => {
-                options.write_all(&mut pending, out)?;
+                observer.write_pending(true, out)?;
                 limit = None;
-                out.flush().map_err(CommandError::output)?;
             }
-            StreamItem::End(end) => {
-                summary.end = end;
-                break;
-            }
+            StreamItem::End(end) => break Some(end),
         }
+    };
+    observer.write_pending(true, out)?;
+    if end.is_none() {
+        observer.source.missing_nodes.extend(stream.missing_nodes());
     }
-    options.write_all(&mut pending, out)?;
-    out.flush().map_err(CommandError::output)?;
-    Ok(summary)
+    Ok(observer.finish(end))
 }
 
 impl ObserveOptions {
+    fn is_guard(&self) -> bool {
+        !self.guard.fail_on.is_empty()
+    }
+
     fn request(&self) -> ObserveRequest {
         let needs_backlog = !self.follow || self.last.is_some() || self.since.is_some();
+        // A guard also needs the records that show that its subject exists.
+        let filters = if self.is_guard() { &self.filters.of_subject() } else { &self.filters };
         ObserveRequest {
             backlog: if needs_backlog { Backlog::All } else { Backlog::None },
             follow: self.follow,
-            texts: self.filters.search_texts(matches!(self.source, RecordSource::AllNodes(..))),
-            status: self.since.is_some(),
+            texts: filters.search_texts(matches!(self.source, RecordSource::AllNodes(..))),
+            status: true,
             since: self.since.or(self.source.default_since()),
         }
     }
 
-    fn find_gap(&self, status: &Status) -> Option<(Timestamp, String)> {
-        let gap = describe_gap(status, self.since?)?;
-        Some((Coverage::of(status).records, format!("node {}: {gap}", status.node)))
-    }
-
-    /// Returns the record in `line` if the options select it. Adds losses, invalid lines and hidden flows to the
-    /// summary.
-    fn select(&self, line: Result<Line, InvalidLine>, summary: &mut ObserveSummary) -> Option<Box<Record>> {
-        let record = match line {
-            Ok(Line::Record(record)) => record,
-            Ok(Line::Lost(loss)) => {
-                summary.lost += loss;
-                return None;
-            }
-            Err(InvalidLine::Version(_)) => {
-                summary.other_version += 1;
-                return None;
-            }
-            Err(InvalidLine::Json(_)) => {
-                summary.invalid += 1;
-                return None;
-            }
-        };
-        let is_in_time =
-            self.since.is_none_or(|since| record.time >= since) && self.until.is_none_or(|until| record.time <= until);
-        if !is_in_time || !self.filters.accept(&record) {
-            return None;
-        }
-        if !self.all && record.traffic != "app" {
-            summary.hidden += record.flow_count();
-            return None;
-        }
-        Some(record)
+    fn range(&self) -> TimeRange {
+        TimeRange { since: self.since.unwrap_or(Timestamp::MIN), until: self.until.unwrap_or(Timestamp::MAX) }
     }
 
     fn write(&self, record: &Record, line: &str, out: &mut (impl Write + ?Sized)) -> io::Result<()> {
@@ -165,39 +145,152 @@ impl ObserveOptions {
             RecordFormat::Json => writeln!(out, "{}", tracer_text::escape_json(line.trim_end())),
         }
     }
+}
 
-    fn write_all(
-        &self,
-        pending: &mut VecDeque<(Box<Record>, String)>,
-        out: &mut (impl Write + ?Sized),
-    ) -> Result<(), CommandError> {
-        for (record, line) in pending.drain(..) {
-            self.write(&record, &line, out).map_err(CommandError::output)?;
+impl<'o> Observer<'o> {
+    fn new(options: &'o ObserveOptions) -> Self {
+        Self {
+            options,
+            source: SourceState::default(),
+            counts: ShownCounts::default(),
+            subject: options.filters.of_subject(),
+            unmet: None,
+            classes: BTreeSet::new(),
+            open_outcome: None,
+            has_flow_losses: false,
+            pending: BTreeMap::new(),
+            selected: 0,
+            is_output_closed: false,
         }
-        Ok(())
+    }
+
+    /// Adds a line, and keeps at most `limit` pending records.
+    fn add_line(&mut self, line: SourceLine, limit: Option<usize>) {
+        let range = self.options.range();
+        self.source.add_line(&line, range);
+        let SourceLine { text, parsed: Ok(Line::Record(record)) } = line else { return };
+        if !range.contains(record.time) || !self.subject.accept(&record) {
+            return;
+        }
+        self.unmet.get_or_insert_with(|| self.subject.clone()).remove_met(&record);
+        self.has_flow_losses |= record.events_lost > 0;
+        if !self.options.filters.accept(&record) {
+            return;
+        }
+        if !self.options.all && record.traffic != "app" {
+            self.counts.hidden = self.counts.hidden.saturating_add(record.flow_count());
+            return;
+        }
+        if record.has_problem() && record.class == Class::Undetermined.code() && self.open_outcome.is_none() {
+            self.open_outcome = self.options.guard.find_open_outcome(&record.candidates);
+        }
+        if record.has_problem() {
+            self.classes.insert(Class::from_code(&record.class).unwrap_or(Class::Undetermined).code().into());
+        }
+        self.selected += 1;
+        self.pending.insert((record.time, self.selected), (record, text));
+        if limit.is_some_and(|limit| self.pending.len() > limit) {
+            self.pending.pop_first();
+        }
+    }
+
+    /// Writes the pending records. If the output is closed, a guard reads on, unless its source has no end.
+    fn write_pending(&mut self, flush: bool, out: &mut (impl Write + ?Sized)) -> Result<(), CommandError> {
+        let mut written = Ok(());
+        while let Some((_, (record, line))) = self.pending.pop_first() {
+            self.counts.add(&record);
+            if !self.is_output_closed {
+                written = written.and_then(|()| self.options.write(&record, &line, out));
+            }
+        }
+        match written.and_then(|()| if flush { out.flush() } else { Ok(()) }).map_err(CommandError::output) {
+            Err(CommandError::ClosedPipe) if self.options.is_guard() && !self.options.follow => {
+                self.is_output_closed = true;
+                Ok(())
+            }
+            written => written,
+        }
+    }
+
+    /// `end` is `None` after an interrupt.
+    fn finish(mut self, end: Option<StreamEnd>) -> ObserveSummary {
+        let options = self.options;
+        let is_unfinished = end.is_none() && !options.follow;
+        let end = end.unwrap_or_default();
+        self.source.add_end(&end);
+        let mut coverage = self.find_coverage();
+        if is_unfinished {
+            coverage.add(Gap::new(GapKind::Window, "the command was interrupted").with_remedy("let it finish"));
+        }
+        let lacks_part = match &end {
+            StreamEnd::Complete => false,
+            StreamEnd::Disconnected | StreamEnd::MissingNodes(_) => true,
+            StreamEnd::Tapes(tapes) => tapes.iter().any(|tape| tape.cut.is_some()),
+        };
+        let status = options.guard.judge(&coverage, self.classes.iter().map(|class| &**class));
+        let conclusion = coverage.conclude(!self.classes.is_empty()).code();
+        ObserveSummary {
+            counts: self.counts,
+            source: self.source,
+            end,
+            conclusion: ObserveConclusion { version: VERSION.into(), gaps: coverage.gaps(), conclusion },
+            status: if lacks_part && !options.is_guard() { GuardStatus::FAILED } else { status },
+        }
+    }
+
+    fn find_coverage(&self) -> Coverage {
+        let ObserveOptions { source, since, until, guard, follow, .. } = self.options;
+        let says = match &self.unmet {
+            None if self.subject.0.is_empty() => Some("no connection was seen"),
+            None => Some("no connection was seen that has these names, addresses and ports"),
+            Some(unmet) if !unmet.0.is_empty() => Some("one of the names, addresses or ports matches no record"),
+            Some(_) => None,
+        };
+        // A daemon or a store leaves out the records with other verdicts, unless a guard asks.
+        let is_preselected = self.subject != self.options.filters
+            && !self.options.is_guard()
+            && !matches!(source, RecordSource::Journal(_) | RecordSource::Tape(_));
+        let lack = says.map(|says| {
+            let says =
+                if is_preselected { "no record passes the filters, or shows that their names exist" } else { says };
+            let remedy = "ask `mesh-tracer why`, which distinguishes an idle workload from a wrong name";
+            Gap::new(GapKind::NeverSeen, says).with_remedy(remedy)
+        });
+        let mut coverage = Coverage::new(self.source.find_lack(source).or(lack));
+        let question = TimeQuestion {
+            range: self.options.range(),
+            is_since_given: since.is_some(),
+            is_until_given: until.is_some(),
+            needs_all_records: guard.fails_on(Class::Undetermined.code())
+                || !self.options.is_guard() && self.subject == self.options.filters,
+        };
+        self.source.cover(source, &question, self.classes.contains(Class::Rejected.code()), &mut coverage);
+        if since.is_none() && !follow && self.source.statuses.iter().any(|own| own.records.complete_since.is_some()) {
+            let gap = Gap::new(GapKind::Window, "a daemon has more records than its backlog");
+            coverage.add_if(self.options.is_guard(), gap.with_remedy("choose a time with --since"));
+        }
+        if self.has_flow_losses && self.source.lost.events == 0 {
+            coverage.add(Gap::new(GapKind::EventsLost, "kernel events were lost during a flow"));
+        }
+        coverage.extend(self.open_outcome.clone().filter(|_| !self.classes.iter().any(|class| guard.fails_on(class))));
+        coverage.extend(self.source.find_other_nodes(source));
+        coverage
     }
 }
 
-impl ObserveSummary {
-    /// Describes the largest gap between `--since` and the beginning of a daemon's records.
-    pub fn describe_gap(&self) -> Option<String> {
-        let (_, gap) = self.gaps.iter().max()?;
-        Some(match self.gaps.len() - 1 {
-            0 => gap.clone(),
-            others => format!("{gap} (records are also missing on {})", count(others as u64, "other node")),
-        })
-    }
-
-    /// Returns the counter for the flows or requests of a record.
-    fn count_of(&mut self, record: &Record) -> &mut u64 {
-        if record.is_failure() { &mut self.requests[usize::from(record.reporter != "source")] } else { &mut self.flows }
+impl ShownCounts {
+    fn add(&mut self, record: &Record) {
+        self.shown += 1;
+        let side = usize::from(record.reporter != "source");
+        let count = if record.is_failure() { &mut self.requests[side] } else { &mut self.flows };
+        *count = count.saturating_add(record.flow_count());
     }
 }
 
 impl fmt::Display for ObserveSummary {
+    /// Writes a line with the counts, and a line for each gap.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { shown, flows, requests, hidden, invalid, other_version, lost, end: _, gaps: _ } = self;
-        let Loss { events, records } = lost;
+        let ShownCounts { shown, flows, requests, hidden } = &self.counts;
         write!(f, "{shown} shown")?;
         let [by_source, by_destination] = *requests;
         let failed = by_source.max(by_destination);
@@ -211,372 +304,8 @@ impl fmt::Display for ObserveSummary {
         if *hidden > 0 {
             write!(f, ", {hidden} hidden (health checks, scrapes and the control plane; show them with --all)")?;
         }
-        if *invalid > 0 {
-            write!(f, ", {} skipped", count(*invalid, "invalid line"))?;
-        }
-        if *other_version > 0 {
-            write!(f, ", {} of another version skipped", count(*other_version, "line"))?;
-        }
+        let Loss { events: _, records } = self.source.lost;
         write!(f, ", {records} lost")?;
-        if *events > 0 {
-            write!(f, ", {events} kernel events lost (some flows may be missing or undetermined)")?;
-        }
-        Ok(())
-    }
-}
-
-/// The width of the time and a space: `10:00:00.123 `.
-const TIME_WIDTH: usize = 13;
-/// The width of the two endpoints together. All lines pad their endpoints to this width, so that the verdicts are
-/// aligned. If a verdict is too long for the rest of its line, the endpoints in that line get less room.
-const ENDPOINTS_WIDTH: usize = 42;
-/// In a terminal with more columns than this, the endpoints get the additional columns.
-const USUAL_WIDTH: usize = 120;
-/// The largest number of columns for the endpoints.
-const MAX_ENDPOINTS_WIDTH: usize = 72;
-/// The smallest number of columns for the endpoints, even beside a long verdict.
-const MIN_ENDPOINTS_WIDTH: usize = 30;
-/// In a terminal with fewer columns than this, the reason has a line of its own.
-const MIN_ONE_LINE_WIDTH: usize = 72;
-/// The smallest number of columns for a reason that is shortened.
-const MIN_REASON_WIDTH: usize = 20;
-/// The width of the column with the class. All classes fit into it, except `HEADLESS-FALLBACK` and `UNDETERMINED`.
-const CLASS_WIDTH: usize = 11;
-
-/// Returns one line with the time, the endpoints, the class and the reason. In a narrow terminal it returns two lines.
-fn compact_line(record: &Record, columns: usize) -> String {
-    if columns < MIN_ONE_LINE_WIDTH {
-        return narrow_lines(record, columns);
-    }
-    let width = columns.saturating_sub(TIME_WIDTH + 2);
-    let class = class_heading(record);
-    let security = if record.security == "unknown" { String::new() } else { format!(" {}", record.security) };
-    let mut details = format!("{}{security}", verdict_details(record, usize::MAX));
-    if MIN_ENDPOINTS_WIDTH + class.chars().count() + 1 + details.chars().count() > width {
-        details = verdict_details(record, width.saturating_sub(MIN_ENDPOINTS_WIDTH + class.chars().count() + 1));
-    }
-    let padded_class = format!("{class:<CLASS_WIDTH$}");
-    let wanted = (ENDPOINTS_WIDTH + columns.saturating_sub(USUAL_WIDTH)).min(MAX_ENDPOINTS_WIDTH);
-
-    let verdict_width = |class: &str| class.chars().count() + 1 + details.chars().count();
-    let class = if wanted + verdict_width(&padded_class) <= width { padded_class } else { class };
-    let endpoints_width = width
-        .saturating_sub(verdict_width(&class))
-        .clamp(MIN_ENDPOINTS_WIDTH.min(width), wanted.max(MIN_ENDPOINTS_WIDTH));
-    let endpoints = endpoints(record, endpoints_width);
-    let details = elide_end(&details, width.saturating_sub(endpoints_width + class.chars().count() + 1));
-
-    let time = paint(&record.time.strftime("%H:%M:%S%.3f").to_string(), DIM);
-    let class = paint(&class, class_style(&record.class));
-    format!("{time} {endpoints:<endpoints_width$}  {class} {details}").trim_end().to_owned()
-}
-
-/// Returns a line with the time, the class and the endpoints, and a line with the reason.
-fn narrow_lines(record: &Record, columns: usize) -> String {
-    let class = class_heading(record);
-    let time = record.time.strftime("%H:%M:%S").to_string();
-    let endpoints = endpoints(record, columns.saturating_sub(time.len() + class.chars().count() + 2));
-    let margin = " ".repeat(time.len() + 1);
-    let details = verdict_details(record, columns.saturating_sub(margin.len()));
-    format!("{} {} {endpoints}\n{margin}{details}", paint(&time, DIM), paint(&class, class_style(&record.class)))
-}
-
-/// Returns the reason and its cause. If the record revises an earlier verdict, adds the earlier reason:
-/// `plaintext-to-strict, was server-first-stall`. If the record stands for several flows, adds their number:
-/// `plaintext-to-strict x12`. A failure has its response and its requests: `keep-alive-race, 503 UC, 62 requests`.
-///
-/// The result has at most `width` characters. The reason is shortened first.
-fn verdict_details(record: &Record, width: usize) -> String {
-    let revised = record.revises.as_ref().map(|revised| revised.reason.as_ref().unwrap_or(&revised.class));
-    let revised = revised.map(|revised| format!(", was {revised}")).unwrap_or_default();
-    let response = record.failure.as_deref().and_then(describe_response);
-    let response = response.map(|response| format!(", {response}")).unwrap_or_default();
-    let times = match &record.repeated {
-        _ if record.is_failure() => format!(", {}", count(record.flow_count(), "request")),
-        Some(repeated) => format!(" x{}", repeated.count),
-        None => String::new(),
-    };
-    let room = width.saturating_sub(response.chars().count() + times.len()).max(MIN_REASON_WIDTH);
-    let reason = elide_end(&format!("{}{revised}", reason(record)), room);
-    elide_end(&format!("{reason}{response}{times}"), width)
-}
-
-fn endpoints(record: &Record, width: usize) -> String {
-    let [client, server] = RecordEndpoint::both(record);
-    join_endpoints(&client.short_name(), &server.short_name(), width)
-}
-
-/// Returns the class in capitals, or `CONNECTING` for a connection attempt without an answer.
-fn class_heading(record: &Record) -> String {
-    if record.outcome == "still-connecting" { "CONNECTING".to_owned() } else { record.class.to_uppercase() }
-}
-
-fn reason(record: &Record) -> String {
-    if record.reason.is_none() && record.outcome == "still-connecting" {
-        return format!("{} SYNs unanswered", record.syn_retransmits + 1);
-    }
-    let candidates = record.candidates.iter().map(|candidate| &candidate.reason);
-    let symptom = record.symptom.as_ref().map(|symptom| &symptom.code);
-    describe_reason(record.reason.as_ref(), record.cause.as_ref(), candidates, symptom)
-}
-
-/// Returns several lines with all details of a flow. The remedy and its commands come last.
-fn wide_block(record: &Record) -> String {
-    let mut out = String::new();
-    // Writing into a String cannot fail.
-    let _ = write_wide_block(record, &mut out);
-    out
-}
-
-fn write_wide_block(record: &Record, out: &mut String) -> fmt::Result {
-    let dim = DIM;
-    let style = class_style(&record.class);
-    let [client, server] = RecordEndpoint::both(record).map(|endpoint| endpoint.long_name());
-    writeln!(out, "{client} -> {server}  {} {}", paint(&class_heading(record), style), reason(record))?;
-    writeln!(
-        out,
-        "  {dim}{:.9}  {}  on {}, reported by the {}{dim:#}",
-        record.time, record.id, record.node, record.reporter
-    )?;
-    writeln!(out, "  from   {}", describe_client(record))?;
-    writeln!(out, "  to     {}", describe_server(record))?;
-    writeln!(out, "  how    {}", describe_connection(record))?;
-    if let Some(failure) = &record.failure {
-        writeln!(out, "  failed {}", describe_failure(failure, record.flow_count()))?;
-    }
-    for Leg { kind, client, server, outcome, reset_by } in &record.legs {
-        let reset = reset_by.as_ref().map(|by| format!(" by the {by}")).unwrap_or_default();
-        writeln!(out, "  leg    {kind:<8} {client} -> {server}  {outcome}{reset}")?;
-    }
-    for Evidence { kind, leg, says } in &record.evidence {
-        writeln!(out, "  seen   {kind} on the {leg} leg: {says}")?;
-    }
-    for drop in &record.drops {
-        writeln!(out, "  drop   {} x {}", drop.count, drop.reason)?;
-    }
-    if record.reason.is_none() {
-        for candidate in &record.candidates {
-            let cause = candidate.cause.as_ref().map(|cause| format!(" ({cause})")).unwrap_or_default();
-            writeln!(out, "  maybe  {} {}{cause}", candidate.class, candidate.reason)?;
-        }
-    }
-    if let Some(RepeatedFlows { count, since, various }) = &record.repeated {
-        let various =
-            if various.is_empty() { String::new() } else { format!("; they differ in: {}", various.join(", ")) };
-        let noun = if record.is_failure() { "requests" } else { "flows" };
-        writeln!(out, "  count  the last of {count} similar {noun} since {since:.9}{various}")?;
-    }
-    if let Some(revised) = &record.revises {
-        writeln!(out, "  was    {} {}", revised.class, revised.reason.as_deref().unwrap_or_default())?;
-    }
-    if record.events_lost > 0 {
-        writeln!(out, "  note   {} kernel events were lost during this flow", record.events_lost)?;
-    }
-    if !record.explanation.is_empty() {
-        writeln!(out, "  why    {}", record.explanation)?;
-    }
-    // The texts of a failure are already those of its symptom.
-    if let Some(Symptom { code: _, explanation, remedy }) = record.symptom.as_ref().filter(|_| !record.is_failure()) {
-        writeln!(out, "  issue  {explanation}")?;
-        writeln!(out, "  to do  {}", paint(remedy, BOLD))?;
-    } else if !record.remedy.is_empty() {
-        writeln!(out, "  to do  {}", paint(&record.remedy, BOLD))?;
-    }
-    if let Some(fix) = record.failure.as_ref().and_then(|failure| failure.fix.as_ref()) {
-        fix.warnings.iter().try_for_each(|warning| writeln!(out, "{BOLD}Warning:{BOLD:#} {warning}"))?;
-        write_fix(fix.patched.as_ref(), &fix.lowers_protection, &fix.commands, out)?;
-    }
-    writeln!(out)
-}
-
-fn describe_client(record: &Record) -> String {
-    let client = &record.client;
-    if client.ip.is_unspecified() {
-        return "unknown: the server's node cannot see which client sent the request".to_owned();
-    }
-    let owner =
-        describe_owner(client.workload_kind.as_deref(), client.workload.as_deref(), client.pod_unknown.as_deref());
-    let unconfirmed = if client.unconfirmed { ", address not confirmed by a handshake" } else { "" };
-    format!("{}, {owner}, mesh {}{unconfirmed}", SocketAddr::new(client.ip, client.port), client.mesh)
-}
-
-fn describe_server(record: &Record) -> String {
-    let server = &record.server;
-    let owner =
-        describe_owner(server.workload_kind.as_deref(), server.workload.as_deref(), server.pod_unknown.as_deref());
-    let service = server.service.as_ref().map(|name| format!(", Service {name}")).unwrap_or_default();
-    format!("{}, {owner}{service}, mesh {}", SocketAddr::new(server.ip, server.port), server.mesh)
-}
-
-fn describe_owner(kind: Option<&str>, workload: Option<&str>, pod_unknown: Option<&str>) -> String {
-    match (kind, workload, pod_unknown) {
-        (Some(kind), Some(workload), _) => format!("{kind} {workload}"),
-        (_, _, Some(why)) => format!("no pod ({why})"),
-        _ => "no pod".to_owned(),
-    }
-}
-
-fn describe_connection(record: &Record) -> String {
-    let connect = match (&record.connect_us, &record.connect_us_unknown) {
-        (Some(micros), _) => format!("connected in {}.{:03} ms", micros / 1000, micros % 1000),
-        (None, Some(why)) => format!("connect time unknown ({why})"),
-        (None, None) => "connect time unknown".to_owned(),
-    };
-    let Record { basis, security, outcome, traffic, bytes_sent, bytes_received, .. } = record;
-    let ambiguous = if record.legs_ambiguous { ", legs ambiguous" } else { "" };
-    let traffic = if traffic == "app" { String::new() } else { format!(", {traffic}") };
-    let end = describe_end(&record.class, record.ended_at.as_ref());
-    format!(
-        "{outcome}{end}, {basis}, security {security}, {connect}, {bytes_sent} B sent, {bytes_received} B received{traffic}{ambiguous}"
-    )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::{Value, json};
-
-    /// Returns a rejected flow whose JSON was modified by `change`.
-    fn record(change: impl FnOnce(&mut Value)) -> Record {
-        let mut value = json!({
-            "version": "v1", "time": "2026-11-23T10:00:00.123456789Z", "node": "n1", "id": "n1-1-1", "reporter": "source",
-            "client": {"ip": "10.244.0.5", "port": 57282, "namespace": "shop", "pod": "web-0", "workload": "web",
-                       "workload_kind": "StatefulSet", "mesh": "sidecar"},
-            "server": {"ip": "10.244.1.7", "port": 9300, "namespace": "search", "pod": "es-2", "workload": "es",
-                       "workload_kind": "StatefulSet", "service": null, "mesh": "sidecar"},
-            "class": "rejected", "reason": "plaintext-to-strict", "cause": "port-undeclared", "security": "none",
-            "basis": "observed", "candidates": [], "scope": "first-request", "handshake": null, "seen_from": "start",
-            "traffic": "app", "legs_ambiguous": false, "revises": null, "outcome": "reset", "connect_us": 410,
-            "bytes_sent": 78, "bytes_received": 0, "legs": [], "evidence": [], "drops": [], "explanation": "e",
-            "remedy": "r", "events_lost": 0
-        });
-        change(&mut value);
-        match tracer_api::read_line(&value.to_string()) {
-            Ok(Line::Record(record)) => *record,
-            other => panic!("{other:?}"),
-        }
-    }
-
-    /// Returns the compact line without colours.
-    fn plain_line(record: &Record, columns: usize) -> String {
-        anstream::adapter::strip_str(&compact_line(record, columns)).to_string()
-    }
-
-    #[test]
-    fn shows_endpoints_class_and_reason() {
-        assert_eq!(
-            plain_line(&record(|_| ()), 120),
-            "10:00:00.123 shop/web-0 -> search/es-2:9300              REJECTED    plaintext-to-strict (port-undeclared) none"
-        );
-    }
-
-    #[test]
-    fn fits_the_longest_values_into_every_width() {
-        let long = record(|value| {
-            value["client"]["pod"] = json!("a-deployment-with-a-long-name-7d4b9c6f58-x7k2p");
-            value["server"]["pod"] = json!("another-deployment-with-a-long-name-5f6d8c9b7-q9w8e");
-            value["reason"] = json!("tls-without-mesh-certificate");
-            value["cause"] = json!("workload-policy-ignored-by-client");
-            value["security"] = json!("mutual-tls");
-        });
-        let longest_class = Record { class: "headless-fallback".into(), ..long.clone() };
-        for (record, columns) in
-            [&long, &longest_class].into_iter().flat_map(|record| (40..200).map(move |n| (record, n)))
-        {
-            for line in plain_line(record, columns).lines() {
-                assert!(line.chars().count() <= columns, "{columns}: {line}");
-            }
-        }
-        assert_eq!(
-            plain_line(&long, 40),
-            "10:00:00 REJECTED shop…7k2p -> s…8e:9300\n         tls-without-mesh-certificate (…"
-        );
-        assert_eq!(
-            plain_line(&long, 120),
-            "10:00:00.123 shop/a…8-x7k2p -> sear…9w8e:9300  REJECTED tls-without-mesh-certificate (workload-policy-ignored-by-client)"
-        );
-        assert!(plain_line(&long, 200).contains("(workload-policy-ignored-by-client) mutual-tls"));
-    }
-
-    #[test]
-    fn names_servers_without_a_pod() {
-        let table = [
-            (json!({"pod": null, "pod_unknown": "external"}), "10.244.1.7:9300"),
-            (json!({"pod": null, "pod_unknown": "service", "service": "search/es"}), "svc/search/es:9300"),
-            (json!({"pod": null, "pod_unknown": "node", "workload": "n2"}), "node/n2:9300"),
-            (json!({"ip": "fd00::7", "pod": null, "pod_unknown": "external"}), "[fd00::7]:9300"),
-        ];
-        for (server, name) in table {
-            let record = record(|value| {
-                for (key, changed) in server.as_object().into_iter().flatten() {
-                    value["server"][key] = changed.clone();
-                }
-            });
-            assert!(plain_line(&record, 120).contains(&format!("-> {name} ")), "{}", plain_line(&record, 120));
-        }
-    }
-
-    #[test]
-    fn puts_ipv6_addresses_in_brackets_in_the_wide_format() {
-        let block = wide_block(&record(|value| {
-            value["client"]["ip"] = json!("fd00::5");
-            value["server"]["ip"] = json!("fd00::7");
-        }));
-        assert!(block.contains("from   [fd00::5]:57282, "), "{block}");
-        assert!(block.contains("to     [fd00::7]:9300, "), "{block}");
-    }
-
-    #[test]
-    fn shows_candidates_unanswered_syns_and_revisions() {
-        let undetermined = record(|value| {
-            value["class"] = json!("undetermined");
-            value["reason"] = Value::Null;
-            value["cause"] = Value::Null;
-            value["candidates"] = json!([
-                {"class": "rejected", "reason": "blackhole", "cause": null},
-                {"class": "opaque-tcp", "reason": "headless-tcp", "cause": null},
-                {"class": "rejected", "reason": "blackhole", "cause": "port-undeclared"}
-            ]);
-        });
-        assert!(
-            plain_line(&undetermined, 120).contains("UNDETERMINED blackhole | headless-tcp none"),
-            "{}",
-            plain_line(&undetermined, 120)
-        );
-        let connecting = record(|value| {
-            value["class"] = json!("undetermined");
-            value["reason"] = Value::Null;
-            value["outcome"] = json!("still-connecting");
-            value["syn_retransmits"] = json!(1);
-        });
-        assert!(
-            plain_line(&connecting, 120).contains("CONNECTING  2 SYNs unanswered"),
-            "{}",
-            plain_line(&connecting, 120)
-        );
-        let revised = record(|value| value["revises"] = json!({"class": "rejected", "reason": "server-first-stall"}));
-        assert!(
-            plain_line(&revised, 140).contains("(port-undeclared), was server-first-stall"),
-            "{}",
-            plain_line(&revised, 140)
-        );
-    }
-
-    #[test]
-    fn shows_the_number_of_repeated_flows() {
-        let many = record(|value| {
-            value["repeated"] = json!({"count": 4711, "since": "2026-11-23T09:59:00Z", "various": ["port"]});
-        });
-        assert!(
-            plain_line(&many, 120).contains("plaintext-to-strict (port-undeclared) x4711"),
-            "{}",
-            plain_line(&many, 120)
-        );
-    }
-
-    #[test]
-    fn shows_the_class_as_a_word_and_not_only_as_a_colour() {
-        let line = compact_line(&record(|_| ()), 120);
-        assert!(line.contains("\u{1b}[") && line.contains("REJECTED"));
+        self.conclusion.gaps.iter().try_for_each(|gap| write!(f, "\n{gap}"))
     }
 }

@@ -3,13 +3,15 @@
 //! The server listens on loopback only. Other users of the machine can connect to loopback too, so the URL of the page
 //! contains a secret.
 
+mod flow_feed;
+
 use super::impact::{ImpactSource, impact_of_text};
 use crate::client::{self, DaemonClient};
-use crate::records::{RecordSource, RecordStream, StreamEnd, StreamItem};
+use crate::records::RecordSource;
 use anyhow::anyhow;
-use futures_util::FutureExt;
+use flow_feed::{RecordBody, stream_records};
 use http_body_util::{BodyExt, Either, Full, Limited};
-use hyper::body::{Body, Bytes, Frame, Incoming};
+use hyper::body::{Bytes, Incoming};
 use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HOST, HeaderName, HeaderValue};
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
@@ -19,20 +21,17 @@ use std::convert::Infallible;
 use std::fmt::{self, Write as _};
 use std::io::Write;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::sync::Mutex;
-use tokio::sync::mpsc::{Receiver, Sender, channel};
-use tracer_api::{Backlog, ObserveRequest, Refusal};
+use tracer_api::Refusal;
 use tracer_program::exit::{CommandAnswer, CommandError};
 use tracer_program::http_listener::{ConnectionSlot, HttpListener, limited_http1};
 use tracing::debug;
 
 /// The files of the page, each with its path, media type and content. The browser loads them without a build step.
-const ASSETS: [(&str, &str, &str); 14] = [
+const ASSETS: [(&str, &str, &str); 15] = [
     ("", "text/html; charset=utf-8", include_str!("page/www/index.html")),
     ("page.css", "text/css; charset=utf-8", include_str!("page/www/page.css")),
     ("icon.svg", "image/svg+xml", include_str!("page/www/icon.svg")),
@@ -44,6 +43,7 @@ const ASSETS: [(&str, &str, &str); 14] = [
     ("graph.js", SCRIPT, include_str!("page/www/graph.js")),
     ("impact.js", SCRIPT, include_str!("page/www/impact.js")),
     ("list.js", SCRIPT, include_str!("page/www/list.js")),
+    ("problems.js", SCRIPT, include_str!("page/www/problems.js")),
     ("reasons.js", SCRIPT, include_str!("page/www/reasons.js")),
     ("state.js", SCRIPT, include_str!("page/www/state.js")),
     ("why.js", SCRIPT, include_str!("page/www/why.js")),
@@ -67,10 +67,6 @@ const SECURITY_HEADERS: [(&str, &str); 5] = [
     ("cross-origin-opener-policy", "same-origin"),
 ];
 
-/// The capacity of the channel that carries records to one browser. Each item is a chunk of several lines.
-const MAX_WAITING_CHUNKS: usize = 8;
-/// The number of bytes after which a chunk is sent, even if more lines are available.
-const CHUNK_SIZE: usize = 64 << 10;
 /// The maximum size of the manifests that the page evaluates.
 const MAX_MANIFESTS: usize = 16 << 20;
 
@@ -89,19 +85,13 @@ pub struct PageOptions {
 struct PageServer {
     source: RecordSource,
     /// `None` if `source` is a recording, which has no running daemon.
-    daemons: Option<DaemonClient>,
+    daemons: Option<Arc<DaemonClient>>,
     /// Evaluating a change needs a lot of memory in a large cluster. The lock allows only one evaluation at a time.
     impact: Arc<Mutex<ImpactSource>>,
     guard: PageGuard,
 }
 
 type PageBody = Either<Full<Bytes>, RecordBody>;
-
-/// A response body that streams the lines of a `RecordSource`.
-#[derive(Debug)]
-struct RecordBody {
-    chunks: Receiver<Bytes>,
-}
 
 /// Writes the URL of the page to `out`, and serves the page until the future `interrupted` completes.
 pub async fn page(
@@ -130,7 +120,8 @@ pub async fn page(
     writeln!(out, "http://{address}/{}/{filter}", guard.secret())
         .and_then(|()| out.flush())
         .map_err(CommandError::output)?;
-    let server = Arc::new(PageServer { source, daemons, impact: Arc::new(Mutex::new(impact)), guard });
+    let server =
+        Arc::new(PageServer { source, daemons: daemons.map(Arc::new), impact: Arc::new(Mutex::new(impact)), guard });
     tokio::select! {
         () = interrupted => Ok(CommandAnswer::Yes),
         never = listener.accept_each(|stream, slot| serve_connection(stream, slot, Arc::clone(&server))) => match never {},
@@ -170,7 +161,7 @@ impl PageServer {
             return self.fixes(&groups).await;
         }
         match (path, path.strip_prefix("explain/")) {
-            ("flows", _) => match stream_records(&self.source).await {
+            ("flows" | "feed", _) => match stream_records(&self.source, self.daemons.clone(), path == "feed").await {
                 Ok(records) => response(StatusCode::OK, JSON_LINES, Either::Right(records)),
                 Err(error) => error_response(&error),
             },
@@ -266,86 +257,6 @@ fn response(status: StatusCode, media_type: &'static str, body: PageBody) -> Res
         headers.insert(HeaderName::from_static(name), HeaderValue::from_static(value));
     }
     response
-}
-
-/// Returns a body with the backlog and all new lines.
-///
-/// If the browser stops reading, the channel to the browser fills up, and `mesh-tracer page` stops reading from the
-/// daemon. As with any slow reader, the daemon then skips records, reports their number, and finally disconnects.
-async fn stream_records(source: &RecordSource) -> Result<RecordBody, CommandError> {
-    let request = ObserveRequest {
-        backlog: Backlog::All,
-        follow: true,
-        since: source.default_since(),
-        ..ObserveRequest::default()
-    };
-    let stream = RecordStream::open(source, request).await?;
-    let (sender, chunks) = channel(MAX_WAITING_CHUNKS);
-    let is_recorded = source.is_recording();
-    tokio::spawn(async move {
-        let error = match send_chunks(stream, &sender).await {
-            None => return,
-            Some(Ok(StreamEnd::Complete)) if is_recorded => None,
-            Some(Ok(StreamEnd::Complete)) => Some("the daemon has stopped".to_owned()),
-            Some(Ok(end)) => Some(end.to_string()),
-            Some(Err(error)) => Some(error.to_string()),
-        };
-        if let Some(error) = error {
-            // This fails only if the browser has closed the connection.
-            let _ = sender.send(Bytes::copy_from_slice(Refusal { error }.to_line().as_bytes())).await;
-        }
-        if is_recorded {
-            // Keep the response open. The page reconnects whenever the response ends, and would load the whole
-            // recording again.
-            sender.closed().await;
-        }
-    });
-    Ok(RecordBody { chunks })
-}
-
-/// Sends all lines of the stream. Returns how the stream ended, or `None` if the browser closed the connection.
-async fn send_chunks(mut stream: RecordStream, sender: &Sender<Bytes>) -> Option<Result<StreamEnd, CommandError>> {
-    loop {
-        let mut item = tokio::select! {
-            item = stream.next() => item,
-            () = sender.closed() => return None,
-        };
-        let mut chunk = String::new();
-        let end = loop {
-            match item {
-                Ok(StreamItem::Line(line)) => {
-                    chunk.push_str(&line.text);
-                    chunk.push('\n');
-                }
-                Ok(StreamItem::Status(_) | StreamItem::BacklogEnd) => {}
-                Ok(StreamItem::End(end)) => break Some(Ok(end)),
-                Err(error) => break Some(Err(error)),
-            }
-            // Add all lines that are available without waiting.
-            match (chunk.len() < CHUNK_SIZE).then(|| stream.next().now_or_never()).flatten() {
-                Some(next) => item = next,
-                None => break None,
-            }
-        };
-        if !chunk.is_empty() && sender.send(chunk.into()).await.is_err() {
-            return None;
-        }
-        if end.is_some() {
-            return end;
-        }
-    }
-}
-
-impl Body for RecordBody {
-    type Data = Bytes;
-    type Error = Infallible;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        self.chunks.poll_recv(context).map(|chunk| chunk.map(|chunk| Ok(Frame::data(chunk))))
-    }
 }
 
 /// The length of the secret: 128 bits.

@@ -3,6 +3,8 @@
 //! No information is shown by colour alone. The colours are chosen so that people with red-green colour blindness can
 //! distinguish them.
 
+pub(super) use crate::units::{count, format_age};
+
 use anstyle::{AnsiColor, Style};
 use std::fmt::{self, Write};
 use tracer_api::{Code, Failure, PatchedVerdict};
@@ -149,15 +151,6 @@ pub(super) fn write_warnings(warnings: &[String], columns: usize, out: &mut Stri
     warnings.iter().try_for_each(|warning| write_wrapped(&format!("Warning: {warning}"), "", columns, None, out))
 }
 
-/// Returns an age such as `42s`, `5m07s` or `3h20m`.
-pub(super) fn format_age(seconds: u64) -> String {
-    match seconds {
-        0..60 => format!("{seconds}s"),
-        60..3600 => format!("{}m{:02}s", seconds / 60, seconds % 60),
-        _ => format!("{}h{:02}m", seconds / 3600, seconds / 60 % 60),
-    }
-}
-
 /// Writes text in lines of at most `columns` characters. The first line begins with `margin`. The other lines are
 /// indented by the width of `margin`.
 pub(super) fn write_wrapped(
@@ -184,9 +177,4 @@ pub(super) fn write_wrapped(
         line.push_str(word);
     }
     writeln!(out, "{prefix}{}", paint(&line, style))
-}
-
-/// Returns `1 flow` or `2 flows`.
-pub(super) fn count(number: u64, noun: &str) -> String {
-    if number == 1 { format!("1 {noun}") } else { format!("{number} {noun}s") }
 }

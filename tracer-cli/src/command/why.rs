@@ -1,15 +1,16 @@
 //! `mesh-tracer why`: shows what went wrong with the flows of a pod, a workload or a Service.
 //!
-//! The answer groups the failed flows and requests into problems, each with its state and a remedy. If the answer may
-//! be incomplete, it also lists the reasons.
+//! The answer groups the failed flows and requests into problems, each with its state and a remedy. It also lists
+//! its gaps.
 
 mod answer_text;
 mod call;
 mod flows;
+mod gaps;
 mod headline;
 mod journal_search;
-mod limitations;
 mod outline;
+mod peers;
 mod problems;
 mod reconcile;
 mod repair;
@@ -18,23 +19,27 @@ mod series;
 mod state;
 mod subject;
 mod table;
+mod tapes;
 
 pub use answer_text::Detail;
 pub use subject::Subject;
 
-use super::AnswerFormat;
 use super::text::count;
+use super::{AnswerFormat, ClassGuard};
 use crate::client::DaemonClient;
-use crate::records::RecordSource;
+use crate::records::{JournalIndex, RecordSource, TimeQuestion, TimeRange};
 use anyhow::anyhow;
-use flows::TimeRange;
 use jiff::{SignedDuration, Timestamp};
-use limitations::Doubt;
+use search::SearchedSource;
 use std::cmp::Reverse;
 use std::io::Write;
-use tracer_api::{ClusterFlags, FixReport, Problem, ProblemState, VERSION, WhyAnswer};
-use tracer_program::exit::{CommandAnswer, CommandError};
+use tracer_api::{Code, Conclusion, Coverage, FixReport, GuardStatus, Problem, ProblemState, VERSION, WhyAnswer};
+use tracer_istio::verdict::Class;
+use tracer_program::exit::{CommandError, keep_result};
+use tracer_system::clock;
 
+/// The default length of the time range for `why` and `observe --store`.
+pub const DEFAULT_RANGE: SignedDuration = SignedDuration::from_mins(15);
 /// How far before the time range `why` searches for problems that may remain.
 const LOOK_BACK: SignedDuration = SignedDuration::from_mins(15);
 
@@ -42,21 +47,52 @@ const LOOK_BACK: SignedDuration = SignedDuration::from_mins(15);
 pub struct WhyOptions {
     pub subject: Subject,
     pub source: RecordSource,
-    pub since: Timestamp,
-    pub until: Timestamp,
+    pub time: AskedTime,
     /// Whether to include the kubelet's probes, metric scrapes and control plane traffic.
     pub all: bool,
     pub format: AnswerFormat,
     pub detail: Detail,
     /// The maximum width of text output.
     pub columns: usize,
-    /// The verdict classes, such as `rejected`, that make the command return `CommandAnswer::No`.
-    pub fail_on: Vec<String>,
+    pub guard: ClassGuard,
 }
 
-/// Writes the answer to `out`. Returns `CommandAnswer::No` if a flow or a failure has a class in `fail_on`.
-pub async fn why(options: WhyOptions, out: &mut (impl Write + ?Sized)) -> Result<CommandAnswer, CommandError> {
-    let (answer, doubts) = find_answer(&options).await?;
+/// The values of `--since` and `--until`.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct AskedTime {
+    pub since: Option<Timestamp>,
+    pub until: Option<Timestamp>,
+    /// Whether `since` counts back from now. Without `until`, the question is then about the present.
+    pub ends_now: bool,
+}
+
+/// An answer with its coverage, from which its keys `gaps`, `unknown` and `conclusion` are filled.
+#[derive(Debug)]
+struct ConcludedAnswer {
+    answer: WhyAnswer,
+    coverage: Coverage,
+    /// Whether the time range ends where the recording does, because the user chose no end.
+    ends_with_recording: bool,
+}
+
+impl ConcludedAnswer {
+    fn new(answer: WhyAnswer, coverage: Coverage, ends_with_recording: bool) -> Self {
+        let answer = WhyAnswer { gaps: coverage.gaps(), unknown: coverage.limitations().cloned().collect(), ..answer };
+        let mut concluded = Self { answer, coverage, ends_with_recording };
+        concluded.answer.conclusion = concluded.conclusion().code();
+        concluded
+    }
+
+    fn conclusion(&self) -> Conclusion {
+        self.coverage.conclude(self.answer.problems().next().is_some() || self.answer.hidden_failing > 0)
+    }
+}
+
+/// Writes the answer to `out`. The guard fails for the class of a flow or a failure in the time range, or for a gap.
+pub async fn why(options: WhyOptions, out: &mut (impl Write + ?Sized)) -> Result<GuardStatus, CommandError> {
+    let searched = SearchedSource::open(&options.source).await?;
+    let concluded = find_answer(&options, &searched).await?;
+    let answer = &concluded.answer;
     let problems = answer.problems().count();
     if let Detail::Problem(number) = options.detail
         && number.get() > problems
@@ -66,30 +102,46 @@ pub async fn why(options: WhyOptions, out: &mut (impl Write + ?Sized)) -> Result
             "cannot show problem {number}: the answer has {problems}; try without --problem"
         )));
     }
-    match options.format {
-        AnswerFormat::Json => out.write_all(answer.to_line().as_bytes()),
+    let status = options.guard.judge(&concluded.coverage, answer.troubles.iter().map(|problem| &*problem.class));
+    let text = match options.format {
+        AnswerFormat::Json => answer.to_line().to_string(),
         AnswerFormat::Text => {
-            let cluster = options.source.cluster_flags();
-            out.write_all(answer_text::full_text(&answer, &doubts, options.detail, options.columns, cluster).as_bytes())
+            answer_text::full_text(&concluded, options.detail, options.columns, options.source.cluster_flags())
         }
-    }
-    .and_then(|()| out.flush())
-    .map_err(CommandError::output)?;
-    let has_failed = answer.troubles.iter().any(|problem| options.fail_on.iter().any(|class| *class == problem.class));
-    Ok(if has_failed { CommandAnswer::No } else { CommandAnswer::Yes })
+    };
+    let written = out.write_all(text.as_bytes()).and_then(|()| out.flush());
+    searched.journals.iter().try_for_each(JournalIndex::require_whole_parts)?;
+    keep_result(status, written)
 }
 
-async fn find_answer(options: &WhyOptions) -> Result<(WhyAnswer, Vec<Doubt>), CommandError> {
-    let WhyOptions { subject, source, since, until, all, .. } = options;
-    let range = TimeRange { since: *since, until: *until };
+/// Returns the time that the answer is about, and whether it ends with the recording.
+fn choose_time(options: &WhyOptions, source: &SearchedSource<'_>) -> Result<(TimeQuestion, bool), CommandError> {
+    let AskedTime { since, until, ends_now } = options.time;
+    let end = if until.is_none() && !ends_now { source.find_end()? } else { None };
+    let end = end.filter(|end| since.is_none_or(|since| since <= *end));
+    let last = until.or(end).unwrap_or_else(clock::wall);
+    let first = since.unwrap_or_else(|| last.checked_sub(DEFAULT_RANGE).unwrap_or(Timestamp::MIN));
+    let question = TimeQuestion {
+        range: TimeRange { since: first, until: last },
+        is_since_given: since.is_some(),
+        is_until_given: until.is_some(),
+        needs_all_records: options.guard.fails_on(Class::Undetermined.code()),
+    };
+    Ok((question, end.is_some()))
+}
+
+async fn find_answer(options: &WhyOptions, searched: &SearchedSource<'_>) -> Result<ConcludedAnswer, CommandError> {
+    let WhyOptions { subject, source, all, .. } = options;
+    let (question, ends_with_recording) = choose_time(options, searched)?;
+    let range @ TimeRange { since, until } = question.range;
     let mut subject = subject.clone();
-    let result = search::read_subject(source, &mut subject, range).await?;
+    let mut result = search::read_subject(searched, &mut subject, range).await?;
     let name = subject.full_name(result.flows.matches())?;
-    let covered = limitations::covered_range(&result, source, range);
-    let mut now = covered.map_or(*until, |covered| covered.until);
-    if result.early_end.is_some() {
+    let (covered, whole) = (result.state.covered(source, range), result.state.whole(source));
+    let mut now = covered.or(whole.and_then(|whole| whole.intersect(range))).map_or(until, |covered| covered.until);
+    if !result.state.missing_nodes.is_empty() {
         // The silence after the last record may be that of the source.
-        now = now.min(result.newest.unwrap_or(now));
+        now = now.min(result.state.spans.whole().map_or(now, |read| read.until));
     }
     let is_shown = |problem: &Problem| *all || problem.traffic == "app";
     let (troubles, hidden): (Vec<_>, Vec<_>) = result.flows.problems(now).into_iter().partition(is_shown);
@@ -97,8 +149,8 @@ async fn find_answer(options: &WhyOptions) -> Result<(WhyAnswer, Vec<Doubt>), Co
     let mut answer = WhyAnswer {
         version: VERSION.into(),
         subject: name,
-        since: *since,
-        until: *until,
+        since,
+        until,
         covered_since: covered.map(|covered| covered.since),
         covered_until: covered.map(|covered| covered.until),
         nodes: result.flows.nodes(),
@@ -112,32 +164,40 @@ async fn find_answer(options: &WhyOptions) -> Result<(WhyAnswer, Vec<Doubt>), Co
         earlier: Vec::new(),
         similar_names: Vec::new(),
         unknown: Vec::new(),
-        unseen: limitations::blind_spots(),
+        unseen: gaps::blind_spots(),
+        gaps: Vec::new(),
+        conclusion: Code::default(),
     };
-    let (daemons, cluster) = (source.daemons().await?, source.cluster_flags());
-    add_fixes(daemons.as_ref(), &cluster, &mut answer.troubles).await;
+    let daemons = source.daemons().await?;
+    add_fixes(source, daemons.as_ref(), &mut answer.troubles).await?;
     // A client in back-off, or with a connection that hangs, has no record in a short time range.
-    let before = TimeRange { since: since.checked_sub(LOOK_BACK).unwrap_or(*since), until: *since };
-    let has_earlier_records = covered.is_some_and(|covered| covered.since <= *since);
+    let before = TimeRange { since: since.checked_sub(LOOK_BACK).unwrap_or(since), until: since };
+    let has_earlier_records = whole.is_some_and(|whole| whole.since <= since && whole.until >= before.since);
     if has_earlier_records
         && answer.troubles.iter().all(|problem| problem.state != ProblemState::Failing)
-        && search::has_rejection(source, &subject, before).await
+        && search::has_rejection(searched, &subject, before).await
     {
-        let wider = search::read_subject(source, &mut subject, TimeRange { since: before.since, ..range }).await?;
+        let wider = search::read_subject(searched, &mut subject, TimeRange { since: before.since, ..range }).await?;
         answer.subject = subject.full_name(wider.flows.matches()).unwrap_or(answer.subject);
         answer.earlier = wider.flows.problems(now);
         answer.earlier.retain(|problem| {
-            is_shown(problem) && problem.class == "rejected" && problem.last < *since && !problem.is_over()
+            is_shown(problem) && problem.class == "rejected" && problem.last < since && !problem.is_over()
         });
-        add_fixes(daemons.as_ref(), &cluster, &mut answer.earlier).await;
+        add_fixes(source, daemons.as_ref(), &mut answer.earlier).await?;
         answer.earlier.retain(state::may_remain);
     }
-    if let Some(name) = subject.name().filter(|_| answer.nodes.is_empty() && answer.earlier.is_empty()) {
-        answer.similar_names = search::find_similar_names(source, name, range).await;
+    let lacks_nodes = matches!(source, RecordSource::Socket(_)) && result.count_cluster_nodes() > Some(1);
+    let names = subject.to_queries();
+    if let Some(daemons) = daemons.filter(|_| (flows == 0 || lacks_nodes) && !names.is_empty()) {
+        result.places = daemons.locate_pods(names).await;
     }
-    let doubts = limitations::find_limitations(&result, &answer, source, range);
-    answer.unknown = doubts.iter().map(|doubt| doubt.limitation.clone()).collect();
-    Ok((answer, doubts))
+    let exists = result.places.as_ref().is_some_and(|places| !places.namespaces.is_empty());
+    if let Some(name) = subject.name().filter(|_| answer.nodes.is_empty() && answer.earlier.is_empty() && !exists) {
+        answer.similar_names = search::find_similar_names(searched, name, range).await;
+    }
+    let mut coverage = gaps::find_coverage(&result, &answer, source, question);
+    coverage.extend(gaps::find_open_outcome(&answer, &options.guard));
+    Ok(ConcludedAnswer::new(answer, coverage, ends_with_recording))
 }
 
 /// Returns the number of the requests in these problems, or of the flows if `of_requests` is `false`.
@@ -146,22 +206,26 @@ fn sum_counts(problems: &[Problem], of_requests: bool) -> u64 {
     problems.map(|problem| problem.count).fold(0, u64::saturating_add)
 }
 
-/// Adds a fix to each problem, and sorts the problems again. The daemons compute the fixes, because that requires the
-/// facts of the cluster. `daemons` is `None` if the records come from a recording (a journal, a tape or a store).
-async fn add_fixes(daemons: Option<&DaemonClient>, cluster: &ClusterFlags, problems: &mut [Problem]) {
+/// Adds a fix to each problem, and sorts the problems again. That requires the facts of the cluster, which only daemons
+/// and tapes have.
+async fn add_fixes(
+    source: &RecordSource,
+    daemons: Option<&DaemonClient>,
+    problems: &mut [Problem],
+) -> Result<(), CommandError> {
     let mut fixable: Vec<_> = problems.iter_mut().filter(|problem| needs_simulated_fix(problem)).collect();
-    let Some(daemons) = daemons else {
-        let why =
-            "a recording has no facts; ask the running daemon, or use `mesh-tracer explain` with --facts or --kube";
-        for problem in fixable {
-            problem.patch_unknown = Some(why.to_owned());
-        }
-        return;
-    };
     let groups: Vec<_> = fixable.iter().map(|problem| newest_first(problem)).collect();
-    let reports = daemons.fix_flows(&groups, cluster).await;
-    for (problem, FixReport { fix, advice, caveats, unknown }) in fixable.iter_mut().zip(reports) {
-        (problem.fix, problem.caveats, problem.patch_unknown) = (fix, caveats, unknown);
+    let reports = match (daemons, source) {
+        (Some(daemons), _) => daemons.fix_flows(&groups, &source.cluster_flags()).await,
+        (None, RecordSource::Tape(paths)) => tapes::fix_flows(paths, &groups)?,
+        (None, _) => {
+            let why =
+                "records have no facts; ask the running daemon, or use `mesh-tracer explain` with --facts or --kube";
+            vec![FixReport::unknown(why.to_owned()); groups.len()]
+        }
+    };
+    for (problem, FixReport { fix, advice, limits, unknown }) in fixable.iter_mut().zip(reports) {
+        (problem.fix, problem.limits, problem.patch_unknown) = (fix, limits, unknown);
         state::judge_by_simulation(problem);
         if let Some(explanation) = advice.explanation {
             problem.explanation = explanation;
@@ -171,6 +235,7 @@ async fn add_fixes(daemons: Option<&DaemonClient>, cluster: &ClusterFlags, probl
         }
     }
     state::sort_problems(problems);
+    Ok(())
 }
 
 /// Returns whether a daemon may find a fix for the problem by simulating its calls.

@@ -5,7 +5,7 @@ use super::{SourceLine, StreamEnd, StreamItem};
 use crate::client::{AllNodesClient, AnswerLines, NODE_TIMEOUT, describe_timeout};
 use jiff::Timestamp;
 use std::collections::hash_map::RandomState;
-use std::collections::{BTreeSet, HashSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 use std::fmt;
 use std::hash::BuildHasher;
 use std::sync::Arc;
@@ -58,7 +58,8 @@ pub(crate) struct AllNodesStream {
     nodes: usize,
     /// The nodes that have not sent their whole backlog yet.
     pending_backlogs: BTreeSet<String>,
-    missing: Vec<String>,
+    /// The first message about each node that was missing.
+    pub(super) missing: BTreeMap<String, String>,
     statuses: Vec<Option<Box<Status>>>,
     progress: ProgressFilter,
     /// The number of rounds until the next progress message. The first rejected flow does not wait for it.
@@ -169,7 +170,7 @@ impl AllNodesStream {
             ready: VecDeque::new(),
             nodes: node_count,
             pending_backlogs,
-            missing: Vec::new(),
+            missing: BTreeMap::new(),
             statuses: Vec::new(),
             progress: ProgressFilter(None),
             quiet_rounds: QUIET_ROUNDS,
@@ -245,9 +246,8 @@ impl AllNodesStream {
                 // so warn now.
                 if self.follow {
                     warn!("{missing}");
-                } else {
-                    self.missing.push(missing);
                 }
+                self.missing.entry(node.to_owned()).or_insert(missing);
             }
         }
     }
@@ -256,7 +256,7 @@ impl AllNodesStream {
         if self.missing.is_empty() {
             StreamEnd::Complete
         } else {
-            StreamEnd::MissingNodes(std::mem::take(&mut self.missing))
+            StreamEnd::MissingNodes(std::mem::take(&mut self.missing).into_values().collect())
         }
     }
 }

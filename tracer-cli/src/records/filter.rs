@@ -62,6 +62,18 @@ impl Filters {
         })
     }
 
+    /// Returns the filters that choose pods, addresses and ports, and not verdicts.
+    pub(crate) fn of_subject(&self) -> Self {
+        let is_of_verdict =
+            |own: &FilterCondition| own.can_differ_between_reports() || *own == FilterCondition::Failure;
+        Self(self.0.iter().filter(|filter| !is_of_verdict(&filter.condition)).cloned().collect())
+    }
+
+    /// Removes the filters that a record meets, and those that are negated.
+    pub(crate) fn remove_met(&mut self, record: &Record) {
+        self.0.retain(|filter| !filter.negated && !filter.condition.is_met(record));
+    }
+
     /// Returns groups of texts (substrings) that let a daemon or a store preselect records without parsing them. The
     /// JSON of each record that passes the filters contains at least one text of every group.
     ///

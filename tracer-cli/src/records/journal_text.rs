@@ -1,68 +1,140 @@
-//! Reads journals that another program has touched: compressed, converted to UTF-16, or with a prefix on each line.
+//! Opens the files of a journal, and finds its lines. Another program may have compressed it, converted it to UTF-16,
+//! changed its line ends, put a prefix on each line, or joined it with other journals.
 
 use anyhow::anyhow;
-use std::fmt;
+use memchr::{memchr2_iter, memmem};
 use std::fs::File;
-use std::io::{self, BufRead, Read, Seek};
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
+use std::{fmt, iter};
 use tracer_objects::{ByteStream, open_text};
 use tracer_program::exit::CommandError;
+use tracer_recording::joined::JoinedParts;
+use tracer_recording::journal::{failure_journal, predecessor};
+use tracer_recording::lines::trim_line;
+use tracer_system::file_id::FileId;
 
-/// The maximum size of such a journal after decompression. It is never in memory as a whole.
+/// The maximum size of a journal after decompression. It is never in memory as a whole.
 pub(super) const MAX_BYTES: u64 = 16 << 30;
 /// The maximum length of a line, in bytes. The daemon never writes such a long line. A longer line is split, and its
 /// parts count as invalid lines.
 pub(super) const MAX_LINE: usize = 16 << 20;
-/// The size from which `next_block` ends a block.
-const BLOCK: usize = 1 << 20;
 /// The maximum length of a prefix, in bytes and in words. The longest usual one is that of a container runtime's log,
 /// `TIME stdout F`, after the name of a pod. Text in the middle of a log message is never taken for a record.
 const MAX_PREFIX: usize = 512;
 const MAX_PREFIX_WORDS: usize = 4;
 
-/// A journal that is not as the daemon wrote it. It can be read only from its beginning to its end.
-pub(crate) struct ConvertedJournal(pub(super) ByteStream<'static>);
+/// The beginning of every line that a daemon writes.
+static HEAD: LazyLock<memmem::Finder<'static>> = LazyLock::new(|| memmem::Finder::new(r#"{"version":"v1","time":""#));
 
-impl ConvertedJournal {
-    /// Returns `None` for a plain file that begins with a record, or is empty.
-    pub(crate) fn open(mut file: &File) -> io::Result<Option<Self>> {
-        if file.metadata()?.is_file() {
-            let mut start = Vec::new();
-            file.take(2).read_to_end(&mut start)?;
-            file.rewind()?;
-            if matches!(start[..], [] | [b'{'] | [b'{', 1..=0xff]) {
-                return Ok(None);
-            }
+/// The files that were opened so far. A glob names a journal's other files too, and each must be read once.
+#[derive(Debug, Default)]
+pub(super) struct OpenedFiles(Vec<FileId>);
+
+/// The files of one journal, each with its path.
+#[derive(Debug)]
+pub(super) struct JournalSet {
+    pub(super) current: (PathBuf, File),
+    /// `FILE.1`
+    pub(super) previous: Option<(PathBuf, File)>,
+    /// `FILE.failures.1` and `FILE.failures`
+    pub(super) failures: Vec<(PathBuf, File)>,
+}
+
+impl OpenedFiles {
+    /// Opens a journal. Returns `None` if its file was opened before.
+    pub(super) fn open_set(&mut self, path: &Path, with_failures: bool) -> Result<Option<JournalSet>, CommandError> {
+        let Some(current) = self.open(path.to_owned()).map_err(|error| journal_error(path, &error))? else {
+            return Ok(None);
+        };
+        // If the journal was rotated since the `open` above, `FILE.1` is the file that is already open.
+        let mut open_other = |path: PathBuf| match self.open(path.clone()) {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Err(journal_error(&path, &error)),
+            opened => Ok(opened.ok().flatten()),
+        };
+        let (previous, mut failures) = (open_other(predecessor(path))?, Vec::new());
+        if with_failures {
+            failures.extend(open_other(predecessor(&failure_journal(path)))?);
+            failures.extend(open_other(failure_journal(path))?);
         }
-        Ok(Some(Self(open_text(file.try_clone()?, MAX_BYTES)?)))
+        Ok(Some(JournalSet { current, previous, failures }))
     }
 
-    /// Returns the next lines without their prefixes, or `None` at the end.
-    pub(crate) fn next_block(&mut self) -> io::Result<Option<Vec<u8>>> {
-        let (mut block, mut line) = (Vec::new(), Vec::new());
-        while block.len() < BLOCK && self.0.by_ref().take(MAX_LINE as u64).read_until(b'\n', &mut line)? > 0 {
-            block.extend_from_slice(remove_prefix(&line));
-            line.clear();
-        }
-        Ok((!block.is_empty()).then_some(block))
+    fn open(&mut self, path: PathBuf) -> io::Result<Option<(PathBuf, File)>> {
+        let file = File::open(&path)?;
+        let id = FileId::of(&file)?;
+        let is_new = !self.0.contains(&id);
+        self.0.push(id);
+        Ok(is_new.then_some((path, file)))
     }
 }
 
-impl fmt::Debug for ConvertedJournal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ConvertedJournal")
-    }
+/// Returns the path that a file had before a rotation.
+fn unrotated(path: &Path) -> PathBuf {
+    if path.extension().is_some_and(|extension| extension == "1") { path.with_extension("") } else { path.to_owned() }
+}
+
+pub(super) fn is_failure_journal(path: &Path) -> bool {
+    unrotated(path).extension().is_some_and(|extension| extension == "failures")
+}
+
+/// Returns whether each journal has a failure journal. Only daemons that watch all requests of a connection write one.
+pub(super) fn has_failure_journals(paths: &[PathBuf]) -> bool {
+    paths.iter().all(|path| is_failure_journal(path) || failure_journal(&unrotated(path)).is_file())
+}
+
+/// Returns the text of a file from its current position.
+pub(super) fn open_journal_text(file: &File) -> io::Result<ByteStream<'static>> {
+    let limit = MAX_BYTES.saturating_add(file.metadata()?.len());
+    open_text(JoinedParts::new(file.try_clone()?.take(limit)), limit - 1)
+}
+
+/// Returns the lines that are not blank, without their prefixes.
+pub(super) fn split_lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let mut start = 0;
+    let lines = memchr2_iter(b'\n', b'\r', text).chain([text.len()]).map(move |end| {
+        let line = &text[start..end];
+        start = end + 1;
+        remove_prefix(trim_line(line))
+    });
+    lines.filter(|line| !line.is_empty()).flat_map(split_glued)
+}
+
+/// Splits a line in which a journal follows the last bytes of another one.
+fn split_glued(mut line: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let find_next = |line: &[u8]| Some(HEAD.find(line.get(1..)?)? + 1);
+    let is_glued = find_next(line).is_some() && tracer_api::read_line(&String::from_utf8_lossy(line)).is_err();
+    iter::from_fn(move || {
+        let end = is_glued.then(|| find_next(line)).flatten().unwrap_or(line.len());
+        line.split_off(..end).filter(|first| !first.is_empty())
+    })
+}
+
+pub(super) fn journal_error(path: &Path, error: &io::Error) -> CommandError {
+    let path = path.display();
+    CommandError::input(anyhow!("cannot read the journal {path}: {error}; try a file that `run --journal FILE` wrote"))
 }
 
 /// Removes what `kubectl logs --timestamps --prefix`, stern, a container runtime or grep put before a record.
-pub(crate) fn remove_prefix(line: &[u8]) -> &[u8] {
+fn remove_prefix(line: &[u8]) -> &[u8] {
     let start = line.iter().take(MAX_PREFIX).position(|byte| matches!(byte, b'{' | b'"')).unwrap_or_default();
     let (prefix, rest) = line.split_at(start);
     let words = prefix.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
-    if rest.starts_with(b"{") && words.count() <= MAX_PREFIX_WORDS { rest } else { line }
+    // Binary bytes are what damage leaves of other lines.
+    let is_text = str::from_utf8(prefix).is_ok() && !prefix.contains(&0);
+    if rest.starts_with(b"{") && is_text && words.count() <= MAX_PREFIX_WORDS { rest } else { line }
+}
+
+/// Returns the error for a journal with a compressed part that is cut off or damaged.
+pub(super) fn broken_part_error(journal: impl fmt::Display) -> CommandError {
+    CommandError::input(anyhow!(
+        "cannot read all of the journal {journal}: its compressed data is cut off or damaged; try another copy"
+    ))
 }
 
 /// Returns the error for a journal that has lines, but not one record. Such a file does not show that nothing happened.
-pub(crate) fn no_record_error(journal: impl fmt::Display) -> CommandError {
+pub(super) fn no_record_error(journal: impl fmt::Display) -> CommandError {
     CommandError::input(anyhow!(
         "cannot read the journal {journal}: no line is a record of this version; try a file that `run --journal FILE` \
          wrote, or the output of `observe -o json`"

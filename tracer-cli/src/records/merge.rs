@@ -38,7 +38,7 @@ impl ReportMerger {
     pub(super) fn add(&mut self, line: SourceLine) {
         self.arrival_count += 1;
         let key = (sort_time(&line), self.arrival_count);
-        let Some(handshake) = shared_handshake(&line).map(str::to_owned) else {
+        let Some(handshake) = line.record().and_then(shared_handshake).map(str::to_owned) else {
             self.waiting.insert(key, line);
             return;
         };
@@ -102,7 +102,7 @@ impl ReportMerger {
     }
 
     fn mark_returned(&mut self, line: SourceLine) -> SourceLine {
-        let handshake = shared_handshake(&line);
+        let handshake = line.record().and_then(shared_handshake);
         if let Some((handshake, _)) = handshake.and_then(|known| self.waiting_by_handshake.remove_entry(known)) {
             if self.returned_order.len() == MAX_RETURNED
                 && let Some(oldest) = self.returned_order.pop_front()
@@ -129,30 +129,57 @@ fn sort_time(line: &SourceLine) -> i128 {
 /// - a record for many flows, because its handshake identifies only the last of these flows,
 /// - a `still-connecting` record (an unanswered SYN), because the same node later reports the result with the same
 ///   handshake.
-fn shared_handshake(line: &SourceLine) -> Option<&str> {
-    let is_final = |record: &&Record| {
-        record.revises.is_none()
-            && !record.is_failure()
-            && record.repeated.is_none()
-            && record.outcome != FlowOutcome::StillConnecting.code()
-    };
-    line.record().filter(is_final)?.handshake.as_deref()
+pub(crate) fn shared_handshake(record: &Record) -> Option<&str> {
+    let is_final = record.revises.is_none()
+        && !record.is_failure()
+        && record.repeated.is_none()
+        && record.outcome != FlowOutcome::StillConnecting.code();
+    record.handshake.as_deref().filter(|_| is_final)
 }
 
-/// Returns whether `line` is the better of two reports of one connection. The best report has a reason that the other
-/// one lists only as a candidate. A report of a failed request is better than one of success, and a report with a
-/// verdict is better than an `undetermined` one. In a tie, the source's report is better, because only the source knows
-/// the address that the client connected to.
 fn is_more_informative(line: &SourceLine, other: Option<&SourceLine>) -> bool {
     let (Some(record), Some(other)) = (line.record(), other.and_then(SourceLine::record)) else { return true };
-    let rank = |record: &Record, other: &Record| {
-        let (is_rejected, is_source) = (record.class == "rejected", record.reporter == "source");
-        let is_candidate = other.candidates.iter().any(|candidate| Some(&candidate.reason) == record.reason.as_ref());
-        let explains_other = is_rejected && other.reason.is_none() && is_candidate;
-        let has_failed = is_rejected && (is_source || record.failure.is_some());
-        (explains_other, has_failed, record.class != "undetermined", is_source)
-    };
-    rank(record, other) > rank(other, record)
+    ReportTraits::from(record).outranks(&other.into())
+}
+
+/// The parts of a record that decide between the two reports of a connection.
+#[derive(Debug, Default)]
+pub(crate) struct ReportTraits<'r> {
+    pub(crate) class: &'r str,
+    pub(crate) reason: Option<&'r str>,
+    /// The reasons of the candidates.
+    pub(crate) candidates: Vec<&'r str>,
+    pub(crate) by_source: bool,
+    pub(crate) has_failure: bool,
+}
+
+impl ReportTraits<'_> {
+    /// Returns whether this is the better of two reports of one connection. The best report has a reason that the other
+    /// one lists only as a candidate. A report of a failed request is better than one of success, and a report with a
+    /// verdict is better than an `undetermined` one. In a tie, the source's report is better, because only the source
+    /// knows the address that the client connected to.
+    pub(crate) fn outranks(&self, other: &Self) -> bool {
+        let rank = |own: &Self, other: &Self| {
+            let is_rejected = own.class == "rejected";
+            let is_candidate = own.reason.is_some_and(|reason| other.candidates.contains(&reason));
+            let explains_other = is_rejected && other.reason.is_none() && is_candidate;
+            let has_failed = is_rejected && (own.by_source || own.has_failure);
+            (explains_other, has_failed, own.class != "undetermined", own.by_source)
+        };
+        rank(self, other) > rank(other, self)
+    }
+}
+
+impl<'r> From<&'r Record> for ReportTraits<'r> {
+    fn from(record: &'r Record) -> Self {
+        Self {
+            class: &record.class,
+            reason: record.reason.as_deref(),
+            candidates: record.candidates.iter().map(|candidate| &*candidate.reason).collect(),
+            by_source: record.reporter == "source",
+            has_failure: record.failure.is_some(),
+        }
+    }
 }
 
 #[cfg(test)]

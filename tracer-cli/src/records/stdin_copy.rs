@@ -1,4 +1,4 @@
-//! A copy of stdin or of another pipe, for commands that search backwards or read their source several times.
+//! A copy of stdin or of another pipe, for commands that read their source several times.
 
 use super::journal_text::MAX_BYTES;
 use std::fs::{self, File};

@@ -42,8 +42,8 @@ pub(super) fn run_explain(mut args: ExplainArgs, global: &GlobalArgs) -> Result<
     let guard = ClassGuard { fail_on, allowed: args.gaps.allow_gaps };
     let out = &mut answer_stdout(global, format);
     if let Some(id) = flow {
-        let source = if let Some(path) = args.journal {
-            RecordSource::Journal(path)
+        let source = if !args.journal.is_empty() {
+            RecordSource::Journal(args.journal)
         } else if args.kube.kube.is_some() || is_remote(&args.kube, &args.socket, global) {
             RecordSource::AllNodes(api_server(args.kube), args.tracer_namespace)
         } else {

@@ -33,7 +33,7 @@ pub(super) fn run_impact(args: ImpactArgs, global: &GlobalArgs) -> Result<GuardS
         facts,
         output: format,
     } = args;
-    let inputs = filename.iter().chain(&calls).chain(&facts.facts).chain(&source.journal);
+    let inputs = filename.iter().chain(&calls).chain(&facts.facts).chain(&source.journal).chain(&source.tape);
     if inputs.filter(|path| path.as_os_str() == "-").count() > 1 {
         return Err(CommandError::input(anyhow!("cannot read standard input twice; use a file for one of the inputs")));
     }
@@ -44,7 +44,7 @@ pub(super) fn run_impact(args: ImpactArgs, global: &GlobalArgs) -> Result<GuardS
     if !calls.is_empty() && facts.is_empty() && (nodes.all_nodes || global.as_plugin) {
         nodes.kube.kube.get_or_insert_default();
     }
-    let has_recording = source.journal.is_some() || source.tape.is_some() || source.store.is_some();
+    let has_recording = !source.journal.is_empty() || !source.tape.is_empty() || source.store.is_some();
     let has_daemons = calls.is_empty() && inventory.is_empty() && !has_recording;
     let reads_cluster = facts.is_empty() && nodes.kube.selects_cluster()
         || has_daemons && (nodes.all_nodes || is_remote(&nodes.kube, &source.socket, global));

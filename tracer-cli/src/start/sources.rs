@@ -5,6 +5,7 @@ use crate::names::NameScope;
 use crate::records::{RecordSource, RecordStore, StdinCopy};
 use anyhow::{Context, anyhow};
 use jiff::{SignedDuration, Timestamp};
+use std::collections::HashSet;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -13,9 +14,6 @@ use tracer_program::exit::CommandError;
 use tracer_program::socket::{DEFAULT_SOCKET, has_no_daemon};
 use tracer_program::source::{FactsSource, KubeArgs, api_server};
 use tracer_system::clock;
-
-/// The default length of the time range for `why` and `observe --store`.
-pub(super) const DEFAULT_RANGE: SignedDuration = SignedDuration::from_mins(15);
 
 /// Returns the source that the arguments name. The default is the daemon of this machine. See `is_remote` for when it is the daemons of
 /// all nodes.
@@ -32,10 +30,14 @@ pub(super) fn record_source(
     if let Some(url) = store {
         return RecordSource::Store(RecordStore { url, headers, since, until });
     }
-    if all_nodes || (journal.is_none() && tape.is_none() && is_remote(&kube, &socket, global)) {
+    if all_nodes || (journal.is_empty() && tape.is_empty() && is_remote(&kube, &socket, global)) {
         return RecordSource::AllNodes(api_server(kube), tracer_namespace);
     }
-    journal.map(RecordSource::Journal).or(tape.map(RecordSource::Tape)).unwrap_or(RecordSource::Socket(socket))
+    match () {
+        () if !journal.is_empty() => RecordSource::Journal(journal),
+        () if !tape.is_empty() => RecordSource::Tape(tape),
+        () => RecordSource::Socket(socket),
+    }
 }
 
 /// Returns whether to ask the daemons of all nodes although the user did not pass `-A`.
@@ -57,17 +59,20 @@ pub(super) fn name_scope(namespace: Option<String>, source: &FactsSource) -> Nam
     NameScope { namespace, context_namespace, ..NameScope::default() }
 }
 
-/// Replaces stdin with a copy in a temporary file, for commands that read their source more than once.
-pub(super) fn copy_stdin(source: RecordSource) -> Result<(RecordSource, Option<StdinCopy>), CommandError> {
-    match source {
-        RecordSource::Journal(path) if StdinCopy::is_needed(&path) => {
-            let copy =
-                StdinCopy::create(&path).context("cannot copy the journal to a temporary file; try --journal FILE");
-            let (copy, path) = copy.map_err(CommandError::unavailable)?;
-            Ok((RecordSource::Journal(path), Some(copy)))
+/// Replaces stdin and other pipes with copies in temporary files, for commands that read their source more than once.
+pub(super) fn copy_stdin(mut source: RecordSource) -> Result<(RecordSource, Vec<StdinCopy>), CommandError> {
+    let mut copies = Vec::new();
+    if let RecordSource::Journal(paths) | RecordSource::Tape(paths) = &mut source {
+        let mut known = HashSet::new();
+        paths.retain(|path| known.insert(path.clone()));
+        for path in paths.iter_mut().filter(|path| StdinCopy::is_needed(path)) {
+            let copy = StdinCopy::create(path).context("cannot copy the recording to a temporary file; try a file");
+            let (copy, file) = copy.map_err(CommandError::unavailable)?;
+            copies.push(copy);
+            *path = file;
         }
-        source => Ok((source, None)),
     }
+    Ok((source, copies))
 }
 
 /// Returns the source of the facts, or `None` if no argument names one.

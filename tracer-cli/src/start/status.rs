@@ -24,6 +24,6 @@ pub(super) fn run_version(args: StatusArgs, global: &GlobalArgs) -> Result<Comma
 fn daemon_source(args: StatusArgs, global: &GlobalArgs) -> (RecordSource, AnswerFormat) {
     let StatusArgs { socket, mut nodes, namespace, output } = args;
     nodes.tracer_namespace = namespace.unwrap_or(nodes.tracer_namespace);
-    let source = SourceArgs { socket, journal: None, tape: None, store: None, store_header: Vec::new() };
+    let source = SourceArgs { socket, journal: Vec::new(), tape: Vec::new(), store: None, store_header: Vec::new() };
     (record_source(source, nodes, (Timestamp::MIN, Timestamp::MAX), global), output)
 }

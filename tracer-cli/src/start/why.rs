@@ -1,25 +1,32 @@
 //! Starts `why`.
 
 use super::process::{block_on, stdout, terminal_columns};
-use super::sources::{DEFAULT_RANGE, copy_stdin, record_source, resolve_range};
-use crate::cli::{GlobalArgs, WhyArgs};
-use crate::command::why::{Detail, WhyOptions, why};
-use tracer_program::exit::{CommandAnswer, CommandError};
+use super::sources::{copy_stdin, record_source, resolve_range};
+use crate::cli::{GlobalArgs, TimeArg, WhyArgs};
+use crate::command::ClassGuard;
+use crate::command::why::{AskedTime, DEFAULT_RANGE, Detail, WhyOptions, why};
+use tracer_api::GuardStatus;
+use tracer_program::exit::CommandError;
 
-pub(super) fn run_why(args: WhyArgs, global: &GlobalArgs) -> Result<CommandAnswer, CommandError> {
-    let WhyArgs { subject, namespace, since, until, all, problem, details, output, fail_on, source, nodes } = args;
-    let (since, until) = resolve_range(since, until, DEFAULT_RANGE)?;
-    let (source, _stdin) = copy_stdin(record_source(source, nodes, (since, until), global))?;
+pub(super) fn run_why(args: WhyArgs, global: &GlobalArgs) -> Result<GuardStatus, CommandError> {
+    let WhyArgs { subject, namespace, since, until, all, problem, details, output, fail_on, gaps, source, nodes } =
+        args;
+    let range = resolve_range(since, until, DEFAULT_RANGE)?;
+    let time = AskedTime {
+        since: since.map(|_| range.0),
+        until: until.map(|_| range.1),
+        ends_now: matches!(since, Some(TimeArg::Ago(_))),
+    };
+    let (source, _stdin) = copy_stdin(record_source(source, nodes, range, global))?;
     let options = WhyOptions {
         subject: subject.unwrap_or_default().in_namespace(namespace.as_deref())?,
         source,
-        since,
-        until,
+        time,
         all,
         format: output,
         detail: if details { Detail::All } else { problem.map_or(Detail::First, Detail::Problem) },
         columns: terminal_columns(),
-        fail_on,
+        guard: ClassGuard { fail_on, allowed: gaps.allow_gaps },
     };
     block_on(why(options, &mut stdout(global)))
 }

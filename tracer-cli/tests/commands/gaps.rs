@@ -1,11 +1,13 @@
 //! Tests that answers state what they do not cover, and that a guard passes only without a gap.
 
 mod analyze;
+mod evidence;
 mod explain;
 mod fields;
 mod impact;
 mod manifests;
 mod mismatches;
+mod recordings;
 
 use crate::impact::shop::{Printed, mtls, namespace, object, run_command, service, workload};
 

@@ -9,10 +9,12 @@ use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 use tracer_cli::command::replay::replay;
-use tracer_cli::command::{AnswerFormat, RecordFormat, explain, observe, status, why};
+use tracer_cli::command::{AnswerFormat, ClassGuard, RecordFormat, explain, observe, status, why};
 use tracer_cli::records::{Filters, RecordSource};
 use tracer_istio::mesh::facts::{Delta, Fact};
 use tracer_objects::{IstioInstallation, read_facts};
+use tracer_recording::replay::JoinedReplay;
+use tracer_recording::tape::TapeReader;
 
 /// Returns a very long text that attacks a terminal. It erases a line, prints a false line, fills the clipboard, and
 /// reverses the direction of the following text.
@@ -251,7 +253,7 @@ async fn records_cannot_control_the_terminal() {
     let healthy =
         RECORD.replacen("rejected", "unmeshed", 1).replace(r#"{"class":"undetermined","reason":"x"}"#, "null");
     for (path, line) in hostile_variants(RECORD).chain(hostile_variants(&healthy)) {
-        let source = RecordSource::Journal(write_journal(folder.path(), &line));
+        let source = RecordSource::Journal(vec![write_journal(folder.path(), &line)]);
         for (format, columns) in [
             (RecordFormat::Compact, 120),
             (RecordFormat::Compact, 50),
@@ -269,9 +271,11 @@ async fn records_cannot_control_the_terminal() {
                 filters: Filters::default(),
                 format,
                 columns,
+                guard: ClassGuard::default(),
             };
             let mut out = Vec::new();
-            observe::observe(options, &mut out, std::future::pending()).await.unwrap();
+            let summary = observe::observe(options, &mut out, std::future::pending()).await.unwrap().to_string();
+            assert_is_safe(&summary, &format!("the summary of observe, {path}"));
             let out = String::from_utf8(out).unwrap();
             if is_json {
                 // The JSON keeps the hostile text, and escapes characters that are not printable.
@@ -285,13 +289,16 @@ async fn records_cannot_control_the_terminal() {
             let options = why::WhyOptions {
                 subject: subject.parse().unwrap(),
                 source: source.clone(),
-                since: "2026-11-23T09:00:00Z".parse().unwrap(),
-                until: "2026-11-23T11:00:00Z".parse().unwrap(),
+                time: why::AskedTime {
+                    since: "2026-11-23T09:00:00Z".parse().ok(),
+                    until: "2026-11-23T11:00:00Z".parse().ok(),
+                    ends_now: false,
+                },
                 all: true,
                 format: AnswerFormat::Text,
                 detail: why::Detail::All,
                 columns: 100,
-                fail_on: Vec::new(),
+                guard: ClassGuard::default(),
             };
             let mut out = Vec::new();
             let output = match why::why(options, &mut out).await {
@@ -311,9 +318,7 @@ async fn answers_of_a_daemon_cannot_control_the_terminal() {
         for format in [AnswerFormat::Text, AnswerFormat::Json] {
             let mut out = Vec::new();
             let source = RecordSource::Socket(socket.clone());
-            let answered =
-                explain::explain_flow(&source, "n1-1-1", format, &tracer_cli::command::ClassGuard::default(), &mut out)
-                    .await;
+            let answered = explain::explain_flow(&source, "n1-1-1", format, &ClassGuard::default(), &mut out).await;
             let output = answered.map_or_else(|failure| failure.to_string(), |_| String::from_utf8(out).unwrap());
             assert_is_safe(&output, &format!("explain, {path}"));
             // A patch is YAML and keeps its line breaks, so the false line may appear in it.
@@ -343,8 +348,11 @@ fn tapes_cannot_control_the_terminal_or_fill_the_memory() {
         let tape: String =
             lines.iter().map(|line| replace_strings(line, path, &hostile_text()).to_string() + "\n").collect();
         let mut out = Vec::new();
-        let summary = match replay(tape.as_bytes(), &mut out) {
-            Ok((_, summary)) => summary.to_string(),
+        let summary = match TapeReader::open(tape.as_bytes()) {
+            Ok(tape) => match replay(JoinedReplay::new([("tape".to_owned(), tape)]), &mut out) {
+                Ok((_, summary)) => summary.to_string(),
+                Err(failure) => failure.to_string(),
+            },
             Err(failure) => failure.to_string(),
         };
         let out = String::from_utf8(out).unwrap();

@@ -45,8 +45,13 @@ fn stdout(output: &Output) -> String {
     String::from_utf8(output.stdout.clone()).unwrap()
 }
 
+fn stderr(output: &Output) -> String {
+    String::from_utf8(output.stderr.clone()).unwrap()
+}
+
+/// Returns the first line of stderr. The gaps follow it.
 fn summary(output: &Output) -> String {
-    String::from_utf8(output.stderr.clone()).unwrap().trim_end().to_owned()
+    stderr(output).lines().next().unwrap_or_default().to_owned()
 }
 
 #[test]
@@ -127,8 +132,13 @@ fn counts_invalid_lines_other_versions_and_losses() {
     assert_eq!(output.status.code(), Some(0));
     assert_eq!(stdout(&output).lines().count(), 1);
     assert_eq!(
-        summary(&output),
-        "1 shown, 3 invalid lines skipped, 1 line of another version skipped, 2 lost, 8 kernel events lost (some flows may be missing or undetermined)"
+        stderr(&output).lines().map(|line| line.split("; ").next().unwrap()).collect::<Vec<_>>(),
+        [
+            "1 shown, 2 lost",
+            "gap (events-lost): 8 kernel events were lost, so flows may be missing or undetermined",
+            "gap (records-lost): 2 records were lost",
+            "gap (lines-skipped): skipped 3 invalid lines and 1 line of another version",
+        ]
     );
 }
 
@@ -181,7 +191,7 @@ fn exits_with_2_if_the_journal_does_not_exist() {
     let output = observe(Path::new("/nowhere/flows.jsonl"), &[]);
     assert_eq!(output.status.code(), Some(2));
     assert!(summary(&output).contains("/nowhere/flows.jsonl"), "{}", summary(&output));
-    assert_eq!(summary(&output).lines().count(), 1);
+    assert_eq!(stderr(&output).lines().count(), 1);
 }
 
 #[test]
@@ -200,7 +210,7 @@ fn uses_colours_only_in_a_terminal_or_on_request() {
 
 #[test]
 fn exits_without_a_message_if_the_pipe_is_closed() {
-    let lines: Vec<String> = (0..50).cycle().take(5000).map(|second| record(second, "rejected", "app", 9300)).collect();
+    let lines: Vec<String> = (0..5000).map(|port| record(1, "rejected", "app", port)).collect();
     let file = journal(&lines);
     let mut child = spawn(&["--journal", file.path().to_str().unwrap()]);
     let mut first = String::new();
@@ -286,21 +296,21 @@ fn requests_what_the_flags_need_and_detects_a_missing_end_mark() {
     let table = [
         (
             &[][..],
-            r#"{"observe":{"backlog":"all","follow":false}}"#,
+            r#"{"observe":{"backlog":"all","follow":false,"status":true}}"#,
             vec![one.clone(), lost(0, 0)],
             0,
             "1 shown, 0 lost",
         ),
         (
             &["-f"],
-            r#"{"observe":{"backlog":"none","follow":true}}"#,
+            r#"{"observe":{"backlog":"none","follow":true,"status":true}}"#,
             vec![two.clone(), lost(0, 3), lost(0, 0)],
             0,
             "1 shown, 3 lost",
         ),
         (
             &["-f", "--last", "1"],
-            r#"{"observe":{"backlog":"all","follow":true}}"#,
+            r#"{"observe":{"backlog":"all","follow":true,"status":true}}"#,
             vec![one.clone(), one.clone(), lost(0, 0), two.clone(), two.clone(), lost(0, 0)],
             0,
             "3 shown, 0 lost",
@@ -312,7 +322,7 @@ fn requests_what_the_flags_need_and_detects_a_missing_end_mark() {
             3,
             "1 shown, 0 lost",
         ),
-        (&[], r#"{"observe":{"backlog":"all","follow":false}}"#, vec![one.clone()], 3, "1 shown, 0 lost"),
+        (&[], r#"{"observe":{"backlog":"all","follow":false,"status":true}}"#, vec![one.clone()], 3, "1 shown, 0 lost"),
     ];
     for (number, (args, request, answer, status, expected_summary)) in table.into_iter().enumerate() {
         let path = dir.path().join(format!("{number}.sock"));
@@ -320,7 +330,7 @@ fn requests_what_the_flags_need_and_detects_a_missing_end_mark() {
         let output = command(&[&["--socket", path.to_str().unwrap()], args].concat()).output().unwrap();
         assert_eq!(server.join().unwrap().trim_end(), request, "{args:?}");
         assert_eq!(output.status.code(), Some(status), "{args:?}: {}", summary(&output));
-        assert_eq!(summary(&output).lines().next(), Some(expected_summary), "{args:?}");
+        assert_eq!(summary(&output), expected_summary, "{args:?}");
     }
 }
 

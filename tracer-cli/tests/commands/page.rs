@@ -4,6 +4,7 @@ mod browser;
 mod chromium;
 mod fake_daemon;
 
+use crate::why::flow_records::{REJECTED, ROUTED, lost, record};
 use fake_daemon::{END_MARK, FIX_COMMAND, FakeDaemon, PageProcess, STRICT, page_command};
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -79,6 +80,7 @@ fn every_response_forbids_requests_to_other_servers() {
         "graph.js",
         "impact.js",
         "list.js",
+        "problems.js",
         "reasons.js",
         "state.js",
         "why.js",
@@ -175,6 +177,25 @@ fn shows_a_journal_without_a_daemon() {
         explain.starts_with("HTTP/1.1 502") && explain.contains("cannot explain a flow from a recording"),
         "{explain}"
     );
+}
+
+#[test]
+fn concludes_from_the_records_and_reassures_only_without_a_gap() {
+    let conclude = |backlog: String| {
+        let daemon = FakeDaemon::start(backlog, String::new());
+        let page = PageProcess::open(&daemon);
+        let mut stream = TcpStream::connect(page.address).unwrap();
+        write!(stream, "GET {}feed HTTP/1.1\r\nhost: localhost\r\n\r\n", page.secret()).unwrap();
+        let line = BufReader::new(stream).lines().map(Result::unwrap).find(|line| line.starts_with("{\"concluded\""));
+        let concluded = serde_json::from_str::<Value>(&line.unwrap()).unwrap()["concluded"].clone();
+        json!([concluded["conclusion"], concluded["all_clear"], concluded["gaps"][0]["code"]])
+    };
+    let [good, bad] = [ROUTED, REJECTED].map(|flow| record(&flow) + "\n");
+    assert_eq!(conclude(good.clone()), json!(["clear", "No problems", null]));
+    assert_eq!(conclude(bad)[0], "problems");
+    assert_eq!(conclude(String::new()), json!(["incomplete", null, "never-seen"]));
+    assert_eq!(conclude(good.clone() + &lost(1, 2, 0) + "\n"), json!(["incomplete", null, "events-lost"]));
+    assert_eq!(conclude(good + "{\"concluded\":{}}\n"), json!(["incomplete", null, "lines-skipped"]));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Tests `mesh-tracer why` with journals, tapes, and a socket that the test serves.
 
 mod failures;
-mod flow_records;
+pub(crate) mod flow_records;
 mod states;
 mod subjects;
 
@@ -205,19 +205,19 @@ fn hides_and_counts_probes_by_default() {
 #[test]
 fn distinguishes_successful_flows_from_no_flows() {
     let file = journal(&[record(&ROUTED), record(&Flow { second: 60, id: 2, ..ROUTED })]);
-    let good = stdout(&why(file.path(), &["shop/web-0", "--since", "2026-11-23T10:00:30Z"]));
+    let good = stdout(&why_at_end(file.path(), &["shop/web-0", "--since", "2026-11-23T10:00:30Z"]));
     assert!(good.starts_with("shop/web-0: no problems in 1 application flow\n"), "{good}");
     assert!(!good.contains("begins at"), "the journal reaches further back: {good}");
-    let never = stdout(&why(file.path(), &["shop/wbe-0"]));
+    let never = stdout(&why_at_end(file.path(), &["shop/wbe-0"]));
     assert!(never.starts_with("shop/wbe-0: no flows were seen\n"), "{never}");
-    assert!(never.contains("it has another name"), "{never}");
+    assert!(never.contains("gap (unknown-name)"), "{never}");
 }
 
 #[test]
 fn lists_the_limitations_of_a_journal() {
     let codes = |lines: &[String], args: &[&str]| {
         let file = journal(lines);
-        let answer = answer(&why(file.path(), &[&["shop/web-0", "-o", "json"], args].concat()));
+        let answer = answer(&why_at_end(file.path(), &[&["shop/web-0", "-o", "json"], args].concat()));
         limitation_codes(&answer).into_iter().filter(|code| *code != "status").map(str::to_owned).collect::<Vec<_>>()
     };
     let since = ["--since", "2026-11-23T10:00:30Z"];
@@ -226,8 +226,12 @@ fn lists_the_limitations_of_a_journal() {
     let other_version = new.replace(r#""version":"v1""#, r#""version":"v9""#);
     assert_eq!(codes(&[old.clone(), new.clone()], &since), [""; 0]);
     assert_eq!(codes(std::slice::from_ref(&new), &since), ["window"], "the journal begins after --since");
-    assert_eq!(codes(std::slice::from_ref(&old), &since), ["never-seen", "window"], "the journal ends before --since");
-    assert_eq!(codes(&[], &since), ["never-seen", "window"]);
+    assert_eq!(
+        codes(std::slice::from_ref(&old), &since),
+        ["never-seen", "never-seen", "window"],
+        "the journal ends before --since"
+    );
+    assert_eq!(codes(&[], &since), ["no-evidence", "never-seen", "window"]);
     assert_eq!(codes(&[old.clone(), new.clone(), lost(61, 3, 0)], &since), ["events-lost"]);
     assert_eq!(codes(&[old.clone(), lost(1, 3, 0), new.clone()], &since), [""; 0], "lost before --since");
     assert_eq!(codes(&[old.clone(), new.clone(), lost(61, 0, 3)], &since), ["records-lost"]);
@@ -242,13 +246,13 @@ fn lists_the_limitations_of_a_journal() {
 fn shows_how_to_see_the_end_of_an_old_journal() {
     let file = journal(&[record(&REJECTED)]);
     let text = stdout(&why(file.path(), &["shop/web-0", "--since", "2026-11-23T10:10:00Z"]));
-    assert!(text.contains("--since 2026-11-23T09:45:01Z"), "{text}");
-    let text = stdout(&why(file.path(), &["shop/web-0", "--since", "2026-11-23T09:45:01Z"]));
+    assert!(text.contains("gap (window)") && text.contains("--since and --until"), "{text}");
+    let text = stdout(&why_at_end(file.path(), &["shop/web-0"]));
     assert!(text.contains("1 of 1 flow rejected"), "{text}");
 }
 
 #[test]
-fn reads_the_predecessor_of_a_journal_and_skips_an_unfinished_line() {
+fn reads_the_predecessor_of_a_journal_and_reports_an_unfinished_line() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("flows.jsonl");
     let newest = record(&Flow { second: 9, id: 3, ..REJECTED });
@@ -259,21 +263,21 @@ fn reads_the_predecessor_of_a_journal_and_skips_an_unfinished_line() {
     let unfinished = answer(&why(&path, &["shop/web-0", "-o", "json"]));
     assert_eq!(
         (&unfinished["flows"], limitation_codes(&unfinished)),
-        (&json!(2), vec!["window", "status", "later-requests"])
+        (&json!(2), vec!["lines-skipped", "window", "status", "later-requests"])
     );
     fs::write(&path, format!("{second}\n{newest}")).unwrap();
     assert_eq!(answer(&why(&path, &["shop/web-0", "-o", "json"]))["flows"], 3);
 }
 
-/// `why` reads a journal in blocks of one mebibyte. It must handle lines that span two blocks, and it skips the blocks
+/// `why` reads a journal in blocks. It must handle lines that span two blocks, and it skips the blocks
 /// before the time range.
 #[test]
-fn reads_a_journal_of_many_blocks_from_its_end() {
+fn reads_a_journal_of_many_blocks() {
     let lines: Vec<String> = (0..6000).map(|n| record(&Flow { second: n / 100, id: n, ..REJECTED })).collect();
     let file = journal(&lines);
     let all = answer(&why(file.path(), &["shop/web-0", "-o", "json"]));
     assert_eq!((&all["flows"], limitation_codes(&all)), (&json!(6000), vec!["window", "status"]));
-    let some = answer(&why(file.path(), &["shop/web-0", "-o", "json", "--since", "2026-11-23T10:00:30Z"]));
+    let some = answer(&why_at_end(file.path(), &["shop/web-0", "-o", "json", "--since", "2026-11-23T10:00:30Z"]));
     assert_eq!((&some["flows"], limitation_codes(&some)), (&json!(3000), vec!["status"]));
     assert_eq!(some["troubles"][0]["first"], time(30));
 }
@@ -331,7 +335,7 @@ fn fail_on_sets_the_exit_status() {
     let file = journal(&[record(&REJECTED)]);
     assert_eq!(why(file.path(), &["shop/web-0"]).status.code(), Some(0));
     assert_eq!(why(file.path(), &["shop/web-0", "--fail-on", "rejected"]).status.code(), Some(1));
-    assert_eq!(why(file.path(), &["shop/web-0", "--fail-on", "undetermined"]).status.code(), Some(0));
+    assert_eq!(why_at_end(file.path(), &["shop/web-0", "--fail-on", "undetermined"]).status.code(), Some(0));
     assert_eq!(why(file.path(), &["shop/web-0", "--fail-on", "unmeshed"]).status.code(), Some(2));
     assert_eq!(why(Path::new("/nowhere/flows.jsonl"), &["shop/web-0"]).status.code(), Some(2));
     let output = command(&["shop/web-0", "--socket", "/nowhere/flows.sock"]).output().unwrap();
@@ -493,10 +497,7 @@ fn lists_the_limitations_of_a_daemon() {
         status["failures_since"] = json!(time(5));
     };
     let evicted = limitations(&evict, "2026-11-23T10:00:00Z");
-    assert!(
-        evicted[0].contains("complete only since 2026-11-23T10:00:05Z") && evicted[0].contains("--journal"),
-        "{evicted:?}"
-    );
+    assert!(evicted[0].contains("complete only since 2026-11-23T10:00:05Z"), "{evicted:?}");
     let facts = |synced: bool, why: Option<&str>| {
         json!([{"kind": "Pod", "objects": 3, "synced": synced, "age_seconds": 9, "state": "failing", "why": why,
                 "heard_seconds": 75, "malformed": 0}])

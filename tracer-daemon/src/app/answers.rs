@@ -1,20 +1,13 @@
 //! Answers to the socket's questions that need the facts. They run on the engine's thread.
 
-use tracer_api::{ExplainAnswer, FailedCall, Fixes, JsonLine, Origin, Refusal};
+use tracer_api::{ExplainAnswer, FailedCall, JsonLine, Origin};
 use tracer_engine::Engine;
 use tracer_engine::explain::explain_flow;
 use tracer_engine::record::FlowRecord;
-use tracer_istio::explain::{add_new, find_caveats, find_fact_caveats};
 use tracer_istio::fix::{CallEvidence, RejectedCall};
-use tracer_istio::mesh::index::Index;
 use tracer_istio::net::Ktime;
-use tracer_istio::verdict::{CandidateReason, Cause, Reason, Symptom};
-use tracer_istio::walk;
-use tracer_istio::walk::outcome::{Call, Caveat};
-
-/// The maximum number of calls in one `EngineQuestion::Fix`. The engine ignores further calls, because kernel events
-/// have to wait while it looks for fixes.
-const FIXABLE_CALLS: usize = 128;
+use tracer_istio::verdict::{CandidateReason, Symptom};
+use tracer_recording::answers::{self, is_predictable};
 
 /// Explains a flow or a failure with the current facts.
 pub(super) fn explain(engine: &mut Engine, flow: &FlowRecord, origin: &Origin) -> ExplainAnswer {
@@ -44,41 +37,8 @@ pub(super) fn explain(engine: &mut Engine, flow: &FlowRecord, origin: &Origin) -
 
 /// Finds fixes for these calls, with the current facts. The daemon of any node may have reported the calls.
 pub(super) fn find_fixes(engine: &mut Engine, calls: &[FailedCall], as_of: Ktime) -> JsonLine {
-    let calls = calls.iter().take(FIXABLE_CALLS).cloned().map(FailedCall::into_call).collect::<Option<Vec<_>>>();
-    let Some(calls) = calls else {
-        let error = "cannot read the reason of a call; use the same version of mesh-tracer as the daemon".to_owned();
-        return Refusal { error }.to_line();
-    };
-    let rejected = calls.iter().map(|(call, reason, cause, evidence)| RejectedCall {
-        call,
-        reason: *reason,
-        cause: *cause,
-        as_of,
-        evidence: *evidence,
-    });
-    let rejected: Vec<_> = rejected.collect();
-    let fix = engine.fix(&rejected);
-    let caveats = rejected.iter().map(|&RejectedCall { call, reason, cause, as_of, .. }| {
-        let caveats = if is_predictable(reason, cause) {
-            find_caveats(engine.index(), call, reason, as_of)
-        } else {
-            find_route_caveats(engine.index(), call, as_of)
-        };
-        caveats.iter().map(ToString::to_string).collect()
-    });
-    Fixes::new(&fix, caveats.collect()).to_line()
-}
-
-/// Returns the caveats of a call, without comparing its simulation with a recorded reason.
-fn find_route_caveats(index: &Index, call: &Call, as_of: Ktime) -> Vec<Caveat> {
-    let mut caveats = find_fact_caveats(index, call, as_of);
-    add_new(&mut caveats, walk::walk(index, call, as_of).into_iter().flat_map(|outcome| outcome.caveats));
-    caveats
-}
-
-/// Returns whether the facts alone lead to this reason. The other reasons need evidence from the kernel.
-fn is_predictable(reason: Reason, cause: Option<Cause>) -> bool {
-    reason.is_predictable() && cause.is_none_or(Cause::is_predictable)
+    answers::find_fixes(engine.index_mut(), calls, as_of)
+        .map_or_else(|refusal| refusal.to_line(), |fixes| fixes.to_line())
 }
 
 #[cfg(test)]
@@ -88,7 +48,7 @@ mod tests {
     use tracer_engine::EngineConfig;
     use tracer_istio::fix::{Fix, ObjectChange};
     use tracer_istio::mesh::facts::{self, Fact, Labels, ObjectKey, Service, ServiceKind};
-    use tracer_istio::verdict::{CandidateReason, Class};
+    use tracer_istio::verdict::{CandidateReason, Class, Reason};
 
     const CHANGED: &str = "the facts have changed";
 
@@ -104,7 +64,10 @@ mod tests {
         {
             let call = FailedCall::from_flow(&to_failure(routed_flow(), reason)).unwrap();
             let fixes = find_fixes(&mut engine, &[call], Ktime(0));
-            assert_eq!(fixes.contains(CHANGED), is_changed, "{reason}: {fixes}");
+            let limits = tracer_api::Fixes::from_line(&fixes).unwrap().repairs.remove(0).limits;
+            assert!(limits.gaps.is_some(), "{fixes}");
+            assert_eq!(limits.changed_facts.is_some(), is_changed, "{reason}: {fixes}");
+            assert_eq!(limits.caveats.iter().any(|it| it.starts_with(CHANGED)), is_changed, "for older clients");
         }
     }
 

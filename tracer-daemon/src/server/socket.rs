@@ -25,7 +25,7 @@ use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::timeout;
 use tracer_api::{
-    Backlog, CallLookup, Calls, FailedCall, JsonLine, ObserveRequest, Refusal, Request, SearchTexts, Status,
+    Backlog, CallLookup, Calls, FailedCall, JsonLine, NameQuery, ObserveRequest, Refusal, Request, SearchTexts, Status,
 };
 use tracer_engine::record::VerdictScope;
 use tracer_istio::verdict::Class;
@@ -64,6 +64,8 @@ pub enum EngineQuestion {
     Explain(Arc<OutputRecord>),
     /// Asks for changes that repair all of these calls together.
     Fix(Vec<FailedCall>),
+    /// Asks where the pods with these names run.
+    Locate(Vec<NameQuery>),
 }
 
 /// The answer of the engine, or `None` if the engine has ended.
@@ -192,6 +194,10 @@ async fn answer(
         }
         Request::Fix(calls) => {
             let answer = (state.ask)(EngineQuestion::Fix(calls)).await;
+            send(write, answer.unwrap_or_else(refuse_while_stopping).as_bytes()).await
+        }
+        Request::Locate(names) => {
+            let answer = (state.ask)(EngineQuestion::Locate(names)).await;
             send(write, answer.unwrap_or_else(refuse_while_stopping).as_bytes()).await
         }
         Request::Observe(ObserveRequest { texts, .. }) if texts.len() > SearchTexts::MAX_TEXTS => {

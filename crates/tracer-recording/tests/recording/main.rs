@@ -8,6 +8,7 @@ mod failures;
 mod golden;
 mod hidden_headers;
 mod reality;
+mod joined;
 mod record;
 mod sample;
 mod tape;

@@ -125,7 +125,19 @@ fn all_commands_of_why_together_repair_its_calls() {
         // The daemon reports each verdict a moment after the call, so repeat `why` until its answer has all calls.
         let is_complete =
             |why: &Value| why["troubles"].as_array().is_some_and(|troubles| troubles.len() == CALLS.len());
-        (0..1000).map(|_| ask()).find(is_complete).expect("each call has its cause")
+        let answer = (0..1000).map(|_| ask()).find(is_complete).expect("each call has its cause");
+        // Only the daemon's facts distinguish an idle workload from a wrong name.
+        let since = answer["covered_since"].as_str().expect("a time");
+        for (name, gap) in [("data/etcd", None), ("data/ectd", Some("unknown-name"))] {
+            let mut why = mesh_tracer();
+            why.args(["why", name, "--since", since, "-o", "json", "--socket", "flows.sock"]).current_dir(folder);
+            let idle: Value =
+                serde_json::from_slice(&why.output().expect("mesh-tracer runs").stdout).expect("an answer");
+            // The kernel skips a hook now and then, whatever the test does.
+            let mut codes = idle["gaps"].as_array().expect("a list").iter().filter_map(|gap| gap["code"].as_str());
+            assert_eq!(codes.find(|code| *code != "hook-off"), gap, "{idle}");
+        }
+        answer
     });
     let mut commands: Vec<&str> = Vec::new();
     for trouble in why["troubles"].as_array().into_iter().flatten() {

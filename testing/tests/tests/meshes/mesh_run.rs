@@ -18,7 +18,7 @@ use tracer_engine::socket::KernelEvent;
 use tracer_istio::net::NetNs;
 use tracer_lab::refusal::{BpfCommand, BpfRefusal};
 use tracer_lab::{Call, CallOrigin, CallResult, Mesh, MeshOptions, Platform, PodName};
-use tracer_recording::replay::Replay;
+use tracer_recording::replay::{JoinedReplay, Replay};
 use tracer_recording::tape::{TapeHeader, TapeInput, TapeReader};
 
 /// Only one mesh may run at a time. All meshes use the same addresses, and a daemon traces the connections of the whole
@@ -425,7 +425,8 @@ fn is_visible_to(input: &TapeInput, on_node: &[&PodNetns], pods: &[PodNetns]) ->
 fn replay_tape(tape: &Path) -> String {
     let file = File::open(tape).unwrap_or_else(|error| panic!("no tape {}: {error}", tape.display()));
     let mut lines = Vec::new();
-    replay(BufReader::new(file), &mut lines).expect("every line of the tape can be read");
+    let tapes = JoinedReplay::new([(String::new(), TapeReader::open(BufReader::new(file)).expect("a tape"))]);
+    replay(tapes, &mut lines).expect("every line of the tape can be read");
     String::from_utf8(lines).expect("records are text")
 }
 

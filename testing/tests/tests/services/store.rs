@@ -86,7 +86,7 @@ fn foreign_log_messages_are_skipped_and_counted() {
     let expected: Vec<_> = demo_lines().into_iter().filter(is_expected).collect();
     assert!(expected.len() > 1 && expected.len() < count);
     assert_eq!(stdout(&output).lines().collect::<Vec<_>>(), expected);
-    assert!(stderr(&output).contains("4 invalid lines skipped"), "{}", stderr(&output));
+    assert!(stderr(&output).contains("skipped 4 invalid lines"), "{}", stderr(&output));
     let query = queries.recv().unwrap();
     assert!(query.contains("_time:[2026-11-24T04:00:00.000000000Z, 2026-11-24T06:00:00.000000000Z]"), "{query}");
     assert!(query.contains(r#"(_msg:"\"rejected\"")"#), "{query}");

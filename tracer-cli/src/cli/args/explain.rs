@@ -78,9 +78,10 @@ pub struct ExplainArgs {
     /// Connect to the daemon at this path
     #[arg(long, value_name = "PATH", default_value = DEFAULT_SOCKET, help_heading = "Facts")]
     pub socket: PathBuf,
-    /// Read the record of FLOW_ID from this journal instead of asking the daemon. With -, read records from stdin
+    /// Read the record of FLOW_ID from this journal instead of asking the daemon. With -, read records from stdin.
+    /// May be repeated
     #[arg(long, value_name = "FILE|-", conflicts_with_all = ["from", "batch", "socket", "kube"], help_heading = "Facts")]
-    pub journal: Option<PathBuf>,
+    pub journal: Vec<PathBuf>,
     /// Set the namespace of mesh-tracer's DaemonSet. Used only for FLOW_ID with -A or --kube
     #[arg(long, value_name = "NAMESPACE", default_value = "mesh-tracer", help_heading = "Facts")]
     pub tracer_namespace: String,

@@ -1,10 +1,11 @@
 //! The arguments of `observe`.
 
-use super::{AllNodesArgs, SourceArgs, TimeArg};
+use super::{AllNodesArgs, GapArgs, SourceArgs, TimeArg};
 use crate::cli::filter_args::FilterArgs;
 use crate::command::RecordFormat;
 use crate::records::Filter;
 use clap::Args;
+use tracer_istio::verdict::Class;
 
 #[derive(Debug, Args)]
 pub struct ObserveArgs {
@@ -27,6 +28,15 @@ pub struct ObserveArgs {
     /// Print one line per flow (compact), all details (wide), or the records as JSON
     #[arg(short, long, value_name = "FORMAT", default_value = "compact")]
     pub output: RecordFormat,
+    /// With -o json, end with a line that has the gaps and the conclusion
+    #[arg(long)]
+    pub summary: bool,
+    /// Exit with status 1 if a record that passes the filters has one of these classes, separated by commas, or if
+    /// there is a gap
+    #[arg(long, value_name = "CLASS", value_delimiter = ',', value_parser = [Class::Rejected.code(), Class::Undetermined.code()])]
+    pub fail_on: Vec<String>,
+    #[command(flatten)]
+    pub gaps: GapArgs,
     #[command(flatten)]
     pub source: SourceArgs,
     #[command(flatten)]

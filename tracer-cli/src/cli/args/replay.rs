@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 #[derive(Debug, Args)]
 pub struct ReplayArgs {
-    /// Replay this tape written by `run --tape`, or - for stdin. Tapes of older versions work too
-    #[arg(value_name = "TAPE")]
-    pub tape: PathBuf,
+    /// Replay these tapes written by `run --tape`, or - for stdin. Tapes of older versions work too
+    #[arg(value_name = "TAPE", required = true)]
+    pub tape: Vec<PathBuf>,
 }

@@ -11,12 +11,14 @@ pub struct SourceArgs {
     /// Connect to the daemon at this path
     #[arg(long, value_name = "PATH", default_value = DEFAULT_SOCKET, conflicts_with = "all_nodes", help_heading = "Source")]
     pub socket: PathBuf,
-    /// Read this journal, with FILE.1 and FILE.failures, instead of asking the daemon. With -, read records from stdin
+    /// Read this journal, with FILE.1 and FILE.failures, instead of asking the daemon. With -, read records from stdin.
+    /// May be repeated, or be followed by further files
     #[arg(long, value_name = "FILE|-", conflicts_with_all = ["socket", "all_nodes"], help_heading = "Source")]
-    pub journal: Option<PathBuf>,
-    /// Replay a tape written by `run --tape` instead of asking the daemon
+    pub journal: Vec<PathBuf>,
+    /// Replay a tape written by `run --tape` instead of asking the daemon. With -, read it from stdin. May be repeated,
+    /// or be followed by further files
     #[arg(long, value_name = "FILE", conflicts_with_all = ["socket", "journal", "all_nodes"], help_heading = "Source")]
-    pub tape: Option<PathBuf>,
+    pub tape: Vec<PathBuf>,
     /// Read exported records from the VictoriaLogs at this address, such as http://victoria-logs:9428. It has the
     /// records of all nodes, even of deleted nodes (see docs/export.md)
     #[arg(long, value_name = "URL", conflicts_with_all = ["socket", "journal", "tape", "all_nodes"], help_heading = "Source")]

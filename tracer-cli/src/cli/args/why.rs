@@ -1,6 +1,6 @@
 //! The arguments of `why`.
 
-use super::{AllNodesArgs, SourceArgs, TimeArg};
+use super::{AllNodesArgs, GapArgs, SourceArgs, TimeArg};
 use crate::command::AnswerFormat;
 use crate::command::why::Subject;
 use clap::Args;
@@ -20,7 +20,7 @@ pub struct WhyArgs {
     /// before --until]
     #[arg(long, value_name = "TIME")]
     pub since: Option<TimeArg>,
-    /// Include flows before this time [default: now]
+    /// Include flows before this time [default: now, or the end of a journal or a tape]
     #[arg(long, value_name = "TIME")]
     pub until: Option<TimeArg>,
     /// Include the kubelet's probes, metric scrapes and control plane traffic
@@ -35,9 +35,12 @@ pub struct WhyArgs {
     /// Print text, or JSON in one line
     #[arg(short, long, value_name = "FORMAT", default_value = "text")]
     pub output: AnswerFormat,
-    /// Exit with status 1 if a flow or a failed request has one of these classes, separated by commas
+    /// Exit with status 1 if a flow or a failed request has one of these classes, separated by commas, or if the
+    /// answer has a gap
     #[arg(long, value_name = "CLASS", value_delimiter = ',', value_parser = [Class::Rejected.code(), Class::Undetermined.code()])]
     pub fail_on: Vec<String>,
+    #[command(flatten)]
+    pub gaps: GapArgs,
     #[command(flatten)]
     pub source: SourceArgs,
     #[command(flatten)]

@@ -3,14 +3,12 @@
 use super::ConnectionSource;
 use super::groups::{EvaluatedConnection, name_some};
 use crate::client::{self, AllNodesClient, AnswerLines, DaemonClient, NODE_TIMEOUT, describe_timeout};
-use crate::records::{RecordSource, RecordStream, StreamItem};
+use crate::records::{RecordSource, RecordStream, StreamItem, open_tapes};
 use anyhow::anyhow;
 use futures_util::StreamExt;
 use jiff::Timestamp;
 use std::collections::{BTreeSet, HashMap, HashSet};
-use std::fs::File;
-use std::io::BufReader;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use tracer_api::{Backlog, Coverage, Gap, ImpactBasis, InventoryHeader, Line, Loss, ObserveRequest, Record, Request};
 use tracer_engine::record::{Reporter, VerdictScope};
 use tracer_istio::gap::GapKind;
@@ -22,8 +20,7 @@ use tracer_kube::fleet::FleetMember;
 use tracer_program::exit::CommandError;
 use tracer_recording::inventory::file::{InventoryReader, read_file};
 use tracer_recording::inventory::{ConnectionStats, Inventory, SharedInventory};
-use tracer_recording::replay::Replay;
-use tracer_recording::tape::TapeReader;
+use tracer_recording::replay::{PlayedTape, ReplayItem};
 
 /// The number of daemons that are read at the same time.
 const PARALLEL_NODES: usize = 16;
@@ -81,9 +78,9 @@ pub(super) async fn read_connections(
     let mut seen = SeenConnections::new();
     match source {
         ConnectionSource::Inventories(paths) => seen.read_files(paths)?,
-        ConnectionSource::Records(RecordSource::Tape(path)) => {
-            let facts = seen.replay_tape(path)?;
-            return Ok((seen, Some(facts)));
+        ConnectionSource::Records(RecordSource::Tape(paths)) => {
+            let facts = seen.replay_tapes(paths)?;
+            return Ok((seen, facts));
         }
         ConnectionSource::Records(source @ (RecordSource::Journal(_) | RecordSource::Store(_))) => {
             // A store has the records of all nodes that export them.
@@ -204,17 +201,12 @@ impl SeenConnections {
         }
     }
 
-    /// Replays a tape. Returns its facts.
-    fn replay_tape(&mut self, path: &Path) -> Result<(Index, Ktime), CommandError> {
-        let input_error = |error: anyhow::Error| CommandError::input(error.context(format!("tape {}", path.display())));
-        let file = File::open(path).map_err(|error| input_error(error.into()))?;
-        let reader = TapeReader::open(BufReader::new(file)).map_err(|error| input_error(error.into()))?;
-        let header = reader.header().clone();
-        self.nodes.insert(header.node.as_str().into());
-        let mut replay = Replay::new(&header, reader);
-        for record in &mut replay {
-            match record {
-                Ok(record) => {
+    /// Replays tapes. Returns the facts of the one that ends last.
+    fn replay_tapes(&mut self, paths: &[PathBuf]) -> Result<Option<(Index, Ktime)>, CommandError> {
+        let mut newest = None;
+        for item in open_tapes(paths)? {
+            match item {
+                ReplayItem::Record(record) => {
                     self.add_time(record.time(), record.time());
                     if let Some(flow) = record.flow().filter(|flow| flow.scope != VerdictScope::Failure) {
                         self.inventory.add_flow(flow, record.time());
@@ -223,18 +215,31 @@ impl SeenConnections {
                         }
                     }
                 }
-                Err(error) => self.add_gap(GapKind::LinesSkipped, format!("{}: {error}", path.display())),
+                ReplayItem::End(tape, facts, as_of) => {
+                    self.add_tape(&tape);
+                    let end = tape.span.map(|(_, end)| end);
+                    if newest.as_ref().is_none_or(|(known, _)| *known < end) {
+                        newest = Some((end, (*facts, as_of)));
+                    }
+                }
             }
         }
-        if let Some(cut) = replay.inputs().cut() {
+        Ok(newest.map(|(_, facts)| facts))
+    }
+
+    fn add_tape(&mut self, PlayedTape { file, header, counts, cut, damage, .. }: &PlayedTape) {
+        self.nodes.insert(header.node.as_str().into());
+        if let Some(error) = damage {
+            self.add_gap(GapKind::LinesSkipped, format!("{file}: {error}"));
+        }
+        if let Some(cut) = cut {
             self.gaps
                 .push(Gap::new(GapKind::Window, cut.to_string()).with_remedy("use a complete tape, or the inventory"));
         }
-        self.add_loss(Loss { events: replay.counts().lost, records: 0 });
-        for object in &replay.counts().unreadable {
+        self.add_loss(Loss { events: counts.lost, records: 0 });
+        for object in &counts.unreadable {
             self.add_gap(GapKind::Facts, format!("left out of the facts: {object}"));
         }
-        Ok(replay.into_facts())
     }
 
     fn add_header(&mut self, InventoryHeader { node, since, until, evicted, .. }: &InventoryHeader) {

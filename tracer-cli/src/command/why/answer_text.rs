@@ -1,8 +1,8 @@
 //! Answers of `why` as text for a terminal. By default, an answer fits one screen: a table of the problems, and the
 //! details and commands of the first one.
 
+use super::ConcludedAnswer;
 use super::headline::summarize;
-use super::limitations::{Bearing, Doubt};
 use super::repair::{JointRepair, needs_commands};
 use super::subject::ALL_PODS;
 use super::table::{describe_verdict, is_merely_silent, write_table};
@@ -15,7 +15,8 @@ use jiff::Timestamp;
 use std::collections::{BTreeSet, HashMap};
 use std::fmt::{self, Write};
 use std::num::NonZeroUsize;
-use tracer_api::{ClusterFlags, Example, Fix, Problem, ProblemState, WhyAnswer, is_about_changed_facts};
+use tracer_api::{ClusterFlags, Example, Fix, FixLimits, Problem, ProblemState, WhyAnswer};
+use tracer_istio::gap::GapKind;
 use tracer_istio::verdict::Cause;
 
 /// The largest width of text, even in a wider terminal. Longer lines are hard to read.
@@ -58,13 +59,8 @@ struct AnswerWriter<'w> {
     repaired_by: HashMap<usize, usize>,
 }
 
-pub(super) fn full_text(
-    answer: &WhyAnswer,
-    doubts: &[Doubt],
-    detail: Detail,
-    columns: usize,
-    cluster: ClusterFlags,
-) -> String {
+pub(super) fn full_text(concluded: &ConcludedAnswer, detail: Detail, columns: usize, cluster: ClusterFlags) -> String {
+    let answer = &concluded.answer;
     let writer = AnswerWriter {
         answer,
         problems: answer.problems().collect(),
@@ -76,13 +72,13 @@ pub(super) fn full_text(
     };
     let mut out = String::new();
     // Writing into a String cannot fail.
-    let _ = writer.write_answer(doubts, &mut out);
+    let _ = writer.write_answer(concluded, &mut out);
     out
 }
 
 impl<'w> AnswerWriter<'w> {
-    fn write_answer(mut self, doubts: &'w [Doubt], out: &mut String) -> fmt::Result {
-        self.write_head(doubts, out)?;
+    fn write_answer(mut self, concluded: &ConcludedAnswer, out: &mut String) -> fmt::Result {
+        self.write_head(concluded, out)?;
         let shown = match self.detail {
             Detail::First => 0..self.problems.len().min(1),
             Detail::Problem(number) => number.get() - 1..number.get(),
@@ -94,7 +90,7 @@ impl<'w> AnswerWriter<'w> {
             self.write_problem(index, &mut rest)?;
             self.write_commands(index, &mut rest)?;
         }
-        self.write_doubts(doubts, &self.problems[shown], &mut rest)?;
+        self.write_gaps(concluded, &self.problems[shown], &mut rest)?;
         if !self.problems.is_empty() {
             writeln!(out)?;
             self.write_overview(out.lines().count() + rest.lines().count(), out)?;
@@ -102,10 +98,10 @@ impl<'w> AnswerWriter<'w> {
         out.write_str(&rest)
     }
 
-    fn write_head(&self, doubts: &[Doubt], out: &mut String) -> fmt::Result {
+    fn write_head(&self, concluded: &ConcludedAnswer, out: &mut String) -> fmt::Result {
         let WhyAnswer { subject, since, until, covered_since, covered_until, nodes, .. } = self.answer;
         let WhyAnswer { hidden, hidden_requests, unseen, similar_names, .. } = self.answer;
-        let summary = summarize(self.answer, doubts, &|time| self.format_time(time));
+        let summary = summarize(self.answer, concluded.conclusion(), &|time| self.format_time(time));
         self.write_line(&format!("{subject}: {summary}"), BOLD, out)?;
         let describe_range = |since: Timestamp, until: Timestamp| {
             let end = until.strftime(if is_same_day(since, until) { "%T" } else { "%F %T" });
@@ -120,7 +116,8 @@ impl<'w> AnswerWriter<'w> {
             1..=MAX_NODES => format!(", reported by {}", nodes.join(", ")),
             many => format!(", reported by {many} nodes"),
         };
-        self.write_line(&format!("{range}{nodes}"), DIM, out)?;
+        let end = if concluded.ends_with_recording { ", the end of the recording" } else { "" };
+        self.write_line(&format!("{range}{end}{nodes}"), DIM, out)?;
         if !similar_names.is_empty() {
             self.write_line(&format!("Did you mean {}?", similar_names.join(" or ")), BOLD, out)?;
         }
@@ -135,7 +132,7 @@ impl<'w> AnswerWriter<'w> {
             );
             self.write_line(&text, DIM, out)?;
         }
-        if self.answer.application_flows > 0 && self.is_reassuring() {
+        if (self.answer.application_flows > 0 || self.answer.gaps.is_empty()) && self.is_reassuring() {
             let unseen: Vec<&str> = unseen.iter().map(|limitation| &*limitation.says).collect();
             self.write_line(&format!("not visible: {}", unseen.join("; ")), DIM, out)?;
         }
@@ -225,16 +222,19 @@ impl<'w> AnswerWriter<'w> {
     }
 
     fn write_caveats(&mut self, problem: &'w Problem, out: &mut String) -> fmt::Result {
+        let FixLimits { caveats, gaps, changed_facts } = &problem.limits;
         // The state of such a problem already says that the facts have changed.
-        let is_stated =
-            |caveat: &str| is_about_changed_facts(caveat) && (problem.is_over() || problem.only_open_connections);
-        let caveats = problem.caveats.iter().map(String::as_str).filter(|caveat| !is_stated(caveat));
-        let caveats: Vec<&str> =
-            caveats.filter(|caveat| is_about_changed_facts(caveat) || !self.written.contains(caveat)).collect();
+        let is_stated = problem.is_over() || problem.only_open_connections;
+        let is_new = |caveat: &&String| {
+            if changed_facts.as_ref() == Some(caveat) { !is_stated } else { !self.written.contains(caveat.as_str()) }
+        };
+        let caveats: Vec<&String> = caveats.iter().filter(is_new).collect();
         let (caveats, left) = self.limit(&caveats);
         for caveat in caveats {
             self.written.insert(caveat);
-            write_wrapped(&format!("Note: {caveat}"), "   ", self.columns, None, out)?;
+            let gap = gaps.iter().flatten().find(|gap| gap.says == **caveat);
+            let text = gap.map_or_else(|| format!("Note: {caveat}"), ToString::to_string);
+            write_wrapped(&text, "   ", self.columns, None, out)?;
         }
         if left > 0 {
             writeln!(out, "   {DIM}and {} with --details{DIM:#}", count(left as u64, "more note"))?;
@@ -280,40 +280,30 @@ impl<'w> AnswerWriter<'w> {
         write_fix(patched.as_ref(), lowers_protection, &plan.commands(&self.cluster), out)
     }
 
-    /// Writes the limitations that can change this answer. `shown` are the problems whose details are written.
-    fn write_doubts(&self, doubts: &[Doubt], shown: &[&Problem], out: &mut String) -> fmt::Result {
-        let is_relevant = |doubt: &&Doubt| match doubt.bearing {
-            Bearing::Nothing => false,
-            Bearing::Verdicts => shown.iter().any(|problem| !problem.is_over()),
-            Bearing::OtherTimes | Bearing::Absence | Bearing::LaterRequests => self.is_reassuring(),
-            Bearing::Everything => true,
-        };
-        let doubts = doubts.iter().filter(|doubt| self.detail == Detail::All || is_relevant(doubt));
-        let mut texts: Vec<String> = Vec::new();
-        for says in doubts.map(|doubt| &doubt.limitation.says) {
-            // A daemon's status and its records can have the same text, with or without the name of the node.
-            let mut known = self.written.iter().copied().chain(texts.iter().map(String::as_str));
-            let parts = || says.split(": ").skip_while(|part| part.starts_with("node ") || part.starts_with("nodes "));
-            let is_said = |known: &str| parts().next().is_some() && parts().all(|part| known.contains(part));
-            if !known.any(|known| is_said(known) || says.ends_with(known)) {
-                texts.push(says.clone());
-            }
-        }
+    /// Writes the gaps, and the notes that concern `shown`: the problems whose details are written.
+    fn write_gaps(&self, concluded: &ConcludedAnswer, shown: &[&Problem], out: &mut String) -> fmt::Result {
         let unpatched = shown.iter().filter(|problem| !problem.is_over());
-        let reasons: BTreeSet<&String> = unpatched.filter_map(|problem| problem.patch_unknown.as_ref()).collect();
+        let reasons: BTreeSet<&String> =
+            unpatched.clone().filter_map(|problem| problem.patch_unknown.as_ref()).collect();
         for why in reasons {
             writeln!(out)?;
             write_wrapped(&format!("No patch: {why}"), "", self.columns, None, out)?;
         }
-        if !texts.is_empty() {
-            writeln!(out, "\n{BOLD}This answer may be incomplete:{BOLD:#}")?;
-        }
+        let has_verdicts = unpatched.count() > 0;
+        let notes = concluded.coverage.notes().filter(|note| !self.written.contains(note.says.as_str()));
+        let notes =
+            notes.filter(|note| self.detail == Detail::All || has_verdicts && note.code == GapKind::MeshConfig.code());
+        let gaps = self.answer.gaps.iter().map(ToString::to_string);
+        let texts: Vec<String> = gaps.chain(notes.map(|note| format!("Note: {}", note.says))).collect();
         let (texts, left) = if self.is_reassuring() { (&texts[..], 0) } else { self.limit(&texts) };
+        if !texts.is_empty() {
+            writeln!(out)?;
+        }
         for text in texts {
-            write_wrapped(text, "  - ", self.columns, None, out)?;
+            write_wrapped(text, "", self.columns, None, out)?;
         }
         if left > 0 {
-            writeln!(out, "  - and {left} more with --details")?;
+            writeln!(out, "{DIM}and {left} more with --details{DIM:#}")?;
         }
         Ok(())
     }
@@ -364,6 +354,7 @@ fn is_same_day(one: Timestamp, other: Timestamp) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use tracer_api::{Coverage, Gap};
 
     #[test]
     fn wraps_every_line_that_is_not_a_command() {
@@ -402,7 +393,7 @@ mod tests {
             remedy: "This remedy does not fit into one line of a narrow terminal.".to_owned(),
             fix: Fix::default(),
             patch_unknown: Some("the daemon no longer has this flow in its backlog of recent records".to_owned()),
-            caveats: Vec::new(),
+            limits: FixLimits::default(),
             from: vec![name.to_owned()],
             state: ProblemState::Failing,
             works_since: None,
@@ -428,10 +419,13 @@ mod tests {
             hidden_failing: 0,
             earlier: Vec::new(),
             similar_names: Vec::new(),
+            gaps: vec![Gap::new(GapKind::Window, "this gap does not fit into one line of a narrow terminal")],
+            conclusion: "problems".into(),
         };
+        let answer = ConcludedAnswer { answer, coverage: Coverage::new(None), ends_with_recording: true };
         for columns in 40..=120 {
             let text =
-                anstream::adapter::strip_str(&full_text(&answer, &[], Detail::First, columns, ClusterFlags::default()))
+                anstream::adapter::strip_str(&full_text(&answer, Detail::First, columns, ClusterFlags::default()))
                     .to_string();
             for line in text.lines() {
                 assert!(line.chars().count() <= columns, "{columns}: {line}");

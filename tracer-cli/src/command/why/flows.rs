@@ -6,23 +6,18 @@
 
 use super::call::{ObservedCall, hash, shows_success};
 use super::outline::{FlowOutline, RecordNames};
+use super::peers::RemotePeers;
 use super::problems::{FlowCount, group_problems};
 use super::reconcile::reconcile;
 use super::series::{Report, ReportKind, SeriesTable};
 use super::state::Successes;
 use super::subject::{NameMatches, Subject};
+use crate::records::{ReportTraits, SourceLine, SourceState, TimeRange, shared_handshake};
 use jiff::Timestamp;
 use std::collections::{BTreeSet, HashMap, HashSet};
-use tracer_api::{InvalidLine, Line, Loss, Problem, Record, Status};
+use tracer_api::{Line, PodPlaces, Problem, Record};
 use tracer_istio::net::Name;
 use tracer_istio::verdict::Reason;
-
-/// The time range that the user asks about.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct TimeRange {
-    pub(super) since: Timestamp,
-    pub(super) until: Timestamp,
-}
 
 /// The largest number of assumptions that an answer lists.
 const MAX_ASSUMPTIONS: usize = 3;
@@ -31,29 +26,17 @@ const MAX_ASSUMPTIONS: usize = 3;
 #[derive(Debug, Default)]
 pub(super) struct SearchResult {
     pub(super) flows: SubjectFlows,
-    /// The statuses that the daemons sent. Empty if the records come from a recording, such as the journal.
-    pub(super) statuses: Vec<Status>,
-    /// The number of daemons whose version is too old to send a status.
-    pub(super) without_status: u64,
-    /// The time of the oldest line that was read.
-    pub(super) oldest: Option<Timestamp>,
-    /// The time of the newest line that was read.
-    pub(super) newest: Option<Timestamp>,
-    /// Whether one of the lines is older than the time range. If so, the available records reach back to the beginning
-    /// of the range.
-    pub(super) covers_beginning: bool,
-    /// The time of the oldest line in the journal's file of failures, if that file was read.
-    pub(super) oldest_failure: Option<Timestamp>,
-    /// Whether the recording shows that its daemon also watched the later requests of connections.
-    pub(super) has_later_requests: bool,
-    pub(super) lost: Loss,
-    pub(super) invalid: u64,
-    /// The number of lines in another version of the record format.
-    pub(super) other_version: u64,
+    pub(super) state: SourceState,
+    /// Where the facts have the subject's pods. `None` if the source has no facts, or was not asked.
+    pub(super) places: Option<PodPlaces>,
+    /// The number of nodes in the facts of tapes.
+    pub(super) tape_nodes: Option<u64>,
+    /// The number of records of problems that may belong to the subject, but lack the name of a pod.
+    pub(super) unnamed_problems: u64,
+    /// The number of the subject's flows during which kernel events were lost.
+    pub(super) flow_losses: u64,
     /// The first few assumptions on which the verdicts of the subject's records rest.
     pub(super) assumptions: BTreeSet<String>,
-    /// The reason why some lines could not be read, such as a damaged tape.
-    pub(super) early_end: Option<String>,
 }
 
 /// The flows and the failed requests of the subject.
@@ -70,6 +53,7 @@ pub(super) struct SubjectFlows {
     matches: NameMatches,
     nodes: BTreeSet<Name>,
     backing_workloads: BTreeSet<(String, String)>,
+    peers: RemotePeers,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -82,68 +66,84 @@ struct LatestReport {
     success: Option<ObservedCall>,
     /// Present if the record stands for many flows: their number, and whether the source reported them.
     repeated: Option<(u64, bool)>,
+    /// Present if the other node may report the same flow: a hash of the handshake, and whether this is the source's.
+    handshake: Option<(u64, bool)>,
 }
 
 impl SearchResult {
-    pub(super) fn add_line(
-        &mut self,
-        text: &str,
-        parsed: Result<Line, InvalidLine>,
-        subject: &Subject,
-        range: TimeRange,
-    ) {
-        match parsed {
-            Ok(Line::Record(record)) => self.add_record(&record, subject, range),
-            Ok(Line::Lost(loss)) => {
-                match tracer_api::split_time(text.as_bytes()).and_then(|(time, _)| parse_time(time)) {
-                    Some(time) if !self.add_time(time, range) => {}
-                    _ => self.lost += loss,
-                }
-            }
-            Err(InvalidLine::Version(_)) => self.other_version += 1,
-            Err(InvalidLine::Json(_)) => self.invalid += 1,
-        }
-    }
-
     /// Adds a line if it is the record of a flow without a problem. Returns `false` if the line needs `add_line`.
-    pub(super) fn add_outline(&mut self, line: &str, subject: &Subject, range: TimeRange) -> bool {
-        let Some((outline, time)) = FlowOutline::parse(line) else { return false };
-        if self.add_time(time, range) && self.flows.add_names(subject, &outline.names(), outline.node) {
-            let is_application = outline.traffic == "app";
-            let success = shows_success(outline.basis, outline.bytes_received).then(|| (&outline).into());
-            let report = LatestReport { time, is_application, problem: None, success, repeated: None };
-            let latest = self.flows.flows.entry(hash(outline.id)).or_insert(report);
-            if latest.time < time {
-                *latest = report;
-            }
-        }
+    pub(super) fn try_outline(&mut self, line: &str, subject: &Subject, range: TimeRange) -> bool {
+        let Some((outline, time)) = FlowOutline::read(line).filter(|(outline, _)| outline.is_plain(line)) else {
+            return false;
+        };
+        self.state.add_time(outline.node, outline.id, time);
+        self.add_outline(&outline, line, time, subject, range);
         true
     }
 
-    fn add_record(&mut self, record: &Record, subject: &Subject, range: TimeRange) {
-        self.has_later_requests |= record.failure.is_some();
-        if self.add_time(record.time, range) {
-            self.flows.add(subject, record);
-            if subject.is_in(&record.into()) {
-                let assumed = record.evidence.iter().filter(|line| line.kind == "assumed");
-                let room = MAX_ASSUMPTIONS.saturating_sub(self.assumptions.len());
-                self.assumptions.extend(assumed.take(room).map(|line| line.says.clone()));
-            }
+    pub(super) fn add_outline(
+        &mut self,
+        outline: &FlowOutline<'_>,
+        line: &str,
+        time: Timestamp,
+        subject: &Subject,
+        range: TimeRange,
+    ) {
+        self.state.previous = Some(time);
+        if !range.contains(time) || !self.flows.add_names(subject, &outline.names(), outline.node) {
+            return;
+        }
+        let (is_application, by_source) = (outline.traffic == "app", outline.reporter == "source");
+        if is_application {
+            self.flows.peers.add(subject, &outline.names(), by_source, || outline.leaves_node(line));
+        }
+        self.flow_losses += u64::from(outline.events_lost > 0);
+        let success = shows_success(outline.basis, outline.bytes_received).then(|| outline.into());
+        let handshake = outline.handshake.filter(|_| outline.outcome != "still-connecting");
+        let handshake = handshake.map(|handshake| (hash(handshake), by_source));
+        let report = LatestReport { time, is_application, problem: None, success, repeated: None, handshake };
+        let latest = self.flows.flows.entry(hash(outline.id)).or_insert(report);
+        if latest.time < time {
+            *latest = report;
         }
     }
 
-    /// Updates `oldest`, `newest` and `covers_beginning` with the time of a line. Returns whether this time is in
-    /// `range`.
-    pub(super) fn add_time(&mut self, time: Timestamp, range: TimeRange) -> bool {
-        self.oldest = Some(self.oldest.map_or(time, |oldest| oldest.min(time)));
-        self.newest = Some(self.newest.map_or(time, |newest| newest.max(time)));
-        self.covers_beginning |= time < range.since;
-        time >= range.since && time <= range.until
+    /// Adds a line if it is a record.
+    pub(super) fn add_line(&mut self, line: &SourceLine, subject: &Subject, range: TimeRange) {
+        let Ok(Line::Record(record)) = &line.parsed else { return };
+        let names = RecordNames::from(&**record);
+        // A record for many flows has the time of the last one.
+        let first = record.repeated.as_ref().map_or(record.time, |repeated| repeated.since.min(record.time));
+        if !(range.contains(record.time) || record.has_problem() && range.contains(first)) {
+            return;
+        }
+        let has_leg = |kind: &str| record.legs.iter().any(|leg| leg.kind == kind);
+        if subject.is_in(&names) {
+            self.flows.add(subject, record);
+            if record.traffic == "app" {
+                let is_delivered = record.security == "mutual-tls" && !record.has_problem();
+                let leaves_node = || is_delivered && has_leg("upstream") && !has_leg("inbound");
+                self.flows.peers.add(subject, &names, record.reporter == "source", leaves_node);
+            }
+            self.flow_losses += u64::from(record.events_lost > 0);
+            let assumed = record.evidence.iter().filter(|line| line.kind == "assumed");
+            let room = MAX_ASSUMPTIONS.saturating_sub(self.assumptions.len());
+            self.assumptions.extend(assumed.take(room).map(|line| line.says.clone()));
+        } else if subject.needs_pod_names() && record.traffic == "app" && may_be_rejected(record) {
+            // A server's address may just be unused, unless a sidecar accepted the call.
+            self.unnamed_problems +=
+                u64::from(names.client.lacks_pod() || names.server.lacks_pod() && has_leg("inbound"));
+        }
+    }
+
+    /// Returns the number of nodes in the facts, or `None` if the source has no facts.
+    pub(super) fn count_cluster_nodes(&self) -> Option<u64> {
+        self.state.count_cluster_nodes().or(self.tape_nodes)
     }
 }
 
-pub(super) fn parse_time(text: &[u8]) -> Option<Timestamp> {
-    std::str::from_utf8(text).ok()?.parse().ok()
+fn may_be_rejected(record: &Record) -> bool {
+    record.class == "rejected" || record.has_problem() && record.candidates.iter().any(|own| own.class == "rejected")
 }
 
 impl SubjectFlows {
@@ -163,10 +163,8 @@ impl SubjectFlows {
         if self.flows.get(&flow).is_some_and(is_current) {
             return;
         }
-        // A pool or a check of the port opens connections and never uses them.
-        let is_unused = record.reason.as_deref() == Some(Reason::NoPayload.code());
-        let is_problem =
-            (matches!(&*record.class, "rejected" | "undetermined") && !is_unused) || record.symptom.is_some();
+        let (is_unused, is_problem) =
+            (record.reason.as_deref() == Some(Reason::NoPayload.code()), record.has_problem());
         let repeated = record.repeated.as_ref().map(|repeated| (repeated.count, record.reporter == "source"));
         let kind = if repeated.is_some() { ReportKind::RepeatedFlows } else { ReportKind::Flow };
         let problem = is_problem.then(|| self.table.add(record, kind));
@@ -175,7 +173,44 @@ impl SubjectFlows {
         // If the flows of a record differ, its time may be that of another call than the one it describes.
         let is_one_call = record.repeated.as_ref().is_none_or(|repeated| repeated.various.is_empty());
         let success = (has_worked && is_one_call).then(|| record.into());
-        self.flows.insert(flow, LatestReport { time: record.time, is_application, problem, success, repeated });
+        let handshake = shared_handshake(record).map(|handshake| (hash(handshake), record.reporter == "source"));
+        self.flows
+            .insert(flow, LatestReport { time: record.time, is_application, problem, success, repeated, handshake });
+    }
+
+    /// Keeps one of the two reports of each connection between nodes. A rejection gives way only to another one.
+    pub(super) fn merge_reports(&mut self) {
+        let of_side = |by_source: bool| {
+            let flows = self.flows.iter().filter_map(|(id, flow)| Some((flow.handshake?, id)));
+            flows.filter(move |((_, side), _)| *side == by_source).map(|((handshake, _), id)| (handshake, *id))
+        };
+        let traits = |id: u64, by_source: bool| {
+            let Some(report) = self.flows[&id].problem else {
+                return ReportTraits { by_source, ..ReportTraits::default() };
+            };
+            let key = &self.table.series[report.series].key;
+            let candidates = key.problem.candidates.iter().map(|(_, reason, _)| &**reason).collect();
+            let (class, reason) = (&key.problem.class, key.problem.reason.as_deref());
+            ReportTraits { class, reason, candidates, by_source, has_failure: key.has_failure }
+        };
+        let destinations: HashMap<u64, u64> = of_side(false).collect();
+        let pairs = of_side(true).filter_map(|(handshake, id)| Some((id, *destinations.get(&handshake)?)));
+        let worse = pairs.map(|(source, destination)| {
+            let (own, other) = (traits(source, true), traits(destination, false));
+            let is_better = match [&own, &other].map(|report| report.class == "rejected") {
+                [is_rejected, is_other_rejected] if is_rejected != is_other_rejected => is_rejected,
+                _ => own.outranks(&other),
+            };
+            if is_better { destination } else { source }
+        });
+        for id in worse.collect::<Vec<_>>() {
+            self.flows.remove(&id);
+        }
+    }
+
+    /// Returns a client or a server of the subject whose own node has reported nothing.
+    pub(super) fn find_unseen_peer(&self) -> Option<&str> {
+        self.peers.find_unseen()
     }
 
     /// Notes the names of a record. Returns whether the record is about the subject.
@@ -233,7 +268,9 @@ impl SubjectFlows {
     /// reports 7 of another. The answer lists 17 flows, but a single `FlowCount` would keep only the larger number, 10.
     pub(super) fn count(&self) -> (u64, u64) {
         let mut counts: HashMap<_, FlowCount> = HashMap::new();
-        for &LatestReport { time: _, is_application, problem, success: _, repeated } in self.flows.values() {
+        for &LatestReport { time: _, is_application, problem, success: _, repeated, handshake: _ } in
+            self.flows.values()
+        {
             let problem = problem.map(|report| &self.table.series[report.series].key.problem);
             let (count, by_source) = repeated.unwrap_or((1, true));
             counts.entry((is_application, problem)).or_default().add(count, repeated.is_some(), by_source);

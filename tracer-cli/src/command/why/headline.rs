@@ -1,14 +1,21 @@
-//! The first line of an answer. It says `no problems` only if nothing speaks against that.
+//! The first line of an answer.
 
-use super::limitations::{Bearing, Doubt};
 use crate::command::text::count;
 use jiff::Timestamp;
-use tracer_api::{Problem, WhyAnswer};
+use tracer_api::{AllClear, Conclusion, Problem, WhyAnswer};
+use tracer_istio::gap::GapKind;
 
 /// Returns a text such as `62 requests failed, and 2 of 9 flows rejected`.
-pub(super) fn summarize(answer: &WhyAnswer, doubts: &[Doubt], format: &dyn Fn(Timestamp) -> String) -> String {
+pub(super) fn summarize(answer: &WhyAnswer, conclusion: Conclusion, format: &dyn Fn(Timestamp) -> String) -> String {
     let WhyAnswer { troubles, earlier, .. } = answer;
-    let summary = if troubles.is_empty() { summarize_absence(answer, doubts, format) } else { count_problems(answer) };
+    let begin = answer.covered_since.filter(|begin| begin.as_second() > answer.since.as_second());
+    let begin = begin.map(|begin| format!(" since {}", format(begin))).unwrap_or_default();
+    let flows = format!("{}{begin}", count(answer.application_flows, "application flow"));
+    let summary = match conclusion {
+        Conclusion::Clear(clear) => reassure(clear, answer, &flows),
+        _ if troubles.is_empty() => summarize_absence(answer, &flows),
+        _ => count_problems(answer),
+    };
     let last = troubles.iter().map(|problem| problem.last).max().filter(|_| troubles.iter().all(Problem::is_over));
     match last {
         _ if !earlier.is_empty() => {
@@ -44,20 +51,25 @@ fn count_problems(answer: &WhyAnswer) -> String {
     if has_requests { format!("{requests}, and {summary}") } else { summary }
 }
 
-fn summarize_absence(answer: &WhyAnswer, doubts: &[Doubt], format: &dyn Fn(Timestamp) -> String) -> String {
-    let has_doubt = |bearing| doubts.iter().any(|doubt| doubt.bearing == bearing);
-    let begin = answer.covered_since.filter(|begin| *begin > answer.since);
-    let begin = begin.map(|begin| format!(" since {}", format(begin))).unwrap_or_default();
-    let flows = format!("{}{begin}", count(answer.application_flows, "application flow"));
+fn reassure(_: AllClear, answer: &WhyAnswer, flows: &str) -> String {
+    match answer.application_flows {
+        0 => "no problems, and no new application flows".to_owned(),
+        _ => format!("no problems in {flows}"),
+    }
+}
+
+/// Describes an answer that has no problem of an application in the time range, but is not all clear.
+fn summarize_absence(answer: &WhyAnswer, flows: &str) -> String {
+    let is_of_later_requests =
+        |code: &str| [GapKind::LaterRequests, GapKind::FirstBytes].map(GapKind::code).contains(&code);
     match (answer.flows, answer.application_flows) {
         (0, _) if answer.hidden_requests == 0 => "no flows were seen".to_owned(),
         (_, 0) => "no application flows were seen".to_owned(),
-        _ if !answer.earlier.is_empty() => format!("no new failures in {flows}"),
-        _ if answer.hidden_failing > 0 => format!("no failures in {flows}, but other traffic fails"),
-        _ if has_doubt(Bearing::Everything) || has_doubt(Bearing::Absence) => {
-            format!("no failures seen in {flows}, but this answer may be incomplete")
+        _ if !answer.earlier.is_empty() => format!("no new failures seen in {flows}"),
+        _ if answer.hidden_failing > 0 => format!("no failures seen in {flows}, but other traffic fails"),
+        _ if answer.gaps.iter().all(|gap| is_of_later_requests(&gap.code)) => {
+            format!("none of {flows} rejected; later requests may have failed")
         }
-        _ if has_doubt(Bearing::LaterRequests) => format!("none of {flows} rejected; later requests may have failed"),
-        _ => format!("no problems in {flows}"),
+        _ => format!("no failures seen in {flows}, but this answer has {}", count(answer.gaps.len() as u64, "gap")),
     }
 }

@@ -12,13 +12,18 @@ use tracer_api::{Record, VERSION};
 /// The length of the longest name in Kubernetes.
 const MAX_NAME: usize = 253;
 
-/// The first record of one flow that has no problem.
+/// The outline of a record.
 #[derive(Debug, Deserialize)]
 pub(super) struct FlowOutline<'l> {
     version: &'l str,
     time: &'l str,
     pub(super) node: &'l str,
     pub(super) id: &'l str,
+    #[serde(borrow)]
+    pub(super) handshake: Option<&'l str>,
+    pub(super) outcome: &'l str,
+    security: &'l str,
+    pub(super) events_lost: u64,
     client: EndpointNames<'l>,
     server: EndpointNames<'l>,
     pub(super) reporter: &'l str,
@@ -54,6 +59,8 @@ pub(super) struct EndpointNames<'r> {
     #[serde(borrow)]
     pub(super) pod: Option<&'r str>,
     #[serde(borrow)]
+    pub(super) pod_unknown: Option<&'r str>,
+    #[serde(borrow)]
     pub(super) workload: Option<&'r str>,
     /// `namespace/name`
     #[serde(borrow)]
@@ -72,26 +79,45 @@ pub(super) struct PayloadNames<'r> {
 
 impl<'l> FlowOutline<'l> {
     /// Returns the outline and the time of a line. Returns `None` if the line must be parsed as a whole.
-    pub(super) fn parse(line: &'l str) -> Option<(Self, Timestamp)> {
-        if line.contains(r#""assumed""#) {
-            return None;
-        }
+    pub(super) fn read(line: &'l str) -> Option<(Self, Timestamp)> {
         let outline: Self = serde_json::from_str(line).ok()?;
-        let Self { version, time, node, client, server, class, scope, symptom, revises, repeated, .. } = &outline;
-        let is_plain = *version == VERSION
-            && !matches!(*class, "rejected" | "undetermined")
-            && *scope != "failure"
-            && [symptom, revises, repeated].iter().all(|field| field.is_none());
+        let time = outline.time.parse().ok()?;
+        (outline.version == VERSION).then_some((outline, time))
+    }
+
+    /// Returns whether `line` is the first record of one flow without a problem. Its outline then has all that counts.
+    pub(super) fn is_plain(&self, line: &str) -> bool {
+        let Self { node, client, server, class, scope, symptom, revises, repeated, .. } = self;
         // An answer may show these names, and only the parser of whole records cleans text.
-        let names = [Some(*node), client.namespace, server.namespace, server.workload, server.service];
+        let names = [Some(*node), client.namespace, client.pod, server.namespace, server.workload, server.service];
         let is_clean = |name: &str| name.len() <= MAX_NAME && name.bytes().all(|byte| byte.is_ascii_graphic());
-        let time = time.parse().ok()?;
-        (is_plain && names.into_iter().flatten().all(is_clean)).then_some((outline, time))
+        !matches!(*class, "rejected" | "undetermined")
+            && *scope != "failure"
+            && [symptom, revises, repeated].iter().all(|field| field.is_none())
+            && names.into_iter().flatten().all(is_clean)
+            && !line.contains(r#""assumed""#)
+    }
+
+    pub(super) fn lacks_pod(&self) -> bool {
+        self.client.lacks_pod() || self.server.lacks_pod()
+    }
+
+    /// Returns whether the client's sidecar reached a sidecar on another node.
+    pub(super) fn leaves_node(&self, line: &str) -> bool {
+        self.security == "mutual-tls" && line.contains(r#""kind":"upstream""#) && !line.contains(r#""kind":"inbound""#)
     }
 
     pub(super) fn names(&self) -> RecordNames<'l> {
         let host = self.first_bytes.and_then(|payload| payload.host.or(payload.sni));
         RecordNames { client: self.client, server: self.server, failed_server: EndpointNames::default(), host }
+    }
+}
+
+impl EndpointNames<'_> {
+    /// Returns whether the address may belong to a pod that the daemon could not name.
+    pub(super) fn lacks_pod(self) -> bool {
+        matches!(self.pod_unknown, Some("facts-not-synced" | "pod-not-seen-yet" | "address-not-unique"))
+            && self.ip.is_some_and(|ip| !ip.is_unspecified())
     }
 }
 
@@ -116,6 +142,7 @@ impl<'r> From<&'r Record> for RecordNames<'r> {
                 port: Some(client.port),
                 namespace: client.namespace.as_deref(),
                 pod: client.pod.as_deref(),
+                pod_unknown: client.pod_unknown.as_deref(),
                 workload: client.workload.as_deref(),
                 service: None,
             },
@@ -124,6 +151,7 @@ impl<'r> From<&'r Record> for RecordNames<'r> {
                 port: Some(server.port),
                 namespace: server.namespace.as_deref(),
                 pod: server.pod.as_deref(),
+                pod_unknown: server.pod_unknown.as_deref(),
                 workload: server.workload.as_deref(),
                 service: server.service.as_deref(),
             },

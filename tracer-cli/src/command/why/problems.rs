@@ -6,7 +6,7 @@ use super::state::{Successes, judge_by_records, sort_problems};
 use jiff::Timestamp;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use tracer_api::{Candidate, Example, Problem, ProblemState};
+use tracer_api::{Candidate, Example, FixLimits, Problem, ProblemState};
 
 /// The maximum number of examples for one problem.
 const MAX_EXAMPLES: usize = 8;
@@ -103,7 +103,7 @@ fn to_problem(series: &[Series], reports: &[&Report], is_in_series: impl Fn(&str
         remedy: remedy.clone(),
         fix: failure.and_then(|failure| failure.fix.clone()).unwrap_or_default(),
         patch_unknown: None,
-        caveats: Vec::new(),
+        limits: FixLimits::default(),
     })
 }
 

@@ -1,12 +1,13 @@
 //! Reads the records that an answer needs from a source.
 
-use super::flows::{SearchResult, SubjectFlows, TimeRange};
+use super::flows::{SearchResult, SubjectFlows};
 use super::outline::RecordNames;
 use super::subject::Subject;
-use super::{journal_search, reconcile};
+use super::{journal_search, reconcile, tapes};
 use crate::names::{ObjectName, near_matches};
-use crate::records::{RecordSource, RecordStore, RecordStream, StreamEnd, StreamItem};
+use crate::records::{JournalIndex, RecordSource, RecordStore, RecordStream, StreamEnd, StreamItem, TimeRange};
 use anyhow::anyhow;
+use jiff::Timestamp;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use tracer_api::{Backlog, Line, ObserveRequest, Record, SearchTexts};
@@ -15,9 +16,33 @@ use tracer_program::exit::CommandError;
 /// The largest number of records in which similar names are searched.
 const MAX_SEARCHED_FOR_NAMES: usize = 20_000;
 
+/// A source that is searched several times.
+#[derive(Debug)]
+pub(super) struct SearchedSource<'s> {
+    records: &'s RecordSource,
+    /// Present if the source is journals.
+    pub(super) journals: Option<JournalIndex>,
+}
+
+impl<'s> SearchedSource<'s> {
+    pub(super) async fn open(records: &'s RecordSource) -> Result<Self, CommandError> {
+        let journals =
+            if let RecordSource::Journal(paths) = records { Some(JournalIndex::open(paths).await?) } else { None };
+        Ok(Self { records, journals })
+    }
+
+    /// Returns the end of journals or tapes.
+    pub(super) fn find_end(&self) -> Result<Option<Timestamp>, CommandError> {
+        match self.records {
+            RecordSource::Tape(paths) => tapes::find_end(paths),
+            _ => Ok(self.journals.as_ref().and_then(|journals| journals.state.spans.whole()).map(|whole| whole.until)),
+        }
+    }
+}
+
 /// Returns the records of the subject. Narrows or widens `subject` by what the records show about its name.
 pub(super) async fn read_subject(
-    source: &RecordSource,
+    source: &SearchedSource<'_>,
     subject: &mut Subject,
     range: TimeRange,
 ) -> Result<SearchResult, CommandError> {
@@ -31,12 +56,13 @@ pub(super) async fn read_subject(
         // also for these workloads.
         result = read_records(source, subject, range).await?;
     }
+    result.flows.merge_reports();
     read_related(source, subject, range, &mut result.flows).await;
     Ok(result)
 }
 
 /// Returns whether the subject has a rejected flow or request in `range`. It reads no other records.
-pub(super) async fn has_rejection(source: &RecordSource, subject: &Subject, range: TimeRange) -> bool {
+pub(super) async fn has_rejection(source: &SearchedSource<'_>, subject: &Subject, range: TimeRange) -> bool {
     let mut texts = subject.search_texts();
     texts.0.push(vec![r#""rejected""#.to_owned()]);
     let mut is_found = false;
@@ -49,7 +75,11 @@ pub(super) async fn has_rejection(source: &RecordSource, subject: &Subject, rang
 }
 
 /// Returns the pods, workloads and Services of the records whose names are close to `name`.
-pub(super) async fn find_similar_names(source: &RecordSource, name: &ObjectName, range: TimeRange) -> Vec<String> {
+pub(super) async fn find_similar_names(
+    source: &SearchedSource<'_>,
+    name: &ObjectName,
+    range: TimeRange,
+) -> Vec<String> {
     // A busy cluster has too many records to read them all. A typing error usually leaves the namespace or one end of
     // the name intact.
     let texts = name.readings().iter().flat_map(|reading| {
@@ -71,7 +101,7 @@ pub(super) async fn find_similar_names(source: &RecordSource, name: &ObjectName,
 
 /// Asks the servers' nodes about the failures that the client's node cannot explain. Behind a sidecar, the server's
 /// node often knows the reason but not the client, so a search for the client misses its record.
-async fn read_related(source: &RecordSource, subject: &Subject, range: TimeRange, flows: &mut SubjectFlows) {
+async fn read_related(source: &SearchedSource<'_>, subject: &Subject, range: TimeRange, flows: &mut SubjectFlows) {
     let Some((servers, first)) = flows.unexplained_servers(subject) else { return };
     let since = first.checked_sub(reconcile::MAX_DISTANCE).unwrap_or(first);
     let names = servers.into_iter().map(|name| format!("{}\"", name.rsplit('/').next().unwrap_or(name)));
@@ -91,21 +121,21 @@ async fn read_related(source: &RecordSource, subject: &Subject, range: TimeRange
 ///
 /// It ends at the first error: these searches only add to an answer, whose own search has just read the same source.
 async fn visit_records(
-    source: &RecordSource,
+    source: &SearchedSource<'_>,
     texts: SearchTexts,
     range: TimeRange,
     mut visit: impl FnMut(&Record) -> ControlFlow<()>,
 ) {
     let mut visit = |line: Line| match line {
-        Line::Record(record) if (range.since..=range.until).contains(&record.time) => visit(&record),
+        Line::Record(record) if range.contains(record.time) => visit(&record),
         Line::Record(_) | Line::Lost(_) => ControlFlow::Continue(()),
     };
-    if let RecordSource::Journal(path) = source {
-        return journal_search::search_lines(path, &texts, range, visit);
+    if let Some(journals) = &source.journals {
+        return journal_search::search_lines(journals, &texts, range, visit);
     }
     let request =
         ObserveRequest { backlog: Backlog::All, texts, since: Some(range.since), ..ObserveRequest::default() };
-    let Ok(mut stream) = RecordStream::open(&with_range(source, range), request).await else { return };
+    let Ok(mut stream) = RecordStream::open(&with_range(source.records, range), request).await else { return };
     stream.set_progress_filter(|_| false);
     loop {
         match stream.next().await {
@@ -129,42 +159,42 @@ fn with_range(source: &RecordSource, TimeRange { since, until }: TimeRange) -> R
 }
 
 async fn read_records(
-    source: &RecordSource,
+    source: &SearchedSource<'_>,
     subject: &Subject,
     range: TimeRange,
 ) -> Result<SearchResult, CommandError> {
-    if let RecordSource::Journal(path) = source {
-        return journal_search::search_journal(path, subject, range);
+    if let Some(journals) = &source.journals {
+        return journal_search::search_journals(journals, subject, range);
+    }
+    if let RecordSource::Tape(paths) = source.records {
+        return tapes::search_tapes(paths, subject, range);
     }
     let texts = subject.search_texts();
     let request =
         ObserveRequest { backlog: Backlog::All, follow: false, texts, status: true, since: Some(range.since) };
-    let mut stream = RecordStream::open_for(&with_range(source, range), request, subject.likely_pods()).await?;
+    let mut stream = RecordStream::open_for(&with_range(source.records, range), request, subject.likely_pods()).await?;
     // With `--all-nodes`, progress messages show rejected flows while some nodes have not answered yet. Limit these
     // messages to the flows of the subject.
     let wanted = subject.clone();
     stream.set_progress_filter(move |record| {
-        record.traffic == "app"
-            && record.time >= range.since
-            && record.time <= range.until
-            && wanted.is_in(&record.into())
+        record.traffic == "app" && range.contains(record.time) && wanted.is_in(&record.into())
     });
     let mut result = SearchResult::default();
     loop {
-        match stream.next_unless(|line| result.add_outline(line, subject, range)).await? {
-            StreamItem::Status(Some(status)) => result.statuses.push(*status),
-            StreamItem::Status(None) => result.without_status += 1,
-            StreamItem::Line(line) => result.add_line(&line.text, line.parsed, subject, range),
-            StreamItem::BacklogEnd => {}
-            StreamItem::End(StreamEnd::Complete) => break,
-            StreamItem::End(end @ (StreamEnd::MissingNodes(_) | StreamEnd::TapeCut(_) | StreamEnd::TapeDamaged(_))) => {
-                result.early_end = Some(end.to_string());
-                break;
+        match stream.next_unless(|line| result.try_outline(line, subject, range)).await? {
+            StreamItem::Status(status) => result.state.add_status(status),
+            StreamItem::Line(line) => {
+                result.state.add_line(&line, range);
+                result.add_line(&line, subject, range);
             }
+            StreamItem::BacklogEnd => {}
             StreamItem::End(StreamEnd::Disconnected) => {
                 return Err(CommandError::unavailable(anyhow!("{}", StreamEnd::Disconnected)));
             }
+            StreamItem::End(end) => {
+                result.state.add_end(&end);
+                return Ok(result);
+            }
         }
     }
-    Ok(result)
 }

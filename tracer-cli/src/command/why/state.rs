@@ -9,7 +9,7 @@ use super::series::{Report, ReportKind};
 use jiff::{SignedDuration, Timestamp};
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
-use tracer_api::{Problem, ProblemState, is_about_changed_facts};
+use tracer_api::{Problem, ProblemState};
 use tracer_istio::verdict::{Cause, Origin, Reason, ReasonTrait};
 
 /// The time by which the record of a failure may follow the failure itself.
@@ -121,7 +121,7 @@ pub(super) fn judge_by_records(problem: &mut Problem, reports: &[&Report], succe
     };
 }
 
-/// Corrects the state of a problem by a daemon's simulation of its calls, which is in `fix` and `caveats`.
+/// Corrects the state of a problem by a daemon's simulation of its calls, which is in `fix` and `limits`.
 pub(super) fn judge_by_simulation(problem: &mut Problem) {
     if has_changed_facts(problem) {
         if problem.works_since.is_some() && origin_of(problem) != Origin::Runtime {
@@ -152,7 +152,7 @@ pub(super) fn may_remain(problem: &Problem) -> bool {
 }
 
 fn has_changed_facts(problem: &Problem) -> bool {
-    problem.caveats.iter().any(|caveat| is_about_changed_facts(caveat))
+    problem.limits.changed_facts.is_some()
 }
 
 /// Sorts the problems, the one to look at first in front.
@@ -258,28 +258,4 @@ fn is_overdue(reports: &[&Report], min_silence: SignedDuration, now: Timestamp) 
     let interval = gaps.chain(spans).max().unwrap_or_default().min(MAX_SILENCE);
     let min_silence = if reports.len() < MIN_SERIES { MIN_SILENCE } else { min_silence };
     now.duration_since(last.time) > (interval * 2 + REPORT_DELAY).clamp(min_silence, MAX_SILENCE)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use tracer_engine::{Engine, EngineConfig};
-    use tracer_istio::net::{Endpoint, Ktime};
-    use tracer_istio::walk::outcome::{Call, CallSource, Circumstances, ClientBytes};
-
-    #[test]
-    fn recognizes_the_caveat_about_changed_facts() {
-        let address = "10.244.0.5".parse().unwrap();
-        let call = Call {
-            from: CallSource::Ip(address),
-            to: Endpoint::new(address, 80),
-            sends: ClientBytes::Other,
-            uid: None,
-            request: None,
-            circumstances: Circumstances::default(),
-        };
-        let engine = Engine::new(EngineConfig::default());
-        let caveats = tracer_istio::explain::find_caveats(engine.index(), &call, Reason::NoVirtualHost, Ktime(0));
-        assert!(caveats.iter().any(|caveat| is_about_changed_facts(&caveat.to_string())), "{caveats:?}");
-    }
 }

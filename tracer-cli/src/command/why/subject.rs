@@ -7,7 +7,7 @@ use anyhow::anyhow;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::str::FromStr;
-use tracer_api::SearchTexts;
+use tracer_api::{NameQuery, SearchTexts};
 use tracer_program::exit::CommandError;
 use tracer_text::shell_word;
 
@@ -158,6 +158,28 @@ impl Subject {
                 names.into_iter().map(|name| format!("{name}\"")).chain(host.clone()).collect()
             }
         }])
+    }
+
+    /// Returns the names under which the facts can have the subject's pods. An address has none.
+    pub(super) fn to_queries(&self) -> Vec<NameQuery> {
+        let to_query = |NameReading { kind, namespace, name }: &NameReading| NameQuery {
+            namespace: namespace.as_deref().map(Into::into),
+            name: Some(name.as_str().into()),
+            only_pod: *kind == Some(NameKind::Pod),
+        };
+        match &self.scope {
+            SubjectScope::AllPods => vec![NameQuery::default()],
+            SubjectScope::Namespace(own) => {
+                vec![NameQuery { namespace: Some(own.as_str().into()), ..NameQuery::default() }]
+            }
+            SubjectScope::Address(_) => Vec::new(),
+            SubjectScope::Name { .. } => self.readings.iter().map(to_query).collect(),
+        }
+    }
+
+    /// Returns whether a record can belong to the subject only by the name of a pod.
+    pub(super) fn needs_pod_names(&self) -> bool {
+        matches!(self.scope, SubjectScope::Namespace(_) | SubjectScope::Name { .. })
     }
 
     /// Returns the likely namespace and name of the subject's pods.

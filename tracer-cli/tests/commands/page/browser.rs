@@ -101,7 +101,7 @@ fn shows_the_failed_requests_of_both_nodes_once() {
     let page = PageProcess::open(&daemon);
     let mut tab = open_tab(&page, "#view=why");
     tab.until("document.querySelector('.cause')?.textContent.includes('keep-alive-race62 requests to ')");
-    assert_eq!(count_text(&mut tab), "0 flows; 62 failed requests");
+    assert_eq!(count_text(&mut tab), "0 flows; 1 problem: 62 failed requests");
     assert_eq!(tab.eval("document.querySelectorAll('.cause, .cause b').length"), 1);
     tab.eval("document.querySelector('.cause > button').click()");
     tab.until("document.querySelector('.cause pre')?.textContent.includes('kubectl patch idle')");
@@ -133,7 +133,7 @@ fn lists_what_still_fails_first_and_shows_whole_ports() {
     let page = PageProcess::spawn(
         Command::new(env!("CARGO_BIN_EXE_mesh-tracer")).args(["page", "--journal"]).arg(file.path()),
     );
-    let mut tab = open_tab(&page, "");
+    let mut tab = open_tab(&page, "#view=flows");
     tab.until("document.querySelectorAll('.row').length === 4");
     let is_whole = "[...document.querySelectorAll('.row .to')].every((cell) => /^:1?6379$/.test(cell.lastChild.textContent) \
                     && cell.lastChild.getBoundingClientRect().right <= cell.getBoundingClientRect().right + 0.5 \
@@ -153,12 +153,40 @@ fn lists_what_still_fails_first_and_shows_whole_ports() {
 }
 
 #[test]
+#[ignore = "full: 5 s, in a real Chromium"]
+fn opens_on_the_problems_and_counts_them_alike_in_all_views() {
+    let _lock = lock();
+    let open = |scenario: &str| {
+        let folder = format!("{}/../testing/data/failures/two-nodes/{scenario}", env!("CARGO_MANIFEST_DIR"));
+        let tapes = ["client", "server"].map(|side| format!("{folder}/{side}-node.tape"));
+        let page =
+            PageProcess::spawn(Command::new(env!("CARGO_BIN_EXE_mesh-tracer")).args(["page", "--tape"]).args(tapes));
+        let mut tab = open_tab(&page, "");
+        tab.until("document.getElementById('state').textContent === 'connected'");
+        (page, tab)
+    };
+    let (_page, mut tab) = open("bound-to-localhost");
+    tab.until("document.querySelector('#view-why:not([hidden]) strong')?.textContent.startsWith('1 problem: 10 failed requests')");
+    assert!(count_text(&mut tab).ends_with("; 1 problem: 10 failed requests"), "{}", count_text(&mut tab));
+    assert_eq!(tab.eval("document.querySelector('#classes [name=rejected] b').textContent"), "10");
+    save_screenshot(&mut tab, "opened-on-problems");
+    tab.press("3");
+    tab.until("document.querySelector('#view-graph tbody tr')?.lastChild.textContent === '10'");
+    assert_eq!(tab.errors(), [""; 0]);
+
+    let (_page, mut tab) = open("control");
+    assert_eq!(tab.eval("document.getElementById('view-flows').hidden"), false);
+    tab.press("2");
+    tab.until("document.querySelector('#view-why strong')?.textContent.startsWith('No problems in 3 flows')");
+}
+
+#[test]
 #[ignore = "full: 20 s, in a real Chromium"]
 fn shows_scrolls_and_filters_ten_thousand_flows_without_delays() {
     let _lock = lock();
     let daemon = FakeDaemon::start(flow_lines(0, FLOWS), explanation());
     let page = PageProcess::open(&daemon);
-    let mut tab = open_tab(&page, "");
+    let mut tab = open_tab(&page, "#view=flows");
     let sender = daemon.clients.recv().unwrap();
     tab.until("document.getElementById('count').textContent.startsWith('10,000 flows')");
     let paint = tab.eval("performance.getEntriesByName('first-contentful-paint')[0].startTime").as_f64().unwrap();
@@ -215,7 +243,7 @@ fn finds_a_rejected_flow_and_its_fix_with_the_keyboard() {
     let _lock = lock();
     let daemon = FakeDaemon::start(flow_lines(0, 400), explanation());
     let page = PageProcess::open(&daemon);
-    let mut tab = open_tab(&page, "");
+    let mut tab = open_tab(&page, "#view=flows");
     tab.until("document.getElementById('count').textContent.startsWith('400 flows')");
     tab.press("/");
     tab.type_in("shop/cart-0 class:rejected reason:plaintext-to-strict");
@@ -279,7 +307,7 @@ fn finds_a_rejected_flow_and_its_fix_with_the_keyboard() {
 fn shows_the_impact_of_a_pasted_manifest() {
     let _lock = lock();
     let page = PageProcess::open_tape("basic");
-    let mut tab = open_tab(&page, "");
+    let mut tab = open_tab(&page, "#view=flows");
     tab.until("document.querySelectorAll('.row').length > 0");
     tab.press("4");
     tab.eval("document.querySelector('#view-impact textarea').focus()");
@@ -361,13 +389,13 @@ fn shows_losses_and_connects_again_after_the_stream_has_ended() {
     let _lock = lock();
     let daemon = FakeDaemon::start(flow_lines(0, 20), explanation());
     let page = PageProcess::open(&daemon);
-    let mut tab = open_tab(&page, "");
+    let mut tab = open_tab(&page, "#view=flows");
     tab.until("document.getElementById('state').textContent === 'live, n1'");
     let sender = daemon.clients.recv().unwrap();
     let lost =
         r#"{"version":"v1","time":"2026-11-24T05:00:00.000000000Z","node":"n1","lost":{"events":0,"records":7}}"#;
     sender.send(format!("{lost}\ngarbage\n")).unwrap();
-    tab.until("document.getElementById('state').textContent.startsWith('7 records were lost')");
+    tab.until("document.getElementById('state').textContent.startsWith('gap (records-lost): 7 records were lost')");
     drop(sender);
     // The page connects again and receives the backlog a second time. It must still show each flow only once.
     let sender = daemon.clients.recv().unwrap();

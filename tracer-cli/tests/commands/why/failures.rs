@@ -87,7 +87,7 @@ fn shows_the_error_of_an_application_as_a_symptom() {
     let error = failure(&Flow { second: 10, symptom: true, ..ROUTED }, 3, |value| {
         value["symptom"]["code"] = json!("application-error");
     });
-    let output = why(journal(&[record(&ROUTED), error]).path(), &["shop/web", "--fail-on", "rejected"]);
+    let output = why_at_end(journal(&[record(&ROUTED), error]).path(), &["shop/web", "--fail-on", "rejected"]);
     let text = stdout(&output);
     assert!(text.starts_with("shop/web: 3 requests failed\n"), "{text}");
     assert!(text.contains("application-error") && text.contains("The case of second 10."), "{text}");
@@ -150,12 +150,12 @@ fn reassures_only_about_application_flows_and_covered_time() {
     let probe = record(&Flow { second: 30, id: 2, traffic: "probe", ..ROUTED });
     let text = stdout(&why(journal(std::slice::from_ref(&probe)).path(), &["shop/web"]));
     assert!(text.starts_with("shop/web: no application flows were seen\n"), "{text}");
-    let text = stdout(&why(journal(&[record(&ROUTED), probe]).path(), &["shop/web"]));
+    let text = stdout(&why_at_end(journal(&[record(&ROUTED), probe]).path(), &["shop/web"]));
     assert_eq!(
         text.lines().take(2).collect::<Vec<_>>(),
         [
             "shop/web: no problems in 1 application flow since 10:00:01",
-            "2026-11-23 10:00:01 to 10:00:30 UTC, reported by n1"
+            "2026-11-23 10:00:01 to 10:00:30 UTC, the end of the recording, reported by n1"
         ]
     );
     assert!(text.contains("not visible: answers inside the application's own TLS; gRPC statuses"), "{text}");
@@ -176,9 +176,12 @@ fn reads_the_failure_journal_without_duplicates() {
     let answer = answer(&why(&path, &["shop/web", "-o", "json", "--since", "2026-11-23T10:00:10Z"]));
     assert_eq!(problems(&answer), ["rejected keep-alive-race shop/web:8080 5"]);
     let limitations = answer["unknown"].to_string();
-    assert!(limitations.contains("3 kernel events") && limitations.contains("it has all failures"), "{limitations}");
+    assert!(limitations.contains("3 kernel events") && limitations.contains("has only failures"), "{limitations}");
     let observed = stderr(&run(&["observe"], &path));
-    assert!(observed.starts_with("205 shown for 200 flows and 5 failed requests, 0 lost, 3 kernel"), "{observed}");
+    assert!(
+        observed.starts_with("205 shown for 200 flows and 5 failed requests, 0 lost\ngap (events-lost): 3 kernel"),
+        "{observed}"
+    );
 }
 
 #[test]
@@ -221,7 +224,7 @@ fn describes_the_records_that_old_and_new_daemons_lack() {
         (Some(0), Some(0), 9, None),
         (Some(60), Some(0), 9, Some("has all failures and rejected flows, but its other records only since")),
         (Some(60), Some(40), 9, Some("only since 2026-11-23T10:00:40Z, and its other records since")),
-        (Some(60), Some(60), 9, Some("complete only since 2026-11-23T10:01:00Z; to keep more, raise its")),
+        (Some(60), Some(60), 9, Some("--since 2026-11-23T10:01:00Z; to keep more, raise its")),
         (None, Some(90), 0, Some("run it with --journal FILE")),
         (None, None, 9, Some("this older version does not search its journal")),
     ] {
@@ -242,7 +245,7 @@ fn describes_the_records_that_old_and_new_daemons_lack() {
         let covered = time(failures_since.unwrap_or(90).max(30)).replace(".000000000", "");
         assert_eq!(answer["covered_since"], covered);
         assert_eq!(limitation_codes(&answer).contains(&"later-requests"), failures_since.is_none());
-        for text in [answer["unknown"].to_string(), stderr(&observed)] {
+        for text in [json!([answer["unknown"], answer["gaps"]]).to_string(), stderr(&observed)] {
             assert!(wanted.map_or(!text.contains("daemon"), |wanted| text.contains(wanted)), "{wanted:?}: {text}");
             assert_eq!(text.contains("--journal FILE"), written == 0, "{text}");
         }

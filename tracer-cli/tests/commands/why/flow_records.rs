@@ -124,6 +124,11 @@ pub(crate) fn why(journal: &Path, args: &[&str]) -> Output {
     command.args(args).output().unwrap()
 }
 
+/// Runs `why` on a journal, for the time at its end.
+pub(crate) fn why_at_end(journal: &Path, args: &[&str]) -> Output {
+    command(args).arg("--journal").arg(journal).output().unwrap()
+}
+
 pub(crate) fn stdout(output: &Output) -> String {
     assert!(output.status.code().is_some_and(|code| code < 2), "{output:?}");
     String::from_utf8(output.stdout.clone()).unwrap()

@@ -95,7 +95,7 @@ fn does_not_reassure_after_an_earlier_failure_that_nothing_has_resolved() {
     let other = flows(&Flow { server: "shop/db-0", ..ROUTED }, &[400]);
     let since = ["--since", "2026-11-23T10:05:00Z"];
     let text = ask(&[flows(&REJECTED, &[1]), other.clone()], &since);
-    assert!(text.starts_with("shop/cart: no new failures in 1 application flow, but 1 earlier problem"), "{text}");
+    assert!(text.starts_with("shop/cart: no new failures seen in 1 application flow, but 1 earlier problem"), "{text}");
     let text = ask(&[flows(&REJECTED, &[1]), flows(&ROUTED, &[9]), other], &since);
     assert!(!text.contains("earlier"), "{text}");
 }
@@ -129,8 +129,10 @@ fn puts_what_still_fails_before_a_finished_start() {
 
 #[test]
 fn does_not_reassure_while_scrapes_fail() {
-    let ask =
-        |traffic| ask(&[flows(&ROUTED, &[1]), flows(&Flow { traffic, server: "shop/db-0", ..REJECTED }, &[5])], &[]);
+    let ask = |traffic| {
+        let lines = [flows(&ROUTED, &[1]), flows(&Flow { traffic, server: "shop/db-0", ..REJECTED }, &[5])].concat();
+        stdout(&why_at_end(journal(&lines).path(), &["shop/cart"]))
+    };
     assert!(ask("scrape").contains("but other traffic fails"));
     assert!(ask("probe").contains("no problems"), "probes fail whenever a pod starts");
 }
@@ -184,7 +186,7 @@ fn begins_with_the_problem_that_commands_repair_and_restarts_once() {
     objects[3]["lowers_protection"] = json!(["port 8080 will accept plaintext."]);
     let text = ask_daemon(&lines, &objects, &repairs);
     let commands = "\n\nkubectl patch a\nkubectl patch b\nkubectl patch c\nsleep 10\nkubectl rollout restart cart\n";
-    assert!(text.ends_with(commands), "{text}");
+    assert!(text.contains(&format!("{commands}\ngap (window)")), "{text}");
     for once in ["The commands also repair problems 2, 3.", "Warning: It restarts cart.", "To do: Patch shop/web."] {
         assert_eq!(text.matches(once).count(), 1, "{once}: {text}");
     }
@@ -249,6 +251,6 @@ fn does_not_reassure_about_the_recording_of_an_older_daemon() {
     assert!(!has_doubt("--tape", "tapes/demo-tproxy/input.jsonl"));
     let file = journal(&flows(&ROUTED, &[1]));
     std::fs::remove_file(file.path().with_extension("jsonl.failures")).unwrap();
-    let text = stdout(&why(file.path(), &["shop/web"]));
+    let text = stdout(&why_at_end(file.path(), &["shop/web"]));
     assert!(text.contains("later requests may have failed") && !text.contains("no problems"), "{text}");
 }

@@ -1,6 +1,7 @@
 //! Tests the names and addresses that `why` takes.
 
 use super::flow_records::*;
+use super::{join_lines, serve, status};
 use serde_json::{Value, json};
 
 fn records() -> Vec<String> {
@@ -60,4 +61,32 @@ fn suggests_similar_names() {
         assert!(text.contains(&format!("Did you mean {meant}")), "{typed}: {text}");
     }
     assert!(!stdout(&why(file.path(), &["shop/database"])).contains("Did you mean"));
+}
+
+#[test]
+fn an_idle_workload_is_all_clear_if_a_daemon_knows_it_and_has_watched_it() {
+    let found =
+        |nodes: &[&str]| json!({"namespaces": ["shop"], "has_services": false, "nodes": nodes, "client_nodes": []});
+    let nothing = json!({"namespaces": [], "has_services": false, "nodes": [], "client_nodes": []});
+    let later = "2026-11-23T10:00:01Z";
+    for (places, since, gap) in [
+        (found(&["n1"]), later, None),
+        (found(&["n1"]), "2026-11-23T09:00:00Z", Some("window")),
+        (found(&["n1", "n2"]), later, Some("node")),
+        (nothing, later, Some("unknown-name")),
+        (json!({"error": "invalid request"}), later, Some("never-seen")),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("flows.sock");
+        // If the daemon covers the beginning of the range, `why` also asks for earlier rejections.
+        let mut answers = vec![join_lines(&[status().to_string(), lost(9, 0, 0)])];
+        answers.extend((since == later).then(|| join_lines(&[lost(9, 0, 0)])));
+        answers.push(format!("{places}\n"));
+        let server = serve(&path, answers);
+        let args = ["shop/web", "-o", "json", "--fail-on", "rejected", "--since", since, "--socket"];
+        let output = command(&args).arg(&path).output().unwrap();
+        assert_eq!(server.join().unwrap().pop().unwrap(), r#"{"locate":[{"namespace":"shop","name":"web"}]}"#);
+        let answer = answer(&output);
+        assert_eq!((answer["gaps"][0]["code"].as_str(), output.status.success()), (gap, gap.is_none()), "{answer}");
+    }
 }

@@ -77,6 +77,17 @@ async function copy(text) {
   }
 }
 
+/** Returns the line of a gap, as the commands print it. */
+export function describeGap({ code, says, remedy }) {
+  return `gap (${code}): ${says}; ${remedy}`;
+}
+
+/** Returns a caveat as a gap if it is one of `gaps`, and otherwise as a note. */
+export function describeCaveat(caveat, gaps = []) {
+  const gap = gaps.find(({ says }) => says === caveat);
+  return gap === undefined ? `Note: ${caveat}` : describeGap(gap);
+}
+
 function showExplanation(answer, flow) {
   // A flow and its failures have the same id, so the daemon may have explained another of their records.
   const isOtherRecord = (flow.isFailure || answer.failure) && answer.reason !== flow.reason;
@@ -87,7 +98,7 @@ function showExplanation(answer, flow) {
     html("ol", { class: "steps", start: answer.steps.length + 1 }, ...steps.map(showStep)));
   return [
     ...(isOtherRecord || flow.failure?.fix ? [] : showFix(answer)),
-    ...answer.caveats.map((caveat) => html("p", { class: "quiet small" }, `Note: ${caveat}`)),
+    ...answer.caveats.map((caveat) => html("p", { class: "quiet small" }, describeCaveat(caveat, answer.gaps))),
     html("h3", {}, "Steps"),
     html("ol", { class: "steps" }, ...answer.steps.map(showStep)),
     ...(isOtherRecord ? [] : answer.candidates.map(showCandidate)),

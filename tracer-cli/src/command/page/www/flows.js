@@ -1,6 +1,10 @@
 // The flows of the page, the newest last. They arrive as lines of JSON. A failure is an item like a flow, but it
 // counts requests, and several failures can have the id of one flow.
 
+import { hasProblem } from "./state.js";
+
+/** Creating an `Intl.NumberFormat` is slow, so the page reuses one. */
+export const { format: formatNumber } = new Intl.NumberFormat("en");
 /** The number of flows to keep. */
 const MAX_FLOWS = 20000;
 /** The number of extra flows that may pile up beyond `MAX_FLOWS`, so that old flows can be removed in batches. */
@@ -14,12 +18,12 @@ export class FlowStore {
   constructor() {
     this.flows = [];
     this.byKey = new Map();
-    this.lost = { events: 0, records: 0 };
-    /** The numbers of events and records that were lost before the latest reconnect. After a reconnect, `this.lost`
-        starts at zero, and the daemon usually reports the earlier losses again. To avoid counting them twice,
-        `countLost` returns the larger of `lost` and `lostBefore` instead of their sum. */
-    this.lostBefore = this.lost;
-    this.skippedLines = 0;
+    /** The server's latest conclusion (`PageConclusion` in `flow_feed.rs`). Null until the backlog is read. */
+    this.concluded = null;
+    /** What the page itself lacks of the flows that the server has concluded from. */
+    this.omissions = new Set();
+    /** The time of the latest flow that was removed to make room. */
+    this.removedUntil = "";
     this.isConnected = false;
     /** The state of the connection, for the user. */
     this.state = "connecting";
@@ -48,11 +52,10 @@ export class FlowStore {
 
   /** Reads one stream to its end. Calls `onData` for each piece of data. */
   async readStream(onData) {
-    const response = await fetch("flows");
+    const response = await fetch("feed");
     if (!response.ok) throw new Error((await response.json().catch(() => ({}))).error ?? `HTTP ${response.status}`);
     this.isConnected = true;
-    this.lostBefore = this.countLost();
-    this.lost = { events: 0, records: 0 };
+    if (this.concluded !== null) this.omissions.add("the connection was interrupted, so flows may be missing; reload the page");
     this.refusal = null;
     this.state = "live";
     const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
@@ -86,24 +89,17 @@ export class FlowStore {
     this.notify(added, this.removeOldest() || hasRevisions);
   }
 
-  /** Returns how many events and records were lost. */
-  countLost() {
-    const { lost, lostBefore } = this;
-    return { events: Math.max(lost.events, lostBefore.events), records: Math.max(lost.records, lostBefore.records) };
-  }
-
   /** Returns the flow of a line, or `null` if the line has none. */
   parseLine(line) {
     let record;
     try {
       record = JSON.parse(line);
     } catch {
-      if (line.trim() !== "") this.skippedLines += 1;
+      // The server counts such lines.
       return null;
     }
-    if (record?.lost) {
-      this.lost.events += record.lost.events;
-      this.lost.records += record.lost.records;
+    if (line.startsWith('{"concluded"')) {
+      this.concluded = record.concluded;
       return null;
     }
     if (record?.error) {
@@ -111,11 +107,7 @@ export class FlowStore {
       this.state = record.error;
       return null;
     }
-    if (record?.version !== "v1" || !record.client || !record.server) {
-      this.skippedLines += 1;
-      return null;
-    }
-    return summarize(record, line);
+    return record?.version === "v1" && record.client && record.server ? summarize(record, line) : null;
   }
 
   /** Adds a flow to the store. If its key is new, also appends the flow to the array `added`. Returns whether the flow
@@ -124,7 +116,7 @@ export class FlowStore {
     const known = this.byKey.get(flow.key);
     if (known !== undefined) {
       // A record with the same id and time is a duplicate: after a reconnect, the whole backlog arrives again.
-      if (known.time === flow.time) return false;
+      if (known.at > flow.at || known.time === flow.time) return false;
       Object.assign(known, flow);
       return true;
     }
@@ -134,10 +126,21 @@ export class FlowStore {
     return false;
   }
 
-  /** Removes the oldest flows if there are too many. Returns whether flows were removed. */
+  /** Removes the first flows if there are too many. Flows without a problem go first, because a joined journal may
+      have its problems at the beginning. Returns whether flows were removed. */
   removeOldest() {
     if (this.flows.length <= MAX_FLOWS + MAX_EXCESS) return false;
-    for (const flow of this.flows.splice(0, this.flows.length - MAX_FLOWS)) this.byKey.delete(flow.key);
+    const isKept = (flow) => flow.traffic === "app" && hasProblem(flow);
+    const excess = this.flows.length - MAX_FLOWS;
+    let problems = Math.min(excess, Math.max(0, this.flows.filter(isKept).length - MAX_FLOWS / 2));
+    let others = excess - problems;
+    if (problems > 0) this.omissions.add("the page has room for only a part of the failures; ask `mesh-tracer why`");
+    this.flows = this.flows.filter((flow) => {
+      if (isKept(flow) ? problems-- <= 0 : others-- <= 0) return true;
+      if (flow.time > this.removedUntil) this.removedUntil = flow.time;
+      this.byKey.delete(flow.key);
+      return false;
+    });
     return true;
   }
 
@@ -148,7 +151,7 @@ export class FlowStore {
 
 /** Returns `1 flow` or `2 flows`. */
 export function countOf(number, noun) {
-  return `${number} ${noun}${number === 1 ? "" : "s"}`;
+  return `${formatNumber(number)} ${noun}${number === 1 ? "" : "s"}`;
 }
 
 /** Returns the number of flows. It can exceed `flows.length`, because one item may stand for many similar flows. */
@@ -159,13 +162,6 @@ export function countFlows(flows) {
 /** Returns what the client got and Envoy's response flag, such as `503 UC` or `gRPC 14`. It may be empty. */
 export function describeResponse({ status, grpc_status: grpcStatus, response_flag: flag }) {
   return [status, flag, Number.isInteger(grpcStatus) ? `gRPC ${grpcStatus}` : null].filter(Boolean).join(" ");
-}
-
-/** Returns the number of failed requests. The client's node and the server's node may report the same requests, so the
-    result is the larger of their two sums. */
-export function countRequests(flows) {
-  const sum = (reporter) => flows.reduce((total, flow) => total + (flow.isFailure && flow.reporter === reporter ? flow.count : 0), 0);
-  return Math.max(sum("source"), sum("destination"));
 }
 
 /** Returns the whole record of a flow. */
@@ -190,6 +186,8 @@ function summarize(record, line) {
     isFailure, response,
     key: isFailure ? `${id}@${time}@${why} ${response}` : id,
     count: record.repeated?.count ?? 1,
+    // Both nodes of a connection report this value. It is null if the record may not stand for the other one.
+    handshake: isFailure || record.repeated || record.revises ? null : record.handshake ?? null,
     // The fields by which `why.js` matches the reports of two nodes. Only a record of failed requests needs them.
     match: record.failure ? matchFields(record) : null,
     ips: [client.ip, server.ip],

@@ -16,9 +16,6 @@ export function showGraph(view, flows, onFilter) {
   const edges = new Map();
   const countByNamespace = new Map();
   for (const flow of flows) {
-    // A rejected failure gets an edge, so that a namespace with failing requests does not look healthy. Other failures
-    // have the class of their flow, which is already counted.
-    if (flow.isFailure && flow.class !== "rejected") continue;
     const [from, to] = flow.namespaces;
     const key = `${from} ${to} ${flow.class} ${flow.effect}`;
     const edge = edges.get(key) ?? { from, to, class: flow.class, effect: flow.effect, count: 0 };

@@ -2,21 +2,19 @@
 // and the open flow. All views except `impact` show the flows that the filter accepts.
 
 import { CLASSES, html, mark } from "./classes.js";
-import { showDetail } from "./detail.js";
+import { describeGap, showDetail } from "./detail.js";
 import { compileFilter, toggleTerm, withTrafficTerms } from "./filter.js";
-import { FlowStore, countFlows, countRequests, fullRecord } from "./flows.js";
+import { FlowStore, countFlows, countOf, formatNumber, fullRecord } from "./flows.js";
 import { showGraph } from "./graph.js";
 import { showImpact } from "./impact.js";
 import { FlowList } from "./list.js";
+import { countAll, describeProblems } from "./problems.js";
+import { hasProblem } from "./state.js";
 import { showWhy } from "./why.js";
 
-/** Creating an `Intl.NumberFormat` is slow, so the page reuses one. */
-const { format: formatNumber } = new Intl.NumberFormat("en");
 const VIEWS = ["flows", "why", "graph", "impact"];
 /** Milliseconds between two redraws of the views `why` and `graph`, which are redrawn as a whole. */
 const REDRAW_INTERVAL = 1000;
-/** Milliseconds between two requests for the status of the daemons. */
-const STATUS_INTERVAL = 15000;
 
 const $ = (id) => document.getElementById(id);
 const store = new FlowStore();
@@ -26,8 +24,10 @@ const selection = { view: "flows", q: "", flow: "" };
 let accepts = compileFilter("");
 /** The flows that the filter accepts. */
 let acceptedFlows = [];
-/** The status of each daemon. */
-let statuses = [];
+/** The problems and the counts of `acceptedFlows`. Null if they have changed since. */
+let tally = null;
+/** Whether the page may still choose its view. It does so while it reads the backlog, unless the user has chosen. */
+let isViewOpen = true;
 let redrawTimer = null;
 
 function readAddress() {
@@ -35,17 +35,19 @@ function readAddress() {
   selection.view = VIEWS.includes(params.get("view")) ? params.get("view") : "flows";
   selection.q = params.get("q") ?? "";
   selection.flow = params.get("flow") ?? "";
+  isViewOpen &&= !params.has("view") && selection.flow === "";
 }
 
 function writeAddress() {
   const params = new URLSearchParams();
-  for (const [key, value] of Object.entries(selection)) if (value !== "" && !(key === "view" && value === "flows")) params.set(key, value);
+  for (const [key, value] of Object.entries(selection)) if (value !== "") params.set(key, value);
   history.replaceState(null, "", `#${params}`);
 }
 
 function changeSelection(change) {
   const isSameFilter = (change.q ?? selection.q) === selection.q;
   const isSameView = isSameFilter && (change.view ?? selection.view) === selection.view;
+  isViewOpen = false;
   Object.assign(selection, change);
   writeAddress();
   showSelection(isSameFilter, isSameView);
@@ -61,6 +63,7 @@ function showSelection(isSameFilter, isSameView) {
   if (!isSameFilter) {
     accepts = compileFilter(selection.q);
     acceptedFlows = store.flows.filter(accepts);
+    tally = null;
   }
   list.show(acceptedFlows);
   showOpenFlow();
@@ -87,30 +90,34 @@ function openFlow(flow) {
 }
 
 function drawView() {
-  if (selection.view === "why") showWhy($("view-why"), acceptedFlows, store.flows, selection.q, { limitations: findLimitations(), now: findNow(), hasLaterRequests: hasLaterRequests() }, openFlow);
-  if (selection.view === "graph") showGraph($("view-graph"), acceptedFlows, (filter) => changeSelection({ view: "flows", q: withTrafficTerms(filter, selection.q) }));
+  if (selection.view === "why") showWhy($("view-why"), acceptedFlows, store.flows, findTally(), selection.q, findCoverage(), openFlow);
+  if (selection.view === "graph") showGraph($("view-graph"), findTally().counted, (filter) => changeSelection({ view: "flows", q: withTrafficTerms(filter, selection.q) }));
   if (selection.view === "impact") showImpact($("view-impact"), (filter) => changeSelection({ view: "flows", q: `${filter} traffic:all` }));
 }
 
-/** Returns the end of the time that the flows cover, in milliseconds. The clock of the browser may differ from that of
-    the nodes, and says nothing about a recording. */
-function findNow() {
-  const times = store.isConnected ? statuses.filter((status) => status.time).map((status) => Date.parse(status.time)) : [];
-  return store.flows.reduce((now, flow) => Math.max(now, flow.at), Math.max(0, ...times));
+function findTally() {
+  return tally ??= countAll(acceptedFlows, store.flows);
 }
 
-/** Returns whether the daemons are known to watch more than the first request of a connection. */
-function hasLaterRequests() {
-  const daemons = statuses.filter((status) => status.hooks);
-  const readsAnswers = ({ hooks }) => !hooks.some((hook) => hook.disabled && hook.name.startsWith("cgroup_skb/"));
-  return daemons.length > 0 ? daemons.every((status) => status.failures_since && readsAnswers(status)) : store.flows.some((flow) => flow.match !== null);
+/** Returns what the flows cover. `now` is in milliseconds. The clock of the browser may differ from that of the nodes,
+    and says nothing about a recording. */
+function findCoverage() {
+  const limitations = findLimitations();
+  const now = store.flows.reduce((time, flow) => Math.max(time, flow.at), Date.parse(store.concluded?.until) || 0);
+  const first = store.flows.reduce((time, flow) => time === "" || flow.time < time ? flow.time : time, "");
+  return { limitations, now, since: store.removedUntil || first, allClear: limitations.length === 0 ? store.concluded.all_clear : null };
 }
 
 store.addListener((added, hasOtherChanges) => {
   const accepted = added.filter(accepts);
   if (hasOtherChanges) acceptedFlows = store.flows.filter(accepts);
   else acceptedFlows.push(...accepted);
+  if (hasOtherChanges || added.length > 0) tally = null;
   list.show(acceptedFlows, accepted.length);
+  // One report of a connection can be undetermined while the other one has a verdict, so only the tally decides on those.
+  const mayOpen = isViewOpen && (store.concluded !== null || accepted.some((flow) => hasProblem(flow) && flow.class !== "undetermined"));
+  if (mayOpen && findTally().problems.length > 0) changeSelection({ view: "why" });
+  isViewOpen &&= store.concluded === null;
   if (selection.flow !== "") showOpenFlow();
   redrawTimer ??= setTimeout(() => {
     redrawTimer = null;
@@ -129,19 +136,16 @@ function redrawView() {
 document.addEventListener("visibilitychange", redrawView);
 
 function showCounts() {
-  const accepted = countFlows(acceptedFlows);
-  const hidden = countFlows(store.flows) - accepted;
-  const requests = countRequests(acceptedFlows);
-  const failed = requests > 0 ? `; ${formatNumber(requests)} failed ${requests === 1 ? "request" : "requests"}` : "";
-  $("count").textContent = `${formatNumber(accepted)} flows${hidden > 0 ? `, ${formatNumber(hidden)} hidden by the filter` : ""}${failed}`;
+  const { flows, counted } = findTally();
+  const hidden = countFlows(store.flows) - countFlows(acceptedFlows);
+  const total = `${countOf(flows, "flow")}${hidden > 0 ? `, ${formatNumber(hidden)} hidden by the filter` : ""}`;
+  $("count").textContent = [total, describeProblems(findTally())].filter(Boolean).join("; ");
   const limitations = findLimitations();
-  $("state").textContent = store.isConnected && limitations.length === 0 ? describeConnection() : limitations[0] ?? store.state;
+  $("state").textContent = limitations[0] ?? describeConnection();
   $("state").title = limitations.join("\n");
   $("state").classList.toggle("trouble", limitations.length > 0);
   const countByClass = {};
-  for (const flow of acceptedFlows) if (!flow.isFailure) countByClass[flow.class] = (countByClass[flow.class] ?? 0) + flow.count;
-  // Without this, the button would show 0 while requests are rejected.
-  countByClass.rejected = (countByClass.rejected ?? 0) + countRequests(acceptedFlows.filter((flow) => flow.class === "rejected"));
+  for (const flow of counted) countByClass[flow.class] = (countByClass[flow.class] ?? 0) + flow.count;
   for (const button of $("classes").children) {
     button.querySelector("b").textContent = formatNumber(countByClass[button.name] ?? 0);
     button.setAttribute("aria-pressed", selection.q.split(/\s+/).includes(`class:${button.name}`));
@@ -151,49 +155,14 @@ function showCounts() {
 /** Returns `live` and the names of the daemons' nodes. Returns `connected` if there is no daemon status, for example
     because the flows come from a journal or a tape. */
 function describeConnection() {
-  return statuses.length === 0 ? "connected" : ["live", ...statuses.map((status) => status.node)].join(", ");
+  const { nodes } = store.concluded;
+  return nodes.length === 0 ? "connected" : ["live", ...nodes].join(", ");
 }
 
-/** Returns the reasons why flows may be missing. */
+/** Returns the reasons why flows may be missing: the state of the connection, and the gaps that the server has found. */
 function findLimitations() {
-  const messages = [];
-  if (!store.isConnected || store.refusal) messages.push(store.state);
-  const lost = store.countLost();
-  if (lost.records > 0) messages.push(`${lost.records} records were lost`);
-  if (lost.events > 0) messages.push(`${lost.events} kernel events were lost; some flows may be missing or undetermined`);
-  if (store.skippedLines > 0) messages.push(`${store.skippedLines} lines are unreadable`);
-  for (const status of statuses) {
-    const prefix = statuses.length > 1 && status.node ? `node ${status.node}: ` : "";
-    messages.push(...describeProblems(status).map((text) => prefix + text));
-  }
-  return messages;
-}
-
-/** Returns the problems of one daemon. */
-function describeProblems(status) {
-  if (status.error) return [status.error];
-  const messages = [];
-  if (!status.ready) messages.push(`the daemon is not ready yet, waiting for ${status.waiting_for.join(", ")}`);
-  for (const hook of status.hooks) if (!hook.attached && !hook.disabled) messages.push(`hook ${hook.name} is off: ${hook.off_because ?? "unknown reason"}`);
-  for (const facts of status.facts) {
-    if (facts.why) messages.push(`${facts.kind}: ${facts.state ?? "failing"}: ${facts.why}`);
-    else if (!facts.synced) messages.push(`${facts.kind}: initial sync not complete`);
-  }
-  return messages;
-}
-
-async function pollStatus() {
-  try {
-    const response = await fetch("status");
-    const lines = (await response.text()).split("\n");
-    statuses = lines.filter((line) => line !== "").map((line) => JSON.parse(line));
-  } catch {
-    statuses = [];
-  }
-  showCounts();
-  // A problem also stops if no flow arrives.
-  if (selection.view === "why") redrawView();
-  setTimeout(pollStatus, STATUS_INTERVAL);
+  const connection = !store.isConnected || store.refusal ? [store.state] : store.concluded === null ? ["reading the records"] : [];
+  return [...connection, ...store.concluded?.gaps.map(describeGap) ?? [], ...store.omissions];
 }
 
 /** Selects another row of the list. `rows` is the distance: 1 is one row down, and -1 is one row up. */
@@ -247,4 +216,3 @@ readAddress();
 showSelection(false);
 $("list").focus();
 store.follow();
-pollStatus();

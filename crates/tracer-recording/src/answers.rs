@@ -1,0 +1,103 @@
+//! Answers to the questions that need the facts. A daemon gives them from its facts, and a client from those of a tape.
+
+use std::collections::BTreeSet;
+use tracer_api::{FailedCall, Fixes, NameQuery, PodPlaces, Refusal};
+use tracer_istio::explain::{add_new, find_caveats, find_fact_caveats};
+use tracer_istio::fix::{RejectedCall, find_fix};
+use tracer_istio::mesh::facts::{Enrolment, Kind, ObjectKey, Pod};
+use tracer_istio::mesh::index::Index;
+use tracer_istio::net::Ktime;
+use tracer_istio::verdict::{Cause, Reason};
+use tracer_istio::walk;
+use tracer_istio::walk::outcome::{Call, Caveat};
+
+/// The maximum number of calls in one question. Further calls are ignored, because a daemon's kernel events have to
+/// wait while it looks for fixes.
+const FIXABLE_CALLS: usize = 128;
+/// The maximum number of names in one question.
+const MAX_NAMES: usize = 16;
+
+/// Finds fixes for these calls. The daemon of any node may have reported the calls.
+pub fn find_fixes(index: &mut Index, calls: &[FailedCall], as_of: Ktime) -> Result<Fixes, Refusal> {
+    let calls = calls.iter().take(FIXABLE_CALLS).cloned().map(FailedCall::into_call).collect::<Option<Vec<_>>>();
+    let Some(calls) = calls else {
+        let error = "cannot read the reason of a call; use the same version of mesh-tracer as the daemon".to_owned();
+        return Err(Refusal { error });
+    };
+    let rejected = calls.iter().map(|(call, reason, cause, evidence)| RejectedCall {
+        call,
+        reason: *reason,
+        cause: *cause,
+        as_of,
+        evidence: *evidence,
+    });
+    let rejected: Vec<_> = rejected.collect();
+    let fix = find_fix(index, &rejected);
+    let caveats = rejected.iter().map(|&RejectedCall { call, reason, cause, as_of, .. }| {
+        if is_predictable(reason, cause) {
+            find_caveats(index, call, reason, as_of)
+        } else {
+            find_route_caveats(index, call, as_of)
+        }
+    });
+    Ok(Fixes::new(&fix, caveats.collect()))
+}
+
+/// Returns the caveats of a call, without comparing its simulation with a recorded reason.
+fn find_route_caveats(index: &Index, call: &Call, as_of: Ktime) -> Vec<Caveat> {
+    let mut caveats = find_fact_caveats(index, call, as_of);
+    add_new(&mut caveats, walk::walk(index, call, as_of).into_iter().flat_map(|outcome| outcome.caveats));
+    caveats
+}
+
+/// Returns whether the facts alone lead to this reason. The other reasons need evidence from the kernel.
+pub fn is_predictable(reason: Reason, cause: Option<Cause>) -> bool {
+    reason.is_predictable() && cause.is_none_or(Cause::is_predictable)
+}
+
+/// Finds the nodes on which the pods with these names run, and those of their likely clients.
+pub fn locate_pods(index: &Index, names: &[NameQuery]) -> PodPlaces {
+    let names = &names[..names.len().min(MAX_NAMES)];
+    let is_in = |query: &NameQuery, key: &ObjectKey| query.namespace.as_ref().is_none_or(|own| *own == key.namespace);
+    let is_service =
+        |query: &NameQuery, key| !query.only_pod && is_in(query, key) && query.name == Some(key.name.clone());
+    let services = index.keys(Kind::Service);
+    let services = services.iter().filter(|key| names.iter().any(|query| is_service(query, key)));
+    let services: Vec<_> = services.filter_map(|key| index.service(key)).collect();
+    let mut namespaces: BTreeSet<_> = services.iter().map(|service| &service.key.namespace).collect();
+    namespaces.extend(names.iter().flat_map(|query| &query.namespace));
+    for namespace in &namespaces {
+        // A daemon reads the pods of a namespace once a look-up misses one.
+        index.pod(&ObjectKey { namespace: (*namespace).clone(), name: "".into() });
+    }
+    let is_named = |pod: &Pod| {
+        let has_name = |query: &NameQuery| {
+            query
+                .name
+                .as_ref()
+                .is_none_or(|name| *name == pod.key.name || !query.only_pod && *name == pod.workload.name)
+        };
+        names.iter().any(|query| is_in(query, &pod.key) && has_name(query))
+            || services.iter().any(|service| {
+                service.key.namespace == pod.key.namespace
+                    && !service.selector.is_empty()
+                    && service.selector.selects(&pod.labels)
+            })
+    };
+    let keys = index.keys(Kind::Pod);
+    let pods = || keys.iter().filter_map(|key| index.known_pod(key)).filter(|pod| !pod.gone && !pod.node.is_empty());
+    let mut places = PodPlaces { has_services: !services.is_empty(), ..PodPlaces::default() };
+    for pod in pods().filter(|pod| is_named(pod)) {
+        places.namespaces.insert(pod.key.namespace.clone());
+        places.nodes.insert(pod.node.clone());
+    }
+    // Every node has pods of DaemonSets, so these alone do not make it part of a question about all pods.
+    let is_everything = names.iter().any(|query| query.namespace.is_none() && query.name.is_none());
+    if is_everything {
+        places.nodes.clear();
+    }
+    let may_call = |pod: &Pod| {
+        *pod.enrolment != Enrolment::None || !is_everything && places.namespaces.contains(&pod.key.namespace)
+    };
+    PodPlaces { client_nodes: pods().filter(|pod| may_call(pod)).map(|pod| pod.node.clone()).collect(), ..places }
+}

@@ -1,0 +1,224 @@
+//! Streams the records of a source to one browser, together with what the server concludes from them.
+
+use crate::client::{DaemonClient, parse_status};
+use crate::records::{
+    RecordSource, RecordStream, SourceLine, SourceState, StreamEnd, StreamItem, TimeQuestion, TimeRange,
+};
+use futures_util::FutureExt;
+use hyper::body::{Body, Bytes, Frame};
+use jiff::Timestamp;
+use serde::Serialize;
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::sync::mpsc::{Receiver, Sender, channel};
+use tracer_api::{AllClear, Backlog, Code, Conclusion, Coverage, Gap, Line, ObserveRequest, Refusal};
+use tracer_istio::gap::GapKind;
+use tracer_program::exit::CommandError;
+
+/// The capacity of the channel that carries records to one browser. Each item is a chunk of several lines.
+const MAX_WAITING_CHUNKS: usize = 8;
+/// The number of bytes after which a chunk is sent, even if more lines are available.
+const CHUNK_SIZE: usize = 64 << 10;
+/// The time between two requests for the status of the daemons.
+const STATUS_INTERVAL: Duration = Duration::from_secs(15);
+
+/// A response body that streams the lines of a `RecordSource`.
+#[derive(Debug)]
+pub(super) struct RecordBody {
+    chunks: Receiver<Bytes>,
+}
+
+/// One status, or the reason for its lack, from each daemon.
+type Statuses = Vec<Result<String, CommandError>>;
+
+struct FlowFeed {
+    source: RecordSource,
+    stream: RecordStream,
+    state: SourceState,
+    /// Whether the browser has asked for conclusions. The route `flows` has only records.
+    concludes: bool,
+    /// Whether the backlog and the first statuses are still to come.
+    awaits: [bool; 2],
+    has_problems: bool,
+    /// The latest conclusion that was sent.
+    sent: Option<PageConclusion>,
+}
+
+/// The value of the line `{"concluded":{...}}`, which is about all lines before it.
+#[derive(Clone, PartialEq, Debug, Serialize)]
+struct PageConclusion {
+    gaps: Vec<Gap>,
+    conclusion: Code,
+    /// The words for flows that have no problem. Null if a gap may hide one.
+    all_clear: Option<&'static str>,
+    /// The nodes of the running daemons.
+    nodes: Vec<String>,
+    /// The end of the time that the daemons or the tapes cover.
+    until: Option<Timestamp>,
+}
+
+/// Returns a body with the backlog and all new lines.
+///
+/// If the browser stops reading, the channel to the browser fills up, and `mesh-tracer page` stops reading from the
+/// daemon. As with any slow reader, the daemon then skips records, reports their number, and finally disconnects.
+pub(super) async fn stream_records(
+    source: &RecordSource,
+    daemons: Option<Arc<DaemonClient>>,
+    concludes: bool,
+) -> Result<RecordBody, CommandError> {
+    let request = ObserveRequest {
+        backlog: Backlog::All,
+        follow: true,
+        since: source.default_since(),
+        ..ObserveRequest::default()
+    };
+    let stream = RecordStream::open(source, request).await?;
+    let ((sender, chunks), (status_sender, statuses)) = (channel(MAX_WAITING_CHUNKS), channel(1));
+    let (source, state, awaits) = (source.clone(), SourceState::default(), [true, daemons.is_some()]);
+    if let Some(daemons) = daemons.filter(|_| concludes) {
+        tokio::spawn(async move {
+            while !status_sender.is_closed() && status_sender.send(daemons.statuses().await).await.is_ok() {
+                tokio::time::sleep(STATUS_INTERVAL).await;
+            }
+        });
+    }
+    let mut feed = FlowFeed { source, stream, state, concludes, awaits, has_problems: false, sent: None };
+    tokio::spawn(async move {
+        let is_recorded = feed.source.is_recording();
+        let error = match feed.send_chunks(&sender, statuses).await {
+            None => return,
+            Some(Ok(StreamEnd::Complete)) if !is_recorded => Some("the daemon has stopped".to_owned()),
+            Some(Ok(StreamEnd::Tapes(_))) if concludes => None,
+            Some(Ok(end)) => Some(end.to_string()).filter(|error| !error.is_empty()),
+            Some(Err(error)) => Some(error.to_string()),
+        };
+        if let Some(error) = error {
+            // This fails only if the browser has closed the connection.
+            let _ = sender.send(Bytes::copy_from_slice(Refusal { error }.to_line().as_bytes())).await;
+        }
+        if is_recorded {
+            // Keep the response open. The page reconnects whenever the response ends, and would load the whole
+            // recording again.
+            sender.closed().await;
+        }
+    });
+    Ok(RecordBody { chunks })
+}
+
+impl FlowFeed {
+    /// Sends all lines of the stream. Returns how the stream ended, or `None` if the browser closed the connection.
+    async fn send_chunks(
+        &mut self,
+        sender: &Sender<Bytes>,
+        mut statuses: Receiver<Statuses>,
+    ) -> Option<Result<StreamEnd, CommandError>> {
+        loop {
+            let mut next = tokio::select! {
+                item = self.stream.next() => Some(item),
+                Some(statuses) = statuses.recv() => {
+                    self.set_statuses(statuses);
+                    None
+                }
+                () = sender.closed() => return None,
+            };
+            let (mut chunk, mut end) = (String::new(), None);
+            while let Some(item) = next.take() {
+                match item {
+                    Ok(StreamItem::Line(line)) => self.add_line(&line, &mut chunk),
+                    Ok(StreamItem::Status(_)) => {}
+                    Ok(StreamItem::BacklogEnd) => self.awaits[0] = false,
+                    Ok(StreamItem::End(own)) => {
+                        self.state.add_end(&own);
+                        (self.awaits[0], end) = (false, Some(Ok(own)));
+                    }
+                    Err(error) => end = Some(Err(error)),
+                }
+                // Add all lines that are available without waiting.
+                next = (end.is_none() && chunk.len() < CHUNK_SIZE).then(|| self.stream.next().now_or_never()).flatten();
+            }
+            self.add_conclusion(&mut chunk);
+            if !chunk.is_empty() && sender.send(chunk.into()).await.is_err() {
+                return None;
+            }
+            if end.is_some() {
+                return end;
+            }
+        }
+    }
+
+    fn add_line(&mut self, line: &SourceLine, chunk: &mut String) {
+        self.state.add_line(line, TimeRange::ALL);
+        self.has_problems |= matches!(&line.parsed, Ok(Line::Record(own)) if own.traffic == "app" && own.has_problem());
+        // Only this server may write a conclusion.
+        let is_forged = self.concludes && line.text.starts_with(r#"{"concluded""#);
+        chunk.push_str(if is_forged { "" } else { &line.text });
+        chunk.push('\n');
+    }
+
+    fn set_statuses(&mut self, statuses: Statuses) {
+        self.awaits[1] = false;
+        (self.state.statuses, self.state.missing_nodes) = (Vec::new(), self.stream.missing_nodes());
+        for status in statuses {
+            match status.and_then(|line| parse_status(&line)) {
+                Ok(status) => self.state.statuses.push(status),
+                Err(error) => self.state.missing_nodes.push(error.to_string()),
+            }
+        }
+    }
+
+    /// Appends the conclusion if it has changed.
+    fn add_conclusion(&mut self, chunk: &mut String) {
+        if !self.concludes || self.awaits.contains(&true) {
+            return;
+        }
+        let Self { source, state, .. } = self;
+        let lack = state.spans.whole().is_none().then(|| Gap::new(GapKind::NeverSeen, "no connection was seen"));
+        let mut coverage = Coverage::new(state.find_lack(source).or(lack));
+        let question = TimeQuestion {
+            range: TimeRange::ALL,
+            is_since_given: false,
+            is_until_given: false,
+            needs_all_records: false,
+        };
+        state.cover(source, &question, false, &mut coverage);
+        coverage.extend(state.find_other_nodes(source));
+        let concluded = PageConclusion {
+            gaps: coverage.gaps(),
+            conclusion: coverage.conclude(self.has_problems).code(),
+            all_clear: if let Conclusion::Clear(clear) = coverage.conclude(false) {
+                Some(reassure(clear))
+            } else {
+                None
+            },
+            nodes: state.statuses.iter().map(|status| status.node.to_string()).collect(),
+            until: state
+                .whole(source)
+                .map(|whole| whole.until)
+                .filter(|_| !matches!(source, RecordSource::Journal(_) | RecordSource::Store(_))),
+        };
+        if self.sent.as_ref() != Some(&concluded) {
+            chunk.push_str(&serde_json::json!({ "concluded": concluded }).to_string());
+            chunk.push('\n');
+            self.sent = Some(concluded);
+        }
+    }
+}
+
+fn reassure(_: AllClear) -> &'static str {
+    "No problems"
+}
+
+impl Body for RecordBody {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        self.chunks.poll_recv(context).map(|chunk| chunk.map(|chunk| Ok(Frame::data(chunk))))
+    }
+}

@@ -1,0 +1,154 @@
+// Groups flows into problems, and counts them. Every view takes its numbers from here. As in `mesh-tracer why`, a problem
+// counts requests if a request failed after the start of its flow, and otherwise flows.
+
+import { countFlows, countOf } from "./flows.js";
+import { hasProblem } from "./state.js";
+
+/**
+ * @typedef {object} ReportFields The further fields of `summarize` in `flows.js` that this file reads.
+ * @property {string} time
+ * @property {string} why
+ * @property {string} response
+ * @property {string} destination
+ * @property {string} caller
+ * @property {string} pair
+ * @property {?string} handshake
+ * @property {?{ code: string }} symptom
+ * @property {?{ node: string, client: ?string, servers: string[], candidates: string[] }} match
+ */
+/** @typedef {import("./state.js").Flow & ReportFields} Flow */
+/**
+ * @typedef {object} Problem
+ * @property {string} key
+ * @property {Flow} flow The newest flow that has the verdict.
+ * @property {string} to
+ * @property {number} count
+ * @property {Flow[]} failed
+ * @property {Flow[]} counted Those of `failed` whose counts add up to `count`.
+ * @property {boolean} hasRequests
+ * @property {Set<string>} responses
+ * @property {Set<string>} callers
+ * @property {string} first
+ * @property {string} last
+ * @property {Map<string, { count: number, flow: Flow }>} pairs
+ */
+
+/** Two nodes' reports of one request are in the same period of this many milliseconds, or in adjacent periods. */
+const PERIOD = 10000;
+
+/** Returns `{ problems, counted, flows }` for `flows`. `counted` has the items whose counts add up: of two nodes' reports
+    of the same calls, it has one. `allFlows` also has the flows that the filter hides, which may explain the others.
+    @param {Flow[]} flows @param {Flow[]} allFlows */
+export function countAll(flows, allFlows) {
+  const distinct = removeSecondReports(flows);
+  const problems = groupByCause(distinct.filter(hasProblem), allFlows);
+  const counted = distinct.filter((flow) => !flow.isFailure && flow.class !== "rejected");
+  // A request whose route worked has the class of its flow, which is counted already.
+  for (const problem of problems) for (const flow of problem.counted) if (flow.class === "rejected") counted.push(flow);
+  return { problems, counted, flows: countFlows(distinct) };
+}
+
+/** Returns a text such as `2 problems: 10 failed requests, 1 flow rejected`. It is empty if there is no problem.
+    @param {{ problems: Problem[] }} tally */
+export function describeProblems({ problems }) {
+  /** @param {Problem} problem */
+  const kindOf = ({ hasRequests, flow }) => hasRequests ? "" : ["rejected", "undetermined"].includes(flow.class) ? flow.class : "with a symptom";
+  const parts = ["", "rejected", "undetermined", "with a symptom"].map((kind) => {
+    const count = sumCounts(problems.filter((problem) => kindOf(problem) === kind));
+    return count > 0 && (kind === "" ? countOf(count, "failed request") : `${countOf(count, "flow")} ${kind}`);
+  });
+  return problems.length === 0 ? "" : `${countOf(problems.length, "problem")}: ${parts.filter(Boolean).join(", ")}`;
+}
+
+/** Keeps one of the two reports that joined recordings have of a connection between nodes: a rejection, or else one with
+    a verdict, or else the source's.
+    @param {Flow[]} flows */
+function removeSecondReports(flows) {
+  const destinations = new Map();
+  for (const flow of flows) if (flow.reporter === "destination" && flow.handshake !== null) destinations.set(flow.handshake, flow);
+  if (destinations.size === 0) return flows;
+  /** @param {Flow} flow */
+  const rank = (flow) => flow.class === "rejected" ? (flow.reason ? 3 : 2) : flow.class === "undetermined" ? 0 : 1;
+  const removed = new Set();
+  for (const flow of flows) {
+    const other = flow.reporter === "source" ? destinations.get(flow.handshake) : undefined;
+    if (other !== undefined) removed.add(rank(other) > rank(flow) ? flow : other);
+  }
+  return flows.filter((flow) => !removed.has(flow));
+}
+
+/** Returns a function that takes a flow, and returns the flow whose verdict applies to it. The client's node and the
+    server's node may report the same failed requests. The function then returns the report with the reason. If both
+    have the reason, it returns the server's report.
+    @param {Flow[]} allFlows @returns {(flow: Flow) => Flow} */
+function matchReports(allFlows) {
+  const reports = new Map();
+  /** @param {Flow} flow */
+  const periodOf = (flow) => Math.floor(Date.parse(flow.time) / PERIOD);
+  /** @param {Flow} flow */
+  const verdictOf = (flow) => flow.symptom ? `${flow.symptom.code} ${flow.response}` : flow.reason;
+  for (const flow of allFlows) {
+    if (flow.match === null || !verdictOf(flow)) continue;
+    const prefix = `${flow.reporter} ${verdictOf(flow)} ${periodOf(flow)}`;
+    for (const server of flow.match.servers) {
+      for (const client of [flow.match.client, "any"]) reports.set(`${prefix} ${server} ${client}`, flow);
+    }
+  }
+  return (flow) => {
+    const isSource = flow.reporter === "source";
+    if (flow.match === null || (verdictOf(flow) && !isSource)) return flow;
+    const { servers, client, candidates } = flow.match;
+    const period = periodOf(flow);
+    for (const verdict of verdictOf(flow) ? [verdictOf(flow)] : candidates) {
+      const prefixes = [period, period + 1, period - 1].map((near) => `${isSource ? "destination" : "source"} ${verdict} ${near}`);
+      const suffixes = servers.flatMap((server) => (client === null ? ["any"] : [client, null]).map((other) => `${server} ${other}`));
+      for (const prefix of prefixes) {
+        for (const suffix of suffixes) {
+          const other = reports.get(`${prefix} ${suffix}`);
+          if (other !== undefined && other.match.node !== flow.match.node) return other;
+        }
+      }
+    }
+    return flow;
+  };
+}
+
+/** @param {{ count: number }[]} items */
+function sumCounts(items) {
+  return items.reduce((sum, { count }) => sum + count, 0);
+}
+
+/** @param {Flow[]} failed @param {Flow[]} allFlows */
+function groupByCause(failed, allFlows) {
+  /** @type {Map<string, Problem>} */
+  const groups = new Map();
+  const findVerdict = matchReports(allFlows);
+  for (const flow of failed) {
+    const verdict = findVerdict(flow);
+    const key = `${verdict.class} ${verdict.why} ${verdict.destination}`;
+    let group = groups.get(key);
+    if (group === undefined) {
+      group = { key, count: 0, counted: [], failed: [], callers: new Set(), flow: verdict, to: verdict.destination, hasRequests: false, responses: new Set(), first: flow.time, last: flow.time, pairs: new Map() };
+      groups.set(key, group);
+    }
+    group.failed.push(flow);
+    group.callers.add(flow.caller);
+    group.hasRequests ||= flow.isFailure;
+    if (verdict.response !== "") group.responses.add(verdict.response);
+    if (verdict.time >= group.flow.time) group.flow = verdict;
+    // `flows` is not always sorted by time: when a newer record updates a flow, the flow keeps its place in the array.
+    if (flow.time < group.first) group.first = flow.time;
+    if (flow.time > group.last) group.last = flow.time;
+    const pair = group.pairs.get(flow.pair);
+    if (pair === undefined) group.pairs.set(flow.pair, { count: flow.count, flow });
+    else Object.assign(pair, { count: pair.count + flow.count, flow });
+  }
+  for (const group of groups.values()) {
+    // Both nodes may report the same requests, so only the node with more of them counts.
+    const [flows, source, destination] = ["flows", "source", "destination"].map((side) =>
+      group.failed.filter((flow) => (flow.match === null ? "flows" : flow.reporter) === side));
+    group.counted = flows.concat(sumCounts(destination) > sumCounts(source) ? destination : source);
+    group.count = sumCounts(group.counted);
+  }
+  return [...groups.values()];
+}

@@ -1,0 +1,116 @@
+//! Finds the gaps of an answer of `why` that concern its subject. `SourceState` finds those of the source.
+
+use super::flows::SearchResult;
+use super::subject::ALL_PODS;
+use crate::command::ClassGuard;
+use crate::command::text::count;
+use crate::records::{RecordSource, TimeQuestion, list_nodes};
+use tracer_api::{Coverage, Gap, Limitation, PodPlaces, ProblemState, WhyAnswer};
+use tracer_istio::gap::GapKind;
+use tracer_istio::net::Name;
+
+pub(super) fn find_coverage(
+    result: &SearchResult,
+    answer: &WhyAnswer,
+    source: &RecordSource,
+    mut question: TimeQuestion,
+) -> Coverage {
+    let state = &result.state;
+    let has_records = answer.flows > 0 || answer.hidden_requests > 0 || answer.problems().next().is_some();
+    let exists = result.places.as_ref().is_some_and(|places| !places.namespaces.is_empty());
+    let lack = (!has_records && !exists).then(|| describe_lack(answer, result.places.as_ref(), source));
+    let mut coverage = Coverage::new(state.find_lack(source).or(lack));
+    if answer.application_flows == 0 && answer.problems().next().is_none() {
+        let others = if answer.flows > 0 { ", but for health checks, scrapes or the control plane's" } else { "" };
+        let says =
+            format!("no connection was opened{others}; an older connection gets a record only if a request fails");
+        coverage.add_note(GapKind::NeverSeen, says);
+        // Silence proves something only if a daemon has watched for the whole time.
+        question.is_since_given |= !source.is_recording();
+    }
+    let is_failing = answer.troubles.iter().any(|own| own.state == ProblemState::Failing && own.class == "rejected");
+    state.cover(source, &question, is_failing, &mut coverage);
+    check_nodes(result, source, &mut coverage);
+    if result.unnamed_problems > 0 {
+        let records = count(result.unnamed_problems, "record");
+        let says = format!("{records} of a problem may be about {}, because a pod was not known", answer.subject);
+        coverage.add(Gap::new(GapKind::Facts, says).with_remedy("ask without a name"));
+    }
+    if result.flow_losses > 0 && state.lost.events == 0 {
+        let says = format!("kernel events were lost during {}", count(result.flow_losses, "flow"));
+        coverage.add(Gap::new(GapKind::EventsLost, says));
+    }
+    result.assumptions.iter().for_each(|assumption| coverage.add_note(GapKind::MeshConfig, assumption));
+    coverage
+}
+
+/// Returns a gap if the guard would pass undetermined flows that may have a class for which it fails.
+pub(super) fn find_open_outcome(answer: &WhyAnswer, guard: &ClassGuard) -> Option<Gap> {
+    let open = answer.troubles.iter().filter(|problem| problem.class == "undetermined");
+    let is_failed = answer.troubles.iter().any(|problem| guard.fails_on(&problem.class));
+    guard.find_open_outcome(open.flat_map(|problem| &problem.candidates)).filter(|_| !is_failed)
+}
+
+/// Returns the failures that the probes cannot see, whatever the state of the daemons is.
+pub(super) fn blind_spots() -> Vec<Limitation> {
+    let limitation = |kind: GapKind, says: &str| Limitation { code: kind.code().into(), says: says.to_owned() };
+    vec![
+        limitation(GapKind::ApplicationTls, "answers inside the application's own TLS"),
+        limitation(GapKind::GrpcStatus, "gRPC statuses that HPACK compressed to an index"),
+    ]
+}
+
+/// Returns the gap of a subject that has no record, and no pod that facts confirm. `places` is `None` without facts.
+fn describe_lack(answer: &WhyAnswer, places: Option<&PodPlaces>, source: &RecordSource) -> Gap {
+    let subject = &answer.subject;
+    let elsewhere = match source {
+        RecordSource::AllNodes(..) | RecordSource::Store(_) => "",
+        RecordSource::Socket(_) => ", or ask all nodes with -A",
+        RecordSource::Journal(_) | RecordSource::Tape(_) => ", or add the recording of its node",
+    };
+    let check_name = format!("check the name with `mesh-tracer observe`{elsewhere}");
+    match places {
+        _ if subject == ALL_PODS => Gap::new(GapKind::NeverSeen, "no connection was seen in this time range"),
+        Some(PodPlaces { has_services: true, .. }) => {
+            Gap::new(GapKind::NeverSeen, format!("{subject} has no record, and its Service selects no running pod"))
+                .with_remedy("check the Service's selector and its pods")
+        }
+        Some(_) => Gap::new(GapKind::UnknownName, format!("{subject} matches no record and no running pod"))
+            .with_remedy(check_name),
+        None if !answer.similar_names.is_empty() => {
+            Gap::new(GapKind::UnknownName, format!("{subject} matches no record")).with_remedy(check_name)
+        }
+        None => Gap::new(GapKind::NeverSeen, format!("{subject} has no record: it is idle, or it has another name"))
+            .with_remedy(check_name),
+    }
+}
+
+/// Checks for nodes that were not read. A call that fails on its client's node has a record only there.
+fn check_nodes(result: &SearchResult, source: &RecordSource, coverage: &mut Coverage) {
+    let read = result.state.nodes();
+    let remedy = match source {
+        RecordSource::Store(_) => return,
+        RecordSource::Socket(_) => "ask all nodes with -A",
+        RecordSource::AllNodes(..) => "run a daemon there",
+        RecordSource::Journal(_) | RecordSource::Tape(_) => "add the recordings of the other nodes",
+    };
+    let gap = |says: String| Gap::new(GapKind::Node, says).with_remedy(remedy);
+    let places = result.places.iter().flat_map(|places| places.nodes.union(&places.client_nodes));
+    let missing: Vec<&str> = places.map(Name::as_str).filter(|node| !read.contains(node)).collect();
+    if matches!(source, RecordSource::AllNodes(..)) && (missing.is_empty() || !result.state.missing_nodes.is_empty()) {
+        return;
+    }
+    let lacks_nodes = result.count_cluster_nodes().map(|nodes| nodes > read.len() as u64);
+    if !missing.is_empty() {
+        coverage.add(gap(format!(
+            "the records of {} are missing, where the subject or its likely clients run",
+            list_nodes(&missing)
+        )));
+    } else if let Some(peer) = result.flows.find_unseen_peer().filter(|_| lacks_nodes != Some(false)) {
+        coverage.add(gap(format!("{peer} runs on a node that was not read")));
+    } else if lacks_nodes == Some(true) {
+        // An older daemon cannot tell where the subject runs.
+        let is_unknown = result.places.is_none() && !source.is_recording();
+        coverage.add_if(is_unknown, gap("the cluster has further nodes, which were not read".to_owned()));
+    }
+}

@@ -1,0 +1,333 @@
+//! What a source shows about itself while it is read, and the gaps that follow from that (`docs/records.md#gaps`).
+
+use super::daemon_history::{DaemonHistory, check_state, check_window};
+use super::time_spans::{TimeQuestion, TimeRange, TimeSpans, run_of};
+use super::{RecordSource, SourceLine, StreamEnd, has_failure_journals};
+use crate::units::count;
+use jiff::{SignedDuration, Timestamp};
+use serde::Deserialize;
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use tracer_api::{Coverage, Gap, InvalidLine, Line, Loss, Status};
+use tracer_istio::gap::GapKind;
+use tracer_istio::mesh::facts::Kind;
+use tracer_istio::net::Name;
+use tracer_recording::replay::PlayedTape;
+use tracer_text::{object_name, read_json};
+
+/// The largest number of nodes that one gap names.
+const MAX_NAMED_NODES: usize = 5;
+/// The longest time by which a verdict follows its kernel events.
+const VERDICT_DELAY: SignedDuration = SignedDuration::from_secs(15);
+/// How much later than its last input a tape may end. Its end mark shows that no input is missing, but has no time.
+const TAPE_PRECISION: SignedDuration = SignedDuration::from_secs(2);
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SourceState {
+    pub(crate) statuses: Vec<Status>,
+    /// The number of daemons whose version is too old to send a status.
+    without_status: u64,
+    /// One message for each node that did not answer.
+    pub(crate) missing_nodes: Vec<String>,
+    tapes: Vec<Arc<PlayedTape>>,
+    /// The time of the lines of a journal, a store or a daemon, or that of the inputs of a tape.
+    pub(crate) spans: TimeSpans,
+    /// The part of `spans` that is not only from a failure journal. `None` unless a failure journal was read apart.
+    pub(super) full_spans: Option<TimeSpans>,
+    /// The nodes whose records show that their daemon watched more than the first request of a connection.
+    pub(super) thorough_nodes: BTreeSet<String>,
+    /// The losses that can concern the time range.
+    pub(crate) lost: Loss,
+    pub(crate) invalid: u64,
+    /// The number of lines in another version of the record format.
+    pub(crate) other_version: u64,
+    /// The time of the previous record.
+    pub(crate) previous: Option<Timestamp>,
+}
+
+/// The keys of a notice of loss that `Line::Lost` lacks.
+#[derive(Deserialize)]
+pub(super) struct NoticeOrigin {
+    pub(super) time: Timestamp,
+    pub(super) node: Name,
+}
+
+impl SourceState {
+    pub(crate) fn add_status(&mut self, status: Option<Box<Status>>) {
+        match status {
+            // A stream that follows a node gets another status after each reconnect.
+            Some(status) => match self.statuses.iter_mut().find(|known| known.node == status.node) {
+                Some(known) => *known = *status,
+                None => self.statuses.push(*status),
+            },
+            None => self.without_status += 1,
+        }
+    }
+
+    /// Adds the time that a line covers, and what the line reports as lost.
+    pub(crate) fn add_line(&mut self, line: &SourceLine, range: TimeRange) {
+        match &line.parsed {
+            Ok(Line::Record(record)) => {
+                self.add_time(&record.node, &record.id, record.time);
+                if record.failure.is_some() {
+                    self.thorough_nodes.insert(record.node.to_string());
+                }
+            }
+            Ok(Line::Lost(loss)) if loss.is_zero() => {}
+            Ok(Line::Lost(_)) => {
+                if let Ok(NoticeOrigin { time, node }) = read_json(line.text.as_bytes()) {
+                    self.spans.add_notice(&node, time);
+                }
+            }
+            Err(_) => {}
+        }
+        self.count_missing(line, range);
+    }
+
+    pub(crate) fn add_time(&mut self, node: &str, id: &str, time: Timestamp) {
+        self.spans.add(node, run_of(id), TimeRange::at(time));
+        self.previous = Some(time);
+    }
+
+    /// Counts a line that cannot be read, or the losses of a notice.
+    pub(crate) fn count_missing(&mut self, line: &SourceLine, TimeRange { since, until }: TimeRange) {
+        match &line.parsed {
+            Ok(Line::Record(record)) => self.previous = Some(record.time),
+            Ok(Line::Lost(Loss { events, records })) => {
+                let time = read_json(line.text.as_bytes()).map_or(since, |NoticeOrigin { time, .. }| time);
+                // A notice of lost records comes only with the next record that can be written, however late that is.
+                let has_records = time <= until || self.previous.is_none_or(|last| last <= until || last > time);
+                let has_events = time.duration_since(until) <= VERDICT_DELAY;
+                self.lost += Loss {
+                    events: if has_events && since.duration_since(time) <= VERDICT_DELAY { *events } else { 0 },
+                    records: if has_records && time >= since { *records } else { 0 },
+                };
+            }
+            Err(InvalidLine::Version(_)) => self.other_version += 1,
+            Err(InvalidLine::Json(_)) => self.invalid += 1,
+        }
+    }
+
+    pub(crate) fn add_end(&mut self, end: &StreamEnd) {
+        match end {
+            StreamEnd::Complete | StreamEnd::Disconnected => {}
+            StreamEnd::MissingNodes(messages) => self.missing_nodes.extend(messages.iter().cloned()),
+            StreamEnd::Tapes(tapes) => {
+                // A tape shows when its daemon watched, also while nothing happened.
+                self.spans = TimeSpans::default();
+                self.spans.end_precision = TAPE_PRECISION;
+                for (number, tape) in (0..).zip(tapes) {
+                    if let Some((since, until)) = tape.span {
+                        self.spans.add(&tape.header.node, Some(number), TimeRange { since, until });
+                    }
+                }
+                self.tapes.clone_from(tapes);
+            }
+        }
+    }
+
+    /// Returns the nodes whose records were read.
+    pub(crate) fn nodes(&self) -> BTreeSet<&str> {
+        self.statuses.iter().map(|status| status.node.as_str()).chain(self.spans.nodes()).collect()
+    }
+
+    /// Returns the number of nodes in the facts of the daemons.
+    pub(crate) fn count_cluster_nodes(&self) -> Option<u64> {
+        let facts = self.statuses.iter().flat_map(|status| &status.facts);
+        facts.filter(|facts| facts.kind == Kind::Node.name()).map(|facts| facts.objects).max()
+    }
+
+    /// Returns the gap of an answer about any pods, if one daemon or some tapes stand for a cluster with further nodes.
+    pub(crate) fn find_other_nodes(&self, source: &RecordSource) -> Option<Gap> {
+        let read = self.nodes();
+        let mesh_nodes: BTreeSet<&str> =
+            self.tapes.iter().flat_map(|tape| &tape.mesh_nodes).map(Name::as_str).collect();
+        let missing: Vec<&str> = mesh_nodes.difference(&read).copied().collect();
+        if matches!(source, RecordSource::Socket(_)) && self.count_cluster_nodes() > Some(1) {
+            let gap = Gap::new(GapKind::Node, "the cluster has further nodes, which were not read");
+            return Some(gap.with_remedy("ask all nodes with -A"));
+        }
+        let says = format!("pods of the mesh also run on {}", list_nodes(&missing));
+        (!missing.is_empty()).then(|| Gap::new(GapKind::Node, says).with_remedy("add the tapes of all nodes"))
+    }
+
+    /// Returns the time for which any node has records.
+    pub(crate) fn whole(&self, source: &RecordSource) -> Option<TimeRange> {
+        if matches!(source, RecordSource::Store(_)) {
+            return Some(TimeRange::ALL);
+        }
+        let of_daemon = |status: &Status| TimeRange { since: DaemonHistory::of(status).failures, until: status.time };
+        self.statuses.iter().map(of_daemon).reduce(TimeRange::join).or_else(|| self.spans.whole())
+    }
+
+    /// Returns the part of `range` for which all nodes have all failures and rejected flows.
+    pub(crate) fn covered(&self, source: &RecordSource, range: TimeRange) -> Option<TimeRange> {
+        match source {
+            RecordSource::Journal(_) | RecordSource::Tape(_) => self.spans.shared(range),
+            RecordSource::Store(_) => Some(range),
+            RecordSource::Socket(_) | RecordSource::AllNodes(..) => {
+                let since = self.statuses.iter().map(|status| DaemonHistory::of(status).failures).max();
+                let until = self.statuses.iter().map(|status| status.time).max().unwrap_or(range.until);
+                range.intersect(TimeRange { since: since.or_else(|| Some(self.spans.whole()?.since))?, until })
+            }
+        }
+    }
+
+    /// Returns the gap if a recording has nothing at all.
+    pub(crate) fn find_lack(&self, source: &RecordSource) -> Option<Gap> {
+        let is_file = matches!(source, RecordSource::Journal(_) | RecordSource::Tape(_));
+        (is_file && self.spans.whole().is_none()).then(|| Gap::new(GapKind::NoEvidence, "the recording is empty"))
+    }
+
+    /// Adds what the source lacks. `is_failing` means that the answer shows rejections that go on. Failed requests that
+    /// a daemon cannot see would then change neither the conclusion nor a guard.
+    pub(crate) fn cover(&self, source: &RecordSource, question: &TimeQuestion, is_failing: bool, to: &mut Coverage) {
+        let mut found: Vec<_> = self.find_losses().map(|gap| (true, gap)).collect();
+        found.extend(
+            self.missing_nodes
+                .iter()
+                .map(|message| (true, Gap::new(GapKind::Node, message).with_remedy("see `mesh-tracer status -A`"))),
+        );
+        if !self.missing_nodes.is_empty() || self.find_lack(source).is_some() {
+            found.push((false, Gap::new(GapKind::Window, "the time range lacks the records of a node")));
+        }
+        found.extend(self.tapes.iter().flat_map(|tape| check_tape(tape, question)));
+        if source.is_recording() {
+            found.extend(self.check_recording(source, question));
+        } else {
+            found.extend(self.check_daemons(source, question));
+        }
+        for (bears, gap) in found {
+            let is_of_later_requests =
+                [GapKind::LaterRequests, GapKind::FirstBytes].map(GapKind::code).contains(&&*gap.code);
+            to.add_if(bears && !(is_failing && is_of_later_requests), gap);
+        }
+    }
+
+    pub(crate) fn find_losses(&self) -> impl Iterator<Item = Gap> {
+        let Self { lost: Loss { events, records }, invalid, other_version, .. } = *self;
+        let skipped = format!(
+            "skipped {} and {} of another version",
+            count(invalid, "invalid line"),
+            count(other_version, "line")
+        );
+        let events_lost = format!("{events} kernel events were lost, so flows may be missing or undetermined");
+        let all = [
+            (events, GapKind::EventsLost, events_lost),
+            (records, GapKind::RecordsLost, format!("{records} records were lost")),
+            (invalid + other_version, GapKind::LinesSkipped, skipped),
+        ];
+        all.into_iter().filter(|(number, ..)| *number > 0).map(|(_, kind, says)| Gap::new(kind, says))
+    }
+
+    fn check_daemons(&self, source: &RecordSource, question: &TimeQuestion) -> Vec<(bool, Gap)> {
+        // The first text stands for all that are like it, so begin with the daemon whose failures begin latest.
+        let mut statuses: Vec<&Status> = self.statuses.iter().collect();
+        statuses.sort_by_key(|status| (Reverse(DaemonHistory::of(status).failures), &status.node));
+        let own = statuses.into_iter().flat_map(|status| {
+            // Without a time, the question is about the backlog.
+            let window = (question.range.since > Timestamp::MIN).then(|| check_window(status, question));
+            let found = window.into_iter().flatten().chain(check_state(status));
+            found.map(|(bears, gap)| (status.node.as_str(), bears, gap))
+        });
+        let mut found = merge_nodes(own, matches!(source, RecordSource::AllNodes(..)));
+        if self.without_status > 0 {
+            let daemons = count(self.without_status, "daemon");
+            let says = format!("{daemons} of an older version did not send the state of the probes and facts");
+            found.push((true, Gap::new(GapKind::Status, says)));
+        }
+        found
+    }
+
+    fn check_recording(&self, source: &RecordSource, question: &TimeQuestion) -> Vec<(bool, Gap)> {
+        let mut found = Vec::new();
+        // A store sends only the records in the range, so there is no way to see how far back its data goes.
+        if !matches!(source, RecordSource::Store(_)) {
+            let has_many = self.spans.nodes().nth(1).is_some();
+            found = merge_nodes(self.spans.check(question), has_many);
+            let spans = self.full_spans.as_ref().and_then(|spans| spans.shared(TimeRange::ALL));
+            let beginning = spans.map(|spans| spans.since).filter(|beginning| *beginning > question.range.since);
+            let failures = self.spans.shared(TimeRange::ALL).map(|spans| spans.since);
+            if self.full_spans.is_some() && failures.is_some() && (spans.is_none() || beginning > failures) {
+                let before = beginning.map(|time| format!("before {time:.0}, ")).unwrap_or_default();
+                let says = format!("{before}the recording has only failures and rejected flows");
+                found.push((question.needs_all_records, Gap::new(GapKind::Window, says)));
+            }
+        }
+        let says = "a recording does not show whether all hooks were attached and all facts were up to date; \
+                    `mesh-tracer status` shows this for a running daemon";
+        found.push((false, Gap::new(GapKind::Status, says)));
+        let is_thorough = match source {
+            RecordSource::Tape(_) => true,
+            RecordSource::Journal(paths) if has_failure_journals(paths) => true,
+            _ => self.spans.nodes().all(|node| self.thorough_nodes.contains(node)),
+        };
+        if !is_thorough {
+            let says = "the records may be from an older daemon, which saw only the first request of a connection";
+            let remedy = "keep FILE.failures beside the journal, or ask a running daemon";
+            found.push((true, Gap::new(GapKind::LaterRequests, says).with_remedy(remedy)));
+        }
+        found
+    }
+}
+
+fn check_tape(tape: &PlayedTape, question: &TimeQuestion) -> Vec<(bool, Gap)> {
+    let PlayedTape { file: _, header, counts, has_later_requests, span, cut, damage, mesh_nodes: _ } = tape;
+    let of_tape =
+        |kind, says: &dyn std::fmt::Display| Gap::new(kind, format!("node {}: {says}", object_name(&header.node)));
+    let mut found = Vec::new();
+    if let Some(cut) = cut {
+        let bears = span.is_none_or(|(_, end)| end.duration_since(question.range.until) <= VERDICT_DELAY);
+        found.push((
+            bears,
+            of_tape(GapKind::Window, cut).with_remedy("copy the tape again once its daemon has stopped"),
+        ));
+    }
+    if let Some(damage) = damage {
+        found.push((true, of_tape(GapKind::LinesSkipped, damage)));
+        found.push((false, of_tape(GapKind::Window, &"a part of the tape's time is missing")));
+    }
+    if let Some(first) = counts.unreadable.first() {
+        let says =
+            format!("{} of the tape cannot be read, such as {first}", count(counts.unreadable.len() as u64, "object"));
+        found.push((true, of_tape(GapKind::Facts, &says).with_remedy("use the mesh-tracer that wrote the tape")));
+    }
+    if !has_later_requests {
+        let says = "the tape is from an older daemon, which saw only the first request of a connection";
+        found.push((true, Gap::new(GapKind::LaterRequests, says).with_remedy("upgrade the daemon")));
+    }
+    if !header.engine.first_bytes {
+        let says = "the daemon ran with `--first-bytes off`, so it read no HTTP or gRPC status";
+        found.push((true, Gap::new(GapKind::FirstBytes, says)));
+    }
+    found
+}
+
+/// Merges the gaps whose texts differ only in digits, such as a count or a time, and keeps the first text.
+fn merge_nodes<'n>(gaps: impl IntoIterator<Item = (&'n str, bool, Gap)>, names_nodes: bool) -> Vec<(bool, Gap)> {
+    let mut merged: Vec<(bool, Gap, Vec<&str>)> = Vec::new();
+    let mut positions = HashMap::new();
+    for (node, bears, gap) in gaps {
+        let without_numbers: String = gap.says.chars().filter(|c| !c.is_ascii_digit()).collect();
+        let position = *positions.entry((bears, gap.code.clone(), without_numbers)).or_insert(merged.len());
+        match merged.get_mut(position) {
+            Some((.., nodes)) => nodes.extend((nodes.last() != Some(&node)).then_some(node)),
+            None => merged.push((bears, gap, vec![node])),
+        }
+    }
+    let name = |(bears, gap, nodes): (bool, Gap, Vec<&str>)| {
+        (bears, if names_nodes { Gap { says: format!("{}: {}", list_nodes(&nodes), gap.says), ..gap } } else { gap })
+    };
+    merged.into_iter().map(name).collect()
+}
+
+/// Returns a text such as `node n1`, or `nodes n1, n2, n3, n4, n5 and 2 others`.
+pub(crate) fn list_nodes(nodes: &[&str]) -> String {
+    let names: Vec<Name> = nodes.iter().take(MAX_NAMED_NODES).map(|node| object_name(node)).collect();
+    let others = match nodes.len().saturating_sub(MAX_NAMED_NODES) {
+        0 => String::new(),
+        others => format!(" and {}", count(others as u64, "other")),
+    };
+    format!("{} {}{others}", if nodes.len() == 1 { "node" } else { "nodes" }, names.join(", "))
+}
