@@ -3,15 +3,17 @@
 //! New objects are created in full. Existing ones are patched, so that they keep all fields that the fix does not
 //! change.
 
+mod limits;
 mod network_policy;
 mod patch;
 mod plan;
 mod restart;
 
+pub use limits::FixLimits;
 pub use plan::{ClusterFlags, FixStep, ObjectRef, Plan};
 
 use crate::line::json_line;
-use crate::{Code, FixLimits, JsonLine};
+use crate::{Code, JsonLine};
 use patch::ObjectPatch;
 use restart::ClientRestart;
 use serde::{Deserialize, Deserializer, Serialize};

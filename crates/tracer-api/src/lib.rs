@@ -10,6 +10,7 @@ mod network_policy;
 mod record;
 mod encode;
 mod socket;
+mod batch;
 mod explain;
 mod fix;
 mod impact;
@@ -18,14 +19,12 @@ mod why;
 mod analyze;
 
 pub use analyze::{AnalyzeAnswer, Finding, FindingCall, ManifestChange, ManifestPlace, Severity};
+pub use batch::{BatchError, BatchQuestion, InvalidQuestion};
 pub use coverage::{AllClear, Conclusion, Coverage, Gap, GuardStatus, Limitation};
 pub use encode::{Origin, PublicCode};
-pub use explain::{
-    BatchError, BatchQuestion, CallDestination, CallSource, CandidatePath, ExplainAnswer, Hop, HopAddress,
-    InvalidQuestion, LikelyCase, Step,
-};
+pub use explain::{CallDestination, CallSource, CandidatePath, ExplainAnswer, Hop, HopAddress, LikelyCase, Step};
 pub use fix::{
-    Advice, CallFix, CallLookup, Calls, ClusterFlags, FailedCall, Fix, FixReport, FixStep, Fixes, ObjectRef,
+    Advice, CallFix, CallLookup, Calls, ClusterFlags, FailedCall, Fix, FixLimits, FixReport, FixStep, Fixes, ObjectRef,
     PatchedVerdict, Plan,
 };
 pub use impact::{
@@ -43,7 +42,7 @@ pub use socket::{
     Backlog, DaemonVersion, EventCount, ExportStatus, FactsStatus, Hook, IstioVersion, KubernetesEventCounts,
     MemoryUsage, NameQuery, ObserveRequest, PodPlaces, RecordCounts, Refusal, Request, SearchTexts, Status, Versions,
 };
-pub use why::{Example, FixLimits, ObserveConclusion, Problem, ProblemState, WhyAnswer};
+pub use why::{Example, ObserveConclusion, Problem, ProblemState, WhyAnswer};
 
 use std::borrow::Cow;
 

@@ -2,6 +2,7 @@
 
 use std::fmt::{self, Write as _};
 use tracer_istio::gap::{GapGroup, GapKind};
+use tracer_objects::ObjectKind;
 use tracer_objects::fields::list_unsimulated_rows;
 
 const PREFACE: &str = "\
@@ -56,7 +57,7 @@ fn write_kinds(document: &mut String) -> fmt::Result {
 
 fn write_fields(document: &mut String) -> fmt::Result {
     document.push_str(FIELDS);
-    for row in list_unsimulated_rows() {
+    for row in list_unsimulated_rows(&ObjectKind::ALL.map(ObjectKind::name)) {
         let star = if row.is_marked { "" } else { "\\*" };
         let paths: Vec<_> = row.paths.iter().map(|path| format!("`{path}`{star}")).collect();
         writeln!(document, "| {} | {} | {} |", row.owner, paths.join(", "), row.note)?;

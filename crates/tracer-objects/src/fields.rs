@@ -9,18 +9,18 @@ mod search;
 mod table;
 
 pub use audit::{UnsimulatedRow, find_missing_rows, list_unsimulated_rows};
+pub use search::FieldMark;
 
-use crate::object::{FieldMark, Object, ObjectKind, ProxyConfig};
 use search::FieldSearch;
 use table::{FieldEffect, FieldRow, TABLE};
 use tracer_istio::mesh::facts::{FieldScope, UnsimulatedField};
 
 /// Returns the marks for the `spec` of an object.
-pub(crate) fn mark_spec<'de>(kind: ObjectKind, object: impl serde::Deserializer<'de>) -> Vec<FieldMark> {
+pub(crate) fn mark_spec<'de>(kind: &'static str, object: impl serde::Deserializer<'de>) -> Vec<FieldMark> {
     if !has_rows(kind) {
         return Vec::new();
     }
-    FieldSearch::in_spec(kind.name(), &mut <dyn erased_serde::Deserializer<'_>>::erase(object)).marks
+    FieldSearch::in_spec(kind, &mut <dyn erased_serde::Deserializer<'_>>::erase(object)).marks
 }
 
 /// Returns the marks for a mesh configuration.
@@ -39,8 +39,8 @@ pub(crate) fn mark_unread_proxy_config(text: &str) -> FieldMark {
     FieldMark { path, row: String::new(), digest: search::digest(text) }
 }
 
-fn has_rows(kind: ObjectKind) -> bool {
-    TABLE.rows(kind.name()).is_some()
+fn has_rows(kind: &str) -> bool {
+    TABLE.rows(kind).is_some()
 }
 
 /// Returns whether this is the key of a label or annotation of Istio.
@@ -73,29 +73,31 @@ fn metadata_path(map: &str, key: &str) -> String {
     format!("metadata.{map}[{key}]")
 }
 
-/// Returns the facts about an object's marks, labels and annotations.
-pub(crate) fn lower_marks(object: &Object) -> Vec<UnsimulatedField> {
-    let (kind, metadata) = (object.kind(), object.metadata());
-    let embedded = match object {
-        Object::ConfigMap(config_map) => config_map.data.mesh.as_ref().map(|mesh| mesh.0.unsimulated.clone()),
-        Object::Pod(_) => ProxyConfig::of(&metadata.annotations).map(|config| config.unsimulated),
-        _ => None,
-    };
+/// Returns the marks for the labels and annotations of an object.
+pub(crate) fn mark_metadata<'m>(
+    kind: &str,
+    labels: impl Iterator<Item = (&'m String, &'m String)>,
+    annotations: impl Iterator<Item = (&'m String, &'m String)>,
+) -> Vec<FieldMark> {
     let mut found = FieldSearch::default();
-    let is_configuration = || kind != ObjectKind::Service && has_rows(kind);
-    let labels = metadata.labels.iter().filter(|(key, _)| is_istio_key(key)).map(|(key, value)| {
+    let is_configuration = || kind != "Service" && has_rows(kind);
+    let labels = labels.filter(|(key, _)| is_istio_key(key)).map(|(key, value)| {
         let has_own_row = is_configuration() && TABLE.row("ConfigurationLabels", key).is_some();
         ("labels", if has_own_row { "ConfigurationLabels" } else { "Labels" }, key, value)
     });
-    let annotations = metadata.annotations.iter().map(|(key, value)| ("annotations", "Annotations", key, value));
+    let annotations = annotations.map(|(key, value)| ("annotations", "Annotations", key, value));
     for (map, type_name, key, value) in labels.chain(annotations) {
         if let Some(digest) = find_gap_digest(type_name, key, value) {
             found.add(&metadata_path(map, key), &format!("{type_name}.{key}"), digest);
         }
     }
+    found.marks
+}
+
+/// Returns the facts about marks.
+pub(crate) fn lower_marks(marks: &[FieldMark]) -> impl Iterator<Item = UnsimulatedField> {
     // A manifest can contain `metadata.unsimulated` itself, with any number of entries.
-    let lists = [&metadata.unsimulated, &embedded.unwrap_or_default(), &found.marks];
-    lists.into_iter().flat_map(|marks| marks.iter().take(search::MAX_MARKS + 1)).filter_map(lower_mark).collect()
+    marks.iter().take(search::MAX_MARKS + 1).filter_map(lower_mark)
 }
 
 /// Returns `None` for a field that was unknown when a tape was recorded, and that has no effect.

@@ -20,13 +20,15 @@ mod values;
 pub(crate) use gateway_api::ROUTE_IGNORED;
 pub use pod::raise_ended_pod;
 
-use crate::object::{ClusterEvent, Metadata, Object, ObjectKind, ObjectRef};
+use crate::object::{ClusterEvent, Metadata, Object, ObjectKind, ObjectRef, ProxyConfig};
 use crate::{IstioInstallation, fields};
 use network_policy::lower_plugin_policy;
 use std::collections::HashSet;
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
-use tracer_istio::mesh::facts::{Delta, Fact, Kind, ObjectKey, OnDemandChange, UnreadObject, UnreadValue};
+use tracer_istio::mesh::facts::{
+    Delta, Fact, Kind, ObjectKey, OnDemandChange, UnreadObject, UnreadValue, UnsimulatedField,
+};
 use tracer_istio::mesh::index::Index;
 use values::{ValueParser, parse_time, to_name};
 
@@ -144,7 +146,7 @@ fn lower_object(object: &Object, installation: &IstioInstallation) -> Result<Opt
         Object::Sidecar(o) => Some(Fact::Sidecar(istio::lower_sidecar(o, values))),
         Object::VirtualService(o) => Some(Fact::VirtualService(istio::lower_virtual_service(o, values))),
     };
-    let (values, unsimulated) = (parser.into_unread(), fields::lower_marks(object));
+    let (values, unsimulated) = (parser.into_unread(), find_unsimulated(object));
     Ok(Some(match fact {
         Some(fact) if values.is_empty() && unsimulated.is_empty() => Delta::Upsert(Box::new(fact)),
         Some(fact) => Delta::UpsertPartly(
@@ -155,6 +157,21 @@ fn lower_object(object: &Object, installation: &IstioInstallation) -> Result<Opt
         // An earlier version may have given a fact, which must now be removed.
         None => Delta::Remove(reference.kind.fact_kind(), key),
     }))
+}
+
+/// Returns the fields, labels and annotations of an object that are unknown or not simulated.
+fn find_unsimulated(object: &Object) -> Vec<UnsimulatedField> {
+    let Metadata { labels, annotations, unsimulated, .. } = object.metadata();
+    let embedded = match object {
+        Object::ConfigMap(config_map) => config_map.data.mesh.as_ref().map(|mesh| mesh.0.unsimulated.clone()),
+        Object::Pod(_) => ProxyConfig::of(annotations).map(|config| config.unsimulated),
+        _ => None,
+    };
+    let of_metadata = fields::mark_metadata(object.kind().name(), labels.iter(), annotations.iter());
+    [unsimulated, &embedded.unwrap_or_default(), &of_metadata]
+        .into_iter()
+        .flat_map(|marks| fields::lower_marks(marks))
+        .collect()
 }
 
 /// Returns the key of the object's fact, or `None` for a ConfigMap or Deployment outside the chosen namespace.
@@ -269,7 +286,7 @@ mod tests {
                     "spec": {{ "nodeName": "{node}" }}
                 }}"#
             );
-            let object = ObjectKind::Pod.decode_json(&text).expect("a pod");
+            let object = ObjectKind::Pod.decode(text.parse::<serde_json::Value>().expect("JSON")).expect("a pod");
             ClusterEvent::Applied(Box::new(object))
         };
         let deleted = |created: &str| ClusterEvent::Deleted {

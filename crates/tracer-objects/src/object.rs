@@ -321,13 +321,12 @@ impl ObjectKind {
     /// Parts that exceed the limits of the kind are skipped, and listed in `metadata.unread`. Fields that are unknown or
     /// not simulated are listed in `metadata.unsimulated`.
     pub fn decode(self, value: impl Borrow<Value>) -> Result<Object, serde_json::Error> {
-        Ok(self.decode_struct(value.borrow())?.with_marks(value.borrow()))
+        self.decode_twice(value.borrow(), value.borrow())
     }
 
-    /// Like [`Self::decode`], but for a text.
-    pub fn decode_json(self, text: &str) -> Result<Object, serde_json::Error> {
-        let read = || serde_json::Deserializer::from_str(text);
-        Ok(self.decode_struct(&mut read())?.with_marks(&mut read()))
+    /// Like [`Self::decode`], but for two readers of the same input. The second one finds the dropped fields.
+    pub fn decode_twice<'de, D: Deserializer<'de>>(self, first: D, second: D) -> Result<Object, D::Error> {
+        Ok(self.decode_struct(first)?.with_marks(second))
     }
 
     /// Decodes the fields of the struct. The result is complete only after [`Object::with_marks`].
@@ -365,7 +364,7 @@ impl ObjectKind {
 
     /// Decodes an object of this kind. Skips values of the wrong type, and lists them in `metadata.unread`.
     pub fn decode_valid_values(self, value: Value) -> Result<Object, serde_json::Error> {
-        let marks = fields::mark_spec(self, &value);
+        let marks = fields::mark_spec(self.name(), &value);
         let (mut object, skipped) = repair::decode_valid_values(value, |from| self.decode_struct(from))?;
         object.metadata_mut().unsimulated.extend(marks);
         self.check_required_fields(&skipped).map_err(serde_json::Error::custom)?;
@@ -422,7 +421,7 @@ impl ClusterEvent {
 impl Object {
     /// Adds the marks for the fields that the struct has dropped. `source` is the input from which it was decoded.
     pub(crate) fn with_marks<'de>(mut self, source: impl Deserializer<'de>) -> Self {
-        let marks = fields::mark_spec(self.kind(), source);
+        let marks = fields::mark_spec(self.kind().name(), source);
         self.metadata_mut().unsimulated.extend(marks);
         self
     }

@@ -1,7 +1,6 @@
 //! Holds the table of fields against the schemas of the real APIs, and lists what is not simulated.
 
 use super::table::{FieldContent, FieldEffect, FieldRow, FieldTable, TABLE};
-use crate::object::ObjectKind;
 use serde_json::Value;
 use std::collections::{BTreeSet, HashSet};
 
@@ -54,8 +53,8 @@ fn find_missing(table: &FieldTable, type_name: &str, schema: &Value, path: &str)
 }
 
 /// Returns the fields that are not simulated, in the order of their owners.
-pub fn list_unsimulated_rows() -> Vec<UnsimulatedRow> {
-    let kinds = ObjectKind::ALL.map(|kind| (kind.name(), kind.name(), "spec."));
+pub fn list_unsimulated_rows(kinds: &[&'static str]) -> Vec<UnsimulatedRow> {
+    let kinds: Vec<_> = kinds.iter().map(|kind| (*kind, *kind, "spec.")).collect();
     let (mut rows, mut seen) = (Vec::<UnsimulatedRow>::new(), HashSet::new());
     let others = OTHER_ROOTS.map(|(name, owner)| (name, owner, ""));
     seen.extend(kinds.iter().chain(&others).map(|(name, ..)| *name));

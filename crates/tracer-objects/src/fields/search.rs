@@ -3,12 +3,23 @@
 //! The search reads the document as a stream. It keeps the path and a digest of each such field, and no value.
 
 use super::table::{FieldContent, FieldRow, TABLE};
-use crate::object::FieldMark;
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Serialize};
 use std::fmt::{self, Write};
 
 /// The largest number of fields that are listed for one object. One more mark stands for all others.
 pub(super) const MAX_MARKS: usize = 32;
+
+/// The trace of a field that is unknown or not simulated. A mark without a path stands for any number of fields.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FieldMark {
+    pub path: String,
+    /// The type and the name of the field in the table of fields, such as `TrafficPolicy.tunnel`.
+    pub row: String,
+    /// A hash of the value, which shows whether a manifest changes it.
+    pub digest: u32,
+}
 
 /// The marks of one document, and the path of the current value.
 #[derive(Default)]

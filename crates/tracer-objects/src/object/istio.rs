@@ -1,10 +1,10 @@
 //! Istio's objects, and its mesh configuration in a ConfigMap.
 
 use super::TOO_LARGE;
-use super::kubernetes::{FieldMark, LabelSelector, Metadata, SkippedValue, api_structs};
+use super::kubernetes::{LabelSelector, Metadata, SkippedValue, api_structs};
 use super::limits::{ConnectionPool, HttpRetry, ProxyConfig};
 use super::repair::decode_valid_values;
-use crate::fields::mark_mesh_config;
+use crate::fields::{FieldMark, mark_mesh_config};
 use crate::schema::Shape;
 use crate::yaml;
 use serde::{Deserialize, Deserializer, Serialize};

@@ -7,7 +7,7 @@
 
 use super::istio::Present;
 use super::limits::{ProxyConfig, ProxyConfigAnnotation};
-use crate::fields::{is_marked_annotation, reduce_annotation};
+use crate::fields::{FieldMark, is_marked_annotation, reduce_annotation};
 use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -65,14 +65,6 @@ api_structs! {
         unread: Vec<SkippedValue>,
         /// The fields of `spec` that are unknown or not simulated. Like `unread`, it is only in tapes.
         unsimulated: Vec<FieldMark>,
-    }
-    /// The trace of a field that is unknown or not simulated. A mark without a path stands for any number of fields.
-    FieldMark {
-        path: String,
-        /// The type and the name of the field in the table of fields, such as `TrafficPolicy.tunnel`.
-        row: String,
-        /// A hash of the value, which shows whether a manifest changes it.
-        digest: u32,
     }
     OwnerReference {
         kind: String,

@@ -1,7 +1,7 @@
 //! Istio's settings for timeouts and limits. Several kinds of objects contain them.
 
-use super::kubernetes::{Annotations, FieldMark, api_structs};
-use crate::fields::{mark_proxy_config, mark_unread_proxy_config};
+use super::kubernetes::{Annotations, api_structs};
+use crate::fields::{FieldMark, mark_proxy_config, mark_unread_proxy_config};
 use crate::schema::Shape;
 use crate::yaml;
 use serde::de::{DeserializeSeed, Deserializer, Error, Visitor};

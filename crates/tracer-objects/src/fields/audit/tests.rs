@@ -1,6 +1,8 @@
+//! Tests that the table of fields is complete, and that the decoder keeps what the table calls simulated.
+
 use super::super::table::TEXT;
 use super::*;
-use crate::object::Object;
+use crate::object::{Object, ObjectKind};
 use crate::schema::to_open_api;
 use serde_json::json;
 
