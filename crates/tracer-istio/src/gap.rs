@@ -45,7 +45,7 @@ gap_kinds! {
     UnknownName = "unknown-name": NotRead "A name or a namespace matches nothing." "check its spelling";
     Facts = "facts": NotRead "An object that the answer needs is missing, unreadable or out of date." "complete the facts, or use --kube";
     Permission = "permission": NotRead "The API server forbids reading a kind." "grant the permissions of `mesh-tracer rbac`";
-    MeshConfig = "mesh-config": NotRead "The settings of istiod or of its injector are unknown." "add istiod's Deployment and ConfigMaps to the facts";
+    MeshConfig = "mesh-config": NotRead "The settings of istiod or of its injector are unknown." "add istiod's Deployment, ConfigMaps and webhooks to the facts";
     UnreadValue = "unread-value": NotRead "A value is too large, has the wrong type, or is from a newer release." "correct the value, or upgrade mesh-tracer";
     UnreadChange = "unread-change": NotRead "An object of a change is past a size limit, or has an unreadable value." "split or correct that object";
     UnknownField = "unknown-field": NotRead "An object has a field that the table of fields lacks." "correct its name, or upgrade mesh-tracer";

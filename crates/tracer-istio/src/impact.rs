@@ -236,7 +236,9 @@ impl CallPrediction {
 
     /// Returns the caveats for the fields and values that the facts lack of the objects on the call's path.
     pub fn left_out(&self) -> impl Iterator<Item = &Caveat> {
-        self.caveats.iter().filter(|caveat| matches!(caveat, Caveat::Field { .. } | Caveat::Unread { .. }))
+        self.caveats
+            .iter()
+            .filter(|caveat| matches!(caveat, Caveat::Field { .. } | Caveat::Unread { .. } | Caveat::Injection(..)))
     }
 
     fn from_outcomes(index: &Index, call: &Call, as_of: Ktime, outcomes: &[Outcome]) -> Self {

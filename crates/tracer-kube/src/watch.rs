@@ -164,8 +164,16 @@ impl ClusterWatch {
         updates: Sender<WatchUpdate>,
         demands: Receiver<FactDemand>,
     ) {
+        self.run_with(WatcherSettings::new(connection, activity, &self.timing, self.streaming), updates, demands).await;
+    }
+
+    async fn run_with(
+        &self,
+        mut settings: WatcherSettings,
+        updates: Sender<WatchUpdate>,
+        demands: Receiver<FactDemand>,
+    ) {
         let mut watchers = JoinSet::new();
-        let mut settings = WatcherSettings::new(connection, activity, &self.timing, self.streaming);
         if let PodScope::OnDemand(_) = self.pods {
             // If facts are read on demand, EndpointSlices have no initial list. So they count as synced from the start.
             let synced = ClusterEvent::Synced(ObjectKind::EndpointSlice);

@@ -4,6 +4,7 @@
 //! | module | job |
 //! |---|---|
 //! | `workload` | reads the manifest of a workload, and names its pods |
+//! | `webhooks` | decides which revision injects a pod, if any does |
 //! | `injection` | turns a pod template into a pod, as Istio's webhook and CNI agent do |
 //! | `endpoints` | EndpointSlices from selectors and from `Endpoints` objects |
 //! | `assumptions` | what was assumed, as sentences for an answer |
@@ -11,10 +12,11 @@
 mod assumptions;
 mod endpoints;
 mod injection;
+mod webhooks;
 mod workload;
 
 pub use assumptions::Assumptions;
-pub use injection::{DerivedPod, Injector, has_mesh_label};
+pub use injection::{DerivedPod, Injector, STAND_IN_NAMESPACE, has_mesh_label};
 pub use workload::{InvalidWorkload, MAX_STATEFUL_PODS, WorkloadManifest, find_template_pointer};
 
 use serde_json::Value;
@@ -164,8 +166,12 @@ fn add_pods(
         }
     }
     for (name, ip) in used_nodes {
-        let node =
-            Node { name: name.clone(), addresses: ip.iter().copied().collect(), pod_cidrs: [].into_iter().collect() };
+        let node = Node {
+            name: name.clone(),
+            addresses: ip.iter().copied().collect(),
+            pod_cidrs: [].into_iter().collect(),
+            kubelet_minor: None,
+        };
         index.apply(at, &Delta::Upsert(Box::new(Fact::Node(node))));
     }
 }

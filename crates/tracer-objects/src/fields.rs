@@ -23,9 +23,18 @@ pub(crate) fn mark_spec<'de>(kind: &'static str, object: impl serde::Deserialize
     FieldSearch::in_spec(kind, &mut <dyn erased_serde::Deserializer<'_>>::erase(object)).marks
 }
 
-/// Returns the marks for a mesh configuration.
-pub(crate) fn mark_mesh_config(settings: &serde_json::Value) -> Vec<FieldMark> {
-    FieldSearch::in_settings("MeshConfig", "", settings).marks
+/// Returns the marks for the settings in a ConfigMap.
+pub(crate) fn mark_settings(type_name: &'static str, settings: &serde_json::Value) -> Vec<FieldMark> {
+    FieldSearch::in_settings(type_name, "", settings).marks
+}
+
+pub(crate) fn is_known_field(type_name: &str, field: &str) -> bool {
+    TABLE.row(type_name, field).is_some()
+}
+
+/// Returns whether this annotation can change a call, be it simulated or not.
+pub(crate) fn can_annotation_matter(key: &str) -> bool {
+    is_istio_key(key) && TABLE.row("Annotations", key).is_none_or(|row| row.effect != FieldEffect::NoEffect)
 }
 
 /// Returns the marks for the content of the annotation `proxy.istio.io/config`.

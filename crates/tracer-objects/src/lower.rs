@@ -8,6 +8,7 @@ mod containers;
 mod control_plane;
 mod extensions;
 mod gateway_api;
+mod injector;
 mod istio;
 mod kubernetes;
 mod limits;
@@ -19,8 +20,10 @@ mod values;
 
 pub(crate) use gateway_api::ROUTE_IGNORED;
 pub use pod::raise_ended_pod;
+pub use values::parse_go_bool;
+pub(crate) use values::to_labels;
 
-use crate::object::{ClusterEvent, Metadata, Object, ObjectKind, ObjectRef, ProxyConfig};
+use crate::object::{ClusterEvent, ConfigMap, Metadata, Object, ObjectKind, ObjectRef, ProxyConfig};
 use crate::{IstioInstallation, fields};
 use network_policy::lower_plugin_policy;
 use std::collections::HashSet;
@@ -130,7 +133,7 @@ fn lower_object(object: &Object, installation: &IstioInstallation) -> Result<Opt
         Object::WasmPlugin(o) => Some(Fact::WasmPlugin(extensions::lower_wasm_plugin(o))),
         Object::TrafficExtension(o) => Some(Fact::TrafficExtension(extensions::lower_traffic_extension(o))),
         Object::BackendTLSPolicy(o) => Some(Fact::BackendTLSPolicy(extensions::lower_backend_tls_policy(o))),
-        Object::MutatingWebhookConfiguration(o) => control_plane::lower_revision_tag(o).map(Fact::RevisionTag),
+        Object::MutatingWebhookConfiguration(o) => injector::lower_webhook(o, values).map(Fact::RevisionTag),
         Object::NetworkPolicy(o) => Some(Fact::NetworkPolicy(network_policy::lower_network_policy(o, values))),
         Object::AdminNetworkPolicy(o) => Some(Fact::AdminNetworkPolicy(lower_plugin_policy(o, values))),
         Object::BaselineAdminNetworkPolicy(o) => Some(Fact::BaselineAdminNetworkPolicy(lower_plugin_policy(o, values))),
@@ -151,7 +154,7 @@ fn lower_object(object: &Object, installation: &IstioInstallation) -> Result<Opt
         Some(fact) if values.is_empty() && unsimulated.is_empty() => Delta::Upsert(Box::new(fact)),
         Some(fact) => Delta::UpsertPartly(
             Box::new(fact),
-            UnreadObject { object: reference.to_string().into(), values, unsimulated },
+            UnreadObject { object: reference.to_string().into(), values, unsimulated, injection: Vec::new() },
         ),
         // This version of the object gives no fact, for example because it is a route whose only parent is a Gateway.
         // An earlier version may have given a fact, which must now be removed.
@@ -163,7 +166,10 @@ fn lower_object(object: &Object, installation: &IstioInstallation) -> Result<Opt
 fn find_unsimulated(object: &Object) -> Vec<UnsimulatedField> {
     let Metadata { labels, annotations, unsimulated, .. } = object.metadata();
     let embedded = match object {
-        Object::ConfigMap(config_map) => config_map.data.mesh.as_ref().map(|mesh| mesh.0.unsimulated.clone()),
+        Object::ConfigMap(ConfigMap { data, .. }) => {
+            let of_injector = data.injector.as_ref().map(|injector| &injector.unsimulated);
+            data.mesh.as_ref().map(|mesh| &mesh.0.unsimulated).or(of_injector).cloned()
+        }
         Object::Pod(_) => ProxyConfig::of(annotations).map(|config| config.unsimulated),
         _ => None,
     };

@@ -4,7 +4,9 @@
 //! to the macro of the same name in `tracer_istio::mesh::facts`, and a match arm to `lower.rs`. Each field of the kind needs a
 //! row in `fields/table`.
 
+mod config_map;
 mod gateway_api;
+mod injector;
 mod istio;
 mod istiod;
 mod kubernetes;
@@ -13,7 +15,9 @@ mod network_policy;
 mod protobuf;
 mod repair;
 
+pub use config_map::*;
 pub use gateway_api::*;
+pub use injector::*;
 pub use istio::*;
 pub use istiod::*;
 pub use kubernetes::*;
@@ -304,7 +308,7 @@ impl ObjectKind {
 
     /// Returns the label selector for the objects of this kind that can become facts.
     pub fn label_selector(self) -> Option<&'static str> {
-        (self == Self::MutatingWebhookConfiguration).then_some(MutatingWebhookConfiguration::TAG_LABEL)
+        (self == Self::MutatingWebhookConfiguration).then_some(MutatingWebhookConfiguration::REVISION_LABEL)
     }
 
     /// Returns whether only the few objects of this kind that belong to Istio become facts.
@@ -352,6 +356,9 @@ impl ObjectKind {
     {
         let guard = InputGuard::new(InputLimits { text: MAX_TEXT, field: self.schema().field_kib << 10 });
         let mut object = guard.read(from, seed)?.into();
+        if let Object::ConfigMap(ConfigMap { metadata, data }) = &mut object {
+            data.injector.take_if(|_| !is_injector(&metadata.name));
+        }
         let truncated = guard.into_truncated_fields();
         if !truncated.is_empty() {
             let skip = |field| SkippedValue { field, why: TOO_LARGE.to_owned() };
@@ -413,7 +420,7 @@ impl ClusterEvent {
     pub fn absent_shared_config_map(object: &ObjectRef) -> Self {
         let metadata =
             Metadata { namespace: object.namespace.clone(), name: object.name.clone(), ..Metadata::default() };
-        let data = ConfigMapData { mesh: Some(EmbeddedMeshConfig(MeshConfig::default())) };
+        let data = ConfigMapData { mesh: Some(EmbeddedMeshConfig(MeshConfig::default())), injector: None };
         Self::Applied(Box::new(Object::ConfigMap(ConfigMap { metadata, data })))
     }
 }

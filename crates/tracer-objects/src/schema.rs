@@ -100,7 +100,9 @@ pub(crate) fn to_open_api(name: &'static str) -> Value {
 impl Shape {
     pub(crate) const MESH_CONFIG: Self = Self("MeshConfig");
     pub(crate) const PROXY_CONFIG: Self = Self("DefaultConfig");
-    const ANY: Self = Self("any");
+    pub(crate) const INJECTOR_CONFIG: Self = Self("InjectorConfig");
+    pub(crate) const INJECTOR_VALUES: Self = Self("InjectorValues");
+    pub(crate) const ANY: Self = Self("any");
     const STRING: Self = Self("string");
     /// The shape for objects of unknown kinds. It has little more than the metadata.
     const OTHER: Self = Self("Namespace");
@@ -187,7 +189,8 @@ mod tests {
     #[test]
     fn defines_every_shape_that_it_uses() {
         let fields = SCHEMA.structs.values().flat_map(|fields| fields.values().copied());
-        let roots = [Shape::MESH_CONFIG, Shape::PROXY_CONFIG, Shape::OTHER];
+        let roots =
+            [Shape::MESH_CONFIG, Shape::PROXY_CONFIG, Shape::INJECTOR_CONFIG, Shape::INJECTOR_VALUES, Shape::OTHER];
         for shape in fields.chain(SCHEMA.kinds.iter().map(|kind| kind.shape)).chain(roots) {
             let name = shape.0.trim_matches(['[', ']', '{', '}']);
             let is_scalar = ["any", "boolean", "number", "scalar", "string"].contains(&name);

@@ -5,6 +5,7 @@ mod evidence;
 mod explain;
 mod fields;
 mod impact;
+mod injector;
 mod manifests;
 mod mismatches;
 mod recordings;

@@ -212,7 +212,12 @@ mod tests {
 
     fn node(cidrs: &[&str]) -> Delta {
         let pod_cidrs = cidrs.iter().map(|cidr| cidr.parse().expect("a range")).collect();
-        Delta::Upsert(Box::new(Fact::Node(Node { name: "n1".into(), addresses: [].into_iter().collect(), pod_cidrs })))
+        Delta::Upsert(Box::new(Fact::Node(Node {
+            name: "n1".into(),
+            addresses: [].into_iter().collect(),
+            pod_cidrs,
+            kubelet_minor: None,
+        })))
     }
 
     fn start(config: &ScopeConfig, node: &str, facts: &[&Delta], mount: &Path) -> (ScopeUpdater, ProbeConfig) {

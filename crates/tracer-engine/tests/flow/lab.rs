@@ -169,7 +169,12 @@ impl Lab {
             Fact::Pod(_) | Fact::EndpointSlice(_) => false,
             _ => true,
         });
-        cluster.facts.push(Fact::Node(Node { name: OWN_NODE.into(), addresses: SmallVec::new(), pod_cidrs }));
+        cluster.facts.push(Fact::Node(Node {
+            name: OWN_NODE.into(),
+            addresses: SmallVec::new(),
+            pod_cidrs,
+            kubelet_minor: None,
+        }));
         let mut engine = Engine::on_demand(EngineConfig::default(), OWN_NODE.into());
         for delta in cluster.deltas() {
             engine.handle(Input::Facts { at: Ktime(1), delta }, &mut |_| {});
@@ -367,6 +372,7 @@ impl Cluster {
             name: "node-1".into(),
             addresses: [ip("192.0.2.1")].into_iter().collect(),
             pod_cidrs: smallvec::smallvec!["10.244.1.0/24".parse().expect("a CIDR")],
+            kubelet_minor: None,
         }));
         cluster
     }

@@ -22,7 +22,12 @@ fn lab() -> Lab {
         .vip("shop/web", "10.96.0.8", &[("web-0", "10.244.1.41")], &[("tcp", 80, 8080)])
         .mtls(MtlsMode::Permissive);
     let addresses = [ip(OTHER_NODE)].into_iter().collect();
-    cluster.facts.push(Fact::Node(Node { name: "node-2".into(), addresses, pod_cidrs: smallvec::smallvec![] }));
+    cluster.facts.push(Fact::Node(Node {
+        name: "node-2".into(),
+        addresses,
+        pod_cidrs: smallvec::smallvec![],
+        kubelet_minor: None,
+    }));
     Lab::new(cluster)
 }
 

@@ -7,6 +7,7 @@
 mod control_plane;
 mod extensions;
 mod gateway_api;
+mod injector;
 mod istio;
 mod kubernetes;
 mod labels;
@@ -19,14 +20,16 @@ mod security;
 
 pub use control_plane::{
     AuthorizationProvider, ControlPlane, DEFAULT_REVISION, MeshConfig, MeshConfigMap, MeshSetting, OutboundPolicy,
-    PathNormalization, RevisionTag, ServiceEntryVisibility, USUAL_ISTIO_NAMESPACES, Visibility, VisibilityPolicy,
-    name_for_revision,
+    PathNormalization, ServiceEntryVisibility, USUAL_ISTIO_NAMESPACES, Visibility, VisibilityPolicy, name_for_revision,
 };
 pub use extensions::{
     BackendTlsPolicy, BackendTlsTarget, EnvoyFilter, EnvoyPatch, PatchContext, PatchTarget, TrafficSelector, WasmPlugin,
 };
 pub use gateway_api::{
     BackendHost, GatewayHttpRule, GatewayRoute, GatewayRouteRules, RouteBackend, RouteParent, RouteParentKind,
+};
+pub use injector::{
+    INJECTOR_NAME, InjectionPolicy, InjectionWebhook, InjectorSettings, NativeSidecars, WebhookSelectors,
 };
 pub use istio::{
     ClientTls, ClientTlsMode, DestinationRule, EgressListener, ExternalWorkload, FaultAbort, HttpMatch, HttpRoute,
@@ -155,7 +158,7 @@ declare_kinds! {
     WasmPlugin(plugin: WasmPlugin) => plugin.key.clone(),
     TrafficExtension(extension: WasmPlugin) => extension.key.clone(),
     BackendTLSPolicy(policy: BackendTlsPolicy) => policy.key.clone(),
-    RevisionTag(tag: RevisionTag) => cluster_scoped(&tag.webhook),
+    RevisionTag(webhook: InjectionWebhook) => cluster_scoped(&webhook.name),
     NetworkPolicy(policy: NetworkPolicy) => policy.key.clone(),
     AdminNetworkPolicy(policy: PluginPolicy) => policy.key.clone(),
     BaselineAdminNetworkPolicy(policy: PluginPolicy) => policy.key.clone(),

@@ -188,6 +188,11 @@ impl Index {
         self.nodes.get(name)?.addresses.first().copied()
     }
 
+    /// Returns the minor version of the oldest kubelet whose version is known.
+    pub fn oldest_kubelet(&self) -> Option<u16> {
+        self.nodes.values().filter_map(|node| node.kubelet_minor).min()
+    }
+
     /// Returns the Kubernetes Service with this key.
     pub fn service(&self, key: &ObjectKey) -> Option<&Arc<RegistryService>> {
         self.services.service(key)

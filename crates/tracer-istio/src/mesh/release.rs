@@ -7,7 +7,7 @@
 //! Some settings, such as `ALLOW_ANY_DYNAMIC_DNS`, exist only in newer releases. This module has no rules for them: if
 //! a cluster uses such a setting, the simulation assumes that istiod supports it.
 
-use super::facts::{ControlPlane, Enrolment, Pod};
+use super::facts::{ControlPlane, Enrolment, NativeSidecars, Pod};
 use crate::net::Name;
 
 /// The oldest and the newest minor release against which our tests check the simulation.
@@ -21,6 +21,20 @@ pub(crate) struct MinorRelease(u32, u32);
 /// The version of an istiod. Later versions are greater. An unknown version is greater than all others.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct IstioRelease([u32; 3]);
+
+impl ControlPlane {
+    /// Returns whether new sidecars are native ones (`DetectNativeSidecar`), or `None` if the facts leave that open.
+    pub fn injects_native_sidecars(&self, oldest_kubelet: Option<u16>) -> Option<bool> {
+        let is_supported = oldest_kubelet.map(|minor| minor >= 33);
+        match self.native_sidecars {
+            NativeSidecars::Always => Some(true),
+            NativeSidecars::Never => Some(false),
+            NativeSidecars::Unset if IstioRelease::of(self, []).minor() < MinorRelease(1, 27) => Some(false),
+            NativeSidecars::Auto | NativeSidecars::Unset => is_supported,
+            NativeSidecars::Unknown => is_supported.filter(|is_supported| !is_supported),
+        }
+    }
+}
 
 impl IstioRelease {
     /// Returns the release of `istiod`. If its version is unknown, returns the newest version among the sidecars of

@@ -226,6 +226,9 @@ impl<'a> LeftOutParts<'_, 'a> {
             matches!(*pod.enrolment, Enrolment::Ambient(_)) || !self.scope_of(pod).mesh.discovery_selectors.is_empty();
         self.add_values(Kind::Pod, &pod.key, |_| true);
         self.add_values(Kind::Namespace, &namespace, |_| uses_namespace);
+        for (kind, says) in self.context.index.left_out_of(Kind::Pod, &pod.key).iter().flat_map(|own| &own.injection) {
+            self.push(Caveat::Injection(*kind, says.clone()));
+        }
         if *pod.enrolment != Enrolment::None {
             self.add_fields(Kind::Pod, &pod.key, |_| true);
             self.add_fields(Kind::Namespace, &namespace, |_| true);

@@ -255,7 +255,7 @@ fn restores_a_changed_service_entry() {
     let unread = UnreadObject {
         object: "ServiceEntry shop/api".into(),
         values: vec![UnreadValue { field: "spec".into(), value: "".into(), why: "is odd".into() }],
-        unsimulated: Vec::new(),
+        ..UnreadObject::default()
     };
     mesh.index.apply(Ktime(1), &Delta::UpsertPartly(Box::new(entry(443)), unread));
     impact(&mut mesh, &[apply(entry(8443))], &to_api);
@@ -420,6 +420,7 @@ fn keeps_the_node_port_of_a_service() {
         name: "node".into(),
         addresses: [addr("192.0.2.1")].into_iter().collect(),
         pod_cidrs: [].into_iter().collect(),
+        kubelet_minor: None,
     }));
     let Fact::Service(manifest) = service("data/web", ServiceKind::ClusterIp([].into_iter().collect()), "tcp", "db")
     else {
@@ -441,7 +442,7 @@ fn ends_the_probes_of_a_deleted_pod_with_it() {
     let mut mesh = mesh();
     let node = mesh.index.pod(&key("data/db-0")).expect("the pod").node.clone();
     let addresses = [addr("192.0.2.1")].into_iter().collect();
-    mesh.upsert(Fact::Node(Node { name: node, addresses, pod_cidrs: [].into_iter().collect() }));
+    mesh.upsert(Fact::Node(Node { name: node, addresses, pod_cidrs: [].into_iter().collect(), kubelet_minor: None }));
     let by_job = call("shop/job-0", "10.0.0.2:9300", ClientBytes::Other);
     let probe = Call { from: CallSource::Ip(addr("192.0.2.1")), ..by_job.clone() };
     let calls = [by_job, probe].map(|call| TrackedCall::new(&mesh.index, call, AT));

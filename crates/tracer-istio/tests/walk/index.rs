@@ -119,7 +119,7 @@ fn removes_the_unread_values_of_a_namespace_that_is_no_longer_watched() {
         let unread = UnreadObject {
             object: "object".into(),
             values: vec![UnreadValue { field: "spec".into(), value: "".into(), why: "is odd".into() }],
-            unsimulated: Vec::new(),
+            ..UnreadObject::default()
         };
         index.apply(at(1), &Delta::UpsertPartly(Box::new(fact), unread));
     }
@@ -166,6 +166,7 @@ fn explains_why_an_address_has_no_pod() {
         name: "n1".into(),
         addresses: smallvec![addr("192.168.0.1")],
         pod_cidrs: smallvec!["10.0.0.0/24".parse().unwrap()],
+        kubelet_minor: None,
     };
     index.apply(at(1), &Delta::Upsert(Box::new(Fact::Node(node.clone()))));
     assert_eq!(resolve_owner(&index, at(1)), unknown(UnknownReason::PodNotSeenYet));
@@ -187,7 +188,12 @@ fn looks_a_pod_up_by_its_address_if_the_cluster_ignores_pod_cidrs() {
         let mut index = synced();
         index.read_on_demand("n1".into());
         for (name, cidr) in [("n1", "10.0.1.0/24"), ("n2", "10.0.2.0/24")] {
-            let node = Node { name: name.into(), addresses: smallvec![], pod_cidrs: smallvec![cidr.parse().unwrap()] };
+            let node = Node {
+                name: name.into(),
+                addresses: smallvec![],
+                pod_cidrs: smallvec![cidr.parse().unwrap()],
+                kubelet_minor: None,
+            };
             index.apply(at(1), &Delta::Upsert(Box::new(Fact::Node(node))));
         }
         upsert(
@@ -208,7 +214,7 @@ fn a_new_node_keeps_the_addresses_of_its_predecessor() {
     let mut index = synced();
     for name in ["old", "new"] {
         let (addresses, pod_cidrs) = (smallvec![addr("192.168.0.1")], smallvec!["10.0.0.0/24".parse().unwrap()]);
-        let node = Node { name: name.into(), addresses, pod_cidrs };
+        let node = Node { name: name.into(), addresses, pod_cidrs, kubelet_minor: None };
         index.apply(at(1), &Delta::Upsert(Box::new(Fact::Node(node))));
     }
     index.apply(at(2), &Delta::Remove(Kind::Node, ObjectKey { namespace: "".into(), name: "old".into() }));
@@ -321,7 +327,12 @@ fn every_kind() -> Vec<Delta> {
     };
     let facts = vec![
         Fact::Namespace(Namespace { name: "app".into(), labels: Labels::default() }),
-        Fact::Node(Node { name: "n1".into(), addresses: smallvec![addr("192.168.0.1")], pod_cidrs: smallvec![] }),
+        Fact::Node(Node {
+            name: "n1".into(),
+            addresses: smallvec![addr("192.168.0.1")],
+            pod_cidrs: smallvec![],
+            kubelet_minor: None,
+        }),
         Fact::Pod(base("app/client", "10.0.0.1")),
         Fact::Pod(base("app/db-0", "10.0.0.2")),
         Fact::Service(Service {
@@ -446,7 +457,12 @@ fn every_kind() -> Vec<Delta> {
             traffic: Vec::new(),
         }),
         Fact::BackendTLSPolicy(BackendTlsPolicy { key: key("app/tls"), targets: Vec::new() }),
-        Fact::RevisionTag(RevisionTag { webhook: "tag".into(), tag: "prod".into(), revision: "canary".into() }),
+        Fact::RevisionTag(InjectionWebhook {
+            name: "tag".into(),
+            tag: Some("prod".into()),
+            revision: "canary".into(),
+            selectors: Vec::new(),
+        }),
     ];
     facts
         .into_iter()

@@ -134,6 +134,7 @@ fn node_port(mesh: &mut Mesh) {
         name: "node".into(),
         addresses: [addr("192.0.2.1")].into_iter().collect(),
         pod_cidrs: [].into_iter().collect(),
+        kubelet_minor: None,
     }));
     let vip = ServiceKind::ClusterIp([addr("10.96.0.1")].into_iter().collect());
     mesh.service("app/web", vip, &[("http", 80, 9000)], &["app/db-0"], |service| {

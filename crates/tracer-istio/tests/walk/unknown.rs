@@ -114,7 +114,7 @@ fn explains_a_listener_by_the_service_entry_for_the_address() {
 
 fn unread(object: &str, field: &str) -> UnreadObject {
     let value = UnreadValue { field: field.into(), value: "NEW".into(), why: "is none of the known ones".into() };
-    UnreadObject { object: object.into(), values: vec![value], unsimulated: Vec::new() }
+    UnreadObject { object: object.into(), values: vec![value], ..UnreadObject::default() }
 }
 
 impl Mesh {

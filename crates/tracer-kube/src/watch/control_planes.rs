@@ -216,7 +216,10 @@ impl ControlPlaneWatch {
                 watch.role == Some(ConfigMapRole::Guessed) && watch.sent == SentConfigMap::Existing
             };
             let confirmed = self.watches.iter().filter(|(_, watch)| is_confirmed(watch)).flat_map(|(key, _)| key);
-            let planned = self.istiods.plan_config_maps(&self.istio, &seen, confirmed);
+            let mut planned = self.istiods.plan_config_maps(&self.istio, &seen, confirmed);
+            if self.settings.reads_injectors {
+                planned.extend(self.istiods.plan_injectors());
+            }
             let planned = planned.into_iter().map(|(object, role)| (object, Some(role))).collect();
             self.set_watches(ObjectKind::ConfigMap, planned).await?;
         }

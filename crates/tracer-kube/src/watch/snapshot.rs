@@ -1,6 +1,7 @@
 //! Reads the current state of the cluster once: watches until all initial lists are complete.
 
 use super::connection::{ApiConnection, ConnectError};
+use super::watcher::WatcherSettings;
 use super::{ClusterWatch, WAITING_UPDATES, WatchState, WatchUpdate, WatchedCollection, new_activity};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::mpsc::channel;
 use tracer_istio::mesh::facts::Delta;
 use tracer_objects::ClusterChange;
-use tracer_objects::object::{ClusterEvent, ObjectKind, ObjectRef};
+use tracer_objects::object::{ClusterEvent, ObjectKind, ObjectRef, is_injector};
 use tracing::info;
 
 /// The number of times that `read_once` checks for progress within the duration of its parameter `patience`.
@@ -46,10 +47,10 @@ impl ClusterWatch {
     ) -> Result<ClusterFacts, ClusterReadError> {
         connection.check_access().await?;
         let (sender, mut updates) = channel(WAITING_UPDATES);
-        let activity = new_activity();
+        let settings = WatcherSettings::new(connection, &new_activity(), &self.timing, self.streaming);
         let mut snapshot = Snapshot { incomplete: ObjectKind::ALL.into(), ..Snapshot::default() };
         let (_, no_demands) = channel(1);
-        let watching = self.run(connection, &activity, sender, no_demands);
+        let watching = self.run_with(WatcherSettings { reads_injectors: true, ..settings }, sender, no_demands);
         tokio::pin!(watching);
         let mut check = tokio::time::interval(patience / CHECKS);
         let (mut progress, mut checks_without_progress) = (snapshot.progress(), 0);
@@ -168,7 +169,8 @@ impl Snapshot {
         let Self { incomplete: _, mut synced, objects, states, mut facts } = self;
         synced.sort_unstable();
         // Other ConfigMaps are guessed. That they are forbidden matters only if no mesh configuration was found.
-        let mut lacks_mesh_config = objects.keys().all(|object| object.kind != ObjectKind::ConfigMap);
+        let mut lacks_mesh_config =
+            objects.keys().all(|object| object.kind != ObjectKind::ConfigMap || is_injector(&object.name));
         facts.deltas.extend(objects.into_values());
         facts.deltas.extend(synced.into_iter().map(|kind| Delta::Synced(kind.fact_kind())));
         let forbidden = |(watched, state): (WatchedCollection, WatchState)| match &state {

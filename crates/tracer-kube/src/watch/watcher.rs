@@ -36,6 +36,8 @@ pub(super) struct WatcherSettings {
     /// Gets the revisions of all received pods.
     pub(super) revisions: RevisionSightings,
     pub(super) policy_gates: PolicyGates,
+    /// Whether the injectors' ConfigMaps are read. They are large, and matter only for pods that do not exist yet.
+    pub(super) reads_injectors: bool,
 }
 
 /// Watches one collection and sends its updates.
@@ -108,6 +110,7 @@ impl WatcherSettings {
             addresses: None,
             revisions: RevisionSightings::default(),
             policy_gates: PolicyGates::default(),
+            reads_injectors: false,
         }
     }
 

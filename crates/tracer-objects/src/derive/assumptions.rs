@@ -16,6 +16,7 @@ pub struct Assumptions {
     /// For each derived pod, the sentences about it.
     pods: HashMap<ObjectKey, Vec<String>>,
     workloads: BTreeSet<String>,
+    of_injector: BTreeSet<&'static str>,
     pub(super) has_cluster_ips: bool,
     /// The Services with endpoints that come from their selectors.
     pub(super) selected_services: BTreeSet<ObjectKey>,
@@ -35,6 +36,8 @@ impl Assumptions {
                 "assumed: the cluster's addresses are among the outbound IP ranges that the sidecar of {workload} captures"
             ));
         }
+        sentences.extend(derived.assumed.iter().map(ToString::to_string));
+        self.of_injector.extend(&derived.assumed);
         self.pods.insert(derived.pod.key.clone(), sentences);
         self.workloads.insert(workload);
     }
@@ -86,7 +89,11 @@ impl Assumptions {
         let empty = name_some(self.empty_services.keys())
             .map(|names| format!("assumed: Service {names} has no endpoints; add EndpointSlices or pods to the facts"));
         let selected = describe_selected(self.selected_services.iter());
-        [workloads, self.describe_addresses(), selected, empty].into_iter().flatten().collect()
+        [workloads, self.describe_addresses(), selected, empty]
+            .into_iter()
+            .flatten()
+            .chain(self.of_injector.iter().map(ToString::to_string))
+            .collect()
     }
 
     fn describe_addresses(&self) -> Option<String> {

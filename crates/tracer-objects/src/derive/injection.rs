@@ -1,21 +1,24 @@
-//! Turns a pod template into a pod, as Istio's injection webhook and its CNI agent do with their default settings.
+//! Turns a pod template into a pod, as Istio's injection webhook and its CNI agent do.
 
 use super::WorkloadManifest;
+use super::webhooks::{INJECT, INJECTION, InjectionChoice, InjectionDoubts, NamespaceLabels, REVISION, Webhooks};
 use crate::IstioInstallation;
-use crate::lower::lower;
-use crate::object::{self, Annotations, ClusterEvent, Container, Object};
+use crate::lower::{lower, to_labels};
+use crate::object::{self, Annotations, ClusterEvent, Container, KNOWN_TEMPLATES, Object};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
+use tracer_istio::gap::GapKind;
 use tracer_istio::mesh::facts::{
     CaptureRules, DEFAULT_REVISION, Delta, Enrolment, Fact, Kind, Labels, Pod, SidecarProxy, UnreadObject,
 };
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::Name;
 
-const INJECTION: &str = "istio-injection";
-const REVISION: &str = "istio.io/rev";
+/// The namespace of the pods that stand for unknown clients. Their label alone decides whether they have a sidecar.
+pub const STAND_IN_NAMESPACE: &str = "assumed-clients";
+
 const DATAPLANE_MODE: &str = "istio.io/dataplane-mode";
-const INJECT: &str = "sidecar.istio.io/inject";
+const TEMPLATES: &str = "inject.istio.io/templates";
 const STATUS: &str = "sidecar.istio.io/status";
 const TUNNEL: &str = "networking.istio.io/tunnel";
 
@@ -33,9 +36,12 @@ const CONTROLLER_LABELS: [&str; 7] = [
     "rollouts-pod-template-hash",
 ];
 
-/// The settings of the injector, as far as the running pods show them.
-#[derive(Clone, Debug, Default)]
+/// The settings of the injector, as far as the control plane and the running pods show them.
+#[derive(Clone, Debug)]
 pub struct Injector {
+    webhooks: Webhooks,
+    /// The tags that the facts lack, but for which running pods have got a sidecar.
+    proven_tags: HashSet<Name>,
     /// The settings that most workloads with a sidecar share.
     usual: Option<SidecarSettings>,
     /// For each namespace that is missing from the facts but has pods: labels that explain these pods.
@@ -58,6 +64,16 @@ pub struct DerivedPod {
     pub unread: Option<UnreadObject>,
     /// How the pod takes part in the mesh, and why: `a sidecar, because namespace shop has istio-injection=enabled`.
     pub enrolment: String,
+    /// The settings of the injector that the facts leave open, as sentences.
+    pub assumed: Vec<&'static str>,
+}
+
+/// A pod on its way through the injector.
+struct PodDraft {
+    pod: object::Pod,
+    annotations: BTreeMap<String, String>,
+    doubts: InjectionDoubts,
+    assumed: Vec<&'static str>,
 }
 
 /// Returns whether the labels of a namespace decide how its pods take part in the mesh.
@@ -71,11 +87,16 @@ impl Injector {
         keys.sort();
         let pods = keys.iter().filter_map(|key| index.known_pod(key));
         let (mut seen, mut votes, mut inferred_labels) = (HashSet::new(), HashMap::new(), HashMap::new());
+        let (webhooks, mut proven_tags) = (Webhooks::new(index), HashSet::new());
         for pod in pods.filter(|pod| !pod.ips.is_empty() && seen.insert((&pod.key.namespace, &pod.workload))) {
             if let Enrolment::Sidecar(SidecarProxy { capture, .. }) = &*pod.enrolment {
                 let (is_native, accepts_hbone) =
                     (pod.template.shutdown.native_sidecar, pod.labels.get(TUNNEL).is_some());
                 *votes.entry(SidecarSettings { capture: capture.clone(), is_native, accepts_hbone }).or_insert(0) += 1;
+                let request = index
+                    .namespace(&pod.key.namespace)
+                    .and_then(|own| webhooks.find_request(&pod.labels, &own.labels, "").ok());
+                proven_tags.extend(request.map(|(name, _)| name).filter(|name| !webhooks.is_known(name)));
             }
             if index.namespace(&pod.key.namespace).is_none()
                 && let Some(labels) = infer_namespace_labels(pod)
@@ -88,46 +109,103 @@ impl Injector {
         }
         let all: usize = votes.values().sum();
         let usual = votes.into_iter().find(|(_, count)| *count >= 2 && count * 2 > all).map(|(usual, _)| usual);
-        Self { usual, inferred_labels }
+        Self { webhooks, proven_tags, usual, inferred_labels }
+    }
+
+    /// Returns the injector after a change of the control plane, or `None` if it stays the same.
+    pub(crate) fn follow_change(&self, changed: &Index) -> Option<Self> {
+        let webhooks = Webhooks::new(changed);
+        (webhooks != self.webhooks).then(|| Self { webhooks, ..self.clone() })
+    }
+
+    /// Returns a setting that `after` turns off, and on which the init containers or the scrapes of pods may rely.
+    pub(crate) fn find_lost_setting(&self, after: &Self) -> Option<&'static str> {
+        self.webhooks.injectors.iter().find_map(|old| {
+            let new = after.webhooks.injectors.iter().find(|new| new.revision == old.revision)?;
+            let loses_native = old.is_native != Some(false) && new.is_native == Some(false);
+            loses_native
+                .then_some("native sidecars")
+                .or((old.merges_metrics && !new.merges_metrics).then_some("enablePrometheusMerge"))
+        })
     }
 
     /// Returns a ready pod of the workload, without a node and without addresses. `namespace` has the labels of the
     /// workload's namespace, or is `None` if they are unknown.
     pub fn create_pod(&self, manifest: &WorkloadManifest, name: &str, namespace: Option<&Labels>) -> DerivedPod {
-        let mut object = manifest.instantiate(name);
-        let mut annotations = manifest.annotations.clone();
-        let home = &manifest.key.namespace;
-        let injected = Labels::from_iter([(INJECTION.into(), "enabled".into())]);
-        let (labels, has) = match (namespace, self.inferred_labels.get(home)) {
-            (Some(labels), _) => (labels, "has"),
-            (None, Some(labels)) => (labels, "is not among the facts, and its pods suggest"),
-            (None, None) => (&injected, "is assumed to have"),
-        };
-        let namespace = NamespaceLabels { labels, subject: format!("namespace {home} {has}") };
-        let enrolment = match choose_revision(&object, &annotations, &namespace) {
-            _ if annotations.contains_key(STATUS) => "the proxy that its manifest contains".to_owned(),
-            Ok((revision, why)) => {
-                format!("{}, because {why}", self.inject(&mut object, &mut annotations, &revision))
-            }
-            Err(why) => match find_ambient_request(&object, &namespace) {
+        let (pod, annotations) = (manifest.instantiate(name), manifest.annotations.clone());
+        let mut draft = PodDraft { pod, annotations, doubts: Vec::new(), assumed: Vec::new() };
+        let namespace = self.describe_namespace(&manifest.key.namespace, namespace);
+        let choice = (!draft.annotations.contains_key(STATUS)).then(|| self.choose_revision(&mut draft, &namespace));
+        let enrolment = match choice {
+            None => "the proxy that its manifest contains".to_owned(),
+            Some(Ok((revision, why))) => format!("{}, because {why}", self.inject(&mut draft, &revision)),
+            Some(Err(why)) => match find_ambient_request(&draft.pod, &namespace) {
                 Some(why) => {
-                    annotations.insert("ambient.istio.io/redirection".to_owned(), "enabled".to_owned());
+                    draft.annotations.insert("ambient.istio.io/redirection".to_owned(), "enabled".to_owned());
                     format!("ambient mode, because {why}")
                 }
                 None => format!("no sidecar, because {why}"),
             },
         };
-        object.metadata.annotations = Annotations::new(annotations);
-        let (mut pod, unread) = lower_pod(object);
+        let PodDraft { pod: mut object, annotations, doubts, assumed } = draft;
+        object.metadata.annotations = Annotations::new(annotations.clone());
+        let (mut pod, mut unread) = lower_pod(object);
+        if !doubts.is_empty() {
+            unread.get_or_insert_default().injection = doubts;
+        }
         if let (Enrolment::Sidecar(proxy), Some(usual)) = (&*pod.enrolment, &self.usual)
             && !manifest.annotations.contains_key(STATUS)
         {
-            let capture = merge_capture(&usual.capture, proxy.capture.clone(), &manifest.annotations);
+            let capture = merge_capture(&usual.capture, proxy.capture.clone(), &annotations);
             pod.enrolment = Arc::new(Enrolment::Sidecar(SidecarProxy { capture, ..proxy.clone() }));
         }
         Arc::make_mut(&mut pod.template).subdomain = Some(manifest.subdomain.clone());
         (pod.ready, pod.workload) = (true, manifest.workload());
-        DerivedPod { pod, unread, enrolment }
+        DerivedPod { pod, unread, enrolment, assumed }
+    }
+
+    fn describe_namespace(&self, name: &Name, known: Option<&Labels>) -> NamespaceLabels {
+        let injected = Labels::from_iter([(INJECTION.into(), "enabled".into())]);
+        let (labels, has) = match (known, self.inferred_labels.get(name)) {
+            (Some(labels), _) => (labels, "has"),
+            (None, Some(labels)) => (labels, "is not among the facts, and its pods suggest"),
+            (None, None) => (&injected, "is assumed to have"),
+        };
+        NamespaceLabels {
+            // The API server adds this label.
+            labels: labels.iter().cloned().chain([("kubernetes.io/metadata.name".into(), name.clone())]).collect(),
+            subject: format!("namespace {name} {has}"),
+            is_assumed: known.is_none(),
+        }
+    }
+
+    fn choose_revision(&self, draft: &mut PodDraft, namespace: &NamespaceLabels) -> InjectionChoice {
+        let PodDraft { pod: object::Pod { metadata, spec, .. }, annotations, doubts, assumed } = draft;
+        let wish = metadata.labels.get(INJECT).or(annotations.get(INJECT)).map(String::as_str);
+        match &*metadata.namespace {
+            _ if spec.host_network => return Err("it has hostNetwork".to_owned()),
+            name if IGNORED_NAMESPACES.contains(&name) => {
+                return Err(format!("Istio injects nothing in namespace {name}"));
+            }
+            _ if wish == Some("false") => return Err(format!("it has {INJECT}=false")),
+            STAND_IN_NAMESPACE => {
+                return Ok((DEFAULT_REVISION.into(), "it stands for a client in the mesh".to_owned()));
+            }
+            _ => {}
+        }
+        let labels = to_labels(&metadata.labels);
+        let choice = self.webhooks.choose_revision(&labels, namespace, &self.proven_tags, doubts);
+        let is_misplaced =
+            annotations.contains_key(INJECT) && !has_mesh_label(&namespace.labels) && labels.get(INJECT).is_none();
+        let (revision, why) = choice.map_err(|why| {
+            if is_misplaced { format!("{why}, and {INJECT} requests it only as a label") } else { why }
+        })?;
+        let injector = self.webhooks.injector(&revision);
+        doubts.extend(injector.doubts.iter().cloned());
+        if injector.config_map.is_none() && self.webhooks.is_known(&injector.revision) {
+            assumed.push("assumed: the injector has its default settings, because the facts lack its ConfigMap");
+        }
+        injector.find_refusal(&labels, wish == Some("true")).map_or(Ok((revision, why)), Err)
     }
 
     /// Returns the pod that replaces `running` in a rollout of the manifest. It keeps the name, the uid, the addresses,
@@ -159,23 +237,42 @@ impl Injector {
     }
 
     /// Adds what the injection templates add. Returns the name of the proxy.
-    fn inject(&self, pod: &mut object::Pod, annotations: &mut BTreeMap<String, String>, revision: &str) -> &str {
-        let annotation = |key: &str| annotations.get(key).map(String::as_str);
-        let templates = annotation("inject.istio.io/templates").unwrap_or("sidecar");
-        let has_template = |name: &str| templates.split(',').any(|own| own.trim() == name);
+    fn inject(&self, PodDraft { pod, annotations, doubts, assumed }: &mut PodDraft, revision: &str) -> &str {
+        let injector = self.webhooks.injector(revision);
+        let templates = injector.select_templates(annotations.get(TEMPLATES).map(String::as_str));
+        let is_unknown = |name: &&Name| {
+            injector.settings.custom_templates.get(*name).copied().unwrap_or(!KNOWN_TEMPLATES.contains(&name.as_str()))
+        };
+        if let Some(name) = templates.iter().find(is_unknown) {
+            let says = format!("new pods get the custom injection template {name}, which is not simulated");
+            doubts.push((GapKind::UnsimulatedField, says));
+        }
+        annotations.insert(TEMPLATES.to_owned(), templates.join(","));
+        let has_template = |name: &str| templates.iter().any(|own| own == name);
         let (proxy, is_sidecar) = match () {
             () if has_template("gateway") => ("a gateway", false),
             () if has_template("grpc-agent") || has_template("grpc-simple") => ("proxyless gRPC", false),
             () if has_template("sidecar") => ("a sidecar", true),
             () => ("a sidecar (its injection template is unknown)", true),
         };
-        let is_native = annotation("sidecar.istio.io/nativeSidecar")
-            .map_or_else(|| self.usual.as_ref().is_none_or(|usual| usual.is_native), |value| value != "false");
-        let container = |name: &str| Container { name: name.to_owned(), ..Container::default() };
         let object::Pod { metadata, spec, .. } = pod;
+        let wish = annotations.get("sidecar.istio.io/nativeSidecar").filter(|value| !value.is_empty());
+        let is_native = wish
+            .map(|value| value != "false")
+            .or(injector.is_native)
+            .or(self.usual.as_ref().map(|usual| usual.is_native));
+        if is_native.is_none() && is_sidecar && !spec.init_containers.is_empty() {
+            assumed.push(
+                "assumed: sidecars are native and start before init containers, as with Istio 1.27 on Kubernetes 1.33",
+            );
+        }
+        let container = |name: &str| Container { name: name.to_owned(), ..Container::default() };
         spec.containers.retain(|own| own.name != Container::PROXY);
-        let containers = if is_sidecar && is_native { &mut spec.init_containers } else { &mut spec.containers };
-        containers.push(container(Container::PROXY));
+        if is_sidecar && is_native != Some(false) {
+            spec.init_containers.insert(0, container(Container::PROXY));
+        } else {
+            spec.containers.push(container(Container::PROXY));
+        }
         let first = |keys: &[&str], default: &str| {
             keys.iter().find_map(|key| metadata.labels.get(*key)).map_or(default, String::as_str).to_owned()
         };
@@ -186,7 +283,10 @@ impl Injector {
         ];
         if is_sidecar {
             // Without arguments, the capture rules are those of the annotations.
-            spec.init_containers.push(container(Container::CAPTURE[0]));
+            spec.init_containers.push(container(Container::CAPTURE[usize::from(injector.settings.uses_cni)]));
+            for (name, value) in &injector.settings.capture {
+                annotations.entry(format!("traffic.sidecar.istio.io/{name}")).or_insert_with(|| value.clone());
+            }
             labels.push(("security.istio.io/tlsMode", "istio".to_owned()));
             if self.usual.as_ref().is_some_and(|usual| usual.accepts_hbone) {
                 labels.push((TUNNEL, "http".to_owned()));
@@ -210,51 +310,10 @@ impl DerivedPod {
     }
 }
 
-/// The labels of a namespace, and the start of a sentence about them.
-struct NamespaceLabels<'l> {
-    labels: &'l Labels,
-    subject: String,
-}
-
-/// Returns the revision or tag whose webhook injects the pod, or an error if none does. Both have the reason. The rules
-/// are the selectors of the chart's `mutatingwebhook.yaml`, and `injectRequired`.
-fn choose_revision(
-    pod: &object::Pod,
-    annotations: &BTreeMap<String, String>,
-    NamespaceLabels { labels, subject }: &NamespaceLabels<'_>,
-) -> Result<(Name, String), String> {
-    let label = |key: &str| pod.metadata.labels.get(key).map(String::as_str);
-    if pod.spec.host_network {
-        return Err("it has hostNetwork".to_owned());
-    }
-    if IGNORED_NAMESPACES.contains(&&*pod.metadata.namespace) {
-        return Err(format!("Istio injects nothing in namespace {}", pod.metadata.namespace));
-    }
-    if label(INJECT).or(annotations.get(INJECT).map(String::as_str)) == Some("false") {
-        return Err(format!("it has {INJECT}=false"));
-    }
-    match (labels.get(INJECTION), labels.get(REVISION), label(REVISION)) {
-        (Some(value), ..) if value == "enabled" => {
-            Ok((DEFAULT_REVISION.into(), format!("{subject} {INJECTION}=enabled")))
-        }
-        (Some(value), ..) => Err(format!("{subject} {INJECTION}={value}")),
-        (None, Some(revision), _) => Ok((revision.clone(), format!("{subject} {REVISION}={revision}"))),
-        (None, None, Some(revision)) => {
-            let revision = tracer_text::label_value(revision);
-            Ok((revision.clone(), format!("it has the label {REVISION}={revision}")))
-        }
-        _ if label(INJECT) == Some("true") => Ok((DEFAULT_REVISION.into(), format!("it has the label {INJECT}=true"))),
-        _ if annotations.contains_key(INJECT) => {
-            Err(format!("{subject} no label for injection, and {INJECT} requests it only as a label"))
-        }
-        _ => Err(format!("{subject} no label for injection")),
-    }
-}
-
 /// Returns why the CNI agent enrols a pod without a sidecar (`ambient.enablementSelectors`).
 fn find_ambient_request(
     pod: &object::Pod,
-    NamespaceLabels { labels, subject }: &NamespaceLabels<'_>,
+    NamespaceLabels { labels, subject, .. }: &NamespaceLabels,
 ) -> Option<String> {
     match pod.metadata.labels.get(DATAPLANE_MODE).map(String::as_str) {
         // The agent's default for `excludeNamespaces`.

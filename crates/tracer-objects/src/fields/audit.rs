@@ -5,9 +5,11 @@ use serde_json::Value;
 use std::collections::{BTreeSet, HashSet};
 
 /// The types of the table that are not the `spec` of a kind, each with its name in the docs.
-const OTHER_ROOTS: [(&str, &str); 5] = [
+const OTHER_ROOTS: [(&str, &str); 7] = [
     ("ProxyConfig", "ProxyConfig"),
     ("MeshConfig", "MeshConfig"),
+    ("Injector", "the injector's ConfigMap"),
+    ("InjectionTemplate", "a template of the injector"),
     ("Labels", "labels"),
     ("ConfigurationLabels", "labels of Istio's kinds and of routes"),
     ("Annotations", "annotations"),

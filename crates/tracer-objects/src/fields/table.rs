@@ -21,6 +21,7 @@ use std::sync::LazyLock;
 use tracer_istio::mesh::facts::FieldScope;
 
 pub(super) const TEXT: &str = concat!(
+    include_str!("table/injector.txt"),
     include_str!("table/istio.txt"),
     include_str!("table/kubernetes.txt"),
     include_str!("table/mesh.txt"),

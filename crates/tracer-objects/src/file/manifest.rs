@@ -5,7 +5,7 @@ mod kinds;
 mod rollout;
 
 pub use kinds::can_change_proxies_or_network;
-pub(super) use kinds::{is_injector, is_unsimulated_group};
+pub(super) use kinds::is_unsimulated_group;
 pub use rollout::{AppliedChange, ChangedWorkload};
 
 use super::source_object::describe_object;
@@ -13,7 +13,7 @@ use super::{Duplicate, FactsError, FactsLocation, Mistake, ReadOptions, SourceOb
 use crate::IstioInstallation;
 use crate::derive::{InvalidWorkload, WorkloadManifest};
 use crate::lower::{LowerError, ROUTE_IGNORED, lower};
-use crate::object::{ClusterEvent, ObjectKind, ObjectRef, TOO_LARGE};
+use crate::object::{ClusterEvent, ObjectKind, ObjectRef, TOO_LARGE, is_injector};
 use kinds::NamedKind;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -213,6 +213,9 @@ impl Manifests {
                 let scope = if kinds::configures_mesh(source) { GapScope::Cluster } else { GapScope::of(namespace) };
                 self.add_unsimulated(&name(), scope);
             }
+        } else if source.is_fact() && kinds::configures_mesh(source) {
+            // The facts lack the injector's templates, and the address of a webhook.
+            self.add_unsimulated(&name(), GapScope::Cluster);
         }
         self.deltas.extend(delta);
         // The pods of a ReplicaSet or Job belong to its owner, which reverts a change.
@@ -276,7 +279,7 @@ impl Manifests {
                 return self.deleted_workloads.push((object_name(namespace), workload));
             }
             NamedKind::Read(known) => {
-                if kinds::is_injector(name) {
+                if is_injector(name) {
                     self.add_unsimulated(&deletion(), GapScope::Marked);
                 }
                 if self.delete_fact(known, namespace, name, istio) {

@@ -5,7 +5,7 @@ use super::location::{Input, InputText};
 use super::mistake::Mistake;
 use super::{FactsError, FactsLocation, Wrapper};
 use crate::IstioInstallation;
-use crate::object::{ConfigMap, Object, ObjectKind};
+use crate::object::{ConfigMap, Object, ObjectKind, is_injector};
 use crate::schema::{self, Finding};
 use crate::yaml::{AliasBudget, Content, Node, SyntaxError};
 use serde_json::Value;
@@ -238,7 +238,7 @@ impl SourceObject {
         // is never an error.
         let may_be_foreign =
             kind == ObjectKind::ConfigMap && !istio.has_usual_name(kind, self.namespace(), self.name());
-        if may_be_foreign && self.value.pointer("/data/mesh").is_none() {
+        if may_be_foreign && !is_injector(self.name()) && self.value.pointer("/data/mesh").is_none() {
             return Ok(None);
         }
         let mut track = Track::new();

@@ -3,11 +3,12 @@
 //! The inner objects are never evaluated. A controller decides whether, where and with which parameters it creates them.
 
 use super::SourceObject;
-use super::manifest::{is_injector, is_unsimulated_group};
+use super::manifest::is_unsimulated_group;
 use super::source_object::describe_object;
 use crate::derive;
 use crate::installation::is_object_name;
 use crate::object::ObjectKind;
+use crate::object::is_injector;
 use crate::schema::group_of;
 use crate::yaml::{self, AliasBudget, Content, Node};
 use serde_json::json;

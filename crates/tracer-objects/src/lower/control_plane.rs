@@ -1,15 +1,16 @@
 //! Lowers the Deployment of istiod, and the ConfigMaps with the mesh configuration.
 
+use super::injector::lower_settings;
 use super::istio::{MESH_OUTBOUND_MODES, parse_outbound_policy, parse_tls_mode};
 use super::limits::{lower_pool, lower_proxy_config};
 use super::pod::image_tag;
 use super::values::{ValueParser, parse_export_to, parse_go_bool, to_name, to_names, to_object_key, to_pattern};
 use crate::installation::is_object_name;
-use crate::object::{self, IstiodContainer};
+use crate::object::{self, IstiodContainer, is_injector};
 use crate::{IstioInstallation, Istiod};
 use std::time::Duration;
 use tracer_istio::mesh::facts::{
-    self, ControlPlane, ExportTo, MeshSetting, OutboundPolicy, PathNormalization, Visibility,
+    self, ControlPlane, ExportTo, MeshSetting, NativeSidecars, OutboundPolicy, PathNormalization, Visibility,
 };
 use tracer_istio::mesh::hosts::ClusterDomain;
 
@@ -59,18 +60,15 @@ pub(super) fn lower_control_plane(
             IstiodContainer::SHARES_HEADLESS_LISTENERS,
             defaults.shares_headless_listeners,
         ),
+        native_sidecars: match container.and_then(|container| container.definition(IstiodContainer::NATIVE_SIDECARS)) {
+            None => NativeSidecars::Unset,
+            Some(variable) if variable.value_from.is_some() => NativeSidecars::Unknown,
+            Some(variable) if variable.value == "true" => NativeSidecars::Always,
+            Some(variable) if variable.value == "auto" => NativeSidecars::Auto,
+            Some(_) => NativeSidecars::Never,
+        },
         ..defaults
     }
-}
-
-/// Returns `None` for a webhook that is not a tag's.
-pub(super) fn lower_revision_tag(webhook: &object::MutatingWebhookConfiguration) -> Option<facts::RevisionTag> {
-    let label = |key: &str| webhook.metadata.labels.get(key).map(|value| to_name(value));
-    Some(facts::RevisionTag {
-        webhook: to_name(&webhook.metadata.name),
-        tag: label(object::MutatingWebhookConfiguration::TAG_LABEL)?,
-        revision: label("istio.io/rev")?,
-    })
 }
 
 fn parse_domain(text: &str, values: &mut ValueParser) -> Option<ClusterDomain> {
@@ -81,7 +79,7 @@ fn parse_domain(text: &str, values: &mut ValueParser) -> Option<ClusterDomain> {
     Some(ClusterDomain::new(text))
 }
 
-/// Returns `None` for a ConfigMap without the key `mesh`, such as `istio-ca-root-cert` or `istio-sidecar-injector`.
+/// Returns `None` for a ConfigMap without settings, such as `istio-ca-root-cert`.
 pub(super) fn lower_config_map(
     config_map: &object::ConfigMap,
     installation: &IstioInstallation,
@@ -91,16 +89,20 @@ pub(super) fn lower_config_map(
     let unreadable = config_map.why_unreadable().map(Into::into);
     let (config, written) = match &data.mesh {
         Some(object::EmbeddedMeshConfig(config)) => (lower_mesh_config(config, values), find_written(config)),
-        None if unreadable.is_some() => Default::default(),
+        None if unreadable.is_some() || data.injector.is_some() => Default::default(),
         None => return None,
     };
     Some(facts::MeshConfigMap {
         key: to_object_key(metadata),
-        revision: installation.config_map_revision(&metadata.name).map(to_name),
+        revision: installation
+            .config_map_revision(&metadata.name)
+            .filter(|_| !is_injector(&metadata.name))
+            .map(to_name),
         is_trusted: installation.trusts_namespace(&metadata.namespace),
         config,
         written,
         unreadable,
+        injector: data.injector.as_ref().map(|data| Box::new(lower_settings(data, values))),
     })
 }
 
@@ -109,6 +111,7 @@ fn find_written(config: &object::MeshConfig) -> Vec<MeshSetting> {
         (MeshSetting::RootNamespace, !config.root_namespace.is_empty()),
         (MeshSetting::OutboundTrafficPolicy, config.outbound_traffic_policy.is_some()),
         (MeshSetting::EnableAutoMtls, config.enable_auto_mtls.is_some()),
+        (MeshSetting::EnablePrometheusMerge, config.enable_prometheus_merge.is_some()),
         (MeshSetting::TrustDomain, !config.trust_domain.is_empty()),
         (MeshSetting::DefaultServiceExportTo, config.default_service_export_to.is_some()),
         (MeshSetting::DefaultVirtualServiceExportTo, config.default_virtual_service_export_to.is_some()),
@@ -129,6 +132,7 @@ fn lower_mesh_config(config: &object::MeshConfig, values: &mut ValueParser) -> f
         root_namespace,
         outbound_traffic_policy,
         enable_auto_mtls,
+        enable_prometheus_merge,
         trust_domain,
         trust_domain_aliases,
         default_service_export_to,
@@ -163,6 +167,7 @@ fn lower_mesh_config(config: &object::MeshConfig, values: &mut ValueParser) -> f
             .and_then(|policy| policy.tls.as_ref())
             .map(|tls| parse_tls_mode("outboundTrafficPolicy.tls.mode", &tls.mode, values)),
         auto_mtls: enable_auto_mtls.unwrap_or(true),
+        merges_metrics: enable_prometheus_merge.unwrap_or(true),
         trust_domain: name_or(trust_domain, "cluster.local"),
         trust_domain_aliases: to_names(trust_domain_aliases),
         default_service_export_to: export_to(default_service_export_to),

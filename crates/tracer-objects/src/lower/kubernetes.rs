@@ -34,7 +34,8 @@ pub(super) fn lower_node(node: &object::Node, values: &mut ValueParser) -> Node 
     if spec.pod_cidrs.is_empty() && !spec.pod_cidr.is_empty() {
         pod_cidrs.extend(values.parse_range("spec.podCIDR", &spec.pod_cidr));
     }
-    Node { name: to_name(&metadata.name), addresses, pod_cidrs }
+    let kubelet_minor = status.node_info.kubelet_version.split('.').nth(1).and_then(|minor| minor.parse().ok());
+    Node { name: to_name(&metadata.name), addresses, pod_cidrs, kubelet_minor }
 }
 
 pub(super) fn lower_service(service: &object::Service, values: &mut ValueParser) -> Service {

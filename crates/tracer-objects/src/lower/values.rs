@@ -51,7 +51,7 @@ fn is_unsimulated(path: &str) -> bool {
 }
 
 /// Parses a boolean as istiod does, with the spellings of Go's `strconv.ParseBool`.
-pub(super) fn parse_go_bool(text: &str) -> Option<bool> {
+pub fn parse_go_bool(text: &str) -> Option<bool> {
     match text {
         "1" | "t" | "T" | "TRUE" | "true" | "True" => Some(true),
         "0" | "f" | "F" | "FALSE" | "false" | "False" => Some(false),
@@ -210,7 +210,7 @@ pub(super) fn to_patterns(texts: &[String]) -> Vec<Name> {
     texts.iter().map(|text| to_pattern(text)).collect()
 }
 
-pub(super) fn to_labels(labels: &BTreeMap<String, String>) -> Labels {
+pub(crate) fn to_labels(labels: &BTreeMap<String, String>) -> Labels {
     labels.iter().map(|(key, value)| (tracer_text::label_key(key), tracer_text::label_value(value))).collect()
 }
 

@@ -1,14 +1,10 @@
-//! The Deployment of istiod, and the webhooks of revision tags.
+//! The Deployment of istiod.
 
 use super::istio::Present;
 use super::kubernetes::{Argument, Metadata, api_structs};
 use serde::{Deserialize, Serialize};
 
 api_structs! {
-    MutatingWebhookConfiguration {
-        metadata: Metadata,
-    }
-
     Deployment {
         metadata: Metadata,
         spec: DeploymentSpec,
@@ -22,10 +18,6 @@ api_structs! {
     IstiodPodSpec {
         containers: Vec<IstiodContainer>,
     }
-}
-
-impl MutatingWebhookConfiguration {
-    pub const TAG_LABEL: &str = "istio.io/tag";
 }
 
 impl Deployment {
@@ -76,12 +68,14 @@ impl IstiodContainer {
     pub const ALWAYS_SENDS_UNREADY: &str = "PILOT_SEND_UNHEALTHY_ENDPOINTS";
     pub const SHARES_HEADLESS_LISTENERS: &str = "PILOT_ENABLE_HEADLESS_FILTER_CHAIN_LISTENER";
     pub const ACCEPTS_HTTP10: &str = "PILOT_HTTP10";
+    pub const NATIVE_SIDECARS: &str = "ENABLE_NATIVE_SIDECARS";
     pub const REVISION: &str = "REVISION";
     pub const SHARED_MESH_CONFIG: &str = "SHARED_MESH_CONFIG";
     pub const CLUSTER_ID: &str = "CLUSTER_ID";
     pub const EXTERNAL_ISTIOD: &str = "EXTERNAL_ISTIOD";
     const DOMAIN_FLAG: &str = "--domain=";
-    const KEPT: [&str; 12] = [
+    const KEPT: [&str; 13] = [
+        Self::NATIVE_SIDECARS,
         Self::ACCEPTS_HTTP10,
         Self::CLUSTER_ID,
         Self::EXTERNAL_ISTIOD,

@@ -103,6 +103,10 @@ api_structs! {
     }
     NodeStatus {
         addresses: Vec<NodeAddress>,
+        node_info: NodeInfo,
+    }
+    NodeInfo {
+        kubelet_version: String,
     }
     NodeAddress {
         r#type: String,

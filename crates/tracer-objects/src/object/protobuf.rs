@@ -69,7 +69,14 @@ const NAMESPACE: Fields = &[METADATA];
 const NODE: Fields = &[
     METADATA,
     (2, "spec", Message(&[(1, "podCIDR", Text), (7, "podCIDRs", List(&Text))])),
-    (3, "status", Message(&[(5, "addresses", List(&Message(&[(1, "type", Text), (2, "address", Text)])))])),
+    (
+        3,
+        "status",
+        Message(&[
+            (5, "addresses", List(&Message(&[(1, "type", Text), (2, "address", Text)]))),
+            (7, "nodeInfo", Message(&[(7, "kubeletVersion", Text)])),
+        ]),
+    ),
 ];
 
 const POD: Fields = &[METADATA, (2, "spec", Message(POD_SPEC)), (3, "status", Message(POD_STATUS))];

@@ -32,6 +32,7 @@ fn mesh_config(config: &str) -> MeshConfig {
 #[test]
 fn uses_the_defaults_of_istio_for_missing_settings() {
     let expected = MeshConfig {
+        merges_metrics: true,
         upgrades_to_http2: false,
         path_normalization: tracer_istio::mesh::facts::PathNormalization::Base,
         root_namespace: "istio-system".into(),

@@ -8,17 +8,16 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use tracer_api::{ManifestPlace, Severity};
 use tracer_istio::assumed::API_SERVER_ADDRESS;
 use tracer_istio::mesh::facts::{
-    ControlPlane, Delta, Fact, Kind, Labels, MeshConfig, MeshConfigMap, Namespace, Node, ObjectKey, ServiceKind,
-    Workload,
+    ControlPlane, Delta, Fact, INJECTOR_NAME, Kind, Labels, MeshConfig, MeshConfigMap, Namespace, Node, ObjectKey,
+    ServiceKind, Workload,
 };
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::Name;
-use tracer_objects::derive::{self, WorkloadManifest, has_mesh_label};
+use tracer_objects::derive::{self, STAND_IN_NAMESPACE, WorkloadManifest, has_mesh_label};
 use tracer_objects::{ClusterEvent, IstioInstallation, ObjectKind, SourceObject, lower};
 use tracer_program::exit::CommandError;
 
-/// The namespace of two pods that stand for clients which the manifests do not contain.
-const CLIENT_NAMESPACE: &str = "assumed-clients";
+/// The two pods that stand for clients which the manifests do not contain.
 pub(super) const PLAIN_CLIENT: &str = "plain";
 pub(super) const MESHED_CLIENT: &str = "meshed";
 
@@ -26,7 +25,7 @@ pub(super) const MESHED_CLIENT: &str = "meshed";
 const CREATED: &str = "2100-01-01T00:00:00Z";
 
 pub(super) fn assumed_client(name: &str) -> ObjectKey {
-    ObjectKey { namespace: CLIENT_NAMESPACE.into(), name: name.into() }
+    ObjectKey { namespace: STAND_IN_NAMESPACE.into(), name: name.into() }
 }
 
 pub(super) fn deploy(
@@ -190,6 +189,11 @@ fn assume_mesh(index: &mut Index, namespaces: BTreeSet<&Name>, istio: &IstioInst
     let mut assumed = Vec::new();
     if !index.has_control_plane() {
         upsert(index, Fact::MeshConfig(MeshConfigMap::of_revision("default", MeshConfig::default())));
+        let mut injector = MeshConfigMap::of_revision("default", MeshConfig::default());
+        (injector.key.name, injector.revision) = (INJECTOR_NAME.into(), None);
+        if index.injector_config_map(index.main_revision()).is_none() {
+            upsert(index, Fact::MeshConfig(injector));
+        }
         upsert(index, Fact::ControlPlane(ControlPlane::with_defaults("default".into())));
         assumed.push("Istio's default settings".to_owned());
     }
@@ -230,14 +234,14 @@ fn assume_mesh(index: &mut Index, namespaces: BTreeSet<&Name>, istio: &IstioInst
 /// Adds the node of the API server. Returns the manifests of the assumed clients.
 fn add_outside_clients(index: &mut Index) -> [Value; 2] {
     let (addresses, pod_cidrs) = ([API_SERVER_ADDRESS].into_iter().collect(), [].into_iter().collect());
-    let node = Fact::Node(Node { name: "assumed-control-plane".into(), addresses, pod_cidrs });
-    let namespace = Fact::Namespace(Namespace { name: CLIENT_NAMESPACE.into(), labels: Labels::default() });
+    let node = Fact::Node(Node { name: "assumed-control-plane".into(), addresses, pod_cidrs, kubelet_minor: None });
+    let namespace = Fact::Namespace(Namespace { name: STAND_IN_NAMESPACE.into(), labels: Labels::default() });
     for fact in [node, namespace] {
         index.apply(NOW, &Delta::Upsert(Box::new(fact)));
     }
     [(PLAIN_CLIENT, "false"), (MESHED_CLIENT, "true")].map(|(name, inject)| {
         let metadata =
-            json!({"name": name, "namespace": CLIENT_NAMESPACE, "labels": {"sidecar.istio.io/inject": inject}});
+            json!({"name": name, "namespace": STAND_IN_NAMESPACE, "labels": {"sidecar.istio.io/inject": inject}});
         json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": {"containers": [{"name": "client"}]}})
     })
 }

@@ -48,19 +48,24 @@ pub(super) fn find_calls(chart: &Chart<'_>, index: &Index, report: &mut Analysis
             references.iter().filter_map(|pointer| call_webhook(chart, index, Place::new(at, pointer), report)),
         );
     }
-    calls.extend(chart.workloads.iter().flat_map(find_probes));
+    calls.extend(chart.workloads.iter().flat_map(|workload| find_probes(workload, index)));
     calls
 }
 
 /// Returns the kubelet's probes of a pod whose sidecar does not answer them in its place.
-fn find_probes(workload: &ChartWorkload<'_>) -> Vec<ImpliedCall> {
+fn find_probes(workload: &ChartWorkload<'_>, index: &Index) -> Vec<ImpliedCall> {
     const REWRITE: &str = "sidecar.istio.io/rewriteAppHTTPProbers";
     let pod = &workload.pods[0];
-    if workload.template["metadata"]["annotations"][REWRITE] != "false"
-        || !matches!(*pod.enrolment, Enrolment::Sidecar(_))
-    {
-        return Vec::new();
-    }
+    let injector = index.injector_config_map(index.revision_of(pod)).and_then(|own| own.injector.as_ref());
+    let (cause, remedy) =
+        match tracer_objects::parse_go_bool(text(&workload.template["metadata"]["annotations"][REWRITE])) {
+            _ if !matches!(*pod.enrolment, Enrolment::Sidecar(_)) => return Vec::new(),
+            Some(false) => (format!("sets {REWRITE} to false"), "Without this annotation".to_owned()),
+            None if injector.is_some_and(|own| own.keeps_probes) => {
+                ("is injected without rewriteAppHTTPProbe".to_owned(), format!("With the annotation {REWRITE}=true"))
+            }
+            _ => return Vec::new(),
+        };
     // No NetworkPolicy applies to the pod's own node. The first pod of a workload is on the first assumed node.
     let node = AssumedAddresses::default().next_node_address().filter(|_| pod.node == ASSUMED_NODES[0]);
     let source = CallSource::Ip(node.unwrap_or(API_SERVER_ADDRESS));
@@ -81,7 +86,7 @@ fn find_probes(workload: &ChartWorkload<'_>) -> Vec<ImpliedCall> {
                 is_certain: true,
                 place: workload.place(&format!("{pointer}/{field}")),
                 message: format!(
-                    "{} sets {REWRITE} to false, so the kubelet calls its {field} directly. Without this annotation, the probe needs no fix.",
+                    "{} {cause}, so the kubelet calls its {field} directly. {remedy}, the probe needs no fix.",
                     workload.name
                 ),
                 server: workload.name.clone(),

@@ -67,7 +67,7 @@ pub(super) fn find_calls(
     if !has_annotations && !has_configs && !chart.objects.iter().any(is_monitor) {
         return Vec::new();
     }
-    let (pods, endpoints) = (discover_pods(chart), discover_endpoints(chart, index));
+    let (pods, endpoints) = (discover_pods(chart, index), discover_endpoints(chart, index));
     let (mut calls, mut reads_annotations) = (Vec::new(), false);
     for (workload, settings) in chart.workloads.iter().zip(settings) {
         for (place, config) in &settings.scrape_configs {
@@ -116,7 +116,7 @@ fn find_scrapers(index: &Index) -> Vec<Client> {
 }
 
 /// Returns the labels of a pod and of one of its ports.
-fn describe_pod(chart: &Chart<'_>, pod: &Pod, port: Option<u16>) -> TargetLabels {
+fn describe_pod(chart: &Chart<'_>, index: &Index, pod: &Pod, port: Option<u16>) -> TargetLabels {
     let workload = chart.find_workload(pod).map(|at| &chart.workloads[at]);
     let declared = workload.and_then(|workload| workload.ports.iter().find(|own| Some(own.number) == port));
     let mut labels = TargetLabels::new();
@@ -125,10 +125,10 @@ fn describe_pod(chart: &Chart<'_>, pod: &Pod, port: Option<u16>) -> TargetLabels
         json!({"labels": metadata["labels"], "annotations": metadata["annotations"]})
     });
     // The injector points these annotations at the sidecar (`applyPrometheusMerge`).
-    let is_off = |key: &str| metadata["annotations"][key] == "false";
+    let switch = |key: &str| tracer_objects::parse_go_bool(text(&metadata["annotations"][key]));
     if matches!(*pod.enrolment, Enrolment::Sidecar(_))
-        && !is_off("prometheus.io/scrape")
-        && !is_off("prometheus.istio.io/merge-metrics")
+        && switch("prometheus.io/scrape") != Some(false)
+        && switch("prometheus.istio.io/merge-metrics").unwrap_or(index.mesh_config_of(pod).merges_metrics)
         && (metadata["annotations"].is_object() || metadata["annotations"].is_null())
     {
         for (key, value) in [("scrape", "true"), ("port", &MERGED_PORT.to_string()), ("path", "/stats/prometheus")] {
@@ -191,13 +191,13 @@ impl ScrapeTargets {
     }
 }
 
-fn discover_pods(chart: &Chart<'_>) -> ScrapeTargets {
+fn discover_pods(chart: &Chart<'_>, index: &Index) -> ScrapeTargets {
     let mut targets = ScrapeTargets::default();
     for workload in &chart.workloads {
         let ports = workload.ports.iter().map(|port| Some(port.number));
         for port in ports.chain(workload.ports.is_empty().then_some(None)) {
             let (pod, object) = (Arc::clone(&workload.pods[0]), workload.object);
-            let labels = describe_pod(chart, &pod, port);
+            let labels = describe_pod(chart, index, &pod, port);
             targets.add(ScrapeTarget { pod, port, object, labels }, &workload.template["metadata"]);
         }
     }
@@ -213,7 +213,7 @@ fn discover_endpoints(chart: &Chart<'_>, index: &Index) -> ScrapeTargets {
             let mut seen = HashSet::new();
             for endpoint in index.endpoints(service, port, NOW) {
                 let Some(pod) = endpoint.pod.filter(|pod| seen.insert(&pod.workload)) else { continue };
-                let mut labels = describe_pod(chart, pod, Some(endpoint.port));
+                let mut labels = describe_pod(chart, index, pod, Some(endpoint.port));
                 add_metadata(&mut labels, "service", &source.value["metadata"]);
                 for (key, value) in [
                     ("service_name", &key.name),

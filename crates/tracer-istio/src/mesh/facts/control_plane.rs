@@ -1,6 +1,8 @@
 //! Istio's control plane: the Deployments of istiod, and the ConfigMaps with the mesh configuration.
 
-use super::{ClientTlsMode, ExportTo, LabelSelector, MeshLimits, ObjectKey, Timestamp};
+use super::{
+    ClientTlsMode, ExportTo, InjectorSettings, LabelSelector, MeshLimits, NativeSidecars, ObjectKey, Timestamp,
+};
 use crate::mesh::hosts::ClusterDomain;
 use crate::net::Name;
 use std::time::Duration;
@@ -12,7 +14,7 @@ pub const DEFAULT_REVISION: &str = "default";
 /// write to them.
 pub const USUAL_ISTIO_NAMESPACES: [&str; 2] = ["istio-system", "aks-istio-system"];
 
-/// A ConfigMap with the key `mesh`. Its settings count only if an istiod reads it, which the index decides.
+/// A ConfigMap with the key `mesh`, or that of an injector. Its settings count only if an istiod reads it, which the index decides.
 #[derive(Clone, PartialEq, Debug)]
 pub struct MeshConfigMap {
     pub key: ObjectKey,
@@ -28,15 +30,7 @@ pub struct MeshConfigMap {
     pub written: Vec<MeshSetting>,
     /// The reason why the whole ConfigMap is unreadable, such as a missing permission.
     pub unreadable: Option<Name>,
-}
-
-/// Another name for a revision, as the injection webhook of the tag has it.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct RevisionTag {
-    /// The name of the MutatingWebhookConfiguration.
-    pub webhook: Name,
-    pub tag: Name,
-    pub revision: Name,
+    pub injector: Option<Box<InjectorSettings>>,
 }
 
 /// A top-level setting of the mesh configuration that istiod replaces as a whole when it merges two ConfigMaps.
@@ -45,6 +39,7 @@ pub enum MeshSetting {
     RootNamespace,
     OutboundTrafficPolicy,
     EnableAutoMtls,
+    EnablePrometheusMerge,
     TrustDomain,
     DefaultServiceExportTo,
     DefaultVirtualServiceExportTo,
@@ -66,6 +61,8 @@ pub struct MeshConfig {
     /// DNS (see [`OutboundPolicy::AllowAnyDynamicDns`]).
     pub outbound_tls: Option<ClientTlsMode>,
     pub auto_mtls: bool,
+    /// `enablePrometheusMerge`
+    pub merges_metrics: bool,
     pub trust_domain: Name,
     pub trust_domain_aliases: Vec<Name>,
     pub default_service_export_to: ExportTo,
@@ -182,6 +179,7 @@ pub struct ControlPlane {
     pub shares_headless_listeners: bool,
     /// `PILOT_HTTP10`: all proxies accept HTTP/1.0.
     pub accepts_http10: bool,
+    pub native_sidecars: NativeSidecars,
 }
 
 impl ControlPlane {
@@ -206,6 +204,7 @@ impl ControlPlane {
             always_sends_unready: false,
             shares_headless_listeners: false,
             accepts_http10: false,
+            native_sidecars: NativeSidecars::Unknown,
         }
     }
 }
@@ -214,7 +213,15 @@ impl MeshConfigMap {
     /// Returns the ConfigMap of a revision in `istio-system`.
     pub fn of_revision(revision: &str, config: MeshConfig) -> Self {
         let key = ObjectKey { namespace: USUAL_ISTIO_NAMESPACES[0].into(), name: name_for_revision("istio", revision) };
-        Self { key, revision: Some(revision.into()), is_trusted: true, config, written: Vec::new(), unreadable: None }
+        Self {
+            key,
+            revision: Some(revision.into()),
+            is_trusted: true,
+            config,
+            written: Vec::new(),
+            unreadable: None,
+            injector: None,
+        }
     }
 
     /// Returns the settings of this ConfigMap on top of those of the shared one (`ApplyMeshConfig`).
@@ -225,6 +232,7 @@ impl MeshConfigMap {
             outbound,
             outbound_tls,
             auto_mtls,
+            merges_metrics,
             trust_domain,
             trust_domain_aliases,
             default_service_export_to,
@@ -248,6 +256,9 @@ impl MeshConfigMap {
         }
         if has(MeshSetting::EnableAutoMtls) {
             merged.auto_mtls = auto_mtls;
+        }
+        if has(MeshSetting::EnablePrometheusMerge) {
+            merged.merges_metrics = merges_metrics;
         }
         if has(MeshSetting::TrustDomain) {
             merged.trust_domain = trust_domain;
@@ -304,6 +315,7 @@ impl Default for MeshConfig {
             outbound: OutboundPolicy::AllowAny,
             outbound_tls: None,
             auto_mtls: true,
+            merges_metrics: true,
             trust_domain: "cluster.local".into(),
             trust_domain_aliases: Vec::new(),
             default_service_export_to: ExportTo::All,

@@ -24,6 +24,8 @@ pub struct Node {
     pub name: Name,
     pub addresses: SmallVec<[IpAddr; 2]>,
     pub pod_cidrs: SmallVec<[IpNet; 2]>,
+    /// The minor number of the kubelet's version, such as 34.
+    pub kubelet_minor: Option<u16>,
 }
 
 #[derive(Clone, PartialEq, Debug)]

@@ -1,5 +1,6 @@
 //! The parts of objects that the facts lack: values that cannot be read, and fields that are not simulated.
 
+use crate::gap::GapKind;
 use crate::net::Name;
 use std::fmt;
 
@@ -11,6 +12,8 @@ pub struct UnreadObject {
     /// The values that cannot be read. They come from a newer Kubernetes or Istio, or have a wrong type.
     pub values: Vec<UnreadValue>,
     pub unsimulated: Vec<UnsimulatedField>,
+    /// For a pod that follows from a manifest, the reasons why the injector may make another pod of it.
+    pub injection: Vec<(GapKind, String)>,
 }
 
 /// A value that this version cannot read.

@@ -78,7 +78,7 @@ impl Index {
             Fact::NetworkPolicy(policy) => self.network_policies.upsert(policy),
             plugin_policy!(Fact(policy)) => self.network_policies.upsert_of_plugin(fact.kind(), policy),
             Fact::RevisionTag(tag) => {
-                insert_if_changed(&mut self.revisions.webhooks, &tag.webhook, tag) && self.update_revisions()
+                insert_if_changed(&mut self.revisions.webhooks, &tag.name, tag) && self.update_revisions()
             }
             Fact::HTTPRoute(route) | Fact::GRPCRoute(route) | Fact::TCPRoute(route) | Fact::TLSRoute(route) => {
                 let entry_hosts = |key: &ObjectKey| self.services.entry_hosts(key);
@@ -273,7 +273,7 @@ impl Index {
             plugin_policy!(Fact(policy)) => {
                 self.network_policies.get_of_plugin(fact.kind(), &policy.key) == Some(policy)
             }
-            Fact::RevisionTag(tag) => self.revisions.webhooks.get(&tag.webhook) == Some(tag),
+            Fact::RevisionTag(tag) => self.revisions.webhooks.get(&tag.name) == Some(tag),
             Fact::HTTPRoute(route) | Fact::GRPCRoute(route) | Fact::TCPRoute(route) | Fact::TLSRoute(route) => {
                 self.virtual_services.gateway_route(fact.kind(), &route.key).is_some_and(|known| **known == *route)
             }

@@ -6,8 +6,8 @@
 
 use super::Index;
 use crate::mesh::facts::{
-    ControlPlane, DEFAULT_REVISION, Enrolment, MeshConfig, MeshConfigMap, MeshSetting, ObjectKey, OutboundPolicy, Pod,
-    RevisionTag, Timestamp, USUAL_ISTIO_NAMESPACES, name_for_revision,
+    ControlPlane, DEFAULT_REVISION, Enrolment, INJECTOR_NAME, InjectionWebhook, MeshConfig, MeshConfigMap, MeshSetting,
+    ObjectKey, OutboundPolicy, Pod, Timestamp, USUAL_ISTIO_NAMESPACES, name_for_revision,
 };
 use crate::mesh::hosts::ClusterDomain;
 use crate::net::Name;
@@ -43,7 +43,7 @@ pub struct Revision {
 pub(super) struct Revisions {
     pub(super) config_maps: BTreeMap<ObjectKey, MeshConfigMap>,
     pub(super) deployments: BTreeMap<ObjectKey, ControlPlane>,
-    pub(super) webhooks: HashMap<Name, RevisionTag>,
+    pub(super) webhooks: HashMap<Name, InjectionWebhook>,
     /// The keys of the Services whose names begin with `istiod`.
     pub(super) services: BTreeSet<ObjectKey>,
     /// The revision or tag of each ztunnel that names one, by its node.
@@ -214,6 +214,24 @@ impl Index {
         self.revisions.known.iter().filter(|revision| revision.has_deployment).map(|revision| &revision.istiod)
     }
 
+    /// Returns the tags that stand for a known revision, each with the name of that revision.
+    pub fn revision_tags(&self) -> impl Iterator<Item = (&Name, &Name)> {
+        self.revisions.tags.iter().map(|(tag, position)| (tag, &self.revisions.known[*position].istiod.revision))
+    }
+
+    /// Returns the webhooks in the order in which the API server calls them.
+    pub fn injection_webhooks(&self) -> Vec<&InjectionWebhook> {
+        let mut webhooks: Vec<_> = self.revisions.webhooks.values().collect();
+        webhooks.sort_by_key(|webhook| &webhook.name);
+        webhooks
+    }
+
+    /// Returns the ConfigMap with the settings of a revision's injector.
+    pub fn injector_config_map(&self, Revision { istiod, .. }: &Revision) -> Option<&MeshConfigMap> {
+        let name = name_for_revision(INJECTOR_NAME, &istiod.revision);
+        self.revisions.config_maps.get(&ObjectKey { namespace: istiod.key.namespace.clone(), name })
+    }
+
     /// Returns the domain of the main revision. All revisions use the domain of the cluster's DNS.
     pub fn domain(&self) -> &ClusterDomain {
         &self.domain
@@ -341,9 +359,8 @@ impl Index {
         // A tag must not move the pods of the control plane's revisions to an istiod in another namespace.
         tags.retain(|tag: &Name, revision| is_home(revision) || !is_home(tag) && *tag != DEFAULT_REVISION);
         // Only an administrator can create a webhook.
-        let mut webhooks: Vec<_> = self.revisions.webhooks.values().collect();
-        webhooks.sort_by_key(|webhook| &webhook.webhook);
-        tags.extend(webhooks.into_iter().map(|webhook| (webhook.tag.clone(), webhook.revision.clone())));
+        let webhooks = self.injection_webhooks().into_iter();
+        tags.extend(webhooks.filter_map(|webhook| Some((webhook.tag.clone()?, webhook.revision.clone()))));
         tags
     }
 }

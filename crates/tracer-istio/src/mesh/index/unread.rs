@@ -150,7 +150,7 @@ impl Index {
                 "is not read. For pods of revision {revision}, mesh-tracer uses the ConfigMap {used} and treats the mesh's outbound policy as unknown. Add it to the facts, or {revision} to --revisions if that flag is set"
             );
             let value = UnreadValue { field: "the whole object".into(), value: "".into(), why: why.into() };
-            UnreadObject { object: format!("ConfigMap {namespace}/istio-{revision}").into(), values: vec![value], unsimulated: Vec::new() }
+            UnreadObject { object: format!("ConfigMap {namespace}/istio-{revision}").into(), values: vec![value], ..UnreadObject::default() }
         })
     }
 }

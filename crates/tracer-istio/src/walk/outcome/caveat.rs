@@ -32,6 +32,8 @@ pub enum Caveat {
     Unread { object: Name, value: UnreadValue },
     /// An object that the call touches sets a field that is unknown or not simulated.
     Field { object: Name, field: UnsimulatedField },
+    /// The injector may make another pod of a manifest than the assumed one.
+    Injection(GapKind, String),
     /// A part of the mesh that is not simulated can change the result, even from a rejection to a delivery.
     Unsimulated(String),
     /// It is unknown whether a network policy denies the call.
@@ -66,7 +68,7 @@ impl Caveat {
             Self::CutLifeline(_) => GapKind::Lifeline,
             Self::Missing(_) | Self::ChangedFacts => GapKind::Facts,
             Self::UnseenMatch { .. } => GapKind::OpenOutcome,
-            Self::Gap(kind, _) | Self::Note(kind, _) => *kind,
+            Self::Gap(kind, _) | Self::Injection(kind, _) | Self::Note(kind, _) => *kind,
         }
     }
 
@@ -91,6 +93,7 @@ impl Caveat {
             | Self::Field { .. }
             | Self::Unsimulated(_)
             | Self::NetworkPolicy(_)
+            | Self::Injection(..)
             | Self::Missing(_)
             | Self::Gap(..) => true,
         }
@@ -161,6 +164,7 @@ impl fmt::Display for Caveat {
             Caveat::Missing(what)
             | Caveat::Unsimulated(what)
             | Caveat::NetworkPolicy(what)
+            | Caveat::Injection(_, what)
             | Caveat::Note(_, what)
             | Caveat::Gap(_, what) => f.write_str(what),
             Caveat::ChangedFacts => {

@@ -6,6 +6,7 @@
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use tokio::sync::watch;
+use tracer_istio::mesh::facts::{INJECTOR_NAME, name_for_revision};
 use tracer_objects::object::{ObjectKind, ObjectRef, Pod};
 use tracer_objects::{IstioInstallation, Istiod};
 
@@ -24,7 +25,7 @@ pub(super) enum ConfigMapRole {
     Guessed,
     /// An istiod names it in `SHARED_MESH_CONFIG`. istiod also runs without it.
     Shared,
-    /// It has the mesh configuration of an istiod, or of a revision in `--revisions`.
+    /// It has the settings of an istiod, or of a revision in `--revisions`.
     Own,
 }
 
@@ -128,6 +129,14 @@ impl FoundIstiods {
             name: if revision == DEFAULT_REVISION { "istiod".to_owned() } else { format!("istiod-{revision}") },
         };
         istio.revisions.iter().map(String::as_str).filter(is_missing).chain(default).map(deployment).collect()
+    }
+
+    /// Returns the ConfigMaps of the injectors.
+    pub(super) fn plan_injectors(&self) -> impl Iterator<Item = (ObjectRef, ConfigMapRole)> {
+        self.found.values().map(|FoundIstiod { istiod, .. }| {
+            let name = name_for_revision(INJECTOR_NAME, &istiod.revision).to_string();
+            (ObjectRef { kind: ObjectKind::ConfigMap, namespace: istiod.namespace.clone(), name }, ConfigMapRole::Own)
+        })
     }
 
     /// Returns the ConfigMaps to watch. `confirmed` are the guessed ones that exist: they stay, even if pods name so many

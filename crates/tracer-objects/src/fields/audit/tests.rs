@@ -7,7 +7,8 @@ use crate::schema::to_open_api;
 use serde_json::json;
 
 /// Words of the rows that no schema has, because only source code defines their fields.
-const WITHOUT_SCHEMA: [&str; 7] = [
+const WITHOUT_SCHEMA: [&str; 8] = [
+    "InjectionTemplate",
     "VisibilityRule ",
     "ProxyMetadata  ",
     "ConfigurationLabels",
@@ -25,7 +26,12 @@ fn schemas() -> Vec<(&'static str, Value)> {
     };
     let kinds = ObjectKind::ALL.into_iter().filter(is_listed).map(ObjectKind::name);
     let specs = kinds.map(|kind| (kind, to_open_api(kind)["properties"]["spec"].clone()));
-    let others = [("MeshConfig", "MeshConfig"), ("Labels", "IstioLabels"), ("Annotations", "IstioAnnotations")];
+    let others = [
+        ("MeshConfig", "MeshConfig"),
+        ("Injector", "Injector"),
+        ("Labels", "IstioLabels"),
+        ("Annotations", "IstioAnnotations"),
+    ];
     let all: Vec<_> = specs.chain(others.map(|(root, shape)| (root, to_open_api(shape)))).collect();
     assert!(all.iter().all(|(_, schema)| schema["properties"].is_object()));
     all
@@ -131,6 +137,12 @@ fn the_decoder_keeps_every_simulated_field() {
             let object = ObjectKind::ConfigMap.decode(json!({ "data": { "mesh": written.to_string() } }));
             let Ok(Object::ConfigMap(object)) = object else { panic!("{object:?}") };
             serde_json::to_value(object.data.mesh).unwrap()
+        } else if root == "Injector" {
+            let data = json!({ "config": written["config"].to_string(), "values": written["values"].to_string() });
+            let object =
+                ObjectKind::ConfigMap.decode(json!({ "metadata": { "name": "istio-sidecar-injector" }, "data": data }));
+            let Ok(Object::ConfigMap(object)) = object else { panic!("{object:?}") };
+            serde_json::to_value(object.data.injector).unwrap()
         } else {
             continue;
         };

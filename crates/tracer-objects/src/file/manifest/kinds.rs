@@ -2,7 +2,7 @@
 
 use crate::derive::find_template_pointer;
 use crate::file::SourceObject;
-use crate::object::ObjectKind;
+use crate::object::{ObjectKind, is_injector};
 use serde_json::Value;
 use tracer_istio::impact::PROXY_USER;
 
@@ -161,11 +161,6 @@ pub(super) fn configures_mesh(object: &SourceObject) -> bool {
 pub fn can_change_proxies_or_network(object: &SourceObject) -> bool {
     let is_setting = object.kind() == "ProxyConfig" || object.kind().ends_with("NetworkPolicy");
     is_unsimulated_group(object.group()) && (is_setting || configures_mesh(object))
-}
-
-/// Returns whether a ConfigMap or a webhook with this name decides how sidecars are injected.
-pub(in crate::file) fn is_injector(name: &str) -> bool {
-    name.starts_with("istio-sidecar-injector")
 }
 
 /// Returns whether the DaemonSet with this name carries the traffic of other pods.

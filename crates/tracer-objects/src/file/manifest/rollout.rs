@@ -25,8 +25,8 @@ pub struct AppliedChange<'i> {
     pub gaps: Vec<ChangeGap>,
     /// Sentences about pods that join or leave the mesh.
     pub notes: Vec<String>,
-    /// The pods whose namespace gets other labels for injection, as they will be after their next restart. `facts` has
-    /// them as they are now.
+    /// The pods that the injector treats differently after the change, as they will be after their next restart.
+    /// `facts` has them as they are now.
     pub restarted: Vec<Pod>,
 }
 
@@ -44,6 +44,7 @@ type PodsByWorkload = BTreeMap<(Name, Workload), Vec<Arc<Pod>>>;
 /// The pods that the controllers create, replace and delete.
 struct Rollouts<'a> {
     index: &'a Index,
+    old_injector: &'a Injector,
     injector: &'a Injector,
     addresses: AssumedAddresses,
     pods: Vec<Pod>,
@@ -63,8 +64,7 @@ impl Manifests {
         };
         let namespaces: BTreeMap<Name, Option<Labels>> =
             self.deltas.iter().filter_map(|delta| old_labels(delta.fact()?)).collect();
-        let concerns_pods = self.has_workloads() || !namespaces.is_empty();
-        let injector = if concerns_pods { Injector::new(index) } else { Injector::default() };
+        let old_injector = Injector::new(index);
         let configured: HashSet<ObjectKey> = index.keys(Kind::MeshConfig).into_iter().collect();
         let is_harmless = |delta: &&Delta| match delta {
             Delta::Remove(Kind::MeshConfig, key) => self.plain_config_maps.contains(key) && !configured.contains(key),
@@ -75,10 +75,13 @@ impl Manifests {
         for service in &self.internal_services {
             facts.drop_node_ports(service);
         }
+        let new_injector = old_injector.follow_change(facts.index());
+        let concerns_pods = self.has_workloads() || !namespaces.is_empty() || new_injector.is_some();
         let mut pods = if concerns_pods { group_pods(facts.index()) } else { PodsByWorkload::new() };
         let mut rollouts = Rollouts {
             index: facts.index(),
-            injector: &injector,
+            old_injector: &old_injector,
+            injector: new_injector.as_ref().unwrap_or(&old_injector),
             addresses: AssumedAddresses::for_change(),
             pods: Vec::new(),
             left_out: Vec::new(),
@@ -104,7 +107,11 @@ impl Manifests {
             let action = rollouts.roll_out(manifest, &pods.remove(id).unwrap_or_default());
             workloads.push(ChangedWorkload { kind: manifest.kind.into(), key: manifest.key.clone(), action });
         }
-        let restarted = rollouts.find_restarted(&namespaces, &pods);
+        let restarted = rollouts.find_restarted(&namespaces, new_injector.is_some(), &pods);
+        if let Some(setting) = old_injector.find_lost_setting(rollouts.injector) {
+            let text = format!("the change turns off {setting}, and the effect on restarted pods is not simulated");
+            rollouts.gaps.push(ChangeGap::unsimulated(text, GapScope::Cluster));
+        }
         let Rollouts { pods, left_out, deleted, gaps, notes, .. } = rollouts;
         let is_proxy_user = |pod: &&Pod| {
             matches!(*pod.enrolment, Enrolment::Sidecar(_))
@@ -143,6 +150,10 @@ impl Rollouts<'_> {
         if let Some(unread) = example.unread.as_ref().filter(|unread| !unread.values.is_empty()) {
             self.gaps.push(ChangeGap::unread(format!("{name}: {unread}"), scope()));
         }
+        for (kind, text) in example.unread.iter().flat_map(|unread| unread.injection.clone()) {
+            self.gaps.push(ChangeGap { text, kind, scope: GapScope::Marked });
+        }
+        self.notes.extend(example.assumed.iter().map(ToString::to_string));
         let mut names: HashSet<Name> = manifest.name_pods().into_iter().collect();
         let is_scaled_away = |pod: &Pod| match manifest.replicas {
             Some(0) => true,
@@ -187,30 +198,41 @@ impl Rollouts<'_> {
 
     /// Returns the pods that get, lose or change their sidecar when they restart. `namespaces` has the labels before the
     /// change.
-    fn find_restarted(&mut self, namespaces: &BTreeMap<Name, Option<Labels>>, pods: &PodsByWorkload) -> Vec<Pod> {
+    fn find_restarted(
+        &mut self,
+        namespaces: &BTreeMap<Name, Option<Labels>>,
+        has_new_injector: bool,
+        pods: &PodsByWorkload,
+    ) -> Vec<Pod> {
         let mut restarted = Vec::new();
         let mut counts: BTreeMap<&Name, usize> = BTreeMap::new();
         for ((namespace, _), pods) in pods {
-            let (Some(old), Some(new)) = (namespaces.get(namespace), self.index.namespace(namespace)) else { continue };
-            if old.as_ref() == Some(&new.labels) {
+            let Some(new) = self.index.namespace(namespace).map(|own| &own.labels) else { continue };
+            let old = namespaces.get(namespace).map_or(Some(new), Option::as_ref);
+            if old == Some(new) && !has_new_injector {
                 continue;
             }
-            for pod in pods.iter().filter_map(|pod| self.inject_again(pod, old.as_ref(), &new.labels)) {
+            for pod in pods.iter().filter_map(|pod| self.inject_again(pod, old, new)) {
                 *counts.entry(namespace).or_default() += 1;
                 restarted.push(pod);
             }
         }
         self.notes.extend(counts.into_iter().map(|(namespace, count)| {
+            let cause = if namespaces.contains_key(namespace) {
+                format!("the labels of Namespace {namespace} change")
+            } else {
+                format!("in namespace {namespace}, the injector changes")
+            };
             format!(
-                "the labels of Namespace {namespace} change the sidecar of {count} of its pods at their next restart; \
+                "{cause} the sidecar of {count} of its pods at their next restart; \
                  each call counts with the worst of its effects before, between and after these restarts"
             )
         }));
         restarted
     }
 
-    /// Returns the pod after a restart, if the new labels of its namespace make a difference to the injector.
-    fn inject_again(&self, pod: &Pod, old: Option<&Labels>, new: &Labels) -> Option<Pod> {
+    /// Returns the pod after a restart, if the injector then treats it differently.
+    fn inject_again(&mut self, pod: &Pod, old: Option<&Labels>, new: &Labels) -> Option<Pod> {
         let find_sidecar = |pod: &Pod| match &*pod.enrolment {
             Enrolment::Sidecar(proxy) => Some(proxy.clone()),
             _ => None,
@@ -219,23 +241,40 @@ impl Rollouts<'_> {
         let is_injected = |key: &str| running.is_some() && INJECTED_LABELS.iter().any(|own| key.starts_with(own));
         let labels = pod.labels.iter().filter(|(key, _)| !is_injected(key));
         let labels: BTreeMap<&str, &str> = labels.map(|(key, value)| (key.as_str(), value.as_str())).collect();
-        let template = json!({
+        let mut template = json!({
             "apiVersion": "v1",
             "kind": "Pod",
             "metadata": {"name": pod.key.name.as_str(), "namespace": pod.key.namespace.as_str(), "labels": labels},
             "spec": {"hostNetwork": pod.host_network, "containers": [{"name": "application"}]},
         });
-        let manifest = WorkloadManifest::read(&template).ok()??;
-        let [before, after] = [old, Some(new)].map(|own| self.injector.create_pod(&manifest, &pod.key.name, own).pod);
-        let revision = |pod: &Pod| find_sidecar(pod).map(|proxy| proxy.revision);
+        let mut manifest = WorkloadManifest::read(&template).ok()??;
+        // The facts lack this annotation, by which a pod gets its sidecar against the injector's policy.
+        if running.is_some() && find_sidecar(&self.old_injector.create_pod(&manifest, &pod.key.name, old).pod).is_none()
+        {
+            template["metadata"]["annotations"] = json!({"sidecar.istio.io/inject": "true"});
+            manifest = WorkloadManifest::read(&template).ok()??;
+        }
+        let [(before, old_doubts), (after, doubts)] =
+            [(self.old_injector, old), (self.injector, Some(new))].map(|(injector, labels)| {
+                let DerivedPod { pod, unread, .. } = injector.create_pod(&manifest, &pod.key.name, labels);
+                (pod, unread.unwrap_or_default().injection)
+            });
+        for (kind, text) in doubts.into_iter().filter(|doubt| !old_doubts.contains(doubt)) {
+            self.gaps.push(ChangeGap { text, kind, scope: GapScope::Namespace(pod.key.namespace.clone()) });
+        }
         // If the old labels do not explain the pod, something else decides, such as an annotation.
-        let is_explained = revision(&before).is_some() == running.is_some() && *pod.enrolment != Enrolment::Gateway;
-        if !is_explained || revision(&before) == revision(&after) {
+        let is_explained = find_sidecar(&before).is_some() == running.is_some() && *pod.enrolment != Enrolment::Gateway;
+        if !is_explained || find_sidecar(&before) == find_sidecar(&after) {
             return None;
         }
-        Some(match (running, revision(&after)) {
-            (Some(proxy), Some(revision)) => {
-                Pod { enrolment: Arc::new(Enrolment::Sidecar(SidecarProxy { revision, ..proxy })), ..pod.clone() }
+        Some(match (running, find_sidecar(&after)) {
+            (Some(proxy), Some(SidecarProxy { revision, capture, .. })) => {
+                let has_new_capture = find_sidecar(&before).is_some_and(|old| old.capture != capture);
+                let capture = if has_new_capture { capture } else { proxy.capture };
+                Pod {
+                    enrolment: Arc::new(Enrolment::Sidecar(SidecarProxy { revision, capture, ..proxy })),
+                    ..pod.clone()
+                }
             }
             _ => Pod {
                 labels: after.labels,
