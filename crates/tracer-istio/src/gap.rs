@@ -67,7 +67,7 @@ gap_kinds! {
 
     UnsimulatedField = "unsimulated-field": NotSimulated "An object sets a field that is not simulated." "make the call, and ask `mesh-tracer why`";
     Extension = "extension": NotSimulated "An EnvoyFilter, WasmPlugin or TrafficExtension changes a proxy on the way." "make the call, and ask `mesh-tracer why`";
-    Unsimulated = "unsimulated": NotSimulated "The call depends on other clusters, a BackendTLSPolicy, proxyless gRPC or DNS." "make the call, and ask `mesh-tracer why`";
+    Unsimulated = "unsimulated": NotSimulated "The call depends on other clusters, a BackendTLSPolicy, proxyless gRPC, DNS, or a ztunnel that is not ready." "make the call, and ask `mesh-tracer why`";
     Gateway = "gateway": NotSimulated "The call reaches a gateway." "see `istioctl proxy-config routes` for its pod";
     Waypoint = "waypoint": NotSimulated "The call depends on the Gateway of a waypoint." "check the Gateway's status and its allowedRoutes";
     Policies = "policies": NotSimulated "The decision of a policy is unknown." "describe the request to `mesh-tracer explain`, or make the call";

@@ -157,6 +157,11 @@ impl<'i> ChangedFacts<'i> {
             || namespaces.any(|namespace| self.changed_namespaces.contains(namespace))
     }
 
+    /// Returns the objects of the change that are not known to stay the same.
+    fn touched_objects(&self) -> impl Iterator<Item = &ChangedObject> {
+        self.objects.iter().filter(|object| object.action != ObjectAction::Unchanged)
+    }
+
     /// Returns the call as it is made after the change. If the change deletes the client, another pod of its workload
     /// makes the call. Returns `None` if no such pod is left, or if the call is a probe of a deleted pod.
     fn find_remaining_call<'c>(&self, call: &'c Call) -> Option<Cow<'c, Call>> {

@@ -19,16 +19,8 @@ const BUILT_IN: [(&str, &str, &[&str]); 5] = [
     ("networking.k8s.io", "networking", &["NetworkPolicy"]),
 ];
 /// The CRDs that the simulation does not read. Their fields are not checked.
-const UNCHECKED: [&str; 8] = [
-    "Gateway",
-    "GatewayClass",
-    "ListenerSet",
-    "ProxyConfig",
-    "ReferenceGrant",
-    "Telemetry",
-    "UDPRoute",
-    "WorkloadGroup",
-];
+const UNCHECKED: [&str; 7] =
+    ["Gateway", "GatewayClass", "ListenerSet", "ReferenceGrant", "Telemetry", "UDPRoute", "WorkloadGroup"];
 /// The kinds whose status becomes a part of the facts.
 const WITH_STATUS: [&str; 3] = ["Node", "Pod", "ServiceEntry"];
 /// Older releases of the Gateway API serve versions that the newest CRDs lack.

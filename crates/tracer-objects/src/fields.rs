@@ -39,7 +39,7 @@ pub(crate) fn can_annotation_matter(key: &str) -> bool {
 
 /// Returns the marks for the content of the annotation `proxy.istio.io/config`.
 pub(crate) fn mark_proxy_config(settings: &serde_json::Value) -> Vec<FieldMark> {
-    FieldSearch::in_settings("ProxyConfig", &metadata_path("annotations", "proxy.istio.io/config"), settings).marks
+    FieldSearch::in_settings("DefaultConfig", &metadata_path("annotations", "proxy.istio.io/config"), settings).marks
 }
 
 /// Returns the mark for a value of `proxy.istio.io/config` that cannot be read.
@@ -89,7 +89,7 @@ pub(crate) fn mark_metadata<'m>(
     annotations: impl Iterator<Item = (&'m String, &'m String)>,
 ) -> Vec<FieldMark> {
     let mut found = FieldSearch::default();
-    let is_configuration = || kind != "Service" && has_rows(kind);
+    let is_configuration = || !matches!(kind, "NetworkPolicy" | "Service") && has_rows(kind);
     let labels = labels.filter(|(key, _)| is_istio_key(key)).map(|(key, value)| {
         let has_own_row = is_configuration() && TABLE.row("ConfigurationLabels", key).is_some();
         ("labels", if has_own_row { "ConfigurationLabels" } else { "Labels" }, key, value)
@@ -118,5 +118,11 @@ fn lower_mark(FieldMark { path, row, digest }: &FieldMark) -> Option<Unsimulated
         // The tape lacks the value of a field that this version would simulate.
         Some(FieldEffect::Simulated) | None => FieldScope::All,
     };
-    Some(UnsimulatedField { path: tracer_text::label_key(path), is_known: row.is_some(), scope, digest: *digest })
+    Some(UnsimulatedField {
+        path: tracer_text::label_key(path),
+        is_known: row.is_some(),
+        scope,
+        digest: *digest,
+        subject: None,
+    })
 }

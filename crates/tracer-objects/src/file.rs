@@ -303,7 +303,9 @@ impl<'r> FactsReader<'r> {
                 self.report.remarks.push(FactsRemark::Mistake(mistake));
             }
         }
-        self.report.remarks.extend(is_manifest.then(|| source.to_wrapper()).flatten().map(FactsRemark::Wrapper));
+        // A wrapper with a status has created its objects, so a dump has them too.
+        let is_pending = is_manifest && source.value["status"].as_object().is_none_or(serde_json::Map::is_empty);
+        self.report.remarks.extend(is_pending.then(|| source.to_wrapper()).flatten().map(FactsRemark::Wrapper));
         let is_workload = self.keeps_workloads && derive::is_needed(&source.value);
         match source.decode(self.istio)? {
             Some(object) => self.add_object(object, source.line),

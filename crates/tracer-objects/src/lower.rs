@@ -13,6 +13,7 @@ mod istio;
 mod kubernetes;
 mod limits;
 mod managed_by;
+mod marks;
 mod network_policy;
 mod pod;
 mod security;
@@ -23,15 +24,13 @@ pub use pod::raise_ended_pod;
 pub use values::parse_go_bool;
 pub(crate) use values::to_labels;
 
-use crate::object::{ClusterEvent, ConfigMap, Metadata, Object, ObjectKind, ObjectRef, ProxyConfig};
-use crate::{IstioInstallation, fields};
+use crate::IstioInstallation;
+use crate::object::{ClusterEvent, Metadata, Object, ObjectKind, ObjectRef};
 use network_policy::lower_plugin_policy;
 use std::collections::HashSet;
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
-use tracer_istio::mesh::facts::{
-    Delta, Fact, Kind, ObjectKey, OnDemandChange, UnreadObject, UnreadValue, UnsimulatedField,
-};
+use tracer_istio::mesh::facts::{Delta, Fact, Kind, ObjectKey, OnDemandChange, UnreadObject, UnreadValue};
 use tracer_istio::mesh::index::Index;
 use values::{ValueParser, parse_time, to_name};
 
@@ -133,6 +132,7 @@ fn lower_object(object: &Object, installation: &IstioInstallation) -> Result<Opt
         Object::WasmPlugin(o) => Some(Fact::WasmPlugin(extensions::lower_wasm_plugin(o))),
         Object::TrafficExtension(o) => Some(Fact::TrafficExtension(extensions::lower_traffic_extension(o))),
         Object::BackendTLSPolicy(o) => Some(Fact::BackendTLSPolicy(extensions::lower_backend_tls_policy(o))),
+        Object::ProxyConfig(o) => Some(Fact::ProxyConfig(extensions::lower_proxy_config(o))),
         Object::MutatingWebhookConfiguration(o) => injector::lower_webhook(o, values).map(Fact::RevisionTag),
         Object::NetworkPolicy(o) => Some(Fact::NetworkPolicy(network_policy::lower_network_policy(o, values))),
         Object::AdminNetworkPolicy(o) => Some(Fact::AdminNetworkPolicy(lower_plugin_policy(o, values))),
@@ -149,7 +149,7 @@ fn lower_object(object: &Object, installation: &IstioInstallation) -> Result<Opt
         Object::Sidecar(o) => Some(Fact::Sidecar(istio::lower_sidecar(o, values))),
         Object::VirtualService(o) => Some(Fact::VirtualService(istio::lower_virtual_service(o, values))),
     };
-    let (values, unsimulated) = (parser.into_unread(), find_unsimulated(object));
+    let (values, unsimulated) = (parser.into_unread(), marks::find_unsimulated(object));
     Ok(Some(match fact {
         Some(fact) if values.is_empty() && unsimulated.is_empty() => Delta::Upsert(Box::new(fact)),
         Some(fact) => Delta::UpsertPartly(
@@ -160,24 +160,6 @@ fn lower_object(object: &Object, installation: &IstioInstallation) -> Result<Opt
         // An earlier version may have given a fact, which must now be removed.
         None => Delta::Remove(reference.kind.fact_kind(), key),
     }))
-}
-
-/// Returns the fields, labels and annotations of an object that are unknown or not simulated.
-fn find_unsimulated(object: &Object) -> Vec<UnsimulatedField> {
-    let Metadata { labels, annotations, unsimulated, .. } = object.metadata();
-    let embedded = match object {
-        Object::ConfigMap(ConfigMap { data, .. }) => {
-            let of_injector = data.injector.as_ref().map(|injector| &injector.unsimulated);
-            data.mesh.as_ref().map(|mesh| &mesh.0.unsimulated).or(of_injector).cloned()
-        }
-        Object::Pod(_) => ProxyConfig::of(annotations).map(|config| config.unsimulated),
-        _ => None,
-    };
-    let of_metadata = fields::mark_metadata(object.kind().name(), labels.iter(), annotations.iter());
-    [unsimulated, &embedded.unwrap_or_default(), &of_metadata]
-        .into_iter()
-        .flat_map(|marks| fields::lower_marks(marks))
-        .collect()
 }
 
 /// Returns the key of the object's fact, or `None` for a ConfigMap or Deployment outside the chosen namespace.

@@ -243,6 +243,9 @@ declare_kinds! {
     BackendTLSPolicy -> BackendTLSPolicy {
         group: GATEWAY_API, plural: "backendtlspolicies", namespaced: true, required: &["spec.targetRefs"], field_kib: 16,
     }
+    ProxyConfig -> ProxyConfig {
+        group: NETWORKING, plural: "proxyconfigs", namespaced: true, required: &["spec.selector"], field_kib: 16,
+    }
     MutatingWebhookConfiguration -> RevisionTag {
         group: "admissionregistration.k8s.io", plural: "mutatingwebhookconfigurations", namespaced: false,
         required: &[], field_kib: 16,
@@ -302,8 +305,10 @@ impl ObjectKind {
 
     /// Returns whether the daemon works without permission for this kind. The roles of older versions lack it.
     pub fn is_optional(self) -> bool {
-        matches!(self, Self::TrafficExtension | Self::BackendTLSPolicy | Self::MutatingWebhookConfiguration)
-            || self.fact_kind().is_network_policy()
+        matches!(
+            self,
+            Self::TrafficExtension | Self::BackendTLSPolicy | Self::ProxyConfig | Self::MutatingWebhookConfiguration
+        ) || self.fact_kind().is_network_policy()
     }
 
     /// Returns the label selector for the objects of this kind that can become facts.

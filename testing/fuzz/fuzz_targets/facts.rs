@@ -1,11 +1,11 @@
-//! Reads the input as a file with facts, in YAML or JSON.
+//! Reads the input as a file with facts, in YAML or JSON, and as the settings of Istio's injector.
 #![no_main]
 
 use std::path::PathBuf;
 use std::sync::LazyLock;
 
 use libfuzzer_sys::fuzz_target;
-use tracer_objects::{IstioInstallation, read_facts};
+use tracer_objects::{ClusterEvent, IstioInstallation, ObjectKind, lower, read_facts};
 
 static FILE: LazyLock<PathBuf> =
     LazyLock::new(|| std::env::temp_dir().join(format!("mesh-tracer-fuzz-{}.yaml", std::process::id())));
@@ -13,4 +13,9 @@ static FILE: LazyLock<PathBuf> =
 fuzz_target!(|bytes: &[u8]| {
     std::fs::write(&*FILE, bytes).expect("a temporary file");
     let _ = read_facts(&[FILE.clone()], &IstioInstallation::default());
+    let text = String::from_utf8_lossy(bytes);
+    let metadata = serde_json::json!({"name": "istio-sidecar-injector", "namespace": "istio-system"});
+    let object = serde_json::json!({"metadata": metadata, "data": {"config": text, "values": text}});
+    let object = ObjectKind::ConfigMap.decode(object).expect("no content is an error");
+    lower(&ClusterEvent::Applied(Box::new(object)), &IstioInstallation::default()).expect("a named object");
 });

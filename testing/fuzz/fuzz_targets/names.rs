@@ -7,9 +7,9 @@ use std::path::PathBuf;
 
 use libfuzzer_sys::fuzz_target;
 use tracer_cli::cli::TimeArg;
-use tracer_cli::command::{AnswerFormat, ClassGuard};
 use tracer_cli::command::explain::{CallQuestion, Explainer, explain_call};
 use tracer_cli::command::facts::ClusterSnapshot;
+use tracer_cli::command::{AnswerFormat, ClassGuard};
 use tracer_fuzz::assert_controls_no_terminal;
 use tracer_objects::{IstioInstallation, read_facts};
 
@@ -28,9 +28,9 @@ fuzz_target!(|text: &str| {
     for (from, to) in [(text, "web.shop:8080"), ("shop/cart-0", text)] {
         let question = CallQuestion { from: from.to_owned(), to: to.to_owned(), ..CallQuestion::default() };
         let mut out = Vec::new();
-        match EXPLAINER
-            .with_borrow_mut(|explainer| explain_call(explainer, &question, AnswerFormat::Text, &ClassGuard::default(), &mut out))
-        {
+        match EXPLAINER.with_borrow_mut(|explainer| {
+            explain_call(explainer, &question, AnswerFormat::Text, &ClassGuard::default(), &mut out)
+        }) {
             Ok(_) => assert_controls_no_terminal(&String::from_utf8(out).expect("text")),
             Err(error) => assert_controls_no_terminal(&error.to_string()),
         }

@@ -6,9 +6,9 @@ use std::cell::RefCell;
 use std::path::PathBuf;
 
 use libfuzzer_sys::fuzz_target;
-use tracer_cli::command::{AnswerFormat, ClassGuard};
 use tracer_cli::command::explain::{CallQuestion, Explainer, explain_call};
 use tracer_cli::command::facts::ClusterSnapshot;
+use tracer_cli::command::{AnswerFormat, ClassGuard};
 use tracer_fuzz::assert_controls_no_terminal;
 use tracer_objects::{IstioInstallation, read_facts};
 
@@ -31,8 +31,9 @@ fuzz_target!(|host: &str| {
             ..CallQuestion::default()
         };
         let mut out = Vec::new();
-        let result = EXPLAINER
-            .with_borrow_mut(|explainer| explain_call(explainer, &question, AnswerFormat::Text, &ClassGuard::default(), &mut out));
+        let result = EXPLAINER.with_borrow_mut(|explainer| {
+            explain_call(explainer, &question, AnswerFormat::Text, &ClassGuard::default(), &mut out)
+        });
         result.expect("an answer to any Host");
         assert_controls_no_terminal(&String::from_utf8(out).expect("text"));
     }

@@ -140,7 +140,9 @@ fn warn_about_unread_values(deltas: &[Delta]) {
 
 fn connect_error(error: ConnectError) -> CommandError {
     match error {
-        ConnectError::Target(error) => CommandError::input(error),
+        ConnectError::Target(error) => {
+            CommandError::input(anyhow::anyhow!("{error}; without a cluster, use --facts FILE"))
+        }
         other => CommandError::unavailable(other),
     }
 }

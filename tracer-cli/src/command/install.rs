@@ -69,8 +69,7 @@ pub(super) async fn survey_cluster(
     hint: &str,
 ) -> Result<(ClusterInspector, ClusterSurvey), CommandError> {
     let cluster = ClusterInspector::open(target).await.map_err(|error| {
-        // These commands have no flag `--facts`.
-        let message = anyhow!("{}{hint}", error.to_string().replace(", or use --facts FILE", ""));
+        let message = anyhow!("{error}{hint}");
         match error {
             ConnectError::Target(_) => CommandError::input(message),
             _ => CommandError::unavailable(message),

@@ -3,12 +3,14 @@
 mod analyze;
 mod evidence;
 mod explain;
+mod facts;
 mod fields;
 mod impact;
 mod injector;
 mod manifests;
 mod mismatches;
 mod recordings;
+mod unfollowed;
 
 use crate::impact::shop::{Printed, mtls, namespace, object, run_command, service, workload};
 

@@ -231,6 +231,7 @@ pub(super) fn new_object(fact: &Fact) -> Option<Value> {
         | Fact::WasmPlugin(_)
         | Fact::TrafficExtension(_)
         | Fact::BackendTLSPolicy(_)
+        | Fact::ProxyConfig(_)
         | tracer_istio::plugin_policy!(Fact(_))
         | Fact::RevisionTag(_) => return None,
     })

@@ -96,6 +96,7 @@ pub(super) fn describe_case(
             denials::describe_denial(&context, knows_request)
         }
         (R::ServerFirstStall, Some(C::SourceSniffs)) => routes::describe_source_stall(&context),
+        (R::TlsToHttpPort, _) if context.sends_http() => policies::describe_destination_rule(&context),
         (R::TlsToHttpPort | R::NotHttpOnHttpPort, _) | (_, Some(C::HttpCodec)) => routes::describe_http_port(&context),
         (R::SourceUncaptured, _) => plaintext::describe_uncaptured(&context),
         (
@@ -125,7 +126,7 @@ pub(super) fn describe_case(
         _ => None,
     };
     let mut texts = texts.unwrap_or_default();
-    let is_about_protocol = matches!(reason, R::TlsToHttpPort | R::NotHttpOnHttpPort)
+    let is_about_protocol = matches!(reason, R::TlsToHttpPort | R::NotHttpOnHttpPort) && !context.sends_http()
         || matches!(cause, Some(C::NonHttpOnHttpNamedPort | C::SourceSniffs | C::HttpCodec));
     if let Some(port) = context.server_port().filter(|_| is_about_protocol && needs_http(&context)) {
         texts.remedy = Some(plaintext::describe_obstacle(&port, Obstacle::HttpRoutes));
@@ -173,6 +174,7 @@ fn describe_cost_of_remedy(context: &FixContext<'_>, reason: Reason, cause: Opti
     let needs_route = matches!(reason, R::Passthrough | R::Blackhole | R::NoVirtualHost | R::AuthorizationDenied);
     let needs_protocol = matches!(reason, R::TlsToHttpPort | R::NotHttpOnHttpPort | R::ServerFirstStall);
     let may_become_opaque = cause == Some(Cause::HttpNamedHeadlessPort)
+        || reason == R::UpgradeRefused
         || !context.sends_http() && (needs_protocol || context.outcome.path.captured && (needs_mtls || needs_route));
     let opaque = if may_become_opaque { name_opaque_losses(context) } else { Vec::new() };
     let plaintext =
@@ -189,7 +191,7 @@ fn describe_cost_of_remedy(context: &FixContext<'_>, reason: Reason, cause: Opti
 fn describe_init_container(pod: &Pod, reason: Reason) -> Option<CaseTexts> {
     let name = &pod.running_early_init_container()?.name;
     let general = reason_text(reason, Some(Cause::InitContainer)).explanation;
-    let explanation = general.strip_prefix("An init container").map(|rest| format!("The init container {name}{rest}"));
+    let explanation = Some(format!("{general} The pod waits for the init container {name}."));
     Some(CaseTexts { explanation, ..CaseTexts::default() })
 }
 

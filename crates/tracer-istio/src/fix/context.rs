@@ -6,6 +6,7 @@ use crate::mesh::index::Index;
 use crate::mesh::port_hints::PodPort;
 use crate::mesh::protocol::Protocol;
 use crate::mesh::proxy_scope::ProxyScope;
+use crate::mesh::registry::{RegistryPort, RegistryService};
 use crate::net::{Endpoint, Ktime, Name};
 use crate::walk::outcome::{Call, CallSource, ClientBytes, HopTarget, Outcome};
 use std::sync::Arc;
@@ -83,6 +84,11 @@ impl<'a> FixContext<'a> {
             Some((self.index.pod_at(to.ip, self.as_of)?, to.port))
         })?;
         Some(PodPort::new(self.index, pod, number))
+    }
+
+    /// Returns whether the client sends plain HTTP to a host outside the mesh that expects TLS.
+    pub(super) fn needs_added_tls(&self, service: &RegistryService, port: &RegistryPort) -> bool {
+        self.sends_http() && service.mesh_external && port.target.unwrap_or(port.number) == 443
     }
 
     /// Returns whether the client calls another pod of its own workload by IP.

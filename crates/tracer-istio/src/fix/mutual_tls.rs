@@ -31,6 +31,7 @@ pub(super) fn set_client_tls_mode(context: &FixContext<'_>, mode: ClientTlsMode)
     let services = context.index.services_named(&cluster.host);
     let Some(service) = services.iter().find(|service| scope.can_see(service)) else { return Vec::new() };
     let Some(port) = service.port(cluster.port) else { return Vec::new() };
+    let mode = if context.needs_added_tls(service, port) { ClientTlsMode::Simple } else { mode };
     let object = |rule, ports: &[&RegistryPort]| ProposedObject {
         weakens: (mode == ClientTlsMode::Disable)
             .then(|| Weakening::SendsPlaintext { to: describe_ports(service, ports) }),

@@ -59,6 +59,7 @@ fn propose_for_reason(context: &FixContext<'_>, cause: Option<Cause>) -> Vec<Pro
         (R::AuthorizationDenied, _) if context.outcome.security != Security::MutualTls => {
             declare_in_headless_service(context)
         }
+        (R::TlsToHttpPort, _) if context.sends_http() => set_client_tls_mode(context, ClientTlsMode::IstioMutual),
         (R::TlsToHttpPort, _) | (R::NotHttpOnHttpPort, None) | (R::ServerFirstStall, Some(C::HttpCodec)) => {
             change_inbound_port(context)
         }

@@ -194,6 +194,8 @@ impl ChangedFacts<'_> {
         left_out: Option<&UnreadObject>,
         stale_services: &mut StaleServices,
     ) -> ObjectAction {
+        let left_out = keep_status(self.trial.left_out_of(fact.kind(), &fact.key()), left_out);
+        let left_out = left_out.as_ref();
         // The facts have too little of an object that is not simulated to show that it stays the same.
         if !is_unsimulated(fact.kind()) && self.trial.has_fact(fact, left_out) {
             return ObjectAction::Unchanged;
@@ -300,6 +302,15 @@ impl StaleServices {
     }
 }
 
+/// Returns the parts that the fact of a manifest lacks. A manifest cannot change the status of the current object.
+fn keep_status(current: Option<&UnreadObject>, applied: Option<&UnreadObject>) -> Option<UnreadObject> {
+    let Some(current) = current else { return applied.cloned() };
+    let mut merged = UnreadObject { object: current.object.clone(), ..applied.cloned().unwrap_or_default() };
+    merged.unsimulated.retain(|field| !field.path.starts_with("status."));
+    merged.unsimulated.extend(current.unsimulated.iter().filter(|field| field.path.starts_with("status.")).cloned());
+    (applied.is_some() || !merged.unsimulated.is_empty()).then_some(merged)
+}
+
 /// Returns whether objects of this kind can affect a call in a way that the simulation leaves out.
 pub fn is_unsimulated(kind: Kind) -> bool {
     matches!(kind, Kind::EnvoyFilter | Kind::WasmPlugin | Kind::TrafficExtension | Kind::BackendTLSPolicy)
@@ -348,6 +359,7 @@ fn merge_with_current(index: &Index, fact: &Fact) -> Result<Option<Fact>, String
         | Fact::WasmPlugin(_)
         | Fact::TrafficExtension(_)
         | Fact::BackendTLSPolicy(_)
+        | Fact::ProxyConfig(_)
         | Fact::NetworkPolicy(_)
         | crate::plugin_policy!(Fact(_))
         | Fact::RevisionTag(_) => {}
@@ -396,6 +408,7 @@ fn creation_time(index: &Index, kind: Kind, key: &ObjectKey) -> Option<Timestamp
         | Fact::WasmPlugin(_)
         | Fact::TrafficExtension(_)
         | Fact::BackendTLSPolicy(_)
+        | Fact::ProxyConfig(_)
         | Fact::NetworkPolicy(_)
         | crate::plugin_policy!(Fact(_))
         | Fact::RevisionTag(_) => None,

@@ -84,6 +84,9 @@ impl Reach {
             AddressOwner::External | AddressOwner::Unknown(_) => self.is_outside = true,
             AddressOwner::Node(_) | AddressOwner::Tombstone(_) => {}
         }
+        if let Some(service) = index.find_exposed_service(address) {
+            add(&mut self.namespaces, &service.namespace);
+        }
         let Some((service, port)) = index.forwarded_port(owner, address.port) else { return };
         self.add_namespace(service);
         add(&mut self.hosts, &service.hostname);
@@ -153,11 +156,12 @@ impl Reach {
 /// (`buildInboundClustersFromSidecar`).
 fn find_default_endpoint(index: &Index, pod: &Pod, port: u16, as_of: Ktime) -> Option<Listener> {
     let listeners = &ProxyScope::new(index, pod, as_of).sidecar?.ingress;
-    let endpoint = listeners.iter().find(|listener| listener.port.number == port)?.default_endpoint.as_ref()?;
+    let listener = listeners.iter().find(|listener| listener.port.number == port)?;
+    let endpoint = listener.default_endpoint.as_ref()?;
     if endpoint.starts_with("unix://") {
         return Some(Listener::Socket(endpoint.clone()));
     }
-    endpoint.rsplit_once(':')?.1.parse().ok().filter(|own| *own != port).map(Listener::Port)
+    listener.forwarded_port().map(Listener::Port)
 }
 
 fn add<T: PartialEq + Clone>(known: &mut SmallVec<[T; 1]>, value: &T) {

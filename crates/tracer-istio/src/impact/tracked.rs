@@ -1,12 +1,13 @@
 //! Follows one call through a change: its new connections, and a connection that is open when the change arrives.
 
 use super::peers::is_about_peers;
-use super::{CallPrediction, ChangedFacts, Diversion, Effect, Listener};
+use super::{CallPrediction, ChangedFacts, ChangedObject, Diversion, Effect, Listener};
+use crate::gap::GapKind;
 use crate::mesh::facts::{Kind, ObjectKey};
 use crate::mesh::index::Index;
 use crate::net::Ktime;
 use crate::open_connection::OpenConnection;
-use crate::verdict::Class;
+use crate::verdict::{Class, Reason};
 use crate::walk::outcome::{Call, CallSource, Caveat};
 use rustc_hash::FxHashSet as HashSet;
 use std::fmt;
@@ -174,6 +175,13 @@ impl TrackedCall {
             let caveats =
                 find_caveats(changed, before, &after).into_iter().chain(self.find_left_out(changed, before, &after));
             doubts.extend(caveats.cloned().map(EffectDoubt::Caveat));
+            let gateway = after.caveats.iter().find(|caveat| caveat.kind() == GapKind::Gateway);
+            doubts.extend(
+                gateway.filter(|_| self.can_change_at_gateway(changed, &after)).cloned().map(EffectDoubt::Caveat),
+            );
+            doubts.extend(
+                (effect == Effect::None && can_fail_more_often(changed, &after)).then_some(EffectDoubt::OpenOutcome),
+            );
             let has_other_peers = after.peers.iter().any(|peer| before.peers.binary_search(peer).is_err());
             let policy = after.caveats.iter().find(|caveat| has_other_peers && is_about_peers(caveat));
             doubts.extend(policy.filter(|_| !before.peers.is_empty()).cloned().map(EffectDoubt::OtherPeers));
@@ -194,6 +202,19 @@ impl TrackedCall {
         CallChange { effect, after, doubts, simulated, diversion, old_route: None }
     }
 
+    /// Returns whether the change can decide what a gateway does with the call. A question covers the whole way to the
+    /// backend. Among observed connections, the gateway's own show the rest of that way.
+    fn can_change_at_gateway(&self, changed: &ChangedFacts<'_>, after: &CallPrediction) -> bool {
+        let (is_question, root) = (self.call.request.is_some(), &changed.index().mesh_config(None).root_namespace);
+        is_question && !changed.deleted_pods.is_empty()
+            || changed.touched_objects().any(|ChangedObject { kind, key, .. }| {
+                let is_policy = matches!(kind, Kind::AuthorizationPolicy | Kind::RequestAuthentication);
+                is_question
+                    || is_route(*kind)
+                    || is_policy && (key.namespace == *root || after.namespaces().contains(&key.namespace))
+            })
+    }
+
     /// Returns the parts that the facts lack of the objects on the call's path, if the change removes these parts or can
     /// interact with them. It can if it changes the call's outcome, or an object that may apply to the call.
     fn find_left_out<'p>(
@@ -210,6 +231,17 @@ impl TrackedCall {
         let may_interact = before.outcomes != after.outcomes || changed.has_changed_in(namespaces);
         before.left_out().filter(move |caveat| may_interact || !after.caveats.contains(caveat))
     }
+}
+
+/// Returns whether a route rejects a part of the call's requests, and the change may enlarge this part.
+fn can_fail_more_often(changed: &ChangedFacts<'_>, after: &CallPrediction) -> bool {
+    let is_by_route = |reason| matches!(reason, Reason::AnsweredByRoute | Reason::NoHealthyUpstream | Reason::NoRoute);
+    after.verdict.candidates.iter().any(|own| is_by_route(own.reason))
+        && changed.touched_objects().any(|own| is_route(own.kind) && after.namespaces().contains(&own.key.namespace))
+}
+
+fn is_route(kind: Kind) -> bool {
+    matches!(kind, Kind::VirtualService | Kind::HTTPRoute | Kind::GRPCRoute | Kind::TCPRoute | Kind::TLSRoute)
 }
 
 /// Returns the caveats by which the change may break the call.

@@ -23,7 +23,8 @@ pub use control_plane::{
     PathNormalization, ServiceEntryVisibility, USUAL_ISTIO_NAMESPACES, Visibility, VisibilityPolicy, name_for_revision,
 };
 pub use extensions::{
-    BackendTlsPolicy, BackendTlsTarget, EnvoyFilter, EnvoyPatch, PatchContext, PatchTarget, TrafficSelector, WasmPlugin,
+    BackendTlsPolicy, BackendTlsTarget, EnvoyFilter, EnvoyPatch, PatchContext, PatchTarget, ProxyConfig,
+    TrafficSelector, WasmPlugin,
 };
 pub use gateway_api::{
     BackendHost, GatewayHttpRule, GatewayRoute, GatewayRouteRules, RouteBackend, RouteParent, RouteParentKind,
@@ -158,6 +159,7 @@ declare_kinds! {
     WasmPlugin(plugin: WasmPlugin) => plugin.key.clone(),
     TrafficExtension(extension: WasmPlugin) => extension.key.clone(),
     BackendTLSPolicy(policy: BackendTlsPolicy) => policy.key.clone(),
+    ProxyConfig(config: ProxyConfig) => config.key.clone(),
     RevisionTag(webhook: InjectionWebhook) => cluster_scoped(&webhook.name),
     NetworkPolicy(policy: NetworkPolicy) => policy.key.clone(),
     AdminNetworkPolicy(policy: PluginPolicy) => policy.key.clone(),

@@ -32,7 +32,7 @@ pub(crate) use typical_clients::ClientKind;
 
 use super::facts::{
     AuthorizationPolicy, BackendTlsPolicy, Delta, DestinationRule, EnvoyFilter, Kind, Namespace, Node, ObjectKey,
-    PeerAuthentication, Pod, RequestAuthentication, RouteParentKind, Sidecar, Timestamp, WasmPlugin,
+    PeerAuthentication, Pod, ProxyConfig, RequestAuthentication, RouteParentKind, Sidecar, Timestamp, WasmPlugin,
 };
 use super::gateway_api::{HostRoutes, RouteObject};
 use super::hosts::{ClusterDomain, HostMap};
@@ -89,6 +89,7 @@ pub struct Index {
     wasm_plugins: NamespaceMap<WasmPlugin>,
     traffic_extensions: NamespaceMap<WasmPlugin>,
     backend_tls_policies: NamespaceMap<BackendTlsPolicy>,
+    proxy_configs: NamespaceMap<ProxyConfig>,
     network_policies: NetworkPolicies,
     unread: UnreadObjects,
     missing_revisions: MissingRevisions,
@@ -160,6 +161,7 @@ impl Index {
             Kind::WasmPlugin => self.wasm_plugins.len(),
             Kind::TrafficExtension => self.traffic_extensions.len(),
             Kind::BackendTLSPolicy => self.backend_tls_policies.len(),
+            Kind::ProxyConfig => self.proxy_configs.len(),
             Kind::RevisionTag => self.revisions.webhooks.len(),
             Kind::NetworkPolicy | plugin_policy!(Kind) => self.network_policies.count(kind),
         }
@@ -460,6 +462,10 @@ impl Index {
 
     pub(crate) fn backend_tls_policies(&self, namespace: &str) -> &[Arc<BackendTlsPolicy>] {
         self.backend_tls_policies.in_namespace(namespace)
+    }
+
+    pub(crate) fn proxy_configs(&self, namespace: &str) -> &[Arc<ProxyConfig>] {
+        self.proxy_configs.in_namespace(namespace)
     }
 
     /// Returns whether any EnvoyFilter, WasmPlugin or TrafficExtension exists.

@@ -114,6 +114,7 @@ pub(super) fn of_object(fact: &Fact, domain: &ClusterDomain) -> Vec<ChangeReach>
         | Fact::ControlPlane(_)
         | Fact::WorkloadEntry(_)
         | Fact::BackendTLSPolicy(_)
+        | Fact::ProxyConfig(_)
         | Fact::RevisionTag(_)
         | Fact::NetworkPolicy(_)
         | crate::plugin_policy!(Fact(_))

@@ -7,7 +7,9 @@ use super::context::{
 use super::outcome::{Caveat, ClientBytes};
 use crate::gap::GapKind;
 use crate::mesh::destination_rule::MergedDestinationRule;
-use crate::mesh::facts::{Enrolment, FieldScope, Kind, ObjectKey, Pod, TrafficPolicy, UnsimulatedField};
+use crate::mesh::facts::{
+    Enrolment, FieldScope, Kind, ObjectKey, Pod, PolicyDirection, TrafficPolicy, UnsimulatedField,
+};
 use crate::mesh::gateway_api::HostRoutes;
 use crate::mesh::index::AddressOwner;
 use crate::mesh::peer_authentication::MtlsModeSource;
@@ -28,6 +30,8 @@ struct LeftOutParts<'c, 'a> {
     adds_tls: bool,
     /// Whether the objects that are being added configure the server's side of the call.
     is_server: bool,
+    /// The pod that these objects configure.
+    pod: Option<&'a Pod>,
     found: Vec<Caveat>,
     listed: HashSet<Caveat>,
 }
@@ -89,7 +93,8 @@ fn collect<'a, T>(
     if context.index.has_left_out() {
         let SourcePath { sends, decisions, caveats, .. } = path;
         let (found, listed) = (Vec::new(), HashSet::default());
-        let mut parts = LeftOutParts { context, decisions, sends, adds_tls: false, is_server: false, found, listed };
+        let mut parts =
+            LeftOutParts { context, decisions, sends, adds_tls: false, is_server: false, pod: None, found, listed };
         add(&mut parts);
         let mut found = parts.found;
         found.retain(|caveat| !caveats.contains(caveat));
@@ -114,7 +119,7 @@ impl<'a> LeftOutParts<'_, 'a> {
     fn add_fields(&mut self, kind: Kind, key: &ObjectKey, is_relevant: impl Fn(&UnsimulatedField) -> bool) {
         let Some(left_out) = self.context.index.left_out_of(kind, key) else { return };
         for field in &left_out.unsimulated {
-            if field.path.is_empty() || is_relevant(field) && self.is_in_scope(field.scope) {
+            if field.path.is_empty() || is_relevant(field) && self.is_in_scope(field) {
                 self.push(Caveat::Field { object: left_out.object.clone(), field: field.clone() });
             }
         }
@@ -126,11 +131,15 @@ impl<'a> LeftOutParts<'_, 'a> {
         }
     }
 
-    fn is_in_scope(&self, scope: FieldScope) -> bool {
+    fn is_in_scope(&self, field: &UnsimulatedField) -> bool {
         let (call, destination) = (self.context.call, self.context.destination);
         let is_http = matches!(self.sends, ClientBytes::Http { .. });
-        match scope {
-            FieldScope::All => true,
+        match field.scope {
+            FieldScope::Address => self.decisions.cluster.is_none() && field.address() == Some(call.to.ip),
+            FieldScope::OtherRevision => {
+                field.subject.as_ref().is_none_or(|name| !self.context.index.has_revision(self.pod, name))
+            }
+            FieldScope::All | FieldScope::Unenrolled => true,
             FieldScope::Client => !self.is_server,
             FieldScope::Server => self.is_server,
             FieldScope::Http => is_http,
@@ -169,6 +178,9 @@ impl<'a> LeftOutParts<'_, 'a> {
             _ if decisions.cluster.is_some() => {}
             (Some((service, _)), _) | (None, AddressOwner::Service(service)) => self.add_service(service, |_| true),
             _ => {}
+        }
+        if let Some(service) = context.index.find_exposed_service(context.to) {
+            self.add_fields(Kind::Service, service, |field| field.scope == FieldScope::Address);
         }
         if let Some(routes) = decisions.routes {
             self.add_routes(routes);
@@ -221,6 +233,7 @@ impl<'a> LeftOutParts<'_, 'a> {
     }
 
     fn add_pod(&mut self, pod: &'a Pod) {
+        self.pod = Some(pod);
         let namespace = ObjectKey { namespace: "".into(), name: pod.key.namespace.clone() };
         let uses_namespace =
             matches!(*pod.enrolment, Enrolment::Ambient(_)) || !self.scope_of(pod).mesh.discovery_selectors.is_empty();
@@ -229,9 +242,28 @@ impl<'a> LeftOutParts<'_, 'a> {
         for (kind, says) in self.context.index.left_out_of(Kind::Pod, &pod.key).iter().flat_map(|own| &own.injection) {
             self.push(Caveat::Injection(*kind, says.clone()));
         }
-        if *pod.enrolment != Enrolment::None {
-            self.add_fields(Kind::Pod, &pod.key, |_| true);
+        let (index, is_enrolled) = (self.context.index, *pod.enrolment != Enrolment::None);
+        self.add_fields(Kind::Pod, &pod.key, |field| is_enrolled || field.scope == FieldScope::Unenrolled);
+        if is_enrolled {
             self.add_fields(Kind::Namespace, &namespace, |_| true);
+        }
+        if index.has_left_out_kind(Kind::NetworkPolicy) {
+            let direction = if self.is_server { PolicyDirection::Ingress } else { PolicyDirection::Egress };
+            for policy in index.selecting_policies(pod, direction) {
+                self.add_fields(Kind::NetworkPolicy, &policy.key, |_| true);
+            }
+        }
+        if index.has_left_out_kind(Kind::ProxyConfig)
+            && matches!(*pod.enrolment, Enrolment::Sidecar(_) | Enrolment::Gateway)
+        {
+            let of_mesh = index
+                .proxy_configs(&self.scope_of(pod).mesh.root_namespace)
+                .iter()
+                .filter(|own| own.selector.is_none());
+            let configs = index.proxy_configs(&pod.key.namespace).iter().chain(of_mesh);
+            for config in configs.filter(|own| own.selector.as_ref().is_none_or(|labels| labels.selects(&pod.labels))) {
+                self.add(Kind::ProxyConfig, &config.key, |_| true);
+            }
         }
     }
 
@@ -341,6 +373,8 @@ impl<'a> LeftOutParts<'_, 'a> {
                 let Some(unread) = self.context.index.unread_of(*kind, key) else { continue };
                 for value in unread.values.iter().filter(|value| value.field == "spec.rules") {
                     self.push(Caveat::Note(GapKind::UnreadValue, format!("{}: {value}", unread.object)));
+                    // The route may seem invalid only because a part of it was not read.
+                    self.add(*kind, key, |path| path != "spec.rules");
                 }
             }
         }

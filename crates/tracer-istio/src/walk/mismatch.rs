@@ -145,6 +145,7 @@ pub(super) fn add_caveats<'a, T>(
     endpoint: &HopEndpoint<'a>,
     decision: &ArrivalDecision<'a>,
 ) {
+    path.caveats.extend(find_undeclared_endpoint(context, endpoint, decision));
     if !context.is_predicted() || context.call.sends == ClientBytes::Unknown {
         return;
     }
@@ -153,10 +154,15 @@ pub(super) fn add_caveats<'a, T>(
     let may_be_grpc = || context.call.request.as_ref().is_none_or(|head| head.header("content-type").is_none());
     let expects_tls =
         cluster.is_some_and(|own| own.port.protocol == Protocol::Tls || own.service.mesh_external && port == 443);
+    let expects_plaintext =
+        cluster.is_some_and(|own| own.port.protocol.is_http()) && endpoint.pod.is_some() && port % 1000 != 443;
     let text = match (&path.sends, endpoint.encryption) {
         (_, HopEncryption::ForeignTls) if port == 80 => Some(
             "the proxy adds TLS but connects to port 80, where servers usually expect plaintext; the port may lack `targetPort: 443`".to_owned(),
         ),
+        (_, HopEncryption::ForeignTls) if expects_plaintext => Some(format!(
+            "the proxy adds TLS, but port {port} is declared as HTTP, so the server probably expects plaintext"
+        )),
         (ClientBytes::Http { .. }, encryption) if expects_tls && encryption != HopEncryption::ForeignTls => Some(format!(
             "the server gets plain HTTP on port {port}, where it probably expects TLS"
         )),
@@ -168,6 +174,22 @@ pub(super) fn add_caveats<'a, T>(
         _ => None,
     };
     path.caveats.extend(text.map(|text| Caveat::Gap(GapKind::Server, text)));
+}
+
+/// Returns a caveat if the pod's containers declare ports, but not the one to which a Sidecar forwards the call.
+fn find_undeclared_endpoint(
+    context: &CallContext<'_>,
+    endpoint: &HopEndpoint<'_>,
+    decision: &ArrivalDecision<'_>,
+) -> Option<Caveat> {
+    let pod = endpoint
+        .pod
+        .filter(|_| context.call.request.is_some() && decision.arrival.captured && !decision.arrival.by_ztunnel)?;
+    let sidecar = ProxyScope::new(context.index, pod, context.as_of).sidecar?;
+    let port = sidecar.ingress.iter().find(|own| own.port.number == endpoint.address.port)?.forwarded_port()?;
+    pod.template.container_ports.as_ref().filter(|ports| !ports.is_empty() && !ports.contains(&port))?;
+    let text = format!("Sidecar {} forwards the call to port {port}, which no container declares", sidecar.key);
+    Some(Caveat::Gap(GapKind::Server, text))
 }
 
 impl Mismatch<'_> {

@@ -1,6 +1,5 @@
 //! The parts of a mesh that the simulation knows of, but does not follow, such as other clusters and BackendTLSPolicies.
-//! A rejection that one
-//! of them can prevent gets a [`Caveat::Unsimulated`].
+//! A rejection that one of them can prevent gets a [`Caveat::Unsimulated`].
 
 use super::context::{CallContext, HopEndpoint, SourceCapture, SourcePath, Trace, VisibleTarget};
 use super::hop;
@@ -39,12 +38,21 @@ pub(super) fn add_caveats<'a, T: Trace>(
         backend_tls(context, path).filter(|_| !endpoints.is_empty()),
         withheld(Kind::BackendTLSPolicy, path.decisions.cluster.is_some()),
         withheld(Kind::TrafficExtension, has_envoy),
+        withheld(Kind::ProxyConfig, has_envoy),
+        unready_ztunnel(context, endpoints),
     ];
     for caveat in caveats.into_iter().flatten() {
         if !path.caveats.contains(&caveat) {
             path.caveats.push(caveat);
         }
     }
+}
+
+fn unready_ztunnel(context: &CallContext<'_>, endpoints: &[&HopEndpoint<'_>]) -> Option<Caveat> {
+    let pods = context.source.into_iter().chain(endpoints.iter().filter_map(|endpoint| endpoint.pod));
+    let mut pods = pods.filter(|pod| context.is_predicted() && matches!(*pod.enrolment, Enrolment::Ambient(_)));
+    let ztunnel = pods.find_map(|pod| context.index.find_unready_ztunnel(&pod.node))?;
+    Some(Caveat::Gap(GapKind::Unsimulated, format!("the call needs the ztunnel {ztunnel}, which is not ready")))
 }
 
 fn gateway_routes(endpoints: &[&HopEndpoint<'_>], reason: Reason) -> Option<Caveat> {

@@ -457,6 +457,7 @@ fn every_kind() -> Vec<Delta> {
             traffic: Vec::new(),
         }),
         Fact::BackendTLSPolicy(BackendTlsPolicy { key: key("app/tls"), targets: Vec::new() }),
+        Fact::ProxyConfig(ProxyConfig { key: key("app/proxies"), selector: None }),
         Fact::RevisionTag(InjectionWebhook {
             name: "tag".into(),
             tag: Some("prod".into()),

@@ -265,7 +265,7 @@ const ROWS: &[ReasonRow] = {
         }, POD, ClientBytes::Other)),
         (R::AnsweredByRoute, Some(C::FaultInjected), || walk_changed(|m| {
             headless("x")(m);
-            let abort = Some(FaultAbort { status: 503, is_certain: true });
+            let abort = Some(FaultAbort { status: 503, per_million: 1_000_000 });
             m.virtual_service("app/db", &["db"], |v| v.http = vec![HttpRoute { abort, ..route(destination("db", None)) }]);
         }, POD, http("x"))),
         (R::IdentityMismatch, None, || walk_changed(|m| {

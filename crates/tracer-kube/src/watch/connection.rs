@@ -52,7 +52,7 @@ pub enum ApiTarget {
 
 #[derive(Debug, thiserror::Error)]
 pub enum ApiTargetError {
-    #[error("cannot read kubeconfig {}: {error}; name another with --kubeconfig or KUBECONFIG, or use --facts FILE", .path.display())]
+    #[error("cannot read kubeconfig {}: {error}; name another with --kubeconfig or KUBECONFIG", .path.display())]
     Unreadable { path: PathBuf, error: std::io::Error },
     #[error("cannot parse kubeconfig {place}: {why}")]
     Malformed { place: String, why: String },

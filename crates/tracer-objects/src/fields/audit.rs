@@ -6,7 +6,7 @@ use std::collections::{BTreeSet, HashSet};
 
 /// The types of the table that are not the `spec` of a kind, each with its name in the docs.
 const OTHER_ROOTS: [(&str, &str); 7] = [
-    ("ProxyConfig", "ProxyConfig"),
+    ("DefaultConfig", "`defaultConfig` and `proxy.istio.io/config`"),
     ("MeshConfig", "MeshConfig"),
     ("Injector", "the injector's ConfigMap"),
     ("InjectionTemplate", "a template of the injector"),

@@ -117,7 +117,11 @@ impl FieldSearch {
             None => {
                 let ValueSummary { digest, is_harmless } = map.next_value_seed(SummaryVisitor(row))?;
                 // A variable may be a password, so its digest is short enough to fit many others.
-                let digest = if type_name == "ProxyMetadata" { (digest ^ digest >> 16) & 0xffff } else { digest };
+                let digest = if matches!(type_name, "ProxyEnvironment" | "ProxyMetadata") {
+                    (digest ^ digest >> 16) & 0xffff
+                } else {
+                    digest
+                };
                 if !is_harmless {
                     self.add(self.path.clone().trim_start_matches('.'), &format!("{type_name}.{field}"), digest);
                 }

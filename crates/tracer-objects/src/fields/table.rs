@@ -1,6 +1,7 @@
 //! The table of fields: what each field of the kinds that are read means for the simulation.
 //!
 //! A row of the files in `table/` is `TYPE EFFECT FIELD... [-- NOTE]`. The type of a kind's `spec` has the kind's name.
+//! `A,B` in place of a type gives the row to both.
 //!
 //! | effect | meaning |
 //! |---|---|
@@ -76,7 +77,9 @@ impl FieldTable {
                 let (field, harmless) = field.split_once('=').unwrap_or((field, ""));
                 let (field, content) = field.split_once(':').unwrap_or((field, ""));
                 let row = FieldRow { effect, content: FieldContent::parse(content), harmless, note };
-                types.entry(name).or_default().insert(field, row);
+                for name in name.split(',') {
+                    types.entry(name).or_default().insert(field, row);
+                }
             }
         }
         Self(types)

@@ -4,8 +4,8 @@
 mod kinds;
 mod rollout;
 
-pub use kinds::can_change_proxies_or_network;
 pub(super) use kinds::is_unsimulated_group;
+pub use kinds::{can_change_proxies_or_network, configures_gateway};
 pub use rollout::{AppliedChange, ChangedWorkload};
 
 use super::source_object::describe_object;

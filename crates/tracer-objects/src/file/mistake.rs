@@ -16,11 +16,13 @@ pub struct Mistake {
     pub why: String,
     /// The correction, as in `write mtls`.
     pub fix: String,
+    /// The namespace of a route or policy that may seem to apply to no call because of this mistake.
+    pub hides_in: Option<tracer_istio::net::Name>,
 }
 
 impl fmt::Display for Mistake {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { place, line, object, field: _, why, fix } = self;
+        let Self { place, line, object, field: _, why, fix, hides_in: _ } = self;
         write!(f, "{place}:{line}: {object}: {why}; {fix}")
     }
 }

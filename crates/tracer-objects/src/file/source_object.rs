@@ -226,7 +226,25 @@ impl SourceObject {
         let is_unnamed = self.name().is_empty();
         let object =
             if is_unnamed { format!("{} without a name", tracer_text::phrase(self.kind())) } else { self.describe() };
-        Mistake { place: self.place.clone(), line, object, field, why, fix }
+        let hides_in = self.can_hide(&field).then(|| tracer_text::object_name(self.namespace()));
+        Mistake { place: self.place.clone(), line, object, field, why, fix, hides_in }
+    }
+
+    /// Returns whether a mistake in this field can keep a route or policy off the path of a call. The simulation reports
+    /// only the fields of the objects on that path.
+    fn can_hide(&self, field: &str) -> bool {
+        let lacks = |name: &str| self.value["spec"][name].is_null() && !field.contains('[');
+        let lacks_target = match self.kind() {
+            _ if !self.group().ends_with("istio.io") && !self.group().ends_with("networking.k8s.io") => return false,
+            "DestinationRule" => lacks("host"),
+            "ServiceEntry" | "VirtualService" => lacks("hosts"),
+            "NetworkPolicy" => lacks("policyTypes"),
+            kind => kind.ends_with("Route") && lacks("parentRefs"),
+        };
+        lacks_target
+            || field
+                .strip_prefix("spec.")
+                .is_none_or(|rest| rest.starts_with("parentRefs") || rest.starts_with("targetRef"))
     }
 
     /// Decodes the object for `lower`. Returns `None` if no fact can come from its kind, or from this ConfigMap.

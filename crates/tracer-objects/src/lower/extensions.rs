@@ -109,3 +109,7 @@ fn to_optional_pattern(text: &str) -> Option<Name> {
 fn to_optional_port(number: i64) -> Option<u16> {
     u16::try_from(number).ok().filter(|port| *port != 0)
 }
+
+pub(super) fn lower_proxy_config(object::ProxyConfig { metadata, spec }: &object::ProxyConfig) -> facts::ProxyConfig {
+    facts::ProxyConfig { key: to_object_key(metadata), selector: lower_selector(spec.selector.as_ref()) }
+}

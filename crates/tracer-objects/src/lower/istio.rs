@@ -350,7 +350,7 @@ fn lower_abort(object::FaultAbort { http_status, grpc_status, percentage }: &obj
         "" => u16::try_from(*http_status).ok().filter(|status| *status > 0)?,
         name => GRPC_STATUSES.iter().find(|(known, _)| *known == name).map_or(500, |(_, status)| *status),
     };
-    (percentage.value > 0.0).then_some(FaultAbort { status, is_certain: percentage.value >= 100.0 })
+    (percentage.value > 0.0).then_some(FaultAbort { status, per_million: (percentage.value * 1e4) as u32 })
 }
 
 fn lower_http_match(http_match: &object::HttpMatch, field: &str, values: &mut ValueParser) -> facts::HttpMatch {

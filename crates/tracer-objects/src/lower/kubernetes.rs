@@ -39,7 +39,7 @@ pub(super) fn lower_node(node: &object::Node, values: &mut ValueParser) -> Node 
 }
 
 pub(super) fn lower_service(service: &object::Service, values: &mut ValueParser) -> Service {
-    let object::Service { metadata, spec } = service;
+    let object::Service { metadata, spec, status: _ } = service;
     let ports = spec.ports.iter().enumerate();
     let ports = ports.filter_map(|(at, port)| lower_service_port(port, at, values)).collect();
     let export_to = metadata.annotations.get("networking.istio.io/exportTo").unwrap_or_default();

@@ -3,7 +3,7 @@
 
 use super::containers::find_initializing;
 use super::values::{parse_go_bool, parse_time, to_name};
-use crate::object::{self, Container, ContainerStatus, ContainerTermination, PodSpec, ProxyConfig};
+use crate::object::{self, Container, ContainerStatus, ContainerTermination, EmbeddedProxyConfig, PodSpec};
 use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,9 +40,14 @@ pub(super) fn lower_pool(object::ConnectionPool { tcp, http }: &object::Connecti
     }
 }
 
-pub(super) fn lower_proxy_config(config: &ProxyConfig) -> ProxySettings {
-    let ProxyConfig { drain_duration, termination_drain_duration, proxy_metadata, proxy_headers, unsimulated: _ } =
-        config;
+pub(super) fn lower_proxy_config(config: &EmbeddedProxyConfig) -> ProxySettings {
+    let EmbeddedProxyConfig {
+        drain_duration,
+        termination_drain_duration,
+        proxy_metadata,
+        proxy_headers,
+        unsimulated: _,
+    } = config;
     let is_unrecognizable =
         |server: &object::HeaderSetting| server.disabled || !matches!(&*server.value, "" | "envoy" | "istio-envoy");
     ProxySettings {
@@ -58,7 +63,7 @@ pub(super) fn lower_proxy_config(config: &ProxyConfig) -> ProxySettings {
 
 /// Lowers a pod's annotation `proxy.istio.io/config`.
 pub(super) fn lower_proxy_annotation(annotations: &object::Annotations) -> ProxySettings {
-    ProxyConfig::of(annotations).as_ref().map(lower_proxy_config).unwrap_or_default()
+    EmbeddedProxyConfig::of(annotations).as_ref().map(lower_proxy_config).unwrap_or_default()
 }
 
 /// Lowers a timeout. `route` names the route that has it.

@@ -47,7 +47,7 @@ fn is_unsimulated(path: &str) -> bool {
         matches!(name, "labels" | "annotations" | "selector" | "workloadSelector" | "match" | "matchLabels" | "ports")
     };
     let mut names = path.split(['.', '[']).take_while(|name| !has_free_keys(name));
-    names.any(|name| UNSIMULATED_FIELDS.contains(&name)) || path.ends_with(object::ProxyConfig::ANNOTATION)
+    names.any(|name| UNSIMULATED_FIELDS.contains(&name)) || path.ends_with(object::EmbeddedProxyConfig::ANNOTATION)
 }
 
 /// Parses a boolean as istiod does, with the spellings of Go's `strconv.ParseBool`.

@@ -4,7 +4,7 @@ use super::TOO_LARGE;
 use super::injector::{InjectorData, RawText};
 use super::istio::{OutboundTrafficPolicy, OutlierDetection};
 use super::kubernetes::{LabelSelector, Metadata, SkippedValue, api_structs};
-use super::limits::{ConnectionPool, ProxyConfig};
+use super::limits::{ConnectionPool, EmbeddedProxyConfig};
 use super::repair::decode_valid_values;
 use crate::fields::{FieldMark, mark_settings};
 use crate::schema::Shape;
@@ -43,7 +43,7 @@ api_structs! {
         protocol_detection_timeout: String,
         service_entry_visibility: Option<ServiceEntryVisibility>,
         default_traffic_policy: DefaultTrafficPolicy,
-        default_config: Box<ProxyConfig>,
+        default_config: Box<EmbeddedProxyConfig>,
         extension_providers: Vec<ExtensionProvider>,
         h2_upgrade_policy: String,
         path_normalization: Option<PathNormalization>,

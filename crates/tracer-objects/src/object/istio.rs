@@ -386,6 +386,13 @@ api_structs! {
         r#type: String,
         r#match: Vec<WasmTraffic>,
     }
+    ProxyConfig {
+        metadata: Metadata,
+        spec: ProxyConfigSpec,
+    }
+    ProxyConfigSpec {
+        selector: Option<LabelSelector>,
+    }
     TrafficExtension {
         metadata: Metadata,
         spec: TrafficExtensionSpec,

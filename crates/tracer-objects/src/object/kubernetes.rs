@@ -6,7 +6,7 @@
 //! A new field of a Pod, Service, EndpointSlice, Node or Namespace also needs an entry in the tables of `protobuf.rs`.
 
 use super::istio::Present;
-use super::limits::{ProxyConfig, ProxyConfigAnnotation};
+use super::limits::{EmbeddedProxyConfig, ProxyConfigAnnotation};
 use crate::fields::{FieldMark, is_marked_annotation, reduce_annotation};
 use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::BTreeMap;
@@ -163,6 +163,16 @@ api_structs! {
     Service {
         metadata: Metadata,
         spec: ServiceSpec,
+        status: ServiceStatus,
+    }
+    ServiceStatus {
+        load_balancer: LoadBalancerStatus,
+    }
+    LoadBalancerStatus {
+        ingress: Vec<LoadBalancerIngress>,
+    }
+    LoadBalancerIngress {
+        ip: String,
     }
     ServiceSpec {
         r#type: String,
@@ -170,6 +180,10 @@ api_structs! {
         cluster_ip: String,
         #[serde(rename = "clusterIPs")]
         cluster_ips: Vec<String>,
+        #[serde(rename = "externalIPs")]
+        external_ips: Vec<String>,
+        #[serde(rename = "loadBalancerIP")]
+        load_balancer_ip: String,
         external_name: String,
         ports: Vec<ServicePort>,
         selector: BTreeMap<String, String>,
@@ -379,7 +393,7 @@ impl Annotations {
         "networking.istio.io/traffic-distribution",
         "prometheus.io/port",
         "prometheus.io/scrape",
-        ProxyConfig::ANNOTATION,
+        EmbeddedProxyConfig::ANNOTATION,
         "sidecar.istio.io/interceptionMode",
         "sidecar.istio.io/status",
         "traffic.sidecar.istio.io/excludeInboundPorts",
@@ -423,7 +437,7 @@ impl<'de> Deserialize<'de> for Annotations {
             fn visit_map<A: serde::de::MapAccess<'de>>(self, mut map: A) -> Result<Annotations, A::Error> {
                 let mut kept = BTreeMap::new();
                 while let Some(key) = map.next_key::<String>()? {
-                    if key == ProxyConfig::ANNOTATION {
+                    if key == EmbeddedProxyConfig::ANNOTATION {
                         kept.extend(map.next_value_seed(ProxyConfigAnnotation)?.map(|config| (key, config)));
                     } else if Annotations::KEPT.contains(&&*key) {
                         kept.insert(key, map.next_value()?);

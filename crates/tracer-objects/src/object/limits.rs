@@ -30,7 +30,7 @@ api_structs! {
         per_try_timeout: String,
     }
     /// The mesh's `defaultConfig`, or the content of the annotation `proxy.istio.io/config`.
-    ProxyConfig {
+    EmbeddedProxyConfig {
         drain_duration: String,
         termination_drain_duration: String,
         proxy_metadata: ProxyMetadata,
@@ -57,7 +57,7 @@ api_structs! {
     }
 }
 
-impl ProxyConfig {
+impl EmbeddedProxyConfig {
     pub const ANNOTATION: &str = "proxy.istio.io/config";
     /// The size of the largest annotation that is parsed, in bytes.
     const MAX_ANNOTATION: usize = 16 << 10;
@@ -81,7 +81,7 @@ impl ProxyConfig {
     }
 }
 
-/// A reader for the annotation `proxy.istio.io/config`. It returns the fields of [`ProxyConfig`] as JSON, which is also
+/// A reader for the annotation `proxy.istio.io/config`. It returns the fields of [`EmbeddedProxyConfig`] as JSON, which is also
 /// valid YAML. The other settings may be private, so they are dropped.
 pub(super) struct ProxyConfigAnnotation;
 
@@ -102,8 +102,8 @@ impl<'de> Visitor<'de> for ProxyConfigAnnotation {
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<Self::Value, E> {
-        let config = ProxyConfig::from_annotation(text);
-        Ok(serde_json::to_string(&config).ok().filter(|_| config != ProxyConfig::default()))
+        let config = EmbeddedProxyConfig::from_annotation(text);
+        Ok(serde_json::to_string(&config).ok().filter(|_| config != EmbeddedProxyConfig::default()))
     }
 
     fn visit_newtype_struct<D: Deserializer<'de>>(self, from: D) -> Result<Self::Value, D::Error> {

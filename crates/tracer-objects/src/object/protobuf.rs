@@ -125,6 +125,8 @@ const SERVICE: Fields = &[
             (2, "selector", TextMap),
             (3, "clusterIP", Text),
             (4, "type", Text),
+            (5, "externalIPs", List(&Text)),
+            (8, "loadBalancerIP", Text),
             (10, "externalName", Text),
             (11, "externalTrafficPolicy", Text),
             (13, "publishNotReadyAddresses", Bool),
@@ -133,6 +135,7 @@ const SERVICE: Fields = &[
             (23, "trafficDistribution", Text),
         ]),
     ),
+    (3, "status", Message(&[(1, "loadBalancer", Message(&[(1, "ingress", List(&Message(&[(1, "ip", Text)])))]))])),
 ];
 const SERVICE_PORT: Fields = &[
     (1, "name", Text),

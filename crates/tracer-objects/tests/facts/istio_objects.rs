@@ -4,8 +4,8 @@ use crate::{fact_as, facts, facts_and_unread, read, unread};
 use std::time::Duration;
 use tracer_istio::mesh::facts::{
     ClientTls, ClientTlsMode, ControlPlane, Delta, ExportTo, Fact, GatewayRouteRules, HttpMatch, HttpRoute, IstioPort,
-    Kind, L4Match, LabelOperator, Labels, MeshConfig, MtlsMode, OutboundPolicy, RouteDestination, ServiceEntryLocation,
-    ServiceEntryResolution, StringMatch, TrafficPolicy,
+    Kind, L4Match, LabelOperator, Labels, MeshConfig, MtlsMode, NativeSidecars, OutboundPolicy, RouteDestination,
+    ServiceEntryLocation, ServiceEntryResolution, StringMatch, TrafficPolicy,
 };
 use tracer_istio::net::Name;
 use tracer_objects::{IstioInstallation, read_facts};
@@ -167,11 +167,15 @@ fn reads_the_settings_of_istiod() {
     let expected = ControlPlane {
         version: Some("1.30.3".into()),
         balances_headless: true,
+        native_sidecars: NativeSidecars::Unset,
         ..ControlPlane::with_defaults("canary".into())
     };
     assert_eq!(fact_as!(ControlPlane, &deployment("istiod-canary", eds)), expected);
     let bare = fact_as!(ControlPlane, &deployment("istiod", "env: [{name: A, valueFrom: {}}]"));
-    assert_eq!(bare, ControlPlane::with_defaults("default".into()));
+    assert_eq!(
+        bare,
+        ControlPlane { native_sidecars: NativeSidecars::Unset, ..ControlPlane::with_defaults("default".into()) }
+    );
     assert!(facts(&deployment("web", "image: web")).is_empty(), "another Deployment became a fact");
 }
 

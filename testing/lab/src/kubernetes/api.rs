@@ -141,7 +141,7 @@ const EXTENSIONS: &str = "extensions.istio.io";
 const GATEWAY_API: &str = "gateway.networking.k8s.io";
 const RBAC: &str = "rbac.authorization.k8s.io";
 
-const RESOURCES: [Resource; 36] = [
+const RESOURCES: [Resource; 37] = [
     Resource(CORE, "Namespace", "namespaces", None, false),
     Resource(CORE, "Node", "nodes", Some("minions"), false),
     Resource(CORE, "Pod", "pods", None, true),
@@ -159,6 +159,7 @@ const RESOURCES: [Resource; 36] = [
     Resource(NETWORKING, "ServiceEntry", "serviceentries", None, true),
     Resource(NETWORKING, "EnvoyFilter", "envoyfilters", None, true),
     Resource(NETWORKING, "WorkloadEntry", "workloadentries", None, true),
+    Resource(NETWORKING, "ProxyConfig", "proxyconfigs", None, true),
     Resource(NETWORKING, "Sidecar", "sidecars", None, true),
     Resource(NETWORKING, "VirtualService", "virtualservices", None, true),
     Resource(SECURITY, "AuthorizationPolicy", "authorizationpolicies", None, true),

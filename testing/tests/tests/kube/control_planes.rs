@@ -3,7 +3,7 @@
 use crate::{TestWatcher, account, cluster_watch, connect, namespace, pod, start_server, write_kubeconfig};
 use serde_json::{Value, json};
 use std::time::Duration;
-use tracer_istio::mesh::facts::{Delta, OutboundPolicy};
+use tracer_istio::mesh::facts::{Delta, InjectionPolicy, OutboundPolicy};
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::Ktime;
 use tracer_kube::watch::{ApiTiming, ClusterWatch, FoundControlPlane, WatchState, find_control_planes};
@@ -275,4 +275,32 @@ async fn a_user_with_many_istiods_causes_few_watches_and_does_not_hide_the_mesh(
         assert!(!path.contains("/configmaps") || path.contains("fieldSelector=metadata.name%3D"), "{path}");
     }
     watcher.stop().await;
+}
+
+#[tokio::test]
+async fn a_snapshot_has_the_injector_or_the_reason_for_its_lack() {
+    let server = start_server(ApiServerOptions::default()).await;
+    let objects = "
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: istio-sidecar-injector, namespace: istio-system}
+data: {config: \"# A comment\\npolicy: disabled\\n\"}
+---
+apiVersion: v1
+kind: Node
+metadata: {name: old}
+status: {nodeInfo: {kubeletVersion: v1.31.4}}";
+    apply_all(&server, [istiod("istio-system", "default", None), config_map("istio-system", "istio", "")]).await;
+    apply_all(&server, parse_objects(objects).unwrap()).await;
+    let index = read_once(&server, IstioInstallation::default()).await;
+    let settings = index.injector_config_map(index.main_revision()).unwrap().injector.as_ref().unwrap();
+    assert_eq!(
+        (settings.policy, index.oldest_kubelet(), index.revisions().len()),
+        (InjectionPolicy::Disabled, Some(31), 1)
+    );
+
+    apply_released_roles(&server).await;
+    let index = read_once(&server, IstioInstallation::default()).await;
+    assert!(index.injector_config_map(index.main_revision()).unwrap().unreadable.is_some());
+    assert_eq!(index.mesh_config_gaps(), [""; 0]);
 }

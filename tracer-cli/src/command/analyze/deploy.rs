@@ -35,6 +35,7 @@ pub(super) fn deploy(
     report: &mut AnalysisReport,
 ) -> Result<ClusterSnapshot, CommandError> {
     let has_mesh = mesh.is_some();
+    report.has_mesh = has_mesh;
     let synced = || Kind::ALL.iter().map(|kind| Delta::Synced(*kind));
     let (mut facts, known_workloads) =
         mesh.unwrap_or_else(|| (ClusterSnapshot::new(synced(), Vec::new(), ""), Vec::new()));

@@ -131,7 +131,7 @@ fn judge<'c>(
         for caveat in explanation.caveats.iter().filter(|caveat| !matches!(caveat, Caveat::CutLifeline(_))) {
             report.add_caveat(is_gap(caveat, call, way, &explanation.verdict), caveat);
         }
-        is_sure &= is_sure_failure(index, way, &explanation);
+        is_sure &= is_sure_failure(index, way, &explanation, report.has_mesh);
         let Explanation { verdict, steps, .. } = explanation;
         // In ambient mode, a policy that admits no client to the port of the tunnel keeps out the whole mesh.
         let lacks_tunnel = || {
@@ -144,6 +144,18 @@ fn judge<'c>(
             let decision = steps.last().map(|step| format!("{}: {} [{}]", step.at.code(), step.decision, step.because));
             failed.push(FailedWay { way, verdict, decision: decision.unwrap_or_default() });
         }
+    }
+    let is_by_route = |cause| matches!(cause, Some(Cause::BackendMissing | Cause::FaultInjected));
+    let has_failing_route = |FailedWay { way, verdict, .. }: &&FailedWay<'_>| {
+        !way.client.is_assumed
+            && (is_by_route(verdict.cause()) || verdict.candidates.iter().any(|own| is_by_route(own.cause)))
+    };
+    if let Some(FailedWay { way, .. }) = failed.iter().find(has_failing_route).filter(|_| call.is_certain && !is_sure) {
+        let says = format!("a route may reject the requests of {} to {}", way.client.name, way.host);
+        report.add_gap_if(
+            true,
+            Gap::new(GapKind::OpenOutcome, says).with_remedy("correct the route, or add its backend to the input"),
+        );
     }
     failed.sort_by_key(|way| way.verdict.class != Class::Rejected);
     (!failed.is_empty()).then_some((if is_sure { Severity::Error } else { Severity::Hint }, failed))
@@ -178,13 +190,19 @@ fn is_intended(call: &ImpliedCall, verdict: &Verdict) -> bool {
 }
 
 /// Returns whether the call fails regardless of what the manifests leave open.
-fn is_sure_failure(index: &Index, way: &CallWay, Explanation { verdict, outcomes, to, .. }: &Explanation) -> bool {
+fn is_sure_failure(
+    index: &Index,
+    way: &CallWay,
+    Explanation { verdict, outcomes, to, .. }: &Explanation,
+    has_mesh: bool,
+) -> bool {
     let depends_on_request = matches!(way.call.sends, ClientBytes::Http { .. }) && !way.has_known_request;
+    let fails_for_any_request = || {
+        let circumstances = Circumstances { any_request: true, ..way.call.circumstances };
+        predict(index, &Call { request: None, circumstances, ..way.call.clone() }, NOW).class == Class::Rejected
+    };
     let is_sure = |reason: Reason, cause: Option<Cause>| match reason {
-        Reason::AnsweredByRoute if cause == Some(Cause::FaultInjected) && depends_on_request => {
-            let circumstances = Circumstances { any_request: true, ..way.call.circumstances };
-            predict(index, &Call { request: None, circumstances, ..way.call.clone() }, NOW).class == Class::Rejected
-        }
+        Reason::AnsweredByRoute if cause == Some(Cause::FaultInjected) && depends_on_request => fails_for_any_request(),
         Reason::NoRoute | Reason::AnsweredByRoute | Reason::TokenRefused => !depends_on_request,
         Reason::AuthorizationDenied => {
             let namespace = match &to.identity {
@@ -195,8 +213,10 @@ fn is_sure_failure(index: &Index, way: &CallWay, Explanation { verdict, outcomes
             !way.client.is_assumed && !has_rules()
         }
         Reason::AmbientPolicyDenied => way.call.from != CallSource::Pod(assumed_client(MESHED_CLIENT)),
-        // The pods may come from an operator or from other manifests.
-        Reason::NoHealthyUpstream => false,
+        // The pods may come from an operator, and without the facts of the mesh, a backend may come from other manifests.
+        Reason::NoHealthyUpstream => {
+            has_mesh && cause == Some(Cause::BackendMissing) && (!depends_on_request || fails_for_any_request())
+        }
         Reason::NetworkPolicyDenied => !way.client.is_assumed,
         _ => cause != Some(Cause::NoReadyEndpoint),
     };
@@ -243,7 +263,10 @@ fn describe_group(chart: &Chart<'_>, group: &FailureGroup<'_>, fix: &Fix, positi
     let general = verdict.text(false);
     let advice = positions[0].and_then(|position| fix.advice.get(position)).cloned().unwrap_or_default();
     let mut explanation = advice.explanation.unwrap_or_else(|| general.explanation.to_owned());
-    if verdict.reason.is_some_and(|reason| reason.code().ends_with("-denied")) {
+    if matches!(
+        verdict.reason,
+        Some(Reason::AmbientPolicyDenied | Reason::AuthorizationDenied | Reason::NetworkPolicyDenied)
+    ) {
         explanation = format!("{explanation} ({decision})");
     }
     if !verdict.candidates.is_empty() {
@@ -263,7 +286,7 @@ fn describe_group(chart: &Chart<'_>, group: &FailureGroup<'_>, fix: &Fix, positi
         class: verdict.class.code().into(),
     };
     let remedy = advice.remedy.unwrap_or_else(|| general.remedy.to_owned());
-    let show = |text: &str| hide_placeholders(&name_assumed_clients(text, &ways[0].way.client.name)).into_owned();
+    let show = |text: &str| hide_placeholders(&name_assumed_clients(text, call.check)).into_owned();
     Finding {
         calls: ways.iter().map(describe_way).collect(),
         reason: verdict.reason.map(|reason| reason.code().into()),
@@ -276,12 +299,15 @@ fn describe_group(chart: &Chart<'_>, group: &FailureGroup<'_>, fix: &Fix, positi
 }
 
 /// Replaces the names of the pods that stand for unknown clients.
-fn name_assumed_clients(text: &str, client: &str) -> String {
-    let role = client.split(" with").next().unwrap_or(client).split(" outside").next().unwrap_or(client);
-    let role = format!("the {}", role.split_once(' ').map_or(role, |(_, noun)| noun));
+fn name_assumed_clients(text: &str, check: &str) -> String {
+    let role = match check {
+        "scrape" => "the scraper",
+        "ingress" => "the ingress controller",
+        _ => "the client",
+    };
     [PLAIN_CLIENT, MESHED_CLIENT].iter().fold(text.to_owned(), |text, pod| {
         let pod = assumed_client(pod).to_string();
-        text.replace(&format!("pod {pod}"), &role).replace(&format!("Pod {pod}"), &role).replace(&pod, &role)
+        text.replace(&format!("pod {pod}"), role).replace(&format!("Pod {pod}"), role).replace(&pod, role)
     })
 }
 

@@ -2,14 +2,14 @@
 
 use super::call::ImpliedCall;
 use super::chart::{Chart, ChartWorkload, describe_object};
-use super::report::AnalysisReport;
+use super::report::{AnalysisReport, list_names};
 use crate::command::facts::{ClusterSnapshot, KnownNamespaces, NOW};
 use std::collections::HashSet;
 use tracer_api::Gap;
 use tracer_istio::gap::GapKind;
 use tracer_istio::mesh::index::{AddressOwner, Index};
 use tracer_istio::net::Name;
-use tracer_objects::{Duplicate, SourceObject, can_change_proxies_or_network, derive};
+use tracer_objects::{Duplicate, SourceObject, can_change_proxies_or_network, configures_gateway, derive};
 use tracer_text::object_name;
 
 /// The API groups whose objects make no pods. Objects of any other unread group may belong to an operator.
@@ -40,6 +40,12 @@ pub(super) fn report_unused_objects(objects: &[SourceObject], index: &Index, rep
         } else if !is_passive && !super::scrapes::is_monitor(object) && object.kind() != "PrometheusRule" {
             report.add_note("not analyzed, like the pods that an operator makes of them, are the kinds", object.kind());
         }
+    }
+    let of_gateways: Vec<String> =
+        objects.iter().filter(|object| configures_gateway(object)).map(describe_object).collect();
+    if !of_gateways.is_empty() {
+        let says = format!("the calls through a gateway are not simulated ({})", list_names(of_gateways.iter()));
+        report.add_gap_if(true, Gap::new(GapKind::Gateway, says));
     }
     let declared =
         objects.iter().filter(|object| object.kind() == "Namespace").map(|object| object_name(object.name()));

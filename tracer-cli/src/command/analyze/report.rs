@@ -26,6 +26,8 @@ pub(super) struct AnalysisReport {
     subjects: HashSet<String>,
     /// The namespaces whose injection the sentence about the assumed mesh covers.
     pub(super) injected_namespaces: HashSet<String>,
+    /// Whether the user's own mesh is among the facts.
+    pub(super) has_mesh: bool,
 }
 
 /// Returns a finding without a call or a fix.
@@ -56,7 +58,15 @@ impl Default for AnalysisReport {
     fn default() -> Self {
         let (findings, assumptions, lists, subjects, injected_namespaces) = Default::default();
         // Manifests without a workload and a call are refused, so every answer has evidence.
-        Self { findings, assumptions, lists, coverage: Coverage::new(None), subjects, injected_namespaces }
+        Self {
+            findings,
+            assumptions,
+            lists,
+            coverage: Coverage::new(None),
+            subjects,
+            injected_namespaces,
+            has_mesh: false,
+        }
     }
 }
 

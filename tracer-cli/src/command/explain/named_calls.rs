@@ -63,8 +63,8 @@ impl CallQuestion {
     /// Returns the question with the protocol that its Service declares, and a note about this assumption. Returns
     /// `None` unless `call` dials the name of a Service with an HTTP port, and the question leaves the protocol open.
     ///
-    /// `impact` must not assume this: a change can declare another protocol, but the client would stay the same.
-    pub(super) fn with_declared_protocol(&self, index: &Index, call: &Call) -> Option<(Self, String)> {
+    /// `impact` assumes this only before a change: that can declare another protocol, but the client would stay the same.
+    pub(in crate::command) fn with_declared_protocol(&self, index: &Index, call: &Call) -> Option<(Self, String)> {
         let to: Destination = self.send.is_none().then(|| self.to.parse().ok())??;
         if self.host.is_some() || to.scheme.is_some() || matches!(to.host, DestinationHost::Ip(_)) {
             return None;

@@ -4,7 +4,7 @@ use tracer_api::Gap;
 use tracer_istio::gap::GapKind;
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::Name;
-use tracer_objects::{FactsRemark, FactsReport};
+use tracer_objects::{FactsRemark, FactsReport, Mistake};
 
 /// Gaps, each with the namespace of the calls on which it bears. `None` stands for all calls.
 #[derive(Debug, Default)]
@@ -20,6 +20,10 @@ impl InputGaps {
                 // With such a mistake, the whole object is not read. The simulation reports unknown fields itself.
                 FactsRemark::Mistake(mistake) if matches!(&*mistake.field, "kind" | "apiVersion") => {
                     Some((None, gap(GapKind::Facts).with_remedy("the object may not have been read")))
+                }
+                FactsRemark::Mistake(Mistake { hides_in: Some(namespace), field, .. }) => {
+                    let namespace = (!field.starts_with("metadata.")).then(|| namespace.clone());
+                    Some((namespace, gap(GapKind::UnknownField).with_remedy("the object may be meant for this call")))
                 }
                 FactsRemark::SkippedDirectory(_) => Some((None, gap(GapKind::Facts))),
                 FactsRemark::Mistake(_)

@@ -22,6 +22,7 @@ use tracer_istio::impact::{Effect, OldRoute, TrackedCall};
 use tracer_istio::mesh::facts::ObjectKey;
 use tracer_istio::mesh::index::{AddressOwner, Index};
 use tracer_istio::mesh::registry::ServiceRegistry;
+use tracer_istio::predict::predict;
 use tracer_istio::verdict::Class;
 use tracer_istio::walk::outcome::{Call, CallSource};
 use tracer_objects::Manifests;
@@ -156,8 +157,17 @@ impl Question {
             AddressOwner::Service(service) => service.registry == ServiceRegistry::Kubernetes,
             owner => matches!(owner, AddressOwner::Pod(_)),
         });
+        // Whatever else the client may send, a call that works with the port's own protocol is one that can break.
+        let declared =
+            question.with_declared_protocol(index, &calls[0]).and_then(|(own, _)| own.to_calls(index, scope).ok());
+        let works = declared.is_some_and(|own| {
+            own.calls
+                .iter()
+                .all(|call| !matches!(predict(index, call, NOW).class, Class::Rejected | Class::Undetermined))
+        });
         let track = |call: Call| {
             let mut tracked = TrackedCall::new(index, call, NOW);
+            tracked.works = works;
             tracked.open_connection(index, false, NOW);
             tracked
         };

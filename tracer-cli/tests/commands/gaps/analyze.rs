@@ -64,7 +64,7 @@ fn reports_calls_that_a_proxy_cannot_forward() {
         (chart("http://web:80") + &route(""), 1, "error: answered-by-route (fault-injected)"),
         (
             chart("http://web:80") + &route("match: [{uri: {exact: /}}], "),
-            0,
+            1,
             "hint: answered-by-route (fault-injected)",
         ),
         (chart("") + &route(""), 0, "hint: answered-by-route (fault-injected)"),

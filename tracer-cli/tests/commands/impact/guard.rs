@@ -143,7 +143,7 @@ fn calls_nothing_safe_that_is_not_simulated() {
     for change in [
         &filter,
         &object("extensions.istio.io/v1alpha1", "WasmPlugin", "auth", "{url: 'oci://example.com/auth'}"),
-        &object("networking.istio.io/v1beta1", "ProxyConfig", "all", "{concurrency: 1}"),
+        &object("networking.istio.io/v1beta1", "ProxyConfig", "all", "{environmentVariables: {ISTIO_META_NETWORK: a}}"),
         &object("networking.istio.io/v1", "VirtualService", "web", delay),
     ] {
         apply(change).assert(1, &["unknown", "not simulated"]);

@@ -5,22 +5,29 @@ use crate::fix::phrases::{describe_ports, join_with_and};
 use crate::mesh::facts::{Fact, PeerAuthentication, Service};
 use crate::mesh::peer_authentication::mode_name;
 
+/// The `appProtocol` that a part of a patch sets, if any, and the rest of its description.
+type PatchPart = (Option<&'static str>, String);
+
 /// Returns the predicate of a sentence about the patch, such as `adds port 9300 to Service search/es`.
 pub(super) fn describe(changes: &[&ObjectChange]) -> Option<String> {
-    let mut parts: Vec<String> = changes.iter().flat_map(|change| describe_change(change)).collect();
-    // A run of parts that set the same value names it once.
-    for position in (1..parts.len()).rev() {
-        let Some((setting, rest)) = parts[position].split_once("` for ") else { continue };
-        if parts[position - 1].starts_with(setting) {
-            parts[position] = format!("for {rest}");
-        }
-    }
+    let mut last_protocol = None;
+    let parts: Vec<String> = changes
+        .iter()
+        .flat_map(|change| describe_change(change))
+        .map(|(protocol, text)| {
+            // A run of parts that set the same value names it once.
+            match (std::mem::replace(&mut last_protocol, protocol), protocol) {
+                (last, Some(own)) if last != protocol => format!("sets `appProtocol: {own}` {text}"),
+                _ => text,
+            }
+        })
+        .collect();
     (!parts.is_empty()).then(|| join_with_and(&parts))
 }
 
-fn describe_change(ObjectChange { before, after, .. }: &ObjectChange) -> Vec<String> {
+fn describe_change(ObjectChange { before, after, .. }: &ObjectChange) -> Vec<PatchPart> {
     let object = format!("{} {}", after.kind().name(), after.key());
-    vec![match (before, after) {
+    let text = match (before, after) {
         (Some(Fact::Service(old)), Fact::Service(new)) => return describe_service(old, new, &object),
         (_, Fact::Service(new)) => {
             format!("creates the headless {object} with {}", describe_ports(new.ports.iter().map(|port| port.port)))
@@ -35,10 +42,11 @@ fn describe_change(ObjectChange { before, after, .. }: &ObjectChange) -> Vec<Str
         (_, Fact::Pod(_)) => format!("sets the label `security.istio.io/tlsMode` of {object}"),
         (None, _) => format!("creates {object}"),
         (Some(_), _) => format!("changes {object}"),
-    }]
+    };
+    vec![(None, text)]
 }
 
-fn describe_service(old: &Service, new: &Service, object: &str) -> Vec<String> {
+fn describe_service(old: &Service, new: &Service, object: &str) -> Vec<PatchPart> {
     let mut parts = Vec::new();
     for protocol in ["tcp", "tls", "auto"] {
         let pairs = old.ports.iter().zip(&new.ports);
@@ -46,14 +54,14 @@ fn describe_service(old: &Service, new: &Service, object: &str) -> Vec<String> {
             .filter(|(old, new)| old.app_protocol != new.app_protocol && new.app_protocol.as_deref() == Some(protocol));
         let numbers: Vec<u16> = changed.map(|(_, new)| new.port).collect();
         if !numbers.is_empty() {
-            parts.push(format!("sets `appProtocol: {protocol}` for {} of {object}", describe_ports(numbers)));
+            parts.push((Some(protocol), format!("for {} of {object}", describe_ports(numbers))));
         }
     }
     if let Some(added) = new.ports.get(old.ports.len()..).filter(|added| !added.is_empty()) {
-        parts.push(format!("adds {} to {object}", describe_ports(added.iter().map(|port| port.port))));
+        parts.push((None, format!("adds {} to {object}", describe_ports(added.iter().map(|port| port.port)))));
     }
     if old.export_to != new.export_to {
-        parts.push(format!("adds the client's namespace to `exportTo` of {object}"));
+        parts.push((None, format!("adds the client's namespace to `exportTo` of {object}")));
     }
     parts
 }

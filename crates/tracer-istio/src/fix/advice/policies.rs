@@ -25,8 +25,12 @@ pub(super) fn describe_destination_rule(context: &FixContext<'_>) -> Option<Case
             ),
             "ISTIO_MUTUAL",
         ),
+        Reason::TlsToHttpPort => {
+            (format!("adds TLS for {host}, whose sidecar expects HTTP or mutual TLS"), "ISTIO_MUTUAL")
+        }
         Reason::MtlsNotTerminated => {
-            (format!("requires ISTIO_MUTUAL for {host}, but no proxy terminates it at the destination"), "DISABLE")
+            let mode = if context.needs_added_tls(service, port) { "SIMPLE" } else { "DISABLE" };
+            (format!("requires ISTIO_MUTUAL for {host}, but no proxy terminates it at the destination"), mode)
         }
         _ => return None,
     };

@@ -1,4 +1,4 @@
-//! The kinds whose effect is not simulated: EnvoyFilter, WasmPlugin, TrafficExtension and BackendTLSPolicy.
+//! The kinds whose effect is not simulated: EnvoyFilter, WasmPlugin, TrafficExtension, ProxyConfig and BackendTLSPolicy.
 //! If such an object may affect a call, `explain` names the object as a caveat.
 
 use super::{Labels, ObjectKey, PolicyTarget};
@@ -102,4 +102,11 @@ pub struct BackendTlsTarget {
     pub name: Name,
     /// The name of a port. `None`: all ports.
     pub port: Option<Name>,
+}
+
+/// The kind `ProxyConfig`. Its variables are among the fields that are unknown or not simulated.
+#[derive(Clone, PartialEq, Debug)]
+pub struct ProxyConfig {
+    pub key: ObjectKey,
+    pub selector: Option<Labels>,
 }

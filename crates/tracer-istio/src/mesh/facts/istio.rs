@@ -197,8 +197,14 @@ pub struct HttpRoute {
 pub struct FaultAbort {
     /// The HTTP status, or the one that stands for the status of gRPC.
     pub status: u16,
-    /// Whether it aborts every request.
-    pub is_certain: bool,
+    /// How many of a million requests it aborts.
+    pub per_million: u32,
+}
+
+impl FaultAbort {
+    pub(crate) fn is_certain(self) -> bool {
+        self.per_million >= 1_000_000
+    }
 }
 
 /// One entry of the `match` list of an `http` route. All conditions in it must match.
@@ -262,4 +268,11 @@ pub struct RouteDestination {
     pub port: Option<u16>,
     pub subset: Option<Name>,
     pub weight: u32,
+}
+
+impl IngressListener {
+    /// Returns the port of `default_endpoint`, if it is not the listener's own.
+    pub(crate) fn forwarded_port(&self) -> Option<u16> {
+        self.default_endpoint.as_ref()?.rsplit_once(':')?.1.parse().ok().filter(|port| *port != self.port.number)
+    }
 }

@@ -38,6 +38,8 @@ pub struct UnsimulatedField {
     pub scope: FieldScope,
     /// A hash of the value.
     pub digest: u32,
+    /// The address or the revision to which `scope` refers.
+    pub subject: Option<Name>,
 }
 
 /// The calls for which a field can matter, among those that its object touches.
@@ -58,10 +60,18 @@ pub enum FieldScope {
     /// Those to an address that no pod, node or Service has.
     Outside,
     NodePort,
+    /// Those to the address that the field has.
+    Address,
+    /// Those of a proxy with another revision than the field names.
+    OtherRevision,
+    /// Those of a pod that counts as outside the mesh.
+    Unenrolled,
 }
 
 impl FieldScope {
-    const CODES: [(&str, Self); 8] = [
+    const CODES: [(&str, Self); 10] = [
+        ("other-revision", Self::OtherRevision),
+        ("unenrolled", Self::Unenrolled),
         ("client", Self::Client),
         ("server", Self::Server),
         ("http", Self::Http),
@@ -75,6 +85,12 @@ impl FieldScope {
     /// Parses the name of a scope in the table of fields.
     pub fn from_code(code: &str) -> Option<Self> {
         Self::CODES.into_iter().find_map(|(known, scope)| (known == code).then_some(scope))
+    }
+}
+
+impl UnsimulatedField {
+    pub(crate) fn address(&self) -> Option<std::net::IpAddr> {
+        self.subject.as_ref().filter(|_| self.scope == FieldScope::Address)?.parse().ok()
     }
 }
 

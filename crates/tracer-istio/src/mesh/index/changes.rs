@@ -75,6 +75,7 @@ impl Index {
             Fact::WasmPlugin(plugin) => self.wasm_plugins.upsert(plugin).is_some(),
             Fact::TrafficExtension(plugin) => self.traffic_extensions.upsert(plugin).is_some(),
             Fact::BackendTLSPolicy(policy) => self.backend_tls_policies.upsert(policy).is_some(),
+            Fact::ProxyConfig(config) => self.proxy_configs.upsert(config).is_some(),
             Fact::NetworkPolicy(policy) => self.network_policies.upsert(policy),
             plugin_policy!(Fact(policy)) => self.network_policies.upsert_of_plugin(fact.kind(), policy),
             Fact::RevisionTag(tag) => {
@@ -124,6 +125,7 @@ impl Index {
             Kind::WasmPlugin => self.wasm_plugins.remove(key).is_some(),
             Kind::TrafficExtension => self.traffic_extensions.remove(key).is_some(),
             Kind::BackendTLSPolicy => self.backend_tls_policies.remove(key).is_some(),
+            Kind::ProxyConfig => self.proxy_configs.remove(key).is_some(),
             Kind::NetworkPolicy | plugin_policy!(Kind) => self.network_policies.remove(kind, key),
             Kind::RevisionTag => self.revisions.webhooks.remove(&key.name).is_some() && self.update_revisions(),
             Kind::HTTPRoute | Kind::GRPCRoute | Kind::TCPRoute | Kind::TLSRoute => {
@@ -269,6 +271,7 @@ impl Index {
             Fact::WasmPlugin(plugin) => self.wasm_plugins.contains(plugin),
             Fact::TrafficExtension(plugin) => self.traffic_extensions.contains(plugin),
             Fact::BackendTLSPolicy(policy) => self.backend_tls_policies.contains(policy),
+            Fact::ProxyConfig(config) => self.proxy_configs.contains(config),
             Fact::NetworkPolicy(policy) => self.network_policies.get(&policy.key) == Some(policy),
             plugin_policy!(Fact(policy)) => {
                 self.network_policies.get_of_plugin(fact.kind(), &policy.key) == Some(policy)
@@ -301,6 +304,7 @@ impl Index {
             Kind::WasmPlugin => self.wasm_plugins.get(key).is_some(),
             Kind::TrafficExtension => self.traffic_extensions.get(key).is_some(),
             Kind::BackendTLSPolicy => self.backend_tls_policies.get(key).is_some(),
+            Kind::ProxyConfig => self.proxy_configs.get(key).is_some(),
             Kind::NetworkPolicy => self.network_policies.get(key).is_some(),
             plugin_policy!(Kind) => self.network_policies.get_of_plugin(kind, key).is_some(),
             Kind::RevisionTag => self.revisions.webhooks.contains_key(&key.name),
@@ -333,6 +337,7 @@ impl Index {
             Kind::WasmPlugin => self.wasm_plugins.keys().cloned().collect(),
             Kind::TrafficExtension => self.traffic_extensions.keys().cloned().collect(),
             Kind::BackendTLSPolicy => self.backend_tls_policies.keys().cloned().collect(),
+            Kind::ProxyConfig => self.proxy_configs.keys().cloned().collect(),
             Kind::NetworkPolicy | plugin_policy!(Kind) => self.network_policies.keys(kind),
             Kind::RevisionTag => self.revisions.webhooks.keys().map(cluster_scoped).collect(),
             Kind::HTTPRoute | Kind::GRPCRoute | Kind::TCPRoute | Kind::TLSRoute => {

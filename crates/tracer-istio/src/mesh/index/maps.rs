@@ -2,7 +2,7 @@
 
 use crate::mesh::facts::{
     AuthorizationPolicy, BackendTlsPolicy, DestinationRule, EndpointSlice, EnvoyFilter, ExternalWorkload, ObjectKey,
-    PeerAuthentication, Pod, RequestAuthentication, Sidecar, Timestamp, VirtualService, WasmPlugin,
+    PeerAuthentication, Pod, ProxyConfig, RequestAuthentication, Sidecar, Timestamp, VirtualService, WasmPlugin,
 };
 use crate::mesh::registry::RegistryService;
 use crate::net::Name;
@@ -91,7 +91,8 @@ implement_key!(
     Sidecar,
     VirtualService,
     WasmPlugin,
-    BackendTlsPolicy
+    BackendTlsPolicy,
+    ProxyConfig
 );
 
 /// Objects by namespace, the oldest first. As in Istio, objects of the same age are sorted by name.
@@ -205,7 +206,8 @@ implement_order_by_name!(
     ExternalWorkload,
     RequestAuthentication,
     WasmPlugin,
-    BackendTlsPolicy
+    BackendTlsPolicy,
+    ProxyConfig
 );
 
 /// Values by IP address. IPv4-mapped addresses count as IPv4 (trap 11 in `docs/kernel.md`).

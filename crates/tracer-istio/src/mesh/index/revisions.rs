@@ -46,8 +46,8 @@ pub(super) struct Revisions {
     pub(super) webhooks: HashMap<Name, InjectionWebhook>,
     /// The keys of the Services whose names begin with `istiod`.
     pub(super) services: BTreeSet<ObjectKey>,
-    /// The revision or tag of each ztunnel that names one, by its node.
-    ztunnels: HashMap<Name, Vec<(ObjectKey, Name)>>,
+    /// The ztunnels of each node, with the revision or tag that they name.
+    ztunnels: HashMap<Name, Vec<(ObjectKey, Option<Name>)>>,
     /// The main revision comes first. It configures the proxies that name no revision.
     known: Vec<Revision>,
     /// The position in `known` of each tag's revision.
@@ -104,11 +104,8 @@ impl Revisions {
     /// Records the revision of a pod that looks like a ztunnel.
     pub(super) fn add_pod(&mut self, pod: &Pod) {
         let named = || pod.template.revision.as_ref().or(pod.labels.get(REVISION_LABEL));
-        if is_ztunnel(pod)
-            && !pod.gone
-            && let Some(revision) = named()
-        {
-            self.ztunnels.entry(pod.node.clone()).or_default().push((pod.key.clone(), revision.clone()));
+        if is_ztunnel(pod) && !pod.gone {
+            self.ztunnels.entry(pod.node.clone()).or_default().push((pod.key.clone(), named().cloned()));
         }
     }
 
@@ -176,16 +173,30 @@ impl Index {
         has_choice.then(|| self.find_named_revision(pod)).flatten().unwrap_or_else(|| self.main_revision())
     }
 
+    /// Returns whether this is the name or a tag of the pod's revision, or without a pod, of the main one.
+    pub(crate) fn has_revision(&self, pod: Option<&Pod>, name: &str) -> bool {
+        let own = &pod.map_or(self.main_revision(), |pod| self.revision_of(pod)).istiod.revision;
+        own == name || self.revisions.find_labelled(name).is_some_and(|tagged| tagged.istiod.revision == *own)
+    }
+
+    fn ztunnels_on(&self, node: &str) -> impl DoubleEndedIterator<Item = &(ObjectKey, Option<Name>)> + use<'_> {
+        let home = &self.main_revision().istiod.key.namespace;
+        let all = self.revisions.ztunnels.get(node).into_iter().flatten();
+        all.filter(move |(key, _)| key.namespace == *home || ZTUNNEL_NAMESPACES.contains(&&*key.namespace))
+    }
+
+    /// Returns a ztunnel of the node, if none of its ztunnels is ready.
+    pub(crate) fn find_unready_ztunnel(&self, node: &str) -> Option<&ObjectKey> {
+        let is_down = self.ztunnels_on(node).all(|(key, _)| self.known_pod(key).is_some_and(|pod| !pod.ready));
+        self.ztunnels_on(node).next().filter(|_| is_down).map(|(key, _)| key)
+    }
+
     fn find_named_revision(&self, pod: &Pod) -> Option<&Revision> {
         if let Some(injected) = pod.revision() {
             return self.revisions.find_injected(injected);
         }
-        let of_ztunnel = || {
-            let home = &self.main_revision().istiod.key.namespace;
-            let is_real = |key: &ObjectKey| key.namespace == *home || ZTUNNEL_NAMESPACES.contains(&&*key.namespace);
-            let (_, name) = self.revisions.ztunnels.get(&pod.node)?.iter().rfind(|(key, _)| is_real(key))?;
-            self.revisions.find_injected(name)
-        };
+        let of_ztunnel =
+            || self.revisions.find_injected(self.ztunnels_on(&pod.node).rev().find_map(|(_, name)| name.as_ref())?);
         let by_label = || {
             let of_namespace = || self.namespace(&pod.key.namespace)?.labels.get(REVISION_LABEL);
             self.revisions.find_labelled(pod.labels.get(REVISION_LABEL).or_else(of_namespace)?)

@@ -182,6 +182,7 @@ impl Index {
             Kind::BackendTLSPolicy => {
                 self.backend_tls_policies.get(key).map(|policy| Fact::BackendTLSPolicy(clone_object(policy)))
             }
+            Kind::ProxyConfig => self.proxy_configs.get(key).map(|config| Fact::ProxyConfig(clone_object(config))),
             Kind::NetworkPolicy | crate::plugin_policy!(Kind) => self.network_policies.to_fact(kind, key),
             Kind::RevisionTag => self.revisions.webhooks.get(&key.name).cloned().map(Fact::RevisionTag),
             Kind::HTTPRoute => self.gateway_route(kind, key).map(Fact::HTTPRoute),
@@ -283,6 +284,7 @@ fn is_configuration(kind: Kind) -> bool {
         | Kind::WasmPlugin
         | Kind::TrafficExtension
         | Kind::BackendTLSPolicy
+        | Kind::ProxyConfig
         | Kind::NetworkPolicy
         | crate::plugin_policy!(Kind)
         | Kind::RevisionTag => false,

@@ -3,10 +3,12 @@
 use super::Index;
 use super::maps::ObjectMap;
 use crate::mesh::facts::{
-    ControlPlane, DEFAULT_REVISION, Kind, ObjectKey, Pod, UnreadObject, UnreadValue, name_for_revision,
+    ControlPlane, DEFAULT_REVISION, Kind, ObjectKey, Pod, UnreadObject, UnreadValue, UnsimulatedField,
+    name_for_revision,
 };
-use crate::net::Name;
+use crate::net::{Endpoint, Name};
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 /// The objects whose facts lack a part. A kind without such objects has no entry.
 #[derive(Debug, Default)]
@@ -14,11 +16,15 @@ pub(super) struct UnreadObjects {
     by_kind: BTreeMap<Kind, BTreeMap<ObjectKey, UnreadObject>>,
     /// The keys of those that have unreadable values.
     unreadable: BTreeMap<Kind, BTreeSet<ObjectKey>>,
+    /// The Services by their external addresses.
+    by_address: BTreeSet<(IpAddr, ObjectKey)>,
 }
 
 impl UnreadObjects {
     /// Records the parts that the fact of an object lacks. Returns whether anything changed.
     pub(super) fn set(&mut self, kind: Kind, key: ObjectKey, unread: &UnreadObject) -> bool {
+        self.remove_addresses(kind, &key);
+        self.by_address.extend(find_addresses(unread).map(|ip| (ip, key.clone())));
         if unread.values.is_empty() {
             self.remove_unreadable(kind, &key);
         } else {
@@ -29,14 +35,21 @@ impl UnreadObjects {
 
     /// Removes the entry of an object, so that its fact counts as whole. Returns whether anything changed.
     pub(super) fn clear(&mut self, kind: Kind, key: impl FnOnce() -> ObjectKey) -> bool {
-        let Some(objects) = self.by_kind.get_mut(&kind) else { return false };
-        let key = key();
+        let Some(key) = self.by_kind.contains_key(&kind).then(key) else { return false };
+        self.remove_addresses(kind, &key);
+        let objects = self.by_kind.entry(kind).or_default();
         let cleared = objects.remove(&key).is_some();
         if objects.is_empty() {
             self.by_kind.remove(&kind);
         }
         self.remove_unreadable(kind, &key);
         cleared
+    }
+
+    fn remove_addresses(&mut self, kind: Kind, key: &ObjectKey) {
+        for ip in self.by_kind.get(&kind).and_then(|objects| objects.get(key)).into_iter().flat_map(find_addresses) {
+            self.by_address.remove(&(ip, key.clone()));
+        }
     }
 
     fn remove_unreadable(&mut self, kind: Kind, key: &ObjectKey) {
@@ -46,7 +59,18 @@ impl UnreadObjects {
     }
 }
 
+fn find_addresses(unread: &UnreadObject) -> impl Iterator<Item = IpAddr> {
+    unread.unsimulated.iter().filter_map(UnsimulatedField::address)
+}
+
 impl Index {
+    /// Returns the first Service that has this address in `externalIPs` or from a load balancer, and this port.
+    pub(crate) fn find_exposed_service(&self, Endpoint { ip, port }: Endpoint) -> Option<&ObjectKey> {
+        let first = (ip, ObjectKey { namespace: Name::default(), name: Name::default() });
+        let mut keys = self.unread.by_address.range(first..).take_while(|(own, _)| *own == ip).map(|(_, key)| key);
+        keys.find(|key| self.service(key).is_some_and(|service| service.port(port).is_some()))
+    }
+
     /// Returns the objects of this kind with values that could not be read.
     pub fn unread_objects(&self, kind: Kind) -> impl ExactSizeIterator<Item = &UnreadObject> {
         static NONE: BTreeSet<ObjectKey> = BTreeSet::new();

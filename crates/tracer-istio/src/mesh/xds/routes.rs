@@ -360,7 +360,7 @@ fn route_actions(route: &HttpRoute) -> impl Iterator<Item = RouteAction<'_>> {
     let destinations = route.route.iter().filter(move |destination| is_only || destination.weight > 0);
     let response = route.response.map(RouteAction::Respond).or(route.route.is_empty().then_some(RouteAction::NotFound));
     let routed = destinations.map(RouteAction::Forward).filter(move |_| response.is_none()).chain(response);
-    let is_routed = route.abort.is_none_or(|abort| !abort.is_certain);
+    let is_routed = route.abort.is_none_or(|abort| !abort.is_certain());
     routed.filter(move |_| is_routed).chain(route.abort.map(|abort| RouteAction::Abort(abort.status)))
 }
 

@@ -7,7 +7,8 @@ use crate::schema::to_open_api;
 use serde_json::json;
 
 /// Words of the rows that no schema has, because only source code defines their fields.
-const WITHOUT_SCHEMA: [&str; 8] = [
+const WITHOUT_SCHEMA: [&str; 9] = [
+    "ProxyEnvironment ",
     "InjectionTemplate",
     "VisibilityRule ",
     "ProxyMetadata  ",
@@ -22,7 +23,9 @@ const WITHOUT_SCHEMA: [&str; 8] = [
 fn schemas() -> Vec<(&'static str, Value)> {
     let is_listed = |kind: &ObjectKind| {
         let group = kind.group();
-        *kind == ObjectKind::Service || group.ends_with("istio.io") || group == "gateway.networking.k8s.io"
+        matches!(kind, ObjectKind::NetworkPolicy | ObjectKind::Service)
+            || group.ends_with("istio.io")
+            || group == "gateway.networking.k8s.io"
     };
     let kinds = ObjectKind::ALL.into_iter().filter(is_listed).map(ObjectKind::name);
     let specs = kinds.map(|kind| (kind, to_open_api(kind)["properties"]["spec"].clone()));
@@ -71,7 +74,12 @@ fn has_only_valid_rows() {
         .chain(ObjectKind::ALL.map(ObjectKind::name))
         .collect::<HashSet<_>>();
     let fields: Vec<_> = seen.clone().into_iter().flat_map(|root| list_fields(root, "", &mut seen)).collect();
-    let written: usize = rows().map(|row| row.split(" -- ").next().unwrap().split_whitespace().count() - 2).sum();
+    let written: usize = rows()
+        .map(|row| {
+            row.split(" -- ").next().unwrap().split_whitespace().skip(2).count()
+                * row.split(' ').next().unwrap().split(',').count()
+        })
+        .sum();
     assert_eq!(fields.len(), written, "a field occurs twice, has an invalid effect, or belongs to an unused type");
     for (path, row) in fields {
         assert_eq!(matches!(row.effect, FieldEffect::NotSimulated(_)), !row.note.is_empty(), "the note of {path}");

@@ -73,8 +73,8 @@ const HARMLESS: [(&str, &str); 20] = [
 ];
 
 /// Kinds that can affect a call, with their short names. A manifest shows this by its API group instead.
-const UNSIMULATED: [(&str, &str); 5] =
-    [("Endpoints", "ep"), ("Gateway", "gw"), ("Gateway", "gtw"), ("ProxyConfig", ""), ("ReferenceGrant", "refgrant")];
+const UNSIMULATED: [(&str, &str); 4] =
+    [("Endpoints", "ep"), ("Gateway", "gw"), ("Gateway", "gtw"), ("ReferenceGrant", "refgrant")];
 
 /// The API groups, with their subgroups, whose kinds configure the mesh or the network, or deploy other manifests.
 const UNSIMULATED_GROUPS: [&str; 15] = [
@@ -148,7 +148,9 @@ pub(super) fn can_affect_calls(object: &SourceObject) -> bool {
             is_istio(&spec["ingressClassName"])
                 || is_istio(&object.value["metadata"]["annotations"]["kubernetes.io/ingress.class"])
         }
-        (group, _) => is_unsimulated_group(group) || spec["template"]["spec"]["containers"].is_array(),
+        (group, _) => {
+            is_unsimulated_group(group) || mutates_mesh(object) || spec["template"]["spec"]["containers"].is_array()
+        }
     }
 }
 
@@ -159,8 +161,34 @@ pub(super) fn configures_mesh(object: &SourceObject) -> bool {
 
 /// Returns whether an object that is no fact can change the calls between the pods of any application.
 pub fn can_change_proxies_or_network(object: &SourceObject) -> bool {
-    let is_setting = object.kind() == "ProxyConfig" || object.kind().ends_with("NetworkPolicy");
-    is_unsimulated_group(object.group()) && (is_setting || configures_mesh(object))
+    let is_setting = object.kind().ends_with("NetworkPolicy");
+    is_unsimulated_group(object.group()) && (is_setting || configures_mesh(object)) || mutates_mesh(object)
+}
+
+/// Returns whether an admission policy may change Istio's objects, labels or annotations.
+fn mutates_mesh(object: &SourceObject) -> bool {
+    let spec = &object.value["spec"];
+    let is_mutation = match (object.group(), object.kind()) {
+        ("kyverno.io", _) => spec["rules"].as_array().into_iter().flatten().any(|rule| !rule["mutate"].is_null()),
+        ("mutations.gatekeeper.sh", _) | (_, "MutatingAdmissionPolicy" | "MutatingPolicy") => true,
+        _ => false,
+    };
+    is_mutation && ["istio.io", "istio-injection"].iter().any(|word| spec.to_string().contains(word))
+}
+
+/// Returns whether an object is a Gateway other than a waypoint's, or has routes for one.
+pub fn configures_gateway(object: &SourceObject) -> bool {
+    let items = |field: &str| object.value["spec"][field].as_array().into_iter().flatten();
+    match (object.group(), object.kind()) {
+        ("networking.istio.io" | "gateway.networking.k8s.io", "Gateway") => {
+            object.value["spec"]["gatewayClassName"] != "istio-waypoint"
+        }
+        ("networking.istio.io", "VirtualService") => items("gateways").any(|name| name != "mesh"),
+        ("gateway.networking.k8s.io", _) => {
+            items("parentRefs").any(|parent| !matches!(parent["kind"].as_str(), Some("Service" | "ServiceEntry")))
+        }
+        _ => false,
+    }
 }
 
 /// Returns whether the DaemonSet with this name carries the traffic of other pods.

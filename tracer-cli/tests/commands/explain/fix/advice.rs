@@ -127,7 +127,7 @@ fn notices_an_init_container_that_runs_before_the_proxy() {
     ] {
         let answer = ask(containers.clone(), "Pending");
         assert_eq!((&answer["reason"], &answer["cause"]), (&json!(reason), &json!("init-container")), "{containers}");
-        assert_texts(&answer, "explanation", &["The init container migrate"], &[]);
+        assert_texts(&answer, "explanation", &["the init container migrate"], &[]);
         assert_texts(&answer, "remedy", &["native sidecar"], &[]);
         assert_eq!(ask(containers, "Running")["reason"], "headless-tcp");
     }

@@ -1,0 +1,38 @@
+//! Lowers the fields, labels and annotations of an object that are unknown or not simulated.
+
+use super::values::to_name;
+use crate::fields::{lower_marks, mark_metadata};
+use crate::object::{ConfigMap, EmbeddedProxyConfig, Metadata, Object, Service};
+use std::net::IpAddr;
+use tracer_istio::mesh::facts::{FieldScope, UnsimulatedField};
+
+pub(super) fn find_unsimulated(object: &Object) -> Vec<UnsimulatedField> {
+    let Metadata { labels, annotations, unsimulated, .. } = object.metadata();
+    let embedded = match object {
+        Object::ConfigMap(ConfigMap { data, .. }) => {
+            let of_injector = data.injector.as_ref().map(|injector| &injector.unsimulated);
+            data.mesh.as_ref().map(|mesh| &mesh.0.unsimulated).or(of_injector).cloned()
+        }
+        Object::Pod(_) => EmbeddedProxyConfig::of(annotations).map(|config| config.unsimulated),
+        _ => None,
+    };
+    let of_metadata = mark_metadata(object.kind().name(), labels.iter(), annotations.iter());
+    let lists = [unsimulated, &embedded.unwrap_or_default(), &of_metadata];
+    let mut fields: Vec<_> = lists.into_iter().flat_map(|marks| lower_marks(marks)).collect();
+    for field in fields.iter_mut().filter(|field| field.scope == FieldScope::OtherRevision) {
+        field.subject = labels.get("istio.io/rev").map(|revision| to_name(revision));
+    }
+    if let Object::Service(service) = object {
+        fields.extend(find_external_addresses(service));
+    }
+    fields
+}
+
+fn find_external_addresses(Service { spec, status, .. }: &Service) -> impl Iterator<Item = UnsimulatedField> {
+    let written = spec.external_ips.iter().map(|ip| ("spec.externalIPs", ip));
+    let assigned = status.load_balancer.ingress.iter().map(|own| ("status.loadBalancer", &own.ip));
+    written.chain([("spec.loadBalancerIP", &spec.load_balancer_ip)]).chain(assigned).filter_map(|(path, ip)| {
+        let subject = Some(to_name(&ip.parse::<IpAddr>().ok()?.to_string()));
+        Some(UnsimulatedField { path: path.into(), is_known: true, scope: FieldScope::Address, digest: 0, subject })
+    })
+}
