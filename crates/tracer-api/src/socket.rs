@@ -62,6 +62,9 @@ pub struct NameQuery {
     /// Whether `name` can only be that of a pod.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub only_pod: bool,
+    /// Whether `name` can only be that of a workload or a Service.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub only_group: bool,
 }
 
 /// Where the running pods with some names are, as far as the facts show.
@@ -71,6 +74,9 @@ pub struct PodPlaces {
     pub namespaces: BTreeSet<Name>,
     /// Whether a Service has one of the names.
     pub has_services: bool,
+    /// The workloads with other names whose pods these Services select, as `namespace/name`.
+    #[serde(default)]
+    pub selected_workloads: BTreeSet<String>,
     /// The nodes of the pods. Empty for a question about all pods.
     pub nodes: BTreeSet<Name>,
     /// The nodes of likely clients: pods that are in the mesh, or in one of `namespaces`.

@@ -72,22 +72,26 @@ pub fn locate_pods(index: &Index, names: &[NameQuery]) -> PodPlaces {
     }
     let is_named = |pod: &Pod| {
         let has_name = |query: &NameQuery| {
-            query
-                .name
-                .as_ref()
-                .is_none_or(|name| *name == pod.key.name || !query.only_pod && *name == pod.workload.name)
+            query.name.as_ref().is_none_or(|name| {
+                !query.only_group && *name == pod.key.name || !query.only_pod && *name == pod.workload.name
+            })
         };
         names.iter().any(|query| is_in(query, &pod.key) && has_name(query))
-            || services.iter().any(|service| {
-                service.key.namespace == pod.key.namespace
-                    && !service.selector.is_empty()
-                    && service.selector.selects(&pod.labels)
-            })
+    };
+    let is_selected = |pod: &Pod| {
+        services.iter().any(|service| {
+            service.key.namespace == pod.key.namespace
+                && !service.selector.is_empty()
+                && service.selector.selects(&pod.labels)
+        })
     };
     let keys = index.keys(Kind::Pod);
     let pods = || keys.iter().filter_map(|key| index.known_pod(key)).filter(|pod| !pod.gone && !pod.node.is_empty());
-    let mut places = PodPlaces { has_services: !services.is_empty(), ..PodPlaces::default() };
-    for pod in pods().filter(|pod| is_named(pod)) {
+    // A pod that has ended can still have records.
+    let selected = keys.iter().filter_map(|key| index.known_pod(key)).filter(|pod| is_selected(pod) && !is_named(pod));
+    let selected_workloads = selected.map(|pod| format!("{}/{}", pod.key.namespace, pod.workload.name)).collect();
+    let mut places = PodPlaces { has_services: !services.is_empty(), selected_workloads, ..PodPlaces::default() };
+    for pod in pods().filter(|pod| is_named(pod) || is_selected(pod)) {
         places.namespaces.insert(pod.key.namespace.clone());
         places.nodes.insert(pod.node.clone());
     }

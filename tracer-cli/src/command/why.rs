@@ -33,7 +33,9 @@ use jiff::{SignedDuration, Timestamp};
 use search::SearchedSource;
 use std::cmp::Reverse;
 use std::io::Write;
-use tracer_api::{Code, Conclusion, Coverage, FixReport, GuardStatus, Problem, ProblemState, VERSION, WhyAnswer};
+use tracer_api::{
+    Code, Conclusion, Coverage, FixReport, GuardStatus, PodPlaces, Problem, ProblemState, VERSION, WhyAnswer,
+};
 use tracer_istio::verdict::Class;
 use tracer_program::exit::{CommandError, keep_result};
 use tracer_system::clock;
@@ -91,7 +93,7 @@ impl ConcludedAnswer {
 /// Writes the answer to `out`. The guard fails for the class of a flow or a failure in the time range, or for a gap.
 pub async fn why(options: WhyOptions, out: &mut (impl Write + ?Sized)) -> Result<GuardStatus, CommandError> {
     let searched = SearchedSource::open(&options.source).await?;
-    let concluded = find_answer(&options, &searched).await?;
+    let concluded = find_answer(&options, &searched, options.subject.clone(), None).await?;
     let answer = &concluded.answer;
     let problems = answer.problems().count();
     if let Detail::Problem(number) = options.detail
@@ -130,11 +132,16 @@ fn choose_time(options: &WhyOptions, source: &SearchedSource<'_>) -> Result<(Tim
     Ok((question, end.is_some()))
 }
 
-async fn find_answer(options: &WhyOptions, searched: &SearchedSource<'_>) -> Result<ConcludedAnswer, CommandError> {
-    let WhyOptions { subject, source, all, .. } = options;
+/// `located` has the places of the subject's pods, if an earlier search has found them.
+async fn find_answer(
+    options: &WhyOptions,
+    searched: &SearchedSource<'_>,
+    mut subject: Subject,
+    located: Option<PodPlaces>,
+) -> Result<ConcludedAnswer, CommandError> {
+    let WhyOptions { source, all, .. } = options;
     let (question, ends_with_recording) = choose_time(options, searched)?;
     let range @ TimeRange { since, until } = question.range;
-    let mut subject = subject.clone();
     let mut result = search::read_subject(searched, &mut subject, range).await?;
     let name = subject.full_name(result.flows.matches())?;
     let (covered, whole) = (result.state.covered(source, range), result.state.whole(source));
@@ -187,10 +194,18 @@ async fn find_answer(options: &WhyOptions, searched: &SearchedSource<'_>) -> Res
         answer.earlier.retain(state::may_remain);
     }
     let lacks_nodes = matches!(source, RecordSource::Socket(_)) && result.count_cluster_nodes() > Some(1);
-    let names = subject.to_queries();
-    if let Some(daemons) = daemons.filter(|_| (flows == 0 || lacks_nodes) && !names.is_empty()) {
-        result.places = daemons.locate_pods(names).await;
+    let needs_places = flows == 0 || lacks_nodes || source.is_recording();
+    let (names, is_first_search) = (subject.to_queries(), located.is_none());
+    let places = match daemons.filter(|_| is_first_search && !names.is_empty()) {
+        Some(daemons) if needs_places || subject.can_be_service() => daemons.locate_pods(names).await,
+        _ => located.or(result.places.take()),
+    };
+    // The record of a call to a pod's address may name no Service, or another one.
+    if is_first_search && places.as_ref().is_some_and(|own| subject.add_selected_workloads(own, result.flows.matches()))
+    {
+        return Box::pin(find_answer(options, searched, subject, places)).await;
     }
+    result.places = places.filter(|_| needs_places);
     let exists = result.places.as_ref().is_some_and(|places| !places.namespaces.is_empty());
     if let Some(name) = subject.name().filter(|_| answer.nodes.is_empty() && answer.earlier.is_empty() && !exists) {
         answer.similar_names = search::find_similar_names(searched, name, range).await;

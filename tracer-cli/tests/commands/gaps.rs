@@ -11,6 +11,7 @@ mod manifests;
 mod mismatches;
 mod recordings;
 mod unfollowed;
+mod sources;
 
 use crate::impact::shop::{Printed, mtls, namespace, object, run_command, service, workload};
 

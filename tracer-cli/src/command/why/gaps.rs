@@ -16,7 +16,7 @@ pub(super) fn find_coverage(
     mut question: TimeQuestion,
 ) -> Coverage {
     let state = &result.state;
-    let has_records = answer.flows > 0 || answer.hidden_requests > 0 || answer.problems().next().is_some();
+    let has_records = answer.flows > 0 || answer.hidden_requests > 0 || !answer.troubles.is_empty();
     let exists = result.places.as_ref().is_some_and(|places| !places.namespaces.is_empty());
     let lack = (!has_records && !exists).then(|| describe_lack(answer, result.places.as_ref(), source));
     let mut coverage = Coverage::new(state.find_lack(source).or(lack));
@@ -68,9 +68,11 @@ fn describe_lack(answer: &WhyAnswer, places: Option<&PodPlaces>, source: &Record
         RecordSource::Socket(_) => ", or ask all nodes with -A",
         RecordSource::Journal(_) | RecordSource::Tape(_) => ", or add the recording of its node",
     };
-    let check_name = format!("check the name with `mesh-tracer observe`{elsewhere}");
+    let check_name = format!("check the name and the kind with `mesh-tracer observe`{elsewhere}");
     match places {
-        _ if subject == ALL_PODS => Gap::new(GapKind::NeverSeen, "no connection was seen in this time range"),
+        _ if subject == ALL_PODS || !answer.earlier.is_empty() => {
+            Gap::new(GapKind::NeverSeen, "no connection was seen in this time range")
+        }
         Some(PodPlaces { has_services: true, .. }) => {
             Gap::new(GapKind::NeverSeen, format!("{subject} has no record, and its Service selects no running pod"))
                 .with_remedy("check the Service's selector and its pods")

@@ -7,7 +7,7 @@ use anyhow::anyhow;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::str::FromStr;
-use tracer_api::{NameQuery, SearchTexts};
+use tracer_api::{NameQuery, PodPlaces, SearchTexts};
 use tracer_program::exit::CommandError;
 use tracer_text::shell_word;
 
@@ -132,6 +132,18 @@ impl Subject {
         has_new
     }
 
+    /// Adds the workloads that the facts have behind the Service, in the namespace where records had its name. Returns
+    /// whether one of them is new.
+    pub(super) fn add_selected_workloads(&mut self, places: &PodPlaces, matches: &NameMatches) -> bool {
+        let workloads = places.selected_workloads.iter().filter_map(|name| name.split_once('/'));
+        let own = workloads.filter(|(namespace, _)| matches.iter().all(|(_, matched)| matched == namespace));
+        self.add_backing_workloads(own.map(|(namespace, name)| (namespace.to_owned(), name.to_owned())).collect())
+    }
+
+    pub(super) fn can_be_service(&self) -> bool {
+        self.readings.iter().any(|reading| reading.kind != Some(NameKind::Pod))
+    }
+
     /// Keeps only the first reading that matched, if several did. Returns whether it has removed readings.
     pub(super) fn choose_reading(&mut self, matches: &NameMatches) -> bool {
         match (matches.first(), matches.last()) {
@@ -166,6 +178,7 @@ impl Subject {
             namespace: namespace.as_deref().map(Into::into),
             name: Some(name.as_str().into()),
             only_pod: *kind == Some(NameKind::Pod),
+            only_group: kind.is_some_and(|kind| kind != NameKind::Pod),
         };
         match &self.scope {
             SubjectScope::AllPods => vec![NameQuery::default()],

@@ -46,6 +46,7 @@ pub(super) fn search_tapes(
                 places.nodes.extend(own.nodes);
                 places.client_nodes.extend(own.client_nodes);
                 places.has_services |= own.has_services;
+                places.selected_workloads.extend(own.selected_workloads);
                 nodes.extend(facts.keys(Kind::Node));
                 tapes.push(tape.into());
             }

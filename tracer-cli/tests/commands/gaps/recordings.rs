@@ -43,12 +43,12 @@ pub(super) fn parse(printed: &Printed) -> Value {
     serde_json::from_str(printed.out.lines().last().unwrap_or_default()).unwrap_or_else(|_| panic!("{printed:?}"))
 }
 
-fn gap_codes(answer: &Value) -> Vec<&str> {
+pub(super) fn gap_codes(answer: &Value) -> Vec<&str> {
     answer["gaps"].as_array().unwrap().iter().map(|gap| gap["code"].as_str().unwrap()).collect()
 }
 
 /// Runs `why` as a guard on the journal `a`, which has a failure journal.
-fn guard(journal: &str, args: &str) -> Printed {
+pub(super) fn guard(journal: &str, args: &str) -> Printed {
     let files = [("a", journal.as_bytes()), ("a.failures", &[])];
     run_command(&files, &format!("why --journal a --fail-on rejected {args}"))
 }

@@ -90,3 +90,17 @@ fn an_idle_workload_is_all_clear_if_a_daemon_knows_it_and_has_watched_it() {
         assert_eq!((answer["gaps"][0]["code"].as_str(), output.status.success()), (gap, gap.is_none()), "{answer}");
     }
 }
+
+#[test]
+fn searches_again_for_the_workloads_that_a_daemon_has_behind_a_service() {
+    let places = json!({"namespaces": ["shop"], "has_services": true, "selected_workloads": ["shop/web"],
+                        "nodes": ["n1"], "client_nodes": []});
+    let records = join_lines(&[status().to_string(), record(&REJECTED), lost(9, 0, 0)]);
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("flows.sock");
+    let server = serve(&path, vec![records.clone(), format!("{places}\n"), records]);
+    let args = ["svc/shop/front", "-o", "json", "--since", "2026-11-23T09:00:00Z", "--socket"];
+    let output = command(&args).arg(&path).output().unwrap();
+    assert_eq!(problems(&answer(&output)), ["rejected plaintext-to-strict shop/web:8080 1"]);
+    assert!(server.join().unwrap()[2].contains("web"));
+}

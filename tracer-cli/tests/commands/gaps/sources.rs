@@ -1,0 +1,32 @@
+//! All commands agree on the names, the nodes and the time that recordings cover.
+
+use super::recordings::{gap_codes, guard, journal_of, parse, read_data};
+use crate::impact::shop::{Printed, run_command};
+
+fn ask_tape(path: &str, args: &str) -> Printed {
+    run_command(&[("tape", &read_data(path))], &format!("{args} --tape tape"))
+}
+
+#[test]
+fn a_service_stands_for_the_workloads_that_it_selects() {
+    let answer = parse(&ask_tape("apps/prom-sidecar/round-1/node.tape", "why svc/redis-metrics --all -o json"));
+    assert_eq!((&answer["conclusion"], &answer["failed_requests"]), (&"problems".into(), &17.into()), "{answer}");
+}
+
+#[test]
+fn the_name_of_a_pod_is_unknown_with_another_kind() {
+    for kind in ["sts", "svc", "deploy"] {
+        ask_tape("released/7e8ff8f2/format-4.tape", &format!("why {kind}/search/es-0 --fail-on rejected"))
+            .assert(1, &["gap (unknown-name): "]);
+    }
+}
+
+#[test]
+fn an_earlier_problem_is_no_evidence_for_the_time_range() {
+    let printed = guard(&journal_of("a", &[7]), "shop/web --since 2026-11-23T10:00:10Z -o json");
+    let answer = parse(&printed);
+    assert_eq!(
+        (printed.status, gap_codes(&answer), &answer["earlier"][0]["count"]),
+        (1, vec!["never-seen"], &1.into())
+    );
+}
