@@ -9,6 +9,8 @@ mod journal_index;
 mod journal_stream;
 mod journal_text;
 mod merge;
+pub(crate) mod outline;
+mod peers;
 mod source_state;
 mod stdin_copy;
 mod store;

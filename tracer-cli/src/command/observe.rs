@@ -169,7 +169,10 @@ impl<'o> Observer<'o> {
         let range = self.options.range();
         self.source.add_line(&line, range);
         let SourceLine { text, parsed: Ok(Line::Record(record)) } = line else { return };
-        if !range.contains(record.time) || !self.subject.accept(&record) {
+        let is_of_subject = self.subject.accept(&record);
+        let bears = |server: Option<&str>| is_of_subject && (server.is_none() || self.subject.is_about_server(&record));
+        self.source.peers.add_record(&record, range, bears);
+        if !range.contains(record.time) || !is_of_subject {
             return;
         }
         self.unmet.get_or_insert_with(|| self.subject.clone()).remove_met(&record);

@@ -9,8 +9,6 @@ mod flows;
 mod gaps;
 mod headline;
 mod journal_search;
-mod outline;
-mod peers;
 mod problems;
 mod reconcile;
 mod repair;
@@ -209,6 +207,13 @@ async fn find_answer(
     let exists = result.places.as_ref().is_some_and(|places| !places.namespaces.is_empty());
     if let Some(name) = subject.name().filter(|_| answer.nodes.is_empty() && answer.earlier.is_empty() && !exists) {
         answer.similar_names = search::find_similar_names(searched, name, range).await;
+    }
+    // This search reads the journals again, so an answer that is already negative goes without it.
+    let has_failed = answer.troubles.iter().any(|own| {
+        options.guard.fails_on(&own.class) || options.guard.fail_on.is_empty() && own.state == ProblemState::Failing
+    });
+    if let Some(journals) = searched.journals.as_ref().filter(|_| !has_failed) {
+        journal_search::search_peers(journals, &subject, range, &mut result.state)?;
     }
     let mut coverage = gaps::find_coverage(&result, &answer, source, question);
     coverage.extend(gaps::find_open_outcome(&answer, &options.guard));

@@ -69,6 +69,23 @@ impl Filters {
         Self(self.0.iter().filter(|filter| !is_of_verdict(&filter.condition)).cloned().collect())
     }
 
+    /// Returns whether the filters ask about the server of a record that passes them, and not only about its client.
+    pub(crate) fn is_about_server(&self, record: &Record) -> bool {
+        let server = RecordEndpoint::from(&record.server);
+        self.0.iter().filter(|filter| !filter.negated).all(|filter| {
+            let kind = discriminant(&filter.condition);
+            self.0.iter().filter(|own| !own.negated && discriminant(&own.condition) == kind).any(|own| {
+                match &own.condition {
+                    FilterCondition::FromPod(_) | FilterCondition::From(_) | FilterCondition::FromIp(_) => false,
+                    FilterCondition::Namespace(name) => server.namespace == Some(name),
+                    FilterCondition::Pod(name) | FilterCondition::Workload(name) => is_pod_of(name, &server, record),
+                    FilterCondition::Ip(range) => range.contains(&server.ip),
+                    _ => true,
+                }
+            })
+        })
+    }
+
     /// Removes the filters that a record meets, and those that are negated.
     pub(crate) fn remove_met(&mut self, record: &Record) {
         self.0.retain(|filter| !filter.negated && !filter.condition.is_met(record));

@@ -1,6 +1,7 @@
 //! What a source shows about itself while it is read, and the gaps that follow from that (`docs/records.md#gaps`).
 
 use super::daemon_history::{DaemonHistory, check_state, check_window};
+use super::peers::RemotePeers;
 use super::time_spans::{TimeQuestion, TimeRange, TimeSpans, run_of};
 use super::{RecordSource, SourceLine, StreamEnd, has_failure_journals};
 use crate::units::count;
@@ -37,6 +38,7 @@ pub(crate) struct SourceState {
     pub(super) full_spans: Option<TimeSpans>,
     /// The nodes whose records show that their daemon watched more than the first request of a connection.
     pub(super) thorough_nodes: BTreeSet<String>,
+    pub(crate) peers: RemotePeers,
     /// The losses that can concern the time range.
     pub(crate) lost: Loss,
     pub(crate) invalid: u64,
@@ -138,8 +140,18 @@ impl SourceState {
         facts.filter(|facts| facts.kind == Kind::Node.name()).map(|facts| facts.objects).max()
     }
 
-    /// Returns the gap of an answer about any pods, if one daemon or some tapes stand for a cluster with further nodes.
+    /// Returns the gap if the records show a pod on a node that was not read.
+    pub(crate) fn find_unseen_peer(&self) -> Option<Gap> {
+        let peer = self.peers.find_unseen(self.full_spans.as_ref().unwrap_or(&self.spans).shared(TimeRange::ALL))?;
+        let gap = Gap::new(GapKind::Node, format!("{peer} runs on a node that was not read"));
+        Some(gap.with_remedy("add the recordings of the other nodes"))
+    }
+
+    /// Returns the gap of an answer about any pods, if one daemon or some files stand for a cluster with further nodes.
     pub(crate) fn find_other_nodes(&self, source: &RecordSource) -> Option<Gap> {
+        if matches!(source, RecordSource::Journal(_)) {
+            return self.find_unseen_peer();
+        }
         let read = self.nodes();
         let mesh_nodes: BTreeSet<&str> =
             self.tapes.iter().flat_map(|tape| &tape.mesh_nodes).map(Name::as_str).collect();

@@ -151,6 +151,9 @@ impl FlowFeed {
 
     fn add_line(&mut self, line: &SourceLine, chunk: &mut String) {
         self.state.add_line(line, TimeRange::ALL);
+        if let Ok(Line::Record(record)) = &line.parsed {
+            self.state.peers.add_record(record, TimeRange::ALL, |_| true);
+        }
         self.has_problems |= matches!(&line.parsed, Ok(Line::Record(own)) if own.traffic == "app" && own.has_problem());
         // Only this server may write a conclusion.
         let is_forged = self.concludes && line.text.starts_with(r#"{"concluded""#);

@@ -1,6 +1,6 @@
 //! Identifies the call behind a record, so that a failed call can be compared with later successful ones.
 
-use super::outline::{EndpointNames, FlowOutline, RecordNames};
+use crate::records::outline::{EndpointNames, FlowOutline, RecordNames};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use tracer_api::Record;
 

@@ -5,13 +5,12 @@
 //! have the id of their flow, but each of them counts on its own.
 
 use super::call::{ObservedCall, hash, shows_success};
-use super::outline::{FlowOutline, RecordNames};
-use super::peers::RemotePeers;
 use super::problems::{FlowCount, group_problems};
 use super::reconcile::reconcile;
 use super::series::{Report, ReportKind, SeriesTable};
 use super::state::Successes;
 use super::subject::{NameMatches, Subject};
+use crate::records::outline::{FlowOutline, RecordNames};
 use crate::records::{ReportTraits, SourceLine, SourceState, TimeRange, shared_handshake};
 use jiff::Timestamp;
 use std::collections::{BTreeSet, HashMap, HashSet};
@@ -53,7 +52,6 @@ pub(super) struct SubjectFlows {
     matches: NameMatches,
     nodes: BTreeSet<Name>,
     backing_workloads: BTreeSet<(String, String)>,
-    peers: RemotePeers,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -94,9 +92,9 @@ impl SearchResult {
             return;
         }
         let (is_application, by_source) = (outline.traffic == "app", outline.reporter == "source");
-        if is_application {
-            self.flows.peers.add(subject, &outline.names(), by_source, || outline.leaves_node(line));
-        }
+        self.state
+            .peers
+            .add_outline(outline, line, time, range, |server| server.is_none_or(|own| subject.includes(own)));
         self.flow_losses += u64::from(outline.events_lost > 0);
         let success = shows_success(outline.basis, outline.bytes_received).then(|| outline.into());
         let handshake = outline.handshake.filter(|_| outline.outcome != "still-connecting");
@@ -120,11 +118,7 @@ impl SearchResult {
         let has_leg = |kind: &str| record.legs.iter().any(|leg| leg.kind == kind);
         if subject.is_in(&names) {
             self.flows.add(subject, record);
-            if record.traffic == "app" {
-                let is_delivered = record.security == "mutual-tls" && !record.has_problem();
-                let leaves_node = || is_delivered && has_leg("upstream") && !has_leg("inbound");
-                self.flows.peers.add(subject, &names, record.reporter == "source", leaves_node);
-            }
+            self.state.peers.add_record(record, range, |server| server.is_none_or(|own| subject.includes(own)));
             self.flow_losses += u64::from(record.events_lost > 0);
             let assumed = record.evidence.iter().filter(|line| line.kind == "assumed");
             let room = MAX_ASSUMPTIONS.saturating_sub(self.assumptions.len());
@@ -206,11 +200,6 @@ impl SubjectFlows {
         for id in worse.collect::<Vec<_>>() {
             self.flows.remove(&id);
         }
-    }
-
-    /// Returns a client or a server of the subject whose own node has reported nothing.
-    pub(super) fn find_unseen_peer(&self) -> Option<&str> {
-        self.peers.find_unseen()
     }
 
     /// Notes the names of a record. Returns whether the record is about the subject.

@@ -108,8 +108,8 @@ fn check_nodes(result: &SearchResult, source: &RecordSource, coverage: &mut Cove
             "the records of {} are missing, where the subject or its likely clients run",
             list_nodes(&missing)
         )));
-    } else if let Some(peer) = result.flows.find_unseen_peer().filter(|_| lacks_nodes != Some(false)) {
-        coverage.add(gap(format!("{peer} runs on a node that was not read")));
+    } else if let Some(unseen) = result.state.find_unseen_peer().filter(|_| lacks_nodes != Some(false)) {
+        coverage.add(unseen.with_remedy(remedy));
     } else if lacks_nodes == Some(true) {
         // An older daemon cannot tell where the subject runs.
         let is_unknown = result.places.is_none() && !source.is_recording();

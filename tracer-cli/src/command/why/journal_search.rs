@@ -1,9 +1,9 @@
 //! Searches journals for the records of the subject, which is the pod, workload or Service that the user asks about.
 
 use super::flows::SearchResult;
-use super::outline::FlowOutline;
 use super::subject::Subject;
-use crate::records::{JournalIndex, SourceLine, TimeRange};
+use crate::records::outline::{FlowOutline, RecordNames};
+use crate::records::{JournalIndex, SourceLine, SourceState, TimeRange};
 use memchr::memmem::Finder;
 use std::ops::ControlFlow;
 use tracer_api::{Line, SearchTexts};
@@ -52,6 +52,40 @@ pub(super) fn search_journals(
         ControlFlow::Continue(())
     })?;
     Ok(result)
+}
+
+/// Adds the subject's peers from all times of the journals. Without facts, only these show that a node is missing.
+pub(super) fn search_peers(
+    journals: &JournalIndex,
+    subject: &Subject,
+    range: TimeRange,
+    state: &mut SourceState,
+) -> Result<(), CommandError> {
+    let bears = |names: RecordNames<'_>, server: Option<&str>| {
+        subject.is_in(&names) && server.is_none_or(|own| subject.includes(own))
+    };
+    let search = |mut texts: SearchTexts, times: TimeRange, state: &mut SourceState| {
+        texts.0.push(vec![r#""app""#.to_owned()]);
+        let filter = LineFilter::new(&texts, times);
+        journals.search(times, |bytes| {
+            let Some(Ok(text)) = filter.passes(bytes).then(|| str::from_utf8(bytes)) else {
+                return ControlFlow::Continue(());
+            };
+            if let Some((outline, time)) = FlowOutline::read(text).filter(|(outline, _)| outline.is_plain(text)) {
+                state.peers.add_outline(&outline, text, time, range, |server| bears(outline.names(), server));
+            } else if let Ok(Line::Record(record)) = tracer_api::read_line(text) {
+                state.peers.add_record(&record, range, |server| bears((&*record).into(), server));
+            }
+            ControlFlow::Continue(())
+        })
+    };
+    search(subject.search_texts(), TimeRange { until: range.since, ..TimeRange::ALL }, state)?;
+    search(subject.search_texts(), TimeRange { since: range.until, ..TimeRange::ALL }, state)?;
+    if state.find_unseen_peer().is_some() {
+        // The peer's own node may have reported only calls that lack the subject's name.
+        search(SearchTexts::default(), TimeRange::ALL, state)?;
+    }
+    Ok(())
 }
 
 /// Passes the lines with these texts to `add`, possibly more than once, until `add` breaks or an error occurs.

@@ -1,10 +1,10 @@
 //! Reads the records that an answer needs from a source.
 
 use super::flows::{SearchResult, SubjectFlows};
-use super::outline::RecordNames;
 use super::subject::Subject;
 use super::{journal_search, reconcile, tapes};
 use crate::names::{ObjectName, near_matches};
+use crate::records::outline::RecordNames;
 use crate::records::{JournalIndex, RecordSource, RecordStore, RecordStream, StreamEnd, StreamItem, TimeRange};
 use anyhow::anyhow;
 use jiff::Timestamp;

@@ -1,8 +1,8 @@
 //! The subject of a question: what the user asks about, and which records belong to it.
 
-use super::outline::RecordNames;
 use crate::names::{NameKind, NameReading, ObjectName, list_choices};
 use crate::records::PodName;
+use crate::records::outline::RecordNames;
 use anyhow::anyhow;
 use std::collections::BTreeSet;
 use std::net::IpAddr;

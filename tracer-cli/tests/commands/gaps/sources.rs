@@ -1,6 +1,6 @@
 //! All commands agree on the names, the nodes and the time that recordings cover.
 
-use super::recordings::{gap_codes, guard, journal_of, parse, read_data};
+use super::recordings::{gap_codes, guard, journal_of, parse, read_data, two_tapes};
 use crate::impact::shop::{Printed, run_command};
 
 fn ask_tape(path: &str, args: &str) -> Printed {
@@ -29,4 +29,19 @@ fn an_earlier_problem_is_no_evidence_for_the_time_range() {
         (printed.status, gap_codes(&answer), &answer["earlier"][0]["count"]),
         (1, vec!["never-seen"], &1.into())
     );
+}
+
+#[test]
+fn a_journal_shows_a_missing_node_to_every_command_and_for_every_time() {
+    let [client, server] = two_tapes("overflow").map(|tape| run_command(&[("tape", &tape)], "replay tape").out);
+    let files = [("c", client.as_bytes()), ("s", server.as_bytes()), ("c.failures", &[]), ("s.failures", &[])];
+    let lacks_node = |args: &str| gap_codes(&parse(&run_command(&files, &format!("{args} -o json")))).contains(&"node");
+    for command in ["why", "observe --summary"] {
+        for time in ["", " --since 2026-12-27T05:56:59Z"] {
+            assert!(lacks_node(&format!("{command} --journal s{time}")), "{command}{time}");
+            assert!(!lacks_node(&format!("{command} --journal s c{time}")), "{command}{time}");
+        }
+    }
+    assert!(lacks_node("observe --summary --journal c --to server"));
+    assert!(!lacks_node("observe --summary --journal c --from client"));
 }

@@ -14,26 +14,26 @@ const MAX_NAME: usize = 253;
 
 /// The outline of a record.
 #[derive(Debug, Deserialize)]
-pub(super) struct FlowOutline<'l> {
+pub(crate) struct FlowOutline<'l> {
     version: &'l str,
     time: &'l str,
-    pub(super) node: &'l str,
-    pub(super) id: &'l str,
+    pub(crate) node: &'l str,
+    pub(crate) id: &'l str,
     #[serde(borrow)]
-    pub(super) handshake: Option<&'l str>,
-    pub(super) outcome: &'l str,
+    pub(crate) handshake: Option<&'l str>,
+    pub(crate) outcome: &'l str,
     security: &'l str,
-    pub(super) events_lost: u64,
+    pub(crate) events_lost: u64,
     client: EndpointNames<'l>,
     server: EndpointNames<'l>,
-    pub(super) reporter: &'l str,
+    pub(crate) reporter: &'l str,
     class: &'l str,
-    pub(super) basis: &'l str,
-    pub(super) bytes_received: u64,
+    pub(crate) basis: &'l str,
+    pub(crate) bytes_received: u64,
     #[serde(borrow)]
-    pub(super) first_bytes: Option<PayloadNames<'l>>,
+    pub(crate) first_bytes: Option<PayloadNames<'l>>,
     scope: &'l str,
-    pub(super) traffic: &'l str,
+    pub(crate) traffic: &'l str,
     symptom: Option<IgnoredAny>,
     revises: Option<IgnoredAny>,
     repeated: Option<IgnoredAny>,
@@ -41,36 +41,36 @@ pub(super) struct FlowOutline<'l> {
 
 /// The names under which the user can ask about a record.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct RecordNames<'r> {
-    pub(super) client: EndpointNames<'r>,
-    pub(super) server: EndpointNames<'r>,
+pub(crate) struct RecordNames<'r> {
+    pub(crate) client: EndpointNames<'r>,
+    pub(crate) server: EndpointNames<'r>,
     /// The pod behind the called Service, at which a request failed.
-    pub(super) failed_server: EndpointNames<'r>,
+    pub(crate) failed_server: EndpointNames<'r>,
     /// The Host or the server name that the client sent.
-    pub(super) host: Option<&'r str>,
+    pub(crate) host: Option<&'r str>,
 }
 
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
-pub(super) struct EndpointNames<'r> {
-    pub(super) ip: Option<IpAddr>,
-    pub(super) port: Option<u16>,
+pub(crate) struct EndpointNames<'r> {
+    pub(crate) ip: Option<IpAddr>,
+    pub(crate) port: Option<u16>,
     #[serde(borrow)]
-    pub(super) namespace: Option<&'r str>,
+    pub(crate) namespace: Option<&'r str>,
     #[serde(borrow)]
-    pub(super) pod: Option<&'r str>,
+    pub(crate) pod: Option<&'r str>,
     #[serde(borrow)]
-    pub(super) pod_unknown: Option<&'r str>,
+    pub(crate) pod_unknown: Option<&'r str>,
     #[serde(borrow)]
-    pub(super) workload: Option<&'r str>,
+    pub(crate) workload: Option<&'r str>,
     /// `namespace/name`
     #[serde(borrow)]
-    pub(super) service: Option<&'r str>,
+    pub(crate) service: Option<&'r str>,
 }
 
 /// The fields of `first_bytes` that can change the route of a call.
 #[derive(Clone, Copy, Debug, Deserialize)]
-pub(super) struct PayloadNames<'r> {
-    pub(super) send: &'r str,
+pub(crate) struct PayloadNames<'r> {
+    pub(crate) send: &'r str,
     #[serde(borrow)]
     host: Option<&'r str>,
     #[serde(borrow)]
@@ -79,14 +79,14 @@ pub(super) struct PayloadNames<'r> {
 
 impl<'l> FlowOutline<'l> {
     /// Returns the outline and the time of a line. Returns `None` if the line must be parsed as a whole.
-    pub(super) fn read(line: &'l str) -> Option<(Self, Timestamp)> {
+    pub(crate) fn read(line: &'l str) -> Option<(Self, Timestamp)> {
         let outline: Self = serde_json::from_str(line).ok()?;
         let time = outline.time.parse().ok()?;
         (outline.version == VERSION).then_some((outline, time))
     }
 
     /// Returns whether `line` is the first record of one flow without a problem. Its outline then has all that counts.
-    pub(super) fn is_plain(&self, line: &str) -> bool {
+    pub(crate) fn is_plain(&self, line: &str) -> bool {
         let Self { node, client, server, class, scope, symptom, revises, repeated, .. } = self;
         // An answer may show these names, and only the parser of whole records cleans text.
         let names = [Some(*node), client.namespace, client.pod, server.namespace, server.workload, server.service];
@@ -98,16 +98,16 @@ impl<'l> FlowOutline<'l> {
             && !line.contains(r#""assumed""#)
     }
 
-    pub(super) fn lacks_pod(&self) -> bool {
+    pub(crate) fn lacks_pod(&self) -> bool {
         self.client.lacks_pod() || self.server.lacks_pod()
     }
 
     /// Returns whether the client's sidecar reached a sidecar on another node.
-    pub(super) fn leaves_node(&self, line: &str) -> bool {
+    pub(crate) fn leaves_node(&self, line: &str) -> bool {
         self.security == "mutual-tls" && line.contains(r#""kind":"upstream""#) && !line.contains(r#""kind":"inbound""#)
     }
 
-    pub(super) fn names(&self) -> RecordNames<'l> {
+    pub(crate) fn names(&self) -> RecordNames<'l> {
         let host = self.first_bytes.and_then(|payload| payload.host.or(payload.sni));
         RecordNames { client: self.client, server: self.server, failed_server: EndpointNames::default(), host }
     }
@@ -115,19 +115,19 @@ impl<'l> FlowOutline<'l> {
 
 impl EndpointNames<'_> {
     /// Returns whether the address may belong to a pod that the daemon could not name.
-    pub(super) fn lacks_pod(self) -> bool {
+    pub(crate) fn lacks_pod(self) -> bool {
         matches!(self.pod_unknown, Some("facts-not-synced" | "pod-not-seen-yet" | "address-not-unique"))
             && self.ip.is_some_and(|ip| !ip.is_unspecified())
     }
 }
 
 impl<'r> RecordNames<'r> {
-    pub(super) fn ends(self) -> [EndpointNames<'r>; 3] {
+    pub(crate) fn ends(self) -> [EndpointNames<'r>; 3] {
         [self.client, self.server, self.failed_server]
     }
 
     /// Returns the namespace and the name of the called Service.
-    pub(super) fn service(self) -> Option<(&'r str, &'r str)> {
+    pub(crate) fn service(self) -> Option<(&'r str, &'r str)> {
         self.server.service?.split_once('/')
     }
 }
