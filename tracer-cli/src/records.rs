@@ -22,6 +22,7 @@ pub use stdin_copy::StdinCopy;
 pub use store::{RecordStore, StoreUrl};
 
 pub(crate) use journal_index::JournalIndex;
+pub(crate) use journal_text::find_empty_journals;
 pub(crate) use merge::{ReportTraits, shared_handshake};
 pub(crate) use source_state::{SourceState, list_nodes};
 pub(crate) use tape_stream::open_tapes;

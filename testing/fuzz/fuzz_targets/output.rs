@@ -25,6 +25,7 @@ fuzz_target!(|bytes: &[u8]| {
             last: None,
             since: None,
             until: None,
+            now: None,
             all: true,
             filters: Filters::default(),
             format,

@@ -26,6 +26,8 @@ pub struct ObserveOptions {
     pub last: Option<usize>,
     pub since: Option<Timestamp>,
     pub until: Option<Timestamp>,
+    /// The present, if `since` counts back from it. Without `until`, a recording must then reach this time.
+    pub now: Option<Timestamp>,
     /// Whether to show the kubelet's probes, metric scrapes and control plane traffic too.
     pub all: bool,
     pub filters: Filters,
@@ -242,7 +244,7 @@ impl<'o> Observer<'o> {
     }
 
     fn find_coverage(&self) -> Coverage {
-        let ObserveOptions { source, since, until, guard, follow, .. } = self.options;
+        let ObserveOptions { source, since, until, now, guard, follow, .. } = self.options;
         let says = match &self.unmet {
             None if self.subject.0.is_empty() => Some("no connection was seen"),
             None => Some("no connection was seen that has these names, addresses and ports"),
@@ -260,8 +262,9 @@ impl<'o> Observer<'o> {
             Gap::new(GapKind::NeverSeen, says).with_remedy(remedy)
         });
         let mut coverage = Coverage::new(self.source.find_lack(source).or(lack));
+        let end = until.or(now.filter(|_| source.is_recording()));
         let question = TimeQuestion {
-            range: self.options.range(),
+            range: TimeRange { until: end.unwrap_or(Timestamp::MAX), ..self.options.range() },
             is_since_given: since.is_some(),
             is_until_given: until.is_some(),
             needs_all_records: guard.fails_on(Class::Undetermined.code())
@@ -276,7 +279,7 @@ impl<'o> Observer<'o> {
             coverage.add(Gap::new(GapKind::EventsLost, "kernel events were lost during a flow"));
         }
         coverage.extend(self.open_outcome.clone().filter(|_| !self.classes.iter().any(|class| guard.fails_on(class))));
-        coverage.extend(self.source.find_other_nodes(source));
+        coverage.extend(self.source.find_other_nodes(source, question.range));
         coverage
     }
 }

@@ -8,6 +8,8 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::{fmt, iter};
+use tracer_api::Gap;
+use tracer_istio::gap::GapKind;
 use tracer_objects::{ByteStream, open_text};
 use tracer_program::exit::CommandError;
 use tracer_recording::joined::JoinedParts;
@@ -82,6 +84,24 @@ pub(super) fn is_failure_journal(path: &Path) -> bool {
 /// Returns whether each journal has a failure journal. Only daemons that watch all requests of a connection write one.
 pub(super) fn has_failure_journals(paths: &[PathBuf]) -> bool {
     paths.iter().all(|path| is_failure_journal(path) || failure_journal(&unrotated(path)).is_file())
+}
+
+/// Returns a gap for each journal without a line, as after a failed copy. A failure journal may be empty, and so may
+/// one of the two files of a rotation. Pipes are not checked, because they can be read only once.
+pub(crate) fn find_empty_journals(paths: &[PathBuf]) -> impl Iterator<Item = Gap> {
+    let is_blank = |path: &Path| {
+        let is_space = |byte: io::Result<u8>| byte.is_ok_and(|byte| byte.is_ascii_whitespace());
+        let open = || open_journal_text(&File::open(path)?);
+        path.is_file() && open().is_ok_and(|text| text.bytes().all(is_space))
+    };
+    let is_empty = move |path: &Path| {
+        let set = [unrotated(path), predecessor(path)];
+        !is_failure_journal(path) && is_blank(path) && set.iter().all(|file| !file.exists() || is_blank(file))
+    };
+    // The copy of a pipe has a name that the user does not know, so the gap also has its position.
+    (1..).zip(paths).filter(move |(_, path)| is_empty(path)).map(|(number, path)| {
+        Gap::new(GapKind::NoEvidence, format!("journal {number} of {} is empty: {}", paths.len(), path.display()))
+    })
 }
 
 /// Returns the text of a file from its current position.

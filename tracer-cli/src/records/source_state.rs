@@ -3,7 +3,7 @@
 use super::daemon_history::{DaemonHistory, check_state, check_window};
 use super::peers::RemotePeers;
 use super::time_spans::{TimeQuestion, TimeRange, TimeSpans, run_of};
-use super::{RecordSource, SourceLine, StreamEnd, has_failure_journals};
+use super::{RecordSource, SourceLine, StreamEnd, find_empty_journals, has_failure_journals};
 use crate::units::count;
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
@@ -148,13 +148,18 @@ impl SourceState {
     }
 
     /// Returns the gap of an answer about any pods, if one daemon or some files stand for a cluster with further nodes.
-    pub(crate) fn find_other_nodes(&self, source: &RecordSource) -> Option<Gap> {
+    pub(crate) fn find_other_nodes(&self, source: &RecordSource, range: TimeRange) -> Option<Gap> {
         if matches!(source, RecordSource::Journal(_)) {
             return self.find_unseen_peer();
         }
         let read = self.nodes();
-        let mesh_nodes: BTreeSet<&str> =
-            self.tapes.iter().flat_map(|tape| &tape.mesh_nodes).map(Name::as_str).collect();
+        let mesh_nodes: BTreeSet<&str> = self
+            .tapes
+            .iter()
+            .filter(|tape| range.has_part_of(tape))
+            .flat_map(|tape| &tape.mesh_nodes)
+            .map(Name::as_str)
+            .collect();
         let missing: Vec<&str> = mesh_nodes.difference(&read).copied().collect();
         if matches!(source, RecordSource::Socket(_)) && self.count_cluster_nodes() > Some(1) {
             let gap = Gap::new(GapKind::Node, "the cluster has further nodes, which were not read");
@@ -254,10 +259,15 @@ impl SourceState {
 
     fn check_recording(&self, source: &RecordSource, question: &TimeQuestion) -> Vec<(bool, Gap)> {
         let mut found = Vec::new();
+        if let RecordSource::Journal(paths) = source
+            && self.find_lack(source).is_none()
+        {
+            found.extend(find_empty_journals(paths).map(|gap| (true, gap)));
+        }
         // A store sends only the records in the range, so there is no way to see how far back its data goes.
         if !matches!(source, RecordSource::Store(_)) {
             let has_many = self.spans.nodes().nth(1).is_some();
-            found = merge_nodes(self.spans.check(question), has_many);
+            found.extend(merge_nodes(self.spans.check(question), has_many));
             let spans = self.full_spans.as_ref().and_then(|spans| spans.shared(TimeRange::ALL));
             let beginning = spans.map(|spans| spans.since).filter(|beginning| *beginning > question.range.since);
             let failures = self.spans.shared(TimeRange::ALL).map(|spans| spans.since);
@@ -299,6 +309,9 @@ fn check_tape(tape: &PlayedTape, question: &TimeQuestion) -> Vec<(bool, Gap)> {
     if let Some(damage) = damage {
         found.push((true, of_tape(GapKind::LinesSkipped, damage)));
         found.push((false, of_tape(GapKind::Window, &"a part of the tape's time is missing")));
+    }
+    if !question.range.has_part_of(tape) {
+        return found;
     }
     if let Some(first) = counts.unreadable.first() {
         let says =

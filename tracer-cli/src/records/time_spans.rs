@@ -7,6 +7,7 @@ use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
 use tracer_api::Gap;
 use tracer_istio::gap::GapKind;
+use tracer_recording::replay::PlayedTape;
 
 /// How much earlier a node's records may end than those of the others, or later begin, if the user chose no time. The
 /// files of a cluster are copied one after the other, and a quiet node has only the records of the kubelet's probes.
@@ -49,6 +50,11 @@ impl TimeRange {
 
     pub(crate) fn contains(self, time: Timestamp) -> bool {
         (self.since..=self.until).contains(&time)
+    }
+
+    /// Returns whether the tape may have inputs in this range.
+    pub(crate) fn has_part_of(self, tape: &PlayedTape) -> bool {
+        tape.span.is_none_or(|(since, until)| self.intersect(Self { since, until }).is_some())
     }
 
     /// Returns the shortest range that contains both.
@@ -110,34 +116,42 @@ impl TimeSpans {
     /// Returns what each node lacks of the time range, and whether that bears on the question.
     pub(super) fn check(&self, question: &TimeQuestion) -> Vec<(&str, bool, Gap)> {
         let Some(whole) = self.whole() else { return Vec::new() };
-        let mut found = Vec::new();
+        let (shared, mut found) = (self.shared(question.range), Vec::new());
         for (node, runs) in &self.nodes {
             let Some(own) = runs.values().copied().reduce(TimeRange::join) else { continue };
-            let edges = self.check_edges(own, whole, question);
+            let edges = self.check_edges(own, whole, shared.unwrap_or(own), question);
             let restarts = find_restarts(runs, question.range).map(|gap| (true, gap));
             found.extend(edges.into_iter().chain(restarts).map(|(bears, gap)| (&**node, bears, gap)));
         }
         found
     }
 
-    /// Compares the time of one node with the question. `whole` is the time of all nodes.
-    fn check_edges(&self, own: TimeRange, whole: TimeRange, question: &TimeQuestion) -> Option<(bool, Gap)> {
+    /// Compares the time of one node with the question. `whole` is the time of all nodes. A remedy names `covered`.
+    fn check_edges(
+        &self,
+        own: TimeRange,
+        whole: TimeRange,
+        covered: TimeRange,
+        question: &TimeQuestion,
+    ) -> Option<(bool, Gap)> {
         let TimeQuestion { range: range @ TimeRange { since, until }, is_since_given, is_until_given, .. } = *question;
         let until = if until == Timestamp::MAX { whole.until } else { until };
         let begins_late = own.since.duration_since(since.max(whole.since)) > SLACK
             || is_since_given && begins_after(own.since, since);
         let ends_early = until.duration_since(own.until) > if is_until_given { self.end_precision } else { SLACK };
         let (first, last) = (format!("{:.0}", own.since), format!("{:.0}", own.until));
+        // An end in whole seconds would leave out the last records, or lie after them.
+        let (from, to) = (format!("--since {:.0}", covered.since), format!("--until {}", covered.until));
         let (bears, says, remedy) = if own.intersect(range).is_none() && (own == whole || begins_late || ends_early) {
             let remedy =
                 if own == whole { "ask without --since and --until" } else { "add its recording of that time" };
             (true, format!("lacks this time range, and reaches from {first} to {last}"), remedy.to_owned())
         } else if begins_late && ends_early {
-            (true, format!("reaches only from {first} to {last}"), format!("ask with --since {first} --until {last}"))
+            (true, format!("reaches only from {first} to {last}"), format!("ask with {from} {to}"))
         } else if ends_early {
-            (true, format!("ends at {last}"), format!("ask with --until {last}, or add a later recording"))
+            (true, format!("ends at {last}"), format!("ask with {to}, or add a later recording"))
         } else if begins_after(own.since, since) {
-            (begins_late, format!("begins only at {first}"), format!("ask with --since {first}"))
+            (begins_late, format!("begins only at {first}"), format!("ask with {from}"))
         } else {
             return None;
         };

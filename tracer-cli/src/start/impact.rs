@@ -1,7 +1,7 @@
 //! Starts `impact`.
 
 use super::process::{block_on, stdout, terminal_columns};
-use super::sources::{decode_batch, find_facts, is_remote, name_scope, open_batch, record_source};
+use super::sources::{copy_joined_pipes, decode_batch, find_facts, is_remote, name_scope, open_batch, record_source};
 use crate::cli::{FactsArgs, GlobalArgs, ImpactArgs};
 use crate::command::facts::ClusterSnapshot;
 use crate::command::impact::{
@@ -75,12 +75,13 @@ pub(super) fn run_impact(args: ImpactArgs, global: &GlobalArgs) -> Result<GuardS
         return impact_on_calls(facts, &manifests, files, options, out);
     }
     let (facts, own_cluster) = (find_facts(facts, &nodes)?, own_cluster(&nodes.kube));
-    let connections = match inventory {
+    let (connections, _pipes) = match inventory {
         files if files.is_empty() => {
             let now = clock::wall();
-            ConnectionSource::Records(record_source(source, nodes, (since.resolve(now), now), global))
+            let (records, pipes) = copy_joined_pipes(record_source(source, nodes, (since.resolve(now), now), global))?;
+            (ConnectionSource::Records(records), pipes)
         }
-        files => ConnectionSource::Inventories(files),
+        files => (ConnectionSource::Inventories(files), Vec::new()),
     };
     let source = ImpactSource { connections, facts, own_cluster, istio };
     let options =

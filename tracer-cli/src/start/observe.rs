@@ -1,8 +1,8 @@
 //! Starts `observe`.
 
 use super::process::{block_on, stdout, terminal_columns, wait_for_interrupt};
-use super::sources::{record_source, resolve_range};
-use crate::cli::{GlobalArgs, ObserveArgs};
+use super::sources::{copy_joined_pipes, record_source, resolve_range};
+use crate::cli::{GlobalArgs, ObserveArgs, TimeArg};
 use crate::command::observe::{ObserveOptions, observe};
 use crate::command::why::DEFAULT_RANGE;
 use crate::command::{ClassGuard, RecordFormat};
@@ -20,12 +20,15 @@ pub(super) fn run_observe(args: ObserveArgs, global: &GlobalArgs) -> Result<Guar
         )));
     }
     let range = resolve_range(since, until, DEFAULT_RANGE)?;
+    let source = record_source(source, nodes, range, global);
+    let (source, _pipes) = if follow { (source, Vec::new()) } else { copy_joined_pipes(source)? };
     let options = ObserveOptions {
-        source: record_source(source, nodes, range, global),
+        source,
         follow,
         last,
         since: since.map(|_| range.0),
         until: until.map(|_| range.1),
+        now: matches!(since, Some(TimeArg::Ago(_))).then_some(range.1),
         all,
         filters: Filters(filters),
         format: output,

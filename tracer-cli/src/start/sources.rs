@@ -75,6 +75,14 @@ pub(super) fn copy_stdin(mut source: RecordSource) -> Result<(RecordSource, Vec<
     Ok((source, copies))
 }
 
+/// Copies the pipes among several journals, so that an empty one is noticed. A single journal is read as it arrives.
+pub(super) fn copy_joined_pipes(source: RecordSource) -> Result<(RecordSource, Vec<StdinCopy>), CommandError> {
+    match &source {
+        RecordSource::Journal(paths) if paths.len() > 1 => copy_stdin(source),
+        _ => Ok((source, Vec::new())),
+    }
+}
+
 /// Returns the source of the facts, or `None` if no argument names one.
 pub(super) fn find_facts(facts: Vec<PathBuf>, nodes: &AllNodesArgs) -> Result<Option<FactsSource>, CommandError> {
     let has_facts = !facts.is_empty() || nodes.kube.selects_cluster();

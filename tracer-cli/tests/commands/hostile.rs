@@ -267,6 +267,7 @@ async fn records_cannot_control_the_terminal() {
                 last: None,
                 since: None,
                 until: None,
+                now: None,
                 all: true,
                 filters: Filters::default(),
                 format,

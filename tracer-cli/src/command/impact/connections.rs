@@ -3,7 +3,7 @@
 use super::ConnectionSource;
 use super::groups::{EvaluatedConnection, name_some};
 use crate::client::{self, AllNodesClient, AnswerLines, DaemonClient, NODE_TIMEOUT, describe_timeout};
-use crate::records::{RecordSource, RecordStream, StreamItem, open_tapes};
+use crate::records::{RecordSource, RecordStream, StreamItem, find_empty_journals, open_tapes};
 use anyhow::anyhow;
 use futures_util::StreamExt;
 use jiff::Timestamp;
@@ -186,6 +186,11 @@ impl SeenConnections {
             }
         }
         self.add_loss(lost);
+        if let RecordSource::Journal(paths) = source
+            && !self.nodes.is_empty()
+        {
+            self.gaps.extend(find_empty_journals(paths));
+        }
         if invalid > 0 {
             let says = format!("{invalid} lines were skipped, because they are not records of this version");
             self.add_gap(GapKind::LinesSkipped, says);

@@ -187,7 +187,7 @@ impl FlowFeed {
             needs_all_records: false,
         };
         state.cover(source, &question, false, &mut coverage);
-        coverage.extend(state.find_other_nodes(source));
+        coverage.extend(state.find_other_nodes(source, question.range));
         let concluded = PageConclusion {
             gaps: coverage.gaps(),
             conclusion: coverage.conclude(self.has_problems).code(),

@@ -29,7 +29,7 @@ pub(super) fn search_tapes(
     range: TimeRange,
 ) -> Result<SearchResult, CommandError> {
     let (mut result, mut tapes, names) = (SearchResult::default(), Vec::new(), subject.to_queries());
-    let (mut places, mut nodes) = (PodPlaces::default(), BTreeSet::new());
+    let (mut places, mut nodes) = (None::<PodPlaces>, BTreeSet::new());
     for item in open_tapes(paths)? {
         match item {
             ReplayItem::Record(record) => {
@@ -41,19 +41,22 @@ pub(super) fn search_tapes(
                 }
             }
             ReplayItem::End(tape, facts, _) => {
-                let own = locate_pods(&facts, &names);
-                places.namespaces.extend(own.namespaces);
-                places.nodes.extend(own.nodes);
-                places.client_nodes.extend(own.client_nodes);
-                places.has_services |= own.has_services;
-                places.selected_workloads.extend(own.selected_workloads);
-                nodes.extend(facts.keys(Kind::Node));
+                // The facts of another time show neither that a pod existed, nor where it ran.
+                if range.has_part_of(&tape) {
+                    let (own, places) = (locate_pods(&facts, &names), places.get_or_insert_default());
+                    places.namespaces.extend(own.namespaces);
+                    places.nodes.extend(own.nodes);
+                    places.client_nodes.extend(own.client_nodes);
+                    places.has_services |= own.has_services;
+                    places.selected_workloads.extend(own.selected_workloads);
+                    nodes.extend(facts.keys(Kind::Node));
+                }
                 tapes.push(tape.into());
             }
         }
     }
     result.state.add_end(&StreamEnd::Tapes(tapes));
-    Ok(SearchResult { places: (!names.is_empty()).then_some(places), tape_nodes: Some(nodes.len() as u64), ..result })
+    Ok(SearchResult { places: places.filter(|_| !names.is_empty()), tape_nodes: Some(nodes.len() as u64), ..result })
 }
 
 /// Returns one fix for each group of flow ids, like `DaemonClient::fix_flows`. It uses the facts at the end of the tape

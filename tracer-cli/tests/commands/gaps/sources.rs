@@ -1,6 +1,6 @@
 //! All commands agree on the names, the nodes and the time that recordings cover.
 
-use super::recordings::{gap_codes, guard, journal_of, parse, read_data, two_tapes};
+use super::recordings::{gap_codes, guard, gzip, journal_of, parse, read_data, two_tapes};
 use crate::impact::shop::{Printed, run_command};
 
 fn ask_tape(path: &str, args: &str) -> Printed {
@@ -44,4 +44,49 @@ fn a_journal_shows_a_missing_node_to_every_command_and_for_every_time() {
     }
     assert!(lacks_node("observe --summary --journal c --to server"));
     assert!(!lacks_node("observe --summary --journal c --from client"));
+}
+
+#[test]
+fn an_empty_journal_among_others_is_a_gap() {
+    let good = journal_of("a", &[]);
+    for command in ["why", "observe"] {
+        for empty in [Vec::new(), b"\r\n".to_vec(), gzip(b"")] {
+            let mut files =
+                vec![("a", good.as_bytes()), ("a.failures", &[]), ("b.log", &empty), ("b.log.failures", &[])];
+            let args = format!("{command} --fail-on rejected --journal a a.failures b.log");
+            run_command(&files, &args).assert(1, &["gap (no-evidence): journal 3 of 3 is empty: b.log"]);
+            files.push(("b.log.1", good.as_bytes()));
+            run_command(&files, &args).assert(0, &[]);
+        }
+    }
+}
+
+#[test]
+fn a_duration_asks_about_the_time_until_now() {
+    let start: jiff::Timestamp = "2026-11-23T10:00:10Z".parse().unwrap();
+    let seconds = tracer_system::clock::wall().duration_since(start).as_secs();
+    let good = journal_of("a", &[]);
+    for command in ["why", "observe"] {
+        let args = format!("{command} --fail-on rejected --journal a --since {seconds}s");
+        run_command(&[("a", good.as_bytes()), ("a.failures", &[])], &args)
+            .assert(1, &["gap (window): the recording ends at 2026-11-23T10:00:59Z"]);
+    }
+}
+
+#[test]
+fn a_tape_of_another_time_adds_no_gap() {
+    let [new, old] = ["released/7e8ff8f2/permissive.tape", "tapes/demo/input.jsonl"].map(read_data);
+    for command in ["why", "observe"] {
+        let args = format!("{command} --fail-on rejected --tape new old --since 2026-12-28T07:03:17Z");
+        run_command(&[("new", &new), ("old", &old)], &args).assert(0, &[]);
+    }
+}
+
+#[test]
+fn the_suggested_time_range_closes_the_gap_and_has_the_last_record() {
+    let journal =
+        journal_of("a", &[]).replace(".000000000Z", ".7Z") + &journal_of("b", &[]).replace(".000000000Z", ".5Z");
+    let answer = parse(&guard(&journal, "--since 2026-11-23T09:00:00Z --until 2026-11-23T11:00:00Z -o json"));
+    let flags = answer["gaps"][0]["remedy"].as_str().unwrap().strip_prefix("ask with ").unwrap();
+    guard(&journal, flags).assert(0, &["no problems in 119 application flows"]);
 }
