@@ -18,6 +18,11 @@ pub struct SeenLines {
 }
 
 impl SeenLines {
+    pub fn contains(&self, line: &[u8]) -> bool {
+        let hash = self.hasher.hash_one(line);
+        self.older.contains(&hash) || self.newer.contains(&hash)
+    }
+
     /// Adds a line. Returns whether it is new.
     pub fn insert(&mut self, line: &[u8]) -> bool {
         if self.newer.len() == REMEMBERED {

@@ -5,7 +5,7 @@ mod record_text;
 use super::text::count;
 use super::{ClassGuard, RecordFormat};
 use crate::records::{Filters, RecordSource, RecordStream, SourceLine, SourceState, StreamEnd, StreamItem};
-use crate::records::{TimeQuestion, TimeRange};
+use crate::records::{OpenReports, TimeQuestion, TimeRange};
 use jiff::Timestamp;
 use record_text::{compact_line, wide_block};
 use std::collections::{BTreeMap, BTreeSet};
@@ -71,6 +71,7 @@ struct Observer<'o> {
     unmet: Option<Filters>,
     /// The classes of the records with a problem that pass the filters, also of those that `--last` leaves out.
     classes: BTreeSet<Code>,
+    open: OpenReports,
     open_outcome: Option<Gap>,
     has_flow_losses: bool,
     /// With `--last N`, the newest N records wait here until the backlog ends, by their time and their number.
@@ -158,6 +159,7 @@ impl<'o> Observer<'o> {
             subject: options.filters.of_subject(),
             unmet: None,
             classes: BTreeSet::new(),
+            open: OpenReports::default(),
             open_outcome: None,
             has_flow_losses: false,
             pending: BTreeMap::new(),
@@ -171,6 +173,7 @@ impl<'o> Observer<'o> {
         let range = self.options.range();
         self.source.add_line(&line, range);
         let SourceLine { text, parsed: Ok(Line::Record(record)) } = line else { return };
+        self.open.settle(&record);
         let is_of_subject = self.subject.accept(&record);
         let bears = |server: Option<&str>| is_of_subject && (server.is_none() || self.subject.is_about_server(&record));
         self.source.peers.add_record(&record, range, bears);
@@ -186,10 +189,11 @@ impl<'o> Observer<'o> {
             self.counts.hidden = self.counts.hidden.saturating_add(record.flow_count());
             return;
         }
-        if record.has_problem() && record.class == Class::Undetermined.code() && self.open_outcome.is_none() {
+        let has_problem = record.has_problem() && !self.open.try_add(&record);
+        if has_problem && record.class == Class::Undetermined.code() && self.open_outcome.is_none() {
             self.open_outcome = self.options.guard.find_open_outcome(&record.candidates);
         }
-        if record.has_problem() {
+        if has_problem {
             self.classes.insert(Class::from_code(&record.class).unwrap_or(Class::Undetermined).code().into());
         }
         self.selected += 1;
@@ -223,6 +227,8 @@ impl<'o> Observer<'o> {
         let is_unfinished = end.is_none() && !options.follow;
         let end = end.unwrap_or_default();
         self.source.add_end(&end);
+        self.classes.extend((!self.open.is_empty()).then(|| Class::Undetermined.code().into()));
+        self.open_outcome = self.open_outcome.or_else(|| options.guard.find_open_outcome(self.open.candidates()));
         let mut coverage = self.find_coverage();
         if is_unfinished {
             coverage.add(Gap::new(GapKind::Window, "the command was interrupted").with_remedy("let it finish"));

@@ -179,16 +179,37 @@ fn shows_a_journal_without_a_daemon() {
     );
 }
 
+fn read_conclusion(page: &PageProcess) -> Value {
+    let mut stream = TcpStream::connect(page.address).unwrap();
+    write!(stream, "GET {}feed HTTP/1.1\r\nhost: localhost\r\n\r\n", page.secret()).unwrap();
+    let line = BufReader::new(stream).lines().map(Result::unwrap).find(|line| line.starts_with("{\"concluded\""));
+    let concluded = serde_json::from_str::<Value>(&line.unwrap()).unwrap()["concluded"].clone();
+    json!([concluded["conclusion"], concluded["all_clear"], concluded["gaps"][0]["code"]])
+}
+
+#[test]
+fn concludes_from_the_reports_of_both_nodes() {
+    let folder = tempfile::tempdir().unwrap();
+    let program = || Command::new(env!("CARGO_BIN_EXE_mesh-tracer"));
+    let tapes = Path::new(env!("CARGO_MANIFEST_DIR")).join("../testing/data/failures/two-nodes/control");
+    for side in ["client", "server", "empty"] {
+        let replay = || program().arg("replay").arg(tapes.join(format!("{side}-node.tape"))).output().unwrap().stdout;
+        std::fs::write(folder.path().join(side), if side == "empty" { Vec::new() } else { replay() }).unwrap();
+        std::fs::write(folder.path().join(format!("{side}.failures")), "").unwrap();
+    }
+    let conclude = |files: &[&str]| {
+        read_conclusion(&PageProcess::spawn(program().current_dir(&folder).args(["page", "--journal"]).args(files)))
+    };
+    assert_eq!(conclude(&["server", "client"]), json!(["clear", "No problems", null]));
+    assert_eq!(conclude(&["client"]), json!(["incomplete", null, "node"]));
+    assert_eq!(conclude(&["server", "client", "empty"]), json!(["incomplete", null, "no-evidence"]));
+}
+
 #[test]
 fn concludes_from_the_records_and_reassures_only_without_a_gap() {
     let conclude = |backlog: String| {
         let daemon = FakeDaemon::start(backlog, String::new());
-        let page = PageProcess::open(&daemon);
-        let mut stream = TcpStream::connect(page.address).unwrap();
-        write!(stream, "GET {}feed HTTP/1.1\r\nhost: localhost\r\n\r\n", page.secret()).unwrap();
-        let line = BufReader::new(stream).lines().map(Result::unwrap).find(|line| line.starts_with("{\"concluded\""));
-        let concluded = serde_json::from_str::<Value>(&line.unwrap()).unwrap()["concluded"].clone();
-        json!([concluded["conclusion"], concluded["all_clear"], concluded["gaps"][0]["code"]])
+        read_conclusion(&PageProcess::open(&daemon))
     };
     let [good, bad] = [ROUTED, REJECTED].map(|flow| record(&flow) + "\n");
     assert_eq!(conclude(good.clone()), json!(["clear", "No problems", null]));

@@ -2,7 +2,7 @@
 
 use crate::client::{DaemonClient, parse_status};
 use crate::records::{
-    RecordSource, RecordStream, SourceLine, SourceState, StreamEnd, StreamItem, TimeQuestion, TimeRange,
+    OpenReports, RecordSource, RecordStream, SourceLine, SourceState, StreamEnd, StreamItem, TimeQuestion, TimeRange,
 };
 use futures_util::FutureExt;
 use hyper::body::{Body, Bytes, Frame};
@@ -43,6 +43,7 @@ struct FlowFeed {
     /// Whether the backlog and the first statuses are still to come.
     awaits: [bool; 2],
     has_problems: bool,
+    open: OpenReports,
     /// The latest conclusion that was sent.
     sent: Option<PageConclusion>,
 }
@@ -52,7 +53,7 @@ struct FlowFeed {
 struct PageConclusion {
     gaps: Vec<Gap>,
     conclusion: Code,
-    /// The words for flows that have no problem. Null if a gap may hide one.
+    /// The words for a view whose filter leaves no flow with a problem. Null if a gap may hide one.
     all_clear: Option<&'static str>,
     /// The nodes of the running daemons.
     nodes: Vec<String>,
@@ -85,7 +86,16 @@ pub(super) async fn stream_records(
             }
         });
     }
-    let mut feed = FlowFeed { source, stream, state, concludes, awaits, has_problems: false, sent: None };
+    let mut feed = FlowFeed {
+        source,
+        stream,
+        state,
+        concludes,
+        awaits,
+        has_problems: false,
+        open: OpenReports::default(),
+        sent: None,
+    };
     tokio::spawn(async move {
         let is_recorded = feed.source.is_recording();
         let error = match feed.send_chunks(&sender, statuses).await {
@@ -153,8 +163,9 @@ impl FlowFeed {
         self.state.add_line(line, TimeRange::ALL);
         if let Ok(Line::Record(record)) = &line.parsed {
             self.state.peers.add_record(record, TimeRange::ALL, |_| true);
+            self.open.settle(record);
+            self.has_problems |= record.traffic == "app" && record.has_problem() && !self.open.try_add(record);
         }
-        self.has_problems |= matches!(&line.parsed, Ok(Line::Record(own)) if own.traffic == "app" && own.has_problem());
         // Only this server may write a conclusion.
         let is_forged = self.concludes && line.text.starts_with(r#"{"concluded""#);
         chunk.push_str(if is_forged { "" } else { &line.text });
@@ -190,7 +201,7 @@ impl FlowFeed {
         coverage.extend(state.find_other_nodes(source, question.range));
         let concluded = PageConclusion {
             gaps: coverage.gaps(),
-            conclusion: coverage.conclude(self.has_problems).code(),
+            conclusion: coverage.conclude(self.has_problems || !self.open.is_empty()).code(),
             all_clear: if let Conclusion::Clear(clear) = coverage.conclude(false) {
                 Some(reassure(clear))
             } else {

@@ -90,3 +90,13 @@ fn the_suggested_time_range_closes_the_gap_and_has_the_last_record() {
     let flags = answer["gaps"][0]["remedy"].as_str().unwrap().strip_prefix("ask with ").unwrap();
     guard(&journal, flags).assert(0, &["no problems in 119 application flows"]);
 }
+
+#[test]
+fn the_report_of_the_client_settles_that_of_the_server() {
+    let [client, server] = two_tapes("control");
+    for (tapes, status, conclusion) in [("c s", 0, "clear"), ("s c", 0, "clear"), ("s", 1, "problems")] {
+        let args = format!("observe --tape {tapes} --fail-on undetermined --allow-gaps node -o json --summary");
+        let printed = run_command(&[("c", &client), ("s", &server)], &args);
+        assert_eq!((printed.status, &parse(&printed)["conclusion"]), (status, &conclusion.into()), "{tapes}");
+    }
+}

@@ -1,0 +1,50 @@
+//! Keeps undetermined reports until another report of their connection has a verdict.
+//!
+//! The server's node rarely knows the address that the client called, so its report of a healthy call is undetermined.
+
+use std::collections::BTreeMap;
+use tracer_api::{Candidate, Record};
+use tracer_istio::verdict::Class;
+use tracer_recording::lines::SeenLines;
+
+/// The largest number of reports that wait. Further ones count as problems.
+const MAX_OPEN: usize = 100_000;
+
+#[derive(Debug, Default)]
+pub(crate) struct OpenReports {
+    /// The candidates of the undetermined reports, by their handshake.
+    open: BTreeMap<String, Vec<Candidate>>,
+    /// The handshakes of the reports without a problem.
+    settled: SeenLines,
+}
+
+impl OpenReports {
+    /// Settles the other reports of a record's connection, if the record has a verdict and no problem.
+    pub(crate) fn settle(&mut self, record: &Record) {
+        let is_healthy = !record.has_problem() && record.class != Class::Undetermined.code();
+        if let Some(handshake) = record.handshake.as_deref().filter(|_| is_healthy) {
+            self.open.remove(handshake);
+            self.settled.insert(handshake.as_bytes());
+        }
+    }
+
+    /// Takes a record with a problem. Returns `false` if no other report can settle that problem.
+    pub(crate) fn try_add(&mut self, record: &Record) -> bool {
+        let Record { class, symptom, failure, revises, repeated, handshake, candidates, .. } = record;
+        let is_open = class == Class::Undetermined.code() && symptom.is_none() && failure.is_none();
+        let can_wait = is_open && revises.is_none() && repeated.is_none() && self.open.len() < MAX_OPEN;
+        let Some(handshake) = handshake.as_deref().filter(|_| can_wait) else { return false };
+        if !self.settled.contains(handshake.as_bytes()) {
+            self.open.entry(handshake.to_owned()).or_default().extend_from_slice(candidates);
+        }
+        true
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    pub(crate) fn candidates(&self) -> impl Iterator<Item = &Candidate> {
+        self.open.values().flatten()
+    }
+}
