@@ -15,6 +15,7 @@ mod peers;
 mod source_state;
 mod stdin_copy;
 mod store;
+pub(crate) mod tape_answers;
 mod tape_stream;
 mod time_spans;
 

@@ -38,7 +38,6 @@ use socket::{CgroupOwner, ConntrackFull, DropCount, DroppedSegment, KernelEvent,
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
-use tracer_istio::fix::{Fix, RejectedCall};
 use tracer_istio::former_endpoints::FormerEndpoints;
 use tracer_istio::mesh::facts::{Delta, Kind};
 use tracer_istio::mesh::index::{ConfigHistory, FactRequest, Index};
@@ -279,11 +278,6 @@ impl Engine {
     /// Returns the facts for a simulation that tries changes. It must leave them as they were.
     pub fn index_mut(&mut self) -> &mut Index {
         &mut self.index
-    }
-
-    /// Finds the objects that together repair all these calls. The facts stay unchanged.
-    pub fn fix(&mut self, calls: &[RejectedCall<'_>]) -> Fix {
-        tracer_istio::fix::find_fix(&mut self.index, calls)
     }
 
     fn apply_socket_event(&mut self, event: &SocketEvent, emit: &mut impl FnMut(Record)) {

@@ -1,13 +1,15 @@
 //! Answers to the questions that need the facts. A daemon gives them from its facts, and a client from those of a tape.
 
 use std::collections::BTreeSet;
-use tracer_api::{FailedCall, Fixes, NameQuery, PodPlaces, Refusal};
+use tracer_api::{ExplainAnswer, FailedCall, Fixes, NameQuery, Origin, PodPlaces, Refusal};
+use tracer_engine::explain::explain_flow;
+use tracer_engine::record::FlowRecord;
 use tracer_istio::explain::{add_new, find_caveats, find_fact_caveats};
-use tracer_istio::fix::{RejectedCall, find_fix};
+use tracer_istio::fix::{CallEvidence, RejectedCall, find_fix};
 use tracer_istio::mesh::facts::{Enrolment, Kind, ObjectKey, Pod};
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::Ktime;
-use tracer_istio::verdict::{Cause, Reason};
+use tracer_istio::verdict::{CandidateReason, Cause, Reason, Symptom};
 use tracer_istio::walk;
 use tracer_istio::walk::outcome::{Call, Caveat};
 
@@ -16,6 +18,32 @@ use tracer_istio::walk::outcome::{Call, Caveat};
 const FIXABLE_CALLS: usize = 128;
 /// The maximum number of names in one question.
 const MAX_NAMES: usize = 16;
+
+/// Explains a flow or a failure with the current facts.
+pub fn explain(index: &mut Index, flow: &FlowRecord, origin: &Origin) -> ExplainAnswer {
+    // `explain_flow` reports changed facts if the simulation repeats none of the remaining outcomes. That proves
+    // nothing for an outcome that no simulation has.
+    let mut flow = flow.clone();
+    let has_calls = !flow.simulation.calls.is_empty();
+    flow.simulation.remaining.retain(|outcome| has_calls && is_predictable(outcome.reason, outcome.cause));
+    let answer = ExplainAnswer::for_flow(&explain_flow(index, &flow), &flow, origin);
+    // A change of the route does not repair the application's own error.
+    if answer.patch.is_some() || flow.symptom == Some(Symptom::ApplicationError) {
+        return answer;
+    }
+    let rejected = match &flow.simulation.calls[..] {
+        [call] => flow.reason_to_repair().map(|CandidateReason { reason, cause }| RejectedCall {
+            call,
+            reason,
+            cause,
+            as_of: flow.simulation.as_of,
+            evidence: CallEvidence::default(),
+        }),
+        _ => None,
+    };
+    let rejected = rejected.map(|rejected| RejectedCall { evidence: FailedCall::find_evidence(&flow), ..rejected });
+    answer.with_fix(&find_fix(index, rejected.as_slice()))
+}
 
 /// Finds fixes for these calls. The daemon of any node may have reported the calls.
 pub fn find_fixes(index: &mut Index, calls: &[FailedCall], as_of: Ktime) -> Result<Fixes, Refusal> {
@@ -51,7 +79,7 @@ fn find_route_caveats(index: &Index, call: &Call, as_of: Ktime) -> Vec<Caveat> {
 }
 
 /// Returns whether the facts alone lead to this reason. The other reasons need evidence from the kernel.
-pub fn is_predictable(reason: Reason, cause: Option<Cause>) -> bool {
+fn is_predictable(reason: Reason, cause: Option<Cause>) -> bool {
     reason.is_predictable() && cause.is_none_or(Cause::is_predictable)
 }
 

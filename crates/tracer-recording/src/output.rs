@@ -64,6 +64,10 @@ impl OutputRecord {
         }
     }
 
+    pub fn origin(&self) -> &Origin {
+        &self.origin
+    }
+
     /// Returns the id that the record has in its line.
     pub fn id(&self) -> Option<String> {
         self.flow().map(|flow| self.origin.record_id(flow.id))

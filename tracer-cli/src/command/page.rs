@@ -7,7 +7,7 @@ mod flow_feed;
 
 use super::impact::{ImpactSource, impact_of_text};
 use crate::client::{self, DaemonClient};
-use crate::records::RecordSource;
+use crate::records::{RecordSource, tape_answers};
 use anyhow::anyhow;
 use flow_feed::{RecordBody, stream_records};
 use http_body_util::{BodyExt, Either, Full, Limited};
@@ -21,6 +21,7 @@ use std::convert::Infallible;
 use std::fmt::{self, Write as _};
 use std::io::Write;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
@@ -158,7 +159,7 @@ impl PageServer {
             return full_response(StatusCode::OK, media_type, *content);
         }
         if let Some(groups) = path.strip_prefix("fixes/").and_then(parse_groups) {
-            return self.fixes(&groups).await;
+            return self.fixes(groups).await;
         }
         match (path, path.strip_prefix("explain/")) {
             ("flows" | "feed", _) => match stream_records(&self.source, self.daemons.clone(), path == "feed").await {
@@ -166,7 +167,7 @@ impl PageServer {
                 Err(error) => error_response(&error),
             },
             ("status", _) => self.status().await,
-            (_, Some(id)) if is_flow_id(id) => self.explain(id).await,
+            (_, Some(id)) if is_flow_id(id) => self.explain(id.to_owned()).await,
             _ => full_response(StatusCode::NOT_FOUND, PLAIN_TEXT, "not found\n"),
         }
     }
@@ -183,11 +184,32 @@ impl PageServer {
 
     /// Returns one line for each group of flow ids, with the fix for that group. The fixes of all groups can be applied
     /// together.
-    async fn fixes(&self, groups: &[Vec<String>]) -> Response<PageBody> {
-        let Some(daemons) = &self.daemons else { return error_response(&client::no_daemon()) };
-        let reports = daemons.fix_flows(groups, &self.source.cluster_flags()).await;
-        let lines = reports.iter().map(|report| report.to_line().to_string());
-        full_response(StatusCode::OK, JSON_LINES, lines.collect::<String>())
+    async fn fixes(&self, groups: Vec<Vec<String>>) -> Response<PageBody> {
+        let reports = match &self.daemons {
+            Some(daemons) => Ok(daemons.fix_flows(&groups, &self.source.cluster_flags()).await),
+            None => self.ask_tapes(move |paths| tape_answers::fix_flows(paths, &groups)).await,
+        };
+        match reports {
+            Ok(reports) => {
+                let lines = reports.iter().map(|report| report.to_line().to_string());
+                full_response(StatusCode::OK, JSON_LINES, lines.collect::<String>())
+            }
+            Err(error) => error_response(&error),
+        }
+    }
+
+    /// Replays the tapes on another thread, for one question at a time. Fails for recordings without facts.
+    async fn ask_tapes<T: Send + 'static>(
+        &self,
+        ask: impl FnOnce(&[PathBuf]) -> Result<T, CommandError> + Send + 'static,
+    ) -> Result<T, CommandError> {
+        let RecordSource::Tape(paths) = self.source.clone() else { return Err(client::no_daemon()) };
+        let turn = Arc::clone(&self.impact).lock_owned().await;
+        let answer = tokio::task::spawn_blocking(move || {
+            let _turn = turn;
+            ask(&paths)
+        });
+        answer.await.map_err(CommandError::unavailable).flatten()
     }
 
     /// Returns the impact of the manifests in a request. Objects without a namespace belong to `namespace`.
@@ -210,9 +232,12 @@ impl PageServer {
         }
     }
 
-    async fn explain(&self, id: &str) -> Response<PageBody> {
-        let Some(daemons) = &self.daemons else { return error_response(&client::no_daemon()) };
-        match daemons.explain_flow(id).await {
+    async fn explain(&self, id: String) -> Response<PageBody> {
+        let answer = match &self.daemons {
+            Some(daemons) => daemons.explain_flow(&id).await,
+            None => self.ask_tapes(move |paths| tape_answers::explain_flow(paths, &id)).await,
+        };
+        match answer {
             Ok(mut answer) => {
                 answer.commands = answer.plan.commands(&self.source.cluster_flags());
                 full_response(StatusCode::OK, JSON, answer.to_line().to_string())

@@ -25,7 +25,7 @@ pub use subject::Subject;
 use super::text::count;
 use super::{AnswerFormat, ClassGuard};
 use crate::client::DaemonClient;
-use crate::records::{JournalIndex, RecordSource, TimeQuestion, TimeRange};
+use crate::records::{JournalIndex, RecordSource, TimeQuestion, TimeRange, tape_answers};
 use anyhow::anyhow;
 use jiff::{SignedDuration, Timestamp};
 use search::SearchedSource;
@@ -237,7 +237,7 @@ async fn add_fixes(
     let groups: Vec<_> = fixable.iter().map(|problem| newest_first(problem)).collect();
     let reports = match (daemons, source) {
         (Some(daemons), _) => daemons.fix_flows(&groups, &source.cluster_flags()).await,
-        (None, RecordSource::Tape(paths)) => tapes::fix_flows(paths, &groups)?,
+        (None, RecordSource::Tape(paths)) => tape_answers::fix_flows(paths, &groups)?,
         (None, _) => {
             let why =
                 "records have no facts; ask the running daemon, or use `mesh-tracer explain` with --facts or --kube";

@@ -122,6 +122,16 @@ fn returns_a_fix_for_each_group_of_flows() {
 }
 
 #[test]
+fn finds_patches_with_the_facts_of_a_tape() {
+    let tape = Path::new(env!("CARGO_MANIFEST_DIR")).join("../testing/data/released/7e8ff8f2/format-4.tape");
+    let page = PageProcess::spawn(Command::new(env!("CARGO_BIN_EXE_mesh-tracer")).args(["page", "--tape"]).arg(tape));
+    for route in ["fixes", "explain"] {
+        let response = get(&page, &format!("{}{route}/node-1-1a2bb734011-13", page.secret()));
+        assert!(response.starts_with("HTTP/1.1 200") && response.contains(r#""commands":["kubectl "#), "{response}");
+    }
+}
+
+#[test]
 fn evaluates_a_manifest_with_the_connections_of_a_tape() {
     let page = PageProcess::open_tape("basic");
     let (head, answer) = evaluate(&page, STRICT);

@@ -1,39 +1,9 @@
 //! Answers to the socket's questions that need the facts. They run on the engine's thread.
 
-use tracer_api::{ExplainAnswer, FailedCall, JsonLine, Origin};
+use tracer_api::{FailedCall, JsonLine};
 use tracer_engine::Engine;
-use tracer_engine::explain::explain_flow;
-use tracer_engine::record::FlowRecord;
-use tracer_istio::fix::{CallEvidence, RejectedCall};
 use tracer_istio::net::Ktime;
-use tracer_istio::verdict::{CandidateReason, Symptom};
-use tracer_recording::answers::{self, is_predictable};
-
-/// Explains a flow or a failure with the current facts.
-pub(super) fn explain(engine: &mut Engine, flow: &FlowRecord, origin: &Origin) -> ExplainAnswer {
-    // `explain_flow` reports changed facts if the simulation repeats none of the remaining outcomes. That proves
-    // nothing for an outcome that no simulation has.
-    let mut flow = flow.clone();
-    let has_calls = !flow.simulation.calls.is_empty();
-    flow.simulation.remaining.retain(|outcome| has_calls && is_predictable(outcome.reason, outcome.cause));
-    let answer = ExplainAnswer::for_flow(&explain_flow(engine.index(), &flow), &flow, origin);
-    // A change of the route does not repair the application's own error.
-    if answer.patch.is_some() || flow.symptom == Some(Symptom::ApplicationError) {
-        return answer;
-    }
-    let rejected = match &flow.simulation.calls[..] {
-        [call] => flow.reason_to_repair().map(|CandidateReason { reason, cause }| RejectedCall {
-            call,
-            reason,
-            cause,
-            as_of: flow.simulation.as_of,
-            evidence: CallEvidence::default(),
-        }),
-        _ => None,
-    };
-    let rejected = rejected.map(|rejected| RejectedCall { evidence: FailedCall::find_evidence(&flow), ..rejected });
-    answer.with_fix(&engine.fix(rejected.as_slice()))
-}
+use tracer_recording::answers;
 
 /// Finds fixes for these calls, with the current facts. The daemon of any node may have reported the calls.
 pub(super) fn find_fixes(engine: &mut Engine, calls: &[FailedCall], as_of: Ktime) -> JsonLine {
@@ -45,7 +15,9 @@ pub(super) fn find_fixes(engine: &mut Engine, calls: &[FailedCall], as_of: Ktime
 mod tests {
     use super::*;
     use crate::recorded_flows::{recorded_flows, to_failure};
+    use tracer_api::Origin;
     use tracer_engine::EngineConfig;
+    use tracer_engine::record::FlowRecord;
     use tracer_istio::fix::{Fix, ObjectChange};
     use tracer_istio::mesh::facts::{self, Fact, Labels, ObjectKey, Service, ServiceKind};
     use tracer_istio::verdict::{CandidateReason, Class, Reason};
@@ -96,7 +68,7 @@ mod tests {
         failure.simulation.calls.clear();
         failure.simulation.remaining.push(CandidateReason { reason: Reason::ServiceVip, cause: None });
         let origin = Origin { node: "n1".into(), started: jiff::Timestamp::UNIX_EPOCH };
-        let answer = explain(&mut Engine::new(EngineConfig::default()), &failure, &origin);
+        let answer = answers::explain(Engine::new(EngineConfig::default()).index_mut(), &failure, &origin);
         assert_eq!(answer.reason.as_deref(), Some("keep-alive-race"));
         assert!(answer.explanation.ends_with("It was idle for 50 ms."), "{}", answer.explanation);
         assert!(answer.patch.unwrap().contains("kind: Service") && answer.commands.len() == 1);

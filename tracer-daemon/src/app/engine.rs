@@ -30,7 +30,7 @@ use tracer_istio::mesh::index::{FactRequest, Index};
 use tracer_istio::net::Ktime;
 use tracer_objects::{ClusterChange, Relist};
 use tracer_recording::aggregate::{Emit, FlowAggregator};
-use tracer_recording::answers::locate_pods;
+use tracer_recording::answers::{explain, locate_pods};
 use tracer_recording::inventory::SharedInventory;
 use tracer_recording::output::OutputRecord;
 use tracer_recording::tape::{TapeInput, TapeRecorder};
@@ -207,7 +207,7 @@ impl EngineThread {
         self.engine.index().take_requests();
         let answer = match &postponed.question {
             EngineQuestion::Explain(record) => {
-                record.flow().map(|flow| answers::explain(&mut self.engine, flow, self.sinks.origin()).to_line())
+                record.flow().map(|flow| explain(self.engine.index_mut(), flow, self.sinks.origin()).to_line())
             }
             EngineQuestion::Fix(calls) => Some(answers::find_fixes(&mut self.engine, calls, self.latest)),
             EngineQuestion::Locate(names) => Some(locate_pods(self.engine.index(), names).to_line()),
