@@ -69,5 +69,8 @@ fn report_fix(fixes: &Fixes, calls: &[usize], cluster: &ClusterFlags) -> FixRepo
             "the patch does not repair {left} of the {all} listed calls; run `mesh-tracer explain` for them"
         ));
     }
-    FixReport { fix: fixes.for_calls(calls, cluster), advice: fixes.advice_for_calls(calls), limits, unknown: None }
+    let fix = fixes.for_calls(calls, cluster);
+    // The failure itself was observed, so only a patch can have gaps.
+    limits.gaps.take_if(|_| fix.commands.is_empty());
+    FixReport { fix, advice: fixes.advice_for_calls(calls), limits, unknown: None }
 }

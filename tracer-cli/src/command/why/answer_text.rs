@@ -222,19 +222,22 @@ impl<'w> AnswerWriter<'w> {
     }
 
     fn write_caveats(&mut self, problem: &'w Problem, out: &mut String) -> fmt::Result {
+        if problem.is_over() && !needs_commands(problem) && self.detail != Detail::All {
+            return Ok(());
+        }
         let FixLimits { caveats, gaps, changed_facts } = &problem.limits;
         // The state of such a problem already says that the facts have changed.
         let is_stated = problem.is_over() || problem.only_open_connections;
-        let is_new = |caveat: &&String| {
-            if changed_facts.as_ref() == Some(caveat) { !is_stated } else { !self.written.contains(caveat.as_str()) }
-        };
-        let caveats: Vec<&String> = caveats.iter().filter(is_new).collect();
-        let (caveats, left) = self.limit(&caveats);
-        for caveat in caveats {
-            self.written.insert(caveat);
-            let gap = gaps.iter().flatten().find(|gap| gap.says == **caveat);
-            let text = gap.map_or_else(|| format!("Note: {caveat}"), ToString::to_string);
-            write_wrapped(&text, "   ", self.columns, None, out)?;
+        let notes = caveats.iter().filter(|caveat| !is_stated || changed_facts.as_ref() != Some(caveat));
+        let gaps = gaps.iter().flatten().map(|gap| (&gap.says, gap.to_string()));
+        let mut listed = self.written.clone();
+        listed.retain(|text| Some(*text) != changed_facts.as_deref());
+        let lines = gaps.chain(notes.map(|note| (note, format!("Note: {note}"))));
+        let lines: Vec<_> = lines.filter(|(caveat, _)| listed.insert(caveat.as_str())).collect();
+        let (lines, left) = self.limit(&lines);
+        for (caveat, text) in lines {
+            self.written.insert(caveat.as_str());
+            write_wrapped(text, "   ", self.columns, None, out)?;
         }
         if left > 0 {
             writeln!(out, "   {DIM}and {} with --details{DIM:#}", count(left as u64, "more note"))?;

@@ -100,3 +100,11 @@ fn the_report_of_the_client_settles_that_of_the_server() {
         assert_eq!((printed.status, &parse(&printed)["conclusion"]), (status, &conclusion.into()), "{tapes}");
     }
 }
+
+#[test]
+fn a_problem_without_a_patch_has_no_gap_of_the_simulation() {
+    let ask = |args| ask_tape("apps/etcd-chart/working/node.tape", args).out;
+    let (short, long) = (ask("why"), ask("why --details"));
+    assert!(short.contains("This has stopped") && !short.contains("EnvoyFilter"), "{short}");
+    assert!(long.contains("Note: EnvoyFilter istio-system/alpn") && !long.contains("gap ("), "{long}");
+}
