@@ -133,7 +133,7 @@ pub(super) async fn impact_of_text(
 
 async fn read_input(source: &ImpactSource, namespace: &str) -> Result<ImpactInput, CommandError> {
     let ImpactSource { connections, facts, own_cluster, istio } = source;
-    let (seen, tape_facts) = connections::read_connections(connections).await?;
+    let (mut seen, tape_facts) = connections::read_connections(connections).await?;
     let (mut index, as_of, left_out, input_gaps, assumed) = match (tape_facts, facts) {
         (Some((index, as_of)), None) => (index, as_of, Vec::new(), InputGaps::default(), Assumptions::default()),
         (_, facts) => {
@@ -147,6 +147,7 @@ async fn read_input(source: &ImpactSource, namespace: &str) -> Result<ImpactInpu
             (index, NOW, left_out, input_gaps, assumed)
         }
     };
+    seen.add_places(&index);
     // A client may have no pod in the facts any more, for example a CronJob between two runs. The inventory has kept a
     // copy of one of its pods, so add this copy to the facts.
     restore_ended_pods(&mut index, seen.inventory.lock().client_pods(), as_of);

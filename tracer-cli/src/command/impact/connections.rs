@@ -3,20 +3,22 @@
 use super::ConnectionSource;
 use super::groups::{EvaluatedConnection, name_some};
 use crate::client::{self, AllNodesClient, AnswerLines, DaemonClient, NODE_TIMEOUT, describe_timeout};
-use crate::records::{RecordSource, RecordStream, StreamItem, find_empty_journals, open_tapes};
+use crate::records::{RecordSource, RecordStream, StreamItem, TimeRange, find_empty_journals, list_nodes, open_tapes};
 use anyhow::anyhow;
 use futures_util::StreamExt;
 use jiff::Timestamp;
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::path::PathBuf;
 use tracer_api::{Backlog, Coverage, Gap, ImpactBasis, InventoryHeader, Line, Loss, ObserveRequest, Record, Request};
 use tracer_engine::record::{Reporter, VerdictScope};
 use tracer_istio::gap::GapKind;
 use tracer_istio::impact::{DistinctConnection, Peer};
+use tracer_istio::mesh::facts::{Enrolment, Kind};
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::{Ktime, Name};
 use tracer_istio::verdict::{Class, Security};
 use tracer_kube::fleet::FleetMember;
+use tracer_objects::derive::ASSUMED_NODES;
 use tracer_program::exit::CommandError;
 use tracer_recording::inventory::file::{InventoryReader, read_file};
 use tracer_recording::inventory::{ConnectionStats, Inventory, SharedInventory};
@@ -33,6 +35,10 @@ pub(super) struct SeenConnections {
     /// Whether all nodes were read. If so, every connection that a pod opened has a report from the node of that pod.
     has_all_nodes: bool,
     nodes: BTreeSet<Name>,
+    /// The times that the tapes or the inventories of each node cover.
+    spans: BTreeMap<Name, Vec<TimeRange>>,
+    /// The places of the pods in the facts.
+    places: BTreeSet<PodPlace>,
     since: Option<Timestamp>,
     until: Option<Timestamp>,
     evicted: u64,
@@ -43,6 +49,15 @@ pub(super) struct SeenConnections {
     without_payload: u64,
     /// The working connections among these records.
     unusable: BTreeSet<UnusableRecord>,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct PodPlace {
+    node: Name,
+    namespace: Name,
+    workload: Name,
+    is_in_mesh: bool,
+    is_gone: bool,
 }
 
 /// A connection that cannot be simulated, because its record lacks the client's first bytes.
@@ -117,6 +132,8 @@ impl SeenConnections {
             inventory: SharedInventory::new(Inventory::new(usize::MAX, Timestamp::MAX)),
             has_all_nodes: false,
             nodes: BTreeSet::new(),
+            spans: BTreeMap::new(),
+            places: BTreeSet::new(),
             since: None,
             until: None,
             evicted: 0,
@@ -222,6 +239,7 @@ impl SeenConnections {
                 }
                 ReplayItem::End(tape, facts, as_of) => {
                     self.add_tape(&tape);
+                    self.add_places(&facts);
                     let end = tape.span.map(|(_, end)| end);
                     if newest.as_ref().is_none_or(|(known, _)| *known < end) {
                         newest = Some((end, (*facts, as_of)));
@@ -232,7 +250,9 @@ impl SeenConnections {
         Ok(newest.map(|(_, facts)| facts))
     }
 
-    fn add_tape(&mut self, PlayedTape { file, header, counts, cut, damage, .. }: &PlayedTape) {
+    fn add_tape(&mut self, PlayedTape { file, header, counts, cut, damage, span, .. }: &PlayedTape) {
+        let spans = self.spans.entry(header.node.as_str().into()).or_default();
+        spans.extend(span.map(|(since, until)| TimeRange { since, until }));
         self.nodes.insert(header.node.as_str().into());
         if let Some(error) = damage {
             self.add_gap(GapKind::LinesSkipped, format!("{file}: {error}"));
@@ -249,6 +269,7 @@ impl SeenConnections {
 
     fn add_header(&mut self, InventoryHeader { node, since, until, evicted, .. }: &InventoryHeader) {
         self.nodes.insert(node.clone());
+        self.spans.entry(node.clone()).or_default().push(TimeRange { since: *since, until: *until });
         self.evicted += evicted;
         self.add_time(*since, *until);
     }
@@ -262,10 +283,64 @@ impl SeenConnections {
         self.gaps.push(Gap::new(kind, says));
     }
 
+    /// Notes where the facts have pods. That shows which nodes the sources lack.
+    pub(super) fn add_places(&mut self, index: &Index) {
+        if self.has_all_nodes || self.lacks_nodes {
+            return;
+        }
+        let keys = index.keys(Kind::Pod);
+        let pods = keys.iter().filter_map(|key| index.known_pod(key));
+        let pods = pods.filter(|pod| !pod.node.is_empty() && !ASSUMED_NODES.contains(&pod.node.as_str()));
+        self.places.extend(pods.map(|pod| PodPlace {
+            node: pod.node.clone(),
+            namespace: pod.key.namespace.clone(),
+            workload: pod.workload.name.clone(),
+            is_in_mesh: *pod.enrolment != Enrolment::None,
+            is_gone: pod.gone,
+        }));
+    }
+
+    /// Returns a test for whether the nodes of all pods of a client were read, for the time of a connection.
+    fn find_watched_clients(&self) -> impl Fn(&Peer, &ConnectionStats) -> bool {
+        let mut nodes: HashMap<(Name, Name), Vec<&Name>> = HashMap::new();
+        for PodPlace { node, namespace, workload, .. } in self.places.iter().filter(|_| self.spans.len() > 1) {
+            nodes.entry((namespace.clone(), workload.clone())).or_default().push(node);
+        }
+        move |client, stats| {
+            let Peer::Workload { namespace, workload, .. } = client else { return false };
+            let covers = |span: &TimeRange| {
+                (span.since.as_second()..=span.until.as_second()).contains(&stats.last().as_second())
+            };
+            let is_read = |node: &&Name| self.spans.get(*node).is_some_and(|spans| spans.iter().any(covers));
+            nodes.get(&(namespace.clone(), workload.name.clone())).is_some_and(|nodes| nodes.iter().all(is_read))
+        }
+    }
+
+    /// Returns a gap for the nodes that were not read, if the calls of their pods could change the answer.
+    fn find_missing_nodes(&self, bears: impl Fn(&UnusableRecord) -> bool) -> Option<Gap> {
+        // In a cluster of one node, the daemon may have another name for it.
+        if self.nodes.is_empty() || self.places.first()?.node == self.places.last()?.node {
+            return None;
+        }
+        // Every node has pods outside the mesh. They count only if their namespace has a seen connection.
+        let inventory = self.inventory.lock();
+        let seen: HashSet<Name> =
+            inventory.iter().flat_map(|(own, ..)| [own.client.namespace(), own.server.namespace()]).collect();
+        let is_missing = |PodPlace { node, namespace, is_in_mesh, is_gone, .. }: &&PodPlace| {
+            let unseen_call =
+                UnusableRecord { client: None, server_namespace: Some(namespace.clone()), has_mutual_tls: false };
+            !is_gone && !self.nodes.contains(node) && (*is_in_mesh || seen.contains(namespace)) && bears(&unseen_call)
+        };
+        let mut missing: Vec<&str> = self.places.iter().filter(is_missing).map(|place| place.node.as_str()).collect();
+        missing.dedup();
+        let says = format!("the connections of {} are missing, where pods of this question run", list_nodes(&missing));
+        (!missing.is_empty()).then(|| Gap::new(GapKind::Node, says))
+    }
+
     /// Returns the distinct connections.
     ///
     /// A connection may have two reports: one from the client's node and one from the server's node. The first is
-    /// better, because only the client's node knows which address the client connected to. If all nodes were read, the
+    /// better, because only the client's node knows which address the client connected to. If its nodes were read, the
     /// second report is dropped. Otherwise both are used, and the connection can count twice.
     pub(super) fn merge_reports(&self) -> Vec<SeenConnection> {
         let mut traced_clients: HashSet<Peer> = HashSet::new();
@@ -279,15 +354,18 @@ impl SeenConnections {
                 by_destination.push((connection, *stats));
             }
         }
+        let is_watched = self.find_watched_clients();
         for (connection, stats) in by_destination {
             // The two reports of one connection may name different servers. For example, the client's node names a
             // Service, and the server's node names the pod behind it. Such reports cannot be matched, so the connection
             // would count twice. To avoid this, skip the report of the server's node if any connection of this client
             // was reported from the client's side.
             //
-            // Skipping is safe only if all nodes were read. A client is a whole workload here, and one of its pods may
+            // Skipping is safe only if the client's nodes were read. A client is a whole workload, and a pod of it may
             // run on a node that was not read. For that pod's connections, only the server's node has a report.
-            if self.has_all_nodes && traced_clients.contains(&connection.client) {
+            if (self.has_all_nodes || is_watched(&connection.client, &stats))
+                && traced_clients.contains(&connection.client)
+            {
                 continue;
             }
             match merged.get_mut(&connection) {
@@ -326,14 +404,16 @@ impl SeenConnections {
             let text = "records without the client's first bytes are left out: they are from the destination's node, \
                         or from an older version";
             coverage.add_note(GapKind::FirstBytes, format!("{} {text}", self.without_payload));
-            coverage.extend(self.find_unused_calls(bears));
+            coverage.extend(self.find_unused_calls(&bears));
         }
         if self.evicted > 0 {
             let says =
                 format!("{} connections are missing, because they were evicted from a full inventory", self.evicted);
             coverage.add(Gap::new(GapKind::Evicted, says));
         }
-        if !self.has_all_nodes && !self.lacks_nodes {
+        if let Some(gap) = self.find_missing_nodes(bears) {
+            coverage.add(gap);
+        } else if !self.has_all_nodes && !self.lacks_nodes {
             let says =
                 "connections between pods of other nodes may be missing; `impact -A` reads the daemons of all nodes";
             coverage.add_note(GapKind::Node, says);

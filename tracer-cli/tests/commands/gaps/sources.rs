@@ -108,3 +108,20 @@ fn a_problem_without_a_patch_has_no_gap_of_the_simulation() {
     assert!(short.contains("This has stopped") && !short.contains("EnvoyFilter"), "{short}");
     assert!(long.contains("Note: EnvoyFilter istio-system/alpn") && !long.contains("gap ("), "{long}");
 }
+
+#[test]
+fn impact_needs_the_nodes_of_its_question_and_counts_their_flows_once() {
+    let [client, server] = two_tapes("control");
+    let route =
+        super::istio("VirtualService", "server", "{hosts: [server], http: [{route: [{destination: {host: server}}]}]}")
+            .replace("shop", "control-run50820");
+    let files = [("c", &client[..]), ("s", &server), ("route.yaml", route.as_bytes())];
+    for question in ["--strict", "--network-policies control-run50820", "-f route.yaml"] {
+        for (tapes, lacks_node) in [("c", true), ("s", true), ("c s", false)] {
+            let printed = run_command(&files, &format!("impact {question} --tape {tapes} -o json"));
+            let answer = parse(&printed);
+            let found = (printed.status, gap_codes(&answer).contains(&"node"), &answer["basis"]["flows"]);
+            assert_eq!(found, (lacks_node.into(), lacks_node, &3.into()), "{question}, {tapes}: {answer}");
+        }
+    }
+}
