@@ -248,6 +248,18 @@ impl Inventory {
         }
     }
 
+    /// Adds the connections of another inventory that `is_wanted` accepts, and the example pods that this one lacks.
+    pub fn add_inventory(&mut self, other: &Self, mut is_wanted: impl FnMut(&DistinctConnection, Reporter) -> bool) {
+        for (connection, reporter, stats) in other.iter().filter(|(own, reporter, _)| is_wanted(own, *reporter)) {
+            self.add(connection, reporter, *stats);
+        }
+        for (peer, client) in &other.clients {
+            if let Some(own) = self.clients.get_mut(peer).filter(|own| own.pod.is_none()) {
+                own.pod.clone_from(&client.pod);
+            }
+        }
+    }
+
     /// Removes connections whose last flow was more than 30 days before `now`.
     pub fn expire(&mut self, now: Timestamp) {
         let begin = now.checked_sub(LIFETIME).unwrap_or(Timestamp::MIN);

@@ -3,7 +3,6 @@
 //! The daemon writes these files and the client reads them, on any system. Every release reads the files of all earlier
 //! releases (`docs/releases.md`).
 
-mod decompressor;
 pub mod joined;
 pub mod lines;
 pub mod answers;

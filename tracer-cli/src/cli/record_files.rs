@@ -10,11 +10,11 @@ use std::path::Path;
 
 /// The commands that read records.
 const READERS: [&str; 5] = ["why", "observe", "page", "explain", "impact"];
-const FILE_FLAGS: [&str; 2] = ["--journal", "--tape"];
+const FILE_FLAGS: [&str; 3] = ["--journal", "--tape", "--inventory"];
 /// The flags that choose what a guard checks, and of which only the last value counts.
 const SINGLE_FLAGS: [&str; 5] = ["namespace", "socket", "store", "context", "kubeconfig"];
 
-/// Repeats `--journal` or `--tape` before each further file, as the shell writes them for `--journal node-*.jsonl`.
+/// Repeats one of `FILE_FLAGS` before each further file, as the shell writes them for `--journal node-*.jsonl`.
 ///
 /// The flags cannot take several values, because the name of a pod or the id of a flow may follow the file.
 pub(super) fn spread_files(args: Vec<OsString>, command: impl FnOnce() -> clap::Command) -> Vec<OsString> {

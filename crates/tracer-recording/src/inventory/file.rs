@@ -3,7 +3,8 @@
 //! evaluates.
 
 use super::{ConnectionKey, ConnectionStats, Inventory, InventoryClient, LastVerdict, SharedInventory};
-use crate::decompressor::Decompressor;
+use crate::joined::{JoinedParts, is_broken_end};
+use crate::lines::{read_line, trim_line};
 use jiff::Timestamp;
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
@@ -32,7 +33,7 @@ const CONNECTIONS_PER_LINE: usize = 128;
 /// The interval at which the file is written. A daemon that is killed loses the connections since the last write.
 const SAVE_INTERVAL: Duration = Duration::from_mins(5);
 /// The length of the longest line that is read, in bytes.
-const MAX_LINE: u64 = 1 << 20;
+const MAX_LINE: usize = 1 << 20;
 
 /// Reads the lines of an inventory, and adds their connections to an [`Inventory`].
 #[derive(Debug, Default)]
@@ -169,6 +170,9 @@ impl InventoryReader {
     /// Adds the connections of a line. The error describes what is wrong with the line.
     pub fn add_line(&mut self, line: &[u8], to: &mut Inventory) -> Result<(), String> {
         match InventoryLine::from_line(line).map_err(|error| describe_json_error(&error))? {
+            InventoryLine::Inventory(_) if self.header.is_some() => {
+                return Err("the inventory before it is incomplete".to_owned());
+            }
             InventoryLine::Inventory(header) => self.header = Some(header),
             InventoryLine::End(InventoryEnd { connections }) => self.has_end = connections == self.connections,
             InventoryLine::Client(client) => {
@@ -207,19 +211,46 @@ fn read_pod(pod: &serde_json::Value) -> Option<Pod> {
 /// Adds the connections of a plain or compressed file to the inventory `to`. After an error, the inventory keeps the
 /// connections that were read so far.
 pub fn read_file(path: &Path, to: &mut Inventory) -> Result<InventoryHeader, InventoryError> {
-    let mut lines = Decompressor::new(BufReader::new(File::open(path)?))?;
-    let (mut reader, mut line) = (InventoryReader::default(), Vec::new());
-    for number in 1_u64.. {
+    read_part(&mut BufReader::new(JoinedParts::new(File::open(path)?)), &mut 0, to)?.ok_or(InventoryError::Cut(0))
+}
+
+/// Returns each inventory of a file that may join several.
+pub fn read_joined_file(path: &Path) -> Result<Vec<(InventoryHeader, Inventory)>, InventoryError> {
+    let (mut lines, mut number, mut parts) = (BufReader::new(JoinedParts::new(File::open(path)?)), 0, Vec::new());
+    loop {
+        let mut part = Inventory::new(usize::MAX, Timestamp::MAX);
+        match read_part(&mut lines, &mut number, &mut part)? {
+            Some(header) => parts.push((header, part)),
+            None if parts.is_empty() => return Err(InventoryError::Cut(0)),
+            None => return Ok(parts),
+        }
+    }
+}
+
+/// Reads the next inventory, or returns `None` at the end of the file. `number` counts the lines that are not blank.
+fn read_part(
+    lines: &mut impl BufRead,
+    number: &mut u64,
+    to: &mut Inventory,
+) -> Result<Option<InventoryHeader>, InventoryError> {
+    let (mut reader, mut line, first) = (InventoryReader::default(), Vec::new(), *number);
+    while !reader.has_end {
         line.clear();
-        io::Read::take(&mut lines, MAX_LINE).read_until(b'\n', &mut line)?;
-        // A line of `MAX_LINE` bytes without a newline is too long, and `add_line` rejects it. A shorter line without a
-        // newline means that the file ends here. If the file is incomplete, `finish` returns an error.
-        if line.last() != Some(&b'\n') && (line.len() as u64) < MAX_LINE {
+        // A line of `MAX_LINE` bytes is too long, and `add_line` rejects it.
+        let is_whole = read_line(lines, MAX_LINE, &mut line)? || line.len() == MAX_LINE;
+        let text = trim_line(&line);
+        if !is_whole && text.is_empty() && *number == first {
+            return Ok(None);
+        }
+        if !is_whole || is_broken_end(text) {
             break;
         }
-        reader.add_line(&line, to).map_err(|why| InventoryError::Invalid { line: number, why })?;
+        if !text.is_empty() {
+            *number += 1;
+            reader.add_line(text, to).map_err(|why| InventoryError::Invalid { line: *number, why })?;
+        }
     }
-    reader.finish()
+    reader.finish().map(Some)
 }
 
 /// Replaces the file atomically, so that a crash during the write leaves the old file intact.

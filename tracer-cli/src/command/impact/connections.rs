@@ -7,6 +7,7 @@ use crate::records::{RecordSource, RecordStream, StreamItem, TimeRange, find_emp
 use anyhow::anyhow;
 use futures_util::StreamExt;
 use jiff::Timestamp;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::path::PathBuf;
 use tracer_api::{Backlog, Coverage, Gap, ImpactBasis, InventoryHeader, Line, Loss, ObserveRequest, Record, Request};
@@ -20,7 +21,7 @@ use tracer_istio::verdict::{Class, Security};
 use tracer_kube::fleet::FleetMember;
 use tracer_objects::derive::ASSUMED_NODES;
 use tracer_program::exit::CommandError;
-use tracer_recording::inventory::file::{InventoryReader, read_file};
+use tracer_recording::inventory::file::{InventoryReader, read_joined_file};
 use tracer_recording::inventory::{ConnectionStats, Inventory, SharedInventory};
 use tracer_recording::replay::{PlayedTape, ReplayItem};
 
@@ -145,9 +146,24 @@ impl SeenConnections {
     }
 
     fn read_files(&mut self, paths: &[PathBuf]) -> Result<(), CommandError> {
+        let mut parts = Vec::new();
         for path in paths {
-            let header = read_file(path, &mut self.inventory.lock());
-            self.add_header(&header.map_err(|error| CommandError::input(anyhow!("{}: {error}", path.display())))?);
+            let own = read_joined_file(path);
+            parts.extend(own.map_err(|error| CommandError::input(anyhow!("{}: {error}", path.display())))?);
+        }
+        parts.sort_by_key(|(header, _)| (header.node.clone(), Reverse(header.until)));
+        // Inventories of one node whose times overlap are copies of one file. The newest has the counts of the others.
+        for copies in parts.chunk_by(|(newer, _), (older, _)| newer.node == older.node && newer.since <= older.until) {
+            let mut known = HashSet::new();
+            for (position, (header, part)) in copies.iter().enumerate() {
+                self.inventory
+                    .lock()
+                    .add_inventory(part, |own, reporter| copies.len() == 1 || known.insert((own.clone(), reporter)));
+                self.add_header(&InventoryHeader {
+                    evicted: if position == 0 { header.evicted } else { 0 },
+                    ..header.clone()
+                });
+            }
         }
         Ok(())
     }

@@ -125,3 +125,21 @@ fn impact_needs_the_nodes_of_its_question_and_counts_their_flows_once() {
         }
     }
 }
+
+#[test]
+fn inventories_may_be_joined_and_repeated() {
+    let [one, facts] = ["released/7e8ff8f2/inventory", "released/cluster.yaml"].map(read_data);
+    let text = String::from_utf8(zstd::decode_all(&one[..]).unwrap()).unwrap();
+    let other = text.replacen("node-1", "node-2", 1);
+    let later = text.replacen(r#""until":"2026-12-28"#, r#""until":"2026-12-29"#, 1);
+    let ask = |second: &[u8], names: &str| {
+        let files = [("a", &one[..]), ("b", second), ("ab", &[&one[..], second].concat()), ("f.yaml", &facts)];
+        run_command(&files, &format!("impact --strict --facts f.yaml -o json --inventory {names}"))
+    };
+    let count = |second: &[u8], names| parse(&ask(second, names))["basis"]["flows"].as_u64().unwrap();
+    let flows = count(&one, "a");
+    for (second, times) in [(one.clone(), 1), (later.into(), 1), (gzip(other.as_bytes()), 2), (other.into(), 2)] {
+        assert_eq!([count(&second, "a b"), count(&second, "ab")], [times * flows; 2]);
+        ask(&second[..second.len() / 2], "ab").assert(2, &["the inventory is incomplete"]);
+    }
+}
