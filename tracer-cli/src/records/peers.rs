@@ -6,6 +6,7 @@ use jiff::Timestamp;
 use std::collections::{HashMap, HashSet};
 use std::hash::BuildHasher;
 use tracer_api::Record;
+use tracer_istio::verdict::Reason;
 
 /// The largest number of peers that are remembered.
 const MAX_PEERS: usize = 100_000;
@@ -30,6 +31,9 @@ impl RemotePeers {
         let is_delivered = record.security == "mutual-tls" && !record.has_problem();
         let leaves_node = is_delivered && has_leg("upstream") && !has_leg("inbound");
         if record.traffic == "app" {
+            self.add_server_pod(&record.into(), || {
+                has_leg("inbound") && record.reason.as_deref() != Some(Reason::HostBalanced.code())
+            });
             let bears = |server: Option<&str>| (server.is_none() || leaves_node) && bears(server);
             self.add(&record.into(), &record.reporter, record.time, range, bears);
         }
@@ -45,9 +49,19 @@ impl RemotePeers {
         bears: impl FnOnce(Option<&str>) -> bool,
     ) {
         if outline.traffic == "app" {
+            self.add_server_pod(&outline.names(), || {
+                line.contains(r#""kind":"inbound""#) && !line.contains(Reason::HostBalanced.code())
+            });
             let bears = |server: Option<&str>| bears(server) && (server.is_none() || outline.leaves_node(line));
             self.add(&outline.names(), outline.reporter, time, range, bears);
         }
+    }
+
+    /// Notes that the called pod runs on the reporting node, if its own sidecar accepted the call there. Such a pod may
+    /// be the client of a connection that is older than the daemon, and that only its server's end reports.
+    fn add_server_pod(&mut self, names: &RecordNames<'_>, has_accepted: impl FnOnce() -> bool) {
+        let pod = names.server.namespace.zip(names.server.pod).map(|pod| self.remote.hasher().hash_one(pod));
+        self.local.extend(pod.filter(|pod| !self.local.contains(pod) && has_accepted()));
     }
 
     fn add(

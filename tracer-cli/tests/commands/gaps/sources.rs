@@ -143,3 +143,12 @@ fn inventories_may_be_joined_and_repeated() {
         ask(&second[..second.len() / 2], "ab").assert(2, &["the inventory is incomplete"]);
     }
 }
+
+#[test]
+fn a_connection_that_is_older_than_the_daemon_shows_no_other_node() {
+    let files = [("a", &read_data("tapes/registry-only/expected.jsonl")[..])];
+    for command in ["why", "observe --summary"] {
+        let answer = parse(&run_command(&files, &format!("{command} --journal a -o json")));
+        assert!(!gap_codes(&answer).contains(&"node"), "{command}: {}", answer["gaps"]);
+    }
+}
