@@ -12,7 +12,7 @@ use std::path::Path;
 const READERS: [&str; 5] = ["why", "observe", "page", "explain", "impact"];
 const FILE_FLAGS: [&str; 3] = ["--journal", "--tape", "--inventory"];
 /// The flags that choose what a guard checks, and of which only the last value counts.
-const SINGLE_FLAGS: [&str; 5] = ["namespace", "socket", "store", "context", "kubeconfig"];
+const SINGLE_FLAGS: [&str; 7] = ["from", "to", "namespace", "socket", "store", "context", "kubeconfig"];
 
 /// Repeats one of `FILE_FLAGS` before each further file, as the shell writes them for `--journal node-*.jsonl`.
 ///
@@ -54,13 +54,13 @@ fn is_recording(word: &Path) -> bool {
     File::open(word).and_then(|mut file| file.read(&mut start)).is_ok() && b"{\x1f\x28\xef\xff\xfe".contains(&start[0])
 }
 
-/// Fails if `why` or `observe` is a guard, and would ignore the first of two values of a flag.
+/// Fails if `why`, `observe` or `explain` is a guard, and would ignore the first of two values of a flag.
 pub(super) fn refuse_dropped_values(
     args: &[OsString],
     matches: &ArgMatches,
     command: impl FnOnce() -> clap::Command,
 ) -> Result<(), clap::Error> {
-    let Some((name @ ("why" | "observe"), _)) = matches.subcommand().filter(|(_, own)| is_guard(own)) else {
+    let Some((name @ ("why" | "observe" | "explain"), _)) = matches.subcommand().filter(|(_, own)| is_guard(own)) else {
         return Ok(());
     };
     let mut single = Vec::new();

@@ -166,3 +166,8 @@ fn advice_about_added_tls_keeps_the_protection() {
     guard(&tokens, &format!("{WEB} -H Connection:Upgrade -H Upgrade:TLS/1.2"))
         .assert(1, &["RequestAuthentication shop/jwt"]);
 }
+
+#[test]
+fn a_guard_drops_no_destination() {
+    guard(&shop(), &format!("--to http://stock.shop/ {WEB}")).assert(2, &["--to has several values"]);
+}
