@@ -41,7 +41,9 @@ pub struct InvalidQuestion {
 /// An error for one line of a batch. It is printed instead of the answer to this line.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct BatchError {
+    /// The id of the question. Null if the line has no readable id.
     pub id: Value,
+    /// What is wrong with the line.
     pub error: String,
 }
 

@@ -60,7 +60,8 @@ pub(super) fn refuse_dropped_values(
     matches: &ArgMatches,
     command: impl FnOnce() -> clap::Command,
 ) -> Result<(), clap::Error> {
-    let Some((name @ ("why" | "observe" | "explain"), _)) = matches.subcommand().filter(|(_, own)| is_guard(own)) else {
+    let Some((name @ ("why" | "observe" | "explain"), _)) = matches.subcommand().filter(|(_, own)| is_guard(own))
+    else {
         return Ok(());
     };
     let mut single = Vec::new();

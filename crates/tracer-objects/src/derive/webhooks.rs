@@ -24,7 +24,7 @@ pub(super) struct Webhooks {
     pub(super) injectors: Vec<RevisionInjector>,
     /// The revision of each known tag and revision.
     names: BTreeMap<Name, Name>,
-    webhooks: Vec<InjectionWebhook>,
+    configurations: Vec<InjectionWebhook>,
     doubts: InjectionDoubts,
 }
 
@@ -61,7 +61,7 @@ impl Webhooks {
                 .chain(index.revision_tags())
                 .map(|(name, revision)| (name.clone(), revision.clone()))
                 .collect(),
-            webhooks: index.injection_webhooks().into_iter().cloned().collect(),
+            configurations: index.injection_webhooks().into_iter().cloned().collect(),
             doubts: index.unread_objects(Kind::RevisionTag).flat_map(to_doubts).collect(),
         }
     }
@@ -95,14 +95,14 @@ impl Webhooks {
         }
         let (name, why) = requested?;
         match self
-            .webhooks
+            .configurations
             .iter()
             .find(|own| !own.selectors.is_empty() && *own.tag.as_ref().unwrap_or(&own.revision) == name)
         {
             Some(webhook) => return Err(format!("{why}, but the webhook {} does not select it", webhook.name)),
             None if self.names.is_empty() || self.is_known(&name) => {}
             // Facts with the webhook of a revision have those of the tags too.
-            None if self.webhooks.iter().any(|own| own.tag.is_none()) => {
+            None if self.configurations.iter().any(|own| own.tag.is_none()) => {
                 return Err(format!("{why}, but the mesh has no revision or tag {name}"));
             }
             None if proven.contains(&name) => {}
@@ -121,7 +121,8 @@ impl Webhooks {
         doubts: &mut InjectionDoubts,
     ) -> Option<&InjectionWebhook> {
         let selects = |own: &&WebhookSelectors| own.namespace.selects(namespace) && own.pod.selects(pod);
-        let mut selecting = self.webhooks.iter().filter_map(|own| Some((own, own.selectors.iter().find(selects)?)));
+        let mut selecting =
+            self.configurations.iter().filter_map(|own| Some((own, own.selectors.iter().find(selects)?)));
         let (first, selectors) = selecting.next()?;
         if selectors.has_conditions {
             let says = format!("the webhook {} sets matchConditions, which is not simulated", first.name);

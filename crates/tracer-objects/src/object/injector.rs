@@ -106,7 +106,7 @@ impl InjectorData {
         {
             match yaml::parse_embedded(text).map(|tree| shape.convert_settings(&tree)) {
                 Ok(Value::Object(settings)) if !settings.is_empty() => {
-                    drop(data.insert(key.to_owned(), settings.into()))
+                    data.insert(key.to_owned(), settings.into());
                 }
                 Ok(Value::Object(_) | Value::Null) => {}
                 _ => skip(key, "is not a map of settings"),

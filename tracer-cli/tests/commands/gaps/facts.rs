@@ -149,7 +149,7 @@ fn no_unreadable_part_of_the_object_at_fault_lets_a_guard_pass() {
             5 => failing["kind"] = format!("{}s", failing["kind"].as_str().unwrap()).into(),
             6 => duplicate = Some(working),
             _ => {
-                failing = json!({"apiVersion": "template.openshift.io/v1", "kind": "Template", "metadata": {"name": "a"}, "objects": [failing]})
+                failing = json!({"apiVersion": "template.openshift.io/v1", "kind": "Template", "metadata": {"name": "a"}, "objects": [failing]});
             }
         }
         let added: Vec<Value> = [failing].into_iter().chain(duplicate).collect();
