@@ -188,6 +188,9 @@ pub struct Hook {
     pub off_because: Option<String>,
     /// How often the kernel could not run the probe.
     pub missed: u64,
+    /// When the daemon last noticed that `missed` had grown. Absent in the status of an older daemon.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_missed: Option<Timestamp>,
 }
 
 /// Counts of one kind of kernel events: `emitted = decoded + malformed + lost`.

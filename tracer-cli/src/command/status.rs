@@ -104,7 +104,7 @@ fn write_text(status: &Status, out: &mut (impl Write + ?Sized)) -> io::Result<()
         [] if *ready => writeln!(out, "ready    yes")?,
         waiting => writeln!(out, "ready    no: waiting for {}", waiting.join(", "))?,
     }
-    for Hook { name, required, attached, disabled: _, off_because, missed } in hooks {
+    for Hook { name, required, attached, disabled: _, off_because, missed, last_missed: _ } in hooks {
         let state = if *attached { "on " } else { "off" };
         let required = if *required { "required" } else { "optional" };
         let why = off_because.as_ref().map(|why| format!(": {why}")).unwrap_or_default();

@@ -6,6 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 use tracer_api::{FactsStatus, Gap, Hook, RecordCounts, Status};
 use tracer_istio::gap::GapKind;
 use tracer_istio::mesh::facts::Kind;
+use tracer_objects::ObjectKind;
 
 /// The time that a daemon may take from its start to the first record of its journal.
 const STARTUP: SignedDuration = SignedDuration::from_secs(10);
@@ -85,7 +86,7 @@ fn advise(status: &Status) -> &'static str {
 }
 
 /// Checks the current state of a daemon. At the time of the flows, the state may have been different.
-pub(super) fn check_state(status: &Status) -> Vec<(bool, Gap)> {
+pub(super) fn check_state(status: &Status, since: Timestamp) -> Vec<(bool, Gap)> {
     let mut found = Vec::new();
     let mut add = |bears, kind, says: String| found.push((bears, Gap::new(kind, says)));
     if !status.ready {
@@ -101,13 +102,14 @@ pub(super) fn check_state(status: &Status) -> Vec<(bool, Gap)> {
         let says = "the daemon runs with `--first-bytes off`, so it reads no HTTP or gRPC status";
         add(true, GapKind::FirstBytes, says.to_owned());
     }
-    for hook @ Hook { name, required: _, attached, disabled: _, off_because, missed } in &status.hooks {
+    for hook @ Hook { name, required: _, attached, disabled: _, off_because, missed, last_missed } in &status.hooks {
         if !attached {
             let why = off_because.as_deref().unwrap_or("unknown reason");
             add(!reads_no_payload(hook), GapKind::HookOff, format!("hook {name} is off: {why}"));
         } else if *missed > 0 {
-            let says = format!("the kernel skipped hook {name} {missed} times since the daemon started");
-            add(true, GapKind::HookOff, says);
+            let last = last_missed.map(|time| format!(", last at {time:.0}")).unwrap_or_default();
+            let says = format!("the kernel skipped hook {name} {missed} times since the daemon started{last}");
+            add(last_missed.is_none_or(|time| time >= since), GapKind::HookOff, says);
         }
     }
     if status.untracked_sockets > 0 {
@@ -132,7 +134,9 @@ fn check_facts(facts: &FactsStatus) -> Vec<(bool, Gap)> {
     } else if state.as_deref() == Some("withheld") {
         // Network policies only explain failures, and the explanation has a caveat.
         if !known.is_some_and(Kind::is_network_policy) {
-            add(true, "may not be read".to_owned(), GapKind::Permission.remedy());
+            // The roles of older versions lack the optional kinds, and none of these can hide a failure from the kernel.
+            let is_optional = ObjectKind::ALL.iter().any(|own| own.is_optional() && Some(own.fact_kind()) == known);
+            add(!is_optional, "may not be read".to_owned(), GapKind::Permission.remedy());
         }
     } else if !synced {
         add(true, format!("initial sync not complete{heard}"), GapKind::NotReady.remedy());

@@ -245,7 +245,7 @@ impl SourceState {
         let own = statuses.into_iter().flat_map(|status| {
             // Without a time, the question is about the backlog.
             let window = (question.range.since > Timestamp::MIN).then(|| check_window(status, question));
-            let found = window.into_iter().flatten().chain(check_state(status));
+            let found = window.into_iter().flatten().chain(check_state(status, question.range.since));
             found.map(|(bears, gap)| (status.node.as_str(), bears, gap))
         });
         let mut found = merge_nodes(own, matches!(source, RecordSource::AllNodes(..)));

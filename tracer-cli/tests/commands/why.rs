@@ -521,6 +521,29 @@ fn lists_the_limitations_of_a_daemon() {
     assert!(found[0].starts_with("first-bytes the daemon runs with `--first-bytes off`"), "{found:?}");
 }
 
+#[test]
+fn the_state_of_a_daemon_is_a_gap_only_if_it_can_hide_a_failure_in_the_range() {
+    let skipped = |last: Value| json!([{"name": "kfree_skb", "required": false, "attached": true, "missed": 1, "last_missed": last}]);
+    let withheld = |kind: &str| json!([{"kind": kind, "objects": 0, "synced": false, "age_seconds": 9, "state": "withheld", "malformed": 0}]);
+    for (key, value, conclusion) in [
+        ("hooks", skipped(json!(time(0))), "clear"),
+        ("hooks", skipped(json!(time(2))), "incomplete"),
+        ("hooks", skipped(Value::Null), "incomplete"),
+        ("facts", withheld("ProxyConfig"), "clear"),
+        ("facts", withheld("Pod"), "incomplete"),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("flows.sock");
+        let mut status = status();
+        status[key] = value;
+        let server = serve(&path, vec![join_lines(&[status.to_string(), record(&ROUTED), lost(9, 0, 0)])]);
+        let args = ["shop/web-0", "-o", "json", "--since", "2026-11-23T10:00:01Z", "--socket", path.to_str().unwrap()];
+        let output = command(&args).output().unwrap();
+        server.join().unwrap();
+        assert_eq!(answer(&output)["conclusion"], conclusion, "{status}");
+    }
+}
+
 /// 1,000 simulated daemons with their API server.
 struct LargeFleet {
     fleet: SimulatedFleet,

@@ -159,13 +159,24 @@ impl DaemonStatus {
         };
         let attached = off_because.is_none();
         let disabled = *state == HookState::Off;
-        Hook { name: (*name).to_owned(), required: *required, attached, disabled, off_because, missed: *missed }
+        Hook {
+            name: (*name).to_owned(),
+            required: *required,
+            attached,
+            disabled,
+            off_because,
+            missed: *missed,
+            last_missed: (*missed > 0).then(clock::wall),
+        }
     }
 
     /// Updates the run time of each probe, and how often the kernel could not run it.
     pub(super) fn update_hooks(&self, hooks: &[HookStatus]) {
         self.with_state(|state| {
             for (hook, status) in state.hooks.iter_mut().zip(hooks) {
+                if status.missed > hook.missed {
+                    hook.last_missed = Some(clock::wall());
+                }
                 hook.missed = status.missed;
                 self.metrics.set_probe_missed(status.name, status.missed);
                 if !status.run_time.is_zero() {
