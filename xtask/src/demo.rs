@@ -71,6 +71,7 @@ pub(crate) fn run_demo(workspace: &Workspace, keep: bool, kube: bool) -> Result<
         println!("\n{result} verdicts before and after these changes are right, after {:.0} s.", elapsed());
         problems.extend(new_problems);
     }
+    problems.extend(ask_about_healthy_workload(&daemon)?);
     for line in &problems {
         println!("NOT AS EXPECTED: {line}");
     }
@@ -82,6 +83,17 @@ pub(crate) fn run_demo(workspace: &Workspace, keep: bool, kube: bool) -> Result<
         lab.child.wait().context("cannot read the exit status of the lab")?;
     }
     Ok(problems.is_empty() && memory < MAX_MEMORY)
+}
+
+/// Prints the answer of `why` for a workload whose calls all work. Returns what is wrong with that answer.
+fn ask_about_healthy_workload(daemon: &Daemon) -> Result<Option<String>> {
+    const WORKLOAD: &str = "data/connect";
+    println!("\n$ mesh-tracer why {WORKLOAD}\n{}\n", daemon.why(&[WORKLOAD])?.trim_end());
+    let answer: Value = serde_json::from_str(&daemon.why(&[WORKLOAD, "--output", "json"])?)?;
+    // The kernel may skip a hook at any time, and the answer must then admit it.
+    let gaps = answer["gaps"].as_array().context("the answer of `why` has no key `gaps`")?;
+    let is_clear = answer["conclusion"] != "problems" && gaps.iter().all(|gap| gap["code"] == "hook-off");
+    Ok((!is_clear).then(|| format!("{WORKLOAD} is not all clear")))
 }
 
 /// Starts a real API server with the objects of the demo's cluster.

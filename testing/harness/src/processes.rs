@@ -101,6 +101,12 @@ impl Daemon {
         ChildProcess::start(observe)
     }
 
+    /// Returns what `mesh-tracer why` prints.
+    pub fn why(&self, args: &[&str]) -> Result<String> {
+        let mut why = command_with_death_signal(&self.programs.join("mesh-tracer"));
+        crate::shell::read_output(why.args(["why", "--socket", SOCKET_FILE]).args(args).current_dir(&self.folder))
+    }
+
     fn wait_until_ready(&mut self) -> Result<()> {
         for _ in 0..MAX_POLLS {
             if let Some(status) = self.process.child.try_wait().context("cannot read the exit status of mesh-tracer")? {

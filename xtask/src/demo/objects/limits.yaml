@@ -18,3 +18,10 @@ metadata: {name: redis, namespace: data, uid: redis-idle, creationTimestamp: '20
 spec:
   host: redis.data.svc.cluster.local
   trafficPolicy: {connectionPool: {tcp: {idleTimeout: 2s}}}
+---
+# All other settings are Istio's defaults. Without this object, they would be unknown, which is a gap.
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: istio, namespace: istio-system}
+data:
+  mesh: "rootNamespace: istio-system"
