@@ -63,11 +63,7 @@ const FORBIDDEN: [Forbidden; 3] = [
         ],
         // These modules pass objects to `ObjectKind::decode`, which cleans their strings. An outline accepts only
         // lines whose names need no cleaning.
-        except: &[
-            "crates/tracer-objects/src/file",
-            "crates/tracer-kube/src/watch",
-            "tracer-cli/src/command/why/outline",
-        ],
+        except: &["crates/tracer-objects/src/file", "crates/tracer-kube/src/watch", "tracer-cli/src/records/outline"],
         why: "this JSON is untrusted, so use tracer_text::read_json",
     },
 ];
