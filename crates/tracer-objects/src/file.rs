@@ -26,22 +26,23 @@ pub use wrapper::Wrapper;
 use crate::lower::{LowerError, lower};
 use crate::object::{ClusterEvent, Object, ObjectKind, ObjectRef, Pod};
 use crate::yaml::AliasBudget;
-use crate::{IstioInstallation, derive};
+use crate::{IstioInstallation, derive, schema};
 use document::{NOT_AN_OBJECT, RawContent, RawObject};
 use location::{FileStamp, Input, InputText};
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
 use std::hash::BuildHasher;
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 use tracer_istio::mesh::facts::Delta;
+use tracer_istio::net::Name;
 
 /// The time between two checks for changes. A change is reported only after the files have stayed the same for one such
 /// interval.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// The largest number of mistakes that a report lists.
+/// The number of mistakes that a report lists. Beyond it, a mistake is listed only if it is the first gap for some calls.
 const MAX_MISTAKES: usize = 20;
 
 /// The reason why the files cannot be read. After such an error, the facts that were read earlier stay in use.
@@ -94,6 +95,8 @@ struct FactsReader<'r> {
     workloads: Vec<SourceObject>,
     report: FactsReport,
     mistakes: usize,
+    /// The calls for which a listed mistake is a gap: whether it is one for all calls, and otherwise their namespace.
+    doubted: HashSet<(bool, Option<Name>)>,
 }
 
 /// The facts of all files, for a command that reads them once.
@@ -129,6 +132,11 @@ pub enum FactsRemark {
     Duplicate(Duplicate),
     /// No API server has returned this object, so the facts may lack the objects that it stands for.
     Wrapper(Wrapper),
+    /// An object becomes no fact, but can affect the calls of this namespace. `None` stands for all namespaces.
+    Unsimulated {
+        object: String,
+        namespace: Option<Name>,
+    },
     SharedIp {
         ip: String,
         pods: Vec<ObjectRef>,
@@ -248,8 +256,8 @@ impl<'r> FactsReader<'r> {
         istio: &'r IstioInstallation,
         keeps_workloads: bool,
     ) -> Result<Self, FactsError> {
-        let (objects, files, places, workloads, report) = Default::default();
-        let mut reader = Self { istio, keeps_workloads, objects, files, places, workloads, report, mistakes: 0 };
+        let (objects, files, places, workloads, report, mistakes, doubted) = Default::default();
+        let mut reader = Self { istio, keeps_workloads, objects, files, places, workloads, report, mistakes, doubted };
         let mut budget = AliasBudget::default();
         for input in inputs {
             let skipped = input.read(&mut |text| reader.add_text(text, namespace, &mut budget))?;
@@ -287,6 +295,7 @@ impl<'r> FactsReader<'r> {
                         return Ok(());
                     }
                 }
+                None if may_be_policy(schema::group_of(&head.api_version), &head.kind) => {}
                 None if text.contains("\"uid\"") && !derive::KINDS.contains(&&*head.kind) => {
                     self.add_unknown(&head.kind);
                     return Ok(());
@@ -297,15 +306,20 @@ impl<'r> FactsReader<'r> {
         let source = SourceObject::new(place, raw, false)?;
         // The API server has checked an object with a uid, and may know newer fields.
         let is_manifest = source.value["metadata"]["uid"].is_null();
-        if is_manifest && self.mistakes < MAX_MISTAKES {
-            for mistake in source.field_mistakes().take(MAX_MISTAKES - self.mistakes) {
-                self.mistakes += 1;
-                self.report.remarks.push(FactsRemark::Mistake(mistake));
-            }
-        }
+        let mistakes: Vec<Mistake> = if is_manifest { source.field_mistakes().collect() } else { Vec::new() };
+        let is_misspelt = mistakes.iter().any(Mistake::is_about_kind);
+        mistakes.into_iter().for_each(|mistake| self.add_mistake(mistake));
         // A wrapper with a status has created its objects, so a dump has them too.
         let is_pending = is_manifest && source.value["status"].as_object().is_none_or(serde_json::Map::is_empty);
         self.report.remarks.extend(is_pending.then(|| source.to_wrapper()).flatten().map(FactsRemark::Wrapper));
+        // The objects and pods of a dump show the effect of an operator or an admission policy, too.
+        let is_policy = may_be_policy(source.group(), source.kind());
+        if !source.is_fact() && !is_misspelt && (is_policy || is_pending && acts_on_mesh(&source)) {
+            let namespace = Some(source.namespace()).filter(|own| is_policy && !own.is_empty());
+            let object = format!("{} at {}", source.describe(), source.describe_place());
+            let namespace = namespace.map(tracer_text::object_name);
+            self.report.remarks.push(FactsRemark::Unsimulated { object, namespace });
+        }
         let is_workload = self.keeps_workloads && derive::is_needed(&source.value);
         match source.decode(self.istio)? {
             Some(object) => self.add_object(object, source.line),
@@ -316,6 +330,14 @@ impl<'r> FactsReader<'r> {
             self.workloads.push(source.without_tree());
         }
         Ok(())
+    }
+
+    fn add_mistake(&mut self, mistake: Mistake) {
+        let is_first = self.doubted.insert((mistake.can_hide_anywhere(), mistake.hides_in.clone()));
+        if is_first || self.mistakes < MAX_MISTAKES {
+            self.mistakes += 1;
+            self.report.remarks.push(FactsRemark::Mistake(mistake));
+        }
     }
 
     fn add_unknown(&mut self, kind: &str) {
@@ -438,6 +460,7 @@ impl fmt::Display for FactsRemark {
             FactsRemark::Mistake(mistake) => mistake.fmt(f),
             FactsRemark::Duplicate(duplicate) => duplicate.fmt(f),
             FactsRemark::Wrapper(wrapper) => wrapper.fmt(f),
+            FactsRemark::Unsimulated { object, .. } => write!(f, "the effect of {object} is not simulated"),
             FactsRemark::SharedIp { ip, pods } => {
                 let pods: Vec<_> = pods.iter().map(|pod| format!("{}/{}", pod.namespace, pod.name)).collect();
                 write!(

@@ -4,7 +4,7 @@
 mod kinds;
 mod rollout;
 
-pub(super) use kinds::is_unsimulated_group;
+pub(super) use kinds::{acts_on_mesh, is_unsimulated_group, may_be_policy};
 pub use kinds::{can_change_proxies_or_network, configures_gateway};
 pub use rollout::{AppliedChange, ChangedWorkload};
 

@@ -20,6 +20,18 @@ pub struct Mistake {
     pub hides_in: Option<tracer_istio::net::Name>,
 }
 
+impl Mistake {
+    /// Returns whether the whole object may be unread because of this mistake.
+    pub fn is_about_kind(&self) -> bool {
+        matches!(&*self.field, "kind" | "apiVersion")
+    }
+
+    /// Returns whether the object may be meant for the calls of any namespace.
+    pub fn can_hide_anywhere(&self) -> bool {
+        self.is_about_kind() || self.hides_in.is_some() && self.field.starts_with("metadata.")
+    }
+}
+
 impl fmt::Display for Mistake {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { place, line, object, field: _, why, fix, hides_in: _ } = self;

@@ -3,7 +3,7 @@
 //! The inner objects are never evaluated. A controller decides whether, where and with which parameters it creates them.
 
 use super::SourceObject;
-use super::manifest::is_unsimulated_group;
+use super::manifest::{is_unsimulated_group, may_be_policy};
 use super::source_object::describe_object;
 use crate::derive;
 use crate::installation::is_object_name;
@@ -157,6 +157,7 @@ impl InnerSearch {
             Some(_) => true,
             None => {
                 is_unsimulated_group(group) && kind != "Telemetry"
+                    || may_be_policy(group, kind)
                     || find_deployer(group, kind).is_some()
                     || derive::is_needed(&json!({"apiVersion": api_version, "kind": kind}))
             }

@@ -17,13 +17,14 @@ impl InputGaps {
             match remark {
                 FactsRemark::Duplicate(duplicate) => Some((duplicate.find_namespace(), gap(GapKind::Duplicate))),
                 FactsRemark::Wrapper(wrapper) => Some((wrapper.namespace.clone(), gap(GapKind::Wrapped))),
+                FactsRemark::Unsimulated { namespace, .. } => Some((namespace.clone(), gap(GapKind::Change))),
                 // With such a mistake, the whole object is not read. The simulation reports unknown fields itself.
-                FactsRemark::Mistake(mistake) if matches!(&*mistake.field, "kind" | "apiVersion") => {
-                    Some((None, gap(GapKind::Facts).with_remedy("the object may not have been read")))
+                FactsRemark::Mistake(mistake) if mistake.is_about_kind() => {
+                    Some((None, gap_of(mistake, GapKind::Facts, "may not have been read")))
                 }
-                FactsRemark::Mistake(Mistake { hides_in: Some(namespace), field, .. }) => {
-                    let namespace = (!field.starts_with("metadata.")).then(|| namespace.clone());
-                    Some((namespace, gap(GapKind::UnknownField).with_remedy("the object may be meant for this call")))
+                FactsRemark::Mistake(mistake @ Mistake { hides_in: Some(namespace), .. }) => {
+                    let namespace = (!mistake.can_hide_anywhere()).then(|| namespace.clone());
+                    Some((namespace, gap_of(mistake, GapKind::UnknownField, "may be meant for this call")))
                 }
                 FactsRemark::SkippedDirectory(_) => Some((None, gap(GapKind::Facts))),
                 FactsRemark::Mistake(_)
@@ -47,4 +48,8 @@ impl InputGaps {
     pub(in crate::command) fn select(&self, bears: impl Fn(&Name) -> bool) -> impl Iterator<Item = Gap> {
         self.0.iter().filter(move |(namespace, _)| namespace.as_ref().is_none_or(&bears)).map(|(_, gap)| gap.clone())
     }
+}
+
+fn gap_of(Mistake { place, line, object, why, fix, .. }: &Mistake, kind: GapKind, consequence: &str) -> Gap {
+    Gap::new(kind, format!("{place}:{line}: {object}: {why}, so the object {consequence}")).with_remedy(fix)
 }

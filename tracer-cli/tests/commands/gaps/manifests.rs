@@ -1,8 +1,9 @@
 //! Every object of the manifests is used, or is a gap: in a change, in a chart, and in the facts.
 
 use super::analyze::{analyze, chart};
-use super::{guard, impact, shop};
-use crate::impact::shop::{authorization, mtls, namespace, object, workload};
+use super::{guard, impact, istio, shop};
+use crate::impact::shop::{authorization, mtls, namespace, object, run_command, workload};
+use serde_json::json;
 
 const WEB: &str = "--to http://web.shop/";
 const HEAD: &str = "apiVersion: security.istio.io/v1, kind: AuthorizationPolicy";
@@ -98,4 +99,48 @@ fn reads_lines_that_end_with_a_carriage_return() {
     let change = format!("# the policies\n{}{}", mtls("STRICT"), authorization("{}"));
     impact(&shop().replace('\n', "\r"), &change.replace('\n', "\r"), "").assert(1, &["breaks", "authorization-denied"]);
     analyze(&(chart("http://web:80") + &change).replace('\n', "\r"), "").assert(1, &["chart.yaml:5: error"]);
+}
+
+#[test]
+fn many_mistakes_elsewhere_hide_no_unread_object() {
+    let rule = |number| istio("DestinationRule", &format!("rule-{number}"), "{host: stock, novel: 1}");
+    let facts = shop() + &(0..30).map(rule).collect::<String>();
+    guard(&facts, WEB).assert(0, &[]);
+    let misspelt_kind = authorization("{}").replace("AuthorizationPolicy", "AuthorizationPolcy");
+    guard(&(facts.clone() + &misspelt_kind), WEB).assert(1, &["gap (facts): ", "AuthorizationPolcy"]);
+    let misspelt_host = istio("DestinationRule", "web", "{hots: web}");
+    guard(&(facts + &misspelt_host), WEB).assert(1, &["gap (unknown-field): ", "hots"]);
+}
+
+#[test]
+fn a_policy_of_an_unread_kind_is_a_gap_in_all_commands() {
+    for (api_version, kind) in [
+        ("crd.antrea.io/v1beta1", "NetworkPolicy"),
+        ("networking.k8s.aws/v1alpha1", "ApplicationNetworkPolicy"),
+        ("k8s.ovn.org/v1", "EgressFirewall"),
+        ("security.istio.io/v1", "QuotaRule"),
+        ("gateway.networking.k8s.io/v1", "CachePolicy"),
+    ] {
+        let policy = object(api_version, kind, "rule", "{}");
+        let texts = ["gap (change): ", &format!("{kind} shop/rule")];
+        check(&policy, 1, &texts);
+        guard(&(shop() + &policy), WEB).assert(1, &texts);
+        guard(&(shop() + &policy.replace("namespace: shop", "namespace: blog")), WEB).assert(0, &[]);
+        let metadata = json!({"name": "rule", "namespace": "shop", "uid": "a"});
+        let dumped = json!({"apiVersion": api_version, "kind": kind, "metadata": metadata}).to_string();
+        let args = format!("explain --facts a.yaml --facts b.json --fail-on rejected --from shop/deploy/cart {WEB}");
+        run_command(&[("a.yaml", shop().as_bytes()), ("b.json", dumped.as_bytes())], &args).assert(1, &texts);
+    }
+    let telemetry = object("telemetry.istio.io/v1", "Telemetry", "logs", "{}");
+    check(&telemetry, 0, &[]);
+    guard(&(shop() + &telemetry), WEB).assert(0, &[]);
+}
+
+#[test]
+fn the_settings_of_an_operator_are_a_gap_until_it_has_applied_them() {
+    let settings =
+        object("install.istio.io/v1alpha1", "IstioOperator", "mesh", "{meshConfig: {enableAutoMtls: false}}")
+            .replace("namespace: shop", "namespace: operators");
+    guard(&(shop() + &settings), WEB).assert(1, &["gap (change): the effect of IstioOperator operators/mesh"]);
+    guard(&(shop() + &settings.replace("metadata: {", "metadata: {uid: a, ")), WEB).assert(0, &[]);
 }

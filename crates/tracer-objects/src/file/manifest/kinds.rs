@@ -95,6 +95,18 @@ const UNSIMULATED_GROUPS: [&str; 15] = [
     "sailoperator.io",
 ];
 
+/// The kinds of Istio and of the Gateway API that become no facts, and leave the calls between pods alone.
+const KNOWN_MESH_KINDS: [&str; 8] = [
+    "Gateway",
+    "GatewayClass",
+    "ListenerSet",
+    "ReferenceGrant",
+    "Telemetry",
+    "WorkloadGroup",
+    "XBackendTrafficPolicy",
+    "XListenerSet",
+];
+
 /// Parses a kind as kubectl takes it: `Service`, `services`, `svc`, `deployment.apps` or `deployments.v1.apps`.
 pub(super) fn parse_kind(text: &str) -> NamedKind {
     let text = text.to_ascii_lowercase();
@@ -149,7 +161,9 @@ pub(super) fn can_affect_calls(object: &SourceObject) -> bool {
                 || is_istio(&object.value["metadata"]["annotations"]["kubernetes.io/ingress.class"])
         }
         (group, _) => {
-            is_unsimulated_group(group) || mutates_mesh(object) || spec["template"]["spec"]["containers"].is_array()
+            is_unsimulated_group(group)
+                || can_change_proxies_or_network(object)
+                || spec["template"]["spec"]["containers"].is_array()
         }
     }
 }
@@ -161,8 +175,22 @@ pub(super) fn configures_mesh(object: &SourceObject) -> bool {
 
 /// Returns whether an object that is no fact can change the calls between the pods of any application.
 pub fn can_change_proxies_or_network(object: &SourceObject) -> bool {
-    let is_setting = object.kind().ends_with("NetworkPolicy");
-    is_unsimulated_group(object.group()) && (is_setting || configures_mesh(object)) || mutates_mesh(object)
+    may_be_policy(object.group(), object.kind()) || acts_on_mesh(object)
+}
+
+/// Returns whether a controller changes the mesh's own objects or pods because of this object.
+pub(in crate::file) fn acts_on_mesh(object: &SourceObject) -> bool {
+    is_unsimulated_group(object.group()) && configures_mesh(object) || mutates_mesh(object)
+}
+
+/// Returns whether a kind that becomes no fact may decide calls by itself: the policy of a network plugin, or a kind of a
+/// newer Istio or Gateway API.
+pub(in crate::file) fn may_be_policy(group: &str, kind: &str) -> bool {
+    let is_of_mesh = group.ends_with(".istio.io") && group != "install.istio.io"
+        || group.starts_with("gateway.networking.") && group.ends_with("k8s.io");
+    // Calico only logs the decisions of a staged policy.
+    let is_of_network = kind.ends_with("NetworkPolicy") && !kind.starts_with("Staged") || kind == "EgressFirewall";
+    is_of_network || is_of_mesh && !KNOWN_MESH_KINDS.contains(&kind)
 }
 
 /// Returns whether an admission policy may change Istio's objects, labels or annotations.
