@@ -35,19 +35,19 @@ pub(super) const CAUSE_TEXTS: &[(&[Reason], Cause, VerdictText)] = cause_texts! 
         "If the fault is left over from a test, remove it from the VirtualService.",
     PlaintextToStrict / ProxyUid:
         "The client has the proxy's user ID, so its sidecar did not capture the connection, but the destination requires mutual TLS."
-        "Run the application with another user ID (`runAsUser`), or set `portLevelMtls` to PERMISSIVE for this port of the destination." Delivered,
+        "Run the application with another user ID (`runAsUser`), or set `portLevelMtls` to PERMISSIVE for this port of the destination, which then accepts plaintext without an identity." Delivered,
     PlaintextToStrict / SourcePortExcluded:
         "The client's pod excludes this port from capture, so the connection left in plaintext, but the destination requires mutual TLS."
-        "Remove the port from the client's annotation `traffic.sidecar.istio.io/excludeOutboundPorts`, or set `portLevelMtls` to PERMISSIVE for this port of the destination." Delivered,
+        "Remove the port from the client's annotation `traffic.sidecar.istio.io/excludeOutboundPorts`, or set `portLevelMtls` to PERMISSIVE for this port of the destination, which then accepts plaintext without an identity." Delivered,
     PlaintextToStrict / SourceRangeExcluded:
         "The client's pod does not capture connections to this IP range, so the connection left in plaintext, but the destination requires mutual TLS."
-        "Remove the range from the client's `excludeOutboundIPRanges` (or add it to `includeOutboundIPRanges`), or set `portLevelMtls` to PERMISSIVE for this port of the destination." Delivered,
+        "Remove the range from the client's `excludeOutboundIPRanges` (or add it to `includeOutboundIPRanges`), or set `portLevelMtls` to PERMISSIVE for this port of the destination, which then accepts plaintext without an identity." Delivered,
     PlaintextToStrict / InitContainer:
         "An init container made the call before the pod's sidecar had started, so the connection left in plaintext, but the destination requires mutual TLS."
         "Use a native sidecar, which starts before the init containers (annotation `sidecar.istio.io/nativeSidecar: \"true\"` in the pod template), or move the call into the application's container.",
     PlaintextToStrict / SourceNotInMesh:
         "The client has no sidecar and sent plaintext, but the destination requires mutual TLS."
-        "Inject a sidecar into the client, or set `portLevelMtls` to PERMISSIVE for this port of the destination." Delivered,
+        "Inject a sidecar into the client, or set `portLevelMtls` to PERMISSIVE for this port of the destination, which then accepts plaintext without an identity." Delivered,
     PlaintextToStrict / WorkloadPolicyIgnoredByClient:
         "The mTLS mode of the Service's namespace made the client's proxy send plaintext, but a different policy applies to the destination pod and requires mutual TLS."
         "Add a DestinationRule with ISTIO_MUTUAL for the Service's host and port, or set the mode for the whole namespace of the Service." MutualTls,
@@ -68,10 +68,10 @@ pub(super) const CAUSE_TEXTS: &[(&[Reason], Cause, VerdictText)] = cause_texts! 
         "Set the label on the pod and in its template, or restart the pod so that the injector sets it." MutualTls,
     PlaintextToStrict / NonHttpOnHttpNamedPort:
         "The port is named as HTTP, and the client sent something else, so the proxy sent plaintext to a destination that requires mutual TLS."
-        "Name the Service port after its real protocol (`tcp-...`, `tls-...`), or set its `appProtocol`." MutualTls,
+        "Name the Service port after its real protocol (`tcp-...`, `tls-...`), or set its `appProtocol`; a TCP port has no token checks, and no routes or policy conditions for HTTP." MutualTls,
     PlaintextToStrict / HttpNamedHeadlessPort:
         "The headless Service names this port as HTTP, and no route matches this Host, so the proxy sent plaintext to a destination that requires mutual TLS."
-        "Name the port `tcp-...` or without a protocol, so that pod IPs get routes of their own, or connect by the Service's name." MutualTls,
+        "Name the port `tcp-...` or without a protocol, so that pod IPs get routes of their own, or connect by the Service's name; a TCP port has no token checks, and no routes or policy conditions for HTTP." MutualTls,
     PlaintextToStrict / TargetPortDialled:
         "The client connected to the container's port, which has no route because the Service declares another number, so the proxy sent plaintext to a destination that requires mutual TLS."
         "Connect to the Service's port, or use the same number for `port` and `targetPort` in a headless Service." MutualTls,
@@ -92,7 +92,7 @@ pub(super) const CAUSE_TEXTS: &[(&[Reason], Cause, VerdictText)] = cause_texts! 
         "Add the port to a headless Service that selects the pod; connections to the pod IP then use mutual TLS." MutualTls,
     PlaintextToStrict / AmbientToSidecar:
         "The client is in ambient mode and the destination's sidecar does not accept HBONE, so plaintext reached a proxy that requires mutual TLS."
-        "Enable HBONE in the destination's sidecar (`ISTIO_META_ENABLE_HBONE`) or move the pod to ambient mode; until then, set `portLevelMtls` to PERMISSIVE for this port." Delivered,
+        "Enable HBONE in the destination's sidecar (`ISTIO_META_ENABLE_HBONE`) or move the pod to ambient mode; until then, set `portLevelMtls` to PERMISSIVE for this port, which then accepts plaintext without an identity." Delivered,
     PlaintextToStrict / EndpointTooNew:
         "The pod became ready after the client's proxy got its last configuration, so the proxy had no route yet and sent plaintext."
         "Retry; if it continues, check istiod's push times and the proxy's sync state (`istioctl proxy-status`).",
@@ -104,7 +104,7 @@ pub(super) const CAUSE_TEXTS: &[(&[Reason], Cause, VerdictText)] = cause_texts! 
         "Change a label of the Service, so that istiod pushes it again, or restart the client; if it continues, check the proxy's sync state (`istioctl proxy-status`).",
     TlsWithoutMeshCertificate / AppTls:
         "The application uses TLS itself, on a port where the destination's proxy requires a mesh certificate."
-        "Declare the port as `tcp-...` in a headless Service, so that the application's TLS runs inside the mesh's mutual TLS, or set `portLevelMtls` to PERMISSIVE for this port of the destination." Delivered,
+        "Declare the port as `tcp-...` in a headless Service, so that the application's TLS runs inside the mesh's mutual TLS, or set `portLevelMtls` to PERMISSIVE for this port of the destination, which then accepts plaintext without an identity; a TCP port has no token checks, and no routes or policy conditions for HTTP." Delivered,
     TlsWithoutMeshCertificate / DestinationRule:
         "A DestinationRule, or `outboundTrafficPolicy.tls` in the mesh configuration, makes the client's proxy use TLS without a mesh certificate, but the destination requires one."
         "If the cause is a DestinationRule, set `trafficPolicy.tls.mode: ISTIO_MUTUAL` in it; if the cause is the mesh configuration, send a Host that has a route." MutualTls,
@@ -113,19 +113,19 @@ pub(super) const CAUSE_TEXTS: &[(&[Reason], Cause, VerdictText)] = cause_texts! 
         "Send exactly one Host header, with a name or an address and at most a port, and check the request's method and headers.",
     MtlsNotTerminated / WorkloadPolicyIgnoredByClient:
         "A policy for the workload or port disables mutual TLS, but clients follow the mode of the namespace and still use mutual TLS."
-        "Set `portLevelMtls` to PERMISSIVE for this port in that policy, or add a DestinationRule with `tls.mode: DISABLE` for this host and port." MutualTls,
+        "Set `portLevelMtls` to PERMISSIVE for this port in that policy, or add a DestinationRule with `tls.mode: DISABLE` for this host and port, so that clients send plaintext." MutualTls,
     MtlsNotTerminated / InboundPortExcluded:
         "The destination excludes this port from capture, so the application itself received the mesh's mutual TLS."
-        "Disable TLS for this host and port in a DestinationRule, or remove the port from `excludeInboundPorts` (or add it to `includeInboundPorts`)." Delivered,
+        "Disable TLS for this host and port in a DestinationRule, so that clients send plaintext, or remove the port from `excludeInboundPorts` (or add it to `includeInboundPorts`)." Delivered,
     MtlsNotTerminated / LabelWithoutSidecar:
         "The pod has the label `security.istio.io/tlsMode: istio` but no sidecar, so clients use mutual TLS that no proxy terminates."
         "Remove the label from the pod and its template, or inject the sidecar." Delivered,
     MtlsNotTerminated / DestinationRule:
         "A DestinationRule requires ISTIO_MUTUAL for a pod that cannot terminate it."
-        "Set `tls.mode: DISABLE` in that DestinationRule for this port, or inject a sidecar at the destination." Delivered,
+        "Set `tls.mode: DISABLE` in that DestinationRule for this port, so that clients send plaintext, or inject a sidecar at the destination." Delivered,
     NoVirtualHost / HttpNamedHeadlessPort:
         "The headless Service names this port as HTTP, so only its own names have routes, and under REGISTRY_ONLY the client's proxy answers 502 to any other Host."
-        "Name the port `tcp-...` or without a protocol, so that pod IPs get routes of their own, or send the Service's name as Host." Delivered,
+        "Name the port `tcp-...` or without a protocol, so that pod IPs get routes of their own, or send the Service's name as Host; a TCP port has no token checks, and no routes or policy conditions for HTTP." Delivered,
     NoVirtualHost / TargetPortDialled:
         "The client connected to the container's port, but the Service declares another number, and under REGISTRY_ONLY the client's proxy answers 502."
         "Connect to the Service's port, or use the same number for `port` and `targetPort` in a headless Service." Delivered,
@@ -161,7 +161,7 @@ pub(super) const CAUSE_TEXTS: &[(&[Reason], Cause, VerdictText)] = cause_texts! 
         "Check the pods of the waypoint that the label `istio.io/use-waypoint` names, and why they are not ready.",
     Blackhole / NonHttpOnHttpNamedPort:
         "The port is named as HTTP, but the client sent something else, so the client's proxy closes the connection under REGISTRY_ONLY."
-        "Name the Service port after its real protocol (`tcp-...`, `tls-...`), or set its `appProtocol`." Delivered,
+        "Name the Service port after its real protocol (`tcp-...`, `tls-...`), or set its `appProtocol`; a TCP port has no token checks, and no routes or policy conditions for HTTP." Delivered,
     Blackhole / TargetPortDialled:
         "The client connected to the container's port, but the Service declares another number, and under REGISTRY_ONLY the client's proxy closes the connection."
         "Connect to the Service's port, or use the same number for `port` and `targetPort` in a headless Service." Delivered,
@@ -179,22 +179,22 @@ pub(super) const CAUSE_TEXTS: &[(&[Reason], Cause, VerdictText)] = cause_texts! 
         "Retry; if it continues, check istiod's push times and the proxy's sync state (`istioctl proxy-status`).",
     ServerFirstStall / SourceSniffs:
         "The server sends first, but the client's proxy waits for the client's first bytes, because the Service port names no protocol or the outbound policy is ALLOW_ANY_DYNAMIC_DNS."
-        "Name the Service port `tcp-...` or after its protocol (`mysql`, `mongo`), or declare it so in a headless Service that selects the pod; under ALLOW_ANY_DYNAMIC_DNS, also set ALLOW_ANY in the client's `Sidecar`." Delivered,
+        "Name the Service port `tcp-...` or after its protocol (`mysql`, `mongo`), or declare it so in a headless Service that selects the pod; under ALLOW_ANY_DYNAMIC_DNS, also set ALLOW_ANY in the client's `Sidecar`; a TCP port has no token checks, and no routes or policy conditions for HTTP." Delivered,
     ServerFirstStall / DestinationSniffs:
         "The server sends first, but the connection arrived in plaintext, so the destination's proxy waits for the client's first bytes."
-        "Declare the port as `tcp-...` and set its `portLevelMtls` to DISABLE, or use mutual TLS, which needs a client in the mesh and, for a call by pod IP, a `tcp-...` port in a headless Service." Delivered,
+        "Declare the port as `tcp-...` and set its `portLevelMtls` to DISABLE, which makes all its calls plaintext, or use mutual TLS, which needs a client in the mesh and, for a call by pod IP, a `tcp-...` port in a headless Service; a TCP port has no token checks, and no routes or policy conditions for HTTP." Delivered,
     ServerFirstStall / WaypointSniffs:
         "The server sends first, but the waypoint waits for the client's first bytes to detect the protocol."
-        "Give each port with this number a name like `tcp-...` in all Services that use the waypoint, and use a waypoint that serves only Services; calls to pod IPs then bypass the waypoint's policies.",
+        "Give each port with this number a name like `tcp-...` in all Services that use the waypoint, and use a waypoint that serves only Services; calls to pod IPs then bypass the waypoint's policies; a TCP port has no token checks, and no routes or policy conditions for HTTP.",
     ServerFirstStall / HttpCodec:
         "The server sends first, but the port is declared as HTTP, so a proxy waits for a request."
-        "Name the Service port `tcp-...` or after its protocol, or set its `appProtocol` to `tcp`." Delivered,
+        "Name the Service port `tcp-...` or after its protocol, or set its `appProtocol` to `tcp`; a TCP port has no token checks, and no routes or policy conditions for HTTP." Delivered,
     AmbientPolicyDenied / SourceNotInMesh:
         "The destination's ztunnel closed the connection: a policy requires mutual TLS or a client identity, and the client is not in the mesh."
-        "Add the client to the mesh; or, if a PeerAuthentication denies the call, set `portLevelMtls` to PERMISSIVE for this port of the destination." Delivered,
+        "Add the client to the mesh; or, if a PeerAuthentication denies the call, set `portLevelMtls` to PERMISSIVE for this port of the destination, which then accepts plaintext without an identity." Delivered,
     AmbientPolicyDenied / SidecarToAmbient:
         "The client's sidecar sends plaintext to pods of this headless Service, but the destination's ztunnel requires mutual TLS."
-        "Connect to a ClusterIP Service, for which sidecars use HBONE, or set `portLevelMtls` to PERMISSIVE for this port of the destination." Delivered,
+        "Connect to a ClusterIP Service, for which sidecars use HBONE, or set `portLevelMtls` to PERMISSIVE for this port of the destination, which then accepts plaintext without an identity." Delivered,
     AmbientPolicyDenied / EndpointTooNew:
         "The destination joined ambient mode after the client's ztunnel got its last configuration, so the client's ztunnel sent plaintext, but the destination requires mutual TLS."
         "Retry; if it continues, check what the client's ztunnel knows of the pod (`istioctl ztunnel-config workloads`).",
@@ -260,10 +260,10 @@ pub(super) const CAUSE_TEXTS: &[(&[Reason], Cause, VerdictText)] = cause_texts! 
         "If the call needs mutual TLS, declare the port in a headless Service that selects the pod, or narrow the ServiceEntry so that it does not cover pods." MutualTls,
     Passthrough / NonHttpOnHttpNamedPort:
         "The port is named as HTTP, and the client sent something else, so the client's proxy forwarded the bytes unchanged."
-        "Name the Service port after its real protocol (`tcp-...`, `tls-...`), or set its `appProtocol`." MutualTls,
+        "Name the Service port after its real protocol (`tcp-...`, `tls-...`), or set its `appProtocol`; a TCP port has no token checks, and no routes or policy conditions for HTTP." MutualTls,
     Passthrough / HttpNamedHeadlessPort:
         "The headless Service names this port as HTTP, and no route matches this Host, so the proxy forwarded the request without mutual TLS."
-        "Name the port `tcp-...` or without a protocol, so that pod IPs get routes of their own, or connect by the Service's name." MutualTls,
+        "Name the port `tcp-...` or without a protocol, so that pod IPs get routes of their own, or connect by the Service's name; a TCP port has no token checks, and no routes or policy conditions for HTTP." MutualTls,
     Passthrough / TargetPortDialled:
         "The client connected to the container's port, which has no route because the Service declares another number, so the proxy forwarded the bytes unchanged."
         "Connect to the Service's port, or use the same number for `port` and `targetPort` in a headless Service." MutualTls,

@@ -212,12 +212,12 @@ reasons! {
         confirm ["kubectl get configmap -n istio-system istio-cni-config -o yaml | grep DNS_CAPTURE"];
     PlaintextToStrict = "plaintext-to-strict": Rejected, Configuration, Predicted, alerts [Rejected], traits []
         "The connection reached the destination's proxy in plaintext, but the destination requires mutual TLS."
-        "Connect through the client's sidecar on a port that a Service declares, or set `portLevelMtls` to PERMISSIVE for this port of the destination."
+        "Connect through the client's sidecar on a port that a Service declares, or set `portLevelMtls` to PERMISSIVE for this port of the destination, which then accepts plaintext without an identity."
         log "Destination: the listener logs `0 NR filter_chain_not_found` with downstream transport failure `TLS_error…HTTP_REQUEST` (received HTTP) or `…WRONG_VERSION_NUMBER` (other bytes). Source: `503 UC upstream_reset_before_response_started{connection_termination}` (HTTP chain) or `0 UR` (TCP chain), on `PassthroughCluster` or on the `outbound|PORT||SERVICE` of a Service without mutual TLS.",
         confirm [DESCRIBE, POLICIES, LISTENER, SLICES, CLIENT_LOG], fix Delivered;
     TlsWithoutMeshCertificate = "tls-without-mesh-certificate": Rejected, Configuration, Predicted, alerts [Rejected], traits []
         "The destination's proxy requires a mesh certificate, and the client's TLS had none."
-        "Let the client send plaintext to its own sidecar, or set `portLevelMtls` to PERMISSIVE for this port of the destination."
+        "Let the client send plaintext to its own sidecar, or set `portLevelMtls` to PERMISSIVE for this port of the destination, which then accepts plaintext without an identity."
         log "Destination: `0 -` with downstream transport failure `TLS_error…PEER_DID_NOT_RETURN_A_CERTIFICATE`. Source: `0 -` (TCP) with bytes in both directions, so it looks like a success. But these bytes are only the TLS handshake and a TLS alert.",
         confirm [DESCRIBE, POLICIES, RULES, SERVER_LOG];
     TlsToHttpPort = "tls-to-http-port": Rejected, Configuration, Predicted, alerts [Rejected], traits []
@@ -227,12 +227,12 @@ reasons! {
         confirm [INBOUND, SLICES, SERVER_LOG], fix Delivered;
     NotHttpOnHttpPort = "not-http-on-http-port": Rejected, Configuration, Predicted, alerts [Rejected], traits []
         "The Service declares the port as HTTP, but the proxy received something else, so it answered 400 and closed the connection."
-        "Name the Service port after its real protocol (`tcp-...`), or set its `appProtocol`."
+        "Name the Service port after its real protocol (`tcp-...`), or set its `appProtocol`; a TCP port has no token checks, and no routes or policy conditions for HTTP."
         log "The proxy that answered: `400 DPE http1.codec_error`, and `0 DPE` on its listener. An invalid Host gives `400`, and the log's field for details refers to the header. If only the destination's proxy parses HTTP, the source logs `0 -` (TCP) on `PassthroughCluster`.",
         confirm [SHARED_LISTENER, INBOUND, SLICES, SERVER_LOG], fix Delivered;
     UpgradeRefused = "upgrade-refused": Rejected, Request, Predicted, alerts [Rejected], traits []
         "The request has an `Upgrade` header for another protocol than WebSocket, so the first proxy that reads HTTP answered 403, without any policy."
-        "Let the client send no `Upgrade` (in Apache HttpClient 5.4 and later, call `setProtocolUpgradeEnabled(false)`); an application that needs the upgrade needs a port that is declared as `tcp`, where routes and policies for HTTP do not apply."
+        "Let the client send no `Upgrade` (in Apache HttpClient 5.4 and later, call `setProtocolUpgradeEnabled(false)`); an application that needs the upgrade needs a port that is declared as `tcp`, which has no token checks, and no routes or policy conditions for HTTP."
         log "The proxy that answered: `403 - upgrade_failed`.",
         confirm [CLIENT_LOG, SERVER_LOG];
     GrpcOverHttp1 = "grpc-over-http1": Rejected, Request, Predicted, alerts [Rejected], traits []
@@ -257,7 +257,7 @@ reasons! {
         confirm [CLUSTERS, "istioctl proxy-config secret SERVER -o json   # its identity", SLICES];
     MtlsNotTerminated = "mtls-not-terminated": Rejected, Configuration, Predicted, alerts [Rejected], traits []
         "The client's proxy used mutual TLS on a port where no proxy terminates it."
-        "Capture the port at the destination, or disable TLS for it in a DestinationRule."
+        "Capture the port at the destination, or disable TLS for it in a DestinationRule, so that clients send plaintext."
         log "Source: `503 UF,URX upstream_reset_before_response_started{remote_connection_failure|TLS_error…WRONG_VERSION_NUMBER}`; TCP chain: `0 UF,URX` with the same transport failure. Destination, if its proxy parses HTTP: `400 DPE http1.codec_error`.",
         confirm [CLUSTERS, DESCRIBE, RULES, "kubectl get pod SERVER -o yaml | grep -A16 -E 'istio-init|traffic.sidecar.istio.io'"];
     NoVirtualHost = "no-virtual-host": Rejected, Configuration, Predicted, alerts [Rejected], traits []
@@ -267,7 +267,7 @@ reasons! {
         confirm [ROUTES, OUTBOUND_POLICY];
     NoRoute = "no-route": Rejected, Request, Predicted, alerts [Rejected], traits [Filter]
         "A VirtualService, HTTPRoute or GRPCRoute matches this Host, but none of its routes matches the request, so the client's proxy or a waypoint answered 404."
-        "Add a route without a match at the end, or correct the matches."
+        "Correct the matches, or add a route without a match at the end, which forwards every other request too."
         log "Source: `404 NR route_not_found` without a cluster.",
         confirm [ROUTES, "kubectl get virtualservice,httproute,grpcroute -A -o yaml"];
     AnsweredByRoute = "answered-by-route": Rejected, Request, Predicted, alerts [Rejected], traits [Filter]
@@ -282,7 +282,7 @@ reasons! {
         confirm [ENDPOINTS, "kubectl get endpointslices -n NAMESPACE -l kubernetes.io/service-name=SERVICE"];
     Blackhole = "blackhole": Rejected, Configuration, Predicted, alerts [Rejected], traits []
         "The client's proxy closed the connection, either because no route matches this address under REGISTRY_ONLY, or because the client called the proxy's own port 15001."
-        "Declare the destination in a Service or ServiceEntry that the client can see, or set ALLOW_ANY in the client's `Sidecar`; if the port is 15001, use another port."
+        "Declare the destination in a Service or ServiceEntry that the client can see, or set ALLOW_ANY in the client's `Sidecar`, which lets its pods call every address; if the port is 15001, use another port."
         log "Source: `0 UH` (TCP) on `BlackHoleCluster`.",
         confirm [LISTENER, OUTBOUND_POLICY, SLICES], fix Delivered;
     NoPayload = "no-payload": Undetermined, Runtime, Observed, alerts [], traits [OutsideIstio]
@@ -292,17 +292,17 @@ reasons! {
         confirm [CLIENT_LOG, "kubectl get pod CLIENT -o yaml | grep -A6 -E 'tcpSocket|Probe'"];
     ServerFirstStall = "server-first-stall": Rejected, Configuration, Predicted, alerts [Rejected], traits []
         "The client waits for the server to send first, while a proxy waits for the client's first bytes to detect the protocol."
-        "Name the Service port `tcp-...` and connect from within the mesh, so that no proxy waits for the client's bytes."
+        "Name the Service port `tcp-...` and connect from within the mesh, so that no proxy waits for the client's bytes; a TCP port has no token checks, and no routes or policy conditions for HTTP."
         log "None while the connection stalls. If the destination's proxy waited, both proxies log a line without bytes when the connection ends. Source: `0 -` (TCP) on `PassthroughCluster`. Destination: `0 -` on its listener.",
         confirm [LISTENER, INBOUND, SLICES];
     AmbientPolicyDenied = "ambient-policy-denied": Rejected, Configuration, Predicted, alerts [Rejected], traits []
         "The destination's ztunnel closed the connection, because an AuthorizationPolicy denies the client, or a PeerAuthentication requires mutual TLS."
-        "In an AuthorizationPolicy, allow the client and the port by a rule without HTTP conditions; for a PeerAuthentication, use mutual TLS, or set `portLevelMtls` to PERMISSIVE for this port."
+        "In an AuthorizationPolicy, allow the client and the port by a rule without HTTP conditions, which admits all its requests; for a PeerAuthentication, use mutual TLS, or set `portLevelMtls` to PERMISSIVE for this port, which then accepts plaintext without an identity."
         log "Source, if it has a sidecar: `0 UR` (TCP) or `503 UC` on `PassthroughCluster`. The destination's ztunnel: `connection complete` with `error=\"connection closed due to policy rejection…\"`; a plaintext client has no `src.identity`. For a call in a tunnel, the source's ztunnel logs `http status: 401 Unauthorized`.",
         confirm [ZTUNNEL, POLICIES, "istioctl ztunnel-config policies", "kubectl logs -n istio-system daemonset/ztunnel | grep IP:PORT"], fix Delivered;
     AuthorizationDenied = "authorization-denied": Rejected, Request, Predicted, alerts [Rejected], traits [Filter]
         "An AuthorizationPolicy at the destination or its waypoint denied the client."
-        "Allow the call in that AuthorizationPolicy; a rule for a principal or a namespace matches only calls with mutual TLS, because plaintext has no identity."
+        "Send a token if that AuthorizationPolicy asks for one, and otherwise allow the call in it; a rule for a principal or a namespace matches only calls with mutual TLS, because plaintext has no identity."
         log "Destination: `403 - rbac_access_denied_matched_policy[ns[NAMESPACE]-policy[POLICY]-rule[N]]`; on a TCP chain `0 -` with the same text as connection termination details. Source: `403 - via_upstream`.",
         confirm ["istioctl experimental authz check SERVER", "kubectl get authorizationpolicy -A", SERVER_LOG], fix MutualTls;
     TokenRefused = "token-refused": Rejected, Request, Predicted, alerts [Rejected], traits [Filter]

@@ -150,7 +150,7 @@ const OUTSIDE_SERVICE_ENTRY: VerdictText = text(
     "Nothing, if the address is outside the cluster.",
 );
 const CHECK_ADDRESS: &str = "If the address is outside the cluster, check it and the firewalls on the way; if it belonged to a pod, make the client resolve the name again.";
-const DECLARE_ADDRESS: &str = "If the address is outside the cluster, add a ServiceEntry that the client can see, or set ALLOW_ANY in its `Sidecar`; if it belonged to a pod, make the client resolve the name again.";
+const DECLARE_ADDRESS: &str = "If the address is outside the cluster, add a ServiceEntry that the client can see, or set ALLOW_ANY in its `Sidecar`, which lets its pods call every address; if it belonged to a pod, make the client resolve the name again.";
 
 /// Texts for addresses that no pod, node or Service has: the address is outside the cluster, or its pod no longer
 /// exists.
@@ -276,6 +276,27 @@ mod tests {
     fn has_a_text_for_every_cause() {
         for cause in Cause::ALL {
             assert!(reason_rows().any(|(_, c, _)| c == Some(*cause)), "{cause}");
+        }
+    }
+
+    /// A record has these texts without the objects of its case, so they must name the loss themselves.
+    #[test]
+    fn each_remedy_names_the_protection_that_it_lowers() {
+        let losses = [
+            ("to PERMISSIVE", "plaintext"),
+            ("DISABLE", "plaintext"),
+            ("isable TLS", "plaintext"),
+            ("or set ALLOW_ANY", "every address"),
+            ("`tcp-...`", "no token checks"),
+            ("as `tcp`", "no token checks"),
+            ("rule without HTTP conditions", "all its requests"),
+            ("route without a match", "every other request"),
+        ];
+        let others = OUTSIDE_TEXTS.iter().map(|(_, text)| text.remedy);
+        for remedy in reason_rows().map(|(_, _, text)| text.remedy).chain(others) {
+            for (change, loss) in losses {
+                assert!(remedy.split_once(change).is_none_or(|(_, rest)| rest.contains(loss)), "{remedy}");
+            }
         }
     }
 
