@@ -238,12 +238,11 @@ pub(crate) fn accept_plaintext(trial: &mut Trial<'_>, call: &Call, as_of: Ktime)
 }
 
 impl<'a> RejectedCall<'a> {
-    /// Returns `None` if the verdict has no reason, and neither a NetworkPolicy nor a missing backend may reject the
-    /// call.
+    /// Returns `None` if the verdict has no reason, and neither a NetworkPolicy nor a route that leads nowhere may reject
+    /// the call.
     pub fn new(call: &'a Call, verdict: &Verdict, as_of: Ktime) -> Option<Self> {
         let own = verdict.reason.map(|reason| (reason, verdict.cause()));
-        // A route with weights may send only a part of the calls to a missing backend.
-        let backend = verdict.candidates.iter().find(|one| one.cause == Some(Cause::BackendMissing));
+        let backend = verdict.candidates.iter().find(|one| advice::is_dead_end(one.reason, one.cause));
         let backend = backend.map(|one| (one.reason, one.cause));
         let (reason, cause) = own.or_else(|| network_policy::find_candidate(verdict)).or(backend)?;
         Some(Self { call, reason, cause, as_of, evidence: CallEvidence::default() })

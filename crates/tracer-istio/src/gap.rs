@@ -67,7 +67,7 @@ gap_kinds! {
 
     UnsimulatedField = "unsimulated-field": NotSimulated "An object sets a field that is not simulated." "make the call, and ask `mesh-tracer why`";
     Extension = "extension": NotSimulated "An EnvoyFilter, WasmPlugin or TrafficExtension changes a proxy on the way." "make the call, and ask `mesh-tracer why`";
-    Unsimulated = "unsimulated": NotSimulated "The call depends on other clusters, a BackendTLSPolicy, proxyless gRPC, DNS, or a ztunnel that is not ready." "make the call, and ask `mesh-tracer why`";
+    Unsimulated = "unsimulated": NotSimulated "The call depends on other clusters, a BackendTLSPolicy, proxyless gRPC, DNS, the limits of Envoy, or a ztunnel that is not ready." "make the call, and ask `mesh-tracer why`";
     Gateway = "gateway": NotSimulated "The call reaches a gateway." "see `istioctl proxy-config routes` for its pod";
     Waypoint = "waypoint": NotSimulated "The call depends on the Gateway of a waypoint." "check the Gateway's status and its allowedRoutes";
     Policies = "policies": NotSimulated "The decision of a policy is unknown." "describe the request to `mesh-tracer explain`, or make the call";
@@ -78,7 +78,7 @@ gap_kinds! {
     OpenOutcome = "open-outcome": NotSimulated "The call has several possible outcomes, and one of them fails the guard." "describe the call more closely, as with --send, or remove that outcome";
     Change = "change": NotSimulated "A part of the manifests is not simulated." "review that part yourself";
     Gone = "gone": NotSimulated "The client or the server of a seen connection no longer exists." "ask again while it runs";
-    Limit = "limit": NotSimulated "The question has more calls than are simulated." "ask about fewer pods";
+    Limit = "limit": NotSimulated "The question has more calls, or a Service more routes, than are simulated." "ask about fewer pods";
     Version = "version": NotSimulated "The rules were not checked against this release of Istio." "compare with `istioctl proxy-config`";
 
     EventsLost = "events-lost": Lost "The daemon did not keep up with the kernel's events." "give it more CPU";

@@ -35,6 +35,14 @@ pub(super) struct CaseTexts {
     setting: Option<String>,
 }
 
+/// Returns whether a route can give this verdict to only a part of the calls, by its weights or a percentage.
+pub(super) fn is_dead_end(reason: Reason, cause: Option<Cause>) -> bool {
+    matches!(
+        (reason, cause),
+        (_, Some(Cause::BackendMissing | Cause::FaultInjected)) | (Reason::NoHealthyUpstream, None)
+    )
+}
+
 /// Describes a case. `outcomes` is `None` if the simulation does not reproduce the verdict. `knows_request` is
 /// whether the call has the head of the real request.
 pub(super) fn describe_case(
@@ -51,12 +59,16 @@ pub(super) fn describe_case(
             .and_then(|pod| describe_init_container(pod, reason))
             .unwrap_or_default();
     }
-    // The route with the missing backend may be one of several that the call can take.
-    if cause == Some(C::BackendMissing) {
+    // The route that leads nowhere may be one of several that the call can take.
+    if is_dead_end(reason, cause) {
+        let is_fault = cause == Some(C::FaultInjected);
+        let describe = if is_fault { backends::describe_fault } else { backends::describe_missing_backend };
         let outcomes = walk(index, call, as_of);
-        let mut missing = outcomes.iter().filter(|outcome| outcome.causes.contains(&C::BackendMissing));
-        let describe = |outcome| backends::describe_missing_backend(&FixContext::new(index, call, outcome, as_of));
-        return missing.find_map(describe).unwrap_or_default();
+        let mut alike = outcomes.iter().filter(|outcome| outcome.reason == reason);
+        let texts = alike.find_map(|outcome| describe(&FixContext::new(index, call, outcome, as_of)));
+        if texts.is_some() || cause.is_some() {
+            return texts.unwrap_or_default();
+        }
     }
     // A plain request may pass where the observed one was denied.
     if reason == R::AuthorizationDenied && outcomes.is_none() && !knows_request {

@@ -48,6 +48,10 @@ pub(crate) type MaybeMatch = Option<bool>;
 /// from objects that any user of the cluster may write.
 const MAX_REGEX_SIZE: usize = 256 << 10;
 
+/// Envoy's defaults for `max_request_headers_kb`, in bytes, and for `max_headers_count`.
+const MAX_HEAD_SIZE: usize = 60 << 10;
+const MAX_HEADERS: usize = 100;
+
 impl Default for RequestHead {
     /// Returns `GET /` without headers.
     fn default() -> Self {
@@ -82,6 +86,19 @@ impl RequestHead {
         let is_asked = self.header("connection")?.split(',').any(|word| word.trim().eq_ignore_ascii_case("upgrade"));
         self.header("upgrade")
             .filter(|protocol| is_asked && !protocol.is_empty() && !protocol.eq_ignore_ascii_case("h2c"))
+    }
+
+    /// Returns the part of the request that an Envoy with default settings refuses before any route.
+    pub(crate) fn find_refused_part(&self) -> Option<&'static str> {
+        let size: usize = self.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
+        let parts = [
+            (self.method == "CONNECT", "the method CONNECT"),
+            (self.path_only().contains("%00"), "a path with %00"),
+            (size + self.path.len() > MAX_HEAD_SIZE, "headers of more than 60 KiB"),
+            // Host is a header too.
+            (self.headers.len() >= MAX_HEADERS, "more than 100 headers"),
+        ];
+        parts.into_iter().find_map(|(is_refused, part)| is_refused.then_some(part))
     }
 
     /// Returns the values of a header, joined by commas.

@@ -149,6 +149,11 @@ pub(super) fn add_caveats<'a, T>(
     if !context.is_predicted() || context.call.sends == ClientBytes::Unknown {
         return;
     }
+    let is_read = path.decisions.took_http_chain || is_read_by_sidecar(path, endpoint, decision);
+    if let Some(part) = context.call.request.as_ref().filter(|_| is_read).and_then(|head| head.find_refused_part()) {
+        let text = format!("a proxy reads this request, and by default Envoy refuses {part}");
+        path.caveats.push(Caveat::Gap(GapKind::Unsimulated, text));
+    }
     let (port, cluster) = (endpoint.address.port, path.decisions.cluster.as_ref());
     let version = |version| find_version(context, path, endpoint, decision, version);
     let may_be_grpc = || context.call.request.as_ref().is_none_or(|head| head.header("content-type").is_none());

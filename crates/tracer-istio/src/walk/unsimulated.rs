@@ -40,6 +40,7 @@ pub(super) fn add_caveats<'a, T: Trace>(
         withheld(Kind::TrafficExtension, has_envoy),
         withheld(Kind::ProxyConfig, has_envoy),
         unready_ztunnel(context, endpoints),
+        routes_past_limit(context, path),
     ];
     for caveat in caveats.into_iter().flatten() {
         if !path.caveats.contains(&caveat) {
@@ -53,6 +54,22 @@ fn unready_ztunnel(context: &CallContext<'_>, endpoints: &[&HopEndpoint<'_>]) ->
     let mut pods = pods.filter(|pod| context.is_predicted() && matches!(*pod.enrolment, Enrolment::Ambient(_)));
     let ztunnel = pods.find_map(|pod| context.index.find_unready_ztunnel(&pod.node))?;
     Some(Caveat::Gap(GapKind::Unsimulated, format!("the call needs the ztunnel {ztunnel}, which is not ready")))
+}
+
+fn routes_past_limit<'a, T>(context: &CallContext<'a>, path: &SourcePath<'a, T>) -> Option<Caveat> {
+    let called = match context.destination {
+        AddressOwner::Service(service) => Some(&**service),
+        _ => None,
+    };
+    let is_full = |service: &&RegistryService| {
+        let first = context.index.gateway_routes_of(service).into_iter().next();
+        first.is_some_and(|(kind, key)| context.index.is_route_past_limit(*kind, key))
+    };
+    let service =
+        called.into_iter().chain(chosen_service(context, path)).filter(|_| context.is_predicted()).find(is_full)?;
+    let text =
+        format!("{} has more routes than are simulated, so the youngest ones are ignored", service.display_name());
+    Some(Caveat::Gap(GapKind::Limit, text))
 }
 
 fn gateway_routes(endpoints: &[&HopEndpoint<'_>], reason: Reason) -> Option<Caveat> {

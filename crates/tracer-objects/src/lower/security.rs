@@ -79,6 +79,12 @@ pub(super) fn lower_authorization_policy(
     // spec was skipped, we treat the policy's action as unknown.
     let is_complete = !metadata.unread.iter().any(|value| value.field.starts_with("spec"));
     let action = action.filter(|_| is_complete).unwrap_or(AuthorizationAction::Unknown);
+    // The known releases of istiod skip a rule with such a key, but a newer one may enforce it.
+    for (position, rule) in rules.iter().enumerate() {
+        for condition in rule.when.iter().filter(|own| matches!(parse_attribute(&own.key), Attribute::Invalid(_))) {
+            values.add_unread(format_args!("spec.rules[{position}].when"), &condition.key, "is not a known key");
+        }
+    }
     facts::AuthorizationPolicy {
         key: to_object_key(metadata),
         selector: lower_selector(selector.as_ref()),

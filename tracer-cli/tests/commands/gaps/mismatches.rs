@@ -125,3 +125,63 @@ fn kube_proxy_uses_a_draining_endpoint_as_the_last_resort() {
         guard(&(facts.clone() + &slice(conditions)), "--to http://old.shop/").assert(status, &[]);
     }
 }
+
+#[test]
+fn a_request_that_envoy_refuses_by_default_is_a_gap() {
+    let headers = |count: usize| (0..count).map(|number| format!("-H x{number}:a")).collect::<Vec<_>>().join(" ");
+    let long = |size: usize| format!("-H a:{0} -H b:{0}", "a".repeat(size / 2));
+    let opaque = shop().replace("{name: http, port", "{name: tcp, port");
+    for (refused, accepted, part) in [
+        ("--method CONNECT".to_owned(), "--method PURGE".to_owned(), "the method CONNECT"),
+        ("--path /a%00".to_owned(), "--path /a?b=%00".to_owned(), "%00"),
+        (long(61_500), long(61_000), "60 KiB"),
+        (headers(100), headers(99), "100 headers"),
+    ] {
+        guard(&shop(), &format!("{WEB} {refused}")).assert(1, &["gap (unsimulated): ", part]);
+        guard(&shop(), &format!("{WEB} {accepted}")).assert(0, &[]);
+        guard(&opaque, &format!("{WEB} {refused}")).assert(0, &[]);
+    }
+}
+
+#[test]
+fn a_condition_with_an_unknown_key_is_a_gap() {
+    let deny =
+        |key: &str| authorization(&format!("{{action: DENY, rules: [{{when: [{{key: {key}, values: [a]}}]}}]}}"));
+    guard(&(shop() + &deny("source.namespace")), WEB).assert(0, &[]);
+    guard(&(shop() + &deny("source.cluster")), WEB).assert(1, &["gap (unread-value): ", "source.cluster"]);
+    impact(&shop(), &deny("source.cluster"), "").assert(2, &["source.cluster", "is not a known key"]);
+}
+
+#[test]
+fn routes_past_the_limit_are_a_gap() {
+    let route = |number| {
+        let spec =
+            "{parentRefs: [{group: '', kind: Service, name: web}], rules: [{backendRefs: [{name: web, port: 80}]}]}";
+        object("gateway.networking.k8s.io/v1", "HTTPRoute", &format!("web-{number}"), spec)
+    };
+    guard(&(shop() + &(0..256).map(route).collect::<String>()), WEB).assert(0, &[]);
+    guard(&(shop() + &(0..257).map(route).collect::<String>()), WEB).assert(1, &["gap (limit): Service shop/web"]);
+}
+
+#[test]
+fn names_the_object_of_a_fault() {
+    for (percentage, class) in [(100, "REJECTED"), (10, "UNDETERMINED")] {
+        let facts = fault(&format!("{{httpStatus: 418, percentage: {{value: {percentage}}}}}"));
+        guard(&facts, WEB)
+            .assert(1, &[class, "answers 418 to the percentage", "remove it from VirtualService shop/web"]);
+    }
+}
+
+#[test]
+fn names_a_subset_without_pods() {
+    let subsets = "[{name: all, labels: {app: web}}, {name: canary, labels: {version: v2}}]";
+    let rule = istio("DestinationRule", "versions", &format!("{{host: web, subsets: {subsets}}}"));
+    for (weight, class) in [(100, "REJECTED"), (10, "UNDETERMINED")] {
+        let to = |subset, weight| format!("{{destination: {{host: web, subset: {subset}}}, weight: {weight}}}");
+        let spec =
+            format!("{{hosts: [web], http: [{{route: [{}, {}]}}]}}", to("all", 100 - weight), to("canary", weight));
+        let texts =
+            [class, "subset canary of Service shop/web, whose labels (version=v2)", "DestinationRule shop/versions"];
+        guard(&(shop() + &rule + &istio("VirtualService", "web", &spec)), WEB).assert(1, &texts);
+    }
+}

@@ -1,4 +1,4 @@
-//! Advice for a route whose destination has no Envoy cluster. It names the Service, port or subset that is missing.
+//! Advice for a route that leads nowhere. It names the fault, or the Service, port or subset that is missing or empty.
 
 use super::CaseTexts;
 use crate::fix::context::FixContext;
@@ -13,33 +13,37 @@ use crate::mesh::registry::RegistryService;
 use crate::mesh::waypoint::{WaypointScope, WaypointState, find_service_waypoint};
 use crate::mesh::xds::cluster::OutboundCluster;
 use crate::mesh::xds::listener::{HttpChain, TcpChain, find_listener};
-use crate::mesh::xds::routes::{self, HttpRequest, PossibleRoute, RouteAction, VirtualHost};
+use crate::mesh::xds::routes::{self, HttpRequest, RouteAction, VirtualHost};
 use crate::net::Name;
 use crate::walk::outcome::{ClientBytes, MaybeKnown};
 use std::collections::BTreeSet;
 
-/// The destinations to which the routes may send a call.
+/// The actions that the routes may take for a call.
 struct RoutedCall<'a> {
     /// The configuration of the client's sidecar or of the waypoint.
     scope: ProxyScope<'a>,
-    destinations: Vec<(&'a HostRoutes, &'a RouteDestination)>,
+    actions: Vec<(&'a HostRoutes, RouteAction<'a>)>,
     /// Whether a destination without a port leads to the only port of its Service.
     takes_only_port: bool,
 }
 
+/// Describes the first destination of the call's routes that has no cluster, or whose subset selects no endpoint.
 pub(super) fn describe_missing_backend(context: &FixContext<'_>) -> Option<CaseTexts> {
-    let RoutedCall { scope, destinations, takes_only_port } = find_destinations(context)?;
-    let called = context.call.to.port;
-    let (routes, destination) = destinations.into_iter().find(|(routes, destination)| {
-        OutboundCluster::for_route(&scope, destination, &routes.key.namespace, called, takes_only_port).is_none()
+    let RoutedCall { scope, actions, takes_only_port } = find_actions(context)?;
+    let (called, proxy) = (context.call.to.port, name_proxy(context));
+    let (routes, (problem, remedy)) = actions.into_iter().find_map(|(routes, action)| {
+        let RouteAction::Forward(destination) = action else { return None };
+        let find_cluster = |destination: &RouteDestination| {
+            OutboundCluster::for_route(&scope, destination, &routes.key.namespace, called, takes_only_port)
+        };
+        let whole = find_cluster(&RouteDestination { subset: None, ..destination.clone() });
+        let texts = match (find_cluster(destination), whole.zip(destination.subset.as_ref())) {
+            (Some(cluster), _) => describe_empty_subset(&scope, &cluster)?,
+            (None, Some((whole, subset))) => describe_subset(&scope, whole.service, subset, proxy),
+            (None, None) => describe_service(&scope, routes, destination, called)?,
+        };
+        Some((routes, texts))
     })?;
-    let proxy = if context.outcome.path.by_waypoint { "the waypoint" } else { "the client's proxy" };
-    let without_subset = RouteDestination { subset: None, ..destination.clone() };
-    let cluster = OutboundCluster::for_route(&scope, &without_subset, &routes.key.namespace, called, takes_only_port);
-    let (problem, remedy) = match cluster.zip(destination.subset.as_ref()) {
-        Some((cluster, subset)) => describe_subset(&scope, cluster.service, subset, proxy),
-        None => describe_service(&scope, routes, destination, called)?,
-    };
     Some(CaseTexts {
         explanation: Some(format!(
             "A route of {routes} leads to {problem}, so {proxy} rejects the calls that take it."
@@ -49,8 +53,28 @@ pub(super) fn describe_missing_backend(context: &FixContext<'_>) -> Option<CaseT
     })
 }
 
+/// Names the object whose fault aborts the request.
+pub(super) fn describe_fault(context: &FixContext<'_>) -> Option<CaseTexts> {
+    let (routes, status) = find_actions(context)?.actions.into_iter().find_map(|(routes, action)| match action {
+        RouteAction::Abort(status) => Some((routes, status)),
+        _ => None,
+    })?;
+    let proxy = name_proxy(context);
+    Some(CaseTexts {
+        explanation: Some(format!(
+            "A route of {routes} has a `fault.abort`, so {proxy} answers {status} to the percentage of requests that it names."
+        )),
+        remedy: Some(format!("If the fault is left over from a test, remove it from {routes}.")),
+        ..CaseTexts::default()
+    })
+}
+
+fn name_proxy(context: &FixContext<'_>) -> &'static str {
+    if context.outcome.path.by_waypoint { "the waypoint" } else { "the client's proxy" }
+}
+
 /// Follows the routes of the proxy that has rejected the call.
-fn find_destinations<'a>(context: &FixContext<'a>) -> Option<RoutedCall<'a>> {
+fn find_actions<'a>(context: &FixContext<'a>) -> Option<RoutedCall<'a>> {
     let FixContext { index, call, outcome, as_of, .. } = *context;
     let name = match &outcome.sends {
         ClientBytes::Http { host: MaybeKnown::Known(name), .. }
@@ -59,28 +83,30 @@ fn find_destinations<'a>(context: &FixContext<'a>) -> Option<RoutedCall<'a>> {
     };
     let (port, is_http) = (call.to.port, outcome.path.http_chain);
     let request = HttpRequest { port, authority: name, head: call.request.as_deref() };
-    let of_http = |(routes, route): (&'a HostRoutes, PossibleRoute<'a>)| match route.action {
-        RouteAction::Forward(destination) => Some((routes, destination)),
-        RouteAction::Respond(_) | RouteAction::Abort(_) | RouteAction::NotFound => None,
-    };
     let of_tcp = |(routes, all): (&'a HostRoutes, &'a [RouteDestination])| {
-        all.iter().filter(move |own| all.len() == 1 || own.weight > 0).map(move |own| (routes, own))
+        all.iter()
+            .filter(move |own| all.len() == 1 || own.weight > 0)
+            .map(move |own| (routes, RouteAction::Forward(own)))
     };
     if outcome.path.by_waypoint {
         let service = service_at_called_address(context)?;
         let waypoint = find_service_waypoint(index, service)?;
         let WaypointState::Ready(pods) = &waypoint.state else { return None };
         let scope = WaypointScope::new(&waypoint.key, ProxyScope::new(index, pods.first()?, as_of));
-        let destinations = if is_http {
-            scope.find_http_routes(service, &request).into_iter().filter_map(of_http).collect()
+        let actions = if is_http {
+            scope
+                .find_http_routes(service, &request)
+                .into_iter()
+                .map(|(routes, route)| (routes, route.action))
+                .collect()
         } else {
             of_tcp(scope.find_tcp_route(service, port)?).collect()
         };
-        return Some(RoutedCall { scope: scope.proxy, destinations, takes_only_port: true });
+        return Some(RoutedCall { scope: scope.proxy, actions, takes_only_port: true });
     }
     let scope = context.client_scope()?.for_call_to(call.to.ip);
     let listener = find_listener(&scope, call.to)?;
-    let destinations = if is_http {
+    let actions = if is_http {
         let virtual_host = match listener.http_chain? {
             HttpChain::Own { service, port } => routes::find_own_virtual_host(&scope, service, port),
             HttpChain::Shared { .. } => routes::find_virtual_host(&scope, port, &routes::normalize_host(name?)),
@@ -88,10 +114,7 @@ fn find_destinations<'a>(context: &FixContext<'a>) -> Option<RoutedCall<'a>> {
         let (VirtualHost::Service { routes: Some(own), .. } | VirtualHost::WithoutService(own)) = virtual_host else {
             return None;
         };
-        routes::find_possible_routes(&scope, own, &request)
-            .into_iter()
-            .filter_map(|route| of_http((own, route)))
-            .collect()
+        routes::find_possible_routes(&scope, own, &request).into_iter().map(|route| (own, route.action)).collect()
     } else {
         let sni = name.filter(|_| matches!(outcome.sends, ClientBytes::Tls { .. })).map(str::to_ascii_lowercase);
         let has_name = |chain: &TcpChain<'_>| {
@@ -102,7 +125,7 @@ fn find_destinations<'a>(context: &FixContext<'a>) -> Option<RoutedCall<'a>> {
         chains.sort_by_key(|chain| (chain.cidrs.is_empty(), chain.matches_any_sni()));
         chains.into_iter().filter_map(|chain| chain.route).flat_map(of_tcp).collect()
     };
-    Some(RoutedCall { scope, destinations, takes_only_port: !is_http })
+    Some(RoutedCall { scope, actions, takes_only_port: !is_http })
 }
 
 /// Describes a destination whose Service or port is missing, and returns the remedy.
@@ -156,6 +179,18 @@ fn describe_service(
     let own = if own.is_empty() { "no TCP port".to_owned() } else { format!("only {}", describe_ports(own)) };
     let rule = if destination.port.is_none() { " (a destination without a port keeps the called one)" } else { "" };
     Some((format!("port {number}{rule} of {name}, which has {own}"), format!("Add port {number} to {name}")))
+}
+
+/// Describes a subset whose labels no endpoint of its Service has, and returns the remedy.
+fn describe_empty_subset<'a>(scope: &ProxyScope<'a>, cluster: &OutboundCluster<'a>) -> Option<(String, String)> {
+    let (subset, rule) = (cluster.subset.as_ref()?, cluster.rule.as_ref()?.key());
+    let labels: Vec<String> =
+        cluster.find_unmatched_labels(scope)?.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    let (name, labels) = (cluster.service.display_name(), labels.join(","));
+    Some((
+        format!("the subset {subset} of {name}, whose labels ({labels}) no endpoint has"),
+        format!("Start pods with these labels, correct the subset {subset} in DestinationRule {rule}"),
+    ))
 }
 
 /// Describes a subset that the proxy's DestinationRule lacks, and returns the remedy.

@@ -129,6 +129,14 @@ impl<'a> OutboundCluster<'a> {
         ClusterEndpoints::Balanced(endpoints)
     }
 
+    /// Returns the labels of the subset, if the service has endpoints and none of them has these labels.
+    pub(crate) fn find_unmatched_labels(&self, scope: &ProxyScope<'a>) -> Option<&'a Labels> {
+        let subset = self.subset_labels().filter(|labels| !labels.is_empty() && !self.keeps_destination())?;
+        let endpoints = self.all_endpoints(scope);
+        let is_other = |endpoint: &ServiceEndpoint<'_>| endpoint.labels.is_some_and(|labels| !subset.selects(labels));
+        (!endpoints.is_empty() && endpoints.iter().all(is_other)).then_some(subset)
+    }
+
     /// Returns the percentage of ready endpoints below which the proxy also uses the endpoints that are not ready. The
     /// result 0 means that the proxy never uses unready endpoints.
     ///
