@@ -7,7 +7,7 @@ mod flow_feed;
 
 use super::impact::{ImpactSource, impact_of_text};
 use crate::client::{self, DaemonClient};
-use crate::records::{RecordSource, tape_answers};
+use crate::records::{RecordSource, TimeQuestion, TimeRange, tape_answers};
 use anyhow::anyhow;
 use flow_feed::{RecordBody, stream_records};
 use http_body_util::{BodyExt, Either, Full, Limited};
@@ -16,6 +16,7 @@ use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HOST, HeaderName, HeaderValue};
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use jiff::Timestamp;
 use ring::rand::{SecureRandom, SystemRandom};
 use std::convert::Infallible;
 use std::fmt::{self, Write as _};
@@ -74,6 +75,8 @@ const MAX_MANIFESTS: usize = 16 << 20;
 #[derive(Debug)]
 pub struct PageOptions {
     pub source: RecordSource,
+    /// The values of `--since` and `--until`.
+    pub time: (Option<Timestamp>, Option<Timestamp>),
     /// The place from which the page's Impact tab reads connections and facts.
     pub impact: ImpactSource,
     /// Port 0 means any free port.
@@ -85,6 +88,7 @@ pub struct PageOptions {
 #[derive(Debug)]
 struct PageServer {
     source: RecordSource,
+    question: TimeQuestion,
     /// `None` if `source` is a recording, which has no running daemon.
     daemons: Option<Arc<DaemonClient>>,
     /// Evaluating a change needs a lot of memory in a large cluster. The lock allows only one evaluation at a time.
@@ -100,7 +104,7 @@ pub async fn page(
     out: &mut (impl Write + ?Sized),
     interrupted: impl Future<Output = ()>,
 ) -> Result<CommandAnswer, CommandError> {
-    let PageOptions { source, impact, listen, namespace } = options;
+    let PageOptions { source, time: (since, until), impact, listen, namespace } = options;
     if !listen.ip().is_loopback() {
         return Err(CommandError::input(anyhow!(
             "--listen {listen} is not a loopback address, so other users could read the flows; to open the page on another \
@@ -121,8 +125,19 @@ pub async fn page(
     writeln!(out, "http://{address}/{}/{filter}", guard.secret())
         .and_then(|()| out.flush())
         .map_err(CommandError::output)?;
-    let server =
-        Arc::new(PageServer { source, daemons: daemons.map(Arc::new), impact: Arc::new(Mutex::new(impact)), guard });
+    let question = TimeQuestion {
+        range: TimeRange { since: since.unwrap_or(Timestamp::MIN), until: until.unwrap_or(Timestamp::MAX) },
+        is_since_given: since.is_some(),
+        is_until_given: until.is_some(),
+        needs_all_records: false,
+    };
+    let server = Arc::new(PageServer {
+        source,
+        question,
+        daemons: daemons.map(Arc::new),
+        impact: Arc::new(Mutex::new(impact)),
+        guard,
+    });
     tokio::select! {
         () = interrupted => Ok(CommandAnswer::Yes),
         never = listener.accept_each(|stream, slot| serve_connection(stream, slot, Arc::clone(&server))) => match never {},
@@ -162,10 +177,12 @@ impl PageServer {
             return self.fixes(groups).await;
         }
         match (path, path.strip_prefix("explain/")) {
-            ("flows" | "feed", _) => match stream_records(&self.source, self.daemons.clone(), path == "feed").await {
-                Ok(records) => response(StatusCode::OK, JSON_LINES, Either::Right(records)),
-                Err(error) => error_response(&error),
-            },
+            ("flows" | "feed", _) => {
+                match stream_records(&self.source, self.question, self.daemons.clone(), path == "feed").await {
+                    Ok(records) => response(StatusCode::OK, JSON_LINES, Either::Right(records)),
+                    Err(error) => error_response(&error),
+                }
+            }
             ("status", _) => self.status().await,
             (_, Some(id)) if is_flow_id(id) => self.explain(id.to_owned()).await,
             _ => full_response(StatusCode::NOT_FOUND, PLAIN_TEXT, "not found\n"),

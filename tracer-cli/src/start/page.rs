@@ -27,6 +27,7 @@ pub(super) fn run_page(args: PageArgs, global: &GlobalArgs) -> Result<CommandAns
     let (source, _stdin) = copy_stdin(record_source(source, nodes, range, global))?;
     let istio = IstioInstallation { namespace: istio_namespace, revisions };
     let impact = ImpactSource { connections: ConnectionSource::Records(source.clone()), facts, own_cluster, istio };
-    let options = PageOptions { source, impact, listen, namespace };
+    let time = (since.map(|_| range.0), until.map(|_| range.1));
+    let options = PageOptions { source, time, impact, listen, namespace };
     block_on(page(options, &mut stdout(global), wait_for_interrupt()))
 }

@@ -4,7 +4,7 @@ mod browser;
 mod chromium;
 mod fake_daemon;
 
-use crate::why::flow_records::{REJECTED, ROUTED, lost, record};
+use crate::why::flow_records::{Flow, REJECTED, ROUTED, lost, record};
 use fake_daemon::{END_MARK, FIX_COMMAND, FakeDaemon, PageProcess, STRICT, page_command};
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -213,6 +213,27 @@ fn concludes_from_the_reports_of_both_nodes() {
     assert_eq!(conclude(&["server", "client"]), json!(["clear", "No problems", null]));
     assert_eq!(conclude(&["client"]), json!(["incomplete", null, "node"]));
     assert_eq!(conclude(&["server", "client", "empty"]), json!(["incomplete", null, "no-evidence"]));
+}
+
+/// The gap `window` advises these flags.
+#[test]
+fn shows_and_judges_only_the_asked_time() {
+    let folder = tempfile::tempdir().unwrap();
+    let line = |second| record(&Flow { second, id: second, ..if second == 40 { REJECTED } else { ROUTED } }) + "\n";
+    std::fs::write(folder.path().join("flows"), (0..60).map(line).collect::<String>()).unwrap();
+    std::fs::write(folder.path().join("flows.failures"), "").unwrap();
+    let open = |time: &str| {
+        let mut program = Command::new(env!("CARGO_BIN_EXE_mesh-tracer"));
+        PageProcess::spawn(program.current_dir(&folder).args(["page", "--journal", "flows"]).args(time.split(' ')))
+    };
+    assert_eq!(read_conclusion(&open("--until 2026-11-23T10:00:50Z"))[0], "problems");
+    assert_eq!(read_conclusion(&open("--until 2026-11-23T10:00:30Z")), json!(["clear", "No problems", null]));
+    assert_eq!(read_conclusion(&open("--since 2026-11-23T11:00:00Z")), json!(["incomplete", null, "never-seen"]));
+    let page = open("--since 2026-11-23T10:00:57Z");
+    let mut stream = TcpStream::connect(page.address).unwrap();
+    write!(stream, "GET {}flows HTTP/1.1\r\nhost: localhost\r\n\r\n", page.secret()).unwrap();
+    let first = BufReader::new(stream).lines().map(Result::unwrap).find(|line| line.starts_with('{')).unwrap();
+    assert_eq!(first, line(57).trim_end());
 }
 
 #[test]

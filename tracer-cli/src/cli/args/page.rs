@@ -12,10 +12,10 @@ pub struct PageArgs {
     /// Open the page with a filter for this namespace
     #[arg(short, long, value_name = "NAMESPACE")]
     pub namespace: Option<String>,
-    /// With --store, show only flows after this time [default: 1 hour before --until]
+    /// Show only flows after this time [default: all flows; with --store, 1 hour before --until]
     #[arg(long, value_name = "TIME", help_heading = "Source")]
     pub since: Option<TimeArg>,
-    /// With --store, show only flows before this time [default: now]
+    /// Show only flows before this time [default: all flows; with --store, now]
     #[arg(long, value_name = "TIME", help_heading = "Source")]
     pub until: Option<TimeArg>,
     #[command(flatten)]

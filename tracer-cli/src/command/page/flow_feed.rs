@@ -2,7 +2,7 @@
 
 use crate::client::{DaemonClient, parse_status};
 use crate::records::{
-    OpenReports, RecordSource, RecordStream, SourceLine, SourceState, StreamEnd, StreamItem, TimeQuestion, TimeRange,
+    OpenReports, RecordSource, RecordStream, SourceLine, SourceState, StreamEnd, StreamItem, TimeQuestion,
 };
 use futures_util::FutureExt;
 use hyper::body::{Body, Bytes, Frame};
@@ -36,12 +36,14 @@ type Statuses = Vec<Result<String, CommandError>>;
 
 struct FlowFeed {
     source: RecordSource,
+    question: TimeQuestion,
     stream: RecordStream,
     state: SourceState,
     /// Whether the browser has asked for conclusions. The route `flows` has only records.
     concludes: bool,
     /// Whether the backlog and the first statuses are still to come.
     awaits: [bool; 2],
+    has_records: bool,
     has_problems: bool,
     open: OpenReports,
     /// The latest conclusion that was sent.
@@ -67,13 +69,14 @@ struct PageConclusion {
 /// daemon. As with any slow reader, the daemon then skips records, reports their number, and finally disconnects.
 pub(super) async fn stream_records(
     source: &RecordSource,
+    question: TimeQuestion,
     daemons: Option<Arc<DaemonClient>>,
     concludes: bool,
 ) -> Result<RecordBody, CommandError> {
     let request = ObserveRequest {
         backlog: Backlog::All,
         follow: true,
-        since: source.default_since(),
+        since: question.is_since_given.then_some(question.range.since).or(source.default_since()),
         ..ObserveRequest::default()
     };
     let stream = RecordStream::open(source, request).await?;
@@ -88,10 +91,12 @@ pub(super) async fn stream_records(
     }
     let mut feed = FlowFeed {
         source,
+        question,
         stream,
         state,
         concludes,
         awaits,
+        has_records: false,
         has_problems: false,
         open: OpenReports::default(),
         sent: None,
@@ -160,10 +165,15 @@ impl FlowFeed {
     }
 
     fn add_line(&mut self, line: &SourceLine, chunk: &mut String) {
-        self.state.add_line(line, TimeRange::ALL);
+        let range = self.question.range;
+        self.state.add_line(line, range);
         if let Ok(Line::Record(record)) = &line.parsed {
-            self.state.peers.add_record(record, TimeRange::ALL, |_| true);
+            self.state.peers.add_record(record, range, |_| true);
             self.open.settle(record);
+            if !range.contains(record.time) {
+                return;
+            }
+            self.has_records = true;
             self.has_problems |= record.traffic == "app" && record.has_problem() && !self.open.try_add(record);
         }
         // Only this server may write a conclusion.
@@ -188,16 +198,10 @@ impl FlowFeed {
         if !self.concludes || self.awaits.contains(&true) {
             return;
         }
-        let Self { source, state, .. } = self;
-        let lack = state.spans.whole().is_none().then(|| Gap::new(GapKind::NeverSeen, "no connection was seen"));
+        let Self { source, question, state, .. } = self;
+        let lack = (!self.has_records).then(|| Gap::new(GapKind::NeverSeen, "no connection was seen"));
         let mut coverage = Coverage::new(state.find_lack(source).or(lack));
-        let question = TimeQuestion {
-            range: TimeRange::ALL,
-            is_since_given: false,
-            is_until_given: false,
-            needs_all_records: false,
-        };
-        state.cover(source, &question, false, &mut coverage);
+        state.cover(source, question, false, &mut coverage);
         coverage.extend(state.find_other_nodes(source, question.range));
         let concluded = PageConclusion {
             gaps: coverage.gaps(),
@@ -210,7 +214,7 @@ impl FlowFeed {
             nodes: state.statuses.iter().map(|status| status.node.to_string()).collect(),
             until: state
                 .whole(source)
-                .map(|whole| whole.until)
+                .map(|whole| whole.until.min(question.range.until))
                 .filter(|_| !matches!(source, RecordSource::Journal(_) | RecordSource::Store(_))),
         };
         if self.sent.as_ref() != Some(&concluded) {
