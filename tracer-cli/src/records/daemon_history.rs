@@ -37,7 +37,10 @@ impl DaemonHistory {
 pub(super) fn check_window(status: &Status, question: &TimeQuestion) -> Vec<(bool, Gap)> {
     let (since, started) = (question.range.since, status.started);
     let DaemonHistory { records, failures } = DaemonHistory::of(status);
-    let later = |time: Timestamp| format!("ask with --since {time:.0}");
+    let has_restarted = begins_after(started, since) && started.duration_since(failures) > STARTUP;
+    // Each remedy closes both gaps, so it names no time before a restart.
+    let later =
+        |time: Timestamp| format!("ask with --since {:.0}", if has_restarted { time.max(started) } else { time });
     let mut found = Vec::new();
     if begins_after(records, since) {
         let has_whole_journal = status.journal_since.is_some_and(|begin| begin.duration_since(started) <= STARTUP);
@@ -49,7 +52,7 @@ pub(super) fn check_window(status: &Status, question: &TimeQuestion) -> Vec<(boo
                 "the daemon has all failures and rejected flows only since {failures:.0}, and its other records since \
                  {records:.0}"
             )
-        } else if is_whole {
+        } else if is_whole && !has_restarted {
             format!("the daemon has no records from before {records:.0}, because it started at {started:.0}")
         } else {
             format!("the daemon's records are complete only since {records:.0}")
@@ -59,7 +62,7 @@ pub(super) fn check_window(status: &Status, question: &TimeQuestion) -> Vec<(boo
         let bears = begins_after(needed, since) && (question.is_since_given || !is_whole);
         found.push((bears, Gap::new(GapKind::Window, says).with_remedy(remedy)));
     }
-    if begins_after(started, since) && started.duration_since(failures) > STARTUP {
+    if has_restarted {
         let says = format!("the daemon restarted at {started:.0}, and nothing was recorded while no daemon ran");
         found.push((true, Gap::new(GapKind::Window, says).with_remedy(later(started))));
     }

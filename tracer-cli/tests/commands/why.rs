@@ -470,6 +470,25 @@ fn reports_that_an_older_daemon_sends_no_status() {
 }
 
 #[test]
+fn advises_a_time_after_the_restart_of_a_daemon() {
+    let find_remedies = |since: &str| {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("flows.sock");
+        let mut status = status();
+        status["journal_since"] = json!("2026-11-23T09:55:00Z");
+        let server = serve(&path, vec![join_lines(&[status.to_string(), record(&ROUTED), lost(9, 0, 0)])]);
+        let args = ["shop/web-0", "-o", "json", "--since", since, "--socket", path.to_str().unwrap()];
+        let answer = answer(&command(&args).output().unwrap());
+        server.join().unwrap();
+        answer["gaps"].as_array().unwrap().iter().map(|gap| gap["remedy"].clone()).collect::<Vec<_>>()
+    };
+    let advice = "ask with --since 2026-11-23T10:00:00Z";
+    assert_eq!(find_remedies("2026-11-23T09:00:00Z"), [advice; 2]);
+    assert_eq!(find_remedies("2026-11-23T09:56:00Z"), [advice]);
+    assert_eq!(find_remedies("2026-11-23T10:00:00Z"), [""; 0]);
+}
+
+#[test]
 fn lists_the_limitations_of_a_daemon() {
     let limitations = |change: &dyn Fn(&mut Value), since: &str| {
         let dir = tempfile::tempdir().unwrap();
