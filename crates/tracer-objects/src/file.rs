@@ -308,7 +308,9 @@ impl<'r> FactsReader<'r> {
         let is_manifest = source.value["metadata"]["uid"].is_null();
         let mistakes: Vec<Mistake> = if is_manifest { source.field_mistakes().collect() } else { Vec::new() };
         let is_misspelt = mistakes.iter().any(Mistake::is_about_kind);
-        mistakes.into_iter().for_each(|mistake| self.add_mistake(mistake));
+        for mistake in mistakes {
+            self.add_mistake(mistake);
+        }
         // A wrapper with a status has created its objects, so a dump has them too.
         let is_pending = is_manifest && source.value["status"].as_object().is_none_or(serde_json::Map::is_empty);
         self.report.remarks.extend(is_pending.then(|| source.to_wrapper()).flatten().map(FactsRemark::Wrapper));

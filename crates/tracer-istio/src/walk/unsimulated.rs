@@ -62,7 +62,7 @@ fn routes_past_limit<'a, T>(context: &CallContext<'a>, path: &SourcePath<'a, T>)
         _ => None,
     };
     let is_full = |service: &&RegistryService| {
-        let first = context.index.gateway_routes_of(service).into_iter().next();
+        let first = context.index.gateway_routes_of(service).next();
         first.is_some_and(|(kind, key)| context.index.is_route_past_limit(*kind, key))
     };
     let service =
