@@ -5,7 +5,7 @@
 
 use crate::Code;
 use serde::{Deserialize, Serialize};
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 use tracer_istio::gap::GapKind;
 use tracer_istio::walk::outcome::Caveat;
@@ -36,8 +36,8 @@ pub struct Limitation {
 pub struct Coverage {
     /// Each entry with its remedy, which a note lacks.
     entries: Vec<(Limitation, Option<String>)>,
-    /// The texts of `entries`, and whether each is a gap.
-    listed: HashSet<(String, bool)>,
+    /// The position of each text in `entries`.
+    positions: HashMap<String, usize>,
     /// The subjects of the caveats in `entries` that other pods would repeat.
     subjects: HashSet<String>,
 }
@@ -84,7 +84,7 @@ impl Coverage {
     /// Starts the coverage of an answer. `lack` is the gap if the answer rests on nothing: on no call, record or time
     /// that a daemon watched. There is no other constructor, so that every command decides this.
     pub fn new(lack: Option<Gap>) -> Self {
-        let mut coverage = Self { entries: Vec::new(), listed: HashSet::new(), subjects: HashSet::new() };
+        let mut coverage = Self { entries: Vec::new(), positions: HashMap::new(), subjects: HashSet::new() };
         coverage.extend(lack);
         coverage
     }
@@ -95,13 +95,13 @@ impl Coverage {
 
     /// Adds a gap if it bears on the question, and otherwise a note.
     pub fn add_if(&mut self, bears: bool, Gap { code, says, remedy }: Gap) {
-        if !self.listed.insert((says.clone(), bears)) || !bears && self.listed.contains(&(says.clone(), true)) {
-            return;
+        let position = *self.positions.entry(says.clone()).or_insert(self.entries.len());
+        let entry = (Limitation { code, says }, bears.then_some(remedy));
+        match self.entries.get_mut(position) {
+            None => self.entries.push(entry),
+            Some(note @ (_, None)) if bears => *note = entry,
+            Some(_) => {}
         }
-        if bears && self.listed.contains(&(says.clone(), false)) {
-            self.entries.retain(|(known, _)| known.says != says);
-        }
-        self.entries.push((Limitation { code, says }, bears.then_some(remedy)));
     }
 
     pub fn add_note(&mut self, kind: GapKind, says: impl Into<String>) {

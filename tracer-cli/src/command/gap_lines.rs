@@ -1,4 +1,4 @@
-//! The gaps of an answer about many calls, as lines of text.
+//! The gaps of an answer, as lines of text.
 
 use std::collections::BTreeMap;
 use tracer_api::Gap;

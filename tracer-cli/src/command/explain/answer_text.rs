@@ -1,6 +1,7 @@
 //! Answers of `explain` as text for a terminal.
 
 use crate::command::batch::id_prefix;
+use crate::command::gap_lines::list_gaps;
 use crate::command::text::{
     BOLD, DIM, class_style, count, describe_end, describe_failure, describe_reason, paint, write_fix,
 };
@@ -85,7 +86,7 @@ fn write_answer(answer: &ExplainAnswer, other_cases: &[&CandidatePath], out: &mu
     for note in answer.coverage().notes() {
         writeln!(out, "  note: {}", note.says)?;
     }
-    answer.gaps.iter().try_for_each(|gap| writeln!(out, "  {gap}"))?;
+    list_gaps(&answer.gaps).iter().try_for_each(|line| writeln!(out, "  {line}"))?;
     if !answer.ignored.is_empty() {
         writeln!(out, "  note: ignored options: {}", answer.ignored.join(", "))?;
     }

@@ -1,5 +1,6 @@
 //! `explain` as a guard.
 
+use super::recordings::parse;
 use super::{CALL, explain, guard, istio, shop};
 use crate::impact::shop::{authorization, mtls, object, run_command, workload};
 use std::process::{Command, Stdio};
@@ -77,4 +78,16 @@ fn a_closed_pipe_does_not_change_the_status() {
         let ended = command.current_dir(&folder).stdout(writer).stderr(Stdio::null()).status().unwrap();
         assert_eq!(ended.code(), Some(status), "{args}");
     }
+}
+
+#[test]
+fn the_text_counts_many_gaps_of_one_kind_and_json_has_them_all() {
+    let spec = "{configPatches: [{applyTo: CLUSTER, patch: {operation: MERGE}}]}";
+    let filter = |number| object("networking.istio.io/v1alpha3", "EnvoyFilter", &format!("filter-{number}"), spec);
+    let facts = shop() + &(0..8).map(filter).collect::<String>();
+    let gaps = parse(&explain(&facts, "-o json"))["gaps"].as_array().unwrap().len();
+    assert!(gaps >= 8, "{gaps}");
+    let printed = explain(&facts, "");
+    printed.assert(0, &[&format!("gap (extension): {} more; see -o json", gaps - 5)]);
+    assert_eq!(printed.out.matches("gap (extension): EnvoyFilter").count(), 5);
 }
