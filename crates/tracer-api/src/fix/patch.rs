@@ -233,6 +233,7 @@ pub(super) fn new_object(fact: &Fact) -> Option<Value> {
         | Fact::BackendTLSPolicy(_)
         | Fact::ProxyConfig(_)
         | tracer_istio::plugin_policy!(Fact(_))
+        | tracer_istio::gateway_kind!(Fact(_))
         | Fact::RevisionTag(_) => return None,
     })
 }

@@ -346,6 +346,8 @@ fn merge_with_current(index: &Index, fact: &Fact) -> Result<Option<Fact>, String
         Fact::PeerAuthentication(policy) => policy.created = created,
         Fact::DestinationRule(rule) => rule.created = created,
         Fact::Sidecar(sidecar) => sidecar.created = created,
+        Fact::IstioGateway(gateway) => gateway.created = created,
+        Fact::Gateway(gateway) => gateway.created = created,
         Fact::VirtualService(service) => service.created = created,
         Fact::HTTPRoute(route) | Fact::GRPCRoute(route) | Fact::TCPRoute(route) | Fact::TLSRoute(route) => {
             route.created = created;
@@ -362,6 +364,10 @@ fn merge_with_current(index: &Index, fact: &Fact) -> Result<Option<Fact>, String
         | Fact::ProxyConfig(_)
         | Fact::NetworkPolicy(_)
         | crate::plugin_policy!(Fact(_))
+        | Fact::GatewayClass(_)
+        | Fact::ReferenceGrant(_)
+        | Fact::Ingress(_)
+        | Fact::Secret(_)
         | Fact::RevisionTag(_) => {}
     }
     Ok(Some(merged))
@@ -391,6 +397,8 @@ fn creation_time(index: &Index, kind: Kind, key: &ObjectKey) -> Option<Timestamp
         Fact::PeerAuthentication(policy) => Some(policy.created),
         Fact::DestinationRule(rule) => Some(rule.created),
         Fact::Sidecar(sidecar) => Some(sidecar.created),
+        Fact::IstioGateway(gateway) => Some(gateway.created),
+        Fact::Gateway(gateway) => Some(gateway.created),
         Fact::VirtualService(service) => Some(service.created),
         Fact::HTTPRoute(route) | Fact::GRPCRoute(route) | Fact::TCPRoute(route) | Fact::TLSRoute(route) => {
             Some(route.created)
@@ -411,6 +419,10 @@ fn creation_time(index: &Index, kind: Kind, key: &ObjectKey) -> Option<Timestamp
         | Fact::ProxyConfig(_)
         | Fact::NetworkPolicy(_)
         | crate::plugin_policy!(Fact(_))
+        | Fact::GatewayClass(_)
+        | Fact::ReferenceGrant(_)
+        | Fact::Ingress(_)
+        | Fact::Secret(_)
         | Fact::RevisionTag(_) => None,
     }
 }

@@ -6,6 +6,7 @@
 
 mod control_plane;
 mod extensions;
+mod gateway;
 mod gateway_api;
 mod injector;
 mod istio;
@@ -26,8 +27,13 @@ pub use extensions::{
     BackendTlsPolicy, BackendTlsTarget, EnvoyFilter, EnvoyPatch, PatchContext, PatchTarget, ProxyConfig,
     TrafficSelector, WasmPlugin,
 };
+pub use gateway::{
+    Gateway, GatewayClass, GatewayListener, GatewayServer, Ingress, IstioGateway, ListenerStatus, ListenerTls,
+    ReferenceGrant, RouteNamespaces, SecretName, ServerTls, ServerTlsMode,
+};
 pub use gateway_api::{
-    BackendHost, GatewayHttpRule, GatewayRoute, GatewayRouteRules, RouteBackend, RouteParent, RouteParentKind,
+    BackendHost, GatewayHttpRule, GatewayParent, GatewayRoute, GatewayRouteRules, RouteBackend, RouteParent,
+    RouteParentKind,
 };
 pub use injector::{
     INJECTOR_NAME, InjectionPolicy, InjectionWebhook, InjectorSettings, NativeSidecars, WebhookSelectors,
@@ -74,8 +80,7 @@ pub enum Delta {
     Synced(Kind),
     /// The objects of this kind may not be read. A later `Synced` ends this state.
     Withheld(Kind),
-    /// The set of known pods and EndpointSlices has changed. This variant occurs only if facts are read on demand
-    /// (`--pods on-demand`).
+    /// The part of the cluster that a daemon keeps has changed.
     OnDemand(OnDemandChange),
 }
 
@@ -89,6 +94,9 @@ pub enum OnDemandChange {
     /// The daemon has finished searching for the pods with this address. If it found any, it has also read their
     /// namespaces (see `NamespaceKnown`).
     AddressResolved(IpAddr),
+    /// Whether the routes that only gateways use are among the facts from now on. A daemon keeps them only while its
+    /// node has a gateway's pod.
+    GatewayRoutesKept(bool),
 }
 
 /// Declares [`Fact`] and [`Kind`]. Each row has a kind, the type of its objects, and the key that identifies an object.
@@ -169,6 +177,12 @@ declare_kinds! {
     CiliumClusterwideNetworkPolicy(policy: PluginPolicy) => policy.key.clone(),
     CalicoNetworkPolicy(policy: PluginPolicy) => policy.key.clone(),
     CalicoGlobalNetworkPolicy(policy: PluginPolicy) => policy.key.clone(),
+    IstioGateway(gateway: IstioGateway) => gateway.key.clone(),
+    Gateway(gateway: Gateway) => gateway.key.clone(),
+    GatewayClass(class: GatewayClass) => class.key.clone(),
+    ReferenceGrant(grant: ReferenceGrant) => grant.key.clone(),
+    Ingress(ingress: Ingress) => ingress.key.clone(),
+    Secret(secret: SecretName) => secret.key.clone(),
 }
 
 /// The namespace and name of an object. `namespace` is empty for cluster-scoped kinds.

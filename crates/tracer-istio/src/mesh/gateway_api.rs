@@ -110,8 +110,8 @@ pub(crate) fn convert_routes(
                     let service = virtual_service(route, "tcp", hosts.to_vec());
                     converted.push(host_routes(*kind, route, VirtualService { tcp, ..service }));
                 }
-                GatewayRouteRules::Tls { hostnames, rules } => converted.extend(hosts.iter().map(|host| {
-                    let server_names = find_server_names(hostnames, hosts, host);
+                GatewayRouteRules::Tls(rules) => converted.extend(hosts.iter().map(|host| {
+                    let server_names = find_server_names(&route.hostnames, hosts, host);
                     let has_weight = |backends: &&Vec<RouteBackend>| backends.iter().any(|backend| backend.weight > 0);
                     let convert = |backends: &Vec<RouteBackend>| L4Route {
                         matches: vec![L4Match { port, sni_hosts: server_names.clone(), ..L4Match::default() }],

@@ -9,6 +9,7 @@
 mod changes;
 mod doubts;
 mod endpoints;
+mod gateways;
 mod interner;
 mod maps;
 mod network_policies;
@@ -38,8 +39,9 @@ use super::gateway_api::{HostRoutes, RouteObject};
 use super::hosts::{ClusterDomain, HostMap};
 use super::registry::{RegistryPort, RegistryService, ServiceRegistry};
 use crate::net::{CgroupId, CgroupOwner, Ktime, Name, SocketOrigin, ZTUNNEL_MARK};
-use crate::plugin_policy;
+use crate::{gateway_kind, plugin_policy};
 use endpoints::{EndpointSlices, ExternalWorkloads, FoundSlices};
+use gateways::GatewayTable;
 use interner::Interner;
 use maps::{NamespaceMap, ObjectMap};
 use network_policies::NetworkPolicies;
@@ -91,6 +93,7 @@ pub struct Index {
     backend_tls_policies: NamespaceMap<BackendTlsPolicy>,
     proxy_configs: NamespaceMap<ProxyConfig>,
     network_policies: NetworkPolicies,
+    gateways: GatewayTable,
     unread: UnreadObjects,
     missing_revisions: MissingRevisions,
     /// The part of the cluster that has been read so far, if facts are read on demand. `None` if all facts are read up
@@ -163,6 +166,7 @@ impl Index {
             Kind::BackendTLSPolicy => self.backend_tls_policies.len(),
             Kind::ProxyConfig => self.proxy_configs.len(),
             Kind::RevisionTag => self.revisions.webhooks.len(),
+            gateway_kind!(Kind) => self.gateways.count(kind),
             Kind::NetworkPolicy | plugin_policy!(Kind) => self.network_policies.count(kind),
         }
     }

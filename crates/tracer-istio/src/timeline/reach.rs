@@ -62,6 +62,7 @@ pub(super) fn can_change_listeners(kind: Kind) -> bool {
             | Kind::GRPCRoute
             | Kind::NetworkPolicy
             | crate::plugin_policy!(Kind)
+            | crate::gateway_kind!(Kind)
     )
 }
 
@@ -118,6 +119,7 @@ pub(super) fn of_object(fact: &Fact, domain: &ClusterDomain) -> Vec<ChangeReach>
         | Fact::RevisionTag(_)
         | Fact::NetworkPolicy(_)
         | crate::plugin_policy!(Fact(_))
+        | crate::gateway_kind!(Fact(_))
         | Fact::VirtualService(_)
         | Fact::HTTPRoute(_)
         | Fact::GRPCRoute(_) => Vec::new(),

@@ -100,6 +100,8 @@ pub(super) enum SourceCapture {
     None(Cause),
     Sidecar,
     Ztunnel,
+    /// The source is a gateway, which forwards a call of its own client.
+    Gateway,
 }
 
 /// The result of comparing the request's Host with the virtual hosts of a shared listener.
@@ -226,6 +228,7 @@ impl<'a, T: Trace> SourcePath<'a, T> {
         let delivered_reason = match capture {
             SourceCapture::None(_) => Reason::SourceUncaptured,
             SourceCapture::Sidecar | SourceCapture::Ztunnel => Reason::Passthrough,
+            SourceCapture::Gateway => Reason::FromGateway,
         };
         Self {
             sends,

@@ -150,6 +150,7 @@ impl<'a> LeftOutParts<'_, 'a> {
                 let is_inside = matches!(destination, AddressOwner::Pod(_) | AddressOwner::Node(_));
                 !self.is_server && !is_inside && destination.kubernetes_service().is_none()
             }
+            FieldScope::Gateway => self.decisions.capture == SourceCapture::Gateway,
             FieldScope::NodePort => matches!(destination, AddressOwner::Node(_)),
         }
     }
@@ -163,7 +164,7 @@ impl<'a> LeftOutParts<'_, 'a> {
         if let Some(source) = context.source {
             self.add_pod(source);
             match decisions.capture {
-                SourceCapture::Sidecar => self.add_source_proxy(source),
+                SourceCapture::Sidecar | SourceCapture::Gateway => self.add_source_proxy(source),
                 SourceCapture::Ztunnel => self.add_receiving_proxy(source),
                 SourceCapture::None(_) => {}
             }

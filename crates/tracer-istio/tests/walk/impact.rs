@@ -244,7 +244,14 @@ fn restores_a_changed_service_entry() {
     let parent = RouteParent { kind: RouteParentKind::ServiceEntry, key: key("shop/api"), port: None };
     let backend = RouteBackend { host: BackendHost::Service(key("shop/none")), port: 443, weight: 1 };
     let rules = GatewayRouteRules::Tcp(vec![vec![backend]]);
-    let route = GatewayRoute { key: key("shop/route"), created: Timestamp(8), parents: vec![parent], rules };
+    let route = GatewayRoute {
+        key: key("shop/route"),
+        created: Timestamp(8),
+        parents: vec![parent],
+        gateways: Vec::new(),
+        hostnames: Vec::new(),
+        rules,
+    };
     let direct = CallPrediction::new(&mesh.index, &to_api, AT).verdict;
     mesh.upsert(Fact::TCPRoute(route));
     let routed = CallPrediction::new(&mesh.index, &to_api, AT).verdict;

@@ -429,7 +429,7 @@ fn every_kind() -> Vec<Delta> {
         Fact::HTTPRoute(gateway_route("app/http", GatewayRouteRules::Http(vec![GatewayHttpRule::default()]))),
         Fact::GRPCRoute(gateway_route("app/grpc", GatewayRouteRules::Http(vec![GatewayHttpRule::default()]))),
         Fact::TCPRoute(gateway_route("app/tcp", GatewayRouteRules::Tcp(vec![Vec::new()]))),
-        Fact::TLSRoute(gateway_route("app/tls", GatewayRouteRules::Tls { hostnames: Vec::new(), rules: Vec::new() })),
+        Fact::TLSRoute(gateway_route("app/tls", GatewayRouteRules::Tls(Vec::new()))),
         Fact::RequestAuthentication(RequestAuthentication {
             key: key("app/jwt"),
             selector: None,
@@ -475,7 +475,14 @@ fn every_kind() -> Vec<Delta> {
 /// Returns a route for the Service `app/web`.
 fn gateway_route(name: &str, rules: GatewayRouteRules) -> GatewayRoute {
     let parent = RouteParent { kind: RouteParentKind::Service, key: key("app/web"), port: None };
-    GatewayRoute { key: key(name), created: Timestamp(9), parents: vec![parent], rules }
+    GatewayRoute {
+        key: key(name),
+        created: Timestamp(9),
+        parents: vec![parent],
+        gateways: Vec::new(),
+        hostnames: Vec::new(),
+        rules,
+    }
 }
 
 #[test]

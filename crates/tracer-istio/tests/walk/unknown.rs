@@ -298,6 +298,8 @@ fn names_an_ignored_route_beside_many_valid_routes() {
             key: key(name),
             created: Timestamp(9),
             parents: vec![RouteParent { kind: RouteParentKind::Service, key: key("app/db"), port: None }],
+            gateways: Vec::new(),
+            hostnames: Vec::new(),
             rules: GatewayRouteRules::Http(rules),
         })
     };

@@ -505,6 +505,8 @@ fn ignored_routes_of_the_gateway_api_do_not_count_towards_the_limit() {
             key: key(&format!("app/route-{number}")),
             created: Timestamp(number),
             parents: vec![RouteParent { kind: RouteParentKind::ServiceEntry, key: key("app/api"), port: None }],
+            gateways: Vec::new(),
+            hostnames: Vec::new(),
             rules: GatewayRouteRules::Http(rules),
         })
     };
@@ -535,6 +537,8 @@ fn routes_of_the_gateway_api_apply_to_exact_hosts() {
             key: key("app/route"),
             created: Timestamp(9),
             parents: vec![parent],
+            gateways: Vec::new(),
+            hostnames: Vec::new(),
             rules: GatewayRouteRules::Http(vec![GatewayHttpRule::default()]),
         }));
         // The route has no backend. If the route applies, the proxy answers the request itself, and the reason changes.

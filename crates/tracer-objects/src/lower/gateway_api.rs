@@ -72,9 +72,10 @@ pub(super) fn lower_tcp_route(route: &object::TCPRoute, values: &mut ValueParser
 
 pub(super) fn lower_tls_route(route: &object::TLSRoute, values: &mut ValueParser) -> Option<GatewayRoute> {
     let object::TLSRoute { metadata, spec } = route;
-    lower_route(metadata, &spec.parent_refs, values, || {
-        let rules = lower_stream_rules(&spec.rules, &metadata.namespace)?;
-        Some(GatewayRouteRules::Tls { hostnames: to_names(&spec.hostnames), rules })
+    let rules = || lower_stream_rules(&spec.rules, &metadata.namespace).map(GatewayRouteRules::Tls);
+    Some(GatewayRoute {
+        hostnames: to_names(&spec.hostnames),
+        ..lower_route(metadata, &spec.parent_refs, values, rules)?
     })
 }
 
@@ -97,7 +98,14 @@ fn lower_route(
         values.add_unread("spec.rules", "", ROUTE_IGNORED);
         GatewayRouteRules::Http(Vec::new())
     });
-    Some(GatewayRoute { key: to_object_key(metadata), created, parents, rules })
+    Some(GatewayRoute {
+        key: to_object_key(metadata),
+        created,
+        parents,
+        gateways: Vec::new(),
+        hostnames: Vec::new(),
+        rules,
+    })
 }
 
 fn lower_parent(parent: &ParentReference, route_namespace: &str) -> Option<RouteParent> {

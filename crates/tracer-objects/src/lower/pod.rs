@@ -69,6 +69,7 @@ fn lower_template(metadata: &Metadata, spec: &PodSpec, enrolment: &Enrolment, va
         proxy,
         revision,
         is_proxyless_grpc: is_proxyless_grpc(metadata, spec),
+        is_unprivileged: false,
     }
 }
 

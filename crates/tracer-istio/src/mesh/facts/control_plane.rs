@@ -179,6 +179,8 @@ pub struct ControlPlane {
     pub shares_headless_listeners: bool,
     /// `PILOT_HTTP10`: all proxies accept HTTP/1.0.
     pub accepts_http10: bool,
+    /// `PILOT_SCOPE_GATEWAY_TO_NAMESPACE`: a Gateway selects only pods of its own namespace.
+    pub scopes_gateways: bool,
     pub native_sidecars: NativeSidecars,
 }
 
@@ -204,6 +206,7 @@ impl ControlPlane {
             always_sends_unready: false,
             shares_headless_listeners: false,
             accepts_http10: false,
+            scopes_gateways: false,
             native_sidecars: NativeSidecars::Unknown,
         }
     }

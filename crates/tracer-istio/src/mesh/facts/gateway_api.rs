@@ -1,4 +1,4 @@
-//! Routes of the Gateway API whose `parentRefs` name a Service or ServiceEntry instead of a Gateway.
+//! Routes of the Gateway API.
 
 use super::{HttpMatch, ObjectKey, RouteTimeouts, Timestamp};
 use crate::net::Name;
@@ -9,7 +9,22 @@ pub struct GatewayRoute {
     pub key: ObjectKey,
     pub created: Timestamp,
     pub parents: Vec<RouteParent>,
+    pub gateways: Vec<GatewayParent>,
+    /// If empty, the hosts of the parent apply. For a parent in `parents`, only a TLSRoute uses them.
+    pub hostnames: Vec<Name>,
     pub rules: GatewayRouteRules,
+}
+
+/// A Gateway in the `parentRefs` of a route.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct GatewayParent {
+    /// The position in `parentRefs`.
+    pub position: usize,
+    pub key: ObjectKey,
+    /// The name of a listener. `None`: all listeners.
+    pub section: Option<Name>,
+    /// `None`: all ports.
+    pub port: Option<u16>,
 }
 
 /// The Service or ServiceEntry to which a route applies.
@@ -33,12 +48,24 @@ pub enum GatewayRouteRules {
     Http(Vec<GatewayHttpRule>),
     /// The backends of each rule.
     Tcp(Vec<Vec<RouteBackend>>),
-    Tls {
-        /// If empty, the hosts of the parent apply.
-        hostnames: Vec<Name>,
-        /// The backends of each rule.
-        rules: Vec<Vec<RouteBackend>>,
-    },
+    /// The backends of each rule.
+    Tls(Vec<Vec<RouteBackend>>),
+}
+
+impl GatewayRouteRules {
+    /// Returns whether istiod ignores the route, because it has no valid rules.
+    pub fn is_ignored(&self) -> bool {
+        matches!(self, Self::Http(rules) if rules.is_empty())
+    }
+
+    /// Returns the backends of all rules.
+    pub fn backends(&self) -> impl Iterator<Item = &RouteBackend> {
+        let (http, streams): (&[_], &[_]) = match self {
+            Self::Http(rules) => (rules, &[]),
+            Self::Tcp(rules) | Self::Tls(rules) => (&[], rules),
+        };
+        http.iter().flat_map(|rule| &rule.backends).chain(streams.iter().flatten())
+    }
 }
 
 #[derive(Clone, PartialEq, Debug, Default)]

@@ -77,6 +77,8 @@ pub struct PodTemplate {
     pub revision: Option<Name>,
     /// Whether the gRPC library of the application gets its configuration from istiod, without an Envoy.
     pub is_proxyless_grpc: bool,
+    /// `ISTIO_META_UNPRIVILEGED_POD` of a gateway: istiod gives it no listener on a port below 1024.
+    pub is_unprivileged: bool,
     /// The Service under which the pod has a DNS name. Known only for a pod from a manifest, and empty if it has none.
     pub subdomain: Option<Name>,
 }
@@ -119,6 +121,7 @@ impl Default for PodTemplate {
             proxy: ProxySettings::default(),
             revision: None,
             is_proxyless_grpc: false,
+            is_unprivileged: false,
             subdomain: None,
         }
     }
@@ -153,6 +156,16 @@ impl Pod {
     /// Returns whether the pod's sidecar accepts HBONE (label `networking.istio.io/tunnel: http`).
     pub(crate) fn accepts_hbone(&self) -> bool {
         self.labels.get("networking.istio.io/tunnel").is_some_and(|tunnel| *tunnel == "http")
+    }
+
+    /// Returns whether this is a pod of an ingress or egress gateway.
+    pub fn is_gateway(&self) -> bool {
+        *self.enrolment == Enrolment::Gateway && !self.is_waypoint()
+    }
+
+    /// Returns the name of the Gateway API's Gateway that the pod serves, in the pod's namespace.
+    pub fn gateway_name(&self) -> Option<&Name> {
+        self.labels.get("gateway.networking.k8s.io/gateway-name")
     }
 
     /// Returns whether this is a pod of a waypoint that istiod has deployed.

@@ -66,10 +66,13 @@ pub enum FieldScope {
     OtherRevision,
     /// Those of a pod that counts as outside the mesh.
     Unenrolled,
+    /// Those that a gateway routes.
+    Gateway,
 }
 
 impl FieldScope {
-    const CODES: [(&str, Self); 10] = [
+    const CODES: [(&str, Self); 11] = [
+        ("gateway", Self::Gateway),
         ("other-revision", Self::OtherRevision),
         ("unenrolled", Self::Unenrolled),
         ("client", Self::Client),

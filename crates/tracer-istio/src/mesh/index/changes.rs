@@ -9,7 +9,7 @@ use crate::mesh::facts::{
     Delta, DestinationRule, ExportTo, Fact, Kind, ObjectKey, OnDemandChange, Pod, RouteParentKind, UnreadObject,
 };
 use crate::net::{Ktime, Name};
-use crate::plugin_policy;
+use crate::{gateway_kind, plugin_policy};
 use rustc_hash::FxHashMap as HashMap;
 use std::hash::Hash;
 use std::sync::Arc;
@@ -76,6 +76,7 @@ impl Index {
             Fact::TrafficExtension(plugin) => self.traffic_extensions.upsert(plugin).is_some(),
             Fact::BackendTLSPolicy(policy) => self.backend_tls_policies.upsert(policy).is_some(),
             Fact::ProxyConfig(config) => self.proxy_configs.upsert(config).is_some(),
+            gateway_kind!(Fact(_)) => self.gateways.upsert(fact),
             Fact::NetworkPolicy(policy) => self.network_policies.upsert(policy),
             plugin_policy!(Fact(policy)) => self.network_policies.upsert_of_plugin(fact.kind(), policy),
             Fact::RevisionTag(tag) => {
@@ -127,6 +128,7 @@ impl Index {
             Kind::BackendTLSPolicy => self.backend_tls_policies.remove(key).is_some(),
             Kind::ProxyConfig => self.proxy_configs.remove(key).is_some(),
             Kind::NetworkPolicy | plugin_policy!(Kind) => self.network_policies.remove(kind, key),
+            gateway_kind!(Kind) => self.gateways.remove(kind, key),
             Kind::RevisionTag => self.revisions.webhooks.remove(&key.name).is_some() && self.update_revisions(),
             Kind::HTTPRoute | Kind::GRPCRoute | Kind::TCPRoute | Kind::TLSRoute => {
                 let entry_hosts = |key: &ObjectKey| self.services.entry_hosts(key);
@@ -276,6 +278,7 @@ impl Index {
             plugin_policy!(Fact(policy)) => {
                 self.network_policies.get_of_plugin(fact.kind(), &policy.key) == Some(policy)
             }
+            gateway_kind!(Fact(_)) => self.gateways.to_fact(fact.kind(), &fact.key()).as_ref() == Some(fact),
             Fact::RevisionTag(tag) => self.revisions.webhooks.get(&tag.name) == Some(tag),
             Fact::HTTPRoute(route) | Fact::GRPCRoute(route) | Fact::TCPRoute(route) | Fact::TLSRoute(route) => {
                 self.virtual_services.gateway_route(fact.kind(), &route.key).is_some_and(|known| **known == *route)
@@ -307,6 +310,7 @@ impl Index {
             Kind::ProxyConfig => self.proxy_configs.get(key).is_some(),
             Kind::NetworkPolicy => self.network_policies.get(key).is_some(),
             plugin_policy!(Kind) => self.network_policies.get_of_plugin(kind, key).is_some(),
+            gateway_kind!(Kind) => self.gateways.to_fact(kind, key).is_some(),
             Kind::RevisionTag => self.revisions.webhooks.contains_key(&key.name),
             Kind::HTTPRoute | Kind::GRPCRoute | Kind::TCPRoute | Kind::TLSRoute => {
                 self.virtual_services.gateway_route(kind, key).is_some()
@@ -339,6 +343,7 @@ impl Index {
             Kind::BackendTLSPolicy => self.backend_tls_policies.keys().cloned().collect(),
             Kind::ProxyConfig => self.proxy_configs.keys().cloned().collect(),
             Kind::NetworkPolicy | plugin_policy!(Kind) => self.network_policies.keys(kind),
+            gateway_kind!(Kind) => self.gateways.keys(kind),
             Kind::RevisionTag => self.revisions.webhooks.keys().map(cluster_scoped).collect(),
             Kind::HTTPRoute | Kind::GRPCRoute | Kind::TCPRoute | Kind::TLSRoute => {
                 self.virtual_services.gateway_route_keys(kind).cloned().collect()

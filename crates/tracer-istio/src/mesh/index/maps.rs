@@ -1,8 +1,9 @@
 //! The maps that the index is built from: by key, by namespace, and by IP address. `mesh::hosts` has the map by host.
 
 use crate::mesh::facts::{
-    AuthorizationPolicy, BackendTlsPolicy, DestinationRule, EndpointSlice, EnvoyFilter, ExternalWorkload, ObjectKey,
-    PeerAuthentication, Pod, ProxyConfig, RequestAuthentication, Sidecar, Timestamp, VirtualService, WasmPlugin,
+    AuthorizationPolicy, BackendTlsPolicy, DestinationRule, EndpointSlice, EnvoyFilter, ExternalWorkload, Gateway,
+    GatewayClass, Ingress, IstioGateway, ObjectKey, PeerAuthentication, Pod, ProxyConfig, ReferenceGrant,
+    RequestAuthentication, SecretName, Sidecar, Timestamp, VirtualService, WasmPlugin,
 };
 use crate::mesh::registry::RegistryService;
 use crate::net::Name;
@@ -92,7 +93,13 @@ implement_key!(
     VirtualService,
     WasmPlugin,
     BackendTlsPolicy,
-    ProxyConfig
+    ProxyConfig,
+    IstioGateway,
+    Gateway,
+    GatewayClass,
+    ReferenceGrant,
+    Ingress,
+    SecretName
 );
 
 /// Objects by namespace, the oldest first. As in Istio, objects of the same age are sorted by name.
@@ -189,7 +196,7 @@ macro_rules! implement_creation_time {
     })* };
 }
 
-implement_creation_time!(PeerAuthentication, DestinationRule, Sidecar, VirtualService);
+implement_creation_time!(PeerAuthentication, DestinationRule, Sidecar, VirtualService, IstioGateway, Gateway);
 
 macro_rules! implement_order_by_name {
     ($($kind:ident),*) => { $(impl HasCreationTime for $kind {
@@ -207,7 +214,11 @@ implement_order_by_name!(
     RequestAuthentication,
     WasmPlugin,
     BackendTlsPolicy,
-    ProxyConfig
+    ProxyConfig,
+    GatewayClass,
+    ReferenceGrant,
+    Ingress,
+    SecretName
 );
 
 /// Values by IP address. IPv4-mapped addresses count as IPv4 (trap 11 in `docs/kernel.md`).

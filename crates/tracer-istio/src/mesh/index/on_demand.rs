@@ -313,10 +313,13 @@ impl Index {
 
     /// Changes what is known of the cluster. Returns whether anything changed.
     pub(super) fn apply_on_demand(&mut self, at: Ktime, change: &OnDemandChange) -> bool {
-        let Some(known) = &mut self.known_part else { return false };
-        match change {
-            OnDemandChange::NamespaceKnown(namespace) => known.namespaces.insert(namespace.clone()),
-            OnDemandChange::NamespaceForgotten(namespace) => {
+        match (change, &mut self.known_part) {
+            (OnDemandChange::GatewayRoutesKept(are_kept), _) => {
+                std::mem::replace(&mut self.gateways.lacks_routes, !are_kept) == *are_kept
+            }
+            (_, None) => false,
+            (OnDemandChange::NamespaceKnown(namespace), Some(known)) => known.namespaces.insert(namespace.clone()),
+            (OnDemandChange::NamespaceForgotten(namespace), Some(known)) => {
                 known.namespaces.remove(namespace);
                 // An entry in `resolved` means that the index has all pods with that address. This may no longer be
                 // true after the pods of this namespace are removed. The answers for other addresses stay valid.
@@ -329,7 +332,7 @@ impl Index {
                 self.forget_namespace(namespace, &own_node);
                 true
             }
-            OnDemandChange::AddressResolved(ip) => {
+            (OnDemandChange::AddressResolved(ip), Some(known)) => {
                 if known.resolved.len() >= MAX_RESOLVED {
                     known.resolved.clear();
                 }

@@ -184,6 +184,7 @@ impl Index {
             }
             Kind::ProxyConfig => self.proxy_configs.get(key).map(|config| Fact::ProxyConfig(clone_object(config))),
             Kind::NetworkPolicy | crate::plugin_policy!(Kind) => self.network_policies.to_fact(kind, key),
+            crate::gateway_kind!(Kind) => self.gateways.to_fact(kind, key),
             Kind::RevisionTag => self.revisions.webhooks.get(&key.name).cloned().map(Fact::RevisionTag),
             Kind::HTTPRoute => self.gateway_route(kind, key).map(Fact::HTTPRoute),
             Kind::GRPCRoute => self.gateway_route(kind, key).map(Fact::GRPCRoute),
@@ -271,6 +272,9 @@ fn is_configuration(kind: Kind) -> bool {
         | Kind::GRPCRoute
         | Kind::TCPRoute
         | Kind::TLSRoute
+        | Kind::IstioGateway
+        | Kind::Gateway
+        | Kind::ReferenceGrant
         | Kind::RequestAuthentication
         | Kind::AuthorizationPolicy => true,
         Kind::Namespace
@@ -285,6 +289,9 @@ fn is_configuration(kind: Kind) -> bool {
         | Kind::TrafficExtension
         | Kind::BackendTLSPolicy
         | Kind::ProxyConfig
+        | Kind::GatewayClass
+        | Kind::Ingress
+        | Kind::Secret
         | Kind::NetworkPolicy
         | crate::plugin_policy!(Kind)
         | Kind::RevisionTag => false,

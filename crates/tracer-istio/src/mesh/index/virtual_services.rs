@@ -5,8 +5,8 @@
 use super::Index;
 use super::maps::{HasCreationTime, NamespaceMap};
 use crate::mesh::facts::{
-    ExportTo, GatewayRoute, GatewayRouteRules, HttpMatch, HttpRoute, Kind, ObjectKey, RouteParentKind, StringMatch,
-    Timestamp, VirtualService,
+    ExportTo, GatewayRoute, HttpMatch, HttpRoute, Kind, ObjectKey, RouteParentKind, StringMatch, Timestamp,
+    VirtualService,
 };
 use crate::mesh::gateway_api::{HostRoutes, ParentKey, RouteObject, convert_routes};
 use crate::mesh::hosts::{ClusterDomain, HostMap};
@@ -72,8 +72,7 @@ impl Index {
 impl RoutesOfParent {
     /// Adds a route, or removes it. Returns whether the route is one of those that are used.
     fn update(&mut self, kind: Kind, route: &Arc<GatewayRoute>, is_added: bool) -> bool {
-        let is_ignored = matches!(&route.rules, GatewayRouteRules::Http(rules) if rules.is_empty());
-        let routes = if is_ignored { &mut self.ignored } else { &mut self.valid };
+        let routes = if route.rules.is_ignored() { &mut self.ignored } else { &mut self.valid };
         let order = (route.created, route.key.clone(), kind);
         let is_used = routes.keys().nth(MAX_ROUTES_PER_PARENT - 1).is_none_or(|last| order <= *last);
         if is_added {
