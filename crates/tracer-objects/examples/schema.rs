@@ -19,10 +19,9 @@ const BUILT_IN: [(&str, &str, &[&str]); 5] = [
     ("networking.k8s.io", "networking", &["NetworkPolicy"]),
 ];
 /// The CRDs that the simulation does not read. Their fields are not checked.
-const UNCHECKED: [&str; 7] =
-    ["Gateway", "GatewayClass", "ListenerSet", "ReferenceGrant", "Telemetry", "UDPRoute", "WorkloadGroup"];
+const UNCHECKED: [&str; 4] = ["ListenerSet", "Telemetry", "UDPRoute", "WorkloadGroup"];
 /// The kinds whose status becomes a part of the facts.
-const WITH_STATUS: [&str; 3] = ["Node", "Pod", "ServiceEntry"];
+const WITH_STATUS: [&str; 4] = ["Gateway", "Node", "Pod", "ServiceEntry"];
 /// Older releases of the Gateway API serve versions that the newest CRDs lack.
 const GATEWAY_VERSIONS: &str = "v1,v1beta1,v1alpha3,v1alpha2";
 /// The fields of newer releases of Istio that the simulation reads: the struct, the field and its shape.
@@ -76,17 +75,18 @@ fn main() -> Result<(), Box<dyn Error>> {
                 println!("kind {group} {kind} {versions} any");
                 continue;
             }
+            let name = if (group, kind) == ("networking.istio.io", "Gateway") { "IstioGateway" } else { kind };
             let root = &crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"];
-            let status = if WITH_STATUS.contains(&kind) { &root["status"] } else { &Value::Null };
+            let status = if WITH_STATUS.contains(&name) { &root["status"] } else { &Value::Null };
             let fields = [
                 ("apiVersion", "string".to_owned()),
                 ("kind", "string".to_owned()),
                 ("metadata", metadata.clone()),
-                ("spec", structs.add_open_api(&format!("{kind}Spec"), &root["spec"])),
+                ("spec", structs.add_open_api(&format!("{name}Spec"), &root["spec"])),
                 ("status", structs.add_open_api("status", status)),
             ];
             let fields = fields.into_iter().map(|(name, shape)| (name.to_owned(), shape)).collect();
-            println!("kind {group} {kind} {versions} {}", structs.add(kind, fields));
+            println!("kind {group} {kind} {versions} {}", structs.add(name, fields));
         }
     }
 

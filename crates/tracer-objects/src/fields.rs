@@ -48,6 +48,22 @@ pub(crate) fn mark_unread_proxy_config(text: &str) -> FieldMark {
     FieldMark { path, row: String::new(), digest: search::digest(text) }
 }
 
+/// Returns whether some values of this variable of istiod are a gap.
+pub(crate) fn is_marked_variable(name: &str) -> bool {
+    TABLE.row("IstiodEnvironment", name).is_some()
+}
+
+/// Returns the marks for the variables of istiod. A value is `None` if it comes from another object.
+pub(crate) fn mark_variables<'v>(variables: impl Iterator<Item = (&'v str, Option<&'v str>)>) -> Vec<FieldMark> {
+    let mut found = FieldSearch::default();
+    for (name, value) in variables {
+        if TABLE.row("IstiodEnvironment", name).is_some_and(|row| !value.is_some_and(|value| row.is_harmless(value))) {
+            found.add(name, &format!("IstiodEnvironment.{name}"), search::digest(value.unwrap_or_default()));
+        }
+    }
+    found.marks
+}
+
 fn has_rows(kind: &str) -> bool {
     TABLE.rows(kind).is_some()
 }

@@ -24,7 +24,7 @@ pub use source_object::{ReadOptions, SourceObject, SourceObjects};
 pub use wrapper::Wrapper;
 
 use crate::lower::{LowerError, lower};
-use crate::object::{ClusterEvent, Object, ObjectKind, ObjectRef, Pod};
+use crate::object::{ClusterEvent, Object, ObjectKind, ObjectRef, Pod, Secret};
 use crate::yaml::AliasBudget;
 use crate::{IstioInstallation, derive, schema};
 use document::{NOT_AN_OBJECT, RawContent, RawObject};
@@ -166,7 +166,7 @@ pub fn read_facts_with(
         FactsReader::read(&mut inputs, &options.namespace, istio, true)?;
     let mut facts = Facts { deltas: Vec::new(), skipped: Vec::new(), report, workloads };
     let objects = objects.into_values().map(|object| ClusterEvent::Applied(Box::new(object)));
-    for event in objects.chain(ObjectKind::ALL.map(ClusterEvent::Synced)) {
+    for event in objects.chain(ObjectKind::IN_FILES.map(ClusterEvent::Synced)) {
         match lower(&event, istio) {
             Ok(delta) => facts.deltas.extend(delta),
             Err(error) => facts.skipped.push(error),
@@ -202,7 +202,7 @@ impl FactFiles {
         let mut events = self.replace_objects(objects);
         if !self.synced {
             self.synced = true;
-            events.extend(ObjectKind::ALL.map(ClusterEvent::Synced));
+            events.extend(ObjectKind::IN_FILES.map(ClusterEvent::Synced));
         }
         self.report = report;
         Ok(events)
@@ -296,6 +296,7 @@ impl<'r> FactsReader<'r> {
                     }
                 }
                 None if may_be_policy(schema::group_of(&head.api_version), &head.kind) => {}
+                None if Secret::is_announced_by(schema::group_of(&head.api_version), &head.kind) => {}
                 None if text.contains("\"uid\"") && !derive::KINDS.contains(&&*head.kind) => {
                     self.add_unknown(&head.kind);
                     return Ok(());
@@ -356,11 +357,17 @@ impl<'r> FactsReader<'r> {
         let earlier = self.places.insert(self.places.hasher().hash_one(&reference), place).unwrap_or(place);
         match self.objects.entry(reference) {
             Entry::Vacant(entry) => drop(entry.insert(object)),
+            // A dump has both a Secret and the object that announces it, and only one may show its type.
+            Entry::Occupied(mut entry) if object.kind() == ObjectKind::Secret => {
+                if matches!(object, Object::Secret(Secret { is_certificate: true, .. })) {
+                    entry.insert(object);
+                }
+            }
             Entry::Occupied(mut entry) => {
                 if *entry.get() != object {
                     let ObjectRef { kind, namespace, name } = entry.key();
                     let places = [earlier, place].map(|(file, line)| format!("{}:{line}", self.files[file]));
-                    let duplicate = Duplicate::new(kind.name(), namespace, name, places);
+                    let duplicate = Duplicate::new(kind.api_name(), namespace, name, places);
                     self.report.remarks.push(FactsRemark::Duplicate(duplicate));
                 }
                 entry.insert(object);

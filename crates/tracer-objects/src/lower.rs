@@ -7,6 +7,7 @@
 mod containers;
 mod control_plane;
 mod extensions;
+mod gateway;
 mod gateway_api;
 mod injector;
 mod istio;
@@ -88,6 +89,7 @@ pub fn lower(event: &ClusterEvent, istio: &IstioInstallation) -> Result<Option<D
         ClusterEvent::NamespaceKnown(name) => on_demand(OnDemandChange::NamespaceKnown(to_name(name))),
         ClusterEvent::NamespaceForgotten(name) => on_demand(OnDemandChange::NamespaceForgotten(to_name(name))),
         ClusterEvent::AddressResolved(ip) => on_demand(OnDemandChange::AddressResolved(*ip)),
+        ClusterEvent::GatewayRoutesKept(are_kept) => on_demand(OnDemandChange::GatewayRoutesKept(*are_kept)),
     }
 }
 
@@ -127,6 +129,12 @@ fn lower_object(object: &Object, installation: &IstioInstallation) -> Result<Opt
         Object::GRPCRoute(o) => gateway_api::lower_grpc_route(o, values).map(Fact::GRPCRoute),
         Object::TCPRoute(o) => gateway_api::lower_tcp_route(o, values).map(Fact::TCPRoute),
         Object::TLSRoute(o) => gateway_api::lower_tls_route(o, values).map(Fact::TLSRoute),
+        Object::IstioGateway(o) => Some(Fact::IstioGateway(gateway::lower_istio_gateway(o, values))),
+        Object::Gateway(o) => Some(Fact::Gateway(gateway::lower_gateway(o, values))),
+        Object::GatewayClass(o) => Some(Fact::GatewayClass(gateway::lower_class(o))),
+        Object::ReferenceGrant(o) => Some(Fact::ReferenceGrant(gateway::lower_grant(o))),
+        Object::Ingress(o) => Some(Fact::Ingress(gateway::lower_ingress(o))),
+        Object::Secret(o) => Some(Fact::Secret(gateway::lower_secret(o))),
         Object::WorkloadEntry(o) => Some(Fact::WorkloadEntry(istio::lower_external_workload(o, values))),
         Object::EnvoyFilter(o) => Some(Fact::EnvoyFilter(extensions::lower_envoy_filter(o))),
         Object::WasmPlugin(o) => Some(Fact::WasmPlugin(extensions::lower_wasm_plugin(o))),
@@ -156,7 +164,7 @@ fn lower_object(object: &Object, installation: &IstioInstallation) -> Result<Opt
             Box::new(fact),
             UnreadObject { object: reference.to_string().into(), values, unsimulated, injection: Vec::new() },
         ),
-        // This version of the object gives no fact, for example because it is a route whose only parent is a Gateway.
+        // This version of the object gives no fact, for example because it is a route whose only parent is a ListenerSet.
         // An earlier version may have given a fact, which must now be removed.
         None => Delta::Remove(reference.kind.fact_kind(), key),
     }))

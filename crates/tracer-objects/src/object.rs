@@ -5,6 +5,8 @@
 //! row in `fields/table`.
 
 mod config_map;
+mod environment;
+mod gateway;
 mod gateway_api;
 mod injector;
 mod istio;
@@ -16,6 +18,8 @@ mod protobuf;
 mod repair;
 
 pub use config_map::*;
+pub use environment::ContainerEnvironment;
+pub use gateway::*;
 pub use gateway_api::*;
 pub use injector::*;
 pub use istio::*;
@@ -65,6 +69,8 @@ pub enum ClusterEvent {
     NamespaceForgotten(String),
     /// The search for pods with this address is complete. Every pod that was found has been reported.
     AddressResolved(IpAddr),
+    /// Whether the routes that only gateways use are reported from now on.
+    GatewayRoutesKept(bool),
 }
 
 /// The name of one object. `namespace` is empty for cluster-scoped kinds.
@@ -116,9 +122,10 @@ macro_rules! declare_kinds {
         }
 
         impl ObjectKind {
-            pub const ALL: [ObjectKind; [$(ObjectKind::$kind),+].len()] = [$(ObjectKind::$kind),+];
+            /// [`Self::ALL`] and `Secret`.
+            pub const IN_FILES: [ObjectKind; [$(ObjectKind::$kind),+].len()] = [$(ObjectKind::$kind),+];
 
-            /// Returns the value of the field `kind` in the API. Calico's kinds get the prefix `Calico`.
+            /// Returns a unique name: [`Self::api_name`], with the prefix `Calico` or `Istio` where two groups share it.
             pub fn name(self) -> &'static str {
                 match self {
                     $(ObjectKind::$kind => stringify!($kind),)+
@@ -167,7 +174,7 @@ macro_rules! declare_kinds {
 const CORE: &str = "";
 const NETWORKING: &str = "networking.istio.io";
 const SECURITY: &str = "security.istio.io";
-const GATEWAY_API: &str = "gateway.networking.k8s.io";
+pub(crate) const GATEWAY_API: &str = "gateway.networking.k8s.io";
 const ADMIN_POLICIES: &str = "policy.networking.k8s.io";
 const CILIUM: &str = "cilium.io";
 const CALICO: &str = "crd.projectcalico.org";
@@ -219,6 +226,20 @@ declare_kinds! {
     TLSRoute -> TLSRoute {
         group: GATEWAY_API, plural: "tlsroutes", namespaced: true, required: &["spec.parentRefs"], field_kib: 64,
     }
+    IstioGateway -> IstioGateway {
+        group: NETWORKING, plural: "gateways", namespaced: true, required: &["spec.selector"], field_kib: 1024,
+    }
+    Gateway -> Gateway {
+        group: GATEWAY_API, plural: "gateways", namespaced: true, required: &["spec.gatewayClassName"], field_kib: 256,
+    }
+    GatewayClass -> GatewayClass {
+        group: GATEWAY_API, plural: "gatewayclasses", namespaced: false, required: &[], field_kib: 16,
+    }
+    ReferenceGrant -> ReferenceGrant {
+        group: GATEWAY_API, plural: "referencegrants", namespaced: true, required: &[], field_kib: 16,
+    }
+    // Only the hosts are stored.
+    Ingress -> Ingress { group: "networking.k8s.io", plural: "ingresses", namespaced: true, required: &[], field_kib: 64 }
     RequestAuthentication -> RequestAuthentication {
         group: SECURITY, plural: "requestauthentications", namespaced: true,
         required: &["spec.selector", "spec.targetRef"], field_kib: 64,
@@ -276,9 +297,19 @@ declare_kinds! {
         group: CALICO, plural: "globalnetworkpolicies", namespaced: false, required: &[], field_kib: 16,
     }
     Pod -> Pod { group: CORE, plural: "pods", namespaced: true, required: &[], field_kib: 16 }
+    // This row stays the last one, so that `ALL` lacks it.
+    Secret -> Secret { group: CORE, plural: "secrets", namespaced: true, required: &[], field_kib: 16 }
 }
 
 impl ObjectKind {
+    /// The kinds that are read from an API server. The watches and the RBAC rules follow from this list.
+    pub const ALL: [Self; Self::IN_FILES.len() - 1] = *Self::IN_FILES.first_chunk().expect("a shorter array");
+
+    /// Returns the value of the field `kind` in the API.
+    pub fn api_name(self) -> &'static str {
+        self.name().trim_start_matches("Calico").trim_start_matches("Istio")
+    }
+
     /// Returns the kind with this `apiVersion` and `kind`, or `None` if its objects are not read.
     ///
     /// The API group must match too: a `Service` of `serving.knative.dev` is not a Kubernetes Service.
@@ -286,7 +317,7 @@ impl ObjectKind {
         let group = api_version.rsplit_once('/').map_or("", |(group, _)| group);
         // Calico stores its objects in one group, and manifests use another.
         let group = if group == "projectcalico.org" { CALICO } else { group };
-        Self::ALL.into_iter().find(|known| known.name().trim_start_matches("Calico") == kind && known.group() == group)
+        Self::ALL.into_iter().find(|known| known.api_name() == kind && known.group() == group)
     }
 
     /// Returns the kind of the resulting facts. For example, a `ConfigMap` becomes a `MeshConfig`.
@@ -309,6 +340,12 @@ impl ObjectKind {
             self,
             Self::TrafficExtension | Self::BackendTLSPolicy | Self::ProxyConfig | Self::MutatingWebhookConfiguration
         ) || self.fact_kind().is_network_policy()
+            || self.is_of_gateways()
+    }
+
+    /// Returns whether only the calls through gateways need this kind.
+    pub fn is_of_gateways(self) -> bool {
+        matches!(self.fact_kind(), tracer_istio::gateway_kind!(Kind))
     }
 
     /// Returns the label selector for the objects of this kind that can become facts.
@@ -363,6 +400,10 @@ impl ObjectKind {
         let mut object = guard.read(from, seed)?.into();
         if let Object::ConfigMap(ConfigMap { metadata, data }) = &mut object {
             data.injector.take_if(|_| !is_injector(&metadata.name));
+        }
+        // Only a Gateway's status is compared with the generation. In other objects, it would make equal ones differ.
+        if self != Self::Gateway {
+            object.metadata_mut().generation = 0;
         }
         let truncated = guard.into_truncated_fields();
         if !truncated.is_empty() {
@@ -458,10 +499,11 @@ impl fmt::Display for ObjectKind {
 
 impl fmt::Display for ObjectRef {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let kind = if self.kind == ObjectKind::IstioGateway { self.kind.api_name() } else { self.kind.name() };
         match &*self.namespace {
-            _ if self.name.is_empty() => write!(f, "{} without a name", self.kind),
-            "" => write!(f, "{} {}", self.kind, self.name),
-            namespace => write!(f, "{} {namespace}/{}", self.kind, self.name),
+            _ if self.name.is_empty() => write!(f, "{kind} without a name"),
+            "" => write!(f, "{kind} {}", self.name),
+            namespace => write!(f, "{kind} {namespace}/{}", self.name),
         }
     }
 }

@@ -216,6 +216,10 @@ impl DaemonStatus {
 
     pub(super) fn set_facts(&self, record: &FactsRecord, epoch: Epoch) {
         let FactsRecord { kind, objects, synced, unread, ref unread_first, at } = *record;
+        // Only files have the names of Secrets. A row for them would suggest that the daemon reads Secrets.
+        if kind == Kind::Secret {
+            return;
+        }
         let changed = epoch.at(at);
         // The alert on missing facts must not fire because an older role lacks a kind that the daemon can do without.
         let is_optional = ObjectKind::ALL.into_iter().any(|object| object.is_optional() && object.fact_kind() == kind);

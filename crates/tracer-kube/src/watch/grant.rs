@@ -1,4 +1,4 @@
-//! The commands that let the daemon read the objects of a control plane, or network policies.
+//! The commands that let the daemon read the objects of a control plane, network policies, or the kinds of gateways.
 
 use super::control_planes::is_dns_label;
 use super::{WatchScope, WatchState, WatchedCollection};
@@ -18,7 +18,7 @@ impl WatchedCollection {
             (ObjectKind::ConfigMap, WatchScope::Object { namespace, .. }) if is_dns_label(namespace) => {
                 (format!(" -n {namespace}"), "role", "mesh-tracer-mesh-config", "configmaps")
             }
-            (kind, _) if kind.fact_kind().is_network_policy() => {
+            (kind, _) if kind.fact_kind().is_network_policy() || kind.is_of_gateways() => {
                 (String::new(), "clusterrole", &*policy_role, &*policies)
             }
             _ => return Vec::new(),

@@ -117,7 +117,8 @@ impl Snapshot {
             WatchUpdate::Event(
                 ClusterEvent::NamespaceKnown(_)
                 | ClusterEvent::NamespaceForgotten(_)
-                | ClusterEvent::AddressResolved(_),
+                | ClusterEvent::AddressResolved(_)
+                | ClusterEvent::GatewayRoutesKept(_),
             ) => {}
             WatchUpdate::Event(ClusterEvent::Withheld(kind)) => {
                 self.facts.deltas.push(Delta::Withheld(kind.fact_kind()));

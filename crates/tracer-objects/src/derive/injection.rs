@@ -267,11 +267,12 @@ impl Injector {
             );
         }
         let container = |name: &str| Container { name: name.to_owned(), ..Container::default() };
-        spec.containers.retain(|own| own.name != Container::PROXY);
+        // The webhook merges a container of this name into that of the template. A gateway's Service may name its ports.
+        let written = spec.containers.extract_if(.., |own| own.name == Container::PROXY).last().filter(|_| !is_sidecar);
         if is_sidecar && is_native != Some(false) {
             spec.init_containers.insert(0, container(Container::PROXY));
         } else {
-            spec.containers.push(container(Container::PROXY));
+            spec.containers.push(written.unwrap_or_else(|| container(Container::PROXY)));
         }
         let first = |keys: &[&str], default: &str| {
             keys.iter().find_map(|key| metadata.labels.get(*key)).map_or(default, String::as_str).to_owned()

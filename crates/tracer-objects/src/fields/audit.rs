@@ -5,9 +5,10 @@ use serde_json::Value;
 use std::collections::{BTreeSet, HashSet};
 
 /// The types of the table that are not the `spec` of a kind, each with its name in the docs.
-const OTHER_ROOTS: [(&str, &str); 7] = [
+const OTHER_ROOTS: [(&str, &str); 8] = [
     ("DefaultConfig", "`defaultConfig` and `proxy.istio.io/config`"),
     ("MeshConfig", "MeshConfig"),
+    ("IstiodEnvironment", "the variables of istiod"),
     ("Injector", "the injector's ConfigMap"),
     ("InjectionTemplate", "a template of the injector"),
     ("Labels", "labels"),

@@ -5,7 +5,7 @@ use super::location::{Input, InputText};
 use super::mistake::Mistake;
 use super::{FactsError, FactsLocation, Wrapper};
 use crate::IstioInstallation;
-use crate::object::{ConfigMap, Object, ObjectKind, is_injector};
+use crate::object::{ConfigMap, Object, ObjectKind, Secret, is_injector};
 use crate::schema::{self, Finding};
 use crate::yaml::{AliasBudget, Content, Node, SyntaxError};
 use serde_json::Value;
@@ -13,10 +13,9 @@ use serde_path_to_error::Track;
 use std::path::PathBuf;
 
 /// Common kinds without a namespace that become no facts.
-const CLUSTER_SCOPED: [&str; 8] = [
+const CLUSTER_SCOPED: [&str; 7] = [
     "APIService",
     "CustomResourceDefinition",
-    "GatewayClass",
     "IngressClass",
     "PersistentVolume",
     "PriorityClass",
@@ -251,7 +250,9 @@ impl SourceObject {
     ///
     /// Values of the wrong type and parts past a size limit are listed in `metadata.unread`.
     pub fn decode(&self, istio: &IstioInstallation) -> Result<Option<Object>, FactsError> {
-        let Some(kind) = ObjectKind::from_api(self.api_version(), self.kind()) else { return Ok(None) };
+        let Some(kind) = ObjectKind::from_api(self.api_version(), self.kind()) else {
+            return Ok(Secret::find_announced(self.group(), self.kind(), &self.value).map(Object::Secret));
+        };
         // istiod's variable `SHARED_MESH_CONFIG` can name any ConfigMap. But it may be an application's, so its content
         // is never an error.
         let may_be_foreign =

@@ -87,6 +87,10 @@ impl Wrapper {
             search.namespaces.insert(target.and_then(to_namespace));
         }
         let namespace = search.namespaces.pop_first()?.filter(|_| search.namespaces.is_empty());
+        if object.kind() == "Secret" {
+            // The names of the inner objects are a part of its data.
+            search.found.clear();
+        }
         Some(Self { namespace, object: object.describe(), place: object.describe_place(), inner: search.found })
     }
 }

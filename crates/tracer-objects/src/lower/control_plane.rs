@@ -54,7 +54,7 @@ pub(super) fn lower_control_plane(
         selects_workload_entries: setting(IstiodContainer::SELECTS_WORKLOAD_ENTRIES, defaults.selects_workload_entries),
         allows_several_providers: setting(IstiodContainer::ALLOWS_SEVERAL_PROVIDERS, defaults.allows_several_providers),
         sends_unready_by_default: setting(IstiodContainer::SENDS_UNREADY_BY_DEFAULT, defaults.sends_unready_by_default),
-        scopes_gateways: defaults.scopes_gateways,
+        scopes_gateways: setting(IstiodContainer::SCOPES_GATEWAYS, defaults.scopes_gateways),
         accepts_http10: setting(IstiodContainer::ACCEPTS_HTTP10, defaults.accepts_http10),
         always_sends_unready: setting(IstiodContainer::ALWAYS_SENDS_UNREADY, defaults.always_sends_unready),
         shares_headless_listeners: setting(

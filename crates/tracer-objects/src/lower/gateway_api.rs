@@ -1,15 +1,15 @@
-//! Lowers routes of the Gateway API. Only routes whose parent is a Service or ServiceEntry become facts.
+//! Lowers routes of the Gateway API. Only routes whose parent is a Gateway, a Service or a ServiceEntry become facts.
 //!
 //! A route with an error has no effect: istiod reports the error and does not use the route
 //! (`config/kube/gateway/conversion.go`). For calls within the mesh, istiod requires no ReferenceGrant, so a backend
 //! may be in any namespace.
 
 use super::limits::lower_route_timeout;
-use super::values::{ValueParser, to_name, to_names, to_object_key, to_pattern};
-use crate::object::{self, BackendReference, Metadata, ParentReference, RouteFilter, ValueMatch};
+use super::values::{ValueParser, to_name, to_names, to_object_key, to_optional_name, to_pattern};
+use crate::object::{self, BackendReference, GATEWAY_API, Metadata, ParentReference, RouteFilter, ValueMatch};
 use tracer_istio::mesh::facts::{
-    BackendHost, GatewayHttpRule, GatewayRoute, GatewayRouteRules, HttpMatch, ObjectKey, RouteBackend, RouteParent,
-    RouteParentKind, RouteTimeouts, StringMatch,
+    BackendHost, GatewayHttpRule, GatewayParent, GatewayRoute, GatewayRouteRules, HttpMatch, ObjectKey, RouteBackend,
+    RouteParent, RouteParentKind, RouteTimeouts, StringMatch,
 };
 use tracer_istio::net::Name;
 
@@ -20,7 +20,7 @@ pub(crate) const ROUTE_IGNORED: &str = "has an unsupported filter, match or back
 
 pub(super) fn lower_http_route(route: &object::HTTPRoute, values: &mut ValueParser) -> Option<GatewayRoute> {
     let object::HTTPRoute { metadata, spec } = route;
-    lower_route(metadata, &spec.parent_refs, values, || {
+    lower_route(metadata, &spec.parent_refs, &spec.hostnames, values, || {
         // Objects in manifests lack the defaults that the API server adds, so we add them here. A route without rules
         // gets one default rule. A rule without `matches` gets the path prefix `/`.
         let default = [object::HttpRouteRule::default()];
@@ -53,7 +53,7 @@ fn lower_timeouts(rule: &object::HttpRouteRule, at: usize, metadata: &Metadata) 
 
 pub(super) fn lower_grpc_route(route: &object::GRPCRoute, values: &mut ValueParser) -> Option<GatewayRoute> {
     let object::GRPCRoute { metadata, spec } = route;
-    lower_route(metadata, &spec.parent_refs, values, || {
+    lower_route(metadata, &spec.parent_refs, &spec.hostnames, values, || {
         let rules = spec.rules.iter().map(|rule| {
             let object::GrpcRouteRule { matches, filters, backend_refs } = rule;
             let matches = matches.iter().map(lower_grpc_match).collect::<Option<_>>()?;
@@ -65,32 +65,34 @@ pub(super) fn lower_grpc_route(route: &object::GRPCRoute, values: &mut ValuePars
 
 pub(super) fn lower_tcp_route(route: &object::TCPRoute, values: &mut ValueParser) -> Option<GatewayRoute> {
     let object::TCPRoute { metadata, spec } = route;
-    lower_route(metadata, &spec.parent_refs, values, || {
+    lower_route(metadata, &spec.parent_refs, &[], values, || {
         lower_stream_rules(&spec.rules, &metadata.namespace).map(GatewayRouteRules::Tcp)
     })
 }
 
 pub(super) fn lower_tls_route(route: &object::TLSRoute, values: &mut ValueParser) -> Option<GatewayRoute> {
     let object::TLSRoute { metadata, spec } = route;
-    let rules = || lower_stream_rules(&spec.rules, &metadata.namespace).map(GatewayRouteRules::Tls);
-    Some(GatewayRoute {
-        hostnames: to_names(&spec.hostnames),
-        ..lower_route(metadata, &spec.parent_refs, values, rules)?
+    lower_route(metadata, &spec.parent_refs, &spec.hostnames, values, || {
+        lower_stream_rules(&spec.rules, &metadata.namespace).map(GatewayRouteRules::Tls)
     })
 }
 
-/// Returns `None` if none of the parents is a Service or ServiceEntry.
+/// Returns `None` if none of the parents is a Gateway, a Service or a ServiceEntry.
 ///
 /// The closure `rules` returns `None` if a rule is invalid. The route then becomes a fact without rules, so that
 /// `explain` can still name the route in a caveat.
 fn lower_route(
     metadata: &Metadata,
     parents: &[ParentReference],
+    hostnames: &[String],
     values: &mut ValueParser,
     rules: impl FnOnce() -> Option<GatewayRouteRules>,
 ) -> Option<GatewayRoute> {
+    let numbered = parents.iter().enumerate();
+    let gateways: Vec<_> =
+        numbered.filter_map(|(at, own)| lower_gateway_parent(own, at, &metadata.namespace)).collect();
     let parents: Vec<_> = parents.iter().filter_map(|parent| lower_parent(parent, &metadata.namespace)).collect();
-    if parents.is_empty() {
+    if parents.is_empty() && gateways.is_empty() {
         return None;
     }
     let created = values.parse_creation_time(metadata);
@@ -102,14 +104,26 @@ fn lower_route(
         key: to_object_key(metadata),
         created,
         parents,
-        gateways: Vec::new(),
-        hostnames: Vec::new(),
+        gateways,
+        hostnames: to_names(hostnames),
         rules,
     })
 }
 
+fn lower_gateway_parent(parent: &ParentReference, position: usize, route_namespace: &str) -> Option<GatewayParent> {
+    let ParentReference { group, kind, namespace, name, section_name, port } = parent;
+    let is_gateway =
+        group.as_deref().is_none_or(|own| own == GATEWAY_API) && kind.as_deref().is_none_or(|own| own == "Gateway");
+    is_gateway.then(|| GatewayParent {
+        position,
+        key: ObjectKey { namespace: to_name(namespace.as_deref().unwrap_or(route_namespace)), name: to_name(name) },
+        section: to_optional_name(section_name),
+        port: port.and_then(|port| u16::try_from(port).ok()).filter(|port| *port != 0),
+    })
+}
+
 fn lower_parent(parent: &ParentReference, route_namespace: &str) -> Option<RouteParent> {
-    let ParentReference { group, kind, namespace, name, port } = parent;
+    let ParentReference { group, kind, namespace, name, section_name: _, port } = parent;
     let kind = match (group.as_deref(), kind.as_deref()) {
         (Some(""), Some("Service")) => RouteParentKind::Service,
         (Some(ISTIO_GROUP), Some("ServiceEntry")) => RouteParentKind::ServiceEntry,

@@ -1,7 +1,7 @@
 //! Lowers the fields, labels and annotations of an object that are unknown or not simulated.
 
 use super::values::to_name;
-use crate::fields::{lower_marks, mark_metadata};
+use crate::fields::{lower_marks, mark_metadata, mark_variables};
 use crate::object::{ConfigMap, EmbeddedProxyConfig, Metadata, Object, Service};
 use std::net::IpAddr;
 use tracer_istio::mesh::facts::{FieldScope, UnsimulatedField};
@@ -14,6 +14,11 @@ pub(super) fn find_unsimulated(object: &Object) -> Vec<UnsimulatedField> {
             data.mesh.as_ref().map(|mesh| &mesh.0.unsimulated).or(of_injector).cloned()
         }
         Object::Pod(_) => EmbeddedProxyConfig::of(annotations).map(|config| config.unsimulated),
+        Object::Deployment(istiod) => istiod.istiod_container().map(|container| {
+            mark_variables(
+                container.env.iter().map(|own| (&*own.name, own.value_from.is_none().then_some(&*own.value))),
+            )
+        }),
         _ => None,
     };
     let of_metadata = mark_metadata(object.kind().name(), labels.iter(), annotations.iter());
@@ -31,8 +36,11 @@ pub(super) fn find_unsimulated(object: &Object) -> Vec<UnsimulatedField> {
 fn find_external_addresses(Service { spec, status, .. }: &Service) -> impl Iterator<Item = UnsimulatedField> {
     let written = spec.external_ips.iter().map(|ip| ("spec.externalIPs", ip));
     let assigned = status.load_balancer.ingress.iter().map(|own| ("status.loadBalancer", &own.ip));
-    written.chain([("spec.loadBalancerIP", &spec.load_balancer_ip)]).chain(assigned).filter_map(|(path, ip)| {
-        let subject = Some(to_name(&ip.parse::<IpAddr>().ok()?.to_string()));
-        Some(UnsimulatedField { path: path.into(), is_known: true, scope: FieldScope::Address, digest: 0, subject })
+    let ips = written.chain([("spec.loadBalancerIP", &spec.load_balancer_ip)]).chain(assigned);
+    let ips = ips.filter_map(|(path, ip)| Some((path, ip.parse::<IpAddr>().ok()?.to_string())));
+    let names = status.load_balancer.ingress.iter().filter(|own| !own.hostname.is_empty());
+    ips.chain(names.map(|own| ("status.loadBalancer", own.hostname.to_ascii_lowercase()))).map(|(path, address)| {
+        let subject = Some(to_name(&address));
+        UnsimulatedField { path: path.into(), is_known: true, scope: FieldScope::Address, digest: 0, subject }
     })
 }

@@ -69,7 +69,7 @@ fn lower_template(metadata: &Metadata, spec: &PodSpec, enrolment: &Enrolment, va
         proxy,
         revision,
         is_proxyless_grpc: is_proxyless_grpc(metadata, spec),
-        is_unprivileged: false,
+        is_unprivileged: spec.containers.iter().any(|container| container.env.is_unprivileged),
     }
 }
 

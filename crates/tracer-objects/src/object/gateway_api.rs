@@ -10,6 +10,7 @@ api_structs! {
     }
     HttpRouteSpec {
         parent_refs: Vec<ParentReference>,
+        hostnames: Vec<String>,
         rules: Vec<HttpRouteRule>,
     }
     /// The gateway, Service or ServiceEntry to which a route applies.
@@ -18,6 +19,7 @@ api_structs! {
         kind: Option<String>,
         namespace: Option<String>,
         name: String,
+        section_name: String,
         port: Option<i64>,
     }
     HttpRouteRule {
@@ -66,6 +68,7 @@ api_structs! {
     }
     GrpcRouteSpec {
         parent_refs: Vec<ParentReference>,
+        hostnames: Vec<String>,
         rules: Vec<GrpcRouteRule>,
     }
     GrpcRouteRule {

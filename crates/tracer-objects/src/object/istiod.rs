@@ -2,6 +2,7 @@
 
 use super::istio::Present;
 use super::kubernetes::{Argument, Metadata, api_structs};
+use crate::fields::is_marked_variable;
 use serde::{Deserialize, Serialize};
 
 api_structs! {
@@ -69,12 +70,14 @@ impl IstiodContainer {
     pub const SHARES_HEADLESS_LISTENERS: &str = "PILOT_ENABLE_HEADLESS_FILTER_CHAIN_LISTENER";
     pub const ACCEPTS_HTTP10: &str = "PILOT_HTTP10";
     pub const NATIVE_SIDECARS: &str = "ENABLE_NATIVE_SIDECARS";
+    pub const SCOPES_GATEWAYS: &str = "PILOT_SCOPE_GATEWAY_TO_NAMESPACE";
     pub const REVISION: &str = "REVISION";
     pub const SHARED_MESH_CONFIG: &str = "SHARED_MESH_CONFIG";
     pub const CLUSTER_ID: &str = "CLUSTER_ID";
     pub const EXTERNAL_ISTIOD: &str = "EXTERNAL_ISTIOD";
     const DOMAIN_FLAG: &str = "--domain=";
-    const KEPT: [&str; 13] = [
+    const KEPT: [&str; 14] = [
+        Self::SCOPES_GATEWAYS,
         Self::NATIVE_SIDECARS,
         Self::ACCEPTS_HTTP10,
         Self::CLUSTER_ID,
@@ -110,7 +113,7 @@ impl From<FullIstiodContainer> for IstiodContainer {
         if name != Self::NAME {
             return Self::default();
         }
-        env.retain(|variable| Self::KEPT.contains(&&*variable.name));
+        env.retain(|variable| Self::KEPT.contains(&&*variable.name) || is_marked_variable(&variable.name));
         let words: Vec<&str> = command.iter().chain(&args).map(Argument::as_str).collect();
         // If a flag is repeated, its last value counts.
         let domain = words.iter().enumerate().rev().find_map(|(at, word)| match *word {

@@ -5,6 +5,7 @@
 //!
 //! A new field of a Pod, Service, EndpointSlice, Node or Namespace also needs an entry in the tables of `protobuf.rs`.
 
+use super::environment::ContainerEnvironment;
 use super::istio::Present;
 use super::limits::{EmbeddedProxyConfig, ProxyConfigAnnotation};
 use crate::fields::{FieldMark, is_marked_annotation, reduce_annotation};
@@ -55,6 +56,7 @@ api_structs! {
         name: String,
         namespace: String,
         uid: String,
+        generation: i64,
         creation_timestamp: String,
         deletion_timestamp: String,
         labels: BTreeMap<String, String>,
@@ -173,6 +175,7 @@ api_structs! {
     }
     LoadBalancerIngress {
         ip: String,
+        hostname: String,
     }
     ServiceSpec {
         r#type: String,
@@ -256,7 +259,7 @@ pub enum IntOrString {
 /// A container without private data.
 ///
 /// The ports, the user and group IDs and the presence of a `preStop` hook are kept for every container. The name is kept for init
-/// containers and Istio's own. The image and subcommand are kept for the proxy's container. The arguments are kept for
+/// containers and Istio's own. The image, the subcommand and one variable are kept for the proxy's container. The arguments are kept for
 /// the containers in [`Container::CAPTURE`].
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(from = "FullContainer")]
@@ -278,6 +281,8 @@ pub struct Container {
     pub restart_policy: String,
     #[serde(rename = "securityContext", skip_serializing_if = "is_default")]
     pub security_context: SecurityContext,
+    #[serde(skip_serializing_if = "is_default")]
+    pub env: ContainerEnvironment,
 }
 
 api_structs! {
@@ -292,6 +297,7 @@ api_structs! {
         lifecycle: ContainerLifecycle,
         restart_policy: String,
         security_context: SecurityContext,
+        env: ContainerEnvironment,
     }
     SecurityContext {
         run_as_user: Option<i64>,
@@ -355,14 +361,23 @@ fn without_private_names<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Ve
 
 impl From<FullContainer> for Container {
     fn from(container: FullContainer) -> Self {
-        let FullContainer { name, image, args, lacks_arguments, ports, lifecycle, restart_policy, security_context } =
-            container;
+        let FullContainer {
+            name,
+            image,
+            args,
+            lacks_arguments,
+            ports,
+            lifecycle,
+            restart_policy,
+            security_context,
+            env,
+        } = container;
         let common = Self { ports, lifecycle, restart_policy, security_context, ..Self::default() };
         if name == Self::PROXY {
             let role =
                 args.iter().skip_while(|word| word.0 != "proxy").nth(1).filter(|role| Self::ROLES.contains(&&*role.0));
             let args = role.map(|role| vec!["proxy".to_owned(), role.0.clone()]).unwrap_or_default();
-            Self { name, image, args, ..common }
+            Self { name, image, args, env, ..common }
         } else if Self::CAPTURE.contains(&&*name) {
             let (all, mut size) = (args.len(), 0);
             let fits = |text: &String| {
@@ -379,15 +394,17 @@ impl From<FullContainer> for Container {
 }
 
 impl Annotations {
-    const KEPT: [&str; 22] = [
+    const KEPT: [&str; 24] = [
         "ambient.istio.io/bypass-inbound-capture",
         "ambient.istio.io/dns-capture",
         "ambient.istio.io/redirection",
         "argocd.argoproj.io/tracking-id",
+        "gateway.istio.io/name-override",
         "inject.istio.io/templates",
         "istio.io/dry-run",
         "istio.io/rev",
         "kubernetes.io/config.mirror",
+        "kubernetes.io/ingress.class",
         "meta.helm.sh/release-name",
         "networking.istio.io/exportTo",
         "networking.istio.io/traffic-distribution",

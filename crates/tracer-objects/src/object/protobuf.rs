@@ -94,6 +94,7 @@ const CONTAINER: Fields = &[
     (2, "image", Text),
     (4, "args", List(&Text)),
     (6, "ports", List(&Message(&[(1, "name", Text), (3, "containerPort", Number), (4, "protocol", Text)]))),
+    (7, "env", List(&Message(&[(1, "name", Text), (2, "value", Text)]))),
     (12, "lifecycle", Message(&[(2, "preStop", Message(&[]))])),
     (15, "securityContext", Message(&[(4, "runAsUser", OptionalNumber), (8, "runAsGroup", OptionalNumber)])),
     (24, "restartPolicy", Text),
@@ -135,8 +136,9 @@ const SERVICE: Fields = &[
             (23, "trafficDistribution", Text),
         ]),
     ),
-    (3, "status", Message(&[(1, "loadBalancer", Message(&[(1, "ingress", List(&Message(&[(1, "ip", Text)])))]))])),
+    (3, "status", Message(&[(1, "loadBalancer", Message(&[(1, "ingress", List(&Message(LOAD_BALANCER_INGRESS)))]))])),
 ];
+const LOAD_BALANCER_INGRESS: Fields = &[(1, "ip", Text), (2, "hostname", Text)];
 const SERVICE_PORT: Fields = &[
     (1, "name", Text),
     (2, "protocol", Text),

@@ -7,7 +7,9 @@ use crate::schema::to_open_api;
 use serde_json::json;
 
 /// Words of the rows that no schema has, because only source code defines their fields.
-const WITHOUT_SCHEMA: [&str; 9] = [
+const WITHOUT_SCHEMA: [&str; 11] = [
+    "IstiodEnvironment ",
+    "ListenerOptions ",
     "ProxyEnvironment ",
     "InjectionTemplate",
     "VisibilityRule ",
@@ -97,6 +99,9 @@ fn fill(type_name: &str, schema: &Value) -> Value {
     let Some(fields) = schema["properties"].as_object() else {
         return match (schema.get("additionalProperties"), schema["type"].as_str()) {
             (Some(_), _) if type_name == "ProxyMetadata" => json!({ "ISTIO_META_DNS_CAPTURE": "true" }),
+            (Some(_), _) if type_name == "ListenerOptions" => {
+                json!({ "gateway.istio.io/tls-terminate-mode": "MUTUAL" })
+            }
             (Some(value), _) => json!({ "1": fill(type_name, value) }),
             (_, Some("number" | "scalar")) => json!(1),
             (_, Some("boolean")) => json!(true),

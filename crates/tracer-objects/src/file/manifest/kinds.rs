@@ -126,7 +126,7 @@ pub(super) fn parse_kind(text: &str) -> NamedKind {
         return NamedKind::Workload(kind);
     }
     let is_read = |kind: &ObjectKind| {
-        let has_name = is_named(kind.name().trim_start_matches("Calico"), kind.plural());
+        let has_name = is_named(kind.api_name(), kind.plural());
         (has_name || SHORT_NAMES.iter().any(|(short, own)| *short == name && own == kind))
             && kind.group().starts_with(group)
     };
