@@ -68,7 +68,7 @@ gap_kinds! {
     UnsimulatedField = "unsimulated-field": NotSimulated "An object sets a field that is not simulated." "make the call, and ask `mesh-tracer why`";
     Extension = "extension": NotSimulated "An EnvoyFilter, WasmPlugin or TrafficExtension changes a proxy on the way." "make the call, and ask `mesh-tracer why`";
     Unsimulated = "unsimulated": NotSimulated "The call depends on other clusters, a BackendTLSPolicy, proxyless gRPC, DNS, the limits of Envoy, or a ztunnel that is not ready." "make the call, and ask `mesh-tracer why`";
-    Gateway = "gateway": NotSimulated "The call reaches a gateway." "see `istioctl proxy-config routes` for its pod";
+    Gateway = "gateway": NotSimulated "The call reaches a gateway that is another vendor's, or whose configuration or request is unknown." "ask `mesh-tracer explain --kube` about the request, or see `istioctl proxy-config routes` for the pod";
     Waypoint = "waypoint": NotSimulated "The call depends on the Gateway of a waypoint." "check the Gateway's status and its allowedRoutes";
     Policies = "policies": NotSimulated "The decision of a policy is unknown." "describe the request to `mesh-tracer explain`, or make the call";
     NetworkPolicy = "network-policy": NotSimulated "The decision of a network policy is unknown." "read that policy, or make the call";

@@ -12,7 +12,8 @@
 //! | `port_hints` | what the number and the names of a port suggest about its application |
 //! | `registry` | Services and ServiceEntries as one kind of service |
 //! | `proxy_scope` | what one proxy can see: `exportTo`, `Sidecar`, discovery selectors |
-//! | `gateway_api` | routes of the Gateway API for Services |
+//! | `gateway_api` | routes of the Gateway API, in the form of VirtualServices |
+//! | `gateway` | the listeners and routes of ingress and egress gateways |
 //! | `push` | how long a change takes to reach the proxies |
 //! | `release` | rules that differ between releases of Istio |
 //! | `request` | the head of a request, and how routes and policies match it |
@@ -37,6 +38,7 @@ pub(crate) mod destination_rule;
 pub(crate) mod endpoint_controller;
 pub(crate) mod extensions;
 pub mod facts;
+pub mod gateway;
 pub(crate) mod gateway_api;
 pub mod hosts;
 pub mod index;

@@ -158,6 +158,24 @@ codes! {
         PolicyEgress = "policy-egress",
         /// For `network-policy-denied`: the policies that select the destination admit no such connection.
         PolicyIngress = "policy-ingress",
+        /// This cause and the following ones arise at a gateway.
+        GatewaySelectsNoPod = "gateway-selects-no-pod",
+        PortWithoutServer = "port-without-server",
+        ServerWithoutRoute = "server-without-route",
+        ServerRefused = "server-refused",
+        ServerNameUnknown = "server-name-unknown",
+        ServerNameMissing = "server-name-missing",
+        CertificateMissing = "certificate-missing",
+        ClientCertificateMissing = "client-certificate-missing",
+        HostNotServed = "host-not-served",
+        RouteMissing = "route-missing",
+        RouteNotBound = "route-not-bound",
+        RouteNotAllowed = "route-not-allowed",
+        RouteNotExported = "route-not-exported",
+        ConnectionReused = "connection-reused",
+        HttpsRedirect = "https-redirect",
+        BackendNotGranted = "backend-not-granted",
+        EgressWithoutAddress = "egress-without-address",
     }
 }
 

@@ -19,9 +19,10 @@
 //! | D2 | Do the policies of the destination allow it? | `access::check` | `mesh::authorization`, `mesh::request_authentication` |
 //! | D3 | Does the application accept it? | `mismatch`; otherwise assumed, and the evidence decides | `tracer_engine::classify` |
 //!
-//! S2 to S6 describe sources with a sidecar. The modules `ambient` and `gateway` simulate sources that are in ambient
-//! mode or are gateways. The module `waypoint` simulates a waypoint between ztunnel and the destination (W1 to W4). The
-//! module `hop` turns the end of a path into an outcome. It uses the modules `causes`, `caveats` and `left_out` for the details.
+//! S2 to S6 describe sources with a sidecar. The modules `ambient` and `from_gateway` simulate sources that are in
+//! ambient mode or are gateways. The module `waypoint` simulates a waypoint between ztunnel and the destination (W1 to
+//! W4), and `gateway` a gateway on the way (G1 to G5 of `docs/gateways.md`).
+//! The module `hop` turns the end of a path into an outcome. It uses the modules `causes`, `caveats` and `left_out` for the details.
 //! The module `dynamic_dns` replaces S5 and S6 if a sidecar looks up the request's Host in DNS and connects to the
 //! result.
 
@@ -32,6 +33,7 @@ mod source;
 mod first_bytes;
 pub(crate) mod shared_chain;
 mod dynamic_dns;
+mod from_gateway;
 mod gateway;
 mod ambient;
 mod waypoint;

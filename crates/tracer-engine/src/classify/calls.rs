@@ -72,6 +72,7 @@ pub(super) fn from_source(
         to.port == HBONE_PORT && matches!(index.address_owner(to.ip, as_of), AddressOwner::Tombstone(_))
     };
     let circumstances = Circumstances {
+        through_gateways: false,
         outdated_ztunnel: pod.is_some_and(|pod| is_ambient(pod)) && upstream.is_some_and(skips_tunnel),
         by_dns_proxy: flow.root.server.as_ref().map(|server| server.role == SocketRole::Dns),
         forwarded_by_node: false,

@@ -204,6 +204,7 @@ fn describe_sign(seen: &Sighting, written_by: Option<Component>) -> String {
         Some(Component::SourceProxy) => " from its own proxy",
         Some(Component::DestinationProxy) => " from the server's proxy",
         Some(Component::Waypoint) => " from the waypoint",
+        Some(Component::Gateway) => " from the gateway",
         Some(Component::Application) => " from the application",
         Some(Component::Source | Component::Network) | None => "",
     };

@@ -3,7 +3,7 @@
 //!
 //! The effect of these objects is not simulated. An answer of `explain` only names them as caveats.
 
-use super::facts::{EnvoyFilter, EnvoyPatch, Labels, PatchContext, PatchTarget, WasmPlugin};
+use super::facts::{EnvoyFilter, EnvoyPatch, PatchContext, PatchTarget, WasmPlugin};
 use super::request::matches_regex;
 use crate::net::{INBOUND_PORT, Name, OUTBOUND_PORT};
 
@@ -45,11 +45,6 @@ pub(crate) struct UsedCluster<'a> {
     pub(crate) subset: &'a str,
 }
 
-/// Returns whether a selector selects a workload. A missing or empty selector selects every workload.
-pub(crate) fn selects(selector: Option<&Labels>, labels: &Labels) -> bool {
-    selector.is_none_or(|selector| selector.selects(labels))
-}
-
 /// Returns whether a patch of the EnvoyFilter changes the configuration in `used`.
 pub(crate) fn changes_configuration(filter: &EnvoyFilter, used: &UsedConfiguration<'_>) -> bool {
     filter.patches.iter().any(|patch| applies(patch, used))
@@ -58,7 +53,9 @@ pub(crate) fn changes_configuration(filter: &EnvoyFilter, used: &UsedConfigurati
 /// Returns whether the plugin handles this connection (`MatchListener` in Istio's `extension.go`).
 pub(crate) fn handles_traffic(plugin: &WasmPlugin, used: &UsedConfiguration<'_>) -> bool {
     let is_handled = plugin.traffic.iter().any(|selector| {
-        has_direction(selector.context, used)
+        // For a plugin, a gateway is a client.
+        (has_direction(selector.context, used)
+            || (selector.context, used.direction) == (PatchContext::SidecarOutbound, PatchContext::Gateway))
             && (selector.ports.is_empty() || used.port.is_some_and(|port| selector.ports.contains(&port)))
     });
     (plugin.is_network_filter && used.has_chain || used.has_http_filters) && (plugin.traffic.is_empty() || is_handled)
@@ -77,6 +74,8 @@ fn applies(patch: &EnvoyPatch, used: &UsedConfiguration<'_>) -> bool {
         PatchTarget::Listener => matches_listener(patch, used),
         PatchTarget::NetworkFilter => used.has_chain && matches_listener(patch, used),
         PatchTarget::HttpFilter => used.has_http_filters && matches_listener(patch, used),
+        // The names of a gateway's route configurations are not compared.
+        PatchTarget::Route if used.direction == PatchContext::Gateway => used.has_http_filters,
         PatchTarget::Route => used.routes.as_ref().is_some_and(|routes| matches_routes(patch, routes)),
         PatchTarget::Cluster => used.cluster.as_ref().is_some_and(|cluster| matches_cluster(patch, cluster)),
         PatchTarget::Other => true,

@@ -1,4 +1,4 @@
-//! Routes of the Gateway API whose parent is a Service or ServiceEntry. istiod turns these routes into VirtualServices
+//! Routes of the Gateway API. istiod turns them into VirtualServices
 //! (`config/kube/gateway/route_collections.go`), and so does this module.
 
 use super::facts::{
@@ -48,6 +48,11 @@ impl HostRoutes {
     pub(crate) fn objects(&self) -> impl Iterator<Item = (Kind, &ObjectKey)> {
         let own = (!self.is_gateway_api()).then_some((Kind::VirtualService, &self.routes.key));
         own.into_iter().chain(self.sources.iter().map(|(kind, key)| (*kind, key)))
+    }
+
+    /// Returns the first of these objects. Routes for a gateway have only one.
+    pub(crate) fn object(&self) -> (Kind, &ObjectKey) {
+        self.sources.first().map_or((Kind::VirtualService, &self.routes.key), |(kind, key)| (*kind, key))
     }
 
     /// Returns the HTTP status with which a proxy answers if the Envoy cluster of a route does not exist
@@ -130,6 +135,30 @@ pub(crate) fn convert_routes(
     converted
 }
 
+/// Converts a route for the Gateways among its parents. Which listeners take it is decided for each call.
+pub(crate) fn convert_for_gateways(kind: Kind, route: &GatewayRoute, domain: &ClusterDomain) -> HostRoutes {
+    let mut hosts: Vec<Name> = route.hostnames.iter().map(|host| host.to_ascii_lowercase().into()).collect();
+    hosts.sort_unstable();
+    hosts.dedup();
+    hosts.extend(hosts.is_empty().then(|| "*".into()));
+    let gateways = route.gateways.iter().map(|parent| parent.key.to_string().into()).collect();
+    let mut service =
+        VirtualService { key: route.key.clone(), created: route.created, gateways, ..virtual_service_for(hosts) };
+    match &route.rules {
+        GatewayRouteRules::Http(rules) => service.http = convert_http_rules(&route.key, rules, None, domain).collect(),
+        GatewayRouteRules::Tcp(rules) => {
+            service.tcp = rules.iter().map(|own| convert_tcp_rule(own, None, domain)).collect()
+        }
+        GatewayRouteRules::Tls(rules) => {
+            let matches = vec![L4Match { sni_hosts: service.hosts.clone(), ..L4Match::default() }];
+            let convert =
+                |own: &Vec<RouteBackend>| L4Route { matches: matches.clone(), route: convert_backends(own, domain) };
+            service.tls = rules.iter().map(convert).collect();
+        }
+    }
+    host_routes(kind, route, service)
+}
+
 /// Returns the parent's ports to which the route applies. `None` stands for all ports.
 fn parent_ports(route: &GatewayRoute, parent: &ParentKey) -> Vec<Option<u16>> {
     let is_parent = |known: &&super::facts::RouteParent| known.kind == parent.0 && known.key == parent.1;
@@ -196,7 +225,7 @@ fn convert_http_rules<'r>(
 /// Returns the sort key of a route (`sortHTTPRoutes`). Exact paths come first, then prefixes, then regular expressions.
 /// Ties are broken in this order: a longer path, a condition on the method, more conditions on headers, more conditions
 /// on query parameters.
-fn match_precedence(route: &HttpRoute) -> Reverse<(bool, u8, usize, bool, usize, usize)> {
+pub(crate) fn match_precedence(route: &HttpRoute) -> Reverse<(bool, u8, usize, bool, usize, usize)> {
     let Some(matched) = route.matches.first() else { return Reverse((false, 0, 0, false, 0, 0)) };
     let (rank, length) = match &matched.uri {
         Some(StringMatch::Exact(path)) => (3, path.len()),

@@ -100,10 +100,25 @@ impl<T> HostMap<T> {
 
     /// Returns the objects whose wildcard matches `host`, the longest suffix first.
     pub(crate) fn wildcards<'a, 'h>(&'a self, host: &'h str) -> impl Iterator<Item = &'a [Arc<T>]> + use<'a, 'h, T> {
+        self.ranked_wildcards(host).map(|(_, entries)| entries)
+    }
+
+    /// Like [`Self::matching`], with the length of each wildcard's suffix. The exact host has `usize::MAX`.
+    pub(crate) fn ranked<'a, 'h>(
+        &'a self,
+        host: &'h str,
+    ) -> impl Iterator<Item = (usize, &'a [Arc<T>])> + use<'a, 'h, T> {
+        std::iter::once((usize::MAX, self.exact(host))).chain(self.ranked_wildcards(host))
+    }
+
+    fn ranked_wildcards<'a, 'h>(
+        &'a self,
+        host: &'h str,
+    ) -> impl Iterator<Item = (usize, &'a [Arc<T>])> + use<'a, 'h, T> {
         let any_start = self.partial_labels > 0;
         let starts = host.char_indices().filter(move |(_, character)| any_start || *character == '.');
         let suffixes = starts.map(|(start, _)| &host[start..]).chain(std::iter::once(""));
-        suffixes.filter_map(|suffix| self.suffix.get(suffix)).map(|entries| &entries[..])
+        suffixes.filter_map(|suffix| Some((suffix.len(), &self.suffix.get(suffix)?[..])))
     }
 
     /// Returns the objects whose host matches, the most specific first (`model.MostSpecificHostMatch`).

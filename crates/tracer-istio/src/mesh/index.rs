@@ -9,6 +9,7 @@
 mod changes;
 mod doubts;
 mod endpoints;
+mod gateway_routes;
 mod gateways;
 mod interner;
 mod maps;

@@ -3,8 +3,8 @@
 //! Service, or one host of a ServiceEntry.
 
 use super::facts::{
-    ControlPlane, EgressListener, ExportTo, IstioPort, LabelExpression, LabelOperator, LabelSelector, Labels,
-    MeshConfig, ObjectKey, OutboundPolicy, Pod, ServiceEntryVisibility, Sidecar, VirtualService, Visibility,
+    ControlPlane, EgressListener, Enrolment, ExportTo, IstioPort, LabelExpression, LabelOperator, LabelSelector,
+    Labels, MeshConfig, ObjectKey, OutboundPolicy, Pod, ServiceEntryVisibility, Sidecar, VirtualService, Visibility,
 };
 use super::gateway_api::HostRoutes;
 use super::hosts::{hosts_overlap, is_subset_of};
@@ -50,7 +50,9 @@ impl<'a> ProxyScope<'a> {
         let mesh = index.mesh_config_of(proxy);
         let uses_allocated =
             proxy.template.proxy.or(mesh.limits.proxy).captures_dns == Some(true) || proxy.is_waypoint();
-        Self { index, proxy, mesh, sidecar: find_sidecar(index, mesh, proxy), as_of, uses_allocated }
+        // A `Sidecar` applies to no gateway or waypoint (`doGetSidecarScope`).
+        let sidecar = (*proxy.enrolment != Enrolment::Gateway).then(|| find_sidecar(index, mesh, proxy)).flatten();
+        Self { index, proxy, mesh, sidecar, as_of, uses_allocated }
     }
 
     /// Returns the scope for a call to `ip`. A client learns an allocated address only from its sidecar's DNS proxy. So
@@ -149,7 +151,7 @@ impl<'a> ProxyScope<'a> {
         self.find_imported(host).or_else(|| {
             let client = &self.proxy.key.namespace;
             let is_visible = |service: &&Arc<RegistryService>| {
-                service.key.namespace == *client || self.export_rank(service).is_some()
+                service.key.namespace == *client && !self.proxy.is_gateway() || self.export_rank(service).is_some()
             };
             let visible = self.index.services_named(host).iter().filter(is_visible);
             let preferred = visible.min_by_key(|service| {
@@ -420,7 +422,7 @@ pub(crate) fn is_discovered(index: &Index, mesh: &MeshConfig, namespace: &str) -
         || mesh.discovery_selectors.iter().any(|selector| matches_selector(selector, labels()))
 }
 
-fn matches_selector(selector: &LabelSelector, labels: &Labels) -> bool {
+pub(crate) fn matches_selector(selector: &LabelSelector, labels: &Labels) -> bool {
     let matches = |expression: &LabelExpression| {
         let value = labels.get(&expression.key);
         match expression.operator {

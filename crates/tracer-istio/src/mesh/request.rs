@@ -19,6 +19,8 @@ pub struct RequestHead {
     /// out.
     pub tokens: Vec<Token>,
     pub is_http10: bool,
+    /// The Host of a request inside the client's own TLS. Only a gateway that ends this TLS reads it.
+    pub host_in_tls: Option<Name>,
 }
 
 /// A JSON Web Token.
@@ -55,7 +57,14 @@ const MAX_HEADERS: usize = 100;
 impl Default for RequestHead {
     /// Returns `GET /` without headers.
     fn default() -> Self {
-        Self { method: "GET".into(), path: "/".into(), headers: Vec::new(), tokens: Vec::new(), is_http10: false }
+        Self {
+            method: "GET".into(),
+            path: "/".into(),
+            headers: Vec::new(),
+            tokens: Vec::new(),
+            is_http10: false,
+            host_in_tls: None,
+        }
     }
 }
 
@@ -151,7 +160,24 @@ impl StringMatch {
 
 /// Returns whether a regular expression matches the whole text, as in Envoy.
 pub(crate) fn matches_regex(regex: &str, text: &str) -> MaybeMatch {
+    // Compiling is slow, and a gateway may have thousands of expressions.
+    if !text.starts_with(find_literal_start(regex)) {
+        return Some(false);
+    }
     Some(compile_regex(regex)?.is_match(text))
+}
+
+/// Returns the text with which every match of a regular expression begins, as far as that is obvious.
+pub(crate) fn find_literal_start(regex: &str) -> &str {
+    let regex = if regex.contains('|') { "" } else { regex.strip_prefix('^').unwrap_or(regex) };
+    let end = regex.find(|own: char| !own.is_ascii_alphanumeric() && !"/-_".contains(own)).unwrap_or(regex.len());
+    let is_optional = regex[end..].starts_with(['?', '*', '{']);
+    &regex[..end.saturating_sub(usize::from(is_optional))]
+}
+
+/// Returns whether a regular expression has a syntax error. One that is only too large for us has none.
+pub(crate) fn is_invalid_regex(regex: &str) -> bool {
+    matches!(RegexBuilder::new(regex).size_limit(0).build(), Err(regex::Error::Syntax(_)))
 }
 
 fn compile_regex(regex: &str) -> Option<Regex> {
@@ -191,6 +217,8 @@ mod tests {
             (StringMatch::PathPrefix("/".into()), "/ab", ""),
             (StringMatch::Regex("/u/[0-9]+".into()), "/u/42", "/u/42/x"),
             (StringMatch::Regex("a|b".into()), "b", "ab"),
+            (StringMatch::Regex("^/ab?".into()), "/a", "/b"),
+            (StringMatch::Regex("/ab{0,1}c".into()), "/ac", "/c"),
         ];
         for (matched, yes, no) in cases {
             assert_eq!(matched.matches(Some(yes)), Some(true), "{matched:?} {yes}");

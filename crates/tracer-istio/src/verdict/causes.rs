@@ -31,7 +31,7 @@ pub(super) const CAUSE_TEXTS: &[(&[Reason], Cause, VerdictText)] = cause_texts! 
         "The client sent HTTP/1.0, so the first proxy that reads HTTP answered 426."
         "Let the client send HTTP/1.1 (in nginx, `proxy_http_version 1.1`), or set `ISTIO_META_HTTP10: \"1\"` in the `proxyMetadata` of that proxy.",
     AnsweredByRoute / FaultInjected:
-        "The route has a `fault.abort`, so the client's proxy or a waypoint answered the request itself."
+        "The route has a `fault.abort`, so a proxy on the way answered the request itself."
         "If the fault is left over from a test, remove it from the VirtualService.",
     PlaintextToStrict / ProxyUid:
         "The client has the proxy's user ID, so its sidecar did not capture the connection, but the destination requires mutual TLS."
@@ -154,7 +154,7 @@ pub(super) const CAUSE_TEXTS: &[(&[Reason], Cause, VerdictText)] = cause_texts! 
         "The Service has ready endpoints, but the client's proxy has ejected all of them after errors, so it answered 503."
         "Repair the errors that came first; to keep some endpoints in use, lower `outlierDetection.maxEjectionPercent` in the DestinationRule.",
     NoHealthyUpstream / BackendMissing:
-        "A route leads to a Service, port or subset that does not exist, so the client's proxy or a waypoint rejected the call."
+        "A route leads to a Service, port or subset that does not exist, so a proxy on the way rejected the call."
         "Correct the destination of that route, or create the Service, port or subset.",
     NoHealthyUpstream / WaypointNotReady:
         "The destination has a waypoint, but the waypoint has no ready pod, so the client's ztunnel closed the connection."
@@ -303,6 +303,57 @@ pub(super) const CAUSE_TEXTS: &[(&[Reason], Cause, VerdictText)] = cause_texts! 
     SourceUncaptured / SourceNotInMesh:
         "The client has no sidecar, and the destination accepts plaintext."
         "Inject a sidecar into the client before you set the destination to STRICT.",
+    GatewayNotListening | GatewayHandshakeFailed | GatewayUnknownHost / GatewaySelectsNoPod:
+        "No Gateway for this call selects the gateway's pod, so the pod has no server for it."
+        "Make the `selector` of the Gateway match the labels of the gateway's pods." Delivered,
+    GatewayNotListening / PortWithoutServer:
+        "No server of the gateway leads to this port of its pod, so the pod refused the connection."
+        "Add a server with the port of the gateway's Service, or call a port that has one.",
+    GatewayNotListening | GatewayHandshakeFailed | GatewayUnknownHost / ServerWithoutRoute:
+        "The server forwards TCP or TLS, but no such route attaches to it, so the gateway has no filter chain for it."
+        "Attach a `tcp` or `tls` route, a TCPRoute or a TLSRoute; `http` routes need a server with the protocol HTTP or HTTPS that ends the TLS.",
+    GatewayNotListening | GatewayHandshakeFailed | GatewayUnknownHost / ServerRefused:
+        "istiod or Envoy refuses the server for this call, because it is not valid or conflicts with another server of the port."
+        "Correct that server: a port has one plaintext protocol, and each host with TLS belongs to one server.",
+    GatewayHandshakeFailed / ServerNameUnknown:
+        "No server of this port has the server name that the client sent, so the gateway reset the connection."
+        "Connect with a name that the gateway serves, or add this name to the hosts of a server that has a certificate for it.",
+    GatewayHandshakeFailed / ServerNameMissing:
+        "The client sent no server name, but every server of this port needs one, so the gateway reset the connection."
+        "Make the client or the load balancer send a server name (SNI); a Host header is not enough.",
+    GatewayNotListening | GatewayHandshakeFailed | GatewayUnknownHost / CertificateMissing:
+        "The gateway has no certificate for this server, so it cannot accept TLS for it."
+        "Create the server's Secret with a valid certificate: in the namespace of the gateway's pod for Istio's Gateway, and beside the Gateway or with a ReferenceGrant for the Gateway API.",
+    GatewayHandshakeFailed / ClientCertificateMissing:
+        "The server requires a client certificate, and the client had none that it accepts."
+        "Give the client a certificate; for a server with ISTIO_MUTUAL, add a DestinationRule with ISTIO_MUTUAL and the server's host as `sni`.",
+    GatewayUnknownHost / HostNotServed:
+        "No server on this port of the gateway has the request's Host, so the gateway answered 404."
+        "Send a Host that the gateway serves, or add this one to a server and to a route.",
+    GatewayNotListening | GatewayHandshakeFailed | GatewayUnknownHost / RouteMissing:
+        "A server of the gateway has this host, but no valid route has it."
+        "Add a route for this host that names the Gateway.",
+    GatewayNotListening | GatewayHandshakeFailed | GatewayUnknownHost / RouteNotBound:
+        "A route has this host, but it is not bound to this server of the gateway."
+        "Name the Gateway with its namespace in the route's `gateways` or `parentRefs`, and check the ports and listeners to which the route is limited." Delivered,
+    GatewayNotListening | GatewayHandshakeFailed | GatewayUnknownHost / RouteNotAllowed:
+        "A route for this host names the Gateway, but the server does not take routes of its namespace or kind."
+        "If the namespace may serve this host, admit it in the server's `hosts` or the listener's `allowedRoutes`." Delivered,
+    GatewayNotListening | GatewayHandshakeFailed | GatewayUnknownHost / RouteNotExported:
+        "A route for this host names the Gateway, but is hidden from the namespace of the gateway's pod."
+        "Add that namespace to the route's `exportTo`." Delivered,
+    GatewayUnknownHost / ConnectionReused:
+        "The request came on a TLS connection for another host, whose server lacks this Host. Browsers reuse connections like this if two servers share a certificate."
+        "Put all hosts of the certificate into one server, or give each server a certificate of its own.",
+    AnsweredByRoute / HttpsRedirect:
+        "The gateway's server has `httpsRedirect`, so the gateway answered plain HTTP with 301."
+        "Call the HTTPS port; if a load balancer ends the TLS and sends plain HTTP to this server, the redirect is a loop, and belongs on the load balancer.",
+    NoHealthyUpstream / BackendNotGranted:
+        "A gateway's route leads to a Service of another namespace, and no ReferenceGrant allows that, so the gateway answered 500 or closed the connection."
+        "If the route may use the Service, add a ReferenceGrant in the Service's namespace." Delivered,
+    NoHealthyUpstream / EgressWithoutAddress:
+        "The gateway's route leads to a host that has no address of its own, so the gateway answered 503 or closed the connection."
+        "Give the ServiceEntry `resolution: DNS` and a host without a wildcard, or endpoints, and route to that host.",
     // All other reasons keep their general text, because it is true for the previous configuration too.
     PlaintextToStrict | TlsWithoutMeshCertificate | MtlsNotTerminated | NoVirtualHost | NoRoute | AnsweredByRoute
     | NoHealthyUpstream | Blackhole | AmbientPolicyDenied | AuthorizationDenied | TokenRefused / ConfigurationTooNew:

@@ -12,7 +12,7 @@
 //! kernel. Only `fix` is optional: a remedy without it has no patch.
 
 use super::texts::{VerdictText, verdict_text};
-use super::{Alert, Basis, Class, codes};
+use super::{Alert, Basis, Cause, Class, codes};
 
 /// What decides whether a call fails for a reason.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -111,6 +111,22 @@ impl Reason {
         ROWS[self as usize].text
     }
 
+    /// Returns the response flag in the access log of the proxy that ends a call with this reason, if it sets one.
+    pub const fn response_flag(self, cause: Option<Cause>) -> Option<&'static str> {
+        use Cause as C;
+        Some(match (self, cause) {
+            (Self::GatewayHandshakeFailed, Some(C::CertificateMissing | C::ClientCertificateMissing)) => return None,
+            (Self::NoRoute | Self::GatewayUnknownHost | Self::GatewayHandshakeFailed, _) => "NR",
+            (Self::NoHealthyUpstream, Some(C::BackendMissing | C::BackendNotGranted)) => "NC",
+            (Self::NoHealthyUpstream | Self::Blackhole, _) => "UH",
+            (Self::RouteTimeout, _) => "UT",
+            (Self::CircuitBreakerOpen, _) => "UO",
+            (Self::AnsweredByRoute, Some(C::FaultInjected)) => "FI",
+            (Self::NotHttpOnHttpPort, _) => "DPE",
+            _ => return None,
+        })
+    }
+
     pub const fn diagnosis(self) -> Diagnosis {
         DIAGNOSES[self as usize]
     }
@@ -123,6 +139,7 @@ const ROUTES: &str = "istioctl proxy-config routes CLIENT --name PORT -o json   
 const CLUSTERS: &str =
     "istioctl proxy-config clusters CLIENT --fqdn SERVICE --port PORT -o json   # type, transportSocket";
 const GATEWAYS: &str = "kubectl get gateways.networking.istio.io,virtualservices -A   # the gateway's configuration";
+const GATEWAY_LISTENERS: &str = "istioctl proxy-config listeners SERVER   # the ports and server names of the gateway";
 const ENDPOINTS: &str = "istioctl proxy-config endpoints CLIENT --cluster 'outbound|PORT||SERVICE'";
 const INBOUND: &str = "istioctl proxy-config listeners SERVER --port 15006   # the filter chains of PORT";
 const DESCRIBE: &str = "istioctl experimental describe pod SERVER   # Services, ports, PeerAuthentication";
@@ -266,20 +283,45 @@ reasons! {
         log "Source: `502 - direct_response` without a cluster: the route `block_all`.",
         confirm [ROUTES, OUTBOUND_POLICY];
     NoRoute = "no-route": Rejected, Request, Predicted, alerts [Rejected], traits [Filter]
-        "A VirtualService, HTTPRoute or GRPCRoute matches this Host, but none of its routes matches the request, so the client's proxy or a waypoint answered 404."
+        "A VirtualService, HTTPRoute or GRPCRoute matches this Host, but none of its routes matches the request, so a proxy on the way answered 404."
         "Correct the matches, or add a route without a match at the end, which forwards every other request too."
         log "Source: `404 NR route_not_found` without a cluster.",
         confirm [ROUTES, "kubectl get virtualservice,httproute,grpcroute -A -o yaml"];
     AnsweredByRoute = "answered-by-route": Rejected, Request, Predicted, alerts [Rejected], traits [Filter]
-        "The client's proxy or a waypoint answered the request itself, because the matching route has a redirect, a fixed response, or no destination with a weight above 0."
+        "A proxy on the way answered the request itself, because the matching route has a redirect, a fixed response, or no destination with a weight above 0."
         "If that is not intended, correct that route of the VirtualService or HTTPRoute."
         log "Source: a line without a cluster, with the status that the route sets: `301 -` for a redirect, `500 - direct_response` for a rule whose backends have no weight.",
         confirm [ROUTES, "kubectl get virtualservice,httproute -A -o yaml"];
     NoHealthyUpstream = "no-healthy-upstream": Rejected, Runtime, Predicted, alerts [Rejected], traits []
-        "The Service that the proxy chose lacks this port or has no ready endpoint for it, so the client's proxy or a waypoint answered 503 or closed the connection."
+        "The Service that the proxy chose lacks this port or has no ready endpoint for it, so a proxy on the way answered 503 or closed the connection."
         "Check the Service's ports, and its EndpointSlices: whether its selector matches pods, and why they are not ready."
         log "Source: `503 UH no_healthy_upstream` on `outbound|PORT||SERVICE`; TCP chain: `0 UH`. If the Service, port or subset does not exist: `503 NC cluster_not_found`, or 500 if the route is an HTTPRoute or GRPCRoute.",
         confirm [ENDPOINTS, "kubectl get endpointslices -n NAMESPACE -l kubernetes.io/service-name=SERVICE"];
+    GatewayNotListening = "gateway-not-listening": Rejected, Configuration, Predicted, alerts [Rejected], traits []
+        "The gateway has no listener on this port, so its pod refused the connection."
+        "Give a Gateway that selects the pod a valid server for this port."
+        log "No line in any access log. The client sees `connection refused`.",
+        confirm [GATEWAY_LISTENERS, GATEWAYS], fix Delivered;
+    GatewayHandshakeFailed = "gateway-handshake-failed": Rejected, Configuration, Predicted, alerts [Rejected], traits []
+        "The gateway closed the connection during the TLS handshake."
+        "Check the server name against the hosts of the Gateway's servers, and whether the gateway has their certificates."
+        log "Gateway: `0 NR filter_chain_not_found` for a server name that it lacks. A missing certificate leaves no line.",
+        confirm [GATEWAY_LISTENERS, "istioctl proxy-config secret SERVER   # a missing certificate is WARMING"], fix Delivered;
+    GatewayWrongProtocol = "gateway-wrong-protocol": Rejected, Configuration, Predicted, alerts [Rejected], traits []
+        "The client and the gateway's server use different protocols on this port, such as plaintext and TLS."
+        "Call the port that has the client's protocol, or correct the `protocol` and `tls` of the server, or the `targetPort` of the gateway's Service."
+        log "Gateway: `400 DPE http1.codec_error` on a port for HTTP; `0 NR filter_chain_not_found` or no line on a port for TLS.",
+        confirm [GATEWAY_LISTENERS, GATEWAYS];
+    GatewayUnknownHost = "gateway-unknown-host": Rejected, Configuration, Predicted, alerts [Rejected], traits [Filter]
+        "No route for the request's Host is attached to this port of the gateway, so the gateway answered 404."
+        "Put the host into a server of the Gateway, and into a route that names this Gateway."
+        log "Gateway: `404 NR route_not_found` without a cluster.",
+        confirm ["istioctl proxy-config routes SERVER   # the hosts of the gateway", GATEWAYS], fix Delivered;
+    GatewayLoop = "gateway-loop": Rejected, Configuration, Predicted, alerts [Rejected], traits []
+        "A route of the gateway leads back to the gateway, so the call goes round until a limit ends it."
+        "Give the gateway's own route the backend as its destination; in a VirtualService for `mesh` and a gateway, separate the two routes with `match.gateways`."
+        log "Gateway: many lines for one request, on the cluster of the gateway's own Service.",
+        confirm ["istioctl proxy-config routes SERVER -o json   # the cluster of the host's route"];
     Blackhole = "blackhole": Rejected, Configuration, Predicted, alerts [Rejected], traits []
         "The client's proxy closed the connection, either because no route matches this address under REGISTRY_ONLY, or because the client called the proxy's own port 15001."
         "Declare the destination in a Service or ServiceEntry that the client can see, or set ALLOW_ANY in the client's `Sidecar`, which lets its pods call every address; if the port is 15001, use another port."
@@ -301,12 +343,12 @@ reasons! {
         log "Source, if it has a sidecar: `0 UR` (TCP) or `503 UC` on `PassthroughCluster`. The destination's ztunnel: `connection complete` with `error=\"connection closed due to policy rejection…\"`; a plaintext client has no `src.identity`. For a call in a tunnel, the source's ztunnel logs `http status: 401 Unauthorized`.",
         confirm [ZTUNNEL, POLICIES, "istioctl ztunnel-config policies", "kubectl logs -n istio-system daemonset/ztunnel | grep IP:PORT"], fix Delivered;
     AuthorizationDenied = "authorization-denied": Rejected, Request, Predicted, alerts [Rejected], traits [Filter]
-        "An AuthorizationPolicy at the destination or its waypoint denied the client."
+        "An AuthorizationPolicy at the destination, its waypoint or a gateway denied the client."
         "Send a token if that AuthorizationPolicy asks for one, and otherwise allow the call in it; a rule for a principal or a namespace matches only calls with mutual TLS, because plaintext has no identity."
         log "Destination: `403 - rbac_access_denied_matched_policy[ns[NAMESPACE]-policy[POLICY]-rule[N]]`; on a TCP chain `0 -` with the same text as connection termination details. Source: `403 - via_upstream`.",
         confirm ["istioctl experimental authz check SERVER", "kubectl get authorizationpolicy -A", SERVER_LOG], fix MutualTls;
     TokenRefused = "token-refused": Rejected, Request, Predicted, alerts [Rejected], traits [Filter]
-        "A RequestAuthentication of the destination does not accept the token of the request, or requires a token that is missing, so the destination's proxy answered 401."
+        "A RequestAuthentication of the destination or of a gateway does not accept the token of the request, or requires a token that is missing, so its proxy answered 401."
         "Send a valid token with the right audience, from an issuer that the RequestAuthentication names; a request without a token passes unless a rule has `presence: REQUIRED`."
         log "Destination: `401 - jwt_authn_access_denied{...}`, which names what is wrong with the token. Source: `401 - via_upstream`.",
         confirm ["kubectl get requestauthentication -A -o yaml", SERVER_LOG];

@@ -1,13 +1,15 @@
 //! Step D2 of `docs/classification.md`, for policies: whether RequestAuthentication and AuthorizationPolicy let a call
 //! pass the destination's proxy.
 
-use super::context::{ArrivalDecision, CallContext, ChosenCluster, HopEndpoint, SourceCapture, SourcePath, Trace};
+use super::context::{ArrivalDecision, CallContext, ChosenCluster, HopEndpoint, SourcePath, Trace};
 use super::first_bytes::sni_of;
 use super::outcome::{ArrivalEnd, CallSource, Caveat, ClientBytes, Component, DestinationArrival, MaybeKnown};
 use crate::mesh::authorization::{
     self, AccessDecision, AccessDoubt, AccessRequest, ClientIdentity, Denial, HttpAccess,
 };
 use crate::mesh::facts::{AuthorizationPolicy, Enrolment, MeshConfig, MtlsMode, ObjectKey, Pod};
+use crate::mesh::gateway::calls::OUTSIDE_CLIENT;
+use crate::mesh::gateway::find_gateway_policies;
 use crate::mesh::index::AddressOwner;
 use crate::mesh::protocol::ListenerProtocol;
 use crate::mesh::proxy_scope::ProxyScope;
@@ -95,6 +97,50 @@ pub(super) fn check<'a, T: Trace>(
     combine(custom, token, decision, !is_http && path.sends == ClientBytes::Nothing)
 }
 
+/// A call as a gateway sees it.
+pub(super) struct GatewayCall<'c> {
+    /// `MeshTls` if the gateway takes the client's identity from its mesh certificate.
+    pub(super) encryption: HopEncryption,
+    /// Whether the client may have a certificate from outside the mesh, whose identity is unknown.
+    pub(super) has_other_identity: bool,
+    pub(super) destination: Endpoint,
+    pub(super) sni: Name,
+    pub(super) sends: &'c ClientBytes,
+    pub(super) is_http: bool,
+}
+
+/// Evaluates the policies of the gateway in `scope`, for a call of the client in `context`.
+pub(super) fn check_at_gateway<'a>(
+    context: &CallContext<'a>,
+    scope: &ProxyScope<'a>,
+    call: &GatewayCall<'_>,
+) -> AccessCheck<'a> {
+    let (policies, authentications) = find_gateway_policies(scope);
+    let first_with_rules = authentications.iter().find(|policy| !policy.rules.is_empty()).map(|policy| &policy.key);
+    if call.has_other_identity && policies.iter().any(|policy| policy.depends_on_peer()) {
+        let doubts = policies.iter().map(|policy| (&policy.key, AccessDoubt::NotEvaluated)).collect();
+        return AccessCheck { doubts, ..AccessCheck::default() };
+    }
+    let head = context.call.request.as_deref();
+    let token = match head {
+        _ if !call.is_http => TokenCheck::None,
+        Some(head) => request_authentication::check_tokens(authentications.iter().copied(), head),
+        None => first_with_rules.map_or(TokenCheck::None, TokenCheck::Unknown),
+    };
+    let request = AccessRequest {
+        peer: find_peer(context, call.encryption),
+        source: find_source_ip(context, call.destination.ip),
+        at_waypoint: false,
+        destination: call.destination,
+        sni: call.sni.clone(),
+        http: call.is_http.then(|| HttpAccess { authority: call.sends.host(), head, token, release: scope.release() }),
+    };
+    let allows_several = scope.control_plane().allows_several_providers;
+    let custom = authorization::check_custom(context.index, scope.mesh, &policies, &request, allows_several);
+    let decision = authorization::check_access(scope.mesh, &policies, &request);
+    combine(custom, token, decision, *call.sends == ClientBytes::Nothing)
+}
+
 /// Evaluates the policies of a pod in ambient mode. ztunnel decides before it reads any bytes from the client. So the
 /// policies also apply to a client that sends nothing, and the decision never depends on the HTTP request. This
 /// function therefore also works for an observed flow, whose request is unknown.
@@ -175,7 +221,7 @@ pub(super) fn reads_http<T>(
         ListenerProtocol::Http => true,
         ListenerProtocol::Tcp => false,
         ListenerProtocol::Auto if encryption == HopEncryption::MeshTls => {
-            sends_http && (path.decisions.took_http_chain || path.decisions.capture != SourceCapture::Sidecar)
+            sends_http && (path.decisions.took_http_chain || !path.decisions.capture.is_envoy())
         }
         // With `ForeignTls`, the request is inside TLS that the destination's proxy does not terminate.
         ListenerProtocol::Auto => sends_http && encryption != HopEncryption::ForeignTls,
@@ -197,8 +243,12 @@ pub(super) fn find_peer<'a>(context: &CallContext<'a>, encryption: HopEncryption
 pub(super) fn find_source_ip(context: &CallContext<'_>, destination: IpAddr) -> Option<IpAddr> {
     match (&context.call.from, context.source) {
         // For a call to a node port, kube-proxy usually replaces the client's address with an address of the node.
-        _ if matches!(context.destination, AddressOwner::Node(_)) => None,
-        (CallSource::Ip(ip), _) => Some(ip.to_canonical()),
+        _ if matches!(context.destination, AddressOwner::Node(_))
+            || context.is_through_load_balancer && context.passed.is_empty() =>
+        {
+            None
+        }
+        (CallSource::Ip(ip), _) => Some(ip.to_canonical()).filter(|ip| *ip != OUTSIDE_CLIENT),
         (CallSource::Pod(_), pod) => {
             let is_ipv4 = destination.to_canonical().is_ipv4();
             pod?.ips.iter().map(IpAddr::to_canonical).find(|ip| ip.is_ipv4() == is_ipv4)

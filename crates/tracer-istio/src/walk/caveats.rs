@@ -7,6 +7,7 @@ use super::first_bytes::sni_of;
 use super::outcome::{ArrivalEnd, Caveat};
 use crate::mesh::extensions::{self, UsedCluster, UsedConfiguration, UsedRoutes};
 use crate::mesh::facts::{Enrolment, Kind, PatchContext, Pod};
+use crate::mesh::gateway::is_attached_policy;
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::registry::RegistryService;
 use crate::mesh::release;
@@ -51,7 +52,7 @@ pub(super) fn find_extension_caveats<'a, T: Trace>(
     if !context.index.has_extensions() {
         return caveats;
     }
-    if let Some(pod) = context.source.filter(|_| path.decisions.capture == SourceCapture::Sidecar) {
+    if let Some(pod) = context.source.filter(|_| path.decisions.capture.is_envoy()) {
         let opens_connection = !endpoints.is_empty();
         add_pod_extensions(context, pod, &outbound_configuration(context, path, pod, opens_connection), &mut caveats);
     }
@@ -93,13 +94,11 @@ fn add_pod_extensions(context: &CallContext<'_>, pod: &Pod, used: &UsedConfigura
     let own = (*root != pod.key.namespace).then_some(&pod.key.namespace);
     for namespace in [Some(root), own].into_iter().flatten() {
         let filters = index.envoy_filters(namespace).iter().filter(|filter| {
-            filter.targets.is_empty()
-                && extensions::selects(filter.selector.as_ref(), &pod.labels)
+            is_attached_policy(pod, &filter.key, filter.selector.as_ref(), &filter.targets)
                 && extensions::changes_configuration(filter, used)
         });
         let plugins = index.plugins(namespace).filter(|(_, plugin)| {
-            plugin.targets.is_empty()
-                && extensions::selects(plugin.selector.as_ref(), &pod.labels)
+            is_attached_policy(pod, &plugin.key, plugin.selector.as_ref(), &plugin.targets)
                 && extensions::handles_traffic(plugin, used)
         });
         let filters = filters.map(|filter| (Kind::EnvoyFilter, &filter.key));
@@ -110,13 +109,14 @@ fn add_pod_extensions(context: &CallContext<'_>, pod: &Pod, used: &UsedConfigura
 }
 
 fn outbound_configuration<'p, T>(
-    context: &CallContext<'_>,
+    context: &CallContext<'p>,
     path: &'p SourcePath<'_, T>,
     pod: &'p Pod,
     opens_connection: bool,
 ) -> UsedConfiguration<'p> {
     let (to, decisions) = (context.to, &path.decisions);
-    let (listener, port) = match decisions.bind {
+    let is_gateway = decisions.capture == SourceCapture::Gateway;
+    let (listener, port) = match decisions.bind.or(is_gateway.then_some(ListenerBind::Wildcard)) {
         Some(ListenerBind::Exact) => (format!("{}_{}", to.ip, to.port), Some(to.port)),
         Some(ListenerBind::Wildcard) => (format!("0.0.0.0_{}", to.port), Some(to.port)),
         Some(ListenerBind::CatchAll) | None => ("virtualOutbound".to_owned(), None),
@@ -147,13 +147,20 @@ fn outbound_configuration<'p, T>(
     // because istiod applies no route patches to that listener (`buildAllowAnyDynamicDNSHTTPFilterChain`).
     let is_catch_all_request = decisions.took_http_chain && decisions.by_outbound_policy;
     UsedConfiguration {
-        direction: PatchContext::SidecarOutbound,
-        proxy_version: proxy_version(pod),
+        direction: if is_gateway { PatchContext::Gateway } else { PatchContext::SidecarOutbound },
+        // The facts lack the version of a gateway, which usually is that of its istiod.
+        proxy_version: if is_gateway {
+            context.index.revision_of(pod).istiod.version.as_deref()
+        } else {
+            proxy_version(pod)
+        },
         listener,
         port,
         has_chain: true,
         sni: sni_of(&path.sends),
-        has_http_filters: is_catch_all_request || decisions.route_configuration.is_some(),
+        has_http_filters: is_catch_all_request
+            || is_gateway && decisions.took_http_chain
+            || decisions.route_configuration.is_some(),
         routes: decisions.route_configuration.clone(),
         cluster,
     }

@@ -4,6 +4,7 @@
 use super::outcome::{
     ArrivalEnd, Call, CallSource, Caveat, ClientBytes, Component, DestinationArrival, EnvoyCluster, Routing, Step,
 };
+use crate::gap::GapKind;
 use crate::mesh::extensions::UsedRoutes;
 use crate::mesh::facts::{Enrolment, HttpRoute, Pod};
 use crate::mesh::gateway_api::HostRoutes;
@@ -37,6 +38,10 @@ pub(super) struct CallContext<'a> {
     pub(super) destination: AddressOwner<'a>,
     pub(super) caveats: Vec<Caveat>,
     pub(super) policies: PolicyUse<'a>,
+    /// Whether `to` is the load balancer of a gateway. `destination` is then the gateway's Service.
+    pub(super) is_through_load_balancer: bool,
+    /// The gateways that the call has passed, each with its port and the bytes that it got.
+    pub(super) passed: &'a [(&'a Pod, u16, &'a ClientBytes)],
 }
 
 /// What a simulation does with the connections to which NetworkPolicies apply.
@@ -164,7 +169,7 @@ pub(super) struct ChosenCluster<'a> {
     pub(super) port: &'a RegistryPort,
     pub(super) subset: Option<Name>,
     /// The SNI that a DestinationRule sets.
-    sni: Option<Name>,
+    pub(super) sni: Option<Name>,
 }
 
 impl<'a> CallContext<'a> {
@@ -181,13 +186,43 @@ impl<'a> CallContext<'a> {
             }
             CallSource::Ip(ip) => index.pod_at(ip.to_canonical(), as_of),
         };
-        Self { index, as_of, call, to, source, destination: index.address_owner(to.ip, as_of), caveats, policies }
+        let destination = index.address_owner(to.ip, as_of);
+        let mut context = Self {
+            index,
+            as_of,
+            call,
+            to,
+            source,
+            destination,
+            caveats,
+            policies,
+            is_through_load_balancer: false,
+            passed: &[],
+        };
+        let is_outside = matches!(destination, AddressOwner::External | AddressOwner::Unknown(_));
+        if let Some(service) =
+            (is_outside && context.follows_gateways()).then(|| index.find_balanced_gateway(to)).flatten()
+        {
+            (context.destination, context.is_through_load_balancer) = (AddressOwner::Service(service), true);
+            let text = format!("the load balancer of {} is assumed to forward TCP unchanged", service.display_name());
+            context.caveats.push(Caveat::Note(GapKind::Gateway, text));
+        }
+        context
+    }
+
+    /// Returns whether the simulation goes on behind a gateway. The record of an observed flow is about the connection
+    /// to the gateway, whose requests may each take another route.
+    pub(super) fn follows_gateways(&self) -> bool {
+        self.is_predicted() || self.call.circumstances.through_gateways
     }
 
     /// Returns the call with the path that routes and policies see, if the proxies change it.
     pub(super) fn normalize_call(&self) -> Option<Call> {
         let head = self.call.request.as_ref()?;
-        let proxies = [self.source, self.destination_pod()].into_iter().flatten().filter(|pod| is_in_mesh(pod));
+        let proxies = [self.source, self.destination_pod()]
+            .into_iter()
+            .flatten()
+            .filter(|pod| is_in_mesh(pod) || pod.is_gateway());
         let level = proxies.map(|pod| self.index.mesh_config_of(pod).path_normalization).max();
         let path = normalize_path(&head.path, level.unwrap_or(self.index.mesh_config(None).path_normalization))?;
         let request = Some(Arc::new(RequestHead { path: path.into(), ..RequestHead::clone(head) }));
@@ -250,6 +285,13 @@ impl<'a, T: Trace> SourcePath<'a, T> {
                 delivered_reason,
             },
         }
+    }
+}
+
+impl SourceCapture {
+    /// Returns whether an Envoy routes the connection at the source.
+    pub(super) fn is_envoy(self) -> bool {
+        matches!(self, Self::Sidecar | Self::Gateway)
     }
 }
 

@@ -11,7 +11,7 @@ use super::mismatch::{self, Mismatch};
 use super::outcome::{
     ArrivalEnd, Component, DestinationArrival, ExpectedPath, Hop, HopBytes, HopTarget, Outcome, Outcomes,
 };
-use super::{causes, caveats, hop_steps, left_out, network_policy, unsimulated};
+use super::{causes, caveats, gateway, hop_steps, left_out, network_policy, unsimulated};
 use crate::mesh::facts::{Enrolment, Pod};
 use crate::mesh::gateway_api::HostRoutes;
 use crate::mesh::index::{AddressOwner, ServiceEndpoint, TlsModeLabel};
@@ -76,7 +76,8 @@ pub(super) fn end_at_source<'a, T: Trace>(
     };
     let SourcePath { sends, trace, caveats, decisions } = path;
     let (security, steps) = (Security::Unknown, trace.into_steps());
-    out.push(Outcome { reason, causes, security, sends, path: expected, routing: decisions.routing(), steps, caveats });
+    let (routing, gateways) = (decisions.routing(), Vec::new());
+    out.push(Outcome { reason, causes, security, sends, path: expected, routing, gateways, steps, caveats });
 }
 
 /// Adds the outcome of a request that a fault of its route aborts.
@@ -165,7 +166,8 @@ pub(super) fn end_at_endpoints<'a, T: Trace>(
     // An answer shows the steps of the first outcome, and its cause is egress if any endpoint has that cause.
     groups.sort_by_key(|(result, ..)| result.causes.first() != Some(&Cause::PolicyEgress));
     for (result, group, checks) in groups {
-        out.push(build_outcome(context, path.clone(), target, result, &group, &checks));
+        let outcome = build_outcome(context, path.clone(), target, result, &group, &checks);
+        gateway::follow(context, path, &group, outcome, out);
     }
 }
 
@@ -218,6 +220,7 @@ pub(super) fn end_at_dns_proxy<'a, T: Trace>(
         sends,
         path: expected,
         routing: decisions.routing(),
+        gateways: Vec::new(),
         steps: trace.into_steps(),
         caveats,
     });
@@ -402,7 +405,9 @@ fn build_outcome<'a, T: Trace>(
     access.add_step(Component::DestinationProxy, &mut path.trace);
     match (mismatch, &decision) {
         (Some(mismatch), Some(decision)) => mismatch.add_step(decision.arrival.at, &mut path.trace),
-        (None, Some(decision)) if reason.class() != Class::Rejected => {
+        (None, Some(decision))
+            if reason.class() != Class::Rejected && gateway::find_followed(context, group[0]).is_none() =>
+        {
             mismatch::add_caveats(context, &mut path, group[0], decision);
         }
         _ => {}
@@ -432,6 +437,7 @@ fn build_outcome<'a, T: Trace>(
         sends,
         path: expected,
         routing: decisions.routing(),
+        gateways: Vec::new(),
         steps: trace.into_steps(),
         caveats,
     }
@@ -452,6 +458,10 @@ impl HopResult<'_> {
 }
 
 impl SourceEnd {
+    pub(super) fn new(reason: Reason, cause: Option<Cause>, status: Option<u16>) -> Self {
+        Self { reason, cause, status, gives_up: false }
+    }
+
     pub(super) fn stalled(cause: Cause) -> Self {
         Self { cause: Some(cause), ..Self::closed(Reason::ServerFirstStall) }
     }

@@ -10,6 +10,8 @@ use crate::mesh::destination_rule::MergedDestinationRule;
 use crate::mesh::facts::{
     Enrolment, FieldScope, Kind, ObjectKey, Pod, PolicyDirection, TrafficPolicy, UnsimulatedField,
 };
+use crate::mesh::gateway::find_gateway_policies;
+use crate::mesh::gateway::server::{Server, ServiceTarget};
 use crate::mesh::gateway_api::HostRoutes;
 use crate::mesh::index::AddressOwner;
 use crate::mesh::peer_authentication::MtlsModeSource;
@@ -85,6 +87,32 @@ pub(super) fn add_waypoint_caveats<'a, T>(
     });
 }
 
+/// Adds the caveats for the policies of the gateway that is the source, and for the Gateways of these servers.
+pub(super) fn add_gateway_caveats<'a, T>(
+    context: &CallContext<'a>,
+    path: &mut SourcePath<'a, T>,
+    servers: &[Server<'_>],
+    targets: &[ServiceTarget<'_>],
+) {
+    collect(context, path, |parts| {
+        parts.pod = context.source.map(AsRef::as_ref);
+        let istiod = parts.pod.map(|pod| (Kind::ControlPlane, &context.index.revision_of(pod).istiod.key));
+        for (kind, key) in targets.iter().map(|own| (Kind::Service, &own.service.key)).chain(istiod) {
+            parts.add_fields(kind, key, |field| field.scope == FieldScope::Gateway);
+        }
+        for server in servers {
+            let ((kind, key), own) = (server.gateway(), server.path());
+            let list = own.split('[').next().unwrap_or_default();
+            parts.add(kind, key, |path| find_item(path, list).is_none() || path.starts_with(&own));
+        }
+        let Some((policies, rules)) = parts.pod.map(|pod| find_gateway_policies(&parts.scope_of(pod))) else { return };
+        let policies = policies.into_iter().map(|policy| (Kind::AuthorizationPolicy, &policy.key));
+        for (kind, key) in policies.chain(rules.into_iter().map(|rule| (Kind::RequestAuthentication, &rule.key))) {
+            parts.add(kind, key, |_| true);
+        }
+    });
+}
+
 fn collect<'a, T>(
     context: &CallContext<'a>,
     path: &mut SourcePath<'a, T>,
@@ -135,6 +163,10 @@ impl<'a> LeftOutParts<'_, 'a> {
         let (call, destination) = (self.context.call, self.context.destination);
         let is_http = matches!(self.sends, ClientBytes::Http { .. });
         match field.scope {
+            // The simulation follows the load balancer of a gateway, but not its filter on clients.
+            FieldScope::Address if self.context.is_through_load_balancer => {
+                field.path == "spec.loadBalancerSourceRanges"
+            }
             FieldScope::Address => self.decisions.cluster.is_none() && field.address() == Some(call.to.ip),
             FieldScope::OtherRevision => {
                 field.subject.as_ref().is_none_or(|name| !self.context.index.has_revision(self.pod, name))
@@ -171,6 +203,10 @@ impl<'a> LeftOutParts<'_, 'a> {
         }
         if let Some(cluster) = &decisions.cluster {
             self.add_service(cluster.service, |_| true);
+            if decisions.capture == SourceCapture::Gateway {
+                let namespace = ObjectKey { namespace: "".into(), name: cluster.service.key.namespace.clone() };
+                self.add_fields(Kind::Namespace, &namespace, |field| field.scope == FieldScope::Gateway);
+            }
             self.add_destination_rules(cluster);
             self.add_ignored_routes(cluster.service);
         }

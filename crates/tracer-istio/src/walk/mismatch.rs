@@ -3,7 +3,7 @@
 //! These rules apply only to predictions. For an observed flow, the evidence shows what happened.
 
 use super::access;
-use super::context::{ArrivalDecision, CallContext, HopEndpoint, SourcePath, Trace};
+use super::context::{ArrivalDecision, CallContext, HopEndpoint, SourceCapture, SourcePath, Trace};
 use super::outcome::{ArrivalEnd, Caveat, ClientBytes, Component};
 use crate::gap::GapKind;
 use crate::mesh::connection_pool::find_inbound_pool;
@@ -116,12 +116,15 @@ fn find_version<'a, T>(
         pool.and_then(|pool| pool.http_version).unwrap_or(of_mesh) == version
     };
     let is_http1 = |protocol| matches!(protocol, Protocol::Http | Protocol::HttpProxy);
+    // Unlike a sidecar, a gateway does not keep the client's version on a port without a protocol.
+    let is_gateway = path.decisions.capture == SourceCapture::Gateway;
+    let is_http1_at_source = |protocol| is_http1(protocol) || is_gateway && protocol != Protocol::Http2;
     let at_source = || {
         let cluster = path
             .decisions
             .cluster
             .as_ref()
-            .filter(|own| path.decisions.took_http_chain && is_http1(own.port.protocol))?;
+            .filter(|own| path.decisions.took_http_chain && is_http1_at_source(own.port.protocol))?;
         let (scope, number) = (scope_of(context.source?), cluster.port.number);
         let pool = MergedDestinationRule::find(&scope, cluster.service)
             .and_then(|rule| rule.find_setting(number, cluster.subset.as_deref(), |policy| policy.pool.as_deref()));
@@ -239,6 +242,9 @@ impl Mismatch<'_> {
 impl std::fmt::Display for DeclaredPort<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.1 {
+            DeclaringObject::Service(service) if service.port(self.0).is_some_and(|port| !port.protocol.is_http()) => {
+                write!(f, "{} does not declare port {} as grpc or http2", service.display_name(), self.0)
+            }
             DeclaringObject::Service(service) => {
                 write!(f, "{} declares port {} as http", service.display_name(), self.0)
             }

@@ -4,7 +4,8 @@ mod caveat;
 
 pub use caveat::Caveat;
 
-use crate::mesh::facts::{ObjectKey, RouteTimeouts};
+use crate::mesh::facts::{ObjectKey, RouteTimeouts, ServerTlsMode};
+use crate::mesh::gateway::{ObjectField, RouteSummary};
 use crate::mesh::request::RequestHead;
 use crate::mesh::xds::routes::is_valid_authority;
 use crate::net::{Endpoint, Name};
@@ -60,6 +61,8 @@ pub struct Circumstances {
     pub any_request: bool,
     /// An init container made the call before the capture rules of its pod existed.
     pub before_capture: bool,
+    /// The simulation of an observed call goes on behind a gateway, with one outcome for each route.
+    pub through_gateways: bool,
 }
 
 /// An HTTP filter chain of a sidecar that accepts connections to every address.
@@ -121,8 +124,31 @@ pub struct Outcome {
     pub sends: ClientBytes,
     pub path: ExpectedPath,
     pub routing: Routing,
+    /// The gateways on the way, in order. `path.hop` leads to the first, and `routing` has the choices of the last.
+    pub gateways: Vec<GatewayPassage>,
     pub steps: Vec<Step>,
     pub caveats: Vec<Caveat>,
+}
+
+/// What a gateway does with a call.
+#[derive(Clone, PartialEq, Debug)]
+pub struct GatewayPassage {
+    pub pod: ObjectKey,
+    /// The port of the pod.
+    pub port: u16,
+    pub reads_http: bool,
+    /// The server or listener that takes the call, or would take it without the fault in `decided_by`.
+    pub server: Option<ObjectField>,
+    /// How `server` handles TLS. `None` for plaintext, and if no server takes the call.
+    pub tls: Option<ServerTlsMode>,
+    /// The object with the call's route. If no route attaches, the one that was probably meant.
+    pub route: Option<RouteSummary>,
+    /// The field that ends the call, or else the route that forwards it.
+    pub decided_by: Option<ObjectField>,
+    /// The connection that leaves the gateway. `None` if the gateway ends the call.
+    pub hop: Option<Hop>,
+    /// The security of `hop`.
+    pub security: Security,
 }
 
 /// The choices of the Envoy that routes a call: the client's sidecar, a gateway or a waypoint.
@@ -242,7 +268,7 @@ pub enum ArrivalEnd {
     AccessDenied,
     /// The proxy answers 401, because a JSON Web Token in the request is not valid.
     TokenRefused,
-    /// A waypoint ends the call itself, and does not forward it. The outcome's reason shows why.
+    /// A waypoint or a gateway ends the call itself, and does not forward it. The outcome's reason shows why.
     NotForwarded,
 }
 
@@ -265,6 +291,7 @@ pub enum Component {
     SourceProxy,
     Network,
     Waypoint,
+    Gateway,
     DestinationProxy,
     /// The application that is called.
     Application,
@@ -327,7 +354,7 @@ impl ExpectedPath {
 
     /// Returns whether a waypoint ends the call itself.
     pub fn ends_at_waypoint(&self) -> bool {
-        self.arrival.is_some_and(|arrival| arrival.end == ArrivalEnd::NotForwarded)
+        self.arrival.is_some_and(|arrival| arrival.end == ArrivalEnd::NotForwarded && arrival.at == Component::Waypoint)
     }
 
     pub fn reaches_ztunnel(&self) -> bool {
@@ -341,6 +368,19 @@ impl ExpectedPath {
 }
 
 impl ClientBytes {
+    /// Creates a ClientHello with this server name, or without one.
+    pub fn hello(sni: Option<Name>) -> Self {
+        Self::Tls { sni: MaybeKnown::Known(sni), alpn: SmallVec::new() }
+    }
+
+    /// Returns the Host of a request, if it is known.
+    pub fn host(&self) -> Option<&str> {
+        match self {
+            ClientBytes::Http { host: MaybeKnown::Known(Some(host)), .. } => Some(host),
+            _ => None,
+        }
+    }
+
     /// Returns whether this is HTTP without a Host, or with one that Envoy rejects.
     pub(super) fn is_invalid_request(&self) -> bool {
         match self {
@@ -364,6 +404,7 @@ impl Component {
             Component::SourceProxy => "source-proxy",
             Component::Network => "network",
             Component::Waypoint => "waypoint",
+            Component::Gateway => "gateway",
             Component::DestinationProxy => "destination-proxy",
             Component::Application => "application",
         }

@@ -7,7 +7,7 @@ use super::context::{
 use super::first_bytes::{ChosenChain, possible_first_bytes, possible_payload_kinds};
 use super::hop::{self, SourceEnd};
 use super::outcome::{CallSource, Caveat, ClientBytes, Component, MaybeKnown, Outcomes};
-use super::{ambient, dynamic_dns, gateway, mismatch, shared_chain, unsimulated};
+use super::{ambient, dynamic_dns, from_gateway, mismatch, shared_chain, unsimulated};
 use crate::mesh::capture::{self, CaptureBypass};
 use crate::mesh::extensions::UsedRoutes;
 use crate::mesh::facts::{Enrolment, RouteDestination};
@@ -47,7 +47,7 @@ pub(super) fn simulate<T: Trace>(context: &CallContext<'_>, mut trace: T, out: &
         }
         Some(pod) => match &*pod.enrolment {
             Enrolment::Ambient(_) => return ambient::simulate_source(context, trace, out),
-            Enrolment::Gateway => return gateway::simulate(context, &pod.key, trace, out),
+            Enrolment::Gateway => return from_gateway::simulate(context, &pod.key, trace, out),
             Enrolment::None => CaptureBypass::Excluded(Cause::SourceNotInMesh),
             Enrolment::Sidecar(_) if context.call.circumstances.before_capture => {
                 CaptureBypass::Excluded(Cause::InitContainer)
@@ -356,6 +356,7 @@ impl<'a> SourceProxy<'_, 'a> {
             port: self.context.to.port,
             authority: authority.as_deref(),
             head: self.context.call.request.as_deref(),
+            is_https: false,
         };
         for route in routes::find_possible_routes(&self.scope, routes, &request) {
             let mut path = path.clone();

@@ -2,10 +2,10 @@
 //! A rejection that one of them can prevent gets a [`Caveat::Unsimulated`].
 
 use super::context::{CallContext, HopEndpoint, SourceCapture, SourcePath, Trace, VisibleTarget};
-use super::hop;
 use super::outcome::{CallSource, Caveat, Component, Outcome, Outcomes};
+use super::{gateway, hop};
 use crate::gap::GapKind;
-use crate::mesh::facts::{BackendTlsPolicy, BackendTlsTarget, Enrolment, Kind, Pod};
+use crate::mesh::facts::{BackendTlsPolicy, BackendTlsTarget, Enrolment, Kind, ObjectKey, Pod};
 use crate::mesh::index::AddressOwner;
 use crate::mesh::registry::{RegistryService, ServiceRegistry};
 use crate::mesh::xds::client_tls::HopEncryption;
@@ -18,7 +18,7 @@ pub(super) fn add_caveats<'a, T: Trace>(
     endpoints: &[&HopEndpoint<'a>],
     reason: Reason,
 ) {
-    let has_envoy = path.decisions.capture == SourceCapture::Sidecar
+    let has_envoy = path.decisions.capture.is_envoy()
         || endpoints
             .iter()
             .filter_map(|endpoint| endpoint.pod)
@@ -32,7 +32,7 @@ pub(super) fn add_caveats<'a, T: Trace>(
         })
     };
     let caveats = [
-        gateway_routes(endpoints, reason),
+        gateway_routes(context, endpoints, reason),
         other_clusters(context, path, reason),
         proxyless_grpc(context, endpoints, reason),
         backend_tls(context, path).filter(|_| !endpoints.is_empty()),
@@ -72,14 +72,22 @@ fn routes_past_limit<'a, T>(context: &CallContext<'a>, path: &SourcePath<'a, T>)
     Some(Caveat::Gap(GapKind::Limit, text))
 }
 
-fn gateway_routes(endpoints: &[&HopEndpoint<'_>], reason: Reason) -> Option<Caveat> {
-    let mut pods = endpoints.iter().filter_map(|endpoint| endpoint.pod).filter(|_| reason.class() != Class::Rejected);
-    let gateway = pods.find(|pod| *pod.enrolment == Enrolment::Gateway)?;
-    let (namespace, name) = (&gateway.key.namespace, &gateway.workload.name);
-    Some(Caveat::Gap(
-        GapKind::Gateway,
-        format!("the call reaches the gateway {namespace}/{name}, whose listeners and routes are not simulated"),
-    ))
+/// Returns a caveat if the call reaches a gateway that the simulation does not enter.
+fn gateway_routes<'a>(context: &CallContext<'a>, endpoints: &[&HopEndpoint<'a>], reason: Reason) -> Option<Caveat> {
+    let mut endpoints = endpoints.iter().filter(|_| reason.class() != Class::Rejected);
+    let text = endpoints.find_map(|endpoint| {
+        let pod = endpoint.pod?;
+        let (namespace, name) = (&pod.key.namespace, &pod.workload.name);
+        if *pod.enrolment == Enrolment::Gateway {
+            let is_left = gateway::find_followed(context, endpoint).is_none() && !gateway::is_status_port(endpoint);
+            return is_left
+                .then(|| format!("the call reaches the gateway {namespace}/{name}, whose routes decide each request"));
+        }
+        let key = ObjectKey { namespace: namespace.clone(), name: pod.gateway_name()?.clone() };
+        let class = context.index.gateway(&key).map_or_else(String::new, |own| format!(" of the class {}", own.class));
+        Some(format!("the call reaches the Gateway {key}{class}, which is not Istio's own proxy and is not simulated"))
+    })?;
+    Some(Caveat::Gap(GapKind::Gateway, text))
 }
 
 /// Returns the Service or ServiceEntry whose endpoints a proxy uses.

@@ -10,7 +10,7 @@ use super::first_bytes::sni_of;
 use super::hop::{self, SourceEnd};
 use super::outcome::{
     ArrivalEnd, Call, CallSource, Caveat, ClientBytes, Component, DestinationArrival, ExpectedPath, Hop, HopBytes,
-    HopTarget, MaybeKnown, Outcome, Outcomes, Step,
+    HopTarget, Outcome, Outcomes, Step,
 };
 use super::{ambient, caveats, left_out, mismatch, network_policy, source};
 use crate::gap::GapKind;
@@ -150,7 +150,17 @@ fn uncertain_outcome<T: Trace>(
         arrival,
     };
     let (causes, security) = (Causes::new(), Security::Unknown);
-    Outcome { reason, causes, security, sends, path, routing: decisions.routing(), steps: trace.into_steps(), caveats }
+    Outcome {
+        reason,
+        causes,
+        security,
+        sends,
+        path,
+        routing: decisions.routing(),
+        gateways: Vec::new(),
+        steps: trace.into_steps(),
+        caveats,
+    }
 }
 
 /// Adds the outcome of a path on which the waypoint's next step is not simulated. The outcome assumes that the waypoint
@@ -240,8 +250,17 @@ fn pass_network_policies<'a, T: Trace>(
 /// In `onward`, `Component::SourceProxy` means the waypoint. In the result, it means the client's ztunnel, and the
 /// waypoint is `Component::Waypoint`.
 fn join_parts<T: Trace>(tunnel: &SourcePath<'_, T>, via: &[Endpoint], onward: Outcome) -> Outcome {
-    let Outcome { reason, causes, security, sends, path, routing, steps: onward_steps, caveats: onward_caveats } =
-        onward;
+    let Outcome {
+        reason,
+        causes,
+        security,
+        sends,
+        path,
+        routing,
+        gateways,
+        steps: onward_steps,
+        caveats: onward_caveats,
+    } = onward;
     let rename = |at| if at == Component::SourceProxy { Component::Waypoint } else { at };
     let mut steps = tunnel.trace.clone().into_steps();
     steps.extend(onward_steps.into_iter().map(|step| Step { at: rename(step.at), ..step }));
@@ -257,7 +276,7 @@ fn join_parts<T: Trace>(tunnel: &SourcePath<'_, T>, via: &[Endpoint], onward: Ou
     };
     let hop = Some(Hop { to, via: via.to_vec(), begins: HopBytes::Hbone, cluster: None });
     let path = ExpectedPath { by_waypoint: true, hop, arrival, ..path };
-    Outcome { reason, causes, security, sends, path, routing, steps, caveats }
+    Outcome { reason, causes, security, sends, path, routing, gateways, steps, caveats }
 }
 
 impl<'a> WaypointProxy<'_, 'a> {
@@ -355,13 +374,13 @@ impl<'a> WaypointProxy<'_, 'a> {
             (true, Some(head)) => {
                 let token = request_authentication::check_tokens(rules, head);
                 let release = scope.proxy.release();
-                (token, Some(HttpAccess { authority: host_of(&path.sends), head: Some(head), token, release }))
+                (token, Some(HttpAccess { authority: path.sends.host(), head: Some(head), token, release }))
             }
             (true, None) if client.call.circumstances.any_request => {
                 let with_rules = rules.find(|rule| !rule.rules.is_empty());
                 let token = with_rules.map_or(TokenCheck::None, |rule| TokenCheck::Unknown(&rule.key));
                 let release = scope.proxy.release();
-                (token, Some(HttpAccess { authority: host_of(&path.sends), head: None, token, release }))
+                (token, Some(HttpAccess { authority: path.sends.host(), head: None, token, release }))
             }
             // For an observed flow, only the Host of the request is known. Without the method, path and other headers,
             // the policies cannot be evaluated, so each of them becomes a caveat.
@@ -398,7 +417,7 @@ impl<'a> WaypointProxy<'_, 'a> {
         out: &mut Outcomes,
     ) {
         let head = self.onward.call.request.as_deref();
-        let request = HttpRequest { port: port.number, authority: host_of(&path.sends), head };
+        let request = HttpRequest { port: port.number, authority: path.sends.host(), head, is_https: false };
         let possible = self.scope.find_http_routes(service, &request);
         if possible.is_empty() {
             return self.follow_default_route(path, service, port, out);
@@ -585,11 +604,4 @@ impl<'a> WaypointProxy<'_, 'a> {
 /// Returns the end of a call that the waypoint rejects. A request gets `status`, and a TCP connection is closed.
 fn reject<T>(path: &SourcePath<'_, T>, reason: Reason, status: u16) -> SourceEnd {
     if path.decisions.took_http_chain { SourceEnd::answered(reason, status) } else { SourceEnd::closed(reason) }
-}
-
-fn host_of(sends: &ClientBytes) -> Option<&str> {
-    match sends {
-        ClientBytes::Http { host: MaybeKnown::Known(Some(host)), .. } => Some(host),
-        _ => None,
-    }
 }

@@ -66,6 +66,7 @@ impl CallQuestion {
             path: tracer_text::request_text(self.path.as_deref().unwrap_or("/")),
             headers: self.headers.iter().filter(|(name, _)| !is_host_header(name)).map(to_header).collect(),
             tokens: Vec::new(),
+            host_in_tls: None,
         };
         if is_grpc && request.headers.iter().all(|(name, _)| name != "content-type") {
             request.headers.push(("content-type".into(), "application/grpc".into()));

@@ -82,7 +82,7 @@ fn find_actions<'a>(context: &FixContext<'a>) -> Option<RoutedCall<'a>> {
         _ => None,
     };
     let (port, is_http) = (call.to.port, outcome.path.http_chain);
-    let request = HttpRequest { port, authority: name, head: call.request.as_deref() };
+    let request = HttpRequest { port, authority: name, head: call.request.as_deref(), is_https: false };
     let of_tcp = |(routes, all): (&'a HostRoutes, &'a [RouteDestination])| {
         all.iter()
             .filter(move |own| all.len() == 1 || own.weight > 0)

@@ -152,3 +152,17 @@ pub struct JwtRule {
     /// `presence: REQUIRED` (Istio 1.32 and later): the proxy refuses a request that has no token for this rule.
     pub is_required: bool,
 }
+
+impl AuthorizationPolicy {
+    /// Returns whether a rule has a condition on the identity in the client's certificate.
+    pub(crate) fn depends_on_peer(&self) -> bool {
+        use Attribute as A;
+        let mut conditions = self.rules.iter().flat_map(|rule| rule.from.iter().flatten().chain(&rule.when));
+        conditions.any(|own| {
+            matches!(
+                own.attribute,
+                A::SourcePrincipal | A::SourceNamespace | A::SourceServiceAccount | A::SourceTrustDomain
+            )
+        })
+    }
+}

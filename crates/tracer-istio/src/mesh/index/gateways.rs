@@ -1,9 +1,10 @@
 //! The objects that give gateways their listeners. Their routes are in `virtual_services`.
 
 use super::Index;
-use super::maps::NamespaceMap;
+use super::maps::{NamespaceMap, ObjectMap};
 use crate::mesh::facts::{
-    Fact, Gateway, GatewayClass, Ingress, IstioGateway, Kind, ObjectKey, ReferenceGrant, SecretName,
+    DestinationRule, Fact, Gateway, GatewayClass, Ingress, IstioGateway, Kind, ObjectKey, Pod, ReferenceGrant,
+    SecretName,
 };
 use std::sync::Arc;
 
@@ -79,6 +80,15 @@ macro_rules! gateway_kind {
 }
 
 impl Index {
+    /// Returns the known pods of ingress and egress gateways. This reads all pods.
+    pub fn gateway_pods(&self) -> impl Iterator<Item = &Arc<Pod>> {
+        self.pods.values().flat_map(ObjectMap::iter).filter(|pod| pod.is_gateway() && !pod.gone)
+    }
+
+    pub(crate) fn all_destination_rules(&self) -> impl Iterator<Item = &DestinationRule> {
+        self.destination_rules.iter().map(AsRef::as_ref)
+    }
+
     pub fn istio_gateways(&self) -> impl Iterator<Item = &IstioGateway> {
         self.gateways.istio_gateways.iter().map(AsRef::as_ref)
     }

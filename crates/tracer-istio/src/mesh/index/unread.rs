@@ -3,12 +3,14 @@
 use super::Index;
 use super::maps::ObjectMap;
 use crate::mesh::facts::{
-    ControlPlane, DEFAULT_REVISION, Kind, ObjectKey, Pod, UnreadObject, UnreadValue, UnsimulatedField,
+    ControlPlane, DEFAULT_REVISION, FieldScope, Kind, ObjectKey, Pod, UnreadObject, UnreadValue, UnsimulatedField,
     name_for_revision,
 };
+use crate::mesh::registry::RegistryService;
 use crate::net::{Endpoint, Name};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 /// The objects whose facts lack a part. A kind without such objects has no entry.
 #[derive(Debug, Default)]
@@ -66,9 +68,38 @@ fn find_addresses(unread: &UnreadObject) -> impl Iterator<Item = IpAddr> {
 impl Index {
     /// Returns the first Service that has this address in `externalIPs` or from a load balancer, and this port.
     pub(crate) fn find_exposed_service(&self, Endpoint { ip, port }: Endpoint) -> Option<&ObjectKey> {
+        self.services_exposed_at(ip).find(|service| service.port(port).is_some()).map(|service| &service.key)
+    }
+
+    fn services_exposed_at(&self, ip: IpAddr) -> impl Iterator<Item = &Arc<RegistryService>> {
         let first = (ip, ObjectKey { namespace: Name::default(), name: Name::default() });
-        let mut keys = self.unread.by_address.range(first..).take_while(|(own, _)| *own == ip).map(|(_, key)| key);
-        keys.find(|key| self.service(key).is_some_and(|service| service.port(port).is_some()))
+        let keys = self.unread.by_address.range(first..).take_while(move |(own, _)| *own == ip);
+        keys.filter_map(|(_, key)| self.service(key))
+    }
+
+    /// Returns the Service of a gateway behind the address of a load balancer, preferably one with the port.
+    pub fn find_balanced_gateway(&self, Endpoint { ip, port }: Endpoint) -> Option<&Arc<RegistryService>> {
+        let service = self.services_exposed_at(ip).min_by_key(|service| service.port(port).is_none())?;
+        let mut pods = self.pods_in(&service.key.namespace).filter(|_| !service.selector.is_empty());
+        pods.any(|pod| pod.is_gateway() && service.selector.selects(&pod.labels)).then_some(service)
+    }
+
+    /// Returns the addresses at which a Service is reached from outside.
+    pub fn load_balancer_addresses(&self, service: &ObjectKey) -> impl Iterator<Item = IpAddr> + use<'_> {
+        self.left_out_of(Kind::Service, service)
+            .into_iter()
+            .flat_map(|own| &own.unsimulated)
+            .filter_map(UnsimulatedField::address)
+    }
+
+    /// Returns the Service whose load balancer has this DNS name.
+    pub fn find_service_by_balancer_name(&self, name: &str) -> Option<&Arc<RegistryService>> {
+        let has_name = |field: &UnsimulatedField| {
+            field.scope == FieldScope::Address
+                && field.subject.as_ref().is_some_and(|own| own.eq_ignore_ascii_case(name))
+        };
+        let services = self.unread.by_kind.get(&Kind::Service)?.iter();
+        self.service(services.filter(|(_, own)| own.unsimulated.iter().any(has_name)).map(|(key, _)| key).min()?)
     }
 
     /// Returns the objects of this kind with values that could not be read.

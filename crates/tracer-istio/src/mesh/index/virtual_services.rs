@@ -3,12 +3,13 @@
 //! the form of VirtualServices.
 
 use super::Index;
+use super::gateway_routes::GatewayRoutes;
 use super::maps::{HasCreationTime, NamespaceMap};
 use crate::mesh::facts::{
     ExportTo, GatewayRoute, HttpMatch, HttpRoute, Kind, ObjectKey, RouteParentKind, StringMatch, Timestamp,
     VirtualService,
 };
-use crate::mesh::gateway_api::{HostRoutes, ParentKey, RouteObject, convert_routes};
+use crate::mesh::gateway_api::{HostRoutes, ParentKey, RouteObject, convert_for_gateways, convert_routes};
 use crate::mesh::hosts::{ClusterDomain, HostMap};
 use crate::net::Name;
 use rustc_hash::{FxHashMap as HashMap, FxHashSet as HashSet};
@@ -32,6 +33,7 @@ pub(super) struct VirtualServiceTable {
     pub(super) by_host: HostMap<HostRoutes>,
     /// The same routes as in `by_host`, but indexed by the hosts of their destinations.
     pub(super) by_target: HostMap<HostRoutes>,
+    pub(super) of_gateways: GatewayRoutes,
 }
 
 /// The routes of the Gateway API that have the same parent. In this file, a parent is a Service or ServiceEntry that a
@@ -142,6 +144,12 @@ impl VirtualServiceTable {
                 self.relink_parent(&parent, &entry_hosts);
             }
         }
+        if !route.gateways.is_empty() {
+            let routes = Arc::new(convert_for_gateways(kind, &route, &self.domain));
+            self.of_gateways.update(&routes, true);
+            self.link_targets(&routes);
+            self.of_gateways.converted.insert(object.clone(), routes);
+        }
         self.gateway_routes.insert(object, route);
         true
     }
@@ -155,6 +163,10 @@ impl VirtualServiceTable {
     ) -> bool {
         let object = (kind, key.clone());
         let Some(route) = self.gateway_routes.remove(&object) else { return false };
+        if let Some(routes) = self.of_gateways.converted.remove(&object) {
+            self.of_gateways.update(&routes, false);
+            self.unlink_targets(&routes);
+        }
         for parent in parents_of(&route) {
             if self.parents.get_mut(&parent).is_some_and(|routes| routes.update(kind, &route, false)) {
                 self.relink_parent(&parent, &entry_hosts);
@@ -251,6 +263,7 @@ impl VirtualServiceTable {
         }
         let routes = Arc::new(HostRoutes::of_virtual_service(service));
         self.link_routes(&routes);
+        self.of_gateways.update(&routes, true);
         self.linked.insert(original.key.clone(), routes);
     }
 
@@ -262,6 +275,7 @@ impl VirtualServiceTable {
         }
         if let Some(routes) = self.linked.remove(key) {
             self.unlink_routes(&routes);
+            self.of_gateways.update(&routes, false);
         }
     }
 
@@ -269,6 +283,10 @@ impl VirtualServiceTable {
         for host in &routes.hosts {
             self.by_host.insert(&self.domain.resolve_short_name(host, &routes.key.namespace), routes, is_older);
         }
+        self.link_targets(routes);
+    }
+
+    fn link_targets(&mut self, routes: &Arc<HostRoutes>) {
         for host in find_route_hosts(routes, &self.domain) {
             self.by_target.insert(&host, routes, is_older);
         }
@@ -278,6 +296,10 @@ impl VirtualServiceTable {
         for host in &routes.hosts {
             self.by_host.remove_sorted(&self.domain.resolve_short_name(host, &routes.key.namespace), routes, is_older);
         }
+        self.unlink_targets(routes);
+    }
+
+    fn unlink_targets(&mut self, routes: &Arc<HostRoutes>) {
         for host in find_route_hosts(routes, &self.domain) {
             self.by_target.remove_sorted(&host, routes, is_older);
         }

@@ -18,9 +18,8 @@ pub(crate) struct OutboundCluster<'a> {
     pub(crate) has_route: bool,
     pub(crate) rule: Option<MergedDestinationRule<'a>>,
     pub(crate) policy: Option<ClusterPolicy<'a>>,
-    /// Whether the proxy chooses a pod of a headless Service, instead of keeping the client's destination address
-    /// (`PILOT_ENABLE_EDS_FOR_HEADLESS_SERVICES`).
-    balances_headless: bool,
+    /// Whether the proxy chooses an endpoint even if the service asks it to keep the client's destination address.
+    always_balances: bool,
 }
 
 /// The endpoints to which a cluster may connect.
@@ -31,6 +30,12 @@ pub(crate) enum ClusterEndpoints<'a> {
     /// The endpoints among which the proxy chooses one. They are all ready, unless the cluster is in panic mode (see
     /// `is_in_panic`).
     Balanced(Vec<ServiceEndpoint<'a>>),
+}
+
+/// A gateway has no original destination (`convertResolution`). Other proxies balance a headless Service with
+/// `PILOT_ENABLE_EDS_FOR_HEADLESS_SERVICES`.
+fn always_balances(scope: &ProxyScope<'_>, service: &RegistryService) -> bool {
+    scope.proxy.is_gateway() || scope.control_plane().balances_headless && service.is_headless()
 }
 
 impl<'a> OutboundCluster<'a> {
@@ -52,8 +57,8 @@ impl<'a> OutboundCluster<'a> {
         }
         let rule = MergedDestinationRule::find(scope, service);
         let policy = rule.as_ref().map(|rule| rule.policy(scope, port.number, None));
-        let balances_headless = scope.control_plane().balances_headless;
-        Some(Self { service, port, subset: None, has_route: false, rule, policy, balances_headless })
+        let always_balances = always_balances(scope, service);
+        Some(Self { service, port, subset: None, has_route: false, rule, policy, always_balances })
     }
 
     /// Creates the cluster for the destination of a route. `namespace` is the namespace of the object with the route,
@@ -89,7 +94,7 @@ impl<'a> OutboundCluster<'a> {
             has_route: true,
             rule,
             policy,
-            balances_headless: scope.control_plane().balances_headless,
+            always_balances: always_balances(scope, service),
         };
         (cluster.subset.is_none() || cluster.subset_labels().is_some()).then_some(cluster)
     }
@@ -97,8 +102,7 @@ impl<'a> OutboundCluster<'a> {
     /// Returns whether the proxy connects to the client's destination address (`convertResolution`, and
     /// `applyLoadBalancer` for PASSTHROUGH).
     pub(crate) fn keeps_destination(&self) -> bool {
-        self.service.resolution == ServiceResolution::Passthrough
-            && !(self.balances_headless && self.service.is_headless())
+        self.service.resolution == ServiceResolution::Passthrough && !self.always_balances
             || self.policy.is_some_and(|policy| policy.passthrough)
     }
 

@@ -260,6 +260,8 @@ pub(crate) struct HttpRequest<'a> {
     pub(crate) port: u16,
     pub(crate) authority: Option<&'a str>,
     pub(crate) head: Option<&'a RequestHead>,
+    /// Whether the proxy has ended the client's TLS.
+    pub(crate) is_https: bool,
 }
 
 /// Returns the routes for `hostname` and for all wildcards that match it. The routes are in the order in which Istio
@@ -355,7 +357,7 @@ pub(crate) fn find_possible_routes<'a>(
 /// Returns the actions of a route: a response by the proxy itself, or else one `Forward` for each destination with a
 /// weight above 0. If the route has only one destination, its weight is ignored (`applyHTTPRouteDestination`). A fault
 /// comes before all of them.
-fn route_actions(route: &HttpRoute) -> impl Iterator<Item = RouteAction<'_>> {
+pub(crate) fn route_actions(route: &HttpRoute) -> impl Iterator<Item = RouteAction<'_>> {
     let is_only = route.route.len() == 1;
     let destinations = route.route.iter().filter(move |destination| is_only || destination.weight > 0);
     let response = route.response.map(RouteAction::Respond).or(route.route.is_empty().then_some(RouteAction::NotFound));
@@ -380,7 +382,7 @@ fn matches_source_and_port(scope: &ProxyScope<'_>, port: u16, matched: &HttpMatc
 }
 
 /// Returns whether the request fulfils all conditions of a match (`TranslateRouteMatch`).
-fn matches_request(matched: &HttpMatch, request: &HttpRequest<'_>) -> MaybeMatch {
+pub(crate) fn matches_request(matched: &HttpMatch, request: &HttpRequest<'_>) -> MaybeMatch {
     let head = request.head;
     let matches_path = |uri: &StringMatch| {
         if uri.matches_every_path() {
@@ -404,10 +406,12 @@ fn matches_request(matched: &HttpMatch, request: &HttpRequest<'_>) -> MaybeMatch
         matched.uri.as_ref().map(matches_path),
         matched.authority.as_ref().map(|authority| authority.matches(Some(request.authority?))),
         matched.method.as_ref().map(|method| method.matches(Some(&head?.method))),
-        matched.scheme.as_ref().map(|scheme| scheme.matches(Some("http"))),
+        matched.scheme.as_ref().map(|scheme| scheme.matches(Some(if request.is_https { "https" } else { "http" }))),
         matched.has_unread_condition.then_some(None),
     ];
-    let headers = matched.headers.iter().map(|(name, value)| value.matches(head?.header(name).as_deref()));
+    // A name with `@` stands for a claim of a token that the gateway has verified.
+    let head_for = |name: &Name| head.filter(|head| !name.starts_with('@') || head.tokens.is_empty());
+    let headers = matched.headers.iter().map(|(name, value)| value.matches(head_for(name)?.header(name).as_deref()));
     let without_headers = matched.without_headers.iter().map(|(name, value)| lacks_header(name, value));
     let query = matched.query_params.iter().map(|(name, value)| value.matches(head?.query_param(name)));
     all_match(single.into_iter().flatten().chain(headers).chain(without_headers).chain(query))

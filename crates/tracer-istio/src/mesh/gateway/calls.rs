@@ -1,0 +1,269 @@
+//! The ways into the mesh: the gateways that serve a host, and a call for each of their routes.
+
+use super::ObjectField;
+use super::attachment::{check_attachment, is_isolated};
+use super::listener::{ChainFilter, PortListener};
+use super::server::{Server, ServiceTarget, find_servers, find_service_targets};
+pub use super::server::{find_controller, is_of_istio};
+use super::virtual_host::{find_gateway_host, list_matches, route_field};
+use crate::mesh::facts::{HttpMatch, Kind, ObjectKey, Pod, ServerTlsMode, StringMatch};
+use crate::mesh::gateway_api::HostRoutes;
+use crate::mesh::hosts::is_subset_of;
+use crate::mesh::index::Index;
+use crate::mesh::proxy_scope::ProxyScope;
+use crate::mesh::request::RequestHead;
+use crate::net::{Endpoint, Ktime, Name};
+use crate::walk::outcome::{Call, CallSource, Circumstances, ClientBytes, MaybeKnown};
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+
+/// A client somewhere outside the cluster. Conditions on its address are unknown.
+pub const OUTSIDE_CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+
+/// The label that replaces the `*` of a host in a derived call.
+const ANY_LABEL: &str = "any-host";
+
+/// An address at which outside clients reach a gateway.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct GatewayEntry {
+    pub pod: ObjectKey,
+    /// The load balancer, or else the gateway's Service, or else the pod.
+    pub address: Endpoint,
+}
+
+/// How closely a gateway is set up for a host. The closest is last.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Closeness {
+    /// A Gateway that selects no pod has the host, and this gateway has the port.
+    Unselected,
+    /// A server takes every host, and a route has this one.
+    AnyHost,
+    /// A server on another port has the host.
+    OtherPort,
+    Server,
+    /// The port has a route for the host.
+    Route,
+}
+
+/// A call that a route of a gateway is meant to take.
+#[derive(Clone, PartialEq, Debug)]
+pub struct RouteCall {
+    pub call: Call,
+    pub gateway: ObjectKey,
+    pub server: ObjectField,
+    pub route: ObjectField,
+    /// The call as a user would write it, such as `https://shop.example.com/cart`.
+    pub url: String,
+    /// Whether the call fulfils the route's conditions. It may miss a regular expression or a claim of a token.
+    pub is_exact: bool,
+}
+
+/// Returns one pod of each gateway, a ready one if possible.
+pub fn find_gateways(index: &Index) -> Vec<&Arc<Pod>> {
+    let mut pods: Vec<_> = index.gateway_pods().filter(|pod| !pod.ips.is_empty()).collect();
+    pods.sort_by_key(|pod| (&pod.key.namespace, &pod.workload, !pod.ready, &pod.key.name));
+    pods.dedup_by_key(|pod| (&pod.key.namespace, &pod.workload));
+    pods
+}
+
+/// Returns the gateways that come closest to serving a normalized host on a port. The result is empty if no object of
+/// a gateway has the host.
+pub fn find_entries(index: &Index, host: &str, port: u16, as_of: Ktime) -> Vec<GatewayEntry> {
+    let gateways = find_gateways(index);
+    let has_route = index.routes_for_gateway_host(host).any(|(rank, routes)| {
+        rank > 0
+            && routes.iter().any(|routes| routes.is_gateway_api() || routes.gateways.iter().any(|name| *name != "mesh"))
+    });
+    let names_host = |server: &Server<'_>| server.hosts().any(|(_, own)| own != "*" && is_subset_of(host, own));
+    let is_unselected = index.istio_gateways().any(|gateway| {
+        Server::of_istio(gateway).any(|server| names_host(&server) || has_route && server.has_host(host))
+            && !gateways.iter().any(|pod| gateway.selector.selects(&pod.labels))
+    });
+    let judge = |pod: &&Arc<Pod>| {
+        let (scope, targets) = (ProxyScope::new(index, pod, as_of), find_service_targets(index, pod));
+        let target = targets.iter().find(|own| own.port == port).map(|own| own.target);
+        let listener = PortListener::build(&scope, Endpoint::new(pod.ips[0], target.unwrap_or(port)));
+        let servers = find_servers(&scope, &targets);
+        let is_routed = listener.choose_chain(Some(host)).is_some_and(|chain| match &chain.filter {
+            ChainFilter::Http(servers) => find_gateway_host(&scope, servers, host).is_some(),
+            ChainFilter::Stream(_) | ChainFilter::Unsimulated => chain.server.has_host(host),
+        });
+        let signs = [
+            (is_routed, Closeness::Route),
+            (servers.iter().any(|server| server.port() == port && names_host(server)), Closeness::Server),
+            (servers.iter().any(names_host), Closeness::OtherPort),
+            (has_route && servers.iter().any(|server| server.has_host(host)), Closeness::AnyHost),
+            (is_unselected && target.is_some(), Closeness::Unselected),
+        ];
+        let closeness = signs.into_iter().find_map(|(applies, closeness)| applies.then_some(closeness))?;
+        Some((closeness, GatewayEntry { pod: pod.key.clone(), address: find_address(index, pod, &targets, port) }))
+    };
+    let judged: Vec<_> = gateways.iter().filter_map(judge).collect();
+    let best = judged.iter().map(|(closeness, _)| *closeness).max();
+    judged.into_iter().filter(|(closeness, _)| Some(*closeness) == best).map(|(_, entry)| entry).collect()
+}
+
+/// Returns the hosts that the servers and the routes of Istio's gateways have, without `*`.
+pub fn list_hosts(index: &Index) -> BTreeSet<&str> {
+    let of_routes = index.routes_of_gateways().flat_map(|routes| &routes.hosts).map(Name::as_str);
+    let of_servers = Server::all(index).flat_map(Server::hosts).map(|(_, host)| host);
+    of_servers.chain(of_routes).filter(|host| *host != "*").collect()
+}
+
+/// Returns the objects that claim a host for a gateway that is not simulated: Ingresses, and the Gateways of other
+/// vendors, each with its class.
+pub fn find_foreign_entries(index: &Index, host: &str) -> Vec<(ObjectField, Option<Name>)> {
+    let matches = |own: &str| is_subset_of(host, own);
+    let ingresses = index.ingresses().filter(|ingress| ingress.hosts.iter().any(|own| matches(own)));
+    let ingresses = ingresses.map(|ingress| (ObjectField::new(Kind::Ingress, &ingress.key, ""), ingress.class.clone()));
+    let routed: BTreeSet<&ObjectKey> = index
+        .routes_for_gateway_host(host)
+        .flat_map(|(_, routes)| routes)
+        .filter_map(|routes| super::attachment::find_source(index, routes))
+        .flat_map(|(_, route)| route.gateways.iter().map(|parent| &parent.key))
+        .collect();
+    let is_foreign = |gateway: &&crate::mesh::facts::Gateway| {
+        !matches!(find_controller(index, gateway), Some(name) if name.starts_with("istio.io/"))
+            && Server::of_api(gateway).any(|server| {
+                server.hosts().any(|(_, own)| matches(own) && (own != "*" || routed.contains(&gateway.key)))
+            })
+    };
+    let gateways = index.gateways().filter(is_foreign);
+    let gateways =
+        gateways.map(|gateway| (ObjectField::new(Kind::Gateway, &gateway.key, ""), Some(gateway.class.clone())));
+    let mut found: Vec<_> = ingresses.chain(gateways).collect();
+    found.sort_by(|(one, _), (other, _)| (one.kind, &one.key).cmp(&(other.kind, &other.key)));
+    found
+}
+
+/// Returns the address at which a port of a gateway is called.
+fn find_address(index: &Index, pod: &Pod, targets: &[ServiceTarget<'_>], port: u16) -> Endpoint {
+    let services = targets.iter().filter(|own| own.port == port).map(|own| own.service);
+    let balanced = services.clone().find_map(|service| index.load_balancer_addresses(&service.key).next());
+    let virtual_ip = || services.clone().find_map(|service| service.addresses.first()).map(ipnet::IpNet::addr);
+    // A port that the gateway's Service lacks does not reach the pod, unless clients call the pod's node.
+    let closed = || {
+        targets
+            .iter()
+            .filter(|_| !pod.host_network)
+            .find_map(|own| own.service.addresses.first())
+            .map(ipnet::IpNet::addr)
+    };
+    let is_target = targets.iter().any(|own| own.target == port && own.port != port);
+    Endpoint::new(balanced.or_else(virtual_ip).or_else(|| closed().filter(|_| !is_target)).unwrap_or(pod.ips[0]), port)
+}
+
+/// Returns a call of an outside client for each host and each route that attaches to a server of a gateway.
+///
+/// Servers for the mesh's own TLS have no outside clients, and a server that redirects to HTTPS uses no routes.
+pub fn find_route_calls(index: &Index, as_of: Ktime) -> Vec<RouteCall> {
+    let mut calls = Vec::new();
+    for pod in find_gateways(index) {
+        let (scope, targets) = (ProxyScope::new(index, pod, as_of), find_service_targets(index, pod));
+        for server in find_servers(&scope, &targets) {
+            let is_for_mesh =
+                matches!(server.tls_mode(), Some(ServerTlsMode::IstioMutual | ServerTlsMode::AutoPassthrough));
+            if is_for_mesh || server.is_plain_http() && server.redirects_to_https() || server.port() == 0 {
+                continue;
+            }
+            let door = ServerDoor { scope, server, to: find_address(index, pod, &targets, server.port()) };
+            let mut attached: Vec<_> = index.routes_of_gateway(server.gateway().1).collect();
+            attached.retain(|routes| check_attachment(&scope, server, routes).is_ok());
+            attached.sort_by_key(|routes| routes.object());
+            for routes in attached {
+                door.add_calls(routes, &mut calls);
+            }
+        }
+    }
+    calls
+}
+
+/// A server, and the address at which its clients call it.
+struct ServerDoor<'a> {
+    scope: ProxyScope<'a>,
+    server: Server<'a>,
+    to: Endpoint,
+}
+
+impl<'a> ServerDoor<'a> {
+    fn add_calls(&self, routes: &'a HostRoutes, calls: &mut Vec<RouteCall>) {
+        let (server, (kind, key)) = (self.server, routes.object());
+        for host in self.find_hosts(routes) {
+            if server.reads_http() {
+                for (route, matched) in list_matches(&self.scope, server, routes) {
+                    let (head, is_exact) = matched.map_or((RequestHead::default(), true), build_request);
+                    let head = if kind == Kind::GRPCRoute { as_grpc(head) } else { head };
+                    let field = route_field(self.scope.index, routes, Some(route), ["", ""]);
+                    calls.push(RouteCall { is_exact, ..self.build_call(&host, head, field) });
+                }
+            } else if !routes.tcp.is_empty() || !routes.tls.is_empty() {
+                calls.push(self.build_call(&host, RequestHead::default(), ObjectField::new(kind, key, "")));
+            }
+        }
+    }
+
+    /// Returns a name for each host that the server and the routes have in common.
+    fn find_hosts(&self, routes: &HostRoutes) -> BTreeSet<Name> {
+        let offered = self.server.hosts().filter(|(own, _)| own.is_none_or(|own| *own == *routes.key.namespace));
+        let pairs = offered.flat_map(|(_, offered)| routes.hosts.iter().map(move |own| (offered, &**own)));
+        let common = pairs.filter(|(_, own)| !is_isolated(self.server, own)).filter_map(|(offered, own)| {
+            if is_subset_of(own, offered) { Some(own) } else { is_subset_of(offered, own).then_some(offered) }
+        });
+        let name =
+            |host: &str| if host == "*" { format!("{ANY_LABEL}.example") } else { host.replacen('*', ANY_LABEL, 1) };
+        common.map(|host| name(host).to_ascii_lowercase().into()).collect()
+    }
+
+    fn build_call(&self, host: &Name, mut head: RequestHead, route: ObjectField) -> RouteCall {
+        let (server, name) = (self.server, || MaybeKnown::Known(Some(host.clone())));
+        let (scheme, usual_port, sends) = match (server.tls_mode(), server.reads_http()) {
+            (None, true) => ("http", 80, ClientBytes::Http { http2: head.is_grpc(), host: name() }),
+            (None, false) => ("tcp", 0, ClientBytes::Unknown),
+            (Some(_), true) => ("https", 443, ClientBytes::hello(Some(host.clone()))),
+            (Some(_), false) => ("tls", 0, ClientBytes::hello(Some(host.clone()))),
+        };
+        head.host_in_tls = (scheme == "https").then(|| host.clone());
+        let port = if self.to.port == usual_port { String::new() } else { format!(":{}", self.to.port) };
+        let url = format!("{scheme}://{host}{port}{}", if server.reads_http() { &head.path } else { "" });
+        let (from, request) = (CallSource::Ip(OUTSIDE_CLIENT), Some(Arc::new(head)));
+        let call = Call { from, to: self.to, sends, uid: None, request, circumstances: Circumstances::default() };
+        RouteCall {
+            call,
+            gateway: self.scope.proxy.key.clone(),
+            server: server.field("", ""),
+            route,
+            url,
+            is_exact: true,
+        }
+    }
+}
+
+fn as_grpc(mut head: RequestHead) -> RequestHead {
+    head.headers.push(("content-type".into(), "application/grpc".into()));
+    RequestHead { method: "POST".into(), ..head }
+}
+
+/// Returns a request for a match, and whether it is sure to fulfil the match.
+fn build_request(matched: &HttpMatch) -> (RequestHead, bool) {
+    let mut is_exact = !matched.has_unread_condition && matched.authority.is_none();
+    let mut sample = |condition: &StringMatch| -> Name {
+        let value = match condition {
+            StringMatch::Exact(text) | StringMatch::Prefix(text) | StringMatch::PathPrefix(text) => text.clone(),
+            StringMatch::Regex(regex) => crate::mesh::request::find_literal_start(regex).into(),
+            StringMatch::Present => "1".into(),
+        };
+        is_exact &= condition.matches(Some(&value)) == Some(true);
+        value
+    };
+    let path = matched.uri.as_ref().map(&mut sample).filter(|path| path.starts_with('/')).unwrap_or_else(|| "/".into());
+    let query: Vec<_> = matched.query_params.iter().map(|(name, value)| format!("{name}={}", sample(value))).collect();
+    let head = RequestHead {
+        method: matched.method.as_ref().map_or_else(|| "GET".into(), &mut sample),
+        path: if query.is_empty() { path } else { format!("{path}?{}", query.join("&")).into() },
+        headers: matched.headers.iter().map(|(name, value)| (name.clone(), sample(value))).collect(),
+        ..RequestHead::default()
+    };
+    let has_claims = head.headers.iter().any(|(name, _)| name.starts_with('@'));
+    (head, is_exact && !has_claims)
+}
