@@ -147,7 +147,8 @@ impl TryFrom<RunArgs> for DaemonConfig {
                 // off. The API server compresses ordinary lists but not streaming lists, so turn streaming off in this
                 // mode.
                 let streaming = !matches!(pods, PodScope::OnDemand(_));
-                let watch = ClusterWatch { istio: istio.clone(), pods, timing: ApiTiming::default(), streaming };
+                let (timing, gateway_node) = (ApiTiming::default(), Some(node.clone()));
+                let watch = ClusterWatch { istio: istio.clone(), pods, timing, streaming, gateway_node };
                 FactsConfig::Cluster { target, watch: Box::new(watch) }
             }
         };

@@ -89,6 +89,11 @@ impl Timeline {
                 _ => self.record_pod(at, known, &Pod { gone: true, ..Pod::clone(known) }),
             }
         } else if reach::can_change_listeners(kind) && index.is_synced(kind) && !index.is_applied(delta) {
+            // The daemon drops these routes and reads them again, which is no change of the cluster.
+            let is_of_gateways = |delta: &Delta| delta.fact().is_none_or(Fact::is_only_for_gateways);
+            if index.lacks_gateway_routes() && is_of_gateways(delta) && is_of_gateways(&index.undo_delta(kind, &key)) {
+                return;
+            }
             let mut reach = reach::of_known_object(index, kind, &key);
             reach.extend(delta.fact().into_iter().flat_map(|fact| reach::of_object(fact, index.domain())));
             if !reach.is_empty() {

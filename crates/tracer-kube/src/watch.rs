@@ -18,6 +18,7 @@ mod address_search;
 mod collection;
 mod connection;
 mod control_planes;
+mod gateway_routes;
 mod grant;
 mod list_watch;
 mod network_policy_gate;
@@ -27,6 +28,7 @@ mod rbac;
 mod request_limits;
 mod response;
 mod snapshot;
+mod sync_counter;
 mod timing;
 mod watcher;
 
@@ -43,11 +45,13 @@ pub use timing::ApiTiming;
 use address_search::PodSightings;
 use collection::ApiCollection;
 use control_planes::ControlPlaneWatch;
+use gateway_routes::RouteGate;
 use on_demand::OnDemandWatch;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use sync_counter::SyncCounter;
 use tokio::sync::mpsc::{Receiver, Sender};
 use tokio::task::JoinSet;
 use tracer_istio::net::Ktime;
@@ -55,7 +59,7 @@ use tracer_objects::IstioInstallation;
 use tracer_objects::Relist;
 use tracer_objects::object::{ClusterEvent, ObjectKind, ObjectRef};
 use tracer_system::clock;
-use watcher::{SyncCounter, WatcherSettings};
+use watcher::WatcherSettings;
 
 /// The size of the queue of [`WatchUpdate`]s. Each decoded object holds many small allocations, and a short queue lets
 /// malloc reuse them sooner. With a size of 256, `cargo xtask bench fleet` needs more processor time.
@@ -70,6 +74,8 @@ pub struct ClusterWatch {
     /// Whether to request streaming lists if the server supports them. Without streaming, a list arrives either in one
     /// response or in pages.
     pub streaming: bool,
+    /// If set, the routes that only gateways use are reported only while this node has a gateway's pod.
+    pub gateway_node: Option<String>,
 }
 
 /// An update from one of the watches.
@@ -174,6 +180,10 @@ impl ClusterWatch {
         demands: Receiver<FactDemand>,
     ) {
         let mut watchers = JoinSet::new();
+        if let Some(node) = &self.gateway_node {
+            let gate = settings.route_gate.insert(RouteGate::new(node)).clone();
+            watchers.spawn(gate.run(updates.clone(), self.timing.absent_retry));
+        }
         if let PodScope::OnDemand(_) = self.pods {
             // If facts are read on demand, EndpointSlices have no initial list. So they count as synced from the start.
             let synced = ClusterEvent::Synced(ObjectKind::EndpointSlice);

@@ -17,5 +17,5 @@ mod yaml;
 
 pub use file::*;
 pub use installation::{IstioInstallation, Istiod};
-pub use lower::{ClusterChange, KeySet, LowerError, Relist, lower, parse_go_bool, raise_ended_pod};
+pub use lower::{ClusterChange, KeySet, LowerError, Relist, lower, parse_go_bool, raise_ended_pod, to_fact};
 pub use object::{ClusterEvent, Object, ObjectKind, ObjectRef};

@@ -93,6 +93,14 @@ pub fn lower(event: &ClusterEvent, istio: &IstioInstallation) -> Result<Option<D
     }
 }
 
+/// Returns the fact of an object, without the parts that it lacks.
+pub fn to_fact(object: &Object, istio: &IstioInstallation) -> Option<Fact> {
+    match lower_object(object, istio).ok()?? {
+        Delta::Upsert(fact) | Delta::UpsertPartly(fact, _) => Some(*fact),
+        _ => None,
+    }
+}
+
 fn lower_object(object: &Object, installation: &IstioInstallation) -> Result<Option<Delta>, LowerError> {
     let reference = object.reference();
     let Some(key) = fact_key(&reference, installation) else { return Ok(None) };

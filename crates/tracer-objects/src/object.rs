@@ -37,12 +37,16 @@ use std::borrow::Borrow;
 use std::fmt;
 use std::marker::PhantomData;
 use std::net::IpAddr;
-use tracer_istio::mesh::facts::Kind;
+use tracer_istio::mesh::facts::{Kind, VirtualService as VirtualServiceFact};
 use tracer_text::{InputGuard, InputLimits};
 
 /// The maximum number of characters in a string of an object. The longest strings that we need are a pod's annotation
 /// `sidecar.istio.io/status` and the inline keys (`jwks`) of a RequestAuthentication.
 const MAX_TEXT: usize = 4096;
+
+/// The `field_kib` of a VirtualService that only gateways use. It fits the routes of the largest object that etcd stores.
+/// Only the nodes with a gateway keep such an object.
+const GATEWAY_ROUTES_KIB: usize = 16 << 10;
 
 /// A change of the cluster, as files or an API server report it.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -227,7 +231,7 @@ declare_kinds! {
         group: GATEWAY_API, plural: "tlsroutes", namespaced: true, required: &["spec.parentRefs"], field_kib: 64,
     }
     IstioGateway -> IstioGateway {
-        group: NETWORKING, plural: "gateways", namespaced: true, required: &["spec.selector"], field_kib: 1024,
+        group: NETWORKING, plural: "gateways", namespaced: true, required: &["spec.selector"], field_kib: 2048,
     }
     Gateway -> Gateway {
         group: GATEWAY_API, plural: "gateways", namespaced: true, required: &["spec.gatewayClassName"], field_kib: 256,
@@ -396,8 +400,22 @@ impl ObjectKind {
         S: DeserializeSeed<'de, Value: Into<Object>>,
         D: Deserializer<'de>,
     {
-        let guard = InputGuard::new(InputLimits { text: MAX_TEXT, field: self.schema().field_kib << 10 });
+        let create_guard = |kib: usize| InputGuard::new(InputLimits { text: MAX_TEXT, field: kib << 10 });
+        let field_kib = self.schema().field_kib;
+        let guard = create_guard(if self == Self::VirtualService { GATEWAY_ROUTES_KIB } else { field_kib });
         let mut object = guard.read(from, seed)?.into();
+        let mut truncated = Vec::new();
+        // Only the decoded object shows which limit it has.
+        if let Object::VirtualService(service) = &mut object
+            && guard.largest_field() > field_kib << 10
+            && !VirtualServiceFact::is_only_for_gateways(&service.spec.hosts, &service.spec.gateways)
+        {
+            let (value, guard) = (serde_json::to_value(&*service).map_err(D::Error::custom)?, create_guard(field_kib));
+            let mut from = <dyn erased_serde::Deserializer<'_>>::erase(&value);
+            let from: &mut dyn erased_serde::Deserializer<'_> = &mut from;
+            *service = guard.read(from, PhantomData).map_err(D::Error::custom)?;
+            truncated = guard.into_truncated_fields();
+        }
         if let Object::ConfigMap(ConfigMap { metadata, data }) = &mut object {
             data.injector.take_if(|_| !is_injector(&metadata.name));
         }
@@ -405,7 +423,8 @@ impl ObjectKind {
         if self != Self::Gateway {
             object.metadata_mut().generation = 0;
         }
-        let truncated = guard.into_truncated_fields();
+        truncated.extend(guard.into_truncated_fields());
+        truncated.dedup();
         if !truncated.is_empty() {
             let skip = |field| SkippedValue { field, why: TOO_LARGE.to_owned() };
             let skipped: Vec<_> = truncated.into_iter().map(skip).collect();

@@ -40,7 +40,9 @@ use zstd::Encoder;
 /// 2. Compressed. The header also has `started` and `first_bytes`. A new kind of input reports an adjustment of the
 ///    wall clock.
 /// 3. A new kind of input reports a socket that disappeared without a close event.
-pub const VERSION: u32 = 4;
+/// 4. New kinds of inputs report what follows a connection's first bytes.
+/// 5. The objects of gateways, and an input that reports whether their routes are kept.
+pub const VERSION: u32 = 5;
 
 /// One input of the engine, as its source delivered it.
 #[derive(Clone, PartialEq, Debug)]

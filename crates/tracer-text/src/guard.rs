@@ -36,6 +36,8 @@ pub struct InputGuard {
     depth: Cell<usize>,
     /// Bytes that the current field uses.
     used: Cell<usize>,
+    /// The largest value that `used` has had.
+    peak: Cell<usize>,
     /// The path of the current field, such as `["metadata", "labels"]`.
     path: RefCell<[String; FIELD_DEPTH]>,
     truncated: RefCell<Vec<String>>,
@@ -63,7 +65,7 @@ struct GuardedEntries<'g, A> {
 impl InputGuard {
     pub fn new(limits: InputLimits) -> Self {
         let (depth, used) = (Cell::new(0), Cell::new(0));
-        Self { limits, depth, used, path: RefCell::default(), truncated: RefCell::default() }
+        Self { limits, depth, used, peak: Cell::new(0), path: RefCell::default(), truncated: RefCell::default() }
     }
 
     /// Deserializes a document within the limits.
@@ -73,6 +75,11 @@ impl InputGuard {
         seed: S,
     ) -> Result<S::Value, D::Error> {
         seed.deserialize(Guarded { inner: from, guard: self })
+    }
+
+    /// Returns the bytes that the largest field uses.
+    pub fn largest_field(&self) -> usize {
+        self.peak.get()
     }
 
     /// Returns the fields that exceeded a limit, such as `metadata.labels`.
@@ -91,6 +98,7 @@ impl InputGuard {
 
     fn add_used(&self, bytes: usize) {
         self.used.set(self.used.get().saturating_add(bytes));
+        self.peak.set(self.peak.get().max(self.used.get()));
     }
 
     fn is_full(&self) -> bool {

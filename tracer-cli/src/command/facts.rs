@@ -115,7 +115,7 @@ fn read_files(paths: &[PathBuf], options: &ReadOptions, istio: &IstioInstallatio
 async fn read_cluster(target: ApiTarget, istio: IstioInstallation) -> Result<ClusterSnapshot, CommandError> {
     let timing = ApiTiming { idle_timeout: API_SERVER_TIMEOUT, ..ApiTiming::default() };
     let connection = ApiConnection::open(target, timing.clone()).await.map_err(connect_error)?;
-    let watch = ClusterWatch { istio, pods: PodScope::All, timing, streaming: true };
+    let watch = ClusterWatch { istio, pods: PodScope::All, timing, streaming: true, gateway_node: None };
     let facts = watch.read_once(&connection, API_SERVER_TIMEOUT).await.map_err(|error| match error {
         ClusterReadError::Connect(error) => connect_error(error),
         stalled @ ClusterReadError::Stalled { .. } => CommandError::unavailable(stalled),

@@ -1,7 +1,7 @@
 //! The state of the daemon itself, for `status`, `/livez` and its metrics. All parts of the daemon update it.
 
 mod mesh;
-mod network_policy;
+mod optional_kinds;
 
 use crate::lifecycle::Readiness;
 use crate::sink::RecordHub;
@@ -391,8 +391,8 @@ impl DaemonStatus {
                 if kind == Kind::MeshConfig {
                     state.mesh.describe(&mut status, &state.watched);
                 }
-                if kind.is_network_policy() {
-                    network_policy::describe(kind, &mut status, &state.watched, state.unenforced.as_ref());
+                if kind.is_network_policy() || matches!(kind, tracer_istio::gateway_kind!(Kind)) {
+                    optional_kinds::describe(kind, &mut status, &state.watched, state.unenforced.as_ref());
                 }
                 status
             };

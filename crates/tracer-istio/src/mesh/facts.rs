@@ -185,6 +185,26 @@ declare_kinds! {
     Secret(secret: SecretName) => secret.key.clone(),
 }
 
+impl VirtualService {
+    /// Returns whether no sidecar or waypoint uses a VirtualService with these `hosts` and `gateways`.
+    pub fn is_only_for_gateways(hosts: &[impl AsRef<str>], gateways: &[impl AsRef<str>]) -> bool {
+        !hosts.is_empty() && !gateways.is_empty() && gateways.iter().all(|name| name.as_ref() != "mesh")
+    }
+}
+
+impl Fact {
+    /// Returns whether this is a route that no sidecar or waypoint uses. A delegate does not show its users.
+    pub fn is_only_for_gateways(&self) -> bool {
+        match self {
+            Self::VirtualService(service) => VirtualService::is_only_for_gateways(&service.hosts, &service.gateways),
+            Self::HTTPRoute(route) | Self::GRPCRoute(route) | Self::TCPRoute(route) | Self::TLSRoute(route) => {
+                route.parents.is_empty()
+            }
+            _ => false,
+        }
+    }
+}
+
 /// The namespace and name of an object. `namespace` is empty for cluster-scoped kinds.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub struct ObjectKey {

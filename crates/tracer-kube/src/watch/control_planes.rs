@@ -12,8 +12,9 @@ pub(super) use plan::{RevisionSightings, is_dns_label};
 
 use super::collection::ApiCollection;
 use super::request_limits::{Rate, TokenBucket};
+use super::sync_counter::SyncCounter;
 use super::timing::sleep_until;
-use super::watcher::{ReceiverDropped, SyncCounter, WatcherSettings};
+use super::watcher::{ReceiverDropped, WatcherSettings};
 use super::{WatchState, WatchUpdate};
 use plan::{ConfigMapRole, FoundIstiod, FoundIstiods};
 use std::collections::{BTreeMap, BTreeSet};

@@ -5,19 +5,16 @@ use super::address_search::PodSightings;
 use super::collection::{ApiCollection, ApiDiscovery};
 use super::connection::{ApiConnection, ApiError, ApiErrorKind};
 use super::control_planes::RevisionSightings;
+use super::gateway_routes::{GatewayPods, RouteFate, RouteFilter, RouteGate};
 use super::list_watch::{ListWatch, ListWatchEvent, ReceivedObject};
 use super::network_policy_gate::{PolicyAccess, PolicyGates};
 use super::rbac::RbacRule;
+use super::sync_counter::SyncCounter;
 use super::timing::{ApiTiming, Backoff, add_jitter};
 use super::{ActivityByKind, WatchScope, WatchState, WatchUpdate};
 use kube::Client;
 use std::sync::Arc;
-use std::sync::atomic::{
-    AtomicUsize,
-    Ordering::{AcqRel, Acquire},
-};
 use std::time::Duration;
-use tokio::sync::Notify;
 use tokio::sync::mpsc::Sender;
 use tracer_objects::object::{ClusterEvent, Object, ObjectKind};
 use tracer_objects::{KeySet, Relist};
@@ -36,6 +33,8 @@ pub(super) struct WatcherSettings {
     /// Gets the revisions of all received pods.
     pub(super) revisions: RevisionSightings,
     pub(super) policy_gates: PolicyGates,
+    /// `None` if all routes are kept.
+    pub(super) route_gate: Option<RouteGate>,
     /// Whether the injectors' ConfigMaps are read. They are large, and matter only for pods that do not exist yet.
     pub(super) reads_injectors: bool,
 }
@@ -57,31 +56,10 @@ pub(super) struct CollectionWatcher {
     /// The API version of the latest requests.
     version: &'static str,
     backoff: Backoff,
-}
-
-/// Counts the collections whose initial lists are not complete.
-#[derive(Clone)]
-pub(super) struct SyncCounter {
-    remaining: Arc<AtomicUsize>,
-    /// The event to send when all lists are complete.
-    event: ClusterEvent,
-    /// Notified after `event` was sent.
-    reported: Arc<Notify>,
-}
-
-impl SyncCounter {
-    pub(super) fn new(collections: usize, event: ClusterEvent, reported: Arc<Notify>) -> Self {
-        Self { remaining: Arc::new(AtomicUsize::new(collections)), event, reported }
-    }
-
-    pub(super) fn is_complete(&self) -> bool {
-        self.remaining.load(Acquire) == 0
-    }
-
-    /// Counts one complete list. Returns `event` if all lists are complete now.
-    fn complete_one(&self) -> Option<ClusterEvent> {
-        (self.remaining.fetch_sub(1, AcqRel) == 1).then(|| self.event.clone())
-    }
+    /// Set in the watch of the node's pods, if there is a `RouteGate`.
+    gateway_pods: Option<GatewayPods>,
+    /// Set in the watches of routes, if there is a `RouteGate`.
+    routes: Option<RouteFilter>,
 }
 
 /// The receiver of the updates was dropped, so the watcher ends.
@@ -110,6 +88,7 @@ impl WatcherSettings {
             addresses: None,
             revisions: RevisionSightings::default(),
             policy_gates: PolicyGates::default(),
+            route_gate: None,
             reads_injectors: false,
         }
     }
@@ -125,7 +104,10 @@ impl WatcherSettings {
         updates: Sender<WatchUpdate>,
         unsynced: SyncCounter,
     ) -> CollectionWatcher {
+        let has_node_pods = collection.kind == ObjectKind::Pod && collection.namespace.is_none();
         CollectionWatcher {
+            gateway_pods: self.route_gate.as_ref().filter(|_| has_node_pods).map(RouteGate::track_pods),
+            routes: self.route_gate.as_ref().and_then(|gate| gate.create_filter(collection.kind)),
             collection,
             settings: self.clone(),
             updates,
@@ -148,6 +130,12 @@ impl CollectionWatcher {
 
     /// Finds the API version of the collection, and watches the collection as long as the server serves that version.
     async fn find_and_follow(&mut self) -> Result<(), FollowEnd> {
+        if let Some(routes) = &mut self.routes {
+            tokio::select! {
+                () = routes.take_mode() => {}
+                () = self.updates.closed() => return Err(FollowEnd::ReceiverDropped),
+            }
+        }
         self.version = if self.collection.is_behind_gate() {
             self.pass_gate().await?
         } else if self.collection.is_custom() {
@@ -186,6 +174,7 @@ impl CollectionWatcher {
         gates.wait_for(kind, |access| matches!(access, PolicyAccess::Open(_))).await.ok_or(FollowEnd::ReceiverDropped)
     }
 
+    /// Returns `Ok` if the collection must be listed again, because other routes are kept.
     async fn follow(&mut self, mut list_watch: ListWatch) -> Result<(), FollowEnd> {
         // The names of the listed objects. The receiver of the updates uses the names to find deleted objects: it
         // removes every object of this collection that the list lacks. The first list needs no names, because the
@@ -195,7 +184,28 @@ impl CollectionWatcher {
         loop {
             let event = tokio::select! {
                 event = list_watch.next() => event,
+                () = RouteFilter::wait_for_switch(self.routes.as_ref()) => return Ok(()),
                 () = self.updates.closed() => return Err(FollowEnd::ReceiverDropped),
+            };
+            self.track_gateway_pods(event.as_ref().ok());
+            let fate = match (&mut self.routes, &event) {
+                (
+                    Some(routes),
+                    Ok(
+                        ListWatchEvent::Listed(ReceivedObject::Valid(object))
+                        | ListWatchEvent::Changed(ReceivedObject::Valid(object)),
+                    ),
+                ) => routes.judge(object),
+                _ => RouteFate::Kept,
+            };
+            let event = match (fate, event) {
+                (RouteFate::NeedsList, _) => return Ok(()),
+                // The previous version of the route may have been kept.
+                (RouteFate::Dropped, Ok(ListWatchEvent::Changed(object))) => {
+                    Ok(ListWatchEvent::Deleted(ClusterEvent::deleted(object.reference())))
+                }
+                (RouteFate::Dropped, _) => continue,
+                (RouteFate::Kept, event) => event,
             };
             match event {
                 Ok(ListWatchEvent::ListStarted) => {
@@ -239,6 +249,24 @@ impl CollectionWatcher {
                 }
                 Err(error) => self.handle_error(&error).await?,
             }
+        }
+    }
+
+    /// `event` is `None` for an error.
+    fn track_gateway_pods(&mut self, event: Option<&ListWatchEvent>) {
+        let Some(pods) = &mut self.gateway_pods else { return };
+        match event {
+            None => pods.note_failure(),
+            Some(ListWatchEvent::ListStarted) => pods.start_list(),
+            Some(ListWatchEvent::ListComplete) => pods.end_list(),
+            Some(
+                ListWatchEvent::Listed(ReceivedObject::Valid(pod))
+                | ListWatchEvent::Changed(ReceivedObject::Valid(pod)),
+            ) => {
+                pods.update(pod);
+            }
+            Some(ListWatchEvent::Deleted(ClusterEvent::Deleted { object, .. })) => pods.remove(object),
+            Some(_) => {}
         }
     }
 
@@ -293,11 +321,22 @@ impl CollectionWatcher {
     /// The collections of a namespace that is watched on demand share a `SyncCounter`. The watcher that
     /// completes its list last reports the namespace as synced.
     async fn set_synced(&mut self) -> Result<(), ReceiverDropped> {
-        if !std::mem::replace(&mut self.synced, true)
-            && let Some(event) = self.unsynced.complete_one()
-        {
+        self.report_all_routes().await?;
+        if std::mem::replace(&mut self.synced, true) { Ok(()) } else { self.count_list(&self.unsynced.clone()).await }
+    }
+
+    /// Records that this watch has reported all routes that it can read.
+    async fn report_all_routes(&mut self) -> Result<(), ReceiverDropped> {
+        match self.routes.as_mut().and_then(RouteFilter::take_pending) {
+            Some(counter) => self.count_list(&counter).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn count_list(&self, counter: &SyncCounter) -> Result<(), ReceiverDropped> {
+        if let Some(event) = counter.complete_one() {
             self.send(WatchUpdate::Event(event)).await?;
-            self.unsynced.reported.notify_one();
+            counter.reported.notify_one();
         }
         Ok(())
     }
@@ -311,6 +350,7 @@ impl CollectionWatcher {
             let state =
                 if is_required { WatchState::Forbidden { rule, why } } else { WatchState::Withheld { rule, why } };
             self.set_state(state).await?;
+            self.report_all_routes().await?;
             if self.collection.is_behind_gate() {
                 self.set_synced().await?;
             }
@@ -325,6 +365,7 @@ impl CollectionWatcher {
     async fn wait(&self, delay: Duration) -> Result<(), FollowEnd> {
         tokio::select! {
             () = tokio::time::sleep(delay) => Ok(()),
+            () = RouteFilter::wait_for_switch(self.routes.as_ref()) => Ok(()),
             () = self.updates.closed() => Err(FollowEnd::ReceiverDropped),
         }
     }

@@ -86,7 +86,7 @@ fn reports_every_kind_as_synced() {
             _ => None,
         })
         .collect();
-    assert_eq!(synced, ObjectKind::ALL);
+    assert_eq!(synced, ObjectKind::IN_FILES);
 }
 
 #[test]

@@ -81,7 +81,7 @@ fn reads_the_other_objects_beside_an_invalid_one() {
                 {apiVersion: v1, kind: Pod, metadata: {name: b, namespace: a}, status: {podIP: nowhere}}\n---\n\
                 {apiVersion: v1, kind: Namespace, metadata: {}}\n";
     assert_eq!(skipped(text), ["Namespace without a name: metadata.name is missing"]);
-    let upserts = read(text).expect("readable facts").deltas.len() - ObjectKind::ALL.len();
+    let upserts = read(text).expect("readable facts").deltas.len() - ObjectKind::IN_FILES.len();
     assert_eq!(upserts, 2);
 }
 
@@ -135,7 +135,7 @@ fn accepts_an_empty_file_with_a_remark() {
     for text in ["", "# nothing\n", "---\n---\n"] {
         let facts = read(text).expect("readable facts");
         assert!(matches!(&*facts.report.remarks, [FactsRemark::Empty(_)]), "{text:?}");
-        assert_eq!(facts.deltas.len(), ObjectKind::ALL.len(), "{text:?}");
+        assert_eq!(facts.deltas.len(), ObjectKind::IN_FILES.len(), "{text:?}");
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod file_forms;
 mod files;
+mod gateways;
 mod invalid_input;
 mod istio_objects;
 mod kubernetes_objects;

@@ -141,7 +141,7 @@ const EXTENSIONS: &str = "extensions.istio.io";
 const GATEWAY_API: &str = "gateway.networking.k8s.io";
 const RBAC: &str = "rbac.authorization.k8s.io";
 
-const RESOURCES: [Resource; 37] = [
+const RESOURCES: [Resource; 42] = [
     Resource(CORE, "Namespace", "namespaces", None, false),
     Resource(CORE, "Node", "nodes", Some("minions"), false),
     Resource(CORE, "Pod", "pods", None, true),
@@ -172,6 +172,11 @@ const RESOURCES: [Resource; 37] = [
     Resource(GATEWAY_API, "GRPCRoute", "grpcroutes", None, true),
     Resource(GATEWAY_API, "TCPRoute", "tcproutes", None, true),
     Resource(GATEWAY_API, "TLSRoute", "tlsroutes", None, true),
+    Resource(GATEWAY_API, "Gateway", "gateways", None, true),
+    Resource(GATEWAY_API, "GatewayClass", "gatewayclasses", None, false),
+    Resource(GATEWAY_API, "ReferenceGrant", "referencegrants", None, true),
+    Resource(NETWORKING, "Gateway", "gateways", None, true),
+    Resource("networking.k8s.io", "Ingress", "ingresses", Some("ingress"), true),
     Resource(RBAC, "ClusterRole", "clusterroles", None, false),
     Resource(RBAC, "ClusterRoleBinding", "clusterrolebindings", None, false),
     Resource(RBAC, "Role", "roles", None, true),
@@ -215,14 +220,14 @@ pub fn read_istio_crds() -> Result<Vec<Value>> {
 }
 
 /// Returns the CustomResourceDefinition for a kind of the Gateway API. Its schema accepts any object.
-fn gateway_crd(Resource(group, kind, plural, ..): &Resource) -> Value {
+fn gateway_crd(Resource(group, kind, plural, _, is_namespaced): &Resource) -> Value {
     // The API server requires this annotation for every API group below `k8s.io`.
     let approval = json!({ "api-approved.kubernetes.io": "unapproved, for tests" });
     json!({
         "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
         "metadata": { "name": format!("{plural}.{group}"), "annotations": approval },
         "spec": {
-            "group": group, "scope": "Namespaced",
+            "group": group, "scope": if *is_namespaced { "Namespaced" } else { "Cluster" },
             "names": { "kind": kind, "plural": plural, "singular": kind.to_lowercase() },
             "versions": [{
                 "name": "v1", "served": true, "storage": true,

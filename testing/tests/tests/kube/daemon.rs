@@ -159,6 +159,13 @@ async fn fails_without_the_mesh_configuration_and_prints_commands_that_cure_it()
     daemon.wait_for("INFO ready");
     let problem = |daemon: &Daemon| daemon.facts("MeshConfig")["why"].as_str().map(str::to_owned);
     assert_eq!(problem(&daemon), None, "a cluster without Istio is no problem");
+    for (kind, resource) in
+        [("IstioGateway", "gateways.networking.istio.io"), ("Gateway", "gateways.gateway.networking")]
+    {
+        let facts = daemon.facts(kind);
+        assert!(facts["state"] == "withheld" && facts["commands"].to_string().contains(resource), "{facts}");
+    }
+    assert!(!daemon.status("json").1.contains("Secret"));
 
     let own = config_map("mesh", "istio-1-30", "rootNamespace: mesh");
     apply_all(&server, [namespace("mesh"), istiod("mesh", "1-30", None), own]).await;

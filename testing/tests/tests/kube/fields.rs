@@ -12,7 +12,7 @@ fn the_table_has_every_field_of_the_installed_crds() {
     let crds = read_istio_crds().unwrap();
     let (mut missing, mut checked) = (Vec::new(), 0);
     for spec in crds.iter().map(|crd| &crd["spec"]).filter(|spec| spec["group"] != "gateway.networking.k8s.io") {
-        let is_read = |kind: &ObjectKind| spec["names"]["kind"] == kind.name() && spec["group"] == kind.group();
+        let is_read = |kind: &ObjectKind| spec["names"]["kind"] == kind.api_name() && spec["group"] == kind.group();
         let Some(kind) = ObjectKind::ALL.into_iter().find(is_read) else { continue };
         for version in spec["versions"].as_array().unwrap() {
             missing.extend(find_missing_rows(kind.name(), &version["schema"]["openAPIV3Schema"]["properties"]["spec"]));

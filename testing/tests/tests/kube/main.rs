@@ -11,6 +11,7 @@ mod events;
 mod explain;
 mod fields;
 mod fixes;
+mod gateways;
 mod install;
 mod manifests;
 mod network_policy;
@@ -216,7 +217,7 @@ fn plugin_crd(kind: ObjectKind) -> Value {
         },
         "spec": {
             "group": kind.group(), "scope": if kind.is_namespaced() { "Namespaced" } else { "Cluster" },
-            "names": { "kind": kind.name().trim_start_matches("Calico"), "plural": kind.plural() },
+            "names": { "kind": kind.api_name(), "plural": kind.plural() },
             "versions": [{
                 "name": version, "served": true, "storage": true,
                 "schema": { "openAPIV3Schema": { "type": "object", "x-kubernetes-preserve-unknown-fields": true } },
@@ -237,7 +238,13 @@ fn timing() -> ApiTiming {
 }
 
 fn cluster_watch() -> ClusterWatch {
-    ClusterWatch { istio: IstioInstallation::default(), pods: PodScope::All, timing: timing(), streaming: true }
+    ClusterWatch {
+        istio: IstioInstallation::default(),
+        pods: PodScope::All,
+        timing: timing(),
+        streaming: true,
+        gateway_node: None,
+    }
 }
 
 /// Returns the ServiceAccount of the daemon.

@@ -18,18 +18,23 @@ pub(super) enum NamedKind {
 }
 
 /// The short names that kubectl accepts for the kinds that are read.
-const SHORT_NAMES: [(&str, ObjectKind); 15] = [
+const SHORT_NAMES: [(&str, ObjectKind); 20] = [
     ("ap", ObjectKind::AuthorizationPolicy),
     ("ccnp", ObjectKind::CiliumClusterwideNetworkPolicy),
     ("cm", ObjectKind::ConfigMap),
     ("cnp", ObjectKind::CiliumNetworkPolicy),
     ("dr", ObjectKind::DestinationRule),
+    ("gc", ObjectKind::GatewayClass),
+    ("gtw", ObjectKind::Gateway),
+    ("gw", ObjectKind::IstioGateway),
+    ("ing", ObjectKind::Ingress),
     ("netpol", ObjectKind::NetworkPolicy),
     ("no", ObjectKind::Node),
     ("ns", ObjectKind::Namespace),
     ("pa", ObjectKind::PeerAuthentication),
     ("po", ObjectKind::Pod),
     ("ra", ObjectKind::RequestAuthentication),
+    ("refgrant", ObjectKind::ReferenceGrant),
     ("se", ObjectKind::ServiceEntry),
     ("svc", ObjectKind::Service),
     ("vs", ObjectKind::VirtualService),
@@ -49,12 +54,11 @@ const WORKLOADS: [(&str, &str, &str); 8] = [
 ];
 
 /// Usual kinds that cannot affect a call, with their short names.
-const HARMLESS: [(&str, &str); 20] = [
+const HARMLESS: [(&str, &str); 19] = [
     ("Certificate", "cert"),
     ("ClusterRole", ""),
     ("ClusterRoleBinding", ""),
     ("HorizontalPodAutoscaler", "hpa"),
-    ("Ingress", "ing"),
     ("Lease", ""),
     ("LimitRange", "limits"),
     ("PersistentVolume", "pv"),
@@ -73,8 +77,7 @@ const HARMLESS: [(&str, &str); 20] = [
 ];
 
 /// Kinds that can affect a call, with their short names. A manifest shows this by its API group instead.
-const UNSIMULATED: [(&str, &str); 4] =
-    [("Endpoints", "ep"), ("Gateway", "gw"), ("Gateway", "gtw"), ("ReferenceGrant", "refgrant")];
+const UNSIMULATED: [(&str, &str); 2] = [("Endpoints", "ep"), ("ListenerSet", "lset")];
 
 /// The API groups, with their subgroups, whose kinds configure the mesh or the network, or deploy other manifests.
 const UNSIMULATED_GROUPS: [&str; 15] = [
@@ -96,16 +99,8 @@ const UNSIMULATED_GROUPS: [&str; 15] = [
 ];
 
 /// The kinds of Istio and of the Gateway API that become no facts, and leave the calls between pods alone.
-const KNOWN_MESH_KINDS: [&str; 8] = [
-    "Gateway",
-    "GatewayClass",
-    "ListenerSet",
-    "ReferenceGrant",
-    "Telemetry",
-    "WorkloadGroup",
-    "XBackendTrafficPolicy",
-    "XListenerSet",
-];
+const KNOWN_MESH_KINDS: [&str; 5] =
+    ["ListenerSet", "Telemetry", "WorkloadGroup", "XBackendTrafficPolicy", "XListenerSet"];
 
 /// Parses a kind as kubectl takes it: `Service`, `services`, `svc`, `deployment.apps` or `deployments.v1.apps`.
 pub(super) fn parse_kind(text: &str) -> NamedKind {
@@ -150,16 +145,11 @@ pub(in crate::file) fn is_unsimulated_group(group: &str) -> bool {
 /// Returns whether an object that is neither a fact nor a known workload can affect a call.
 pub(super) fn can_affect_calls(object: &SourceObject) -> bool {
     let Value::Object(value) = &object.value else { return false };
-    let is_istio = |class: &Value| class.as_str() == Some("istio");
     let spec = value.get("spec").unwrap_or(&Value::Null);
     match (object.group(), object.kind()) {
         ("telemetry.istio.io", _) | (_, "WorkloadGroup") => false,
         ("", "Endpoints") => true,
         ("", "ConfigMap") | (_, "MutatingWebhookConfiguration") => is_injector(object.name()),
-        ("networking.k8s.io", "Ingress") => {
-            is_istio(&spec["ingressClassName"])
-                || is_istio(&object.value["metadata"]["annotations"]["kubernetes.io/ingress.class"])
-        }
         (group, _) => {
             is_unsimulated_group(group)
                 || can_change_proxies_or_network(object)
@@ -252,8 +242,10 @@ mod tests {
             ("networkpolicy.crd.projectcalico.org", NamedKind::Read(ObjectKind::CalicoNetworkPolicy)),
             ("deployments.v1.apps", NamedKind::Workload("Deployment")),
             ("sts", NamedKind::Workload("StatefulSet")),
-            ("ingresses", NamedKind::Harmless("Ingress")),
-            ("gateway.networking.istio.io", NamedKind::Unsimulated),
+            ("ingresses", NamedKind::Read(ObjectKind::Ingress)),
+            ("gateway.networking.istio.io", NamedKind::Read(ObjectKind::IstioGateway)),
+            ("gateways.gateway.networking.k8s.io", NamedKind::Read(ObjectKind::Gateway)),
+            ("workloadgroup.networking.istio.io", NamedKind::Unsimulated),
             ("service.serving.knative.dev", NamedKind::Unknown),
             ("Servce", NamedKind::Unknown),
             ("", NamedKind::Unknown),

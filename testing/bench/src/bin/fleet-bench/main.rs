@@ -231,7 +231,7 @@ impl FleetNode {
         let (istio, timing) = (IstioInstallation::default(), ApiTiming::default());
         // As in the daemon, lists are streamed if all pods are watched, but not if facts are read on demand.
         let streaming = matches!(pods, PodScope::All);
-        let watch = ClusterWatch { istio, pods, timing, streaming };
+        let watch = ClusterWatch { istio, pods, timing, streaming, gateway_node: None };
         let (sender, updates) = channel(WAITING_UPDATES);
         let (demands, demanded) = channel(1024);
         let activity = new_activity();

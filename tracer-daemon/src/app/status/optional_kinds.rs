@@ -1,4 +1,4 @@
-//! The part of the status that describes network policies: kinds that may not be read, and policies without effect.
+//! The part of the status that describes network policies and gateways: kinds that may not be read, and policies without effect.
 
 use std::collections::BTreeMap;
 use tracer_api::FactsStatus;
@@ -6,7 +6,7 @@ use tracer_engine::UnenforcedPolicies;
 use tracer_istio::mesh::facts::Kind;
 use tracer_kube::watch::{WatchState, WatchedCollection};
 
-/// Adds the notes for a kind of network policies. They are no problems of the daemon, so `status` still exits with 0.
+/// Adds the notes for a kind of network policies or of gateways. They are no problems of the daemon, so `status` still exits with 0.
 pub(super) fn describe(
     kind: Kind,
     status: &mut FactsStatus,
