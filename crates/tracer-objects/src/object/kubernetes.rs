@@ -187,6 +187,7 @@ api_structs! {
         external_ips: Vec<String>,
         #[serde(rename = "loadBalancerIP")]
         load_balancer_ip: String,
+        load_balancer_source_ranges: Vec<String>,
         external_name: String,
         ports: Vec<ServicePort>,
         selector: BTreeMap<String, String>,

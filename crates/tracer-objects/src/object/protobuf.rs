@@ -128,6 +128,7 @@ const SERVICE: Fields = &[
             (4, "type", Text),
             (5, "externalIPs", List(&Text)),
             (8, "loadBalancerIP", Text),
+            (9, "loadBalancerSourceRanges", List(&Text)),
             (10, "externalName", Text),
             (11, "externalTrafficPolicy", Text),
             (13, "publishNotReadyAddresses", Bool),

@@ -65,11 +65,11 @@ fn reads_nested_lists_and_json() {
 
 #[test]
 fn counts_objects_of_unknown_kinds() {
-    let ingress = "{apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {name: a}, spec: [anything: goes]}";
-    let secret = "{apiVersion: v1, kind: Secret, metadata: {name: a}, data: {password: aGk=}}";
-    let text = format!("{ingress}\n---\n{{kind: List, items: [{secret}, {ingress}, {}]}}", namespace("a"));
+    let class = "{apiVersion: networking.k8s.io/v1, kind: IngressClass, metadata: {name: a}, spec: [anything: goes]}";
+    let account = "{apiVersion: v1, kind: ServiceAccount, metadata: {name: a}}";
+    let text = format!("{class}\n---\n{{kind: List, items: [{account}, {class}, {}]}}", namespace("a"));
     let facts = read(&text).expect("readable facts");
-    let expected = BTreeMap::from([("Secret".to_owned(), 1), ("Ingress".to_owned(), 2)]);
+    let expected = BTreeMap::from([("ServiceAccount".to_owned(), 1), ("IngressClass".to_owned(), 2)]);
     assert_eq!(facts.report.unknown_kinds, expected);
     assert_eq!(facts.report.objects, 1);
 }

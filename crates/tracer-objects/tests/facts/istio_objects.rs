@@ -180,7 +180,7 @@ fn reads_the_settings_of_istiod() {
 }
 
 #[test]
-fn ignores_routes_for_gateways_and_invalid_routes() {
+fn ignores_routes_for_other_parents_and_invalid_routes() {
     let route = |parent: &str, filter: &str| {
         object(
             "gateway.networking.k8s.io",
@@ -193,8 +193,8 @@ fn ignores_routes_for_gateways_and_invalid_routes() {
     let to_service = "group: '', kind: Service, name: web";
     let valid = fact_as!(HTTPRoute, &route(to_service, "URLRewrite"));
     assert_eq!(valid.parents.len(), 1);
-    let for_gateway = read(&route("name: ingress", "URLRewrite")).expect("readable facts");
-    assert!(for_gateway.deltas.iter().any(|delta| matches!(delta, Delta::Remove(Kind::HTTPRoute, _))));
+    let for_set = read(&route("kind: ListenerSet, name: ingress", "URLRewrite")).expect("readable facts");
+    assert!(for_set.deltas.iter().any(|delta| matches!(delta, Delta::Remove(Kind::HTTPRoute, _))));
     let invalid = route(to_service, "ExtensionRef");
     let (facts, unread) = facts_and_unread(&invalid);
     assert!(matches!(&facts[..], [Fact::HTTPRoute(route)] if route.rules == GatewayRouteRules::Http(Vec::new())));
